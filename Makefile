@@ -27,7 +27,7 @@ demo: deps ## start a gateway and two shards, and score the model card's convers
 	scripts/stage.sh demo scripts/demo.sh "$$binary" $(DEMO_MODEL) $(DEMO_INPUT); \
 	echo "The binary is $$binary; a real model is --model owner/name, or its folder."
 
-fit-demo: deps ## fit a reward head to a real language model with 300 real pairs, from Python packages
+fit-demo: deps ## fit a reward head to a real language model with 300 real pairs
 	@binary=$$(scripts/stage.sh build $(BINARY) --release); scripts/fit-demo.sh "$$binary"
 
 curate-demo: deps ## train with three sources of pairs, filter a fourth with the model, and train with all

@@ -22,6 +22,8 @@ pub struct HubServer {
 /// A recorded request.
 #[derive(Clone, Debug, Default)]
 pub struct RecordedRequest {
+    /// True for `HEAD`.
+    pub is_head: bool,
     /// The path with the query, such as `/owner/name/resolve/main/config.json`. Paths on the storage host begin with
     /// `/storage/`.
     pub path: String,
@@ -179,16 +181,20 @@ fn answer(stream: &TcpStream, state: &Mutex<State>, port: u16) -> std::io::Resul
         let (etag, size) = (format!("X-Linked-Etag: \"{sha}\""), format!("X-Linked-Size: {}", bytes.len()));
         return respond(stream, 302, &[location, etag, size, "ETag: \"other\"".to_owned(), commit], b"");
     }
-    // Small files have git's hash, 40 digits.
-    let etag = format!("ETag: \"{}\"", &sha[..40]);
-    content(stream, state, &request, &format!("{key}//{file}"), &[etag, commit])
+    // Small files have git's hash, 40 digits. As with some mirrors, only responses to HEAD have it.
+    let mut headers = vec![commit];
+    if request.is_head {
+        headers.push(format!("ETag: \"{}\"", &sha[..40]));
+    }
+    content(stream, state, &request, &format!("{key}//{file}"), &headers)
 }
 
 fn read_request(stream: &TcpStream) -> std::io::Result<RecordedRequest> {
     let mut lines = BufReader::new(stream).lines();
     let first = lines.next().ok_or(std::io::ErrorKind::UnexpectedEof)??;
-    let mut request =
-        RecordedRequest { path: first.split(' ').nth(1).unwrap_or("/").to_owned(), ..RecordedRequest::default() };
+    let (method, path) = first.split_once(' ').unwrap_or_default();
+    let path = path.split(' ').next().unwrap_or_default().to_owned();
+    let mut request = RecordedRequest { is_head: method == "HEAD", path, ..RecordedRequest::default() };
     for line in lines {
         let line = line?;
         match line.split_once(": ") {
@@ -253,6 +259,9 @@ fn content(
     };
     headers.push(format!("Content-Length: {}", to - from));
     head(stream, if range.is_some() { 206 } else { 200 }, &headers)?;
+    if request.is_head {
+        return Ok(());
+    }
     (&*stream).write_all(&bytes[from..from + sent])?;
     if matches!(fault, Some(HubFault::Stall(_))) {
         std::thread::sleep(Duration::from_secs(60));

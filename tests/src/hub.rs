@@ -6,13 +6,15 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use checkpoint::hub_server::{HubFault, HubServer};
-use serde_json::Value;
+use checkpoint::{Error, HubOptions};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{golden, repo_root};
 
 use crate::assay::{ScoreOutput, expected, messages, score, until};
 use crate::authority::CertificateAuthority;
-use crate::tools::{has_python, packages};
+use crate::features::{FEATURES, product};
+use crate::tools::{has_python, packages, report};
 
 const REPO: &str = "owner/name";
 
@@ -166,6 +168,40 @@ fn a_hub_that_is_away_is_no_reason_not_to_start() {
         assert!(scored.call.stderr.contains(&format!("using commit {commit}")), "{}", scored.call.stderr);
         assert_eq!(scene.requests(), before + 1, "the hub is asked once");
         scene.server.heal();
+    }
+}
+
+/// Returns a cache with a model of the public hub. Without access to the hub, reports that the test is skipped.
+fn published(model: &str) -> Option<PathBuf> {
+    let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("hub");
+    let (cache_dir, timeout) = (Some(cache.clone()), Duration::from_mins(2));
+    let options = HubOptions { cache_dir, timeout, retries: 1, ..HubOptions::default() };
+    match checkpoint::locate(model, &options) {
+        Ok(_) => Some(cache),
+        Err(error @ (Error::Unreachable { .. } | Error::Refused { .. } | Error::Unknown { .. })) => {
+            report(&error.to_string());
+            None
+        }
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[test]
+fn a_published_model_has_the_features_that_transformers_computes() {
+    let text = std::fs::read(golden("published.json")).unwrap();
+    let expected: Value = serde_json::from_slice(&text).unwrap();
+    let model = expected["model"].as_str().unwrap();
+    let Some(cache) = published(model) else { return };
+    let rows = expected["conversations"].as_array().unwrap();
+    let input: String = rows.iter().map(|row| format!("{}\n", json!({"messages": row["messages"]}))).collect();
+    let flags = [&["--offline", "--cache-dir", cache.to_str().unwrap()], &FEATURES[..]].concat();
+    let scored = score(Path::new(model), &flags, input);
+    let head: Vec<f32> = (1..=576_u16).map(|place| f32::from(place).sin()).collect();
+    assert_eq!(scored.lines.len(), rows.len(), "{}", scored.call.stderr);
+    for (line, row) in scored.lines.iter().zip(rows) {
+        assert_eq!(line["tokens"][0], row["tokens"]);
+        let (found, expected) = (product(&line["features"][0], &head), row["product"].as_f64().unwrap());
+        assert!((found - expected).abs() < 5e-4, "{found} instead of {expected}");
     }
 }
 

@@ -184,7 +184,7 @@ fn sha256(path: &Path) -> std::io::Result<String> {
     }
 }
 
-/// Returns the size of the whole file from the response to a request for its first byte.
+/// Returns the size of the whole file from its metadata.
 fn size(response: &Response<Body>) -> Option<u64> {
     let linked = header(response, "x-linked-size").and_then(|size| size.parse().ok());
     linked.or_else(|| size_of_range(response).filter(|_| !response.status().is_redirection()))

@@ -6,7 +6,8 @@ use serde::Deserialize;
 use ureq::http::Response;
 use ureq::http::header::HeaderValue;
 use ureq::tls::TlsConfig;
-use ureq::{Agent, Body};
+use ureq::typestate::WithoutBody;
+use ureq::{Agent, Body, RequestBuilder};
 
 use super::address::{Endpoint, join};
 use super::certificates;
@@ -87,11 +88,13 @@ impl<'a> HubClient<'a> {
         self.endpoint.file(&self.repository.repo, commit, file)
     }
 
-    /// Requests a file's metadata: the hub's own response, before a redirect to its storage.
+    /// Requests a file's metadata: the hub's own response, before a redirect to its storage. The request is that of
+    /// `huggingface_hub`, because mirrors may name the hash only in responses to `HEAD`.
     pub(super) fn describe(&self, address: &str) -> Result<Response<Body>, FetchFailure> {
-        self.walk(address, Some("bytes=0-0"), self.patience(), |response, next| {
+        let ends = |response: &Response<Body>, next: &str| {
             header(response, "x-linked-etag").is_some() || !self.endpoint.is_hub(next)
-        })
+        };
+        self.walk(address, |address| self.agent.head(address), self.patience(), ends)
     }
 
     /// Requests a file's content, or a range of it, and follows redirects to its storage.
@@ -101,20 +104,24 @@ impl<'a> HubClient<'a> {
         range: Option<&str>,
         patience: Duration,
     ) -> Result<Response<Body>, FetchFailure> {
-        self.walk(address, range, patience, |_, _| false)
+        let get = |address: &str| match range {
+            Some(range) => self.agent.get(address).header("Range", range),
+            None => self.agent.get(address),
+        };
+        self.walk(address, get, patience, |_, _| false)
     }
 
     /// Follows redirects until `ends` returns true for a response and its target.
     fn walk(
         &self,
         address: &str,
-        range: Option<&str>,
+        request: impl Fn(&str) -> RequestBuilder<WithoutBody>,
         patience: Duration,
         ends: impl Fn(&Response<Body>, &str) -> bool,
     ) -> Result<Response<Body>, FetchFailure> {
         let mut address = address.to_owned();
         for _ in 0..MAX_HOPS {
-            let response = self.get(&address, range, patience)?;
+            let response = self.call(request(&address), &address, patience)?;
             let location = header(&response, "location").filter(|_| response.status().is_redirection());
             match location.map(|location| join(&address, location)) {
                 Some(next) if !ends(&response, &next) => address = next,
@@ -124,12 +131,14 @@ impl<'a> HubClient<'a> {
         Err(FetchFailure::Protocol("too many redirects".to_owned()))
     }
 
-    /// Sends one request. Compression is disabled, because ranges count bytes of the file.
-    fn get(&self, address: &str, range: Option<&str>, patience: Duration) -> Result<Response<Body>, FetchFailure> {
-        let mut request = self.agent.get(address).header("Accept-Encoding", "identity");
-        if let Some(range) = range {
-            request = request.header("Range", range);
-        }
+    /// Sends one request. Compression is disabled, because sizes and ranges count bytes of the file.
+    fn call(
+        &self,
+        request: RequestBuilder<WithoutBody>,
+        address: &str,
+        patience: Duration,
+    ) -> Result<Response<Body>, FetchFailure> {
+        let mut request = request.header("Accept-Encoding", "identity");
         if let Some(authorization) = self.authorization.as_ref().filter(|_| self.endpoint.is_hub(address)) {
             request = request.header("Authorization", authorization);
         }

@@ -55,6 +55,7 @@ pub(super) const WITHOUT_EFFECT: &[&str] = &[
     "use_fast",
     "verbose",
     "vocab_file",
+    "vocab_size",
 ];
 
 /// The fields that have not been taken yet.

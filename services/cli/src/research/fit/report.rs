@@ -44,18 +44,22 @@ impl FitReport<'_> {
         let unsure = uncertainty.map_or_else(String::new, |unsure| {
             let (deviation, open) = (unsure.deviation, 100.0 * unsure.open);
             format!(
-                "With other pairs of the kind a difference may be {deviation:.2} more or less, and {open:.0} % of them \
-                 turn.\n"
+                "Between samples of such pairs, a reward difference varies by {deviation:.2} (standard deviation). Another \
+                 sample might reverse {open:.0} % of the pairs, whose difference is less than twice that.\n"
             )
         });
         let simple = [(shorter_wins, "shorter"), (longer_wins, "longer")];
         let better = simple.into_iter().find(|(rule, _)| rule.share >= accuracy.share);
         let better = better.map_or_else(String::new, |(_, which)| {
             format!(
-                "The head is no better than taking the {which} response: it wants more pairs, or another backbone.\n"
+                "The head is no better than always choosing the {which} response: use more pairs, or another backbone.\n"
             )
         });
-        format!("{}\n{}\n{better}{unsure}{folds} folds; fit.json has all of it.\n", shown(&shares), bars(differences))
+        format!(
+            "{}\n{}\n{better}{unsure}Measured with {folds} folds. fit.json has all results.\n",
+            shown(&shares),
+            bars(differences)
+        )
     }
 }
 

@@ -32,9 +32,12 @@ pub struct Claim {
 struct HeldLease {
     id: i64,
     lost: Arc<watch::Sender<bool>>,
-    /// Stops the task. Dropped without a message, it also makes the task revoke the lease.
-    end: Option<oneshot::Sender<()>>,
+    /// Makes the task revoke the lease and end. It does so too if this is dropped.
+    end: oneshot::Sender<Release>,
 }
+
+/// The sender of the result of a release.
+type Release = oneshot::Sender<Result<(), Error>>;
 
 /// Claims the keys for an incarnation.
 pub(crate) async fn acquire(
@@ -178,13 +181,11 @@ impl Claim {
     ///
     /// # Errors
     /// [`Error::Refused`] or [`Error::Unavailable`]. The keys then become free when the lease ends.
-    pub async fn release(mut self) -> Result<(), Error> {
-        revoke(&*self.store, self.lease.id).await?;
-        if let Some(end) = self.lease.end.take() {
-            // The task has ended if the claim was lost.
-            let _ = end.send(());
-        }
-        Ok(())
+    pub async fn release(self) -> Result<(), Error> {
+        let (result, revoked) = oneshot::channel();
+        // the task has ended if the claim was lost
+        let _ = self.lease.end.send(result);
+        revoked.await.unwrap_or(Ok(()))
     }
 
     fn at(&self, revision: u64) -> Vec<(Key, u64)> {
@@ -204,13 +205,18 @@ impl HeldLease {
         let lost = Arc::new(watch::Sender::new(false));
         let (end, ended) = oneshot::channel();
         tokio::spawn(hold(store, lease, Arc::clone(&lost), ended));
-        Self { id: lease.id, lost, end: Some(end) }
+        Self { id: lease.id, lost, end }
     }
 }
 
 /// Keeps a lease alive until it is lost or released. It keeps trying while the registry cannot be reached, because only
 /// the registry can tell that a lease has ended.
-async fn hold(store: Arc<dyn Store>, lease: Lease, lost: Arc<watch::Sender<bool>>, mut end: oneshot::Receiver<()>) {
+async fn hold(
+    store: Arc<dyn Store>,
+    lease: Lease,
+    lost: Arc<watch::Sender<bool>>,
+    mut end: oneshot::Receiver<Release>,
+) {
     let pause = lease.ttl / 3;
     let mut wait = pause;
     // delays since the first failure in a row
@@ -222,8 +228,13 @@ async fn hold(store: Arc<dyn Store>, lease: Lease, lost: Arc<watch::Sender<bool>
         };
         let kept = tokio::select! {
             kept = kept => kept,
-            word = &mut end => {
-                if word.is_err() && let Err(error) = revoke(&*store, lease.id).await {
+            released = &mut end => {
+                let revoked = revoke(&*store, lease.id).await;
+                let unreported = match released {
+                    Ok(result) => result.send(revoked),
+                    Err(_) => Err(revoked),
+                };
+                if let Err(Err(error)) = unreported {
                     tracing::warn!(%error, "a lease was not given back and ends by itself");
                 }
                 return;

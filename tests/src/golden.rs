@@ -114,6 +114,14 @@ fn committed() -> Bits {
     serde_json::from_slice(&std::fs::read(bits_file()).unwrap()).unwrap()
 }
 
+/// Returns the committed scores of a checkpoint, if there are any for these numerics. Tests compare them with new ones.
+#[cfg(all(feature = "cuda", target_os = "linux"))]
+pub(crate) fn committed_scores(name: &str, compute: Compute, ranks: usize) -> Option<Vec<f32>> {
+    let all = committed();
+    let bits = all.get(name)?.get(&numerics(name, compute, ranks))?;
+    Some(bits.split(' ').map(|bits| f32::from_bits(u32::from_str_radix(bits, 16).unwrap())).collect())
+}
+
 fn hex(scores: &[f32]) -> String {
     scores.iter().map(|score| format!("{:08x}", score.to_bits())).collect::<Vec<_>>().join(" ")
 }

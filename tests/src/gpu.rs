@@ -24,7 +24,7 @@ use self::fake::{Machine, fault};
 use self::timeline::{TIMELINE, exchanges, timeline};
 use crate::adapters::compare_mixed;
 use crate::assay::{self, expected, ids};
-use crate::golden::TOLERANCE;
+use crate::golden::{TOLERANCE, committed_scores};
 use crate::replica::{self, LocalReplica};
 use crate::worker;
 
@@ -136,16 +136,17 @@ impl RankPair {
 /// Checks that all checkpoints have the same bits on GPUs as with the kernels on the CPU, for any number of GPUs.
 fn the_bits_are_those_of_the_host(dtype: Dtype, check: impl Fn(&str, &[f32])) {
     // loading a model on a GPU takes longer for larger steps
-    let compute = |device| Compute { step_tokens: 2000, ..compute(device, dtype) };
+    let compute = |device| Compute { step_tokens: 700, ..compute(device, dtype) };
     for name in GOLDEN {
         let sequences = sequences(name, 5);
         for ranks in [1, 2, 4] {
             let gpus = (0..ranks).map(|rank| compute(Device::Cuda(rank))).collect();
             let found = scores(&replica::load_with(name, ranks, gpus), &sequences);
-            let host = vec![compute(Device::HostKernels); ranks];
-            let wanted = replica::scores(&replica::load_with(name, ranks, host), &sequences);
+            let host = compute(Device::HostKernels);
+            let wanted = committed_scores(name, host, ranks)
+                .unwrap_or_else(|| replica::scores(&replica::load_with(name, ranks, vec![host; ranks]), &sequences));
             let bits = |scores: &[f32]| scores.iter().map(|score| score.to_bits()).collect::<Vec<_>>();
-            assert_eq!(bits(&found), bits(&wanted), "{name}, {ranks} ranks: {found:?}, not {wanted:?}");
+            assert_eq!(bits(&found), bits(&wanted[..found.len()]), "{name}, {ranks} ranks: {found:?}, not {wanted:?}");
             check(name, &found);
         }
     }

@@ -314,15 +314,18 @@ DEVICE void attention_plain(const AttentionArgs& args, char* shared) {
             weights[lane()] = weight;
             rows[lane()] = key_row;
             sync_warp();
-            for (int j = 0; j < MOST; j++) {
-                const int64_t column = j * WARP + lane();
-                if (column >= head_dim) break;
-                const T* from = static_cast<const T*>(args.values) + kv_column + column;
-                float x = out[j] * rescale;
-                for (int i = 0; i < BLOCK_KEYS; i++) {
-                    if (weights[i] != 0) x += weights[i] * to_float(from[rows[i] * args.key_stride]);
+            UNROLL
+            for (int j = 0; j < MOST; j++) out[j] *= rescale;
+            for (int i = 0; i < BLOCK_KEYS; i++) {
+                const float factor = weights[i];
+                if (factor == 0) continue;
+                const T* from = static_cast<const T*>(args.values) + rows[i] * args.key_stride + kv_column;
+                UNROLL
+                for (int j = 0; j < MOST; j++) {
+                    const int64_t column = j * WARP + lane();
+                    if (column >= head_dim) break;
+                    out[j] += factor * to_float(from[column]);
                 }
-                out[j] = x;
             }
             sync_warp();  // all lanes have read the weights
         }

@@ -16,34 +16,65 @@ struct Entry {
 
 const Entry ENTRIES[] = {KERNELS(ENTRY)};
 
-// Converts a row of numbers to f32.
-template <class T>
-void widen(const T* from, float* to, size_t count) {
-    for (size_t i = 0; i < count; i++) to[i] = to_float(from[i]);
+// The vectors of the processor, where the compiler can select a function at run time. Their width changes no result.
+#if defined(__x86_64__) && defined(__GNUC__) && !defined(__clang__)
+#define ANY_WIDTH __attribute__((target_clones("avx2", "default")))
+#else
+#define ANY_WIDTH
+#endif
+
+typedef float Eight __attribute__((vector_size(32)));
+
+// Number of rows that are computed together.
+constexpr size_t ROWS = 4;
+
+// Numbers of sixteen columns.
+struct alignas(32) Columns {  // as vectors of AVX2 need it, although the other instructions do not
+    static constexpr size_t COUNT = 16;
+    Eight halves[2];
+};
+
+// Multiplies ROWS rows `x` [depth, ROWS] with columns of the weight. Each sum is added up in order along the depth,
+// independently of the others.
+ANY_WIDTH void multiply(const float* x, const std::vector<Columns>& weight, Columns (&out)[ROWS]) {
+    Columns sums[ROWS] = {};
+    for (const Columns& columns : weight) {
+        for (size_t row = 0; row < ROWS; row++)
+            for (size_t half = 0; half < 2; half++) sums[row].halves[half] += x[row] * columns.halves[half];
+        x += ROWS;
+    }
+    for (size_t row = 0; row < ROWS; row++) out[row] = sums[row];
 }
 
-typedef float Four __attribute__((vector_size(16)));
-
-// Computes sixteen columns at a time. Each column is summed in order along the depth, independently of the others.
+// Converts rows of numbers to f32, and interleaves groups of `count` rows.
 template <class T>
-void matmul(const void* weight, const void* x, void* out, size_t rows, size_t columns, size_t depth) {
-    constexpr size_t FOURS = 4, LANES = 4 * FOURS;
-    std::vector<float> wide_x(rows * depth);
-    std::vector<Four> lanes(depth * FOURS);
-    widen(static_cast<const T*>(x), wide_x.data(), rows * depth);
-    for (size_t first = 0; first < columns; first += LANES) {
-        const size_t count = std::min(LANES, columns - first);
-        const T* from = static_cast<const T*>(weight) + first * depth;
-        for (size_t lane = 0; lane < count; lane++)
-            for (size_t i = 0; i < depth; i++) lanes[i * FOURS + lane / 4][lane % 4] = to_float(from[lane * depth + i]);
-        for (size_t row = 0; row < rows; row++) {
-            Four sums[FOURS] = {};
-            for (size_t i = 0; i < depth; i++)
-                for (size_t four = 0; four < FOURS; four++) sums[four] += wide_x[row * depth + i] * lanes[i * FOURS + four];
-            T* to = static_cast<T*>(out) + row * columns + first;
-            for (size_t lane = 0; lane < count; lane++) to[lane] = from_float<T>(sums[lane / 4][lane % 4]);
+void interleave(const T* from, size_t rows, size_t depth, size_t count, float* to) {
+    for (size_t row = 0; row < rows; row++)
+        for (size_t i = 0; i < depth; i++)
+            to[(row / count * depth + i) * count + row % count] = to_float(from[row * depth + i]);
+}
+
+template <class T>
+void matmul(const T* weight, const T* x, T* out, size_t rows, size_t columns, size_t depth) {
+    std::vector<float> wide_x((rows + ROWS - 1) / ROWS * ROWS * depth);
+    std::vector<Columns> wide(depth);
+    interleave(x, rows, depth, ROWS, wide_x.data());
+    for (size_t first = 0; first < columns; first += Columns::COUNT) {
+        const size_t width = std::min(Columns::COUNT, columns - first);
+        interleave(weight + first * depth, width, depth, Columns::COUNT, reinterpret_cast<float*>(wide.data()));
+        for (size_t row = 0; row < rows; row += ROWS) {
+            Columns sums[ROWS];
+            multiply(&wide_x[row * depth], wide, sums);
+            for (size_t i = 0; i < std::min(ROWS, rows - row); i++)
+                for (size_t column = 0; column < width; column++)
+                    out[(row + i) * columns + first + column] = from_float<T>(sums[i].halves[column / 8][column % 8]);
         }
     }
+}
+
+template <class T>
+void matmul(const void* weight, const void* x, void* out, const size_t* shape) {
+    matmul(static_cast<const T*>(weight), static_cast<const T*>(x), static_cast<T*>(out), shape[0], shape[1], shape[2]);
 }
 
 }  // namespace
@@ -61,13 +92,12 @@ extern "C" int assay_host_launch(const char* name, const uint64_t* args, const u
     return 1;
 }
 
-// Computes out [rows, columns] = x [rows, depth] times the transpose of weight [columns, depth]. `dtype` is 0 for f32,
-// 1 for bf16 and 2 for f16.
+// Computes out [rows, columns] = x [rows, depth] times the transpose of weight [columns, depth]. `shape` holds rows,
+// columns and depth. `dtype` is 0 for f32, 1 for bf16 and 2 for f16.
 extern "C" void assay_host_matmul(int dtype, const void* weight, const void* x, void* out, const size_t* shape) {
-    const size_t rows = shape[0], columns = shape[1], depth = shape[2];
-    if (dtype == 0) matmul<float>(weight, x, out, rows, columns, depth);
-    if (dtype == 1) matmul<bf16>(weight, x, out, rows, columns, depth);
-    if (dtype == 2) matmul<f16>(weight, x, out, rows, columns, depth);
+    if (dtype == 0) matmul<float>(weight, x, out, shape);
+    if (dtype == 1) matmul<bf16>(weight, x, out, shape);
+    if (dtype == 2) matmul<f16>(weight, x, out, shape);
 }
 
 // Returns a hash of results of this machine's math library, because the results of the kernels depend on it.

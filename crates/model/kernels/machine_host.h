@@ -5,6 +5,8 @@
 
 #include <math.h>
 #include <setjmp.h>
+#include <stddef.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <ucontext.h>
@@ -91,7 +93,7 @@ typedef jmp_buf Place;
 struct Fiber {
     std::unique_ptr<char[]> stack{new char[STACK]};
     Place place;
-    bool started = false, done = false;
+    bool started = false;
     unsigned exchanges = 0;  // number of exchanges in the warp so far, whose parity selects the slots
 };
 
@@ -102,16 +104,24 @@ inline Fiber& fiber(size_t number) {
     return fibers[number];
 }
 
-// A barrier for the threads of a warp or of a block.
-struct Barrier {
-    int size = 0, arrived = 0;
-    unsigned generation = 0;
+// A range of a block's threads.
+struct Range {
+    int first = 0, end = 0;
 };
 
-// Values from each lane of a warp. There are two sets, so that the next exchange can begin while this one is being
-// read.
+// A barrier for the threads of a warp or of a block.
+struct Barrier {
+    Range threads;
+    int arrived = 0;
+};
+
+// The words of each lane of a warp.
+typedef uint64_t Words[LANES][8];
+
+// The words that lanes pass to each other. There are two sets, so that the next exchange can begin while this one is
+// being read.
 struct Slots {
-    uint64_t words[2][LANES][8];
+    Words words[2];
 };
 
 struct Block {
@@ -120,6 +130,7 @@ struct Block {
     const void* args = nullptr;
     char* shared = nullptr;
     std::vector<Fiber*> fibers;
+    std::vector<Range> ready;  // threads that can go on, the next ones last; no range is empty
     std::vector<Barrier> warps;
     std::vector<Slots> slots;
     Barrier all;
@@ -133,13 +144,19 @@ inline Block*& block() {
 
 void fiber_main();
 
-// Switches to the next unfinished thread of the block, or to the launcher if all threads have finished.
+// Switches to the next thread of the block that can go on, or to the launcher if there is none.
 // It is not inlined, because a function that marks a place must not return to one.
 [[noreturn, gnu::noinline]] inline void go_on(Block& b) {
-    if (b.running == 0) RETURN_TO(b.launcher);
-    do {
-        b.current = (b.current + 1) % b.threads;
-    } while (b.fibers[b.current]->done);
+    if (b.ready.empty()) {
+        if (b.running > 0) {
+            fprintf(stderr, "%d threads of a kernel wait for threads that have ended\n", b.running);
+            abort();
+        }
+        RETURN_TO(b.launcher);
+    }
+    Range& range = b.ready.back();
+    b.current = range.first++;
+    if (range.first == range.end) b.ready.pop_back();
     Fiber& next = *b.fibers[b.current];
     if (next.started) RETURN_TO(next.place);
     next.started = true;
@@ -153,38 +170,38 @@ void fiber_main();
     abort();
 }
 
-inline void yield() {
+// Waits until all threads of the barrier have arrived. The last one runs `last` before it lets the others go on.
+template <class Last>
+void wait(Barrier& barrier, Last last) {
     Block& b = *block();
-    if (MARK(b.fibers[b.current]->place) == 0) go_on(b);
-}
-
-inline void wait(Barrier& barrier) {
-    const unsigned generation = barrier.generation;
-    if (++barrier.arrived == barrier.size) {
-        barrier.arrived = 0;
-        barrier.generation++;
+    const int number = b.current;
+    const auto [first, end] = barrier.threads;
+    if (++barrier.arrived < end - first) {
+        if (MARK(b.fibers[number]->place) == 0) go_on(b);
         return;
     }
-    while (barrier.generation == generation) yield();
+    last();
+    barrier.arrived = 0;
+    if (number + 1 < end) b.ready.push_back({number + 1, end});
+    if (first < number) b.ready.push_back({first, number});
+}
+inline void wait(Barrier& barrier) {
+    wait(barrier, [] {});
 }
 
 inline void fiber_main() {
     for (;;) {
         Block& b = *block();
         b.kernel(b.args, b.shared);
-        b.fibers[b.current]->done = true;
         b.running--;
-        yield();
+        if (MARK(b.fibers[b.current]->place) == 0) go_on(b);
     }
 }
 
 inline void run(Block& b) {
-    for (Fiber* fiber : b.fibers) {
-        fiber->done = false;
-        fiber->exchanges = 0;
-    }
+    for (Fiber* fiber : b.fibers) fiber->exchanges = 0;
     b.running = b.threads;
-    b.current = b.threads - 1;
+    b.ready.push_back({0, b.threads});
     if (MARK(b.launcher) == 0) go_on(b);
 }
 
@@ -198,10 +215,9 @@ inline void launch(void (*kernel)(const void*, char*), const void* args, const u
     std::vector<uint64_t> memory(shared / 8 + 2);
     b.shared = reinterpret_cast<char*>((reinterpret_cast<uintptr_t>(memory.data()) + 15) / 16 * 16);
     for (size_t number = 0; number < threads; number++) b.fibers.push_back(&fiber(number));
-    b.warps.resize(threads / LANES);
-    for (Barrier& warp : b.warps) warp.size = LANES;
+    for (int first = 0; first < b.threads; first += LANES) b.warps.push_back({{first, first + LANES}});
     b.slots.resize(threads / LANES);
-    b.all.size = static_cast<int>(threads);
+    b.all.threads = {0, b.threads};
     block() = &b;
     for (unsigned y = 0; y < grid_y; y++) {
         for (unsigned x = 0; x < grid_x; x++) {
@@ -213,21 +229,26 @@ inline void launch(void (*kernel)(const void*, char*), const void* args, const u
     block() = nullptr;
 }
 
-// Waits until every lane has passed its words, and returns the words of all lanes.
-template <class Words>
-const uint64_t (*exchange(const Words& own))[8] {
-    static_assert(sizeof(Words) <= 8 * sizeof(uint64_t), "more than a slot holds");
+// Waits until every lane has passed its value, and returns the words of all lanes. The last lane runs `change` on them.
+template <class Value, class Change>
+const Words& exchange(const Value& own, Change change) {
+    static_assert(sizeof(Value) <= sizeof(Words) / LANES, "more than a slot holds");
     Block& b = *block();
     const int number = b.current, warp = number / LANES;
     const unsigned set = b.fibers[number]->exchanges++ % 2;
-    memcpy(b.slots[warp].words[set][number % LANES], &own, sizeof own);
-    wait(b.warps[warp]);
-    return b.slots[warp].words[set];
+    Words& words = b.slots[warp].words[set];
+    memcpy(words[number % LANES], &own, sizeof own);
+    wait(b.warps[warp], [&] { change(words); });
+    return words;
+}
+template <class Value>
+const Words& exchange(const Value& own) {
+    return exchange(own, [](Words&) {});
 }
 
-template <class Words>
-Words of_lane(const uint64_t (*words)[8], int lane) {
-    Words value;
+template <class Value>
+Value of_lane(const Words& words, int lane) {
+    Value value;
     memcpy(&value, words[lane], sizeof value);
     return value;
 }
@@ -249,7 +270,7 @@ X shuffle_xor(X x, int mask) {
 // Combines the lanes in the same pairs as shuffles with the masks 16, 8, 4, 2 and 1 do, but waits only once.
 template <class X, class Operation>
 X combine_lanes(X x, Operation operation) {
-    const auto* all = host::exchange(x);
+    const host::Words& all = host::exchange(x);
     X values[host::LANES];
     for (int lane = 0; lane < host::LANES; lane++) values[lane] = host::of_lane<X>(all, lane);
     for (int half = host::LANES / 2; half > 0; half /= 2) {
@@ -261,7 +282,7 @@ X combine_lanes(X x, Operation operation) {
 // === tensor cores: the fragments of PTX ISA 9.7.14.5.8 (mma.m16n8k16) and 9.7.14.5.15 (ldmatrix) ===
 
 inline void load_matrices(uint32_t (&r)[4], const void* row) {
-    const auto* rows = host::exchange(row);
+    const host::Words& rows = host::exchange(row);
     const int lane = thread() % host::LANES;
     for (int matrix = 0; matrix < 4; matrix++) {
         const auto* from = static_cast<const char*>(host::of_lane<const void*>(rows, matrix * 8 + lane / 4));
@@ -270,7 +291,7 @@ inline void load_matrices(uint32_t (&r)[4], const void* row) {
 }
 
 inline void load_matrices_transposed(uint32_t (&r)[4], const void* row) {
-    const auto* rows = host::exchange(row);
+    const host::Words& rows = host::exchange(row);
     const int lane = thread() % host::LANES;
     for (int matrix = 0; matrix < 4; matrix++) {
         uint16_t two[2];
@@ -282,32 +303,59 @@ inline void load_matrices_transposed(uint32_t (&r)[4], const void* row) {
     }
 }
 
+namespace host {
+
+// The registers of a lane for a product of matrices.
+struct Fragments {
+    float c[4];
+    uint32_t a[4], b[2];
+};
+
+typedef float Four __attribute__((vector_size(16)));
+
+// Computes the products of a warp, and replaces c. Element (row, column) of c is in lane row % 8 * 4 + column / 2,
+// register row / 8 * 2 + column % 2. Element (row, k) of a is in lane row % 8 * 4 + k % 8 / 2, register
+// row / 8 + k / 8 * 2, half k % 2. Element (k, column) of b is in lane column * 4 + k % 8 / 2, register k / 8, half k % 2.
 template <class T>
-void mma(float (&c)[4], const uint32_t (&a)[4], uint32_t b0, uint32_t b1) {
-    // element (row, k) of a is in lane row % 8 * 4 + k % 8 / 2, register row / 8 + k / 8 * 2, half k % 2
-    struct Fragments {
-        float a[4][2];
-        float b[2][2];
-    } own;
-    for (int i = 0; i < 4; i++) unpack_two<T>(a[i], own.a[i]);
-    unpack_two<T>(b0, own.b[0]);
-    unpack_two<T>(b1, own.b[1]);
-    const auto* all = host::exchange(own);
-    const int lane = thread() % host::LANES, group = lane / 4, member = lane % 4;
-    Fragments upper[4], right[2][4];
-    for (int holder = 0; holder < 4; holder++) {
-        upper[holder] = host::of_lane<Fragments>(all, group * 4 + holder);
-        for (int column = 0; column < 2; column++)
-            right[column][holder] = host::of_lane<Fragments>(all, (member * 2 + column) * 4 + holder);
-    }
-    for (int k = 0; k < 16; k++) {
-        const int holder = k % 8 / 2;
-        for (int column = 0; column < 2; column++) {
-            const float b = right[column][holder].b[k / 8][k % 2];
-            c[column] += upper[holder].a[k / 8 * 2][k % 2] * b;
-            c[2 + column] += upper[holder].a[k / 8 * 2 + 1][k % 2] * b;
+void multiply_fragments(Words& words) {
+    float a[16][16], b[16][8], c[16][8];
+    for (int lane = 0; lane < LANES; lane++) {
+        const auto own = of_lane<Fragments>(words, lane);
+        const int group = lane / 4, member = lane % 4;
+        for (int i = 0; i < 4; i++) {
+            float two[2];
+            unpack_two<T>(own.a[i], two);
+            memcpy(&a[group + i % 2 * 8][i / 2 * 8 + member * 2], two, sizeof two);
+        }
+        for (int i = 0; i < 2; i++) {
+            float two[2];
+            unpack_two<T>(own.b[i], two);
+            for (int half = 0; half < 2; half++) b[i * 8 + member * 2 + half][group] = two[half];
+            memcpy(&c[group + i * 8][member * 2], &own.c[i * 2], sizeof two);
         }
     }
+    for (int row = 0; row < 16; row++) {
+        Four sums[2], columns[2];
+        memcpy(sums, c[row], sizeof sums);
+        for (int k = 0; k < 16; k++) {
+            memcpy(columns, b[k], sizeof columns);
+            for (int i = 0; i < 2; i++) sums[i] += a[row][k] * columns[i];
+        }
+        memcpy(c[row], sums, sizeof sums);
+    }
+    for (int lane = 0; lane < LANES; lane++) {
+        auto* own = reinterpret_cast<char*>(words[lane]) + offsetof(Fragments, c);
+        for (int i = 0; i < 2; i++) memcpy(own + i * 8, &c[lane / 4 + i * 8][lane % 4 * 2], 8);
+    }
+}
+
+}  // namespace host
+
+template <class T>
+void mma(float (&c)[4], const uint32_t (&a)[4], uint32_t b0, uint32_t b1) {
+    const host::Fragments own = {{c[0], c[1], c[2], c[3]}, {a[0], a[1], a[2], a[3]}, {b0, b1}};
+    const host::Words& all = host::exchange(own, host::multiply_fragments<T>);
+    memcpy(c, host::of_lane<host::Fragments>(all, thread() % host::LANES).c, sizeof c);
 }
 
 inline void copy_async(void* to_shared, const void* from, bool valid) {

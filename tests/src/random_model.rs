@@ -118,8 +118,15 @@ fn write_tensors(
     file: &Path,
 ) -> Result<()> {
     let tensors: Vec<_> = tensors.into_iter().map(|(name, shape)| (name, noise(random, &shape), shape)).collect();
-    let views =
-        tensors.iter().map(|(name, bytes, shape)| Ok((name, TensorView::new(Dtype::F32, shape.clone(), bytes)?)));
+    write_file(Dtype::F32, &tensors, file)
+}
+
+/// Writes a safetensors file. Each tensor has a name, bytes and a shape.
+///
+/// # Errors
+/// If the bytes do not fit the shape, or the file cannot be written.
+pub fn write_file(dtype: Dtype, tensors: &[(String, Vec<u8>, Vec<usize>)], file: &Path) -> Result<()> {
+    let views = tensors.iter().map(|(name, bytes, shape)| Ok((name, TensorView::new(dtype, shape.clone(), bytes)?)));
     Ok(safetensors::serialize_to_file(views.collect::<Result<Vec<_>>>()?, None, file)?)
 }
 

@@ -3,12 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use collective::Solo;
-use model::{ADAPTER, Compute, Model};
+use model::ADAPTER;
 use tests::random_model::{self, OnDisk};
 
 use crate::THREADS;
-use crate::forward::{ROUNDS, median, run};
+use crate::forward::{ROUNDS, load, median, run};
 use crate::workload::Workload;
 
 const ADAPTERS: u32 = 16;
@@ -21,8 +20,7 @@ pub(crate) fn bench(model: &OnDisk, workload: &Workload, folder: &Path) {
         |number: u32| random_model::write_adapter(&model.config, &folder.join(number.to_string()), number.into(), RANK);
     let adapters: Vec<PathBuf> = (1..=ADAPTERS).map(write).collect::<Result<_, _>>().expect("a writable folder");
     let pool = rayon::ThreadPoolBuilder::new().num_threads(THREADS).build().expect("threads");
-    let load = || Model::load(&model.config, (&model.weights, &adapters), Arc::new(Solo), &Compute::default());
-    let (forward, _) = pool.install(load).expect("the checkpoint loads");
+    let forward = load(&pool, &model.config, (&model.weights, &adapters));
     let marked = |(number, sequence): (usize, &Arc<[u32]>)| {
         let adapter = ADAPTER + 1 + number as u32 % ADAPTERS;
         [adapter].into_iter().chain(sequence.iter().copied()).collect()

@@ -1,12 +1,15 @@
 //! Measures the forward pass as a share of the processor's peak, in one process.
 
 use std::hint::black_box;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
+use architecture::Config;
 use collective::Solo;
 use model::{Compute, Model, PackedBatch, Packer};
 use pulp::{Simd, WithSimd};
+use rayon::{ThreadPool, ThreadPoolBuilder};
 use tests::random_model::{HEAD_DIM, HEADS, HIDDEN, INTERMEDIATE, KV_HEADS, LAYERS, OnDisk};
 
 use crate::THREADS;
@@ -26,9 +29,8 @@ pub(crate) struct Measurement {
 
 /// Measures all workloads and prints the results.
 pub(crate) fn bench(model: &OnDisk, workloads: &[Workload]) {
-    let pool = rayon::ThreadPoolBuilder::new().num_threads(THREADS).build().expect("threads");
-    let load = || Model::load(&model.config, (&model.weights, &[]), Arc::new(Solo), &Compute::default());
-    let (forward, _) = pool.install(load).expect("the checkpoint loads");
+    let pool = ThreadPoolBuilder::new().num_threads(THREADS).build().expect("threads");
+    let forward = load(&pool, &model.config, (&model.weights, &[]));
     let mut peak_before = pool.install(peak);
     let mut runs: Vec<Vec<Measurement>> = workloads.iter().map(|_| Vec::new()).collect();
     for round in 1..=ROUNDS {
@@ -41,6 +43,11 @@ pub(crate) fn bench(model: &OnDisk, workloads: &[Workload]) {
         }
     }
     report(workloads, &runs);
+}
+
+/// Loads the files of weights and of adapters, to be computed by the pool.
+pub(crate) fn load(pool: &ThreadPool, config: &Config, files: (&[PathBuf], &[PathBuf])) -> Model {
+    pool.install(|| Model::load(config, files, Arc::new(Solo), &Compute::default())).expect("the checkpoint loads").0
 }
 
 fn report(workloads: &[Workload], runs: &[Vec<Measurement>]) {

@@ -4,7 +4,7 @@
 //! A Gemma-2 model and a Qwen3.5 model with random parameters are written to a temporary folder.
 //! - The forward pass of each workload alternates with a loop of fused multiply-adds, so that both run under the same
 //!   conditions. Its speed is reported as a share of that peak.
-//! - The cost of adapters beside their base is measured.
+//! - The cost of adapters beside their base is measured, and the speed of small steps with weights of 16 bits.
 //! - The command's start-up time and memory are measured.
 //! - Hugging Face scores the same input with both models, if python3 has torch and transformers.
 #![allow(
@@ -16,6 +16,7 @@
 
 mod adapters;
 mod command;
+mod formats;
 mod forward;
 mod workload;
 
@@ -34,5 +35,6 @@ fn main() {
     let workloads = workload::all();
     forward::bench(&model, &workloads);
     adapters::bench(&model, &workloads[workload::RAGGED], &folder.path().join("adapters"));
+    formats::bench(&model, &folder.path().join("formats"));
     command::bench([&model, &qwen3_5], &workloads, &folder.path().join("work"));
 }

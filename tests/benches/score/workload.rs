@@ -36,7 +36,7 @@ pub(crate) fn all() -> Vec<Workload> {
         workload("ragged, 100 to 400 tokens", ragged, BUDGET, 0.83),
         workload("groups of 8, prompt as long as response", groups, BUDGET, 0.83),
         workload("32 tokens, alone", short, 32, 0.42),
-        workload("one conversation of 4,000 tokens", long, BUDGET, 0.65),
+        workload("one conversation of 4,000 tokens", long, BUDGET, 0.75),
     ]
 }
 

@@ -11,7 +11,7 @@ use collective::Activations;
 use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
-use super::math::{exp, sum, tanh};
+use super::math::{exp, largest, sum, tanh_all};
 use super::matmul::{VECTORS, copy};
 use super::product::{PADDING, Product};
 use super::{KvPool, dispatch};
@@ -261,17 +261,14 @@ impl Softmax {
     #[inline(always)]
     fn take(&mut self, spec: &Attention, scores: &mut [f32], visible: Range<usize>, sums: &mut [f32]) {
         let Some((scores, _)) = scores.split_first_chunk_mut::<BLOCK>() else { return };
-        match spec.soft_cap {
-            Some(cap) => {
-                let scale = spec.scale / cap;
-                for score in scores.iter_mut() {
-                    *score = cap * tanh(*score * scale);
-                }
-            }
-            None => {
-                for score in scores.iter_mut() {
-                    *score *= spec.scale;
-                }
+        let scale = spec.soft_cap.map_or(spec.scale, |cap| spec.scale / cap);
+        for score in scores.iter_mut() {
+            *score *= scale;
+        }
+        if let Some(cap) = spec.soft_cap {
+            tanh_all(scores);
+            for score in scores.iter_mut() {
+                *score *= cap;
             }
         }
         scores[..visible.start].fill(f32::NEG_INFINITY);
@@ -282,7 +279,7 @@ impl Softmax {
                 *lane = if score > *lane { score } else { *lane };
             }
         }
-        let largest = lanes.into_iter().fold(self.largest, f32::max);
+        let largest = self.largest.max(largest(lanes));
         if largest > self.largest {
             let shrink = exp(self.largest - largest);
             self.total *= shrink;

@@ -12,6 +12,8 @@ const LN_2_LOW: f32 = -2.121_944_4e-4;
 const LOWEST: f32 = -87.3;
 /// Upper limit of the exponent. The result is e^88.3 above it, because it would not be finite.
 const HIGHEST: f32 = 88.3;
+/// Limit of the polynomial for the hyperbolic tangent.
+const NEAR: f32 = 0.625;
 
 /// Returns e^x: 0 below e^-87.3, at most e^88.3, NaN for NaN.
 #[inline(always)]
@@ -32,19 +34,42 @@ pub(super) fn exp(x: f32) -> f32 {
     if x < LOWEST { 0.0 } else { e_r * power }
 }
 
+/// Replaces the numbers by their hyperbolic tangents. Numbers near 0 alone take a fraction of the time.
+#[inline(always)]
+pub(super) fn tanh_all(numbers: &mut [f32]) {
+    let mut near = true;
+    for x in numbers.iter() {
+        near &= x.abs() < NEAR;
+    }
+    if near {
+        for x in numbers {
+            *x = tanh_near_zero(*x);
+        }
+    } else {
+        for x in numbers {
+            *x = tanh(*x);
+        }
+    }
+}
+
 /// Returns the hyperbolic tangent.
 #[inline(always)]
 pub(super) fn tanh(x: f32) -> f32 {
+    let size = x.abs();
+    let large = 1.0 - 2.0 / (exp(2.0 * size) + 1.0);
+    if size < NEAR { tanh_near_zero(x) } else { large.copysign(x) }
+}
+
+/// Returns the hyperbolic tangent of a number between -[`NEAR`] and [`NEAR`].
+#[inline(always)]
+fn tanh_near_zero(x: f32) -> f32 {
     let z = x * x;
-    let small = (-5.704_988_7e-3_f32)
+    (-5.704_988_7e-3_f32)
         .mul_add(z, 2.063_909e-2)
         .mul_add(z, -5.373_971_5e-2)
         .mul_add(z, 1.333_144_2e-1)
         .mul_add(z, -3.333_328e-1)
-        .mul_add(z * x, x);
-    let size = x.abs();
-    let large = 1.0 - 2.0 / (exp(2.0 * size) + 1.0);
-    if size < 0.625 { small } else { large.copysign(x) }
+        .mul_add(z * x, x)
 }
 
 /// Returns 1 / (1 + e^-x).
@@ -56,11 +81,22 @@ pub(super) fn sigmoid(x: f32) -> f32 {
 /// Returns the sum of the lanes, added pairwise.
 #[inline(always)]
 pub(super) fn sum(lanes: [f32; 16]) -> f32 {
-    let mut lanes = lanes;
+    pairwise(lanes, |a, b| a + b)
+}
+
+/// Returns the largest lane. None may be NaN.
+#[inline(always)]
+pub(super) fn largest(lanes: [f32; 16]) -> f32 {
+    pairwise(lanes, |a, b| if a > b { a } else { b })
+}
+
+/// Combines the lanes of the first half with those of the second half, until one is left.
+#[inline(always)]
+fn pairwise(mut lanes: [f32; 16], combine: impl Fn(f32, f32) -> f32) -> f32 {
     let mut half = lanes.len() / 2;
     while half > 0 {
         for i in 0..half {
-            lanes[i] += lanes[i + half];
+            lanes[i] = combine(lanes[i], lanes[i + half]);
         }
         half /= 2;
     }

@@ -11,8 +11,8 @@
 //!
 //! The blocking is that of Goto and van de Geijn 2008. The part of a strip of columns that belongs to one chain stays
 //! in the L1 cache while it is multiplied with all strips of rows. Each tile of the result stays in registers. The next
-//! part of the weights is prefetched meanwhile. Weights of 16 bits are widened before or while the first strip of rows is
-//! multiplied with them, and are read in f32 for the others.
+//! part of the weights is prefetched meanwhile. Weights of 16 bits are widened before or while the first strip of rows
+//! is multiplied with them, and are read in f32 for the others.
 
 use std::ops::Range;
 
@@ -199,6 +199,10 @@ impl PackedWeights {
             let first = self.start + (column + strip * columns) * depth;
             first + chain.start * columns..first + chain.end * columns
         };
+        let conversion = match self.values {
+            WeightValues::F16(_) => f16::Conversion::of_processor(),
+            _ => None,
+        };
         let mut step = ChainStep { strip: 0, leaf: 0, chain: 0..CHAIN.min(self.leaf_depth) };
         while !step.chain.is_empty() {
             let next = self.step_after(&step, strips);
@@ -211,15 +215,24 @@ impl PackedWeights {
             let wide = &mut wide.0[..own.len()];
             let weights = match &self.values {
                 WeightValues::F32(values) => &values[own],
-                WeightValues::F16(bits) => {
+                WeightValues::F16(bits) if conversion.is_none() => {
                     f16::widen(&bits[own], wide);
                     wide
                 }
-                WeightValues::Bf16(bits) => {
+                WeightValues::F16(bits) | WeightValues::Bf16(bits) => {
                     if let Some((row, x)) = turns.next() {
                         ahead.prefetch();
                         let (weights, sums) = (&bits[own], sums.behind(row * columns));
-                        simd.vectorize(FirstRows { x, rows, chain, weights, wide, sums });
+                        match conversion {
+                            Some(f16) => {
+                                let widen = move |from: &[u16], to: &mut [f32]| f16.widen(from, to);
+                                f16.vectorize(simd, FirstRows { x, rows, chain, weights, wide, sums, widen });
+                            }
+                            None => {
+                                let widen = widen_bf16;
+                                simd.vectorize(FirstRows { x, rows, chain, weights, wide, sums, widen });
+                            }
+                        }
                     }
                     wide
                 }
@@ -453,10 +466,10 @@ impl Ahead<'_> {
     }
 }
 
-/// The first strip of rows for one chain and one strip of weights in bf16. Multiplies them and writes the weights in
+/// The first strip of rows for one chain and one strip of weights of 16 bits. Multiplies them and writes the weights in
 /// f32 to `wide`. The processor converts the next weights while it multiplies. This is a function of its own, because the
 /// loop over the other rows needs all registers.
-struct FirstRows<'a> {
+struct FirstRows<'a, W> {
     x: &'a [f32],
     /// Number of rows of the task, which may be more than those of the strip.
     rows: usize,
@@ -465,9 +478,11 @@ struct FirstRows<'a> {
     weights: &'a [u16],
     wide: &'a mut [f32],
     sums: SumSlots<'a>,
+    /// Converts the bits of weights to f32.
+    widen: W,
 }
 
-impl WithSimd for FirstRows<'_> {
+impl<W: Fn(&[u16], &mut [f32])> WithSimd for FirstRows<'_, W> {
     type Output = ();
 
     #[inline(always)]
@@ -483,23 +498,26 @@ impl WithSimd for FirstRows<'_> {
     }
 }
 
-impl FirstRows<'_> {
+impl<W: Fn(&[u16], &mut [f32])> FirstRows<'_, W> {
     #[inline(always)]
     fn add<S: Simd, const N: usize>(self, simd: S) {
-        let Self { x, chain, weights, wide, sums, .. } = self;
-        let turn = UNROLL * VECTORS * S::F32_LANES;
+        let Self { x, chain, weights, wide, sums, widen, .. } = self;
+        let columns = VECTORS * S::F32_LANES;
+        let turn = UNROLL * columns;
         let (x, x_rest) = x[chain.start * N..chain.end * N].split_at(weights.len() / turn * UNROLL * N);
         let (weights, weights_rest) = weights.split_at(weights.len() / turn * turn);
         let (wide, wide_rest) = wide.split_at_mut(weights.len());
         let mut chains = [[simd.splat_f32s(0.0); VECTORS]; N];
         let turns = weights.chunks_exact(turn).zip(wide.chunks_exact_mut(turn));
         for (x, (weights, wide)) in x.as_chunks::<UNROLL>().0.as_chunks::<N>().0.iter().zip(turns) {
-            widen_bf16(weights, wide);
-            for (k, &weights) in S::as_simd_f32s(wide).0.as_chunks::<VECTORS>().0.iter().enumerate() {
+            for k in 0..UNROLL {
+                let wide = &mut wide[k * columns..(k + 1) * columns];
+                widen(&weights[k * columns..(k + 1) * columns], wide);
+                let weights = S::as_simd_f32s(wide).0.as_chunks::<VECTORS>().0[0];
                 add_products(simd, &x.map(|row| row[k]), weights, &mut chains);
             }
         }
-        widen_bf16(weights_rest, wide_rest);
+        widen(weights_rest, wide_rest);
         let weights = S::as_simd_f32s(wide_rest).0.as_chunks::<VECTORS>().0;
         for (x, &weights) in x_rest.as_chunks::<N>().0.iter().zip(weights) {
             add_products(simd, x, weights, &mut chains);

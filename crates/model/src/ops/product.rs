@@ -1,6 +1,6 @@
 //! Products of small matrices in the L1 cache.
 
-use pulp::Simd;
+use pulp::{Simd, WithSimd};
 
 use super::matmul::{ROWS, UNROLL, VECTORS, add_products};
 
@@ -22,6 +22,14 @@ pub(super) struct Product<'a> {
     pub(super) b_width: usize,
 }
 
+/// Adds a product to `c`. This is a function of its own, because it is long and used in many places.
+struct Addition<'a> {
+    product: &'a Product<'a>,
+    c: &'a mut [f32],
+}
+
+// === impl Product ===
+
 impl Product<'_> {
     /// Sets `c` [rows, b_width] to the product.
     #[inline(always)]
@@ -33,50 +41,67 @@ impl Product<'_> {
     /// Adds the product to `c` [rows, b_width].
     #[inline(always)]
     pub(super) fn add<S: Simd>(&self, simd: S, c: &mut [f32]) {
+        simd.vectorize(Addition { product: self, c });
+    }
+}
+
+// === impl Addition ===
+
+impl WithSimd for Addition<'_> {
+    type Output = ();
+
+    #[inline(always)]
+    fn with_simd<S: Simd>(self, simd: S) {
+        let Self { product, c } = self;
+        let Product { a, a_width, depth, b, b_depth, b_width } = *product;
         let strip = VECTORS * S::F32_LANES;
-        for (number, b) in self.b.chunks_exact(self.b_depth * strip).enumerate() {
-            let b = S::as_simd_f32s(&b[..self.depth * strip]).0.as_chunks::<VECTORS>().0;
-            let blocks = c.chunks_mut(ROWS * self.b_width).zip(self.a.chunks(ROWS * self.a_width));
-            for (c, a) in blocks {
-                let rows = c.len() / self.b_width;
-                let c = &mut c[number * strip..];
+        for (number, b) in b.chunks_exact(b_depth * strip).enumerate() {
+            let b = S::as_simd_f32s(&b[..depth * strip]).0.as_chunks::<VECTORS>().0;
+            for (c, a) in c.chunks_mut(ROWS * b_width).zip(a.chunks(ROWS * a_width)) {
+                let rows = c.len() / b_width;
+                let (a, c) = ((a, a_width), (&mut c[number * strip..], b_width));
                 match rows {
-                    1 => self.add_rows::<S, 1>(simd, a, b, c),
-                    2 => self.add_rows::<S, 2>(simd, a, b, c),
-                    3 => self.add_rows::<S, 3>(simd, a, b, c),
-                    4 => self.add_rows::<S, 4>(simd, a, b, c),
-                    5 => self.add_rows::<S, 5>(simd, a, b, c),
-                    _ => self.add_rows::<S, ROWS>(simd, a, b, c),
+                    1 => add_rows::<S, 1>(simd, a, b, c),
+                    2 => add_rows::<S, 2>(simd, a, b, c),
+                    3 => add_rows::<S, 3>(simd, a, b, c),
+                    4 => add_rows::<S, 4>(simd, a, b, c),
+                    5 => add_rows::<S, 5>(simd, a, b, c),
+                    _ => add_rows::<S, ROWS>(simd, a, b, c),
                 }
             }
         }
     }
+}
 
-    /// Adds the product of N rows and one strip of columns to `c`.
-    #[inline(always)]
-    fn add_rows<S: Simd, const N: usize>(&self, simd: S, a: &[f32], b: &[[S::f32s; VECTORS]], c: &mut [f32]) {
-        // in chunks, so that bounds are checked once for each chunk and not for each number
-        let mut rows: [(&[[f32; UNROLL]], &[f32]); N] = [(&[], &[]); N];
-        let mut sums = [[simd.splat_f32s(0.0); VECTORS]; N];
-        // not `from_fn`: it would be a call, whose result is in memory and not in registers
-        for (row, (of_a, sums)) in rows.iter_mut().zip(&mut sums).enumerate() {
-            *of_a = a[row * self.a_width..][..self.depth].as_chunks();
-            let vectors = S::as_simd_f32s(&c[row * self.b_width..][..VECTORS * S::F32_LANES]).0;
-            *sums = [vectors[0], vectors[1]];
+/// Adds the product of N rows of `a` and one strip of columns to `c`. Each matrix has the distance of its rows.
+#[inline(always)]
+fn add_rows<S: Simd, const N: usize>(
+    simd: S,
+    (a, a_width): (&[f32], usize),
+    b: &[[S::f32s; VECTORS]],
+    (c, c_width): (&mut [f32], usize),
+) {
+    // in chunks, so that bounds are checked once for each chunk and not for each number
+    let mut rows: [(&[[f32; UNROLL]], &[f32]); N] = [(&[], &[]); N];
+    let mut sums = [[simd.splat_f32s(0.0); VECTORS]; N];
+    // not `from_fn`: it would be a call, whose result is in memory and not in registers
+    for (row, (of_a, sums)) in rows.iter_mut().zip(&mut sums).enumerate() {
+        *of_a = a[row * a_width..][..b.len()].as_chunks();
+        let vectors = S::as_simd_f32s(&c[row * c_width..][..VECTORS * S::F32_LANES]).0;
+        *sums = [vectors[0], vectors[1]];
+    }
+    let (turns, rest) = b.as_chunks::<UNROLL>();
+    for (turn, b) in turns.iter().enumerate() {
+        let a: [&[f32; UNROLL]; N] = rows.map(|(turns, _)| &turns[turn]);
+        for k in 0..UNROLL {
+            add_products(simd, &a.map(|a| a[k]), b[k], &mut sums);
         }
-        let (turns, rest) = b.as_chunks::<UNROLL>();
-        for (turn, b) in turns.iter().enumerate() {
-            let a: [&[f32; UNROLL]; N] = rows.map(|(turns, _)| &turns[turn]);
-            for k in 0..UNROLL {
-                add_products(simd, &a.map(|a| a[k]), b[k], &mut sums);
-            }
-        }
-        for (k, &b) in rest.iter().enumerate() {
-            add_products(simd, &rows.map(|(_, rest)| rest[k]), b, &mut sums);
-        }
-        for (row, [first, second]) in sums.into_iter().enumerate() {
-            let c = S::as_mut_simd_f32s(&mut c[row * self.b_width..][..VECTORS * S::F32_LANES]).0;
-            (c[0], c[1]) = (first, second);
-        }
+    }
+    for (k, &b) in rest.iter().enumerate() {
+        add_products(simd, &rows.map(|(_, rest)| rest[k]), b, &mut sums);
+    }
+    for (row, [first, second]) in sums.into_iter().enumerate() {
+        let c = S::as_mut_simd_f32s(&mut c[row * c_width..][..VECTORS * S::F32_LANES]).0;
+        (c[0], c[1]) = (first, second);
     }
 }

@@ -10,7 +10,7 @@ use collective::Activations;
 use proptest::prelude::*;
 
 use super::activation::activate;
-use super::math::{exp, sigmoid, tanh};
+use super::math::{exp, sigmoid, tanh, tanh_all};
 use super::*;
 use crate::batch::{PackedBatch, Packer};
 use crate::plan::{RowBlock, StepPlan, runs};
@@ -133,6 +133,17 @@ fn tanh_is_within_two_units_in_the_last_place() {
         assert_eq!(tanh(-x), -want, "-{x}");
     }
     assert!(tanh(f32::NAN).is_nan());
+}
+
+#[test]
+fn tanh_has_the_same_bits_beside_any_numbers() {
+    let near: Vec<f32> = (-100..=100).map(|i| i as f32 / 161.0).collect();
+    for beside in [0.6, 0.7, -30.0, f32::INFINITY, f32::NAN] {
+        let mut all = [&near[..], &[beside]].concat();
+        tanh_all(&mut all);
+        assert!(near.iter().zip(&all).all(|(x, found)| tanh(*x).to_bits() == found.to_bits()), "beside {beside}");
+        assert_eq!(all[near.len()].is_nan(), beside.is_nan());
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use architecture::Config;
 use collective::Solo;
-use pulp::{Arch, Scalar128b, Scalar256b, Scalar512b, WithSimd};
+use pulp::{Arch, Scalar128b, Scalar512b, WithSimd};
 use rayon::ThreadPoolBuilder;
 
 use super::dispatch_native;
@@ -36,7 +36,6 @@ pub(super) fn dispatch<W: WithSimd>(work: W) -> W::Output {
         #[cfg(target_arch = "x86_64")]
         Width::Avx2(simd) => Arch::V3(simd).dispatch(work),
         Width::Emulated(4) => work.with_simd(Scalar128b),
-        Width::Emulated(8) => work.with_simd(Scalar256b),
         Width::Emulated(_) => work.with_simd(Scalar512b),
     }
 }
@@ -53,7 +52,7 @@ pub(crate) fn check_widths<T: PartialEq + Send>(name: &str, work: impl Fn() -> T
     if let Some(simd) = pulp::x86::V3::try_new() {
         assert!(at(Width::Avx2(simd)) == native, "{name}: other bits with AVX2");
     }
-    for lanes in [4, 8, 16] {
+    for lanes in [4, 16] {
         assert!(at(Width::Emulated(lanes)) == native, "{name}: other bits with vectors of {lanes} numbers");
     }
 }

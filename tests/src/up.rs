@@ -165,6 +165,26 @@ fn the_output_is_the_same_with_a_server_and_without() {
     }
 }
 
+/// The machine of a client may be so busy that the client runs only every few seconds.
+#[test]
+fn a_client_that_does_nothing_for_seconds_keeps_its_stream() {
+    let up = UpServer::start(&golden("qwen3"), &[]);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (requests, stream) = tokio::sync::mpsc::channel(1);
+    let mut answers = runtime.block_on(async {
+        let mut client = RewardServiceClient::connect(format!("http://{}", up.endpoint)).await.unwrap();
+        client.score_stream(tokio_stream::wrappers::ReceiverStream::new(stream)).await.unwrap().into_inner()
+    });
+    // nothing responds to pings meanwhile
+    std::thread::sleep(Duration::from_secs(5));
+    let item = Some(v1::Item::from(v1::item::Input::Text("a text".to_owned())));
+    let answer = runtime.block_on(async {
+        requests.send(v1::ScoreStreamRequest { id: 1, item, options: None }).await.unwrap();
+        timeout(SOON, answers.message()).await.unwrap().unwrap().unwrap()
+    });
+    assert_eq!(answer.item.unwrap().results[0].status(), v1::Status::Ok);
+}
+
 #[test]
 fn a_server_tells_how_it_is() {
     let up = UpServer::start(&golden("gemma2-v4"), &["--name", "small", "--max-batch-tokens", "2048"]);

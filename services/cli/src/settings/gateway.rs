@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use gateway::core::Routing;
+use dispatch::Routing;
 use gateway::tenants::{KeyFile, KeyOptions};
 use gateway::{Dialects, ServedModel, ServiceLimits, ServiceOptions, Tenants};
 use model::Output;
+use runtime::net::Pings;
 use runtime::telemetry::Telemetry;
 use runtime::tls::{ClientTls, ServerTls};
 use runtime::{Network, server};
@@ -20,6 +22,9 @@ use super::shard::protocol;
 use super::{Adapters, OutputKind, RegistrySettings, STEP_TOKENS, Settings, ShardModel, ports};
 use crate::args::HubArgs;
 use crate::opened::{ModelChoice, Opened};
+
+/// The timing of pings to clients. A busy client may need seconds to respond.
+const CLIENT_PINGS: Pings = Pings { interval: Duration::from_secs(10), timeout: Duration::from_secs(20) };
 
 /// The settings of a gateway.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema, clap::Args)]
@@ -188,7 +193,8 @@ impl Settings for GatewaySettings {
 impl GatewaySettings {
     /// Returns the network for connections from clients.
     pub(crate) fn public(&self) -> Result<Network> {
-        Ok(Network::tcp(self.tls.as_ref().map(ServerTls::load).transpose().context("tls")?, None))
+        let tls = self.tls.as_ref().map(ServerTls::load).transpose().context("tls")?;
+        Ok(Network::tcp(tls, None).with_pings(CLIENT_PINGS))
     }
 
     /// Returns the network for connections to shards.

@@ -130,9 +130,20 @@ impl EtcdCluster {
 
     /// Returns the node that is the leader.
     pub async fn leader(&self) -> usize {
+        self.leader_except(None).await
+    }
+
+    /// Waits until a node other than `old` is the leader. Does not ask `old`: a node that is being paused may still
+    /// respond for a moment.
+    pub async fn new_leader(&self, old: usize) -> usize {
+        self.leader_except(Some(old)).await
+    }
+
+    async fn leader_except(&self, old: Option<usize>) -> usize {
         let start = Instant::now();
         while start.elapsed() < START {
-            for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].child.is_some()) {
+            let asked = (0..self.nodes.len()).filter(|node| self.nodes[*node].child.is_some() && Some(*node) != old);
+            for node in asked {
                 let status =
                     async { Client::connect([self.endpoint(node)], Some(self.connect())).await?.status().await };
                 if let Ok(Ok(status)) = tokio::time::timeout(Duration::from_secs(1), status).await

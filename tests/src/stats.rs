@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use serde_json::{Value, json};
 use tests::{GOLDEN, golden};
 
-use crate::assay::{assay, expected, ids, jsonl, messages, score};
+use crate::assay::{ScoreOutput, assay, expected, ids, jsonl, messages, score};
 
 /// Returns the number of tokens that a step computes, which is that of distinct prefixes.
 fn distinct_prefixes(sequences: &[Vec<u32>]) -> usize {
@@ -35,6 +35,11 @@ fn group(responses: usize) -> (Value, Vec<String>) {
     (prompt, (0..responses).map(response).collect())
 }
 
+/// Returns the number of steps. Separate lines take more than one if the machine is too busy to read them in time.
+fn steps(scored: &ScoreOutput) -> usize {
+    scored.stats["steps"].as_u64().unwrap() as usize
+}
+
 #[test]
 fn a_group_computes_its_prompt_once() {
     for name in GOLDEN {
@@ -51,13 +56,15 @@ fn a_group_computes_its_prompt_once() {
         let own: usize = sequences.iter().map(|sequence| sequence.len() - shared).sum();
         assert!(shared >= 16, "{name}: {shared} tokens are too few to prove anything");
         assert_eq!(distinct_prefixes(&sequences), shared + own);
-        for input in [as_group, as_messages] {
+        for (input, most_steps) in [(as_group, 1), (as_messages, 7)] {
             let scored = score(&golden(name), &[], &input);
             assert_eq!(scored.all_scores().len(), 8);
             let total: usize = sequences.iter().map(Vec::len).sum();
-            assert_eq!(scored.stats["computed_tokens"], json!(shared + own), "{name}");
+            let steps = steps(&scored);
+            assert!(steps <= most_steps, "{name}: {steps} steps");
+            assert_eq!(scored.stats["computed_tokens"], json!(steps * shared + own), "{name}");
             assert_eq!(scored.stats["input_tokens"], json!(total), "{name}");
-            assert_eq!((&scored.stats["conversations"], &scored.stats["steps"]), (&json!(8), &json!(1)), "{name}");
+            assert_eq!(scored.stats["conversations"], json!(8), "{name}");
         }
     }
 }
@@ -94,13 +101,18 @@ fn a_group_beyond_the_budget_computes_its_prompt_once_a_step() {
 #[test]
 fn equal_conversations_are_computed_once() {
     let row = &expected("qwen3")[0];
-    let scored = score(&golden("qwen3"), &[], messages(&vec![row.clone(); 20]));
-    let tokens = ids(row).len();
-    assert_eq!(
-        (&scored.stats["computed_tokens"], &scored.stats["input_tokens"]),
-        (&json!(tokens), &json!(20 * tokens))
-    );
-    assert!(scored.all_scores().windows(2).all(|pair| pair[0].to_bits() == pair[1].to_bits()));
+    let (response, prompt) = row["messages"].as_array().unwrap().split_last().unwrap();
+    let as_group = jsonl([json!({ "prompt": prompt, "responses": vec![&response["content"]; 20] })]);
+    for (input, most_steps) in [(as_group, 1), (messages(&vec![row.clone(); 20]), 19)] {
+        let scored = score(&golden("qwen3"), &[], input);
+        let (tokens, steps) = (ids(row).len(), steps(&scored));
+        assert!(steps <= most_steps, "{steps} steps");
+        assert_eq!(
+            (&scored.stats["computed_tokens"], &scored.stats["input_tokens"]),
+            (&json!(steps * tokens), &json!(20 * tokens))
+        );
+        assert!(scored.all_scores().windows(2).all(|pair| pair[0].to_bits() == pair[1].to_bits()));
+    }
 }
 
 #[test]

@@ -120,7 +120,7 @@ async fn a_killed_leader_of_etcd_costs_no_answer() {
     survives(async |rig| {
         let leader = rig.cluster.etcd.leader().await;
         rig.cluster.etcd.kill(leader);
-        assert_ne!(rig.cluster.etcd.leader().await, leader);
+        rig.cluster.etcd.new_leader(leader).await;
         rig.cluster.etcd.restart(leader);
     })
     .await;
@@ -141,7 +141,7 @@ async fn a_leader_of_etcd_that_hangs_costs_no_answer() {
     survives(async |rig| {
         let leader = rig.cluster.etcd.leader().await;
         rig.cluster.etcd.pause(leader);
-        assert_ne!(rig.cluster.etcd.leader().await, leader);
+        rig.cluster.etcd.new_leader(leader).await;
         rig.cluster.etcd.resume(leader);
     })
     .await;

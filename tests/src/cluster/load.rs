@@ -23,6 +23,9 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum delay of a response after the deadline, which the server enforces on a busy machine.
 const LATE: Duration = Duration::from_secs(2);
 
+/// Time between the requests of a client. It leaves processor time to the tests that run beside.
+const PAUSE: Duration = Duration::from_millis(80);
+
 /// The golden items with their expected scores.
 pub(crate) struct GoldenItems {
     items: Vec<(wire::Item, Vec<f32>)>,
@@ -62,11 +65,12 @@ impl GoldenItems {
     /// Returns the golden conversations, as token ids and as messages, with scores computed by a replica in this
     /// process.
     pub(crate) fn new(tensor_parallel: usize) -> Self {
-        let sequences: Vec<Arc<[u32]>> = expected(MODEL).iter().map(|row| ids(row).into()).collect();
+        let rows = expected(MODEL);
+        let sequences: Vec<Arc<[u32]>> = rows.iter().map(|row| ids(row).into()).collect();
         let replica = replica::load(MODEL, tensor_parallel, 1);
         let scores = replica::scores(&replica, &sequences);
         let mut items = Vec::new();
-        for (row, (sequence, score)) in expected(MODEL).iter().zip(sequences.iter().zip(&scores)) {
+        for (row, (sequence, score)) in rows.iter().zip(sequences.iter().zip(&scores)) {
             let token_ids = wire::TokenIds { ids: sequence.to_vec() };
             items.push((item(Input::TokenIds(token_ids)), vec![*score]));
             let messages = row["messages"].as_array().unwrap().iter().map(|message| wire::Message {
@@ -153,7 +157,7 @@ impl LoadClient {
             let start = Instant::now();
             let answer = self.ask(&request, start).await;
             self.judge(answer, &scores, start.elapsed());
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(PAUSE).await;
         }
     }
 

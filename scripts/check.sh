@@ -9,7 +9,7 @@ set -euo pipefail
 
 # names of tests that take more than some seconds, as an extended regular expression
 SLOW='fuzz_|::etcd$|::faults::|_etcd_agree|a_chain_of_thousands_of_prefixes|every_kernel_agrees_with_float64'
-SLOW+='|plain_python_says_the_same|published_tokenizers_give|random_templates_are_rendered'
+SLOW+='|plain_python_says_the_same|published_tokenizers_give|random_templates_are_rendered|that_flood|flood_fills|whatever_f'
 
 stage=scripts/stage.sh root=$PWD
 

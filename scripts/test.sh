@@ -28,23 +28,27 @@ $stage build cargo test --workspace --features tests/cuda --lib --bins --tests -
 $stage "examples in the documentation" cargo test --workspace --features tests/cuda --doc
 
 tests=(cargo test --no-fail-fast --workspace --features tests/cuda)
+integration=("${tests[@]}" --test tests)
 # these measure speed, so nothing runs beside them
-speed=(cluster::{deadlines,fairness}::)
-# these mostly wait, for processes and for each other, so the rest runs beside them
+speed=(cluster::{deadlines,fairness}:: gpu::ranks_add_up_one_part)
+# these mostly wait, for processes and for each other, so unit tests run beside them
 clusters=(cluster::{bad_input,check,faults,same_bits,secured,tenants}::)
+mapfile -t others < <(printf -- '--skip\n%s\n' "${speed[@]}" "${clusters[@]}")
+# the other integration tests wait a little, for processes that start
+cores=$(nproc 2>/dev/null || sysctl -n hw.ncpu)
 
 status=0
-$stage "tests of speed" "${tests[@]}" --test tests -- "${speed[@]}" || status=1
+$stage "tests of speed" "${integration[@]}" -- "${speed[@]}" || status=1
 log=$(mktemp)
 set -m # a process group of its own, which ends with this script
-$stage "tests of clusters" "${tests[@]}" --test tests -- "${clusters[@]}" &>"$log" &
+$stage "tests of clusters" "${integration[@]}" -- "${clusters[@]}" &>"$log" &
 beside=$!
 set +m
 trap 'kill -- "-$beside" 2>/dev/null || true; rm "$log"' EXIT
 trap 'exit 1' INT TERM
-mapfile -t others < <(printf -- '--skip\n%s\n' "${speed[@]}" "${clusters[@]}")
-$stage "other tests" "${tests[@]}" --lib --bins --tests -- "${others[@]}" || status=1
+$stage "unit tests" "${tests[@]}" --lib --bins || status=1
 wait "$beside" || status=1
+$stage "other tests" "${integration[@]}" -- --test-threads $((cores + 2)) "${others[@]}" || status=1
 cat "$log"
 [ $status -eq 0 ] || echo "==> some tests have failed: see above" >&2
 exit $status

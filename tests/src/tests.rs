@@ -39,7 +39,6 @@ mod page;
 mod replica;
 mod rows;
 mod score;
-mod simulation;
 mod stats;
 mod steps;
 mod stream;

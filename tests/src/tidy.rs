@@ -19,6 +19,7 @@ type SourcePlace = (&'static str, &'static str, &'static [&'static str]);
 /// All crates. The two services meet only on the wire.
 const MAP: &[SourcePlace] = &[
     ("fuzz", "tests/fuzz", &[]),
+    ("simulation", "tests/simulation", &["dispatch", "model", "protocol", "shard"]),
     ("protocol", "crates/protocol", &[]),
     ("proto", "crates/proto", &["protocol"]),
     ("prompt", "crates/prompt", &[]),
@@ -34,14 +35,15 @@ const MAP: &[SourcePlace] = &[
     ("evaluate", "crates/evaluate", &["prompt", "records"]),
     ("fit", "crates/fit", &[]),
     ("train", "crates/train", &["architecture", "fit"]),
-    ("gateway", "services/gateway", &["proto", "protocol", "prompt", "checkpoint", "discovery", "runtime"]),
+    ("dispatch", "crates/dispatch", &["protocol", "runtime"]),
+    ("gateway", "services/gateway", &["dispatch", "proto", "protocol", "prompt", "checkpoint", "discovery", "runtime"]),
     ("shard", "services/shard", &["proto", "protocol", "model", "collective", "checkpoint", "discovery", "runtime"]),
     (
         "assay",
         "services/cli",
         &[
-            "client", "curate", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol", "prompt",
-            "architecture", "checkpoint", "model", "discovery", "runtime", "train",
+            "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
+            "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train",
         ],
     ),
 ];
@@ -168,6 +170,7 @@ const SLEEP_IS_FOR: &[&str] = &[
     "tests/src/gpu.rs",
     "tests/src/memory.rs",
     "tests/src/stream.rs",
+    "tests/src/up.rs",
     "tests/src/worker.rs",
     "tests/benches/",
     "tests/servers/",

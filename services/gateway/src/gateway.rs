@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use discovery::Registry;
+use dispatch::{Core, QueueLimits, Settings, Terms};
 use runtime::axum::Router;
 use runtime::axum::middleware::from_fn_with_state;
 use runtime::config::{self, Unusable};
@@ -17,7 +18,6 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::Routes;
 
-use crate::core::{Core, QueueLimits, Settings, Terms};
 use crate::grpc;
 use crate::http::{self, Hosts, HttpState, origins};
 use crate::observer::{ObservedModel, Observer};

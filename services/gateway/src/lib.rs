@@ -1,6 +1,6 @@
 //! The gateway: accepts conversations from clients, has replicas score them, and returns the scores.
 //!
-//! [`core`] makes the decisions, as functions over values. The other modules connect it to clients and replicas:
+//! The crate [`dispatch`] makes the decisions, as functions over values. The modules connect it to clients and replicas:
 //!
 //! | module | job |
 //! |---|---|
@@ -16,7 +16,6 @@
 //! | `observer` | the status service of the public protocol |
 //! | `metrics` | the metrics of the gateway |
 
-pub mod core;
 mod gateway;
 mod grpc;
 mod http;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use ::metrics::{counter, gauge, histogram};
+use dispatch::{CoreStats, Serving};
 use proto::v1::{self, TenantStatus};
 use runtime::metrics::Metric;
 use tonic::Code;
 
-use crate::core::{CoreStats, Serving};
 use crate::tenants::{Accounts, Limit};
 
 /// All metrics of the gateway.

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dispatch::{RankPhase, RankView, ReplicaRole, ReplicaView, Serving};
 use proto::v1;
 use proto::v1::status_service_server::StatusService;
 use runtime::axum::http::HeaderMap;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
-use crate::core::{RankPhase, RankView, ReplicaRole, ReplicaView, Serving};
 use crate::problem::Problem;
 use crate::runner::{self, Observation};
 use crate::scoring::Model;

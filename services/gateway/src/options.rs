@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
+use dispatch::Routing;
 use prompt::Encoder;
 pub use proto::TENANT_KEY;
 use protocol::Versions;
@@ -11,7 +12,6 @@ use runtime::config::{BytesText, DurationText, Unusable, ensure};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::core::Routing;
 use crate::http;
 use crate::tenants::KeyOptions;
 
@@ -175,33 +175,6 @@ impl ServiceLimits {
 
 /// Maximum number of tokenizer threads. No machine has more cores.
 const MOST_THREADS: usize = 1024;
-
-// === impl Routing ===
-
-impl Default for Routing {
-    fn default() -> Self {
-        Self {
-            attempts: 4,
-            stalled_after: Duration::from_secs(120),
-            failures: 3,
-            pause: Duration::from_millis(500),
-            longest_pause: Duration::from_secs(30),
-            prompts: 100_000,
-        }
-    }
-}
-
-impl Routing {
-    /// Checks the routing rules.
-    ///
-    /// # Errors
-    /// Returns [`Unusable`] with the name of an invalid setting.
-    pub fn check(&self) -> Result<(), Unusable> {
-        ensure(self.attempts > 0, "routing.attempts", "at least 1")?;
-        ensure(!self.stalled_after.is_zero(), "routing.stalled_after", "more than 0s")?;
-        ensure(self.failures > 0, "routing.failures", "at least 1")
-    }
-}
 
 // === impl Dialects ===
 

@@ -41,6 +41,7 @@
 
 use std::time::Duration;
 
+use dispatch::{AdmissionError, ScoringFailure};
 use prompt::{ItemError, ItemErrorKind};
 use proto::LONGEST_WAIT;
 use proto::v1::{self, ProblemCode as Code};
@@ -50,7 +51,6 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::core::{AdmissionError, ScoringFailure};
 use crate::runner::RequestError;
 use crate::tokenizers::{JobError, MEMORY_LIMIT};
 

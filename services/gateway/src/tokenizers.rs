@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dispatch::QueueKey;
 use rayon::{ThreadPool, ThreadPoolBuildError, ThreadPoolBuilder};
 use runtime::trace::STAGE;
 use tokio::sync::oneshot;
@@ -21,7 +22,6 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
 use self::queue::{Job, JobQueue};
-use crate::core::QueueKey;
 
 /// The thread pool and its queue. Clones share them.
 #[derive(Clone)]

@@ -11,13 +11,9 @@
     reason = "a bench prints, and ends at the first surprise"
 )]
 
-#[allow(dead_code, unused_imports, reason = "its tests are run with the others")]
-#[path = "../../src/simulation/mod.rs"]
-mod simulation;
-
 use std::time::Instant;
 
-use self::simulation::load::{LoadReport, SimulatedLoad, Tenants};
+use simulation::{LoadReport, SimulatedLoad, Tenants};
 
 /// The command line's arguments.
 struct SimulationArgs {

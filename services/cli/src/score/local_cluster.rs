@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Error, Result};
 use client::Endpoint;
-use gateway::core::Routing;
+use dispatch::Routing;
 use gateway::{ServedModel, ServiceLimits, ServiceOptions};
 use model::Output;
 use proto::shard::v1::WeightsSource;

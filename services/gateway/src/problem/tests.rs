@@ -1,9 +1,9 @@
 //! Tests of the code of each error, and of retry delays.
 
+use dispatch::Scope;
 use protocol::Disagreement;
 
 use super::*;
-use crate::core::Scope;
 
 #[track_caller]
 fn check(

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch::{Event, LinkId, NoLink, RankHolder, TenantId, Version, Welcome};
 use proto::shard::v1::attach_request::Message as Request;
 use proto::shard::v1::attach_response::Message as Response;
 use proto::shard::v1::leader_service_client::LeaderServiceClient;
@@ -18,7 +19,6 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::convert;
-use crate::core::{Event, LinkId, NoLink, RankHolder, TenantId, Version, Welcome};
 use crate::runner::Outgoing;
 
 /// Opens links to the replicas of one model.

@@ -7,10 +7,10 @@ mod record;
 use std::collections::{HashMap, HashSet};
 
 use discovery::{Key, Member, Registry};
+use dispatch::{Event, Record, RegistryChange};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::link::Dialer;
-use crate::core::{Event, Record, RegistryChange};
 use crate::runner::Handle;
 
 /// Keys with invalid records that a warning was logged for. After [`COMPLAINTS`] keys the set is cleared, and warnings

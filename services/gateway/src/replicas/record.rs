@@ -1,11 +1,10 @@
 //! The records that workers write to the registry for their ranks.
 
 use discovery::{Key, Member};
+use dispatch::{RankHolder, RankPhase, Record, RegistryChange, Version};
 use proto::Message;
 use proto::shard::v1::{ModelRecord, RankRecord, RankState};
 use protocol::registry::{self, ReplicaKey};
-
-use crate::core::{RankHolder, RankPhase, Record, RegistryChange, Version};
 
 /// Returns the replica and the rank of a key; None for other keys.
 pub(super) fn place(key: &Key) -> Option<(&str, u32)> {

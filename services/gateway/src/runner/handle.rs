@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use dispatch::{AdmissionError, Event, RequestId, ScoringOutcome, ScoringRequest, Serving, Time, why_none};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::Span;
 
 use super::{Admit, Command, Observation};
-use crate::core::{AdmissionError, Event, RequestId, ScoringOutcome, ScoringRequest, Serving, Time, why_none};
 
 /// A handle to a model's task. Clones share it. The task ends when the last handle is dropped.
 #[derive(Clone)]

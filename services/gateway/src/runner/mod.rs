@@ -10,6 +10,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch::{
+    AdmissionError, Core, CoreAction, CoreStats, Event, LinkId, RankHolder, ReplicaView, RequestId, ScoringOutcome,
+    ScoringRequest, Serving, Time,
+};
 use proto::v1;
 use protocol::{Demand, Piece, Tag};
 use runtime::trace::STAGE;
@@ -19,10 +23,6 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Span;
 
 pub(crate) use self::handle::{Handle, RequestError, Watcher};
-use crate::core::{
-    AdmissionError, Core, CoreAction, CoreStats, Event, LinkId, RankHolder, ReplicaView, RequestId, ScoringOutcome,
-    ScoringRequest, Serving, Time,
-};
 use crate::metrics;
 use crate::replicas::Dialer;
 use crate::tenants::Accounts;
@@ -281,7 +281,7 @@ impl Runner {
     }
 
     fn waiting(&self) -> Vec<v1::TenantStatus> {
-        let backlog = |waiting: crate::core::TenantBacklog<'_>| v1::TenantStatus {
+        let backlog = |waiting: dispatch::TenantBacklog<'_>| v1::TenantStatus {
             tenant: waiting.tenant.as_str().to_owned(),
             tokens: waiting.tokens,
             oldest_seconds: waiting.oldest.as_secs_f64(),

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch::{
+    AdmissionError, ComputedScore, Item, LaneId, QueueKey, ScoringFailure, ScoringOutcome, ScoringRequest, TenantId,
+};
 use prompt::{ItemError, ItemErrorKind, Steps};
 use proto::v1;
 use rayon::iter::{IntoParallelRefIterator, ParallelIterator};
@@ -14,9 +17,6 @@ use tracing::Instrument;
 use super::draft::{AnswerPlace, Draft, UnscoredItem};
 use super::kept::CacheKey;
 use super::{CallOptions, Caller, Model, Output, ScoreInput, ScoringService, no_steps_of_features};
-use crate::core::{
-    AdmissionError, ComputedScore, Item, LaneId, QueueKey, ScoringFailure, ScoringOutcome, ScoringRequest, TenantId,
-};
 use crate::metrics::{self, Owner, RequestStage};
 use crate::problem::Problem;
 use crate::runner::RequestError;
@@ -231,15 +231,16 @@ impl ScoringService {
         call_lane: CallLane,
     ) -> Result<(Duration, Charge, Vec<ScoringOutcome>), Problem> {
         let CallOptions { model, generation, .. } = reading;
-        let charge =
-            self.accounts.reserve(caller.key.as_ref(), cost(&work), call_lane.waits.then_some(caller.deadline)).await?;
+        let (reserves, waits) = (Instant::now(), call_lane.waits.then_some(caller.limits_deadline));
+        let charge = self.accounts.reserve(caller.key.as_ref(), cost(&work), waits).await?;
+        let deadline = caller.deadline_after(reserves.elapsed());
         let runner = &model.runner;
         let request = ScoringRequest {
             id: runner.new_id(),
             tenant: caller.tenant.clone(),
             weight: caller.weight,
             lane: call_lane.lane,
-            deadline: runner.time(caller.deadline),
+            deadline: runner.time(deadline),
             // the current span where spans are exported, otherwise the caller's
             traceparent: trace::current().map_or_else(|| caller.traceparent.clone(), Arc::from),
             adapter: Arc::clone(&model.adapter),
@@ -254,8 +255,8 @@ impl ScoringService {
             match runner.score(ScoringRequest { id: runner.new_id(), ..request.clone() }).await {
                 Err(RequestError::Refused(AdmissionError::Full { retry_after, .. })) => {
                     let again = Instant::now() + retry_after;
-                    sleep_until(again.min(caller.deadline)).await;
-                    if again >= caller.deadline {
+                    sleep_until(again.min(deadline)).await;
+                    if again >= deadline {
                         return Err(Problem::deadline());
                     }
                 }

@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch::TenantId;
 use runtime::axum::http::HeaderMap;
 use runtime::server::REQUEST_ID;
 use runtime::trace::{self, STAGE};
@@ -11,7 +12,6 @@ use tokio::time::Instant;
 use tracing::Span;
 
 use super::ScoringService;
-use crate::core::TenantId;
 use crate::problem::Problem;
 use crate::tenants::{Account, Proven};
 
@@ -26,6 +26,8 @@ pub(crate) struct Caller {
     /// Time until the client stops waiting, if it set a timeout.
     pub(crate) timeout: Option<Duration>,
     pub(crate) deadline: Instant,
+    /// Time until which the caller waits for room within the limits of its key, if it waits at all.
+    pub(crate) limits_deadline: Instant,
     /// The id of the request.
     pub(crate) request: Arc<str>,
     /// The trace context; empty if there is none.
@@ -71,6 +73,7 @@ impl Caller {
         trace::set_parent(&span, traceparent);
         let received = Instant::now();
         let patience = timeout.map_or(default, |timeout| timeout - MARGIN.min(timeout / PART));
+        let deadline = received + patience.min(MAX_TIMEOUT);
         let Account { tenant, weight, key } = account;
         Ok(Self {
             tenant,
@@ -78,7 +81,8 @@ impl Caller {
             key,
             received,
             timeout,
-            deadline: received + patience.min(MAX_TIMEOUT),
+            deadline,
+            limits_deadline: deadline,
             request: request.into(),
             traceparent: traceparent.into(),
             span,
@@ -86,12 +90,20 @@ impl Caller {
     }
 
     /// Returns the caller of a new item in this caller's stream. The item has the stream's deadline if there is one,
-    /// otherwise the default timeout for itself.
+    /// otherwise the default timeout for itself, which begins when the item is within the limits of its key.
     pub(crate) fn item(&self, default: Duration) -> Self {
         let received = Instant::now();
-        let deadline = if self.timeout.is_some() { self.deadline } else { received + default.min(MAX_TIMEOUT) };
+        let [deadline, limits_deadline] = match self.timeout {
+            Some(_) => [self.deadline; 2],
+            None => [default, MAX_TIMEOUT].map(|timeout| received + timeout.min(MAX_TIMEOUT)),
+        };
         let span = tracing::debug_span!(target: STAGE, parent: &self.span, "item");
-        Self { received, deadline, span, ..self.clone() }
+        Self { received, deadline, limits_deadline, span, ..self.clone() }
+    }
+
+    /// Returns the deadline after a time in which the limits of the key had no room.
+    pub(crate) fn deadline_after(&self, wait: Duration) -> Instant {
+        (self.deadline + wait).min(self.limits_deadline)
     }
 }
 

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use dispatch::{ComputedScore, Item, ScoringFailure, ScoringOutcome, Version};
 use proto::v1::ProblemCode as Code;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use super::kept::{CacheKey, CacheLookup, Promise, ScoreCache};
 use super::{Answer, Caller, Model, Output};
-use crate::core::{ComputedScore, Item, ScoringFailure, ScoringOutcome, Version};
 use crate::problem::Problem;
 use crate::tenants::Cost;
 
@@ -133,7 +133,7 @@ impl Draft {
     /// is added to the work again.
     pub(super) async fn join(&mut self, caller: &Caller, model: &Model, joined: Vec<AwaitedScore>) {
         for AwaitedScore { item, place, score } in joined {
-            match timeout_at(caller.deadline, score).await {
+            match timeout_at(caller.limits_deadline, score).await {
                 Ok(Ok(score)) => self.cached(&place, caller, score),
                 Ok(Err(_)) => {
                     self.left_alone = true;

@@ -7,10 +7,9 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use dispatch::{ComputedScore, TenantId, Version};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::oneshot;
-
-use crate::core::{ComputedScore, TenantId, Version};
 
 /// A cache key: the digest of a tenant, a model and token ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dispatch::{LaneId, Serving, Version};
 use prompt::{Encoder, Normalization, Steps};
 use proto::v1::ProblemCode;
 use schemars::JsonSchema;
@@ -34,7 +35,6 @@ pub(crate) use self::kept::ScoreCache;
 pub(crate) use self::output::Output;
 pub(crate) use self::samples::{Sampler, ServedScore, TrafficSample, TrafficSamples};
 pub(crate) use self::tokenize::Shown;
-use crate::core::{LaneId, Serving, Version};
 use crate::metrics;
 use crate::problem::Problem;
 use crate::runner;

@@ -1,9 +1,9 @@
 //! The kind of output that a caller wants from a model. A model that is served for its features must not answer calls
 //! for scores, because the first feature would be taken for a score.
 
+use dispatch::ComputedScore;
 use proto::v1::ProblemCode;
 
-use crate::core::ComputedScore;
 use crate::problem::Problem;
 
 /// The kind of output of a model.

@@ -6,12 +6,12 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use dispatch::{Item, ScoringOutcome, TenantId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::Caller;
 use super::draft::AnswerPlace;
-use crate::core::{Item, ScoringOutcome, TenantId};
 
 /// The place where a model's calls leave samples while a comparison runs.
 #[derive(Default)]

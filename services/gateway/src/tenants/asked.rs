@@ -1,8 +1,9 @@
 //! The recent demand at this gateway, as a part of a key's rates.
 
+use dispatch::Time;
+
 use super::limiter::{Cost, KeyLimits};
 use super::shares::WHOLE;
-use crate::core::Time;
 
 /// Demand in the current period and in the previous one.
 #[derive(Debug, Clone, Copy, Default)]

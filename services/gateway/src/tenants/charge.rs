@@ -4,8 +4,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use dispatch::Time;
 use proto::v1::ProblemCode as Code;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -16,7 +17,6 @@ use super::moment::Every;
 use super::policy::Key;
 use super::shares::{Planner, Shares};
 use super::stock::{CapacityRequest, Over, Stock, Then};
-use crate::core::Time;
 use crate::metrics;
 use crate::problem::Problem;
 
@@ -53,6 +53,20 @@ pub(super) struct Refused {
     pub(super) limit: Limit,
     pub(super) then: Then,
     pub(super) problem: Problem,
+}
+
+// === impl Refused ===
+
+impl Refused {
+    /// Returns the time until the next attempt, or `None` if the request fails now. Only a request that `waits` stays
+    /// for longer than a moment, and none waits for a spent budget that is renewed much later.
+    pub(super) fn pause(&self, waits: bool) -> Option<Duration> {
+        match self.then {
+            Then::Again(after) => Some(after),
+            Then::Later(after) => (waits && !(self.limit == Limit::Budget && self.problem.is_far())).then_some(after),
+            Then::Never => None,
+        }
+    }
 }
 
 // === impl Meters ===

@@ -10,8 +10,9 @@ use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
 
+use dispatch::Time;
+
 use super::moment::{Every, Moment};
-use crate::core::Time;
 
 /// The limits of a key; `None` is unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

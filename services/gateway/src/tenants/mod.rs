@@ -44,6 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use discovery::Registry;
+use dispatch::{TenantId, Version};
 use proto::v1::{self, ProblemCode as Code};
 use protocol::Fingerprints;
 use runtime::axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -56,7 +57,7 @@ use tokio_util::task::TaskTracker;
 
 use self::audit::{Audit, AuditRecord, ChangeRecord};
 pub(crate) use self::charge::Charge;
-use self::charge::{Meters, Refused};
+use self::charge::Meters;
 pub use self::key::{KeyId, NewKey, SecretDigest};
 pub use self::limiter::Budget;
 use self::limiter::Standing;
@@ -69,10 +70,8 @@ pub use self::policy::{FingerprintStart, KeyFile, KeyPolicy, Replaced, TenantNam
 use self::sharing::Sharing;
 pub use self::source::REGISTRY_KEYS;
 use self::source::{KeyFileSource, Keys};
-use self::stock::Then;
 pub(crate) use self::usage::Accounted;
 use self::usage::Usage;
-use crate::core::{TenantId, Version};
 use crate::gateway::StartError;
 use crate::metrics::{self, Owner};
 use crate::options::{DEFAULT_TENANT, TENANT_KEY, Tenants};
@@ -122,8 +121,6 @@ pub(crate) struct Account {
 
 /// Maximum length of a tenant's name.
 const LONGEST_NAME: usize = 64;
-/// Maximum time that a request waits for a spent budget.
-const LONGEST: Duration = Duration::from_secs(60);
 /// Name for all tenants that are not tracked by their own name.
 const OTHERS: &str = "other";
 
@@ -267,7 +264,7 @@ impl Accounts {
     /// Reserves the cost of a request from the limits of its key.
     ///
     /// With a deadline in `waits`, the request queues for room until then. Without one, it waits only if room is
-    /// expected very soon. No request waits for a spent budget for longer than [`LONGEST`].
+    /// expected very soon.
     pub(crate) async fn reserve(
         &self,
         key: Option<&Proven>,
@@ -285,22 +282,16 @@ impl Accounts {
         let call = self.meters.call(cost);
         loop {
             let Proven { key, .. } = current_policy(keys)?.renew(proven, Moment::now())?;
-            let Refused { limit, then, problem } = match self.meters.reserve(&key, call) {
+            let refused = match self.meters.reserve(&key, call) {
                 Ok(charge) => return Ok(charge),
                 Err(refused) => refused,
             };
-            let is_spent = |after| limit == Limit::Budget && after > LONGEST;
-            let again = match then {
-                Then::Again(after) => Some(after),
-                Then::Later(after) if waits.is_some() && !is_spent(after) => Some(after),
-                Then::Later(_) | Then::Never => None,
-            };
-            let again = again.map(|after| Instant::now() + after);
+            let again = refused.pause(waits.is_some()).map(|pause| Instant::now() + pause);
             match again.filter(|again| waits.is_none_or(|until| *again < until)) {
                 Some(again) => sleep_until(again).await,
                 None => {
-                    metrics::limited(key.tenant.as_str(), limit, true);
-                    return Err(problem);
+                    metrics::limited(key.tenant.as_str(), refused.limit, true);
+                    return Err(refused.problem);
                 }
             }
         }

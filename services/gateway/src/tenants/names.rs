@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use dispatch::TenantId;
 use tokio::time::Instant;
 
 use super::OTHERS;
-use crate::core::TenantId;
 use crate::options::{DEFAULT_TENANT, Tenants};
 
 /// The names in use, with the time of the last request.

@@ -7,6 +7,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use dispatch::TenantId;
 use proto::v1::ProblemCode as Code;
 use protocol::Fingerprints;
 use runtime::axum::http::HeaderMap;
@@ -16,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use super::key::{KeyId, Presented, SecretDigest, credentials};
 use super::limiter::{Budget, KeyLimits};
 use super::moment::Moment;
-use crate::core::TenantId;
 use crate::problem::Problem;
 
 /// A file of keys.

@@ -16,12 +16,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use dispatch::Time;
+
 use super::asked::{RecentDemand, millionths};
 use super::limiter::{Cost, Credit, KeyLimits, Limit, MINUTE, Meter, Now, Short, Standing, nanos};
 use super::line::{RetryQueue, RetrySlot, in_seconds};
 use super::moment::Moment;
 use super::shares::{Moved, Parts, Planner, Pool, Shares, WHOLE};
-use crate::core::Time;
 
 /// This gateway's part of a key's limits, its usage, and the waiting requests.
 #[derive(Debug, Clone)]

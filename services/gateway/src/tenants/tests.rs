@@ -9,6 +9,8 @@ use discovery::{Change, Incarnation, Key as RegistryKey};
 use runtime::config;
 use tokio::time::sleep;
 
+use super::charge::Refused;
+use super::stock::Then;
 use super::*;
 
 /// Returns a file with a key for each tenant, whose id is the tenant's name, and the keys.
@@ -244,4 +246,17 @@ async fn keys_of_the_registry_come_and_go_and_before_it_answers_none_is_good() {
     assert!(is_good());
     write(None).await;
     assert!(!is_good());
+}
+
+#[test]
+fn only_a_budget_that_is_renewed_soon_is_waited_for() {
+    let pause = |limit, minutes: u64, waits| {
+        let after = Duration::from_mins(minutes);
+        let problem = Problem { retry_after: Some(after), ..Problem::new(Code::Limited, "") };
+        Refused { limit, then: Then::Later(after), problem }.pause(waits)
+    };
+    assert_eq!(pause(Limit::Budget, 10, true), Some(Duration::from_mins(10)));
+    assert_eq!(pause(Limit::Budget, 11, true), None);
+    assert_eq!(pause(Limit::Tokens, 11, true), Some(Duration::from_mins(11)));
+    assert_eq!(pause(Limit::Tokens, 1, false), None);
 }

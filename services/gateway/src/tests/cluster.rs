@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use discovery::Memory;
+use dispatch::Routing;
 use prompt::{Encoder, Sources};
 use proto::v1;
 use proto::v1::item::Input;
@@ -19,7 +20,6 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::fake::{DIGEST, FakeReplica, VOCAB};
-use crate::core::Routing;
 use crate::{Gateway, Observer, ServeError, ServedModel, ServiceLimits, ServiceOptions};
 
 pub(super) const LONGEST: usize = 512;

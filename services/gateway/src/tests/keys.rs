@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use proto::v1;
 use proto::v1::reward_service_client::RewardServiceClient;
@@ -21,7 +22,7 @@ use super::cluster::*;
 use super::fake::Conduct;
 use crate::tenants::KeyOptions;
 use crate::tenants::tests::file;
-use crate::{Gateway, ServiceOptions};
+use crate::{Gateway, ServiceLimits, ServiceOptions};
 
 /// Creates options with a key for each of these tenants and its additional terms. Returns the keys as well.
 pub(super) fn keyed(tenants: &[(&str, &str)]) -> (ServiceOptions, Vec<String>, TempDir) {
@@ -202,6 +203,25 @@ async fn what_is_over_a_limit_says_when_to_come_back() {
     // other tenants are not affected, and nothing was computed for refused calls
     assert!(client.score(with_key(of(100), &keys[1])).await.is_ok());
     assert_eq!(fakes[0].pieces(), 2);
+}
+
+#[tokio::test]
+async fn items_of_a_stream_wait_for_their_limits_for_longer_than_an_answer_may_take() {
+    let (options, keys, _folder) = keyed(&[("slow", "tokens_per_minute = 600")]);
+    let limits = ServiceLimits { timeout: Duration::from_millis(400), ..limits() };
+    let (cluster, _fakes) = TestCluster::with(ServiceOptions { limits, ..options }, &["a"]).await;
+    // the last ten tokens take a second
+    let items = [500, 50, 60].into_iter().zip(0..).map(|(length, id)| {
+        let item = Some(ids(&vec![5; length]));
+        v1::ScoreStreamRequest { id, item, options: None }
+    });
+    let asked = with_key(tokio_stream::iter(items.collect::<Vec<_>>()), &keys[0]);
+    let mut answers = cluster.client.clone().score_stream(asked).await.unwrap().into_inner();
+    for _ in 0..3 {
+        let answer = answers.message().await.unwrap().unwrap();
+        let result = &answer.item.unwrap().results[0];
+        assert_eq!(result.status(), v1::Status::Ok, "{}", result.error);
+    }
 }
 
 #[tokio::test]

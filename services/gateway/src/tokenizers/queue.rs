@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use dispatch::{FairQueue, QueueKey};
+
 use super::JobCost;
-use crate::core::{FairQueue, QueueKey};
 use crate::metrics;
 
 /// Queued jobs, and the threads and memory in use.
@@ -119,6 +120,6 @@ impl State {
     }
 
     fn report(&self) {
-        metrics::tokenizers(self.waiting.len(), self.waiting.tokens(), self.memory);
+        metrics::tokenizers(self.waiting.pieces(), self.waiting.tokens(), self.memory);
     }
 }

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use dispatch::{LaneId, TenantId};
+
 use super::*;
-use crate::core::{LaneId, TenantId};
 
 const LONG: Duration = Duration::from_secs(60);
 

@@ -8,6 +8,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch::{AdmissionError, LaneId, ScoringRequest, TenantId};
 use proto::v1::{self, ComparedConversation, ProblemCode as Code};
 use runtime::axum::http::HeaderMap;
 use tokio::sync::watch;
@@ -15,7 +16,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Versions;
 use super::differences::ScoreDifferences;
-use crate::core::{AdmissionError, LaneId, ScoringRequest, TenantId};
 use crate::problem::Problem;
 use crate::runner::RequestError;
 use crate::scoring::{Model, Output, ScoringService, ServedScore, TrafficSample, TrafficSamples};

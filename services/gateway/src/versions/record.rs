@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use dispatch::{ReplicaRole, ReplicaView};
 use proto::shard::v1::{ModelChange, ModelRecord, VersionReplacement, WeightsSource};
 use proto::v1::{self, VersionAction};
 
 use super::replacing;
-use crate::core::{ReplicaRole, ReplicaView};
 
 /// What a gateway knows of the versions that replicas hold.
 #[derive(Debug, Clone, Default)]

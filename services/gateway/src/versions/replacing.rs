@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use discovery::Event;
+use dispatch::{ReplacementState, ReplacementStep};
 use proto::Message as _;
 use proto::shard::v1::{ModelChange, ModelRecord, VersionReplacement};
 use proto::v1;
@@ -14,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::record::{self, Observed};
 use super::{Versions, key, observe};
-use crate::core::{ReplacementState, ReplacementStep};
 use crate::problem::Problem;
 use crate::scoring::Model;
 use crate::tenants::Moment;

@@ -1,9 +1,9 @@
 //! Tests of the score cache: its memory limit, the served weights, and waiting calls.
 
+use dispatch::ReplicaId;
 use protocol::{Outputs, Stamp};
 
 use super::*;
-use crate::core::ReplicaId;
 
 fn name(number: u32) -> CacheKey {
     CacheKey::new(&TenantId::new("lab"), "m", &[number])

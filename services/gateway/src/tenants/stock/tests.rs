@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use dispatch::Time;
 use proptest::prelude::*;
 
 use super::super::moment::Every;
 use super::*;
-use crate::core::Time;
 
 /// The registry's entry of one key, with its revision, and the live gateways.
 #[derive(Default)]

@@ -1,9 +1,9 @@
 //! Tests the JSON of a score.
 
+use dispatch::{ComputedScore, ReplicaId};
 use protocol::{Outputs, Stamp};
 
 use super::*;
-use crate::core::{ComputedScore, ReplicaId};
 
 #[test]
 fn a_score_has_its_digits_and_not_those_of_a_double() {

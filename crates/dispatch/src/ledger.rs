@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use protocol::{PieceId, Tag, Tail};
 
-use crate::core::admission::Size;
-use crate::core::request::{PieceRange, prompt_hash};
-use crate::core::routing::PieceNeeds;
-use crate::core::{
+use crate::admission::Size;
+use crate::request::{PieceRange, prompt_hash};
+use crate::routing::PieceNeeds;
+use crate::{
     ComputedScore, QueueKey, ReplicaId, RequestId, ScoringFailure, ScoringOutcome, ScoringRequest, Time, Version,
 };
 

@@ -33,8 +33,7 @@ mod time;
 pub use self::admission::{AdmissionError, QueueLimits, Scope};
 pub use self::event::{ComputedScore, CoreAction, Event, ScoringFailure, ScoringOutcome};
 pub use self::gateway::{Core, CoreStats, Settings, TenantBacklog};
-pub(crate) use self::queue::FairQueue;
-pub use self::queue::QueueKey;
+pub use self::queue::{FairQueue, QueueKey};
 pub use self::replacement::{ReplacementState, ReplacementStep};
 pub use self::replica::{
     LinkId, NoLink, RankHolder, RankPhase, RankView, Record, RegistryChange, ReplicaId, ReplicaRole, ReplicaView,

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 
-use gateway::core::{LinkId, QueueLimits, Record, RegistryChange, Time, Version, Welcome};
+use dispatch::{LinkId, QueueLimits, Record, RegistryChange, Time, Version, Welcome};
 use protocol::{Demand, Piece, ReplicaAnswer, Tag};
 use shard::plan::Change;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use runtime::fairness::shortfall;
 
-use crate::core::{TenantId, Time};
+use crate::{TenantId, Time};
 
 /// Maximum amount of work held at a time. Work is held from admission until it is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::*;
 use protocol::{Fingerprints, Outputs, Partials, RankStep, Stamp, Tag, Tail, Versions};
 
-use crate::core::{
+use crate::{
     Item, LaneId, LinkId, RankHolder, RankPhase, Record, RegistryChange, Scope, ScoringOutcome, Version, Welcome,
 };
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use protocol::{SHORTEST_SHARE, Tail, shared_prefix};
 
-use crate::core::admission::AdmissionError;
-use crate::core::{QueueKey, Time};
+use crate::admission::AdmissionError;
+use crate::{QueueKey, Time};
 
 /// The tenant that a request is charged to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -112,14 +112,14 @@ impl Item {
     }
 
     /// Returns an item with only the conversations at these indexes.
-    pub(crate) fn only(&self, numbers: &[usize]) -> Self {
+    pub fn only(&self, numbers: &[usize]) -> Self {
         let chosen = numbers.iter().filter_map(|number| self.tails.get(*number).cloned());
         let tails = (0..).zip(chosen).map(|(conversation, tail)| Tail { conversation, ..tail }).collect();
         Self { prefix: Arc::clone(&self.prefix), tails }
     }
 
     /// Returns the number of tokens of each conversation.
-    pub(crate) fn lengths(&self) -> impl Iterator<Item = u64> {
+    pub fn lengths(&self) -> impl Iterator<Item = u64> {
         self.tails.iter().map(|tail| (self.prefix.len() + tail.ids.len()) as u64)
     }
 

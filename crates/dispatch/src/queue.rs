@@ -14,7 +14,7 @@ use std::num::NonZeroU32;
 
 use protocol::{RequestOrder, RequestPosition, Size};
 
-use crate::core::{LaneId, TenantId};
+use crate::{LaneId, TenantId};
 
 /// Virtual time per token at weight 1.
 const SCALE: u64 = 1 << 16;
@@ -32,7 +32,7 @@ pub struct QueueKey {
 
 /// The queued pieces by tenant. All operations take logarithmic time. `I` identifies a piece; later pieces have larger ids.
 #[derive(Debug)]
-pub(crate) struct FairQueue<I> {
+pub struct FairQueue<I> {
     /// Tokens per turn. A call with at most this many tokens is small.
     turn: u64,
     tenants: HashMap<TenantId, Tenant<I>>,
@@ -93,7 +93,7 @@ struct QueuedPiece<I> {
 
 impl<I: Copy + Ord> FairQueue<I> {
     /// Creates an empty queue with `turn` tokens per turn.
-    pub(crate) fn new(turn: u64) -> Self {
+    pub fn new(turn: u64) -> Self {
         let (tenants, waiting, ahead) = Default::default();
         Self { turn, tenants, waiting, ahead, clock: 0, tokens: 0, pieces: 0 }
     }
@@ -104,12 +104,12 @@ impl<I: Copy + Ord> FairQueue<I> {
     }
 
     /// Returns the number of waiting tokens.
-    pub(crate) fn tokens(&self) -> u64 {
+    pub fn tokens(&self) -> u64 {
         self.tokens
     }
 
     /// Returns the number of waiting pieces.
-    pub(crate) fn len(&self) -> usize {
+    pub fn pieces(&self) -> usize {
         self.pieces
     }
 
@@ -124,7 +124,7 @@ impl<I: Copy + Ord> FairQueue<I> {
     }
 
     /// Appends the pieces of a call, with their tokens, to their lane. Pieces must be pushed in the order of their ids.
-    pub(crate) fn push(&mut self, call: &[(I, u64)], share: &QueueKey) {
+    pub fn push(&mut self, call: &[(I, u64)], share: &QueueKey) {
         let size = Size::of(call.iter().map(|(_, tokens)| tokens).sum(), self.turn);
         self.change(share, |tenant| tenant.push((size, share.lane), call));
     }
@@ -135,7 +135,7 @@ impl<I: Copy + Ord> FairQueue<I> {
     }
 
     /// Removes a piece, wherever it waits.
-    pub(crate) fn remove(&mut self, piece: I, share: &QueueKey) {
+    pub fn remove(&mut self, piece: I, share: &QueueKey) {
         if self.tenants.contains_key(&share.tenant) {
             self.change(share, |tenant| tenant.remove(share.lane, piece));
         }
@@ -148,13 +148,13 @@ impl<I: Copy + Ord> FairQueue<I> {
     }
 
     /// Returns the next piece.
-    pub(crate) fn first(&self) -> Option<I> {
+    pub fn first(&self) -> Option<I> {
         let (_, id) = self.waiting.first()?;
         self.tenants.get(id)?.first()
     }
 
     /// Removes and returns the next piece.
-    pub(crate) fn pop(&mut self) -> Option<I> {
+    pub fn pop(&mut self) -> Option<I> {
         let (_, id) = self.waiting.first()?.clone();
         self.pop_of(&id)
     }

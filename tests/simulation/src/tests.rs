@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use gateway::core::{AdmissionError, QueueLimits};
+use dispatch::{AdmissionError, QueueLimits};
 
 use super::clients::{Conversations, group, words};
 use super::load::{SimulatedLoad, Tenants};

@@ -3,7 +3,7 @@
 use protocol::{Fingerprints, Versions};
 
 use super::*;
-use crate::core::why_none;
+use crate::why_none;
 
 fn at(millis: u64) -> Time {
     Time::new(Duration::from_millis(millis))

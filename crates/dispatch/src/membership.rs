@@ -12,9 +12,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::core::election::elect;
-use crate::core::replica::Announcement;
-use crate::core::{
+use crate::election::elect;
+use crate::replica::Announcement;
+use crate::{
     CoreAction, LinkId, NoLink, RankHolder, RankPhase, RankView, Record, RegistryChange, ReplicaId, ReplicaRole,
     ReplicaView, Serving, Terms, Time, Version, Welcome,
 };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use gateway::core::QueueLimits;
+use dispatch::QueueLimits;
 use shard::leader::LeaderStats;
 
 use super::clients::{Conversations, group, words};
@@ -11,21 +11,24 @@ use super::world::{Micros, SECOND, Simulation, SimulationEvent, SimulationShape}
 
 /// The parameters of a load test.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SimulatedLoad {
-    pub(crate) gateways: usize,
-    pub(crate) replicas: usize,
+pub struct SimulatedLoad {
+    /// Number of gateways.
+    pub gateways: usize,
+    /// Number of replicas.
+    pub replicas: usize,
     /// Duration in simulated seconds.
-    pub(crate) seconds: u64,
+    pub seconds: u64,
     /// Requested tokens, as a share of the replicas' capacity.
-    pub(crate) share: f64,
-    pub(crate) tenants: Tenants,
+    pub share: f64,
+    /// The tenants that share the load.
+    pub tenants: Tenants,
     /// Milliseconds between two faults; 0 for no faults.
-    pub(crate) faults: u64,
+    pub faults: u64,
 }
 
 /// The distribution of tenants over gateways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tenants {
+pub enum Tenants {
     /// Several tenants, each through all gateways.
     Spread,
     /// Two tenants with the same weight and half of the load each: one through a single gateway, one through all.
@@ -34,26 +37,31 @@ pub(crate) enum Tenants {
 
 /// The results of a load test.
 #[derive(Debug)]
-#[allow(dead_code, reason = "the bench prints what the tests do not hold to a bound")]
-pub(crate) struct LoadReport {
-    /// Shares of the replicas' time: computing, and idle while a gateway held work.
-    pub(crate) busy: f64,
-    pub(crate) idle: f64,
+pub struct LoadReport {
+    /// The share of the replicas' time in which they computed.
+    pub busy: f64,
+    /// The share of the replicas' time in which they were idle while a gateway held work.
+    pub idle: f64,
     /// The mean fill level of steps.
-    pub(crate) fill: f64,
-    /// Latencies of conversations, in full steps: the median and the 99th percentile.
-    pub(crate) median: f64,
-    pub(crate) slowest_hundredth: f64,
+    pub fill: f64,
+    /// The median latency of conversations, in full steps.
+    pub median: f64,
+    /// The 99th percentile of latencies, in full steps.
+    pub slowest_hundredth: f64,
     /// Sent tokens by tenant.
-    pub(crate) sent: BTreeMap<&'static str, u64>,
-    /// Numbers of answered and of scored conversations, of refused requests, and of requests without a response.
-    pub(crate) answers: u64,
-    pub(crate) scores: u64,
-    pub(crate) refusals: u64,
-    pub(crate) lost: usize,
-    /// Events that the gateways' cores have handled, and how many a core handles in a second.
-    pub(crate) events: u64,
-    pub(crate) events_per_second: f64,
+    pub sent: BTreeMap<&'static str, u64>,
+    /// Number of answered conversations.
+    pub answers: u64,
+    /// Number of scored conversations.
+    pub scores: u64,
+    /// Number of refused requests.
+    pub refusals: u64,
+    /// Number of requests without a response.
+    pub lost: usize,
+    /// Number of events that the gateways' cores have handled.
+    pub events: u64,
+    /// Number of events that a gateway's core handles in a second.
+    pub events_per_second: f64,
 }
 
 /// A tenant that sends requests to a gateway at a constant rate in tokens per second.
@@ -107,7 +115,7 @@ impl SimulatedLoad {
     ///
     /// # Panics
     /// If a response is wrong.
-    pub(crate) fn run(&self, seed: u64) -> LoadReport {
+    pub fn run(&self, seed: u64) -> LoadReport {
         let shape = SimulationShape { gateways: self.gateways, replicas: self.replicas, ..SHAPE };
         let tokens = 40 * (shape.budget * shape.replicas.div_ceil(shape.gateways)) as u64;
         let limits =

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use protocol::{Disagreement, Expected, Partials, PieceId, ReplicaAnswer, Reply, add_up};
 
-use crate::core::admission::{Admission, DrainRate, Size};
-use crate::core::ledger::{Freed, Ledger};
-use crate::core::membership::Membership;
-use crate::core::queue::FairQueue;
-use crate::core::replica::Announcement;
-use crate::core::request::PieceRange;
-use crate::core::routing::Fleet;
-use crate::core::sending::Line;
-use crate::core::{
+use crate::admission::{Admission, DrainRate, Size};
+use crate::ledger::{Freed, Ledger};
+use crate::membership::Membership;
+use crate::queue::FairQueue;
+use crate::replica::Announcement;
+use crate::request::PieceRange;
+use crate::routing::Fleet;
+use crate::sending::Line;
+use crate::{
     AdmissionError, ComputedScore, CoreAction, Event, NoLink, QueueLimits, ReplicaId, ReplicaView, RequestId, Routing,
     ScoringFailure, ScoringRequest, TenantId, Terms, Time, Version,
 };
@@ -124,7 +124,7 @@ impl Core {
         let mut actions = Vec::new();
         self.exclude_pause(now);
         // time spent waiting for credits is busy time: replicas are computing for other gateways
-        let waits = self.queue.len() > 0 && self.fleet.step_tokens().is_some();
+        let waits = self.queue.pieces() > 0 && self.fleet.step_tokens().is_some();
         // work for other versions tells nothing about the one that is served
         self.rate.advance(now, waits || self.fleet.served_tokens() > 0);
         // half a step, so that one piece of a huge request fills a turn
@@ -214,7 +214,7 @@ impl Core {
             conversations,
             tokens,
             waiting_tokens: self.queue.tokens() + self.bound.tokens(),
-            waiting_pieces: self.queue.len() + self.bound.len(),
+            waiting_pieces: self.queue.pieces() + self.bound.pieces(),
             sent_tokens: self.fleet.tokens(),
             credits: self.fleet.balance(),
             tokens_per_second: self.rate.per_second(),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gateway::core::{RankPhase, ReplacementState, ReplacementStep};
+use dispatch::{RankPhase, ReplacementState, ReplacementStep};
 
 use super::gateways::name;
 use super::world::Simulation;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use protocol::{Demand, Disagreement, Fingerprints, Outputs, Piece, ReplicaAnswer, Stamp, Tag};
 
-use crate::core::{
+use crate::{
     AdmissionError, LinkId, NoLink, RankHolder, RegistryChange, ReplicaId, RequestId, ScoringRequest, Serving,
     TenantId, Welcome,
 };
@@ -153,12 +153,12 @@ pub struct ComputedScore {
 
 impl ComputedScore {
     /// Returns the outputs without names: the score, or the features.
-    pub(crate) fn unnamed_outputs(&self) -> Vec<f32> {
+    pub fn unnamed_outputs(&self) -> Vec<f32> {
         self.outputs.iter().take(if self.output_names.is_empty() { usize::MAX } else { 1 }).collect()
     }
 
     /// Returns the outputs besides the score by name, if the model has several.
-    pub(crate) fn named_outputs(&self) -> impl Iterator<Item = (&String, f32)> {
+    pub fn named_outputs(&self) -> impl Iterator<Item = (&String, f32)> {
         self.output_names.iter().zip(self.outputs.iter()).skip(1)
     }
 }

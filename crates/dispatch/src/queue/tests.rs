@@ -16,7 +16,7 @@ fn pop_all(queue: &mut FairQueue<PieceId>) -> Vec<u64> {
 }
 
 fn check_empty(queue: &FairQueue<PieceId>) {
-    assert_eq!((queue.len(), queue.tokens(), queue.first()), (0, 0, None));
+    assert_eq!((queue.pieces(), queue.tokens(), queue.first()), (0, 0, None));
     assert!(queue.tenants.is_empty() && queue.ahead.is_empty() && queue.waiting.is_empty(), "tenants are kept");
 }
 
@@ -142,7 +142,7 @@ fn what_is_taken_out_is_gone() {
     queue.remove(PieceId(1), &a);
     queue.remove(PieceId(1), &share("a", 1, 1));
     queue.remove(PieceId(1), &share("nobody", 1, 1));
-    assert_eq!((queue.len(), queue.tokens()), (2, 200));
+    assert_eq!((queue.pieces(), queue.tokens()), (2, 200));
     assert_eq!(pop_all(&mut queue), [0, 2]);
     check_empty(&queue);
 }
@@ -225,7 +225,7 @@ proptest! {
                 }
                 QueueOperation::PutBack(_) | QueueOperation::Remove(_) => {}
             }
-            prop_assert_eq!(queue.len(), waiting.len());
+            prop_assert_eq!(queue.pieces(), waiting.len());
             prop_assert_eq!(queue.tokens(), waiting.iter().map(|&piece| known[piece as usize].1).sum::<u64>());
             let by_tenant: u64 = queue.by_tenant().map(|(_, backlog)| backlog.tokens).sum();
             prop_assert_eq!(by_tenant, queue.tokens());

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use protocol::{Demand, PieceId};
 
-use crate::core::gateway::Core;
-use crate::core::ledger::{Piece, RequestProgress};
-use crate::core::routing::{PieceNeeds, signed};
-use crate::core::{CoreAction, FairQueue, ReplicaId, ScoringFailure, TenantId, Time, Version};
+use crate::gateway::Core;
+use crate::ledger::{Piece, RequestProgress};
+use crate::routing::{PieceNeeds, signed};
+use crate::{CoreAction, FairQueue, ReplicaId, ScoringFailure, TenantId, Time, Version};
 
 /// One of the two queues of a core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -243,7 +243,7 @@ impl Core {
 
     /// Returns true if pieces wait.
     pub(super) fn waits(&self) -> bool {
-        Line::ALL.iter().any(|line| self.line(*line).len() > 0)
+        Line::ALL.iter().any(|line| self.line(*line).pieces() > 0)
     }
 
     /// Returns the demand of a tenant in one queue; None if nothing waits.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use gateway::core::{
+use dispatch::{
     Core, CoreAction, Event, LinkId, NoLink, RankHolder, RankPhase, Record, RegistryChange, RequestId, Routing,
     Settings, TenantId, Terms, Version,
 };

@@ -12,16 +12,26 @@
 //! | `score` | the function that ranks compute |
 //! | `load` | load tests and their measurements |
 //!
-//! `make test` runs small clusters, and the bench `cluster-sim` large ones.
+//! The tests of this crate run small clusters, and the bench `cluster-sim` large ones.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::print_stdout,
+    reason = "a simulation ends at the first surprise, and says what it was"
+)]
+#![cfg_attr(not(test), allow(dead_code, reason = "only tests replace versions and make scoring fail"))]
 
 mod clients;
 mod faults;
 mod gateways;
-pub(crate) mod load;
+mod load;
 mod replacement;
 mod replicas;
 mod score;
 mod world;
+
+pub use self::load::{LoadReport, SimulatedLoad, Tenants};
 
 #[cfg(test)]
 mod tests;

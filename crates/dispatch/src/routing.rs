@@ -14,12 +14,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use runtime::config::DurationText;
+use runtime::config::{DurationText, Unusable, ensure};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::core::replica::Announcement;
-use crate::core::{ReplicaId, Time, Version};
+use crate::replica::Announcement;
+use crate::{ReplicaId, Time, Version};
 
 /// Rules for choosing replicas and giving them up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -143,6 +143,33 @@ struct Prompts {
 const REPORT_TARGETS: usize = 2;
 /// Maximum number of replicas that are remembered after they failed and left.
 const REMEMBERED: usize = 1024;
+
+// === impl Routing ===
+
+impl Default for Routing {
+    fn default() -> Self {
+        Self {
+            attempts: 4,
+            stalled_after: Duration::from_secs(120),
+            failures: 3,
+            pause: Duration::from_millis(500),
+            longest_pause: Duration::from_secs(30),
+            prompts: 100_000,
+        }
+    }
+}
+
+impl Routing {
+    /// Checks the routing rules.
+    ///
+    /// # Errors
+    /// Returns [`Unusable`] with the name of an invalid setting.
+    pub fn check(&self) -> Result<(), Unusable> {
+        ensure(self.attempts > 0, "routing.attempts", "at least 1")?;
+        ensure(!self.stalled_after.is_zero(), "routing.stalled_after", "more than 0s")?;
+        ensure(self.failures > 0, "routing.failures", "at least 1")
+    }
+}
 
 // === impl Fleet ===
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use gateway::core::{
+use dispatch::{
     AdmissionError, Event, Item, LaneId, RequestId, ScoringFailure, ScoringOutcome, ScoringRequest, TenantId,
 };
 use protocol::{Disagreement, Piece, PieceId, ReplicaAnswer, Tag, Tail};

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::core::Version;
+use crate::Version;
 
 /// Returns the version with the most replicas. Takes the version and the epoch of each serving replica. In a tie, the
 /// version with the oldest epoch wins: in an upgrade that is the one that was served before.

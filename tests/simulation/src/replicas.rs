@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gateway::core::{RankPhase, ReplicaId, Version, Welcome};
+use dispatch::{RankPhase, ReplicaId, Version, Welcome};
 use model::Packer;
 use protocol::{Fingerprints, Partials, Piece, RankStep, Stamp, Tag};
 use shard::leader::{ComputeStep, Ending, Leader, LeaderAction, LeaderEvent, Settings};

@@ -4,6 +4,7 @@
 //! These tests do not cover nvcc's output for the kernels, cuBLASLt's own sums, NCCL between machines, and speed.
 
 mod fake;
+mod nccl;
 mod timeline;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -164,7 +165,7 @@ fn worker_on_gpu(rank: usize) -> WorkerOptions {
 
 #[test]
 fn workers_on_gpus_meet_by_the_id_in_the_leaders_welcome_and_by_no_port_of_ours() {
-    Machine::with(2).run("gpu::workers_on_gpus_meet_by_the_id_in_the_leaders_welcome_and_by_no_port_of_ours", || {
+    Machine::with(2).run(|| {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(async {
             let registry = Registry::memory();
@@ -189,7 +190,7 @@ fn workers_on_gpus_meet_by_the_id_in_the_leaders_welcome_and_by_no_port_of_ours(
 
 #[test]
 fn scores_in_f32_are_hugging_faces() {
-    Machine::with(4).run("gpu::scores_in_f32_are_hugging_faces", || {
+    Machine::with(4).run(|| {
         the_bits_are_those_of_the_host(Dtype::F32, |name, scores| {
             for (row, score) in expected(name).iter().zip(scores) {
                 let reference = row["score"].as_f64().unwrap();
@@ -202,14 +203,14 @@ fn scores_in_f32_are_hugging_faces() {
 
 #[test]
 fn scores_in_bf16_are_those_of_the_host_played_gpu() {
-    Machine::with(4).run("gpu::scores_in_bf16_are_those_of_the_host_played_gpu", || {
+    Machine::with(4).run(|| {
         the_bits_are_those_of_the_host(Dtype::Bf16, |_, _| {});
     });
 }
 
 #[test]
 fn adapters_share_the_steps_of_two_gpus() {
-    Machine::with(2).run("gpu::adapters_share_the_steps_of_two_gpus", || {
+    Machine::with(2).run(|| {
         let gpus = |dtype| [0, 1].map(|gpu| compute(Device::Cuda(gpu), dtype));
         assert!(compare_mixed("llama-rslora", 2, &gpus(Dtype::F32)) < 2e-5);
         // rounding to bf16 changes merged weights more than separate ones: only the bits are compared
@@ -221,8 +222,7 @@ fn adapters_share_the_steps_of_two_gpus() {
 /// rows, one of them only for rows in the middle.
 #[test]
 fn no_algorithm_is_taken_whose_bits_depend_on_the_rows() {
-    let test = "gpu::no_algorithm_is_taken_whose_bits_depend_on_the_rows";
-    Machine::with(1).set(ALGORITHMS, 7).run(test, || {
+    Machine::with(1).set(ALGORITHMS, 7).run(|| {
         let said = refusal("qwen3", Arc::new(Solo));
         assert!(said.contains("none of cuBLASLt's 4 algorithms for weights ["), "{said}");
         assert!(said.contains("] in bf16 gives a row the same bits whatever the number of rows ("), "{said}");
@@ -236,8 +236,7 @@ fn no_algorithm_is_taken_whose_bits_depend_on_the_rows() {
 /// suitable for small steps. The heuristic fails for a full step.
 #[test]
 fn rows_are_multiplied_in_whole_tiles_and_a_heuristic_may_fail() {
-    let test = "gpu::rows_are_multiplied_in_whole_tiles_and_a_heuristic_may_fail";
-    Machine::with(1).set(ALGORITHMS, ALL_ALGORITHMS - 1).run(test, || {
+    Machine::with(1).set(ALGORITHMS, ALL_ALGORITHMS - 1).run(|| {
         fault("cublasLtMatmulAlgoGetHeuristic 1 15"); // status: not supported
         let step = replica::step(&sequences("qwen3", 2));
         let scores = |device| {
@@ -250,8 +249,7 @@ fn rows_are_multiplied_in_whole_tiles_and_a_heuristic_may_fail() {
 
 #[test]
 fn a_library_of_another_version_is_refused() {
-    let test = "gpu::a_library_of_another_version_is_refused";
-    Machine::with(1).set("FAKE_CUBLASLT_VERSION", 120_903).run(test, || {
+    Machine::with(1).set("FAKE_CUBLASLT_VERSION", 120_903).run(|| {
         let said = refusal("qwen3", Arc::new(Solo));
         assert_eq!(said, "libcublasLt.so.13 reports version 120903 instead of 13: reinstall cuBLAS 13");
     });
@@ -260,16 +258,14 @@ fn a_library_of_another_version_is_refused() {
 /// A library without a version in its name, as in development packages, is never loaded.
 #[test]
 fn the_library_of_the_right_version_is_taken_whatever_others_there_are() {
-    let test = "gpu::the_library_of_the_right_version_is_taken_whatever_others_there_are";
-    Machine::with(1).with_junk("libcublasLt.so").run(test, || {
+    Machine::with(1).with_junk("libcublasLt.so").run(|| {
         rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
     });
 }
 
 #[test]
 fn numerics_tell_apart_what_matmuls_add() {
-    let test = "gpu::numerics_tell_apart_what_matmuls_add";
-    Machine::with(1).run(test, || {
+    Machine::with(1).run(|| {
         let config = replica::config("qwen3");
         let line = |dtype| model::numerics(&config, &compute(Device::Cuda(0), dtype), 1).unwrap();
         let bf16 = line(Dtype::Bf16);
@@ -281,25 +277,22 @@ fn numerics_tell_apart_what_matmuls_add() {
 
 #[test]
 fn a_missing_library_is_named_before_anything_is_loaded() {
-    let test = "gpu::a_missing_library_is_named_before_anything_is_loaded";
     for (library, ranks, said) in [
         ("libcuda.so.1", 1, "no NVIDIA driver: libcuda.so.1 is not found"),
         ("libcublasLt.so.13", 1, "libcublasLt.so.13 is not found: install CUDA 13's cuBLAS"),
         ("libnccl.so.2", 2, "NCCL cannot be loaded: "),
     ] {
-        Machine::with(1).without(library).set("TEST_SAID", said).set("TEST_RANKS", ranks).run(test, || {
+        Machine::with(1).without(library).set("TEST_SAID", said).set("TEST_RANKS", ranks).run(|| {
             let ranks: usize = fake::told("TEST_RANKS").parse().unwrap();
             let said = refusal("qwen3", Arc::new(Seat::new(0, ranks)));
             assert!(said.starts_with(&fake::told("TEST_SAID")), "{said}");
         });
     }
-    // one rank needs no NCCL
-    Machine::with(1).without("libnccl.so.2").run("gpu::a_gpu_computes_without_nccl", || {});
 }
 
 #[test]
 fn a_gpu_computes_without_nccl() {
-    Machine::with(1).run("gpu::a_gpu_computes_without_nccl", || {
+    Machine::with(1).without("libnccl.so.2").run(|| {
         let model = rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
         model.forward(&replica::step(&sequences("qwen3", 2))).unwrap();
     });
@@ -307,12 +300,11 @@ fn a_gpu_computes_without_nccl() {
 
 #[test]
 fn gpus_that_are_not_there_or_too_old_are_refused() {
-    let test = "gpu::gpus_that_are_not_there_or_too_old_are_refused";
     for (gpus, capability, said) in [
         (0, 9, "there is no GPU 0: this machine has 0"),
         (1, 7, "GPU 0 has compute capability 7.0: 8.0 (Ampere) or newer is needed"),
     ] {
-        Machine::with(gpus).set("FAKE_CUDA_CAPABILITY", capability).set("TEST_SAID", said).run(test, || {
+        Machine::with(gpus).set("FAKE_CUDA_CAPABILITY", capability).set("TEST_SAID", said).run(|| {
             assert_eq!(refusal("qwen3", Arc::new(Solo)), fake::told("TEST_SAID"));
         });
     }
@@ -320,14 +312,13 @@ fn gpus_that_are_not_there_or_too_old_are_refused() {
 
 #[test]
 fn too_little_memory_is_an_error_of_loading() {
-    let test = "gpu::too_little_memory_is_an_error_of_loading";
     for (memory, said) in [
         // not even for cuBLASLt
         (16 << 20, "GPU 0 has 0.02 of 0.02 GiB free, 0.03 GiB more are needed"),
         // the planned memory does not fit; nothing is allocated
         (280 << 20, "this rank needs 0.3 GiB of the GPU's memory, 0.2 GiB are free: weights 0.0 GiB in bf16"),
     ] {
-        Machine::with(1).set("FAKE_CUDA_MEMORY", memory).set("TEST_SAID", said).run(test, || {
+        Machine::with(1).set("FAKE_CUDA_MEMORY", memory).set("TEST_SAID", said).run(|| {
             let found = refusal("gemma2-v4", Arc::new(Solo));
             assert!(found.starts_with(&fake::told("TEST_SAID")), "{found}");
         });
@@ -337,7 +328,7 @@ fn too_little_memory_is_an_error_of_loading() {
 /// Tests that each failed allocation is an error and leaves nothing allocated.
 #[test]
 fn any_allocation_of_loading_may_fail() {
-    Machine::with(1).run("gpu::any_allocation_of_loading_may_fail", || {
+    Machine::with(1).run(|| {
         for function in ["cuMemAlloc_v2", "cuMemHostAlloc"] {
             for nth in (1..).step_by(5) {
                 fault(&format!("{function} {nth} {OUT_OF_MEMORY}"));
@@ -355,7 +346,7 @@ fn any_allocation_of_loading_may_fail() {
 
 #[test]
 fn a_step_allocates_nothing() {
-    Machine::with(2).run("gpu::a_step_allocates_nothing", || {
+    Machine::with(2).run(|| {
         let pair = RankPair::load("gemma2-v4", [0, 1]);
         // a full step with sequences as short as possible
         let small = Compute { step_tokens: 256, ..compute(Device::Cuda(0), Dtype::Bf16) };
@@ -373,9 +364,8 @@ fn a_step_allocates_nothing() {
 /// Small steps are not split. Their bits are equal to those of a large step.
 #[test]
 fn ranks_add_up_one_part_of_a_large_step_while_they_compute_the_other() {
-    let test = "gpu::ranks_add_up_one_part_of_a_large_step_while_they_compute_the_other";
     let folder = tempfile::tempdir().unwrap();
-    Machine::with(2).set(TIMELINE, folder.path().join("timeline").display()).run(test, || {
+    Machine::with(2).set(TIMELINE, folder.path().join("timeline").display()).run(|| {
         let tokens = |seed: u32| (0..64).map(|i| 3 + (i * i + 31 * seed) % 700).collect::<Arc<[u32]>>();
         let all: Vec<_> = (0..70).map(tokens).collect();
         let gpus = (0..2).map(|gpu| compute(Device::Cuda(gpu), Dtype::Bf16)).collect();
@@ -393,7 +383,7 @@ fn ranks_add_up_one_part_of_a_large_step_while_they_compute_the_other() {
 
 #[test]
 fn a_rank_that_waits_for_another_is_freed() {
-    Machine::with(2).run("gpu::a_rank_that_waits_for_another_is_freed", || {
+    Machine::with(2).run(|| {
         for gpus in [[0, 1], [0, 0]] {
             let pair = RankPair::load("llama-sharded", gpus);
             let first = pair.good_step();
@@ -419,7 +409,7 @@ fn a_rank_that_waits_for_another_is_freed() {
 /// NCCL is read from disk and inspects every GPU, so it may take longer than all other steps of forming an epoch.
 #[test]
 fn ranks_that_form_slowly_are_waited_for() {
-    Machine::with(2).set("FAKE_NCCL_FORMING", 1500).run("gpu::ranks_that_form_slowly_are_waited_for", || {
+    Machine::with(2).set("FAKE_NCCL_FORMING", 1500).run(|| {
         let hasty = |rank| {
             let mut options = worker_on_gpu(rank);
             options.patience.forming = Duration::from_millis(700);
@@ -434,8 +424,7 @@ fn ranks_that_form_slowly_are_waited_for() {
 
 #[test]
 fn ranks_that_never_form_are_free_when_their_epoch_ends() {
-    let test = "gpu::ranks_that_never_form_are_free_when_their_epoch_ends";
-    Machine::with(2).set("FAKE_NCCL_FORMING", 1_000_000).run(test, || {
+    Machine::with(2).set("FAKE_NCCL_FORMING", 1_000_000).run(|| {
         let pair = RankPair::load("qwen3", [0, 1]);
         std::thread::scope(|scope| {
             let step = scope.spawn(|| pair.step(&[0, 1]));
@@ -454,7 +443,7 @@ fn ranks_that_never_form_are_free_when_their_epoch_ends() {
 /// Tests that only the current step fails, and that the next epoch computes the same bits as the first.
 #[test]
 fn an_error_of_a_library_is_one_of_its_step() {
-    Machine::with(2).run("gpu::an_error_of_a_library_is_one_of_its_step", || {
+    Machine::with(2).run(|| {
         let pair = RankPair::load("qwen3", [0, 1]);
         let first = pair.good_step();
         for what in [
@@ -489,8 +478,7 @@ fn an_error_of_a_library_is_one_of_its_step() {
 /// A kernel that fails destroys the GPU's context. The process can only report it and exit.
 #[test]
 fn a_kernel_that_fails_is_an_error_of_every_step_after() {
-    let test = "gpu::a_kernel_that_fails_is_an_error_of_every_step_after";
-    Machine::with(1).excuse("left: ").run(test, || {
+    Machine::with(1).excuse("left: ").run(|| {
         let model = rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
         let batch = replica::step(&sequences("qwen3", 2));
         model.forward(&batch).unwrap();
@@ -505,8 +493,7 @@ fn a_kernel_that_fails_is_an_error_of_every_step_after() {
 /// The error of a kernel is returned by all later calls, also by those that free objects.
 #[test]
 fn an_unknown_error_of_the_driver_is_reported_by_its_number() {
-    let test = "gpu::an_unknown_error_of_the_driver_is_reported_by_its_number";
-    Machine::with(1).excuse("left: ").run(test, || {
+    Machine::with(1).excuse("left: ").run(|| {
         for function in ["cuStreamCreateWithPriority", "cuEventCreate", "cuMemHostAlloc", "cuModuleLoadData"] {
             fault(&format!("{function} 1 {UNKNOWN}"));
             let said = refusal("qwen3", Arc::new(Solo));

@@ -128,11 +128,11 @@ const UNSAFE_IS_FOR: &[&str] = &[
     "crates/model/src/device/host.rs",
     "crates/model/src/ops/f16.rs",
     "crates/model/src/ops/prefetch.rs",
+    "tests/src/gpu/nccl.rs",
 ];
 
 /// Tests about time, fakes that are slow on purpose, and functions that wait for a condition.
 const SLEEP_IS_FOR: &[&str] = &[
-    "crates/collective/src/nccl/tests.rs",
     "crates/collective/src/tcp/tests.rs",
     "crates/collective/src/tests.rs",
     "crates/discovery/src/tests.rs",
@@ -168,6 +168,7 @@ const SLEEP_IS_FOR: &[&str] = &[
     "tests/src/cluster/secured.rs",
     "tests/src/cluster/tenants.rs",
     "tests/src/gpu.rs",
+    "tests/src/gpu/nccl.rs",
     "tests/src/memory.rs",
     "tests/src/stream.rs",
     "tests/src/up.rs",

@@ -1,8 +1,6 @@
 //! A rank's place in a replaceable collective. When ranks have left, a new collective is formed and the rank keeps its
 //! weights.
 
-#[cfg(feature = "cuda")]
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 #[cfg(feature = "cuda")]
@@ -64,18 +62,6 @@ impl Seat {
     }
 }
 
-#[cfg(feature = "cuda")]
-impl Seat {
-    /// Returns the communicator of the current collective. `form` creates it at the first call.
-    pub(crate) fn communicator(
-        &self,
-        form: impl FnOnce(&dyn Collective, &AtomicBool) -> Result<Nccl, Error>,
-    ) -> Result<Arc<Nccl>, Error> {
-        let seated = self.current()?;
-        seated.nccl.get_or_form(self.rank, |cancelled| form(&*seated.collective, cancelled))
-    }
-}
-
 // === impl SeatedCollective ===
 
 impl SeatedCollective {
@@ -124,6 +110,7 @@ impl Collective for Seat {
 
     #[cfg(feature = "cuda")]
     fn nccl(&self, stream: &Arc<CudaStream>) -> Result<Arc<Nccl>, Error> {
-        self.communicator(|collective, cancelled| Nccl::form_unless(collective, stream, CONNECT_TIMEOUT, cancelled))
+        let SeatedCollective { collective, nccl } = &*self.current()?;
+        nccl.get_or_form(self.rank, |cancelled| Nccl::form_unless(&**collective, stream, CONNECT_TIMEOUT, cancelled))
     }
 }

@@ -39,7 +39,7 @@ impl Ticket {
     /// in this process waits for the ranks, forever if one is missing.
     ///
     /// # Errors
-    /// Those of [`installed_version`](Self::version_here), and errors of NCCL.
+    /// Those of [`Self::installed_version`], and errors of NCCL.
     pub fn issue() -> Result<Self, Error> {
         #[cfg(feature = "cuda")]
         return crate::nccl::issue();

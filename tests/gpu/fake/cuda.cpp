@@ -1,5 +1,6 @@
-// A fake libcuda.so.1 for machines without a GPU, with the driver's functions that Assay uses. Kernels run on the CPU (crates/model/kernels/host.cpp), and each stream has its own thread. Invalid calls are
-// refused as by the driver. An inaccessible page follows each allocation.
+// A fake libcuda.so.1 for machines without a GPU, with the driver's functions that Assay uses. Kernels run on the CPU
+// (crates/model/kernels/host.cpp), and each stream has its own thread. Invalid calls are refused as by the driver. An
+// inaccessible page follows each allocation.
 //
 // Environment variables for tests:
 //   FAKE_CUDA_DEVICES  number of GPUs (1)
@@ -165,7 +166,8 @@ struct Memory {
 };
 
 // An injected fault. The file contains "FUNCTION N CODE": the Nth call from now on returns the code. With "late" behind
-// it, a kernel launch succeeds and the GPU fails with the code. A new file replaces the last fault.
+// it, a kernel launch succeeds and the GPU fails with the code. With "gpu1" behind it, only the calls of threads that
+// use GPU 1 count. A new file replaces the last fault.
 struct Faults {
     std::mutex lock;
     std::string function, when;
@@ -180,7 +182,8 @@ struct Faults {
             std::ifstream(path) >> function >> calls >> code >> when;
             unlink(path);
         }
-        if (calls == 0 || function != called || late != (when == "late") || --calls > 0) return 0;
+        const bool elsewhere = when.rfind("gpu", 0) == 0 && when != "gpu" + std::to_string(fake::device());
+        if (calls == 0 || function != called || late != (when == "late") || elsewhere || --calls > 0) return 0;
         function.clear(), when.clear();
         return code;
     }

@@ -1,12 +1,17 @@
 // A fake libnccl.so.2 for machines without a GPU. All ranks are in one process. Calls do not block. A communicator is
-// in progress until all ranks have joined, and for a moment after its first operation; using it then is an error. As
-// with NCCL, the operation is enqueued in the stream only at the end of that time. A program that continues earlier
-// gets the wrong order.
+// in progress until all ranks have joined, and from its first operation until the peers of that operation have begun
+// one too; using it then is an error. As with NCCL, the operation is enqueued in the stream only at the end of that
+// time. A program that continues earlier gets the wrong order.
 //
 // Environment variables for tests:
 //   FAKE_NCCL_FORMING  milliseconds to form a communicator after all ranks have joined (0)
+//   FAKE_NCCL_LOG      a file with a line for each id and communicator: "id", "init", "destroy" or "abort"
+//
+// Besides functions, a fault can name "version", whose code is reported as the version, and "join", which keeps a rank
+// from reaching the others.
 #include "fake.h"
 
+#include <algorithm>
 #include <atomic>
 #include <chrono>
 #include <condition_variable>
@@ -14,6 +19,7 @@
 #include <cstdlib>
 #include <cstring>
 #include <deque>
+#include <fstream>
 #include <set>
 #include <thread>
 #include <vector>
@@ -51,7 +57,7 @@ struct World {
     const int size;
     std::mutex lock;
     std::condition_variable changed;
-    std::set<int> here;
+    std::set<int> here, connecting;  // ranks that have joined, and that have begun an operation
     Clock::time_point last;  // the time at which the last rank joined
     std::map<std::pair<int, int>, std::deque<Message>> sent;  // by sender and receiver
 };
@@ -89,6 +95,11 @@ int refuse(const char* function, int code, const std::string& why) {
 std::chrono::milliseconds forming() {
     const char* text = getenv("FAKE_NCCL_FORMING");
     return std::chrono::milliseconds(text ? atoi(text) : 0);
+}
+
+void log(const char* event) {
+    static const char* path = getenv("FAKE_NCCL_LOG");
+    if (path) std::ofstream(path, std::ios::app) << std::string(event) + "\n";
 }
 
 size_t size_of(int type) { return type == FLOAT32 ? 4 : 2; }
@@ -156,12 +167,20 @@ int run(const std::vector<Part>& parts) {
     return 0;
 }
 
+// Returns true if all ranks that an operation needs have begun one.
+bool peers_are_connecting(const World& world, const std::vector<Part>& parts) {
+    return std::all_of(parts.begin(), parts.end(), [&](const Part& part) {
+        const bool all = static_cast<int>(world.connecting.size()) == world.size;
+        return part.what == Part::GATHER ? all : world.connecting.count(part.peer) > 0;
+    });
+}
+
 // Enqueues an operation in the stream. For the first one, another thread establishes the connections before that.
 int issue(std::vector<Part> parts) {
     const auto comm = parts.front().comm;
     void* stream = parts.front().stream;
     comm->waiting++;
-    auto work = [parts = std::move(parts)] { return run(parts); };
+    auto work = [parts] { return run(parts); };
     if (comm->connected) return fake::enqueue(stream, "ranks", work) == 0 ? SUCCESS : INTERNAL_ERROR;
     comm->connected = true;
     comm->state = IN_PROGRESS;
@@ -170,6 +189,11 @@ int issue(std::vector<Part> parts) {
     std::thread([=] {
         std::this_thread::sleep_for(CONNECTING);
         cuCtxSetCurrent(context);
+        World& world = *comm->world;
+        std::unique_lock guard(world.lock);
+        world.connecting.insert(comm->rank);
+        world.changed.notify_all();
+        world.changed.wait(guard, [&] { return comm->aborted || peers_are_connecting(world, parts); });
         const bool done = !comm->aborted && fake::enqueue(stream, "ranks", work) == 0;
         comm->state = done ? SUCCESS : INTERNAL_ERROR;
     }).detach();
@@ -207,7 +231,9 @@ int queue(const char* function, const void* handle, Part part) {
 extern "C" {
 
 int ncclGetVersion(int* version) {
-    *version = 22800;
+    if (const int code = fake::strike(__func__)) return code;
+    const int other = fake::strike("version");
+    *version = other ? other : 22800;
     return SUCCESS;
 }
 
@@ -215,6 +241,7 @@ const char* ncclGetErrorString(int code) { return code == IN_PROGRESS ? "in prog
 
 int ncclGetUniqueId(Id* id) {
     static std::atomic<uint64_t> next{1};
+    log("id");
     memset(id, 0, sizeof *id);
     snprintf(id->bytes, sizeof id->bytes, "fake %llu", static_cast<unsigned long long>(next++));
     id->bytes[127] = static_cast<char>(0xfe);  // checks that the program transfers the whole id
@@ -233,6 +260,8 @@ int ncclCommInitRankConfig(void** handle, int size, Id id, int rank, const Confi
     auto comm = std::make_shared<Comm>();
     comm->world = world, comm->rank = rank, comm->device = fake::device();
     *handle = comms().add(comm);
+    log("init");
+    if (fake::strike("join")) return IN_PROGRESS;
     std::lock_guard meeting(world->lock);
     world->here.insert(rank);
     world->last = Clock::now();
@@ -264,6 +293,7 @@ int ncclCommDestroy(void* handle) {
     const auto comm = comms().remove(handle);
     if (!comm) REFUSE(INVALID_ARGUMENT, "no such communicator");
     if (!comm->finalized || comm->waiting > 0) REFUSE(INVALID_USAGE, "destroyed before it was finalized");
+    log("destroy");
     return SUCCESS;
 }
 
@@ -271,11 +301,10 @@ int ncclCommDestroy(void* handle) {
 int ncclCommAbort(void* handle) {
     const auto comm = comms().remove(handle);
     if (!comm) REFUSE(INVALID_ARGUMENT, "no such communicator");
-    {
-        std::lock_guard guard(comm->world->lock);
-        comm->aborted = true;
-        comm->world->changed.notify_all();
-    }
+    log("abort");
+    std::lock_guard guard(comm->world->lock);
+    comm->aborted = true;
+    comm->world->changed.notify_all();
     return SUCCESS;
 }
 

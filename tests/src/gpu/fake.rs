@@ -76,12 +76,14 @@ impl Machine {
         self
     }
 
-    /// Runs the body of the test with this name on the machine, in a separate process that runs only this test.
+    /// Runs the body of the current test on the machine, in a separate process that runs only this test.
     #[track_caller]
-    pub(crate) fn run(self, test: &str, body: impl FnOnce()) {
+    pub(crate) fn run(self, body: impl FnOnce()) {
         if variable(REPORT).is_some() {
             return body();
         }
+        let thread = std::thread::current();
+        let test = thread.name().expect("the thread of a test has its name");
         let mut command = Command::new("timeout");
         command.arg(PATIENCE).arg(std::env::current_exe().unwrap()).args(["--exact", test]);
         let stdout = self.call(command);
@@ -147,7 +149,8 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Makes a library function fail: "FUNCTION N CODE" is about its Nth call from now on.
+/// Makes a library function fail: "FUNCTION N CODE" is about its Nth call from now on. `Faults` in
+/// tests/gpu/fake/cuda.cpp has the details.
 pub(crate) fn fault(what: &str) {
     let path = PathBuf::from(variable(FAULT).unwrap());
     let whole = path.with_extension("new");

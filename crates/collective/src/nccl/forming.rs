@@ -2,42 +2,32 @@
 //! each rank polls NCCL until all ranks have joined, one has left, or the timeout expires.
 
 use std::io;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::Nccl;
-use super::backend::{Backend, ID, Id};
-use crate::Ticket;
-use crate::{Collective, Error};
+use super::calls::RankCalls;
+use super::library::{ID, Id, Library};
+use crate::driver::CudaStream;
+use crate::{Collective, Error, Ticket};
 
-/// Forms the communicator on this rank. Aborts `control` after an error, so that the other ranks do not wait for this
-/// one.
-pub(super) fn form<C, B>(control: &C, backend: B, timeout: Duration, cancelled: &AtomicBool) -> Result<Nccl, Error>
-where
-    C: Collective + ?Sized,
-    B: FnOnce() -> Result<Box<dyn Backend>, Error>,
-{
-    let formed = try_to_form(control, backend, timeout, cancelled);
-    if formed.is_err() {
-        control.abort();
-    }
-    formed
-}
-
-fn try_to_form<C, B>(control: &C, backend: B, timeout: Duration, cancelled: &AtomicBool) -> Result<Nccl, Error>
-where
-    C: Collective + ?Sized,
-    B: FnOnce() -> Result<Box<dyn Backend>, Error>,
-{
+/// Forms the communicator on this rank.
+pub(super) fn form<C: Collective + ?Sized>(
+    control: &C,
+    stream: &Arc<CudaStream>,
+    timeout: Duration,
+    cancelled: &AtomicBool,
+) -> Result<Nccl, Error> {
     let (rank, world_size) = (control.rank(), control.world_size());
-    let backend = backend()?;
+    let library = Library::get()?;
     let id = match control.ticket() {
-        Some(ticket) => id_of(ticket, backend.version()?)?,
-        None => agree(control, &*backend)?,
+        Some(ticket) => id_of(ticket, library.version()?)?,
+        None => agree(control, library)?,
     };
-    let comm = Mutex::new(Some(backend.init(&id, rank, world_size)?));
-    let nccl = Nccl { rank, world_size, timeout, backend, comm };
+    let calls = RankCalls::new(library, stream);
+    let comm = Mutex::new(Some(calls.init(&id, rank, world_size)?));
+    let nccl = Nccl { rank, world_size, timeout, calls, comm };
     let left = || cancelled.load(Ordering::SeqCst).then_some(rank).or_else(|| control.left());
     nccl.wait_until_done("form a communicator", timeout, &left)?;
     if control.ticket().is_none() {
@@ -59,11 +49,11 @@ fn id_of(ticket: &Ticket, own: u32) -> Result<Id, Error> {
 ///
 /// For each generated id, a thread of NCCL on rank 0 waits for all ranks, forever if one is missing. So the id is
 /// generated only after all ranks have loaded the library.
-fn agree<C: Collective + ?Sized>(control: &C, backend: &dyn Backend) -> Result<Id, Error> {
-    let (own, leads) = (backend.version()?, control.rank() == 0);
+fn agree<C: Collective + ?Sized>(control: &C, library: &Library) -> Result<Id, Error> {
+    let (own, leads) = (library.version()?, control.rank() == 0);
     let leaders = share(control, leads.then_some(&own.to_le_bytes()))?;
     check_version(own, u32::from_le_bytes(leaders))?;
-    let id = leads.then(|| backend.unique_id()).transpose()?;
+    let id = leads.then(|| library.unique_id()).transpose()?;
     share_id(control, id)
 }
 

@@ -5,7 +5,6 @@ use std::sync::OnceLock;
 
 use cudarc::nccl::sys::{cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, ncclUniqueId};
 
-use super::backend::{ID, Id, Status};
 use crate::{Error, functions};
 
 /// Names of the library: first the one that programs link to, then that of development packages.
@@ -13,6 +12,21 @@ const NAMES: [&str; 2] = ["libnccl.so.2", "libnccl.so"];
 /// Values of ncclSuccess and ncclInProgress.
 const SUCCESS: c_int = 0;
 const IN_PROGRESS: c_int = 7;
+
+/// Size of a unique id in bytes.
+pub(super) const ID: usize = 128;
+
+/// The unique id of a communicator. Rank 0 generates it, and all ranks must know it.
+pub(super) type Id = [u8; ID];
+
+/// The state of a non-blocking call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Status {
+    /// The call is complete. For an operation, this means that it is queued on the stream.
+    Done,
+    /// The call is still running. Other calls are not allowed until it is complete.
+    InProgress,
+}
 
 functions! {
     /// The functions of NCCL that are used. nccl.h declares them like this in all versions of 2.

@@ -10,10 +10,7 @@
 
 #![allow(unsafe_code, reason = "NCCL is a C library that works on the memory of GPUs")]
 
-mod backend;
-mod device;
-#[cfg(test)]
-mod fake;
+mod calls;
 mod forming;
 mod library;
 mod slot;
@@ -25,9 +22,8 @@ use std::time::{Duration, Instant};
 
 use crate::driver::CudaStream;
 use crate::{Collective, Error, RowSplit, Ticket};
-use backend::{Backend, Comm, Status};
-use device::NcclBackend;
-use library::Library;
+use calls::{Comm, RankCalls};
+use library::{Library, Status};
 pub(crate) use slot::Slot;
 
 /// Timeout for forming a communicator, and for operations that connect ranks for the first time. NCCL is loaded from
@@ -66,7 +62,7 @@ pub struct Nccl {
     rank: usize,
     world_size: usize,
     timeout: Duration,
-    backend: Box<dyn Backend>,
+    calls: RankCalls,
     /// None after an abort. The lock is held for one call of NCCL at a time, which never blocks.
     comm: Mutex<Option<Comm>>,
 }
@@ -145,8 +141,7 @@ impl Nccl {
     where
         C: Collective + ?Sized,
     {
-        let backend = || Ok(Box::new(NcclBackend::new(stream)?) as Box<dyn Backend>);
-        forming::form(control, backend, timeout, cancelled)
+        forming::form(control, stream, timeout, cancelled).inspect_err(|_| control.abort())
     }
 
     /// Returns the number of this rank, starting at 0.
@@ -175,7 +170,7 @@ impl Nccl {
         self.check_split("exchange", split)?;
         let (own, peers) = transfers::exchange(self.rank, split, row, send, receive);
         // SAFETY: guaranteed by the caller
-        self.run("exchange", |comm| unsafe { self.backend.transfer(comm, own, &peers, row) })
+        self.run("exchange", |comm| unsafe { self.calls.transfer(comm, own, &peers, row) })
     }
 
     /// Sends this rank's slice to all ranks and receives theirs. `slice` has `split.range(self.rank()).len()` rows,
@@ -192,12 +187,12 @@ impl Nccl {
         if split.is_even() {
             let count = own.len() * row.width;
             // SAFETY: guaranteed by the caller
-            let call = |comm: &Comm| unsafe { self.backend.all_gather(comm, (slice, whole), count, row.dtype) };
+            let call = |comm: &Comm| unsafe { self.calls.all_gather(comm, (slice, whole), count, row.dtype) };
             return self.run("all-gather", call);
         }
         let (own, peers) = transfers::all_gather(self.rank, split, row, slice, whole);
         // SAFETY: guaranteed by the caller
-        self.run("all-gather", |comm| unsafe { self.backend.transfer(comm, own, &peers, row) })
+        self.run("all-gather", |comm| unsafe { self.calls.transfer(comm, own, &peers, row) })
     }
 
     /// Checks that the communicator still works. Results of the stream are valid only if a check after the computation
@@ -206,7 +201,7 @@ impl Nccl {
     /// # Errors
     /// [`Error::RankLeft`] after an abort, [`Error::Nccl`] if NCCL has detected an error.
     pub fn check(&self) -> Result<(), Error> {
-        self.with(|comm| self.backend.state(comm)).map(drop).or_else(|error| self.fail(error))
+        self.with(|comm| self.calls.state(comm)).map(drop).or_else(|error| self.fail(error))
     }
 
     /// Aborts the communicator. May be called on any thread. Pending and later operations of this rank end with an
@@ -214,7 +209,7 @@ impl Nccl {
     pub fn abort(&self) {
         let comm = self.lock().take();
         if let Some(comm) = comm {
-            self.backend.abort(comm);
+            self.calls.abort(comm);
         }
     }
 
@@ -236,7 +231,7 @@ impl Nccl {
     ) -> Result<(), Error> {
         let start = Instant::now();
         loop {
-            match self.with(|comm| self.backend.state(comm)) {
+            match self.with(|comm| self.calls.state(comm)) {
                 Ok(Status::Done) => return Ok(()),
                 Ok(Status::InProgress) => {}
                 Err(Error::Nccl { problem, .. }) => return self.fail(Error::Nccl { operation, problem }),
@@ -287,14 +282,14 @@ fn pause(waited: Duration) {
 
 impl Drop for Nccl {
     fn drop(&mut self) {
-        let finalized = match self.with(|comm| self.backend.finalize(comm)) {
+        let finalized = match self.with(|comm| self.calls.finalize(comm)) {
             Ok(Status::Done) => Ok(()),
             Ok(Status::InProgress) => self.wait_until_done("finalize", SHUTDOWN_TIMEOUT, &|| None),
             Err(error) => self.fail(error),
         };
         let comm = self.lock().take();
         if let (Ok(()), Some(comm)) = (finalized, comm) {
-            self.backend.destroy(comm);
+            self.calls.destroy(comm);
         }
     }
 }

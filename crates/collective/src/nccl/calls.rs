@@ -6,15 +6,22 @@ use std::sync::Arc;
 
 use cudarc::nccl::sys::{cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, ncclUniqueId};
 
-use super::backend::{Backend, Comm, Id, Status};
-use super::library::Library;
+use super::library::{Id, Library, Status};
 use super::transfers::{Copy, Transfer};
 use super::{Dtype, RowFormat};
 use crate::Error;
 use crate::driver::{CudaStream, DriverError};
 
-/// NCCL's functions for one rank.
-pub(super) struct NcclBackend {
+/// NCCL's handle of a communicator. `destroy` and `abort` take it by value, so it cannot be freed twice.
+#[derive(Debug)]
+pub(super) struct Comm(NonNull<c_void>);
+
+// SAFETY: NCCL accepts calls for a communicator from any thread, one at a time. A `Comm` cannot be copied, and calls
+// need a reference to it, which `Nccl` provides only under a lock.
+unsafe impl Send for Comm {}
+
+/// NCCL's functions for one rank and its stream. None of them waits for other ranks.
+pub(super) struct RankCalls {
     library: &'static Library,
     stream: Arc<CudaStream>,
 }
@@ -25,12 +32,120 @@ const MAGIC: c_uint = 0xcafe_beef;
 const UNDEFINED: c_int = c_int::MIN;
 const CONFIG_VERSION: c_uint = 2_28_00;
 
-// === impl NcclBackend ===
+// === impl RankCalls ===
 
-impl NcclBackend {
+impl RankCalls {
     /// Creates the interface for a stream.
-    pub(super) fn new(stream: &Arc<CudaStream>) -> Result<Self, Error> {
-        Ok(Self { library: Library::get()?, stream: Arc::clone(stream) })
+    pub(super) fn new(library: &'static Library, stream: &Arc<CudaStream>) -> Self {
+        Self { library, stream: Arc::clone(stream) }
+    }
+
+    /// Starts forming a communicator. [`Self::state`] reports when it is complete.
+    pub(super) fn init(&self, id: &Id, rank: usize, world_size: usize) -> Result<Comm, Error> {
+        self.bind()?;
+        let id = ncclUniqueId { internal: id.map(|byte| byte as c_char) };
+        let mut comm: ncclComm_t = null_mut();
+        let mut config = config();
+        // SAFETY: NCCL copies the configuration, and the pointer is valid for writing the communicator
+        let code = unsafe { (self.library.init)(&mut comm, world_size as c_int, id, rank as c_int, &mut config) };
+        let status = self.library.status("ncclCommInitRankConfig", code);
+        match (status, NonNull::new(comm.cast::<c_void>())) {
+            (Ok(_), Some(comm)) => Ok(Comm(comm)),
+            (Ok(_), None) => {
+                Err(Error::Nccl { operation: "ncclCommInitRankConfig", problem: "no communicator returned".to_owned() })
+            }
+            (Err(error), comm) => {
+                if let Some(comm) = comm {
+                    self.abort(Comm(comm));
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Returns the state of the last call, or an error if the communicator has failed.
+    pub(super) fn state(&self, comm: &Comm) -> Result<Status, Error> {
+        let mut state = 0;
+        // SAFETY: the communicator is alive, because there is a reference to it
+        let code = unsafe { (self.library.get_async_error)(raw(comm), &mut state) };
+        self.library.done("ncclCommGetAsyncError", code)?;
+        self.library.status("an operation", state)
+    }
+
+    /// Starts the regular shutdown of a communicator.
+    pub(super) fn finalize(&self, comm: &Comm) -> Result<Status, Error> {
+        // SAFETY: as above
+        self.library.status("ncclCommFinalize", unsafe { (self.library.finalize)(raw(comm)) })
+    }
+
+    /// Frees a finalized communicator.
+    pub(super) fn destroy(&self, comm: Comm) {
+        // SAFETY: nobody else has the communicator. The result is not checked with `state`, because that would use
+        // freed memory.
+        unsafe { (self.library.destroy)(raw(&comm)) };
+    }
+
+    /// Frees a communicator in any state and stops its kernels.
+    pub(super) fn abort(&self, comm: Comm) {
+        // SAFETY: as above
+        unsafe { (self.library.abort)(raw(&comm)) };
+    }
+
+    /// Concatenates the slices of all ranks, `count` numbers each, in rank order.
+    ///
+    /// # Safety
+    /// Only the stream may use the buffers until it has completed the operation. The output buffer must have space for
+    /// all slices.
+    pub(super) unsafe fn all_gather(
+        &self,
+        comm: &Comm,
+        (slice, whole): (u64, u64),
+        count: usize,
+        dtype: Dtype,
+    ) -> Result<Status, Error> {
+        self.bind()?;
+        let (from, to, dtype) = (slice as *const c_void, whole as *mut c_void, kind(dtype));
+        // SAFETY: the caller guarantees that the stream may use the buffers
+        let code = unsafe { (self.library.all_gather)(from, to, count, dtype, raw(comm), self.stream()) };
+        self.library.status("ncclAllGather", code)
+    }
+
+    /// Copies this rank's own part. Sends the other parts to other ranks and receives theirs, all at once.
+    ///
+    /// # Safety
+    /// Only the stream may use the buffers until it has completed the operation.
+    pub(super) unsafe fn transfer(
+        &self,
+        comm: &Comm,
+        own: Copy,
+        peers: &[Transfer],
+        row: RowFormat,
+    ) -> Result<Status, Error> {
+        self.bind()?;
+        if own.from != own.to && own.rows > 0 {
+            let (to, from, bytes) = (own.to, own.from, row.bytes(own.rows) as usize);
+            // SAFETY: the caller guarantees that the stream may use the buffers
+            unsafe { self.stream.copy(to, from, bytes) }?;
+        }
+        if peers.is_empty() {
+            return Ok(Status::Done);
+        }
+        let (library, dtype) = (self.library, kind(row.dtype));
+        let queue = |transfer: &Transfer| match *transfer {
+            Transfer::Send { peer, address, rows } => {
+                let (from, count, peer) = (address as *const c_void, rows * row.width, peer as c_int);
+                // SAFETY: the caller guarantees that the stream may read this buffer
+                let code = unsafe { (library.send)(from, count, dtype, peer, raw(comm), self.stream()) };
+                library.done("ncclSend", code)
+            }
+            Transfer::Receive { peer, address, rows } => {
+                let (to, count, peer) = (address as *mut c_void, rows * row.width, peer as c_int);
+                // SAFETY: the caller guarantees that the stream may write this buffer
+                let code = unsafe { (library.receive)(to, count, dtype, peer, raw(comm), self.stream()) };
+                library.done("ncclRecv", code)
+            }
+        };
+        self.group(|| peers.iter().try_for_each(queue))
     }
 
     /// Makes the stream's GPU the current one on this thread, as NCCL requires.
@@ -92,103 +207,5 @@ pub(super) fn config() -> ncclConfig_t {
         nvlsCTAs: UNDEFINED,
         nChannelsPerNetPeer: UNDEFINED,
         nvlinkCentricSched: UNDEFINED,
-    }
-}
-
-impl Backend for NcclBackend {
-    fn version(&self) -> Result<u32, Error> {
-        self.library.version()
-    }
-
-    fn unique_id(&self) -> Result<Id, Error> {
-        self.library.unique_id()
-    }
-
-    fn init(&self, id: &Id, rank: usize, world_size: usize) -> Result<Comm, Error> {
-        self.bind()?;
-        let id = ncclUniqueId { internal: id.map(|byte| byte as c_char) };
-        let mut comm: ncclComm_t = null_mut();
-        let mut config = config();
-        // SAFETY: NCCL copies the configuration, and the pointer is valid for writing the communicator
-        let code = unsafe { (self.library.init)(&mut comm, world_size as c_int, id, rank as c_int, &mut config) };
-        let status = self.library.status("ncclCommInitRankConfig", code);
-        match (status, NonNull::new(comm.cast::<c_void>())) {
-            (Ok(_), Some(comm)) => Ok(Comm(comm)),
-            (Ok(_), None) => {
-                Err(Error::Nccl { operation: "ncclCommInitRankConfig", problem: "no communicator returned".to_owned() })
-            }
-            (Err(error), comm) => {
-                if let Some(comm) = comm {
-                    self.abort(Comm(comm));
-                }
-                Err(error)
-            }
-        }
-    }
-
-    fn state(&self, comm: &Comm) -> Result<Status, Error> {
-        let mut state = 0;
-        // SAFETY: the communicator is alive, because there is a reference to it
-        let code = unsafe { (self.library.get_async_error)(raw(comm), &mut state) };
-        self.library.done("ncclCommGetAsyncError", code)?;
-        self.library.status("an operation", state)
-    }
-
-    fn finalize(&self, comm: &Comm) -> Result<Status, Error> {
-        // SAFETY: as above
-        self.library.status("ncclCommFinalize", unsafe { (self.library.finalize)(raw(comm)) })
-    }
-
-    fn destroy(&self, comm: Comm) {
-        // SAFETY: nobody else has the communicator. The result is not checked with `state`, because that would use
-        // freed memory.
-        unsafe { (self.library.destroy)(raw(&comm)) };
-    }
-
-    fn abort(&self, comm: Comm) {
-        // SAFETY: as above
-        unsafe { (self.library.abort)(raw(&comm)) };
-    }
-
-    unsafe fn all_gather(
-        &self,
-        comm: &Comm,
-        (slice, whole): (u64, u64),
-        count: usize,
-        dtype: Dtype,
-    ) -> Result<Status, Error> {
-        self.bind()?;
-        let (from, to, dtype) = (slice as *const c_void, whole as *mut c_void, kind(dtype));
-        // SAFETY: the caller guarantees that the stream may use the buffers
-        let code = unsafe { (self.library.all_gather)(from, to, count, dtype, raw(comm), self.stream()) };
-        self.library.status("ncclAllGather", code)
-    }
-
-    unsafe fn transfer(&self, comm: &Comm, own: Copy, peers: &[Transfer], row: RowFormat) -> Result<Status, Error> {
-        self.bind()?;
-        if own.from != own.to && own.rows > 0 {
-            let (to, from, bytes) = (own.to, own.from, row.bytes(own.rows) as usize);
-            // SAFETY: the caller guarantees that the stream may use the buffers
-            unsafe { self.stream.copy(to, from, bytes) }?;
-        }
-        if peers.is_empty() {
-            return Ok(Status::Done);
-        }
-        let (library, dtype) = (self.library, kind(row.dtype));
-        let queue = |transfer: &Transfer| match *transfer {
-            Transfer::Send { peer, address, rows } => {
-                let (from, count, peer) = (address as *const c_void, rows * row.width, peer as c_int);
-                // SAFETY: the caller guarantees that the stream may read this buffer
-                let code = unsafe { (library.send)(from, count, dtype, peer, raw(comm), self.stream()) };
-                library.done("ncclSend", code)
-            }
-            Transfer::Receive { peer, address, rows } => {
-                let (to, count, peer) = (address as *mut c_void, rows * row.width, peer as c_int);
-                // SAFETY: the caller guarantees that the stream may write this buffer
-                let code = unsafe { (library.receive)(to, count, dtype, peer, raw(comm), self.stream()) };
-                library.done("ncclRecv", code)
-            }
-        };
-        self.group(|| peers.iter().try_for_each(queue))
     }
 }

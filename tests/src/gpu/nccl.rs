@@ -1,0 +1,447 @@
+//! Tests of forming, using and ending NCCL communicators. Each rank is a thread with the fake GPU of its number.
+#![allow(unsafe_code, reason = "operations take addresses in the memory of GPUs")]
+
+use std::net::TcpListener;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Barrier};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use collective::driver::{CudaContext, CudaDriver, CudaStream, DeviceMemory};
+use collective::{
+    Activations, Collective, Dtype, Error, Nccl, RowFormat, RowSplit, Seat, Solo, Tcp, TcpGroup, threads,
+};
+
+use super::fake::{Machine, fault, told};
+use crate::assay::until;
+
+const LONG: Duration = Duration::from_secs(30);
+/// The variable with the path of the file that the fake writes: tests/gpu/fake/nccl.cpp.
+const LOG: &str = "FAKE_NCCL_LOG";
+/// A row of one number.
+const NUMBER: RowFormat = RowFormat { width: 1, dtype: Dtype::F32 };
+
+/// The GPU of a rank.
+struct RankGpu {
+    context: Arc<CudaContext>,
+    stream: Arc<CudaStream>,
+}
+
+/// Numbers of ids and communicators since the process started.
+#[derive(Debug, PartialEq, Eq)]
+struct NcclCounts {
+    ids: usize,
+    formed: usize,
+    destroyed: usize,
+    aborted: usize,
+}
+
+/// Runs `work` for each rank of a collective, and returns the results in rank order.
+type Connection = fn(usize, &(dyn Fn(&dyn Collective) -> String + Sync)) -> Vec<String>;
+
+// === impl RankGpu ===
+
+impl RankGpu {
+    /// Opens a GPU and makes it the current one of this thread.
+    fn open(rank: usize) -> Self {
+        let driver = CudaDriver::get().unwrap();
+        driver.start().unwrap();
+        let context = Arc::new(driver.open(rank).unwrap());
+        Self { stream: Arc::new(context.new_stream(0).unwrap()), context }
+    }
+
+    fn upload(&self, numbers: &[f32]) -> DeviceMemory {
+        let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
+        let memory = self.context.allocate(bytes.len().max(1)).unwrap();
+        // SAFETY: the memory is large enough, and the copy is done before the bytes are dropped
+        unsafe { self.stream.copy_to_device(memory.address(), &bytes) }.unwrap();
+        self.stream.synchronize().unwrap();
+        memory
+    }
+
+    fn download(&self, memory: &DeviceMemory, count: usize) -> Vec<f32> {
+        let mut bytes = vec![0; count * size_of::<f32>()];
+        // SAFETY: the fake driver refuses a copy beyond the memory, and the copy is done before the bytes are read
+        unsafe { self.stream.copy_to_host(&mut bytes, memory.address()) }.unwrap();
+        self.stream.synchronize().unwrap();
+        bytes.as_chunks().0.iter().map(|&number| f32::from_le_bytes(number)).collect()
+    }
+
+    /// Runs an operation that needs all ranks: each sends one number to each.
+    fn exchange(&self, nccl: &Nccl) -> Result<(), Error> {
+        let ranks = nccl.world_size();
+        let [sent, received] = [1.0, 0.0].map(|number| self.upload(&vec![number; ranks]));
+        // SAFETY: the buffers have the required size, and the driver waits for the stream before it frees them
+        unsafe { nccl.exchange(sent.address(), received.address(), RowSplit::new(ranks, ranks), NUMBER) }
+    }
+}
+
+// === impl NcclCounts ===
+
+impl NcclCounts {
+    fn read() -> Self {
+        let log = std::fs::read_to_string(told(LOG)).unwrap_or_default();
+        let count = |event| log.lines().filter(|line| *line == event).count();
+        Self { ids: count("id"), formed: count("init"), destroyed: count("destroy"), aborted: count("abort") }
+    }
+
+    /// Returns the number of communicators that have not been freed.
+    fn alive() -> usize {
+        let Self { formed, destroyed, aborted, .. } = Self::read();
+        formed - destroyed - aborted
+    }
+}
+
+/// Runs the body of a test on a machine with five GPUs. The test fails if it leaves a communicator behind.
+#[track_caller]
+fn with_gpus(body: impl FnOnce()) {
+    let folder = tempfile::tempdir().unwrap();
+    Machine::with(5).set(LOG, folder.path().join("log").display()).run(body);
+}
+
+fn form(control: &dyn Collective, timeout: Duration) -> Result<Nccl, Error> {
+    Nccl::form(control, &RankGpu::open(control.rank()).stream, timeout)
+}
+
+/// Runs `work` for each item on a thread of its own.
+fn in_parallel<I: Send, T: Send>(items: impl IntoIterator<Item = I>, work: impl Fn(I) -> T + Sync) -> Vec<T> {
+    thread::scope(|scope| {
+        let running: Vec<_> = items.into_iter().map(|item| scope.spawn(|| work(item))).collect();
+        running.into_iter().map(|thread| thread.join().unwrap()).collect()
+    })
+}
+
+const OVER_THREADS: Connection = |world_size, work| in_parallel(threads(world_size), |control| work(&control));
+
+const OVER_TCP: Connection = |world_size, work| {
+    let group = TcpGroup { id: 3, world_size, forming: LONG, silence: LONG };
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    in_parallel(0..world_size, |rank| match rank {
+        0 => work(&Tcp::lead(&listener, group).unwrap()),
+        _ => work(&Tcp::follow(listener.local_addr().unwrap(), rank, group).unwrap()),
+    })
+};
+
+// === forming ===
+
+#[test]
+fn ranks_form_over_threads_and_over_tcp_and_shut_down_regularly() {
+    with_gpus(|| {
+        let place = |control: &dyn Collective| {
+            let nccl = form(control, LONG).unwrap();
+            nccl.check().unwrap();
+            format!("{} of {}", nccl.rank(), nccl.world_size())
+        };
+        for connection in [OVER_THREADS, OVER_TCP] {
+            assert_eq!(connection(3, &place), ["0 of 3", "1 of 3", "2 of 3"]);
+        }
+        assert_eq!(place(&Solo), "0 of 1");
+        assert_eq!(NcclCounts::read(), NcclCounts { ids: 3, formed: 7, destroyed: 7, aborted: 0 });
+    });
+}
+
+#[test]
+fn an_error_of_one_rank_ends_forming_for_all() {
+    with_gpus(|| {
+        let error = |control: &dyn Collective| {
+            let error = form(control, LONG).err().unwrap();
+            assert!(control.broadcast(None, 2).is_err(), "the collective goes on");
+            error.to_string()
+        };
+        for (what, expected) in [
+            ("ncclGetVersion 1 2", "nccl: ncclGetVersion: error 2: an error of the fake NCCL"),
+            ("version 1 23203", "nccl: form a communicator: this rank has NCCL 2.32.3, rank 0 has 2.28.0"),
+            ("ncclCommInitRankConfig 1 2", "nccl: ncclCommInitRankConfig: error 2: an error of the fake NCCL"),
+            ("ncclCommGetAsyncError 1 6", "nccl: form a communicator: error 6: an error of the fake NCCL"),
+        ] {
+            let start = Instant::now();
+            // over TCP, rank 2 is only connected to rank 0
+            for (connection, seen_by_last) in [(OVER_THREADS, 1), (OVER_TCP, 0)] {
+                fault(&format!("{what} gpu1"));
+                let [first, last] = [1, seen_by_last].map(|rank| format!("rank {rank} has left the collective"));
+                assert_eq!(connection(3, &error), [&first, expected, &last], "{what}");
+            }
+            assert!(start.elapsed() < LONG, "{what}");
+            assert_eq!(NcclCounts::alive(), 0, "{what}");
+            if what.starts_with("ncclGetVersion") {
+                assert_eq!(NcclCounts::read().ids, 0, "a thread of NCCL would wait for the ranks of an id forever");
+            }
+        }
+    });
+}
+
+#[test]
+fn forming_times_out_if_a_rank_does_not_join() {
+    with_gpus(|| {
+        fault("join 1 1");
+        let (start, timeout) = (Instant::now(), Duration::from_millis(150));
+        let errors = OVER_THREADS(2, &|control| form(control, timeout).err().unwrap().to_string());
+        assert!((timeout..LONG).contains(&start.elapsed()));
+        let overdue = "nccl: form a communicator: timeout: the other ranks did not join within 150ms";
+        let (timeouts, others): (Vec<_>, Vec<_>) = errors.iter().partition(|error| *error == overdue);
+        assert!(
+            !timeouts.is_empty() && others.iter().all(|error| error.ends_with("left the collective")),
+            "{errors:?}"
+        );
+        assert_eq!(NcclCounts::read(), NcclCounts { ids: 1, formed: 2, destroyed: 0, aborted: 2 });
+    });
+}
+
+// === operations ===
+
+/// Adds equally long slices in order, as the norm kernel does.
+fn add_up<'a>(slices: impl Iterator<Item = &'a [f32]>) -> Vec<f32> {
+    let add = |sum: Vec<f32>, slice: Vec<f32>| sum.iter().zip(slice).map(|(sum, part)| sum + part).collect();
+    slices.map(<[f32]>::to_vec).reduce(add).unwrap_or_default()
+}
+
+#[test]
+fn exchange_sum_and_gather_are_an_all_reduce_in_rank_order() {
+    const WIDTH: usize = 5;
+    const ROW: RowFormat = RowFormat { width: WIDTH, dtype: Dtype::F32 };
+    with_gpus(|| {
+        for (ranks, rows) in [(1, 3), (2, 1), (2, 4), (2, 7), (3, 2), (3, 3), (3, 8), (4, 9), (5, 0), (5, 12)] {
+            // large numbers with both signs, so that another order of additions gives other bits
+            let number = |rank: usize, i: usize| ((i * 31 + rank * 17) as f32).sin() * 10f32.powi((rank * 3) as i32);
+            let part = |rank| (0..rows * WIDTH).map(|i| number(rank, i)).collect();
+            let parts: Vec<Vec<f32>> = (0..ranks).map(part).collect();
+            let sums = in_parallel(threads(ranks), |control| {
+                let (rank, split) = (control.rank(), RowSplit::new(rows, ranks));
+                let (gpu, own) = (RankGpu::open(rank), split.range(rank).len() * WIDTH);
+                let nccl = Nccl::form(&control, &gpu.stream, LONG).unwrap();
+                let (part, received) = (gpu.upload(&parts[rank]), gpu.upload(&vec![0.0; ranks * own]));
+                // SAFETY: the buffers have the required size, and only the stream uses them
+                unsafe { nccl.exchange(part.address(), received.address(), split, ROW) }.unwrap();
+                let slice = gpu.upload(&add_up(gpu.download(&received, ranks * own).chunks_exact(own.max(1))));
+                let whole = gpu.upload(&vec![0.0; rows * WIDTH]);
+                // SAFETY: as above
+                unsafe { nccl.all_gather(slice.address(), whole.address(), split, ROW) }.unwrap();
+                gpu.download(&whole, rows * WIDTH)
+            });
+            let expected = add_up(parts.iter().map(Vec::as_slice));
+            assert_eq!(sums, vec![expected; ranks], "{rows} rows over {ranks} ranks");
+        }
+    });
+}
+
+#[test]
+fn rows_for_another_number_of_ranks_are_refused() {
+    with_gpus(|| {
+        let (nccl, split) = (form(&Solo, LONG).unwrap(), RowSplit::new(4, 2));
+        // SAFETY: nothing is read or written
+        let errors = unsafe { [nccl.exchange(0, 0, split, NUMBER), nccl.all_gather(0, 0, split, NUMBER)] };
+        let expected =
+            ["exchange", "all-gather"].map(|it| format!("nccl: {it}: rows are split over 2 ranks, and there are 1"));
+        assert_eq!(errors.map(|error| error.unwrap_err().to_string()), expected);
+        nccl.check().unwrap();
+    });
+}
+
+// === shutdown ===
+
+/// Forms a communicator of two ranks and runs `work` on rank 0. Rank 1 shuts down without an operation.
+fn with_idle_peer(timeout: Duration, work: impl Fn(&RankGpu, &Nccl) + Sync) {
+    in_parallel(threads(2), |control| {
+        let gpu = RankGpu::open(control.rank());
+        let nccl = Nccl::form(&control, &gpu.stream, timeout).unwrap();
+        if nccl.rank() == 0 {
+            work(&gpu, &nccl);
+            assert!(matches!(nccl.check(), Err(Error::RankLeft { rank: 0 })));
+            assert!(matches!(gpu.exchange(&nccl), Err(Error::RankLeft { rank: 0 })));
+            nccl.abort();
+        }
+    });
+    assert_eq!(NcclCounts::read(), NcclCounts { ids: 1, formed: 2, destroyed: 1, aborted: 1 });
+}
+
+#[test]
+fn an_abort_frees_a_rank_that_waits_for_another() {
+    with_gpus(|| {
+        with_idle_peer(LONG, |gpu, nccl| {
+            thread::scope(|scope| {
+                let waiting = scope.spawn(|| gpu.exchange(nccl));
+                thread::sleep(Duration::from_millis(50));
+                nccl.abort();
+                assert!(matches!(waiting.join().unwrap(), Err(Error::RankLeft { rank: 0 })));
+            });
+        });
+    });
+}
+
+#[test]
+fn an_operation_times_out_if_a_rank_does_not_join() {
+    with_gpus(|| {
+        with_idle_peer(Duration::from_secs(2), |gpu, nccl| {
+            let expected = "nccl: exchange: timeout: the other ranks did not join within 2s";
+            assert_eq!(gpu.exchange(nccl).unwrap_err().to_string(), expected);
+        });
+    });
+}
+
+#[test]
+fn a_communicator_is_aborted_if_its_shutdown_fails() {
+    with_gpus(|| {
+        fault("ncclCommFinalize 1 3");
+        drop(form(&Solo, LONG).unwrap());
+        assert_eq!(NcclCounts::read(), NcclCounts { ids: 1, formed: 1, destroyed: 0, aborted: 1 });
+    });
+}
+
+// === seats ===
+
+fn two_seats() -> [Seat; 2] {
+    let seats = [Seat::new(0, 2), Seat::new(1, 2)];
+    start_epoch(&seats);
+    seats
+}
+
+fn start_epoch(seats: &[Seat]) {
+    for (seat, end) in seats.iter().zip(threads(2)) {
+        seat.take(Arc::new(end));
+    }
+}
+
+fn communicator(seat: &Seat) -> Result<Arc<Nccl>, Error> {
+    seat.nccl(&RankGpu::open(seat.rank()).stream)
+}
+
+fn communicators(seats: &[Seat]) -> Vec<Arc<Nccl>> {
+    in_parallel(seats, |seat| communicator(seat).unwrap())
+}
+
+#[test]
+fn a_seat_forms_once_for_each_collective() {
+    with_gpus(|| {
+        let seats = two_seats();
+        for epoch in 1..=3 {
+            let [first, second] = [communicators(&seats), communicators(&seats)];
+            assert!(first.iter().zip(&second).all(|(first, second)| Arc::ptr_eq(first, second)));
+            assert_eq!((NcclCounts::read().ids, NcclCounts::alive()), (epoch, 2));
+            if epoch == 2 {
+                seats.iter().for_each(Seat::leave);
+                assert!(matches!(communicator(&seats[1]), Err(Error::RankLeft { rank: 1 })));
+            }
+            start_epoch(&seats);
+            // the old communicator returns errors only
+            assert!(first.iter().all(|nccl| matches!(nccl.check(), Err(Error::RankLeft { .. }))));
+        }
+        assert_eq!(NcclCounts::read(), NcclCounts { ids: 3, formed: 6, destroyed: 0, aborted: 6 });
+    });
+}
+
+#[test]
+fn leaving_a_seat_cancels_forming() {
+    with_gpus(|| {
+        // rank 1 does not come, or both come but NCCL never completes
+        for (coming, by_next_epoch) in [(1, false), (2, false), (2, true)] {
+            fault("join 1 1");
+            let seats = two_seats();
+            thread::scope(|scope| {
+                let forming = scope.spawn(|| in_parallel(&seats[..coming], communicator));
+                match coming {
+                    1 => thread::sleep(Duration::from_millis(100)),
+                    _ => until("both ranks have begun to form", LONG, || NcclCounts::alive() == 2),
+                }
+                let start = Instant::now();
+                match by_next_epoch {
+                    true => start_epoch(&seats),
+                    false => seats.iter().for_each(Seat::leave),
+                }
+                assert!(forming.join().unwrap().iter().all(|formed| matches!(formed, Err(Error::RankLeft { .. }))));
+                assert!(start.elapsed() < LONG / 2, "{:?}", start.elapsed());
+            });
+            assert_eq!(NcclCounts::alive(), 0);
+            if by_next_epoch {
+                communicators(&seats);
+            }
+        }
+    });
+}
+
+/// A collective of one rank that pauses between two barriers in the last broadcast of forming. It ignores an abort.
+struct SlowSolo(Barrier);
+
+impl Collective for SlowSolo {
+    fn rank(&self) -> usize {
+        0
+    }
+
+    fn world_size(&self) -> usize {
+        1
+    }
+
+    fn all_reduce(&self, _: &mut Activations) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn broadcast(&self, numbers: Option<Vec<f32>>, root: usize) -> Result<Vec<f32>, Error> {
+        if NcclCounts::alive() == 1 {
+            self.0.wait();
+            self.0.wait();
+        }
+        Solo.broadcast(numbers, root)
+    }
+
+    fn abort(&self) {}
+}
+
+#[test]
+fn leaving_a_seat_does_not_wait_for_forming() {
+    with_gpus(|| {
+        let (seat, slow) = (Seat::new(0, 1), Arc::new(SlowSolo(Barrier::new(2))));
+        seat.take(Arc::clone(&slow) as Arc<dyn Collective>);
+        thread::scope(|scope| {
+            let forming = scope.spawn(|| communicator(&seat));
+            slow.0.wait();
+            seat.leave();
+            slow.0.wait();
+            assert!(matches!(forming.join().unwrap(), Err(Error::RankLeft { rank: 0 })));
+        });
+        assert_eq!(NcclCounts::read(), NcclCounts { ids: 1, formed: 1, destroyed: 0, aborted: 1 });
+    });
+}
+
+#[test]
+fn an_error_of_forming_ends_the_collective_of_all_seats() {
+    with_gpus(|| {
+        let seats = two_seats();
+        fault("ncclGetVersion 1 2 gpu1");
+        let formed = in_parallel(&seats, communicator);
+        assert!(matches!(formed[..], [Err(Error::RankLeft { rank: 1 }), Err(Error::Nccl { .. })]));
+        assert!(seats[1].all_reduce(&mut Activations::default()).is_err());
+        start_epoch(&seats);
+        communicators(&seats);
+    });
+}
+
+#[test]
+fn seats_that_are_taken_and_left_at_any_time_leak_nothing() {
+    with_gpus(|| {
+        let (seats, over) = (two_seats(), AtomicBool::new(false));
+        let compute = |seat: &Seat| {
+            let gpu = RankGpu::open(seat.rank());
+            while !over.load(Ordering::SeqCst) {
+                let _ = seat.nccl(&gpu.stream).and_then(|nccl| gpu.exchange(&nccl));
+                thread::yield_now();
+            }
+        };
+        thread::scope(|scope| {
+            scope.spawn(|| in_parallel(&seats, compute));
+            let start = Instant::now();
+            // a slow machine completes fewer rounds
+            let enough = |round| start.elapsed() > LONG / 2 || (round >= 200 && NcclCounts::read().formed >= 20);
+            for round in (0..).take_while(|&round| !enough(round)) {
+                thread::sleep(Duration::from_micros(round * 37 % 6000));
+                match round % 3 {
+                    0 => seats.iter().for_each(Seat::leave),
+                    1 => seats[round as usize % 2].leave(),
+                    _ => start_epoch(&seats),
+                }
+            }
+            over.store(true, Ordering::SeqCst);
+            seats.iter().for_each(Seat::leave);
+        });
+        assert!(NcclCounts::read().formed > 0);
+        assert_eq!(NcclCounts::alive(), 0);
+    });
+}

@@ -90,29 +90,33 @@ fn few_types_have_the_same_name() {
     );
 }
 
-#[test]
-fn files_of_the_architecture_import_each_other_in_one_direction() {
-    const FOLDER: &str = "crates/architecture/src/";
+/// Returns the modules that each top-level module of a crate imports. A folder counts as one module.
+fn imports(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let module = |path: &str| path.chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').collect::<String>();
     let mut imports = BTreeMap::<String, BTreeSet<String>>::new();
     for (name, text) in sources() {
-        let Some(file) = name.strip_prefix(FOLDER).and_then(|name| name.strip_suffix(".rs")) else { continue };
-        if file == "lib" || file.contains("tests") {
+        let Some(file) = name.strip_prefix(folder).filter(|file| *file != "lib.rs" && !file.contains("tests")) else {
             continue;
-        }
+        };
         let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-        let modules = lines
-            .filter_map(|line| line.split_once("crate::"))
-            .map(|(_, path)| path.chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').collect::<String>());
-        imports.insert(file.trim_end_matches("/mod").to_owned(), modules.filter(|module| !module.is_empty()).collect());
+        let paths = lines.flat_map(|line| line.split("crate::").skip(1));
+        imports.entry(module(file)).or_default().extend(paths.map(module).filter(|other| *other != module(file)));
     }
-    assert!(imports.len() > 10, "only {} files were found", imports.len());
-    // removes files that import nothing of the rest, until none is left or the rest is a cycle
-    while let Some(leaf) =
-        imports.iter().find(|(_, all)| all.iter().all(|one| !imports.contains_key(one))).map(|(name, _)| name.clone())
-    {
-        imports.remove(&leaf);
+    imports
+}
+
+#[test]
+fn modules_of_architecture_and_model_import_each_other_in_one_direction() {
+    for folder in ["crates/architecture/src/", "crates/model/src/"] {
+        let mut imports = imports(folder);
+        assert!(imports.len() > 10, "only {} modules were found in {folder}", imports.len());
+        // removes modules that import nothing of the rest, until none is left or the rest is a cycle
+        while let Some((leaf, _)) = imports.iter().find(|(_, all)| all.iter().all(|one| !imports.contains_key(one))) {
+            imports.remove(&leaf.clone());
+        }
+        let in_cycle = |(module, all)| format!("{folder}{module} is in a cycle or imports one: {all:?}");
+        none(&imports.iter().map(in_cycle).collect::<Vec<_>>());
     }
-    none(&imports.iter().map(|(file, all)| format!("{FOLDER}{file}.rs is in a cycle: {all:?}")).collect::<Vec<_>>());
 }
 
 #[test]

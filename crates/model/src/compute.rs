@@ -1,5 +1,4 @@
-//! The device and the dtype of a rank's computation, and checks that the model, this build and this machine support
-//! them.
+//! The device and the dtype of a rank's computation, and checks that the model supports them.
 
 use std::fmt;
 
@@ -61,32 +60,6 @@ impl Compute {
                 Err(Error::Device(format!("{why}: choose dtype {}", fits.join(" or "))))
             }
             None => Ok(()),
-        }
-    }
-
-    /// Checks that this build and this machine have the device.
-    ///
-    /// # Errors
-    /// [`Error::Device`], which says how to get it.
-    pub fn check_available(&self) -> Result<()> {
-        match self.device {
-            #[cfg(not(feature = "cuda"))]
-            Device::Cuda(_) => Err(Error::without_cuda()),
-            #[cfg(feature = "cuda")]
-            Device::Cuda(ordinal) => crate::device::cuda::Gpu::open(ordinal).map(drop),
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns the free memory of a GPU in bytes; None for other devices.
-    ///
-    /// # Errors
-    /// If this build or this machine lacks the GPU.
-    pub fn free_memory(&self) -> Result<Option<usize>> {
-        match self.device {
-            #[cfg(feature = "cuda")]
-            Device::Cuda(ordinal) => crate::device::cuda::Gpu::open(ordinal)?.free_memory().map(Some),
-            _ => self.check_available().map(|()| None),
         }
     }
 

@@ -8,6 +8,7 @@
 //!
 //! With the same [`numerics()`], the partial scores of a sequence have the same bits in every batch.
 
+mod available;
 mod batch;
 mod compute;
 mod cpu;
@@ -17,6 +18,8 @@ mod error;
 mod footprint;
 mod forward;
 mod layers;
+#[cfg(any(feature = "cuda", feature = "host-kernels"))]
+mod numbers;
 mod numerics;
 mod ops;
 mod plan;

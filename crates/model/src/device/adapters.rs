@@ -9,10 +9,10 @@ use super::kernels::{Expand, Kernels, Shrink};
 #[cfg(feature = "trial")]
 use super::loader::HASH_WIDTH;
 use super::loader::WeightSource;
-use super::numbers::to_bytes;
 use super::{Device, DeviceAddress, Memory};
 use crate::error::{Error, Result};
 use crate::footprint::{ALIGNMENT, RANK_STEP, adapters_bytes, inner_bytes};
+use crate::numbers::to_bytes;
 use crate::weights::stored::StoredUpdate;
 use crate::weights::{AdapterRanks, Weights};
 

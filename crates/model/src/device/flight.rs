@@ -8,13 +8,13 @@ use architecture::Dtype;
 use collective::Activations;
 use protocol::{Checksum, Partials};
 
-use super::numbers::from_bytes;
 use super::plan::DevicePlan;
 use super::{Device, Slot};
 use crate::batch::along_paths;
 use crate::error::{Error, Result};
 use crate::footprint::IN_FLIGHT;
 use crate::layers::ScoreHeads;
+use crate::numbers::from_bytes;
 
 /// The slots of a device and its steps in flight.
 pub(super) struct StepsInFlight {

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use architecture::Dtype;
 use collective::{Collective, RowSplit};
 
-use super::numbers::{from_bytes, to_bytes};
 use super::{Device, DeviceAddress, Launch, Matrix, Memory, Read, Slot, SlotSizes};
 use crate::error::{Error, Result};
+use crate::numbers::{from_bytes, to_bytes};
 
 unsafe extern "C" {
     fn assay_host_launch(name: *const c_char, arguments: *const u64, shape: *const c_uint) -> c_int;

@@ -6,6 +6,8 @@ use architecture::{
 
 use super::adapters::AdapterLoader;
 #[cfg(feature = "trial")]
+use super::hash;
+#[cfg(feature = "trial")]
 use super::kernels::{Fill, Kernels};
 use super::layers::{AttentionParameters, DeltaRuleParameters, DeviceLayer, DeviceMixer, DeviceWeights, Heads};
 use super::{Device, DeviceAddress, Matrix, Memory};
@@ -16,8 +18,6 @@ use crate::error::Result;
 use crate::layers::ScoreHead;
 use crate::layers::ScoreHeads;
 use crate::ops;
-#[cfg(feature = "trial")]
-use crate::trial::hash;
 use crate::weights::Weights;
 
 /// The source of the weights.

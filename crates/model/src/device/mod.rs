@@ -7,9 +7,13 @@
 //! - [`plan`] encodes a step for the kernels.
 
 mod adapters;
+#[cfg(feature = "trial")]
+pub(crate) mod algorithm_trial;
 #[cfg(feature = "cuda")]
 pub(crate) mod cuda;
 mod flight;
+#[cfg(feature = "trial")]
+pub(crate) mod hash;
 #[cfg(feature = "host-kernels")]
 pub(crate) mod host;
 pub(crate) mod kernels;
@@ -17,7 +21,6 @@ pub(crate) mod layers;
 pub(crate) mod loader;
 mod memory;
 mod model;
-pub(crate) mod numbers;
 pub(crate) mod plan;
 mod reduce;
 mod room;
@@ -35,6 +38,7 @@ use crate::compute::{Compute, Device as Place};
 use crate::error::{Error, Result};
 use crate::forward::Forward;
 use crate::layers::Loader;
+pub(crate) use crate::weights::stored::Read;
 
 /// Returns the version of the device code for a replica of `world_size` ranks. Must grow with every change that may
 /// change the bits of a score on a device.
@@ -69,9 +73,6 @@ pub(crate) struct Matrix {
     pub(crate) input: usize,
 }
 
-/// A function that fills a buffer.
-pub(crate) type Read<'a> = &'a mut dyn FnMut(&mut [u8]) -> Result<()>;
-
 /// A function that enqueues operations.
 pub(crate) type Enqueue<'a> = &'a mut dyn FnMut() -> Result<()>;
 
@@ -87,7 +88,7 @@ pub(crate) struct Launch<'a> {
 }
 
 /// A device with its own memory and a queue. All operations except `download` and `Slot::wait` are only enqueued. They
-/// run in order, except for the communication between ranks ([`enqueue_collective`](Self::together)).
+/// run in order, except for the communication between ranks ([`Self::enqueue_collective`]).
 pub(crate) trait Device: Send + Sync {
     /// Returns the dtype of weights and activations.
     fn dtype(&self) -> Dtype;
@@ -141,11 +142,12 @@ pub(crate) trait Device: Send + Sync {
     }
 
     /// Sends the other ranks their rows of `partial` [split.rows(), width]. Receives the partial rows of this rank from
-    /// all ranks, [world size][own rows, width], in rank order. May only be called within [`enqueue_collective`](Self::together).
+    /// all ranks, [world size][own rows, width], in rank order. May only be called within
+    /// [`Self::enqueue_collective`].
     fn exchange(&self, partial: DeviceAddress, received: DeviceAddress, split: RowSplit, width: usize) -> Result<()>;
 
     /// Sends this rank's rows of `whole` [split.rows(), width] to all ranks and receives theirs. May only be called
-    /// within [`enqueue_collective`](Self::together).
+    /// within [`Self::enqueue_collective`].
     fn all_gather(&self, whole: DeviceAddress, split: RowSplit, width: usize) -> Result<()>;
 }
 
@@ -172,6 +174,16 @@ pub(crate) trait Slot: Send {
 
     /// Waits for the results and returns them.
     fn wait(&mut self) -> Result<&[u8]>;
+}
+
+/// Timestamps on a device's queue.
+#[cfg(feature = "trial")]
+pub(crate) trait Marks: Send + Sync {
+    /// Enqueues a timestamp.
+    fn mark(&self) -> Result<()>;
+
+    /// Waits for the last timestamp. Returns the seconds from the first timestamp to each one, and removes all of them.
+    fn take(&self) -> Result<Vec<f64>>;
 }
 
 #[cfg(test)]

@@ -9,14 +9,13 @@ mod lora;
 use architecture::Dtype;
 use protocol::Checksum;
 
-use super::hash;
 use crate::batch::{PackedBatch, Segment};
 use crate::device::kernels::{Attention, Embed, Gated, Gather, Kernels, Norm, Rope, RopeTable, SHORT_TILE, WIDEST_ROW};
-use crate::device::numbers::{from_bytes, to_bytes};
 use crate::device::plan::{DevicePlan, SplitLimits};
-use crate::device::{Device, DeviceAddress, Matrix, Memory};
+use crate::device::{Device, DeviceAddress, Matrix, Memory, hash};
 use crate::error::Result;
 use crate::footprint::MATMUL_ROWS;
+use crate::numbers::{from_bytes, to_bytes};
 
 /// Length of the longest supported conversation, and the head size of the largest model.
 const LONG_ROWS: usize = 8192;

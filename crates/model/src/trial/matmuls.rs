@@ -9,7 +9,7 @@ use collective::Solo;
 
 use super::checks::{self, Check};
 use super::timed::Timed;
-use super::{Trial, hash, open};
+use super::{AlgorithmTrial, Trial, open};
 use crate::compute::Compute;
 #[cfg(feature = "cuda")]
 use crate::compute::Device as Place;
@@ -17,10 +17,10 @@ use crate::compute::Device as Place;
 use crate::device::cuda::CudaDevice;
 use crate::device::kernels::{Fill, Kernels};
 use crate::device::layers::DeviceLayer;
-use crate::device::numbers::from_bytes;
-use crate::device::{Device, Matrix, Memory};
+use crate::device::{Device, Matrix, Memory, hash};
 use crate::error::{Error, Result};
 use crate::footprint::MATMUL_ROWS;
+use crate::numbers::from_bytes;
 
 /// The speed of the four large matmuls of a layer when nothing else runs, and the memory bandwidth.
 #[derive(Debug, Clone, serde::Serialize)]
@@ -46,33 +46,6 @@ pub struct RowTrial {
     pub tried: usize,
     /// First row and number of rows of each product that had other bits.
     pub differing: Vec<(usize, usize)>,
-}
-
-/// The trial of an algorithm that cuBLASLt suggests for a shape of weights.
-#[derive(Debug, Clone, serde::Serialize)]
-pub struct AlgorithmTrial {
-    /// Output size of the weights.
-    pub output: usize,
-    /// Input size of the weights.
-    pub input: usize,
-    /// Number of rows for which the algorithm is suggested.
-    pub rows: usize,
-    /// Position among the suggestions for this number of rows.
-    pub place: usize,
-    /// Attributes of the algorithm, with values from cublasLt.h.
-    pub made_of: Vec<(&'static str, Option<u32>)>,
-    /// Size of the workspace in bytes.
-    pub workspace: usize,
-    /// Number of waves of blocks on the GPU for this number of rows.
-    pub waves: f32,
-    /// Reason why the algorithm cannot be used, if any.
-    pub refused: Option<String>,
-    /// Hash of its result for a full step. Equal hashes mean the same order of additions.
-    pub bits: Option<String>,
-    /// Time of a full step in milliseconds.
-    pub milliseconds: Option<f32>,
-    /// Maximum number of rows of each range of steps for which the algorithm is selected.
-    pub taken_for: Vec<usize>,
 }
 
 /// Number of rows that are compared at the start, in the middle and at the end of a product.

@@ -8,10 +8,9 @@
 //! This is the only public interface to the code for devices. Servers use [`Model`](crate::Model).
 
 pub(crate) mod checks;
-pub(crate) mod hash;
 mod matmuls;
 mod roofline;
-pub(crate) mod timed;
+mod timed;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -22,21 +21,22 @@ use collective::{Collective, Solo};
 use protocol::{Checksum, Partials};
 
 pub use self::checks::Check;
-pub use self::hash::mixed;
-pub use self::matmuls::{AlgorithmTrial, MatmulRate, RowTrial, algorithms, products, rows};
+pub use self::matmuls::{MatmulRate, RowTrial, algorithms, products, rows};
 pub use self::roofline::OperationCost;
 use self::timed::{HostMarks, Kind, Span, Timed, TimedOperation};
 use crate::batch::PackedBatch;
 use crate::compute::{Compute, Device};
+pub use crate::device::algorithm_trial::AlgorithmTrial;
 #[cfg(feature = "cuda")]
 use crate::device::cuda::{CudaDevice, Gpu, marks::CudaMarks, one_rank};
+pub use crate::device::hash::mixed;
 use crate::device::host::HostDevice;
 use crate::device::kernels::{Fill, Kernels};
 use crate::device::loader::HASH_WIDTH;
-use crate::device::numbers::from_bytes;
-use crate::device::{Device as _, DeviceModel, WeightSource};
+use crate::device::{Device as _, DeviceModel, WeightSource, hash};
 use crate::error::{Error, Result};
 use crate::forward::{Forward, Pending};
+use crate::numbers::from_bytes;
 use crate::weights::Weights;
 
 /// One rank of a model on a device, with operations for tests and measurements.

@@ -10,7 +10,7 @@ use std::time::Instant;
 use architecture::Dtype;
 use collective::RowSplit;
 
-use crate::device::{Device, DeviceAddress, Enqueue, Launch, Matrix, Memory, Read, Slot, SlotSizes};
+use crate::device::{Device, DeviceAddress, Enqueue, Launch, Marks, Matrix, Memory, Read, Slot, SlotSizes};
 use crate::error::Result;
 use crate::trial::roofline::{self, OperationCost};
 
@@ -24,15 +24,6 @@ pub(crate) enum Kind {
     Pointwise,
     Copy,
     Collective,
-}
-
-/// Timestamps on a device's queue.
-pub(crate) trait Marks: Send + Sync {
-    /// Enqueues a timestamp.
-    fn mark(&self) -> Result<()>;
-
-    /// Waits for the last timestamp. Returns the seconds from the first timestamp to each one, and removes all of them.
-    fn take(&self) -> Result<Vec<f64>>;
 }
 
 /// Timestamps of the CPU, which runs operations immediately.

@@ -9,12 +9,14 @@ use safetensors::Dtype as Stored;
 use super::convert::{all_finite, convert};
 use super::names::plain;
 use super::{AdapterRanks, READ_BYTES, Weights, merge, not_finite, read_panel};
-use crate::device::Read;
-use crate::device::numbers::to_bytes;
 use crate::error::Result;
+use crate::numbers::to_bytes;
 
 /// Number of bytes that are read at a time. Larger than for a CPU, to give fast disks enough parallel reads.
 pub(crate) const PANEL_BYTES: usize = 16 * READ_BYTES;
+
+/// A function that fills a buffer.
+pub(crate) type Read<'a> = &'a mut dyn FnMut(&mut [u8]) -> Result<()>;
 
 /// A function that receives a range of a slice: its offset in bytes, its length, and a function that reads it.
 pub(crate) type Put<'a> = &'a mut dyn FnMut(usize, usize, Read<'_>) -> Result<()>;

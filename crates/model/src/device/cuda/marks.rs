@@ -5,8 +5,8 @@ use std::sync::{Mutex, PoisonError};
 use collective::driver::{CudaEvent, EventKind};
 
 use super::{Gpu, failed};
+use crate::device::Marks;
 use crate::error::Result;
-use crate::trial::timed::Marks;
 
 pub(crate) struct CudaMarks {
     gpu: Gpu,

@@ -33,9 +33,9 @@ use self::slot::CudaSlot;
 use self::staging::Staging;
 use super::{Device, DeviceAddress, Enqueue, Launch, Matrix, Memory, Read, Slot, SlotSizes, kernels, version};
 use crate::compute::Compute;
-use crate::error::{Error, Result};
 #[cfg(feature = "trial")]
-use crate::trial::AlgorithmTrial;
+use crate::device::algorithm_trial::AlgorithmTrial;
+use crate::error::{Error, Result};
 
 /// The compiled kernels: machine code for sm_80 and sm_90, PTX for newer GPUs.
 static KERNELS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kernels.fatbin"));

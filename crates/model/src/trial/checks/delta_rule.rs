@@ -7,10 +7,10 @@ use protocol::Checksum;
 use super::{KernelComparison, Sample, TestDevice, normed, tree};
 use crate::batch::PackedBatch;
 use crate::device::kernels::{DeltaInputs, DeltaWalk, GateHeads};
-use crate::device::numbers::from_bytes;
 use crate::device::plan::{DevicePlan, SplitLimits};
 use crate::error::Result;
 use crate::footprint::{WALKS, state_slots};
+use crate::numbers::from_bytes;
 
 const TAPS: usize = 4;
 

@@ -2,10 +2,10 @@
 //! speed.
 
 use super::{AlgorithmTester, Choice, Matmuls, SMALL_STEPS};
+use crate::device::algorithm_trial::AlgorithmTrial;
 use crate::device::cuda::CudaDevice;
 use crate::device::cuda::cublaslt::{Algorithm, Attribute, Suggestion};
 use crate::error::{Error, Result};
-use crate::trial::AlgorithmTrial;
 
 /// The reported attributes of an algorithm, from cublasLtMatmulAlgoConfigAttributes_t.
 const ATTRIBUTES: [(&str, Attribute); 7] = [

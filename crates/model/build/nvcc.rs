@@ -1,6 +1,6 @@
 //! Finds nvcc and compiles the kernels to one fat binary: machine code for sm_80 and sm_90, PTX for newer GPUs.
 
-#![expect(clippy::disallowed_methods, reason = "a build script is told by variables where its tools and output are")]
+#![expect(clippy::disallowed_methods, reason = "cargo passes tool and output paths in environment variables")]
 
 use std::env;
 use std::ffi::OsString;
@@ -25,7 +25,7 @@ pub(crate) fn compile(source: &str, output: &str) -> Result<(), String> {
     println!("cargo::rerun-if-changed={}", nvcc.display());
     let output = Path::new(&env::var_os("OUT_DIR").unwrap_or_default()).join(output);
     let ran = Command::new(&nvcc).args(FLAGS).arg("-o").arg(output).arg(source).output();
-    let ran = ran.map_err(|error| format!("{} does not start: {error}", nvcc.display()))?;
+    let ran = ran.map_err(|error| format!("cannot start {}: {error}", nvcc.display()))?;
     let log = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
     if !ran.status.success() {
         return Err(format!("{log}\n{} does not compile {source}: {}", nvcc.display(), ran.status));
@@ -49,8 +49,8 @@ fn find() -> Result<PathBuf, String> {
     folders.push(PathBuf::from("/usr/local/cuda/bin"));
     let mut candidates = folders.into_iter().map(|folder| folder.join("nvcc"));
     candidates.find(|nvcc| nvcc.is_file()).ok_or_else(|| {
-        "the feature `cuda` needs nvcc of CUDA 13, which is not in $NVCC, $CUDA_HOME/bin, $CUDA_PATH/bin, the PATH \
-         or /usr/local/cuda/bin: `make cuda` brings it and builds with it, `make check-cuda` lints without it"
+        "the feature `cuda` needs nvcc of CUDA 13, which is not in $NVCC, $CUDA_HOME/bin, $CUDA_PATH/bin, the PATH or \
+         /usr/local/cuda/bin: `make cuda` installs it and builds with it, `make check-cuda` lints without it"
             .to_owned()
     })
 }

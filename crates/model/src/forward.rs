@@ -19,7 +19,7 @@ pub(crate) trait Forward: Send + Sync {
 }
 
 /// The pending partial results of a submitted step.
-#[must_use = "the partial logits are what `wait` returns"]
+#[must_use = "call `wait` to get the partial logits"]
 pub struct Pending(Wait);
 
 enum Wait {

@@ -97,7 +97,8 @@ impl<'a> AdapterLoader<'a> {
             return Ok(None);
         }
         if !share.query_width.is_multiple_of(8) || !share.key_width.is_multiple_of(8) {
-            let problem = "adapters beside a model need heads whose width on each rank is a multiple of 8";
+            let problem =
+                "adapters beside a model require the width of the attention heads on each rank to be a multiple of 8";
             return Err(Error::Device(problem.to_owned()));
         }
         let memory = device.allocate(adapters_bytes(share, size, step_tokens, &ranks))?;
@@ -129,7 +130,7 @@ impl<'a> AdapterLoader<'a> {
         let changed = rates.filter(|slice| adapted.iter().any(|one| one.stored_update(slice, RANK_STEP).is_some()));
         match changed.map(|slice| &slice.name).next() {
             Some(name) => Err(Error::Device(format!(
-                "an adapter changes {name}, which GPUs compute only in merged models: serve it alone with --adapter"
+                "an adapter changes {name}, which GPUs support only in merged models: serve it alone with --adapter"
             ))),
             None => Ok(()),
         }
@@ -198,7 +199,7 @@ impl<'a> AdapterLoader<'a> {
     fn place(&mut self, bytes: usize) -> DeviceAddress {
         let address = self.memory.address() + self.used;
         self.used += bytes.next_multiple_of(ALIGNMENT);
-        debug_assert!(self.used <= self.memory.bytes(), "adapters beyond their memory");
+        debug_assert!(self.used <= self.memory.bytes(), "adapters exceed their memory");
         address
     }
 

@@ -1,6 +1,6 @@
 //! An emulated device: runs the GPU's kernels on the CPU, compiled for the host (kernels/host.cpp). It is slow, and
 //! allows testing the kernels and the forward pass on any machine.
-#![allow(unsafe_code, reason = "addresses of a device are pointers here, as they are for the kernels on a GPU")]
+#![allow(unsafe_code, reason = "device addresses are raw pointers here, as in GPU kernels")]
 
 use std::ffi::{CString, c_char, c_int, c_uint, c_void};
 use std::sync::Arc;
@@ -181,7 +181,7 @@ impl Slot for HostSlot {
     }
 
     fn send(&mut self, plan: &[u8]) -> Result<()> {
-        debug_assert!(plan.len() <= self.plan.bytes(), "a plan beyond its slot");
+        debug_assert!(plan.len() <= self.plan.bytes(), "a plan exceeds its slot");
         bytes_mut(self.plan.address(), plan.len()).copy_from_slice(plan);
         Ok(())
     }

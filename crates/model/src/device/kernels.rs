@@ -401,11 +401,11 @@ pub(crate) const WIDEST_ROW: usize = ROW_THREADS * 48;
 pub(crate) fn check(share: &ModelShard) -> Result<()> {
     let (hidden, head_dim) = (share.config.hidden, share.config.head_dim);
     if hidden > WIDEST_ROW {
-        return Err(Error::Device(format!("hidden_size {hidden} is beyond the GPU kernels' {WIDEST_ROW}")));
+        return Err(Error::Device(format!("hidden_size {hidden} exceeds the GPU kernels' limit of {WIDEST_ROW}")));
     }
     if head_dim > WIDEST_HEAD || !head_dim.is_multiple_of(4) {
         return Err(Error::Device(format!(
-            "head_dim {head_dim} does not fit the GPU kernels: a multiple of 4, at most {WIDEST_HEAD}"
+            "head_dim {head_dim} does not fit the GPU kernels: expected a multiple of 4, at most {WIDEST_HEAD}"
         )));
     }
     if let Some(DeltaRuleSizes { key_dim, value_dim, kernel, .. }) = share.delta_rule {
@@ -413,14 +413,15 @@ pub(crate) fn check(share: &ModelShard) -> Result<()> {
         let fits = key_dim.is_multiple_of(16) && value_dim.is_multiple_of(DELTA_COLUMNS) && kernel <= MOST_TAPS;
         if !fits || key_dim > keys || value_dim > values {
             return Err(Error::Device(format!(
-                "linear_key_head_dim {key_dim}, linear_value_head_dim {value_dim} and linear_conv_kernel_dim {kernel} do not \
-                 fit the GPU kernels: multiples of 16 up to {keys}, of {DELTA_COLUMNS} up to {values}, and up to {MOST_TAPS}"
+                "linear_key_head_dim {key_dim}, linear_value_head_dim {value_dim} and linear_conv_kernel_dim {kernel} \
+                 do not fit the GPU kernels: expected multiples of 16 up to {keys}, of {DELTA_COLUMNS} up to {values}, \
+                 and up to {MOST_TAPS}"
             )));
         }
     }
     let widths = [("hidden_size", hidden), ("intermediate_size", share.intermediate)];
     match widths.iter().find(|(_, width)| !width.is_multiple_of(8)) {
-        Some((name, width)) => Err(Error::Device(format!("{name} {width} is no multiple of 8 on each rank"))),
+        Some((name, width)) => Err(Error::Device(format!("{name} {width} is not a multiple of 8 on each rank"))),
         None => Ok(()),
     }
 }

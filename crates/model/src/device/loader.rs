@@ -224,7 +224,7 @@ impl<'a> DeviceLoader<'a> {
     }
 
     /// Reads a stored vector and adds `offset` to it. For random weights, all elements are `made`.
-    #[cfg_attr(not(feature = "trial"), expect(unused_variables, reason = "only trials make numbers"))]
+    #[cfg_attr(not(feature = "trial"), expect(unused_variables, reason = "only trials generate random weights"))]
     fn numbers(&self, part: &VectorSlice, offset: f32, made: f32) -> Result<Vec<f32>> {
         match self.source {
             WeightSource::Files(weights, _) => Ok(weights.vector(part)?.into_iter().map(|w| w + offset).collect()),

@@ -152,7 +152,7 @@ pub fn algorithms(
         }
         device => {
             let _ = (config, rows, tell);
-            Err(Error::Device(format!("{device} has no matmul library whose algorithms could be chosen")))
+            Err(Error::Device(format!("{device} has no matmul library with selectable algorithms")))
         }
     }
 }

@@ -121,7 +121,7 @@ fn open_alone(device: Device, dtype: Dtype) -> Result<Arc<Timed>> {
 fn not_built(device: Device) -> Error {
     match device {
         Device::Cuda(_) => Error::without_cuda(),
-        _ => Error::Device(format!("{device} is no device for trials: host-kernels, or cuda:N")),
+        _ => Error::Device(format!("{device} does not support trials: use host-kernels or cuda:N")),
     }
 }
 
@@ -135,7 +135,8 @@ pub fn describe(device: Device) -> Result<Description> {
         Device::Cuda(ordinal) => {
             let gpu = Gpu::open(ordinal)?;
             let memory = gpu.context.memory();
-            let (free, total) = memory.map_err(|error| Error::Device(format!("the GPU's memory: {error}")))?;
+            let (free, total) =
+                memory.map_err(|error| Error::Device(format!("cannot query the GPU's memory: {error}")))?;
             let nccl = collective::Nccl::available().unwrap_or_else(|error| error.to_string());
             Ok(Description { name: gpu.name()?, free, total, nccl, libraries: loaded() })
         }

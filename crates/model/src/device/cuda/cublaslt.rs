@@ -143,7 +143,7 @@ fn library() -> Result<&'static CublasLtLibrary> {
 fn done(what: &str, status: c_int) -> Result<()> {
     match status {
         SUCCESS => Ok(()),
-        _ => Err(Error::Device(format!("{what}: cuBLASLt's status {status} (cublasStatus_t)"))),
+        _ => Err(Error::Device(format!("{what}: cuBLASLt returned status {status} (cublasStatus_t)"))),
     }
 }
 
@@ -155,7 +155,7 @@ impl CublasLt {
         let library = library()?;
         let mut handle = null_mut();
         // SAFETY: the pointer is valid for writing the handle.
-        done("cuBLASLt does not start", unsafe { (library.create)(&raw mut handle) })?;
+        done("cannot initialize cuBLASLt", unsafe { (library.create)(&raw mut handle) })?;
         Ok(Self { library, handle })
     }
 
@@ -191,7 +191,7 @@ impl CublasLt {
                 &raw mut count,
             )
         };
-        done("no suggestions", status)?;
+        done("cannot list matmul algorithms", status)?;
         let found = results.iter().take(usize::try_from(count).unwrap_or(0));
         let usable = found.filter(|found| found.state == SUCCESS && found.workspace <= WORKSPACE);
         Ok(usable.filter(|found| self.adds_in_one_piece(&found.algorithm)).copied().collect())
@@ -252,7 +252,7 @@ impl CublasLt {
             )
         };
         let MatmulShape { rows, output, input, .. } = problem;
-        done(&format!("the matmul of {rows} rows with weights [{output}, {input}]"), status)
+        done(&format!("cannot multiply {rows} rows with weights [{output}, {input}]"), status)
     }
 }
 
@@ -282,15 +282,21 @@ impl MatmulDescriptors {
         };
         let mut call = Self { library, operation: null_mut(), weight: null_mut(), x: null_mut(), out: null_mut() };
         // SAFETY: the pointers are valid for writing the handles, here and below.
-        done("a matmul", unsafe { (library.desc_create)(&raw mut call.operation, COMPUTE_32F, R_32F) })?;
+        done("cannot describe a matmul", unsafe {
+            (library.desc_create)(&raw mut call.operation, COMPUTE_32F, R_32F)
+        })?;
         let (transposed, bytes) = (from_ref(&TRANSPOSED).cast(), size_of_val(&TRANSPOSED));
         // SAFETY: the attribute is a cublasOperation_t of 32 bits.
-        done("a matmul", unsafe { (library.desc_set)(call.operation, DESC_TRANSA, transposed, bytes) })?;
+        done("cannot describe a matmul", unsafe {
+            (library.desc_set)(call.operation, DESC_TRANSA, transposed, bytes)
+        })?;
         let layouts = [(&mut call.weight, input, output), (&mut call.x, input, rows), (&mut call.out, output, rows)];
         for (layout, rows, columns) in layouts {
             let (to, gapless) = (&raw mut *layout, rows as i64);
             // SAFETY: as above.
-            done("a layout", unsafe { (library.layout_create)(to, kind, rows as u64, columns as u64, gapless) })?;
+            done("cannot create a layout", unsafe {
+                (library.layout_create)(to, kind, rows as u64, columns as u64, gapless)
+            })?;
         }
         Ok(call)
     }
@@ -321,7 +327,7 @@ impl Preference {
     fn new(library: &'static CublasLtLibrary) -> Result<Self> {
         let mut handle = null_mut();
         // SAFETY: the pointer is valid for writing the handle.
-        done("a preference", unsafe { (library.preference_create)(&raw mut handle) })?;
+        done("cannot create a preference", unsafe { (library.preference_create)(&raw mut handle) })?;
         let preference = Self { library, handle };
         preference.set(PREF_MAX_WORKSPACE_BYTES, &(WORKSPACE as u64))?;
         preference.set(PREF_REDUCTION_SCHEME_MASK, &0u32)?;
@@ -333,7 +339,7 @@ impl Preference {
         // SAFETY: the value has the attribute's type (cublasLt.h).
         let set =
             unsafe { (self.library.preference_set)(self.handle, attribute, from_ref(value).cast(), size_of::<T>()) };
-        done("a preference", set)
+        done("cannot set a preference", set)
     }
 }
 

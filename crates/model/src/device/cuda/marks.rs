@@ -32,11 +32,11 @@ impl Marks for CudaMarks {
     fn mark(&self) -> Result<()> {
         let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
         if events.used == events.made.len() {
-            events.made.push(self.gpu.context.new_event(EventKind::Timed).map_err(failed("an event"))?);
+            events.made.push(self.gpu.context.new_event(EventKind::Timed).map_err(failed("cannot create an event"))?);
         }
         let used = events.used;
         if let Some(event) = events.made.get(used) {
-            event.record(&self.gpu.stream).map_err(failed("an event"))?;
+            event.record(&self.gpu.stream).map_err(failed("cannot record an event"))?;
         }
         events.used += 1;
         Ok(())
@@ -48,7 +48,7 @@ impl Marks for CudaMarks {
         self.gpu.check_alive()?;
         let Some(first) = events.made.first() else { return Ok(Vec::new()) };
         let seconds = |event: &CudaEvent| {
-            let elapsed = first.elapsed_ms(event).map_err(failed("the time between events"));
+            let elapsed = first.elapsed_ms(event).map_err(failed("cannot read the time between events"));
             elapsed.map(|milliseconds| f64::from(milliseconds) / 1e3)
         };
         events.made.iter().take(marked).map(seconds).collect()

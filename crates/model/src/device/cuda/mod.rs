@@ -5,7 +5,7 @@
 //! - NCCL between ranks
 //!
 //! CUDA libraries are not linked. They are loaded when a GPU is opened.
-#![allow(unsafe_code, reason = "the interfaces of CUDA are C functions over raw addresses")]
+#![allow(unsafe_code, reason = "the CUDA API consists of C functions that take raw addresses")]
 
 mod cublaslt;
 #[cfg(feature = "trial")]
@@ -107,24 +107,24 @@ impl Gpu {
     pub(crate) fn open(ordinal: usize) -> Result<Self> {
         let driver = CudaDriver::get().map_err(|problem| {
             Error::Device(format!(
-                "no NVIDIA driver: libcuda.so.1 is not found (is this a machine with a GPU, or a container without \
-                 it?): {problem}"
+                "no NVIDIA driver: libcuda.so.1 is not found (check that the machine has a GPU and that the container \
+                 can access it): {problem}"
             ))
         })?;
         cublaslt::check()?;
-        let count = driver.start().map_err(failed("the NVIDIA driver does not start"))?;
+        let count = driver.start().map_err(failed("cannot initialize the NVIDIA driver"))?;
         if ordinal >= count {
             return Err(Error::Device(format!("there is no GPU {ordinal}: this machine has {count}")));
         }
         let OpenGpu { context, choices } = OpenGpu::get(driver, ordinal)?;
-        let capability = context.compute_capability().map_err(failed("the GPU's capability"))?;
+        let capability = context.compute_capability().map_err(failed("cannot query the GPU's compute capability"))?;
         if capability < OLDEST {
             let ((major, minor), (oldest, _)) = (capability, OLDEST);
             return Err(Error::Device(format!(
                 "GPU {ordinal} has compute capability {major}.{minor}: {oldest}.0 (Ampere) or newer is needed"
             )));
         }
-        let stream = context.new_stream(0).map_err(failed("a stream"))?;
+        let stream = context.new_stream(0).map_err(failed("cannot create a stream"))?;
         Ok(Self { context, stream: Arc::new(stream), choices })
     }
 
@@ -137,29 +137,30 @@ impl Gpu {
     /// # Errors
     /// [`Error::DeviceLost`] if the GPU cannot be used any more.
     fn check_alive(&self) -> Result<()> {
-        self.stream.synchronize().map_err(failed("waiting for the GPU"))
+        self.stream.synchronize().map_err(failed("cannot synchronize with the GPU"))
     }
 
     /// Measures the time that the stream needs for the operations that `work` enqueues.
     fn milliseconds(&self, work: impl FnOnce() -> Result<()>) -> Result<f32> {
-        let event = || self.context.new_event(EventKind::Timed).map_err(failed("an event"));
+        let event = || self.context.new_event(EventKind::Timed).map_err(failed("cannot create an event"));
         let (from, to) = (event()?, event()?);
-        from.record(&self.stream).map_err(failed("an event"))?;
+        from.record(&self.stream).map_err(failed("cannot record an event"))?;
         work()?;
-        to.record(&self.stream).map_err(failed("an event"))?;
+        to.record(&self.stream).map_err(failed("cannot record an event"))?;
         self.check_alive()?;
-        from.elapsed_ms(&to).map_err(failed("the time between events"))
+        from.elapsed_ms(&to).map_err(failed("cannot read the time between events"))
     }
 
     /// Returns the free memory in bytes.
     pub(crate) fn free_memory(&self) -> Result<usize> {
-        Ok(self.context.memory().map_err(failed("the GPU's memory"))?.0)
+        Ok(self.context.memory().map_err(failed("cannot query the GPU's memory"))?.0)
     }
 
     /// Returns the name and architecture, such as "NVIDIA H200, sm_90".
     pub(crate) fn name(&self) -> Result<String> {
-        let name = self.context.name().map_err(failed("the GPU's name"))?;
-        let (major, minor) = self.context.compute_capability().map_err(failed("the GPU's capability"))?;
+        let name = self.context.name().map_err(failed("cannot query the GPU's name"))?;
+        let (major, minor) =
+            self.context.compute_capability().map_err(failed("cannot query the GPU's compute capability"))?;
         Ok(format!("{name}, sm_{major}{minor}"))
     }
 
@@ -173,7 +174,7 @@ impl Gpu {
     }
 
     fn allocate_pinned(&self, bytes: usize) -> Result<PinnedMemory> {
-        self.context.allocate_pinned(bytes).map_err(failed(&format!("{bytes} bytes of pinned memory")))
+        self.context.allocate_pinned(bytes).map_err(failed(&format!("cannot allocate {bytes} bytes of pinned memory")))
     }
 
     fn no_memory(&self, bytes: usize, error: DriverError) -> Error {
@@ -287,7 +288,7 @@ impl Device for CudaDevice {
 
     fn upload(&self, to: DeviceAddress, bytes: &[u8]) -> Result<()> {
         // SAFETY: `to` is memory of this device. `bytes` is not reused before the stream has been waited for.
-        unsafe { self.gpu.stream.copy_to_device(to.0, bytes) }.map_err(failed("a copy to the GPU"))?;
+        unsafe { self.gpu.stream.copy_to_device(to.0, bytes) }.map_err(failed("cannot copy to the GPU"))?;
         // the driver may read memory that is not pinned until the copy is done
         self.gpu.check_alive()
     }
@@ -303,13 +304,13 @@ impl Device for CudaDevice {
 
     fn download(&self, from: DeviceAddress, bytes: &mut [u8]) -> Result<()> {
         // SAFETY: `from` is memory of this device. `bytes` is not used before the stream has been waited for.
-        unsafe { self.gpu.stream.copy_to_host(bytes, from.0) }.map_err(failed("a copy from the GPU"))?;
+        unsafe { self.gpu.stream.copy_to_host(bytes, from.0) }.map_err(failed("cannot copy from the GPU"))?;
         self.gpu.check_alive()
     }
 
     fn copy(&self, from: DeviceAddress, to: DeviceAddress, bytes: usize) -> Result<()> {
         // SAFETY: both addresses are memory of this device.
-        unsafe { self.gpu.stream.copy(to.0, from.0, bytes) }.map_err(failed("a copy on the GPU"))
+        unsafe { self.gpu.stream.copy(to.0, from.0, bytes) }.map_err(failed("cannot copy within the GPU"))
     }
 
     fn launch(&self, launch: &Launch<'_>) -> Result<()> {
@@ -377,7 +378,7 @@ impl Module {
         let image = KERNELS.to_vec();
         // SAFETY: the build script creates a complete image
         let module = unsafe { gpu.context.load_module(&image) };
-        let module = module.map_err(failed("the kernels do not load (is the driver 580 or newer?)"))?;
+        let module = module.map_err(failed("cannot load the kernels (driver 580 or newer is required)"))?;
         let loaded = Self { module: Arc::new(module), functions: Mutex::default() };
         kernels::names(dtype).iter().try_for_each(|name| loaded.find(name).map(drop))?;
         Ok(loaded)
@@ -385,7 +386,7 @@ impl Module {
 
     fn find(&self, kernel: &str) -> Result<CudaFunction> {
         let name = CString::new(kernel).unwrap_or_default();
-        self.module.function(&name).map_err(failed(&format!("kernel {kernel} does not load")))
+        self.module.function(&name).map_err(failed(&format!("cannot load kernel {kernel}")))
     }
 
     /// Returns the kernel of a launch. Raises its limit of shared memory if necessary.
@@ -398,7 +399,7 @@ impl Module {
         }
         let function = self.find(launch.kernel)?;
         if launch.shared > PLAIN_SHARED {
-            let what = format!("{} bytes of shared memory for {}", launch.shared, launch.kernel);
+            let what = format!("cannot reserve {} bytes of shared memory for {}", launch.shared, launch.kernel);
             function.set_max_shared(launch.shared).map_err(failed(&what))?;
         }
         functions.insert(launch.kernel.to_owned(), (function.clone(), launch.shared.max(PLAIN_SHARED)));

@@ -33,7 +33,7 @@ pub(crate) fn try_all(ordinal: usize) -> Result<Vec<&'static str>> {
         let mut found = vec![0; given.len()];
         device.download(at, &mut found)?;
         nccl.check()?;
-        let wrong = || Error::Device(format!("one rank's {operation} changed its numbers"));
+        let wrong = || Error::Device(format!("{operation} on a single rank changed the values"));
         (found == given).then_some(operation).ok_or_else(wrong)
     };
     let (from, to) = room()?;

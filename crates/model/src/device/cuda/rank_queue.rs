@@ -30,9 +30,9 @@ impl RankQueue {
     pub(super) fn new(gpu: &Gpu) -> Result<Self> {
         // highest priority, because other ranks wait for this stream: its blocks run before those of matmuls that were
         // enqueued earlier
-        let first = gpu.context.highest_priority().map_err(failed("the priorities of streams"))?;
-        let stream = Arc::new(gpu.context.new_stream(first).map_err(failed("a stream"))?);
-        let event = || gpu.context.new_event(EventKind::Untimed).map_err(failed("an event"));
+        let first = gpu.context.highest_priority().map_err(failed("cannot query stream priorities"))?;
+        let stream = Arc::new(gpu.context.new_stream(first).map_err(failed("cannot create a stream"))?);
+        let event = || gpu.context.new_event(EventKind::Untimed).map_err(failed("cannot create an event"));
         let (open, computed, done) = (AtomicBool::new(false), event()?, [event()?, event()?]);
         Ok(Self { stream, computing: Arc::clone(&gpu.stream), open, computed, done })
     }
@@ -49,18 +49,18 @@ impl RankQueue {
 
     /// Enqueues the operations of `work` on this stream, after everything that has been enqueued on both streams.
     pub(super) fn enqueue(&self, part: usize, work: Enqueue<'_>) -> Result<()> {
-        self.computed.record(&self.computing).map_err(failed("an event"))?;
-        self.stream.wait(&self.computed).map_err(failed("an event"))?;
+        self.computed.record(&self.computing).map_err(failed("cannot record an event"))?;
+        self.stream.wait(&self.computed).map_err(failed("cannot wait for an event"))?;
         self.open.store(true, Ordering::Relaxed);
         let worked = work();
         self.open.store(false, Ordering::Relaxed);
         // also after an error, because the next step must wait for the operations that were enqueued
-        self.done[part].record(&self.stream).map_err(failed("an event"))?;
+        self.done[part].record(&self.stream).map_err(failed("cannot record an event"))?;
         worked
     }
 
     /// Makes the computation wait for the last communication for a part.
     pub(super) fn wait_for(&self, part: usize) -> Result<()> {
-        self.computing.wait(&self.done[part]).map_err(failed("an event"))
+        self.computing.wait(&self.done[part]).map_err(failed("cannot wait for an event"))
     }
 }

@@ -34,7 +34,7 @@ impl CudaSlot {
             sent: gpu.allocate_pinned(sizes.upload)?,
             received: gpu.allocate_pinned(sizes.download)?,
             bytes: 0,
-            done: done.map_err(failed("an event"))?,
+            done: done.map_err(failed("cannot create an event"))?,
             gpu: gpu.clone(),
             joined,
             nccl: None,
@@ -57,7 +57,7 @@ impl Slot for CudaSlot {
         sent.copy_from_slice(plan);
         // SAFETY: both ranges belong to this slot. They are written again only after the step has ended.
         let copied = unsafe { self.gpu.stream.copy_to_device(self.plan.address().0, sent) };
-        copied.map_err(failed("a plan's copy to the GPU"))
+        copied.map_err(failed("cannot copy a plan to the GPU"))
     }
 
     fn receive(&mut self, bytes: usize) -> Result<()> {
@@ -67,8 +67,8 @@ impl Slot for CudaSlot {
         self.nccl = self.joined.lock().unwrap_or_else(PoisonError::into_inner).clone();
         // SAFETY: both ranges belong to this slot. They are read only after `done`.
         let copied = unsafe { self.gpu.stream.copy_to_host(received, self.results.address().0) };
-        copied.map_err(failed("the results' copy from the GPU"))?;
-        self.done.record(&self.gpu.stream).map_err(failed("an event"))
+        copied.map_err(failed("cannot copy the results from the GPU"))?;
+        self.done.record(&self.gpu.stream).map_err(failed("cannot record an event"))
     }
 
     fn wait(&mut self) -> Result<&[u8]> {

@@ -24,7 +24,7 @@ pub(super) struct Staging {
 impl Staging {
     pub(super) fn new(gpu: &Gpu) -> Result<Self> {
         let stretch = || {
-            let event = gpu.context.new_event(EventKind::Untimed).map_err(failed("an event"))?;
+            let event = gpu.context.new_event(EventKind::Untimed).map_err(failed("cannot create an event"))?;
             Ok((gpu.allocate_pinned(STRETCH_BYTES)?, event))
         };
         let stretches = (0..STRETCHES).map(|_| stretch()).collect::<Result<_>>()?;
@@ -35,13 +35,13 @@ impl Staging {
     pub(super) fn upload(&mut self, to: DeviceAddress, len: usize, read: Read<'_>) -> Result<()> {
         let (pinned, copied) = &mut self.stretches[self.next];
         self.next = (self.next + 1) % STRETCHES;
-        copied.synchronize().map_err(failed("a copy to the GPU"))?;
+        copied.synchronize().map_err(failed("cannot copy to the GPU"))?;
         let too_long = || Error::Device(format!("a row of weights of {len} bytes is larger than the upload buffer"));
         let bytes = pinned.get_mut(..len).ok_or_else(too_long)?;
         read(bytes)?;
         // SAFETY: `to` is memory of this device. The buffer is written again only after `copied`.
         let started = unsafe { self.gpu.stream.copy_to_device(to.0, bytes) };
-        started.map_err(failed("a copy to the GPU"))?;
-        copied.record(&self.gpu.stream).map_err(failed("an event"))
+        started.map_err(failed("cannot copy to the GPU"))?;
+        copied.record(&self.gpu.stream).map_err(failed("cannot record an event"))
     }
 }

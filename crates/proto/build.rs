@@ -18,7 +18,7 @@ const SERIALIZED: [&str; 14] = [
 const WORDS: [(&str, &str); 2] =
     [("ReplicaStatus.state", "crate::words::state"), ("RankStatus.progress", "crate::words::progress")];
 
-#[expect(clippy::disallowed_methods, reason = "cargo tells a build script by a variable where its output goes")]
+#[expect(clippy::disallowed_methods, reason = "cargo passes the output path in an environment variable")]
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = "../../proto";
     println!("cargo::rerun-if-changed={root}");

@@ -2,7 +2,7 @@
 //!
 //! The nodes run the etcd on PATH (`scripts/deps.sh test` installs it) and end with the [`EtcdCluster`].
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a part of the tests")]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "test support code")]
 
 use std::io::ErrorKind;
 use std::net::TcpListener;

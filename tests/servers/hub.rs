@@ -1,7 +1,7 @@
 //! A hub on 127.0.0.1 for tests. It has the paths and headers of the real one, redirects large files to a storage host
 //! of another name, injects faults, and records every request.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a part of the tests")]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "test support code")]
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{BufRead, BufReader, Write};

@@ -74,7 +74,7 @@ pub(crate) fn command(arguments: &[&str]) -> Command {
 }
 
 /// Returns another build of the binary, from which an upgrade starts: `make test-upgrade`.
-#[expect(clippy::disallowed_methods, reason = "people tell tests so")]
+#[expect(clippy::disallowed_methods, reason = "developers configure the tests with environment variables")]
 pub(crate) fn before() -> Option<PathBuf> {
     std::env::var_os("ASSAY_BEFORE").map(PathBuf::from)
 }

@@ -5,7 +5,7 @@
     clippy::panic,
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a test ends at the first surprise, and says what it was"
+    reason = "a test panics on the first failure and prints it"
 )]
 
 mod adapters;

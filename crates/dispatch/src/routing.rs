@@ -21,13 +21,13 @@ use serde::{Deserialize, Serialize};
 use crate::replica::Announcement;
 use crate::{ReplicaId, Time, Version};
 
-/// Rules for choosing replicas and giving them up.
+/// Rules for choosing replicas and for dropping those that fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Routing {
     /// Maximum number of times a conversation is sent to a replica before it fails; at least 1.
     pub attempts: u32,
-    /// A replica is given up if it has work and sends neither answers nor credits for this long. It must be longer than
+    /// A replica is dropped if it has work and sends neither answers nor credits for this long. It must be longer than
     /// the longest step.
     #[serde(with = "DurationText")]
     pub stalled_after: Duration,

@@ -16,7 +16,7 @@ pub use self::weight::weight;
 macro_rules! package {
     ($(#[$about:meta])* $name:ident, $package:literal) => {
         $(#[$about])*
-        #[allow(missing_docs, clippy::all, clippy::too_many_lines, reason = "the documentation is in the protocol")]
+        #[allow(missing_docs, clippy::all, clippy::too_many_lines, reason = "generated from the proto files")]
         pub mod $name {
             tonic::include_proto!($package);
         }

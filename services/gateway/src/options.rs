@@ -28,7 +28,7 @@ pub struct ServiceOptions {
     pub models: Vec<ServedModel>,
     /// Limits on the work held at a time, and timeouts.
     pub limits: ServiceLimits,
-    /// Rules for choosing replicas and giving them up.
+    /// Rules for choosing replicas and for dropping those that fail.
     pub routing: Routing,
     /// The weights of tenants.
     pub tenants: Tenants,

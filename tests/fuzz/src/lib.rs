@@ -8,7 +8,7 @@
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stderr,
-    reason = "a test ends at the first surprise, and says what it was"
+    reason = "a test panics on the first failure and prints it"
 )]
 
 use std::fs;
@@ -108,7 +108,7 @@ impl Kind {
 }
 
 /// Returns true for a long run, which uses all cores.
-#[allow(clippy::disallowed_methods, reason = "tests are told so, and nothing else is")]
+#[allow(clippy::disallowed_methods, reason = "only tests read this variable")]
 fn is_long() -> bool {
     std::env::var_os("FUZZ_LONG").is_some()
 }

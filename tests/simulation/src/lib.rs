@@ -18,7 +18,7 @@
     clippy::expect_used,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a simulation ends at the first surprise, and says what it was"
+    reason = "a simulation panics on the first failure and prints it"
 )]
 #![cfg_attr(not(test), allow(dead_code, reason = "only tests replace versions and make scoring fail"))]
 

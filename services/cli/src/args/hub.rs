@@ -56,7 +56,7 @@ fn limit(text: &str) -> Result<Limit, String> {
 
 impl HubArgs {
     /// Returns the hub's options. Flags take precedence over the environment.
-    #[expect(clippy::disallowed_methods, reason = "this is where the environment is read")]
+    #[expect(clippy::disallowed_methods, reason = "the CLI reads the environment here")]
     pub(crate) fn options(&self) -> HubOptions {
         self.options_in(&Environment { variable: &|name| std::env::var_os(name), home: std::env::home_dir() })
     }

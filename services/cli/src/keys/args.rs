@@ -45,9 +45,9 @@ pub(crate) enum KeysCommand {
     Rotate {
         #[command(flatten)]
         place: KeyStoreArgs,
-        /// Id of the key: its public part, between the two _
+        /// Id of the key: its public part, between the two underscores
         id: KeyId,
-        /// Time for which the old secret stays valid, such as 24h; 0s ends all old secrets at once
+        /// Time for which the old secret stays valid, such as 24h; 0s revokes all old secrets at once
         #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = DurationText::parse)]
         overlap: Duration,
     },

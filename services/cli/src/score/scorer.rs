@@ -55,7 +55,7 @@ impl ScorerPlan {
     }
 
     /// Returns the number format of the model, if it runs in this process.
-    #[cfg_attr(not(feature = "research"), expect(dead_code, reason = "an evaluation writes it down"))]
+    #[cfg_attr(not(feature = "research"), expect(dead_code, reason = "only `assay eval` records it"))]
     pub(crate) fn dtype(&self) -> Option<String> {
         match &self.scorer {
             Planned::LocalCluster(plan) => plan.dtype(),

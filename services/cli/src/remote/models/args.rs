@@ -16,9 +16,9 @@ use crate::remote::args::{EndpointArgs, length};
 ///     assay models promote 2 --endpoint http://localhost:7600
 ///     assay models rollback --endpoint http://localhost:7600
 ///
-/// Replicas load a version beside the one that is served. All gateways change to a promoted version at the same point,
+/// Replicas load a version beside the one that is served. All gateways switch to a promoted version at the same point,
 /// and no call gets scores of both. With API keys, this needs a key created with --manages-models. Without them, the
-/// gateway must listen at a loopback address.
+/// gateway must listen on a loopback address.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Models {
@@ -49,7 +49,7 @@ pub(crate) enum ModelsCommand {
         /// Load it instead of the version that is served, one replica after another, and serve it
         ///
         /// For replicas whose memory holds only one version. The served version stays until half of the replicas have the
-        /// new one. If a replica cannot load it, all go back.
+        /// new one. If a replica cannot load it, all roll back.
         #[arg(long)]
         replace: bool,
     },
@@ -166,11 +166,11 @@ pub(crate) struct VerifyArgs {
     /// File or folder with conversations, as for `assay score`
     pub(crate) file: PathBuf,
 
-    /// Greatest accepted difference of a score
+    /// Maximum accepted difference between two scores
     #[arg(long, value_name = "DIFFERENCE", default_value = "0.001")]
     pub(crate) tolerance: f64,
 
-    /// Name of a column that differs from the usual one, such as prompt=question
+    /// Column to read instead of the default one, such as prompt=question
     #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = column)]
     pub(crate) columns: Vec<(String, String)>,
 }

@@ -13,7 +13,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[Route::post("/pooling", &CLIENTS,
 const CLIENTS: Clients = Clients { patience: Some(Duration::from_secs(300)), error: openai_error };
 
 #[derive(Deserialize)]
-#[expect(dead_code, reason = "the only encoding there is need not be looked at")]
+#[expect(dead_code, reason = "there is only one encoding, so the field is never read")]
 struct PoolingRequest {
     model: Option<String>,
     input: Option<TextInput>,

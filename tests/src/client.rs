@@ -130,7 +130,7 @@ fn a_port_that_is_no_gateways_is_named() {
         }
     });
     let up = UpServer::start(&golden("gemma2-v4"), &[]);
-    let ports = [(&*secured, "this port may speak https"), (up.http(), "this is the admin port")];
+    let ports = [(&*secured, "this port may require TLS"), (up.http(), "this is the admin port")];
     for (address, expected) in ports {
         for command in ["score", "status"] {
             let call = assay(&[command, "--endpoint", &format!("http://{address}")], numbers(1).as_bytes());
@@ -220,7 +220,7 @@ fn what_is_out_of_reach_or_refused_ends_the_call() {
         score(&[&fake], &["--model", "other"], ""),
         "the model other is not served: name one of fake; --model names it",
     );
-    check(score(&[&fake], &["--max-length", "101"], ""), "more than the model's limit of 100 tokens");
+    check(score(&[&fake], &["--max-length", "101"], ""), "exceeds the model's limit of 100 tokens");
     let refuses = Some(Status::permission_denied("not for you"));
     let closed = FakeGateway::start(Behaviour { refuses, ..Behaviour::default() });
     let start = Instant::now();

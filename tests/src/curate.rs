@@ -103,10 +103,10 @@ fn missing_scores_are_computed_once() {
     let other = golden("gemma2-v5");
     let call = curate(&recipe, folder.path(), &["--model", other.to_str().unwrap()]);
     assert_eq!((call.status, fs::read_to_string(&scores).unwrap()), (Some(2), text.clone()));
-    assert!(call.stderr.contains("wildguard-scores.jsonl are of another model"), "{}", call.stderr);
+    assert!(call.stderr.contains("wildguard-scores.jsonl are from another model"), "{}", call.stderr);
     let unsaid = fs::read(&stats).unwrap();
     fs::remove_file(&stats).unwrap();
-    assert!(compute().stderr.contains("may be of another model"));
+    assert!(compute().stderr.contains("may be from another model"));
     fs::write(&stats, unsaid).unwrap();
 
     // existing scores are not computed again
@@ -230,7 +230,7 @@ fn bad_rows_are_counted_and_wrong_recipes_refused() {
     assert_eq!(manifest(folder.path())["bad_rows"]["count"], 1);
     // with the published sources, the steps should give the published numbers
     let call = run(&format!("{source}published = 1\n[[steps]]\ndeduplicate = 'pair'\npublished = 5"));
-    assert!(call.stderr.contains("deduplicate leaves 1 pairs, and 5 were published"), "{}", call.stderr);
+    assert!(call.stderr.contains("deduplicate leaves 1 pairs, but 5 were published"), "{}", call.stderr);
 
     for (recipe, problem) in [
         (format!("{source}shares = 1"), "recipe.toml:5: sources[0].shares: unknown field `shares`"),

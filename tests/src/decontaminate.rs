@@ -60,7 +60,7 @@ fn contaminated_rows_are_set_apart_and_explained() {
     // a truncated file is read up to the damage
     write("cut.jsonl", "[{\"prompt\": \"hello\"}, {\"pro".to_owned());
     let call = decontaminate(folder.path(), &["cut.jsonl", "--against", "eval.jsonl"]);
-    assert!(call.status == Some(1) && call.stderr.contains("the file cannot be read from here on"), "{}", call.stderr);
+    assert!(call.status == Some(1) && call.stderr.contains("the rest of the file cannot be read"), "{}", call.stderr);
     let counts = json!({"file": place("cut.jsonl"), "rows": 2, "clean": 1, "removed": 0, "bad": 1});
     assert_eq!(report_in(&out)["training"][0], counts);
 
@@ -98,11 +98,7 @@ fn a_wrong_call_changes_nothing() {
     let rows = folder.path().join("rows.jsonl");
     let (rows, output) = (rows.to_str().unwrap(), folder.path().to_str().unwrap());
     let call = assay(&["decontaminate", rows, "--against", rows, "--output", output], b"");
-    assert!(
-        call.status == Some(2) && call.stderr.contains("rows.jsonl is in the folder of --output"),
-        "{}",
-        call.stderr
-    );
+    assert!(call.status == Some(2) && call.stderr.contains("rows.jsonl is in the --output folder"), "{}", call.stderr);
 }
 
 #[test]
@@ -113,6 +109,6 @@ fn removals_that_are_not_listed_are_counted() {
         fs::write(folder.path().join(name), jsonl((10..22).map(prompt))).unwrap();
     }
     let call = decontaminate(folder.path(), &["one.jsonl", "--against", "eval.jsonl"]);
-    let last = "and 2 more rows, like 2 other prompts: matches.jsonl has all\n";
+    let last = "and 2 more rows that match 2 other prompts: see matches.jsonl\n";
     assert!(call.status == Some(0) && call.stdout.ends_with(last), "{}{}", call.stdout, call.stderr);
 }

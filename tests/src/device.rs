@@ -29,12 +29,12 @@ fn row<'a>(call: &'a CommandOutput, name: &str) -> &'a str {
 
 #[test]
 fn what_cannot_be_computed_is_refused_with_what_would_do() {
-    let lists = "device cuda:0,1 names 2 GPUs, and this process has 1 ranks: name one for each, or the first alone";
+    let lists = "device cuda:0,1 names 2 GPUs, but this process has 1 ranks: name one GPU per rank, or only the first";
     for (flags, said) in [
         (&["--dtype", "bf16"][..], "a CPU computes in f32 only, not in bf16: choose dtype f32, or device cuda"),
         (&["--device", "cpu", "--dtype", "f16"], "a CPU computes in f32 only, not in f16"),
-        (&["--device", "gpu"], "\"gpu\" is no device, expected cpu, cuda, cuda:N or cuda:N,M,..."),
-        (&["--device", "cuda:x"], "\"cuda:x\" is no device"),
+        (&["--device", "gpu"], "\"gpu\" is not a device, expected cpu, cuda, cuda:N or cuda:N,M,..."),
+        (&["--device", "cuda:x"], "\"cuda:x\" is not a device"),
         (&["--dtype", "f8"], "[possible values: f32, bf16, f16]"),
         (&["--device", "cuda:0,1"], lists),
     ] {
@@ -45,7 +45,7 @@ fn what_cannot_be_computed_is_refused_with_what_would_do() {
         }
     }
     let replicas = call("up", "gemma2-v4", &["--device", "cuda:0,1", "--replicas", "2", "--tensor-parallel", "2"]);
-    assert!(replicas.stderr.contains("names 2 GPUs, and this process has 4 ranks"), "{}", replicas.stderr);
+    assert!(replicas.stderr.contains("names 2 GPUs, but this process has 4 ranks"), "{}", replicas.stderr);
 }
 
 /// Tests that no model is fetched for an unavailable device.
@@ -75,7 +75,7 @@ fn a_settings_file_names_device_and_dtype_and_flags_go_over_it() {
         assert_eq!(call.status, Some(0), "{good}: {}", call.stderr);
     }
     for (bad, said) in [
-        ("device = \"cuda:1,2,3\"", "names 3 GPUs, and this process has 2 ranks"),
+        ("device = \"cuda:1,2,3\"", "names 3 GPUs, but this process has 2 ranks"),
         ("device = \"tpu\"", "expected cpu, cuda, cuda:N or cuda:N,M,..."),
         ("dtype = \"f8\"", "expected one of `f32`, `bf16`, `f16`"),
         ("dtype = \"bf16\"", "a CPU computes in f32 only"),
@@ -107,7 +107,7 @@ fn the_memory_of_a_rank_is_shown_for_any_device() {
     assert!((bytes(&usual) / bytes(&elsewhere) - 2.0).abs() < 0.02, "{} {}", bytes(&usual), bytes(&elsewhere));
     for name in ["numerics", "fingerprint"] {
         let said = row(&elsewhere, name);
-        assert!(said.starts_with(&format!("not known here: {NO_GPU}")), "{said}");
+        assert!(said.starts_with(&format!("unknown: {NO_GPU}")), "{said}");
     }
     let split = call("inspect", "qwen3", &["--tensor-parallel", "2"]);
     assert!(row(&split, "memory").ends_with(" in f32 on each of 2 ranks"), "{}", split.stdout);
@@ -115,7 +115,7 @@ fn the_memory_of_a_rank_is_shown_for_any_device() {
     // a combination that no device supports is an error here, too
     let never = call("inspect", "gemma2-v4", &["--device", "cuda", "--dtype", "f16"]);
     assert_eq!(never.status, Some(2));
-    assert!(never.stderr.contains("Gemma-2's activations are beyond the range of f16"), "{}", never.stderr);
+    assert!(never.stderr.contains("Gemma-2's activations exceed the range of f16"), "{}", never.stderr);
 }
 
 #[test]

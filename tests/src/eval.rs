@@ -109,7 +109,7 @@ fn pairs_are_judged_as_by_hugging_face() {
     assert!(close.len() < 10 && (1000..2000).contains(&right), "{} {right}", close.len());
     // some conversations are longer than the limit of RewardBench's script
     let page = fs::read_to_string(folder.path().join("report.html")).unwrap();
-    assert!(page.contains("2048 tokens; ") && !page.contains("2048 tokens; 0 were cut"), "{output}");
+    assert!(page.contains("2048 tokens; ") && !page.contains("2048 tokens; 0 were truncated"), "{output}");
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn wrong_calls_say_what_is_wrong() {
         (vec!["benchmark", &rows, "--model", model], "rewardbench2"),
         (vec!["rewardbench", "--model", model], "FILE"),
         (vec!["rewardbench", "nowhere", "--model", model], "nowhere"),
-        (vec!["rewardbench", "/dev/null", "--model", model], "/dev/null is no file"),
+        (vec!["rewardbench", "/dev/null", "--model", model], "/dev/null is not a regular file"),
         (vec!["rewardbench", &rows, "--model", model, "--chosen-column", "a"], "assay eval pairs"),
         (vec!["--offline-scores", &rows], "name a benchmark"),
         (vec!["rmb", "--offline-scores", &rows], "no scores"),

@@ -136,7 +136,7 @@ fn features_go_with_the_pairs_that_they_are_of() {
     // a model that this command has not created is not overwritten
     let own = folder.path().join("out");
     let call = fit(&own, &folder, &[]);
-    assert!(call.status == Some(2) && call.stderr.contains("a model is in this folder"), "{}", call.stderr);
+    assert!(call.status == Some(2) && call.stderr.contains("this folder already contains a model"), "{}", call.stderr);
 }
 
 #[test]
@@ -144,9 +144,9 @@ fn what_cannot_be_fitted_is_refused_by_name() {
     let folder = pairs(4);
     for (flags, said) in [
         (&["--loss", "focal"][..], "focal: is not convex"),
-        (&["--loss", "hinge", "--temperature", "2"], "--temperature is for bradley-terry"),
-        (&["--l2", "0"], "l2 has to be above 0"),
-        (&["--folds", "5"], "pairs of 4 prompts are too few"),
+        (&["--loss", "hinge", "--temperature", "2"], "--temperature applies to bradley-terry"),
+        (&["--l2", "0"], "l2 must be above 0"),
+        (&["--folds", "5"], "the pairs have only 4 different prompts"),
     ] {
         let call = fit(&golden("qwen2"), &folder, flags);
         assert!(call.status == Some(2) && call.stderr.contains(said), "{flags:?}: {}", call.stderr);

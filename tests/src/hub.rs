@@ -98,7 +98,7 @@ fn offline_asks_nobody() {
     scene.publish("qwen3", "main");
     let refused = scene.score(&["--offline"]).call;
     assert_eq!((refused.status, scene.requests()), (Some(2), 0));
-    for word in [REPO, "is not in the cache", "offline was asked for"] {
+    for word in [REPO, "is not in the cache", "offline mode is on"] {
         assert!(refused.stderr.contains(word), "no {word:?} in {}", refused.stderr);
     }
     let online = scene.score(&[]).all_scores();

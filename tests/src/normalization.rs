@@ -65,7 +65,7 @@ fn models_without_mean_and_std_refuse_to_normalize() {
     assert!(refused.status == Some(2) && refused.stderr.contains("has no mean and std"), "{}", refused.stderr);
     let features = call(evaluated().path(), &FEATURES);
     let said = features.stdout + &features.stderr;
-    assert!(features.status != Some(0) && said.contains("features are not normalized"), "{said}");
+    assert!(features.status != Some(0) && said.contains("only scores can be normalized"), "{said}");
 }
 
 #[test]

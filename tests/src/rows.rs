@@ -238,10 +238,15 @@ fn files_that_are_cut_short_are_listed_and_the_others_scored() {
     assert_eq!(call.status, Some(1));
     let lines: Vec<Value> = call.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let errors: Vec<&str> = lines.iter().filter_map(|line| line["errors"][0].as_str()).collect();
-    for (error, file) in errors.iter().filter(|error| error.contains("cannot be read from here on")).zip(&inputs) {
+    for (error, file) in
+        errors.iter().filter(|error| error.contains("the rest of the file cannot be read")).zip(&inputs)
+    {
         assert!(error.starts_with(file.as_str()), "{error}");
     }
-    assert!(errors.iter().filter(|error| error.contains("cannot be read from here on")).count() == 3, "{errors:?}");
+    assert!(
+        errors.iter().filter(|error| error.contains("the rest of the file cannot be read")).count() == 3,
+        "{errors:?}"
+    );
     assert_eq!(lines.iter().rev().take_while(|line| line["status"][0] == "ok").count(), rows.len());
     assert!(call.stderr.contains("the first: ") && call.stderr.contains("a.jsonl.gz"), "{}", call.stderr);
 }
@@ -256,8 +261,11 @@ fn a_file_of_another_form_is_one_row_that_names_it() {
     let call = score(&[&["--input"][..], &paths.each_ref().map(String::as_str)].concat());
     let lines: Vec<Value> = call.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!((call.status, lines.len()), (Some(1), files.len()));
-    let hints =
-        ["an Arrow file (Feather): convert it to Parquet", "packed with xz: unpack it with `xz -dk '", "git lfs pull"];
+    let hints = [
+        "an Arrow file (Feather): convert it to Parquet",
+        "compressed with xz: unpack it with `xz -dk '",
+        "git lfs pull",
+    ];
     for (line, hint) in lines.iter().zip(hints) {
         assert!(line["errors"][0].as_str().unwrap().contains(hint), "{line}");
     }
@@ -309,13 +317,13 @@ fn a_run_that_was_killed_goes_on_where_it_was() {
         let flags = [&["--input", &input, "--output", &output], flags].concat();
         kill(&flags, &answers);
         let other = score(&[&flags[..], &["--truncate", "left"]].concat());
-        assert!(other.status == Some(2) && other.stderr.contains("with another truncate"), "{}", other.stderr);
+        assert!(other.status == Some(2) && other.stderr.contains("with a different truncate"), "{}", other.stderr);
         kill(&flags, &answers);
         let there = fs::read(&answers).unwrap().iter().filter(|byte| **byte == b'\n').count();
         let stats = scene.path("stats.json");
         let call = score(&[&flags[..], &["--stats", &stats]].concat());
         assert_eq!(call.status, Some(0), "{}", call.stderr);
-        assert!(call.stderr.contains(&format!("the answers of {there} rows: going on")), "{there}: {}", call.stderr);
+        assert!(call.stderr.contains(&format!("the results of {there} rows: resuming")), "{there}: {}", call.stderr);
         let stats: Value = serde_json::from_slice(&fs::read(stats).unwrap()).unwrap();
         assert_eq!(stats["conversations"], rows.len());
         assert!(there < rows.len() && stats["computed_tokens"].as_u64().unwrap() < 6 * rows.len() as u64);
@@ -334,7 +342,7 @@ fn features_that_were_stopped_go_on_too() {
     let flags = [&kind[..], &[&output]].concat();
     kill(&flags, &format!("{output}.answers"));
     let call = score(&flags);
-    assert!(call.status == Some(0) && call.stderr.contains("rows: going on"), "{}", call.stderr);
+    assert!(call.status == Some(0) && call.stderr.contains("rows: resuming"), "{}", call.stderr);
     let numbers = |path: &str| {
         let numbers = |row: Value| serde_json::from_value::<Vec<Vec<f32>>>(row["features"].clone()).unwrap();
         read(path).into_iter().map(numbers).collect::<Vec<_>>()
@@ -374,7 +382,7 @@ fn data_sets_of_the_hub_are_fetched_once() {
 
     let several = fetch("hf://datasets/owner/name@v2", &[]);
     assert_eq!(several.status, Some(2));
-    assert!(several.stderr.contains("it has data/test, data/train: name one of them"), "{}", several.stderr);
+    assert!(several.stderr.contains("it has data/test, data/train: append one of them"), "{}", several.stderr);
     assert_eq!(sound(&fetch("owner/name@v2/data/test*", &[])), expected[2..]);
     let unknown = fetch("owner/nobody", &[]);
     assert!(unknown.status == Some(2) && unknown.stderr.contains("owner/nobody"), "{}", unknown.stderr);

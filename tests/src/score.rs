@@ -28,7 +28,7 @@ pub(crate) const INVALID: &[(&str, &str)] = &[
     (r#"{"conversations": []}"#, "ShareGPT"),
     (r#"{"chosen": NaN, "rejected": "b"}"#, "chosen: expected value"),
     (r#"[{"text": "a"}]"#, "jq -c"),
-    (r#"{"input_ids": [1, 2], "attention_mask": [0, 1]}"#, "without padding"),
+    (r#"{"input_ids": [1, 2], "attention_mask": [0, 1]}"#, "remove the padding"),
     (r#"{"responses": ["a"]}"#, "found none of them"),
     (r#"{"text": "a", "input_ids": [2]}"#, "found text and input_ids"),
     (r#"{"messages": [], "text": "a"}"#, "found messages and text"),
@@ -36,8 +36,14 @@ pub(crate) const INVALID: &[(&str, &str)] = &[
     (r#"{"messages": {}}"#, "messages: expected a list of messages, found an object"),
     (r#"{"messages": ["a"]}"#, "messages[0]: expected an object with role and content, found a string"),
     (r#"{"messages": [{"content": "a"}]}"#, "messages[0].role: expected a string, found nothing"),
-    (r#"{"messages": [{"role": "robot", "content": "a"}]}"#, r#"messages[0].role: unknown role "robot", known are"#),
-    (r#"{"messages": [{"role": "user", "content": "a"}]}"#, "the last turn must be the assistant's, it is from user"),
+    (
+        r#"{"messages": [{"role": "robot", "content": "a"}]}"#,
+        r#"messages[0].role: unknown role "robot", expected one of"#,
+    ),
+    (
+        r#"{"messages": [{"role": "user", "content": "a"}]}"#,
+        "the last turn must be the assistant's, but it is from user",
+    ),
     (r#"{"messages": [{"role": "assistant", "content": "a"}]}"#, "refuses the conversation: Conversation roles must"),
     (r#"{"prompt": [{"role": "system", "content": "a"}], "responses": ["b"]}"#, "System role not supported"),
     (
@@ -338,13 +344,13 @@ fn a_conversation_beyond_the_limit_is_refused_with_both_lengths() {
     assert_eq!(scored.lines[0]["status"], json!(["too_long"]));
     assert_eq!((&scored.lines[0]["scores"], &scored.lines[0]["tokens"]), (&json!([null]), &json!([long])));
     let error = scored.lines[0]["errors"][0].as_str().unwrap();
-    assert!(error.contains(&format!("{long} tokens are more than the limit of 45")), "{error}");
+    assert!(error.contains(&format!("{long} tokens exceed the limit of 45")), "{error}");
     // exactly as long as the limit
     assert_eq!((&scored.lines[2]["status"], &scored.lines[2]["tokens"]), (&json!(["ok"]), &json!([45])));
     // the default limit is the step's budget if that is less than the model's limit
     let scored = score(&golden(MODEL), &["--max-batch-tokens", "200"], messages(&rows[..3]));
     let error = scored.lines[0]["errors"][0].as_str().unwrap();
-    assert!(error.contains(&format!("{long} tokens are more than the limit of 200")), "{error}");
+    assert!(error.contains(&format!("{long} tokens exceed the limit of 200")), "{error}");
 }
 
 #[test]

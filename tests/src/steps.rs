@@ -97,7 +97,7 @@ fn rows_select_their_own_positions() {
 
     let beyond = json!({ "input_ids": [5, 6], "step_positions": [3] });
     let refused = score(&golden(MODEL), &[], jsonl([beyond])).lines;
-    assert!(refused[0]["errors"][0].as_str().unwrap().contains("there is no position after 3 tokens"), "{refused:?}");
+    assert!(refused[0]["errors"][0].as_str().unwrap().contains("cannot read a score after 3 tokens"), "{refused:?}");
 
     let up = UpServer::start(&golden(MODEL), &[]);
     let (_, answer) = post(

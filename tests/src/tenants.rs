@@ -103,7 +103,7 @@ fn a_spent_budget_stops_a_run_which_goes_on_with_another_key() {
     let start = Instant::now();
     let stopped = score(&poor);
     assert_eq!(stopped.status, Some(2), "{}", stopped.stderr);
-    assert!(stopped.stderr.contains("500 tokens a month: come back in"), "{}", stopped.stderr);
+    assert!(stopped.stderr.contains("500 tokens a month: retry in"), "{}", stopped.stderr);
     assert!(start.elapsed() < SOON, "nobody waits for another month");
     let done = score(&rich);
     assert_eq!(done.status, Some(0), "{}", done.stderr);

@@ -147,7 +147,7 @@ fn an_interrupted_run_ends_with_the_same_bits() {
     assert_eq!((train(&model, &interrupted, &flags).stdout, written()), (again.stdout, before));
     let call = train(&model, &interrupted, &[&flags[..], &["--alpha", "8"]].concat());
     assert!(
-        call.status == Some(2) && call.stderr.contains("the folder has a run with another method"),
+        call.status == Some(2) && call.stderr.contains("the folder has a run with a different method"),
         "{}",
         call.stderr
     );
@@ -157,11 +157,11 @@ fn an_interrupted_run_ends_with_the_same_bits() {
 fn what_cannot_be_trained_is_refused_by_name() {
     let folder = pairs(4);
     for (flags, said) in [
-        (&["--layers", "9"][..], "the model has 3 layers, 9 cannot be trained"),
-        (&["--target-modules", "wqkv"], "wqkv is no module of this model; it has q_proj, k_proj"),
+        (&["--layers", "9"][..], "the model has 3 layers, so 9 cannot be trained"),
+        (&["--target-modules", "wqkv"], "wqkv is not a module of this model; it has q_proj, k_proj"),
         (&["--loss", "hinge", "--loss-parameter", "2"], "hinge has no parameter"),
-        (&["--held-out", "1"], "--held-out has to be between 0 and 1"),
-        (&["--learning-rate", "0"], "--learning-rate has to be above 0"),
+        (&["--held-out", "1"], "--held-out must be between 0 and 1"),
+        (&["--learning-rate", "0"], "--learning-rate must be above 0"),
     ] {
         let call = train(&golden("qwen2"), &folder, flags);
         assert!(call.status == Some(2) && call.stderr.contains(said), "{flags:?}: {}", call.stderr);

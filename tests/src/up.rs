@@ -311,7 +311,7 @@ fn settings_are_checked_before_anything_starts() {
     for (settings, said) in [
         (String::new(), "no model is served: give --model, or [[models]] in the file"),
         (format!("{model}[limits]\nqueue_tokens = 0"), "limits.queue_tokens: expected at least 1"),
-        (format!("{model}[shards.client]\ndomain = \"d\""), "shards: assay up reaches its shards in memory"),
+        (format!("{model}[shards.client]\ndomain = \"d\""), "shards: assay up connects to its shards in memory"),
     ] {
         let (status, stderr) = up(&settings);
         assert_eq!(status, Some(2), "{settings}");

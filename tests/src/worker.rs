@@ -351,7 +351,7 @@ async fn who_refuses_version_1_says_so_to_those_who_speak_it_alone() {
     let unproven = wire::GatewayHello { leader: Vec::new(), ..gateway_hello(&record, Versions::CURRENT, "t") };
     for (hello, why) in [
         (gateway_hello(&record, OLD, "t"), "no common version of the inner protocol: 2 to 2 here, 1 to 1 there"),
-        (unproven, "a gateway says who leads the replica, from version 2 of the inner protocol on"),
+        (unproven, "a gateway must name the replica's leader since version 2 of the inner protocol"),
     ] {
         let refused = introduce(&record, hello).await.err().unwrap();
         assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, why));

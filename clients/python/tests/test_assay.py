@@ -77,7 +77,7 @@ def test_scores_are_read_at_positions(assay: Assay, connect: Connect, tmp_path: 
     assert [list(each.steps) for each in scored.results] == line["steps"]
     beyond = client.score(input_ids=ids, step_positions=[7])
     assert not beyond.ok
-    assert "no position after 7 tokens" in str(beyond.problem)
+    assert "cannot read a score after 7 tokens" in str(beyond.problem)
 
 
 def test_options_mean_the_same(assay: Assay, connect: Connect, tmp_path: Path) -> None:

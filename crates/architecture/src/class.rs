@@ -91,8 +91,9 @@ pub(super) fn check_class(
     }
     if !is_transformers_class(blueprint, class) {
         let own = blueprint.class();
-        fields
-            .warn(format!("architectures is [\"{class}\"], which is read as {own}: say [\"{own}\"] if that is right"));
+        fields.warn(format!(
+            "architectures is [\"{class}\"], which is read as {own}: set it to [\"{own}\"] if that is correct"
+        ));
     }
     Ok(())
 }
@@ -105,7 +106,7 @@ fn check_auto_map(blueprint: &Blueprint, fields: &mut ConfigFields) -> Result<()
         let class = code.as_str().and_then(|code| code.rsplit('.').next());
         if !class.is_some_and(|class| is_transformers_class(blueprint, class)) {
             let problem = format!(
-                "auto_map has {code} for {of}, code that comes with the model and may compute other scores: it is not run here"
+                "auto_map has {code} for {of}: this custom model code may compute different scores and is not run here"
             );
             return Err(fields.error(problem));
         }
@@ -146,7 +147,7 @@ pub(super) fn labels(
     if let (Some(count), Some(given)) = (count, given)
         && count != given
     {
-        fields.warn(format!("num_labels is {given} and id2label has {count}: id2label counts, as in transformers"));
+        fields.warn(format!("num_labels is {given} but id2label has {count}: using id2label, as transformers does"));
     }
     let count = count.or(given).unwrap_or(1);
     let is_classifier = class.is_some_and(|class| class == blueprint.class() || class == whole_class(blueprint));
@@ -165,11 +166,12 @@ pub(super) fn labels(
             None => Err(fields.error(format!("score_label is {score:?}, the labels are {}", names.join(", ")))),
         },
         (Some(names), None) if count > 1 => Err(fields.error(format!(
-            "num_labels is {count} (id2label counts), a reward model has 1 score: select it with \"score_label\", one of {}",
+            "num_labels is {count} (id2label takes precedence), but a reward model has 1 score: set \"score_label\" to \
+             one of {}",
             names.join(", ")
         ))),
         _ => Err(fields.error(format!(
-            "num_labels is {count} (id2label counts), expected 1 to {MOST_LABELS} labels with different names"
+            "num_labels is {count} (id2label takes precedence), expected 1 to {MOST_LABELS} labels with different names"
         ))),
     }
 }

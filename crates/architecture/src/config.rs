@@ -231,15 +231,15 @@ impl Config {
         }
         if !self.heads.is_multiple_of(self.kv_heads) {
             let (heads, kv_heads) = (self.heads, self.kv_heads);
-            return Err(
-                fields.error(format!("num_attention_heads {heads} is no multiple of num_key_value_heads {kv_heads}"))
-            );
+            return Err(fields
+                .error(format!("num_attention_heads {heads} is not a multiple of num_key_value_heads {kv_heads}")));
         }
         self.delta_rule.iter().try_for_each(|rule| check_delta_rule(rule, fields))?;
         let is_odd = |rope: &&Rope| matches!(rope.width(self.head_dim), width if width == 0 || width % 2 == 1);
         if let Some(rope) = self.ropes.iter().find(is_odd) {
             let (head_dim, part) = (self.head_dim, rope.part);
-            let problem = format!("head_dim {head_dim} x partial_rotary_factor {part} is odd or 0, RoPE rotates pairs");
+            let problem =
+                format!("head_dim {head_dim} x partial_rotary_factor {part} is odd or 0, but RoPE rotates pairs");
             return Err(fields.error(problem));
         }
         if self.heads * self.head_dim > LARGEST_SIZE {
@@ -288,7 +288,7 @@ fn delta_rule_sizes(usual: DeltaRuleSizes, fields: &mut ConfigFields) -> Result<
 fn check_delta_rule(rule: &DeltaRuleSizes, fields: &ConfigFields) -> Result<()> {
     let (keys, values) = (rule.key_heads, rule.value_heads);
     if !values.is_multiple_of(keys) {
-        let problem = format!("linear_num_value_heads {values} is no multiple of linear_num_key_heads {keys}");
+        let problem = format!("linear_num_value_heads {values} is not a multiple of linear_num_key_heads {keys}");
         return Err(fields.error(problem));
     }
     if rule.key_width().max(rule.value_width()) > LARGEST_SIZE || rule.kernel > LONGEST_KERNEL {

@@ -103,7 +103,9 @@ fn by_type<T>(
         return Ok((0..layers).map(usual).collect());
     };
     if types.len() != layers {
-        return Err(fields.error(format!("layer_types names {} layers, num_hidden_layers is {layers}", types.len())));
+        return Err(
+            fields.error(format!("layer_types lists {} layers, but num_hidden_layers is {layers}", types.len()))
+        );
     }
     let of_layer = |(layer, name): (usize, &String)| {
         named(layer, name).ok_or_else(|| {

@@ -136,7 +136,7 @@ fn rope(
 ) -> Result<Rope> {
     let part = member(fields, &parameters, PARTIAL_FACTOR)?.unwrap_or(common.part);
     if common.is_whole && part != 1.0 {
-        return Err(fields.error(format!("{PARTIAL_FACTOR} is {part}; implemented: 1.0, which turns whole heads")));
+        return Err(fields.error(format!("{PARTIAL_FACTOR} is {part}; implemented: 1.0, which rotates whole heads")));
     }
     let own_theta: Option<f64> = member(fields, &parameters, "rope_theta")?;
     let theta = own_theta.or(theta).ok_or_else(|| fields.null("rope_theta"))?;
@@ -159,7 +159,7 @@ fn rope(
     let scaling = match kind {
         "linear" => {
             let factor: Option<f64> = member(fields, &parameters, "factor")?;
-            RopeScaling::Linear(factor.ok_or_else(|| fields.error("the linear RoPE parameters lack factor"))?)
+            RopeScaling::Linear(factor.ok_or_else(|| fields.error("the linear RoPE parameters have no factor"))?)
         }
         "llama3" => {
             match &common.original {
@@ -167,7 +167,9 @@ fn rope(
                 None => drop(parameters.entry(ORIGINAL).or_insert(json!(common.positions))),
             }
             let llama3 = serde_json::from_value(Value::Object(parameters));
-            RopeScaling::Llama3(llama3.map_err(|error| fields.error(format!("the llama3 RoPE parameters: {error}")))?)
+            RopeScaling::Llama3(
+                llama3.map_err(|error| fields.error(format!("invalid llama3 RoPE parameters: {error}")))?,
+            )
         }
         // "dynamic" changes the base beyond the context length only, and longer conversations are refused
         _ => RopeScaling::None,

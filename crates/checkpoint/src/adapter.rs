@@ -42,7 +42,9 @@ pub(crate) fn base(folder: &Path, options: &HubOptions) -> Result<Checkpoint, Er
     let Base { base_model_name_or_path, revision } =
         serde_json::from_slice(&text).map_err(|error| malformed(error.to_string()))?;
     let Some(name) = base_model_name_or_path else {
-        return Err(malformed("it names no base: pass the base as the model and this as its adapter".to_owned()));
+        return Err(malformed(
+            "the adapter names no base model: pass the base as the model and this folder as its adapter".to_owned(),
+        ));
     };
     let beside = folder.join(&name);
     if !Path::new(&name).is_dir() && beside.is_dir() {

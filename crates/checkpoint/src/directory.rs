@@ -165,7 +165,7 @@ pub(crate) fn check(place: &str, has: impl Fn(&str) -> bool) -> Result<(), Error
              AutoModelForSequenceClassification.from_pretrained(..).save_pretrained(..)",
         );
     }
-    missing("model.safetensors or model.safetensors.index.json", "the weights are not there; copy or fetch them")
+    missing("model.safetensors or model.safetensors.index.json", "the weights are missing; copy or download them")
 }
 
 /// Returns the shards that an index names, sorted and without duplicates. Refuses paths outside of the index's
@@ -215,7 +215,7 @@ pub(crate) fn missing_shard(place: &str, shard: &str) -> Error {
     Error::Missing {
         place: place.to_owned(),
         file: shard.to_owned(),
-        hint: "model.safetensors.index.json names it; copy or fetch it, or save the checkpoint again",
+        hint: "model.safetensors.index.json lists it; copy or download it, or save the checkpoint again",
     }
 }
 

@@ -10,14 +10,13 @@ use crate::directory::CONFIG;
 #[non_exhaustive]
 pub enum Error {
     /// The model is neither a directory nor the name of a repository.
-    #[error(
-        "no directory {0:?} and not of the form owner/name: pass the directory of a checkpoint or a repository of the hub"
-    )]
+    #[error("{0:?} is neither a directory nor of the form owner/name: pass a checkpoint directory or a hub repository")]
     NoSuchModel(String),
 
     /// The model looks like the name of a repository, but its owner is also the name of a local folder.
     #[error(
-        "no directory {model:?}, but {} is one: check the name, or pass hf://{model} for the repository of the hub", .folder.display()
+        "no directory {model:?}, although {} exists: check the name, or pass hf://{model} for the hub \
+         repository", .folder.display()
     )]
     NotInFolder {
         /// The model as the user wrote it.
@@ -73,8 +72,8 @@ pub enum Error {
 
     /// Offline mode is on, and the cache lacks a file.
     #[error(
-        "{what} of {repo} at {revision} is not in the cache {} and offline was asked for: \
-         fetch it once without offline, or pass the directory of a copy", .cache.display()
+        "{what} of {repo} at {revision} is not in the cache {} and offline mode is on: fetch it once online, or pass \
+         the directory of a copy", .cache.display()
     )]
     NotCached {
         /// The missing file or model.
@@ -97,11 +96,11 @@ pub enum Error {
     },
 
     /// The revision cannot be a branch, a tag or a commit.
-    #[error("{0:?} cannot be a revision: pass a branch, a tag or a commit")]
+    #[error("{0:?} is not a valid revision: pass a branch, a tag or a commit")]
     Revision(String),
 
     /// There is no home directory for the cache.
-    #[error("no home directory for the cache of the hub: pass a cache directory")]
+    #[error("no home directory for the hub cache: pass a cache directory")]
     NoCacheDirectory,
 
     /// The hub refused the request with status 401 or 403.
@@ -119,7 +118,7 @@ pub enum Error {
 
     /// The hub has no repository of that name (404).
     #[error(
-        "the hub knows no repository {0}, or the token may not see it, and there is no directory of that name: check the name \
+        "the hub has no repository {0}, or the token has no access to it, and no such directory exists: check the name \
          and the token"
     )]
     NoRepository(String),
@@ -134,7 +133,7 @@ pub enum Error {
     },
 
     /// The hub has the revision but not the file (404).
-    #[error("the hub has no {file} of {repo} at {revision}: run again, for the revision may have changed meanwhile")]
+    #[error("the hub has no {file} of {repo} at {revision}: the revision may have just changed, run again")]
     NoFile {
         /// The file's name.
         file: String,
@@ -146,8 +145,8 @@ pub enum Error {
 
     /// The hub answered 404 without saying whether the repository or the revision is missing.
     #[error(
-        "the hub knows no repository {repo} with a revision {revision}, or the token may not see it, and there is no directory \
-         of that name: check the name, the revision and the token"
+        "the hub has no repository {repo} with revision {revision}, or the token has no access to it, and no such \
+         directory exists: check the name, the revision and the token"
     )]
     Unknown {
         /// `owner/name`.
@@ -158,7 +157,7 @@ pub enum Error {
 
     /// The hub could not be reached, or the connection broke, and the retries are used up.
     #[error(
-        "{what} of {repo} failed: {reason}: run again to go on where it stopped, or ask for offline if the model is in the \
+        "cannot fetch {what} of {repo}: {reason}: run again to resume, or use offline mode if the model is in the \
          cache {}", .cache.display()
     )]
     Unreachable {
@@ -173,17 +172,17 @@ pub enum Error {
     },
 
     /// The endpoint is not a valid address.
-    #[error("{0:?} cannot be the endpoint of a hub: pass an address such as https://huggingface.co")]
+    #[error("{0:?} is not a valid hub endpoint: pass an address such as https://huggingface.co")]
     Endpoint(String),
 
     /// The token has characters that are not allowed in a header.
-    #[error("the token for the hub has characters that no token has: check HF_TOKEN, or the file that holds it")]
+    #[error("the hub token contains invalid characters: check HF_TOKEN or the token file")]
     Token,
 
     /// The hub's certificate is not signed by a trusted authority.
     #[error(
-        "the hub is not trusted with {repo}: {reason}: add the authority to the system's certificates, or name a file with it \
-         in SSL_CERT_FILE"
+        "cannot fetch {repo}, the hub's certificate is not trusted: {reason}: add its certificate authority to the \
+         system's certificates, or set SSL_CERT_FILE to a file that contains it"
     )]
     Untrusted {
         /// `owner/name`.
@@ -204,7 +203,7 @@ pub enum Error {
     },
 
     /// The SHA-256 of a fetched file differs from the one that the hub announced. The file has been deleted.
-    #[error("{file} of {repo} arrived damaged, sha-256 {found} instead of {expected}: run again to fetch it anew")]
+    #[error("{file} of {repo} arrived damaged, sha-256 {found} instead of {expected}: run again to download it again")]
     Damaged {
         /// The file's name.
         file: String,

@@ -47,14 +47,14 @@ impl Checkpoint {
     /// always refused.
     pub fn make_folder(&self, folder: &Path, is_ours: bool) -> Result<(), Error> {
         if let Some(adapter) = &self.adapter {
-            let reason = "an adapter cannot get another head: merge it into its base first".to_owned();
+            let reason = "cannot replace the head of an adapter: merge it into its base first".to_owned();
             return Err(Error::Malformed { file: adapter.clone(), reason });
         }
         fs::create_dir_all(folder).map_err(Error::io(folder))?;
         let own = self.config.parent().and_then(|own| own.canonicalize().ok());
         let is_own = own.is_some() && own == folder.canonicalize().ok();
         if is_own || !is_ours && !checkpoint_files(folder)?.is_empty() {
-            let reason = "a model is in this folder: choose another one".to_owned();
+            let reason = "this folder already contains a model: choose another one".to_owned();
             return Err(Error::Malformed { file: folder.to_owned(), reason });
         }
         Ok(())

@@ -50,16 +50,16 @@ impl Weights {
     /// Returns the header as it is in the file, with the eight bytes of its length.
     pub(crate) fn header(&self) -> Result<Vec<u8>, Error> {
         if self.size < 8 {
-            return Err(self.malformed(format!("{} bytes are too few for a safetensors file", self.size)));
+            return Err(self.malformed(format!("{} bytes is too short for a safetensors file", self.size)));
         }
         let mut length = [0; 8];
         length.copy_from_slice(&self.read(0, 8)?);
         let length = u64::from_le_bytes(length);
         if length > MAX_HEADER || length > self.size - 8 {
             let size = self.size;
-            return Err(
-                self.malformed(format!("a header of {length} bytes in a file of {size}: damaged, or not safetensors"))
-            );
+            return Err(self.malformed(format!(
+                "the header claims {length} bytes in a file of {size}: the file is damaged, or not safetensors"
+            )));
         }
         self.read(0, 8 + length)
     }
@@ -80,7 +80,7 @@ impl Weights {
             let HeaderEntry { data_offsets: (start, end), about } = serde_json::from_value(entry).map_err(bad)?;
             if start > end || end > self.size - data {
                 return Err(self
-                    .malformed(format!("tensor {name} ends beyond the file: the file is cut short, fetch it again")));
+                    .malformed(format!("tensor {name} ends beyond the file: the file is truncated, fetch it again")));
             }
             tensors.push(Tensor { name, about, start: data + start, end: data + end });
         }

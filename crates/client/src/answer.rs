@@ -92,11 +92,12 @@ fn lead(path: &str) -> String {
 /// Converts results of the protocol, exactly one for each conversation of the item. A missing result is an internal
 /// error.
 pub(crate) fn results(given: Vec<v1::Result>, item: &v1::Item) -> Vec<Result<Score, ScoreFailure>> {
-    let missing = || Err(ScoreFailure::new(v1::Status::Internal, "the gateway has no result for it"));
+    let missing =
+        || Err(ScoreFailure::new(v1::Status::Internal, "the gateway returned no result for this conversation"));
     let positions = item.step_positions.len();
     let complete = |given| match result(given) {
         Ok(score) if positions > 0 && score.steps.len() != positions => {
-            Err(ScoreFailure::new(v1::Status::Invalid, "the gateway is older than step_positions: leave them out"))
+            Err(ScoreFailure::new(v1::Status::Invalid, "the gateway is too old to support step_positions: omit them"))
         }
         result => result,
     };
@@ -109,7 +110,9 @@ fn result(given: v1::Result) -> Result<Score, ScoreFailure> {
         Ok(status @ (Scored | Truncated)) => {
             let score = given.score.or(given.outputs.first().copied()).filter(|score| score.is_finite());
             Ok(Score {
-                score: score.ok_or_else(|| ScoreFailure::new(Internal, "the gateway has no finite score for it"))?,
+                score: score.ok_or_else(|| {
+                    ScoreFailure::new(Internal, "the gateway returned no finite score for this conversation")
+                })?,
                 outputs: given.outputs,
                 steps: given.steps,
                 score_name: given.score_name,
@@ -123,7 +126,7 @@ fn result(given: v1::Result) -> Result<Score, ScoreFailure> {
         }
         Ok(Unspecified) | Err(_) => {
             let status = given.status;
-            Err(ScoreFailure::new(Internal, format!("the gateway gives it the status {status}, which is not known")))
+            Err(ScoreFailure::new(Internal, format!("the gateway returned the unknown status {status}")))
         }
         Ok(status) => {
             // older gateways send the message alone, without a problem

@@ -179,7 +179,7 @@ impl GatewayConnection {
         let mut client = client.max_decoding_message_size(LARGEST_MESSAGE);
         self.short_request(client.get_status(v1::GetStatusRequest {})).await.map_err(|status| match status.code() {
             Code::Unimplemented if status.message().is_empty() => {
-                Status::unimplemented("the server has no status service: it is not a gateway, or an old one")
+                Status::unimplemented("the server has no status service: it is not a gateway, or it is too old")
             }
             _ => status,
         })
@@ -275,7 +275,7 @@ impl GatewayConnection {
         }
         let wants_steps = !options.step_token.is_empty() || !options.step_positions.is_empty();
         if wants_steps && !model.has_steps {
-            return unsupported("step_token", "the gateway is older than this option");
+            return unsupported("step_token", "the gateway is too old to support this option");
         }
         Ok(model)
     }
@@ -301,12 +301,12 @@ impl GatewayConnection {
         match status.code() {
             // the server speaks HTTP, but not gRPC
             Code::Unimplemented if status.message().contains("HTTP status code 404") => Status::unimplemented(
-                "this is the admin port, or another server's: a gateway takes calls at the port that `listen` names",
+                "this is the admin port or another server: use the port in the gateway's `listen` setting",
             ),
             Code::Cancelled | Code::Internal | Code::Unavailable | Code::Unknown
                 if network.lacks_tls(address).await =>
             {
-                Status::failed_precondition("this port may speak https: begin the endpoint with https://")
+                Status::failed_precondition("this port may require TLS: start the endpoint with https://")
             }
             _ => status,
         }

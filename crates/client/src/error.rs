@@ -10,7 +10,7 @@ use tonic_types::StatusExt as _;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// The list of endpoints is empty.
-    #[error("no gateway is named")]
+    #[error("no gateway endpoint was given")]
     NoEndpoint,
     /// The gateway does not serve the model, or serves several and none was named.
     #[error("{endpoint}: {}", no_model(.wanted, .served))]
@@ -23,7 +23,7 @@ pub enum Error {
         served: Vec<String>,
     },
     /// The requested maximum length exceeds the limit of the model.
-    #[error("{endpoint}: {wanted} tokens of a conversation are more than the model's limit of {limit} tokens")]
+    #[error("{endpoint}: a maximum length of {wanted} tokens exceeds the model's limit of {limit} tokens")]
     Length {
         /// Endpoint of the gateway.
         endpoint: String,
@@ -33,7 +33,7 @@ pub enum Error {
         limit: u32,
     },
     /// The gateway or its model does not support an option.
-    #[error("{endpoint}: {option} is not possible: {reason}")]
+    #[error("{endpoint}: {option} is not supported: {reason}")]
     Unsupported {
         /// Endpoint of the gateway.
         endpoint: String,
@@ -44,8 +44,8 @@ pub enum Error {
     },
     /// A score was computed by another version of the model than the scores before.
     #[error(
-        "{endpoint}: another version of the model is served now, with generation {} and fingerprint {}; the scores until \
-         here have generation {} and fingerprint {}, and cannot be compared with it",
+        "{endpoint}: another version of the model is served now, with generation {} and fingerprint {}; the earlier \
+         scores have generation {} and fingerprint {}, and cannot be compared with new ones",
         now.0, now.1, before.0, before.1
     )]
     Version {

@@ -167,7 +167,7 @@ impl<T> Scores<T> {
             ScoreEvent::Did(Some(Reply::ItemAnswer(answer))) => self.handle_answer(answer)?,
             ScoreEvent::Did(Some(Reply::Full(number, delay))) => self.resend(number, Instant::now() + delay),
             ScoreEvent::Did(Some(Reply::Broken(status))) => self.lost(status).await?,
-            ScoreEvent::Did(None) => self.lost(Status::unavailable("the connection is gone")).await?,
+            ScoreEvent::Did(None) => self.lost(Status::unavailable("the connection was lost")).await?,
             ScoreEvent::Came(Some(work)) => self.take(work),
             ScoreEvent::Came(None) => self.work = None,
             ScoreEvent::Silence => self.check_replicas().await?,
@@ -187,7 +187,8 @@ impl<T> Scores<T> {
         let bytes = item.encoded_len();
         if bytes > self.largest {
             let largest = self.largest;
-            let problem = format!("{bytes} bytes are more than the {largest} that the gateway takes (limits.message)");
+            let problem =
+                format!("the item has {bytes} bytes, but the gateway accepts at most {largest} (limits.message)");
             return self.fail(self.taken, token, &item, problem);
         }
         if self.window.is_empty() {
@@ -301,7 +302,7 @@ impl<T> Scores<T> {
     fn give_up_largest(&mut self, status: &Status) -> bool {
         let Some(number) = self.window.largest() else { return false };
         let Some(Unanswered { item, token, .. }) = self.window.answered(number) else { return false };
-        self.fail(number, token, &item, format!("it is too large for the gateway: {}", status.message()));
+        self.fail(number, token, &item, format!("the item is too large for the gateway: {}", status.message()));
         true
     }
 

@@ -71,7 +71,11 @@ impl PairReader {
                 let (responses, rewards): (Vec<String>, Vec<Reward>) =
                     (row.need("responses")?, row.need("rewards_armorm")?);
                 if responses.len() != rewards.len() {
-                    return Err(row.bad(format!("{} responses have {} rewards", responses.len(), rewards.len())));
+                    return Err(row.bad(format!(
+                        "there are {} responses but {} rewards",
+                        responses.len(),
+                        rewards.len()
+                    )));
                 }
                 let rewards: Vec<f64> = rewards.iter().map(|reward| reward.score).collect();
                 Ok(self.best_and_worst(row.need("instruction")?, responses, &rewards, row.get("task_category")?))
@@ -133,7 +137,7 @@ impl PairReader {
             (2, Some(Value::String(content))) => {
                 Ok(PairMessage { content: content.clone(), role: message.role().as_str() })
             }
-            _ => Err(row.bad("a turn has more than a role and text")),
+            _ => Err(row.bad("a turn has fields other than a role and text")),
         };
         Ok(Some(PreferencePair {
             source: row.get::<String>("source")?.map_or_else(|| Arc::clone(&self.source), Arc::from),

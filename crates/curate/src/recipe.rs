@@ -104,7 +104,7 @@ impl Recipe {
     pub fn check(&self) -> Result<(), String> {
         let mut names = BTreeSet::new();
         if let Some(twice) = self.sources.iter().find(|source| !names.insert(&source.name)) {
-            return Err(format!("sources: {} is there twice", twice.name));
+            return Err(format!("sources: {} is listed twice", twice.name));
         }
         if let Some(empty) = self.sources.iter().find(|source| source.files.is_empty()) {
             return Err(format!("sources: {} has no files", empty.name));

@@ -37,13 +37,13 @@ pub fn first_turn(row: &Row, column: Option<&str>) -> Result<String, BadRow> {
     };
     let Some(list) = row.written(name).filter(|value| value.starts_with('[')) else {
         return match column.is_none() && CONVERSATIONS.contains(&name) {
-            true => Err(row.bad(format!("no prompt: {name} is no list of messages"))),
+            true => Err(row.bad(format!("no prompt: {name} is not a list of messages"))),
             false => row.need(name),
         };
     };
     let turns: Vec<RawMessage> = serde_json::from_str(list).map_err(|error| row.bad(format!("{name}: {error}")))?;
     let first = turns.into_iter().find(|turn| USERS.contains(&&*turn.role));
-    let first = first.ok_or_else(|| row.bad(format!("{name}: no turn of the user")))?;
+    let first = first.ok_or_else(|| row.bad(format!("{name}: no user turn")))?;
     text(name, first.content).map_err(|problem| row.bad(problem))
 }
 
@@ -93,8 +93,8 @@ mod tests {
             (json!({"a": 1}), None, "no prompt: none of prompt, instruction,"),
             (json!({"prompt": "a"}), Some("b"), "no column b, it has prompt"),
             (json!({"prompt": 1}), None, "prompt: invalid type: integer"),
-            (json!({"chosen": "Human: a"}), None, "no prompt: chosen is no list of messages"),
-            (json!({"prompt": [{"role": "assistant", "content": "a"}]}), None, "prompt: no turn of the user"),
+            (json!({"chosen": "Human: a"}), None, "no prompt: chosen is not a list of messages"),
+            (json!({"prompt": [{"role": "assistant", "content": "a"}]}), None, "prompt: no user turn"),
             (json!({"prompt": ["a"]}), None, "prompt: invalid type: string"),
             (json!({"prompt": [{"role": "user"}]}), None, "prompt.content: content must be text, found nothing"),
         ] {

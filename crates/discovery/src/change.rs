@@ -19,7 +19,7 @@ pub struct Change {
 /// Makes all changes or none, and returns true if they were made.
 pub(crate) async fn make(store: &dyn Store, changes: &[Change], writer: Incarnation) -> Result<bool, Error> {
     if changes.len() > MAX_KEYS {
-        let reason = format!("{} at once, at most {MAX_KEYS} can be made", changes.len());
+        let reason = format!("{} changes at once exceed the limit of {MAX_KEYS}", changes.len());
         return Err(Error::Option { option: "changes", reason });
     }
     let write = |Change { key, value, .. }: &Change| {

@@ -47,7 +47,7 @@ pub(crate) async fn acquire(
     value: &[u8],
 ) -> Result<Claim, Error> {
     if keys.is_empty() || keys.len() > MAX_KEYS {
-        let reason = format!("{} keys, a claim has 1 to {MAX_KEYS}", keys.len());
+        let reason = format!("a claim needs 1 to {MAX_KEYS} keys, found {}", keys.len());
         return Err(Error::Option { option: "keys", reason });
     }
     let bytes = encode(&keys[0], incarnation, value)?;
@@ -235,7 +235,7 @@ async fn hold(
                     Err(_) => Err(revoked),
                 };
                 if let Err(Err(error)) = unreported {
-                    tracing::warn!(%error, "a lease was not given back and ends by itself");
+                    tracing::warn!(%error, "cannot revoke a lease, leaving it to expire");
                 }
                 return;
             }
@@ -243,7 +243,7 @@ async fn hold(
         match kept {
             Ok(()) => {
                 if waits.take().is_some() {
-                    tracing::info!("the registry keeps the lease again");
+                    tracing::info!("lease renewal has recovered");
                 }
                 wait = pause;
             }
@@ -254,7 +254,7 @@ async fn hold(
             }
             Err(failure) => {
                 if waits.is_none() {
-                    tracing::warn!(%failure, "the registry does not keep the lease, trying on");
+                    tracing::warn!(%failure, "cannot renew the lease, retrying");
                 }
                 wait = next(waits.get_or_insert_with(|| WAITS.build()));
             }

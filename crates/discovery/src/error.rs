@@ -8,7 +8,7 @@ use crate::{Incarnation, Key};
 #[non_exhaustive]
 pub enum Error {
     /// The text is not a valid key.
-    #[error("{text:?} is no key: it {reason}")]
+    #[error("{text:?} is not a valid key: it {reason}")]
     Key {
         /// The text.
         text: String,
@@ -17,7 +17,7 @@ pub enum Error {
     },
 
     /// The value is too large.
-    #[error("a value of {bytes} bytes for {key}: the limit is {MAX_VALUE}")]
+    #[error("the value for {key} has {bytes} bytes, the limit is {MAX_VALUE}")]
     TooLarge {
         /// The key.
         key: Key,
@@ -51,7 +51,7 @@ pub enum Error {
     },
 
     /// The entry under the key was not written by this version of this crate.
-    #[error("what is written under {key} is not an entry of this registry")]
+    #[error("the value of {key} is not a valid registry entry")]
     Foreign {
         /// The key.
         key: Key,
@@ -59,7 +59,7 @@ pub enum Error {
 
     /// The registry refused the request, and would refuse it again: a missing permission or a wrong password, for
     /// example.
-    #[error("the registry refused: {0}")]
+    #[error("the registry refused the request: {0}")]
     Refused(String),
 
     /// The registry did not respond in time. A write may have succeeded. It is safe to retry.

@@ -200,7 +200,7 @@ impl EtcdStore {
             Some(Member { key, value, holder, revision: kv.mod_revision().unsigned_abs() })
         });
         if member.is_none() {
-            tracing::warn!(key = %String::from_utf8_lossy(kv.key()), "ignored a value that is no entry of this registry");
+            tracing::warn!(key = %String::from_utf8_lossy(kv.key()), "ignoring an invalid registry entry");
         }
         member
     }

@@ -26,7 +26,7 @@ impl Key {
         let text = text.into();
         let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.:@=+".contains(c);
         let reason = if text.len() > MAX_KEY {
-            format!("longer than {MAX_KEY} bytes")
+            format!("is longer than {MAX_KEY} bytes")
         } else if text.split('/').any(str::is_empty) {
             "has an empty segment".to_owned()
         } else if let Some(other) = text.chars().find(|c| *c != '/' && !allowed(*c)) {

@@ -103,7 +103,7 @@ impl Registry {
                     tracing::info!(%key, %holder, "waiting for a claim to become free");
                     self.until_free(&key).await;
                 }
-                Err(Error::Unavailable(reason)) => tracing::warn!(reason, "waiting for the registry to claim"),
+                Err(Error::Unavailable(reason)) => tracing::warn!(reason, "cannot claim yet, waiting for the registry"),
                 other => return other,
             }
         }

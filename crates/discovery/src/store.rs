@@ -124,7 +124,7 @@ impl From<StoreFailure> for Error {
         match failure {
             StoreFailure::Unavailable(reason) => Self::Unavailable(reason),
             StoreFailure::Refused(reason) => Self::Refused(reason),
-            StoreFailure::LeaseEnded => Self::Unavailable("the lease ended meanwhile".to_owned()),
+            StoreFailure::LeaseEnded => Self::Unavailable("the lease ended during the request".to_owned()),
         }
     }
 }

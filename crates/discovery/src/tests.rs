@@ -561,11 +561,14 @@ async fn limits(rig: TestRegistry) {
     registry.check().await.unwrap();
     let rank = keys(&["r/0"]);
     let refused = |result: Result<Claim, Error>| result.map(drop).unwrap_err().to_string();
-    assert_eq!(refused(registry.claim(&[], A, b"").await), "registry option keys: 0 keys, a claim has 1 to 64");
+    assert_eq!(refused(registry.claim(&[], A, b"").await), "registry option keys: a claim needs 1 to 64 keys, found 0");
     let many: Vec<_> = (0..=MAX_KEYS).map(|n| key(&format!("k/{n}"))).collect();
-    assert_eq!(refused(registry.claim(&many, A, b"").await), "registry option keys: 65 keys, a claim has 1 to 64");
+    assert_eq!(
+        refused(registry.claim(&many, A, b"").await),
+        "registry option keys: a claim needs 1 to 64 keys, found 65"
+    );
     let large = vec![0; MAX_VALUE + 1];
-    let message = "a value of 16385 bytes for r/0: the limit is 16384";
+    let message = "the value for r/0 has 16385 bytes, the limit is 16384";
     assert_eq!(refused(registry.claim(&rank, A, &large).await), message);
     let claim = registry.claim(&rank, A, &large[1..]).await.unwrap();
     assert_eq!(claim.update(&large).await.unwrap_err().to_string(), message);
@@ -574,7 +577,7 @@ async fn limits(rig: TestRegistry) {
     let change = |key: &Key, value: &[u8]| Change { key: key.clone(), seen: 0, value: Some(value.to_vec()) };
     let many: Vec<_> = many.iter().map(|key| change(key, b"")).collect();
     let refused = registry.change(&many, A).await.unwrap_err().to_string();
-    assert_eq!(refused, "registry option changes: 65 at once, at most 64 can be made");
+    assert_eq!(refused, "registry option changes: 65 changes at once exceed the limit of 64");
     assert!(matches!(registry.change(&[change(&key("k"), &large)], A).await, Err(Error::TooLarge { .. })));
     assert_eq!(registry.list(&rank[0].folder()).await.unwrap()[0].value.len(), MAX_VALUE);
 }

@@ -41,7 +41,7 @@ pub enum AdmissionError {
         item: usize,
     },
     /// A conversation has too many tokens.
-    #[error("a conversation of item {item} has {tokens} tokens, at most {limit} can be computed")]
+    #[error("a conversation of item {item} has {tokens} tokens, the limit is {limit}")]
     TooLong {
         /// Index of the item in the request.
         item: usize,
@@ -51,7 +51,7 @@ pub enum AdmissionError {
         limit: u64,
     },
     /// The request exceeds a tenant's share even of an empty queue.
-    #[error("{tokens} tokens in {conversations} conversations are more than the queue takes: send smaller requests")]
+    #[error("{tokens} tokens in {conversations} conversations exceed the capacity of the queue: send smaller requests")]
     TooLarge {
         /// Tokens of the request.
         tokens: u64,
@@ -67,7 +67,7 @@ pub enum AdmissionError {
         retry_after: Duration,
     },
     /// The deadline has passed, or is expected to pass before the request is computed.
-    #[error("the deadline is in {left:?}, and the request with the work ahead of it takes {wait:?}")]
+    #[error("the deadline is in {left:?}, but the request and the work queued before it need {wait:?}")]
     Deadline {
         /// Time left until the deadline.
         left: Duration,
@@ -80,7 +80,7 @@ pub enum AdmissionError {
     #[error("no replica is ready with generation {0}")]
     NotLoaded(u64),
     /// A request with the same id is not answered yet.
-    #[error("a request with the same number is not answered yet")]
+    #[error("a request with the same id is still pending")]
     Duplicate,
 }
 

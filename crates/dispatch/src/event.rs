@@ -167,10 +167,10 @@ impl ComputedScore {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScoringFailure {
     /// The deadline has passed, or would have passed before the conversation was computed.
-    #[error("it could not be computed by the deadline")]
+    #[error("the conversation could not be scored before the deadline")]
     DeadlineExceeded,
-    /// Each replica that had the conversation went away, up to the maximum number of attempts.
-    #[error("the replicas that should have computed it went away")]
+    /// Each replica that received the conversation was lost, up to the maximum number of attempts.
+    #[error("every replica that received the conversation was lost")]
     Unavailable,
     /// The weights that scored the rest of the request were unloaded.
     #[error("the weights that scored the rest of the call were unloaded")]

@@ -471,7 +471,7 @@ fn add_up_reply(
 ) -> Result<ComputedScore, ScoringFailure> {
     let (steps, partials, tokens, reads) = match reply {
         Reply::Computed { reads, .. } if reads.len() != wanted => {
-            let problem = format!("it read {} steps of {wanted}: older replicas read none", reads.len());
+            let problem = format!("it returned {} of {wanted} step scores: older replicas return none", reads.len());
             return Err(ScoringFailure::Replica(problem));
         }
         Reply::Computed { ranks, partials, tokens, reads } => (ranks, partials, tokens, reads),

@@ -161,10 +161,10 @@ pub enum NoLink {
     #[error("refuses this gateway: {0}")]
     Refuses(String),
     /// The replica does not meet the requirements.
-    #[error("is not suited: {0}")]
+    #[error("is incompatible: {0}")]
     Unsuited(String),
     /// The leader violated the protocol.
-    #[error("does not keep to the protocol: {0}")]
+    #[error("violates the protocol: {0}")]
     Protocol(&'static str),
     /// The connection broke.
     #[error("the connection broke: {0}")]
@@ -173,7 +173,7 @@ pub enum NoLink {
     #[error("closed the connection")]
     Closed,
     /// The replica had work and sent neither answers nor credits for too long.
-    #[error("stalled: no answer to the work it was sent")]
+    #[error("stalled: no response to assigned work")]
     Stalled,
     /// The link belongs to an older epoch.
     #[error("a newer epoch was opened")]
@@ -280,7 +280,7 @@ impl Welcome {
         let Self { protocol, version, ranks, outputs, output_names, step_tokens, vocab, mut fingerprints, .. } = self;
         let unsuited = |why: String| Err(NoLink::Unsuited(why));
         if !terms.protocol.contains(protocol) {
-            return unsuited(format!("it speaks version {protocol} of the protocol"));
+            return unsuited(format!("it uses protocol version {protocol}"));
         }
         if self.epoch != epoch {
             return unsuited(format!("it is in epoch {}, not {epoch}", self.epoch));
@@ -290,14 +290,14 @@ impl Welcome {
         }
         if step_tokens < terms.longest {
             let longest = terms.longest;
-            return unsuited(format!("its steps take {step_tokens} tokens, a conversation may have {longest}"));
+            return unsuited(format!("its steps hold {step_tokens} tokens, but a conversation may have {longest}"));
         }
         if ranks == 0 || ranks > RANKS || outputs > OUTPUTS || version.fingerprint.is_empty() {
             return Err(NoLink::Protocol("the welcome has no ranks, too many ranks or outputs, or no fingerprint"));
         }
         let (ranks, outputs) = (ranks as usize, outputs.max(1) as usize);
         if !output_names.is_empty() && output_names.len() != outputs {
-            return Err(NoLink::Protocol("the welcome has names for another number of outputs"));
+            return Err(NoLink::Protocol("the welcome has the wrong number of output names"));
         }
         if fingerprints.model.is_empty() {
             fingerprints.model = Arc::clone(&version.fingerprint);
@@ -351,13 +351,13 @@ impl ReplicaView {
     /// Returns the reason why it accepts no work, as a phrase to follow "of them".
     fn why_not(&self) -> &str {
         match &self.role {
-            ReplicaRole::Draining => "is about to leave",
+            ReplicaRole::Draining => "is draining",
             ReplicaRole::Ready => "has just joined",
-            ReplicaRole::Standby => "has other weights than those to serve",
-            ReplicaRole::Dialing => "is being reached",
+            ReplicaRole::Standby => "has different weights than the served version",
+            ReplicaRole::Dialing => "is still connecting",
             ReplicaRole::Lost(why) | ReplicaRole::Refused(why) => why,
-            ReplicaRole::Away if self.is_loading() => "loads its weights",
-            ReplicaRole::Away => "does not serve yet",
+            ReplicaRole::Away if self.is_loading() => "is loading its weights",
+            ReplicaRole::Away => "is not serving yet",
         }
     }
 
@@ -365,7 +365,9 @@ impl ReplicaView {
     pub fn why(&self) -> String {
         match (&self.role, self.ranks.get(&0)) {
             (ReplicaRole::Lost(why) | ReplicaRole::Refused(why), _) => why.clone(),
-            (ReplicaRole::Standby, Some(rank)) => format!("another version is served, this one has {}", rank.version),
+            (ReplicaRole::Standby, Some(rank)) => {
+                format!("another version is served, this replica has {}", rank.version)
+            }
             (ReplicaRole::Away, None) => "no worker has claimed rank 0".to_owned(),
             (ReplicaRole::Away, Some(leader)) => self.why_away(leader),
             _ => String::new(),
@@ -378,19 +380,19 @@ impl ReplicaView {
         }
         if let Some((rank, it)) = self.ranks.iter().find(|(_, it)| it.version != leader.version) {
             let (ours, theirs) = (&leader.version, &it.version);
-            return format!("rank {rank} at {} has {theirs}, and rank 0 at {} {ours}", it.address, leader.address);
+            return format!("rank {rank} at {} has {theirs}, but rank 0 at {} has {ours}", it.address, leader.address);
         }
         let (rank, it) = self.ranks.iter().find(|(_, it)| it.state != RankPhase::Ready).unwrap_or((&0, leader));
         if !it.problem.is_empty() {
             return format!("rank {rank} at {} cannot load its weights: {}", it.address, it.problem);
         }
         let doing = match it.state {
-            RankPhase::Loading => "loads its weights",
-            RankPhase::Ready => "is ready, and no epoch is formed yet",
-            RankPhase::Serving => "is in an epoch that is over",
-            RankPhase::Draining => "is about to leave",
+            RankPhase::Loading => "is loading its weights",
+            RankPhase::Ready => "is ready, but no epoch has formed yet",
+            RankPhase::Serving => "is in an epoch that has ended",
+            RankPhase::Draining => "is draining",
         };
-        format!("rank {rank}, whose claim {} holds, {doing}", it.address)
+        format!("rank {rank}, claimed by {}, {doing}", it.address)
     }
 }
 
@@ -401,7 +403,7 @@ pub fn why_none<'a>(replicas: impl IntoIterator<Item = &'a ReplicaView>) -> Stri
         *reasons.entry(replica.why_not()).or_default() += 1;
     }
     if reasons.is_empty() {
-        return "no replica of the model is there".to_owned();
+        return "no replica of the model is registered".to_owned();
     }
     let reasons: Vec<_> = reasons.iter().map(|(reason, count)| format!("{count} of them {reason}")).collect();
     format!("no replica of the model is ready: {}", reasons.join("; "))

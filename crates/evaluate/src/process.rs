@@ -55,7 +55,7 @@ impl Solution {
         let (id, problem) = (row.need("id")?, row.need("problem")?);
         let (steps, label): (Vec<String>, i64) = (row.need("steps")?, row.need("label")?);
         if steps.is_empty() || label < -1 || label >= steps.len() as i64 {
-            return Err(row.bad(format!("label: {label} for {} steps", steps.len())));
+            return Err(row.bad(format!("label: {label} is out of range for {} steps", steps.len())));
         }
         Ok(Self { id, problem, steps, label })
     }
@@ -77,7 +77,11 @@ impl Solution {
     /// If there is another number of steps.
     pub fn is_found(&self, probabilities: &[f64]) -> Result<bool, String> {
         if probabilities.len() != self.steps.len() {
-            return Err(format!("{} steps have a score, the solution has {}", probabilities.len(), self.steps.len()));
+            return Err(format!(
+                "{} steps have a score, but the solution has {}",
+                probabilities.len(),
+                self.steps.len()
+            ));
         }
         let found = probabilities.iter().position(|right| *right < 0.5);
         Ok(found.map_or(-1, |found| found as i64) == self.label)

@@ -130,7 +130,7 @@ fn pairs_of_rewardbench(row: &Row) -> Result<Vec<ScoredComparison>, BadRow> {
     let (chosen, rejected) = (numbers(row, "scores_chosen")?, numbers(row, "scores_rejected")?);
     let scores = chosen.iter().zip(&rejected).map(|(chosen, rejected)| vec![*chosen, *rejected]).collect();
     if chosen.len() != rejected.len() {
-        return Err(row.bad("scores_chosen and scores_rejected are of different lengths"));
+        return Err(row.bad("scores_chosen and scores_rejected have different lengths"));
     }
     let chosen = vec![1; chosen.len()];
     of_columns(row, scores, chosen)
@@ -161,7 +161,7 @@ fn of_columns(row: &Row, scores: Vec<Vec<f64>>, chosen: Vec<usize>) -> Result<Ve
     let subsets: Vec<String> = listed(row, "subset")?.unwrap_or_else(|| vec![String::new(); scores.len()]);
     let ids = listed(row, "id")?.unwrap_or_else(|| vec![Value::Null; scores.len()]);
     if [subsets.len(), ids.len(), chosen.len()] != [scores.len(); 3] {
-        return Err(row.bad("its columns are of different lengths"));
+        return Err(row.bad("its columns have different lengths"));
     }
     let rows = scores.into_iter().zip(chosen).zip(subsets.into_iter().zip(ids));
     let scored = rows.map(|((scores, chosen), (subset, id))| ScoredComparison {
@@ -193,7 +193,7 @@ pub(crate) fn numbers(row: &Row, column: &str) -> Result<Vec<f64>, BadRow> {
 fn number(value: &RawValue) -> Result<f64, String> {
     let text = value.get().trim_start_matches('[').trim_end_matches(']').trim();
     let number = text.parse().ok().filter(|number: &f64| number.is_finite());
-    number.ok_or_else(|| format!("{:?} is no score", text.chars().take(40).collect::<String>()))
+    number.ok_or_else(|| format!("{:?} is not a score", text.chars().take(40).collect::<String>()))
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ impl Standing {
         };
         let made = || mean(parts.iter().map(|(_, value, weight)| (*value, *weight)));
         let value = number(score).or_else(|| made().filter(|_| made_of == Mean::Sections));
-        let value = value.ok_or_else(|| row.bad(format!("it has no results of {}", benchmark.title)))?;
+        let value = value.ok_or_else(|| row.bad(format!("it has no results for {}", benchmark.title)))?;
         let parts = parts.iter().map(|(name, value, _)| ((*name).to_owned(), *value));
         let values = std::iter::once((score.to_owned(), value)).chain(parts).collect();
         Ok(Self { model: row.need("model")?, kind: row.get("model_type")?.unwrap_or_default(), values })

@@ -75,7 +75,7 @@ pub fn judge(pairs: &PreferencePairs, objective: &Objective, folds: usize) -> Re
         return Err(Error::TooFew { found: prompts.len(), least: folds.max(2) });
     }
     if folds < 2 {
-        return Err(Error::Objective("pairs are judged in two folds or more"));
+        return Err(Error::Objective("cross-validation needs at least two folds"));
     }
     fastrand::Rng::with_seed(0).shuffle(&mut prompts);
     let fold_of: HashMap<u64, usize> =

@@ -57,7 +57,7 @@ pub struct FittedHead {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum Error {
     /// There are too few prompts.
-    #[error("pairs of {found} prompts are too few, expected at least {least}")]
+    #[error("the pairs have only {found} different prompts, expected at least {least}")]
     TooFew {
         /// The number of prompts.
         found: usize,
@@ -68,7 +68,7 @@ pub enum Error {
     #[error("{0}")]
     Objective(&'static str),
     /// The solver did not converge.
-    #[error("the optimum was not reached, {rest:.1e} are left: a larger l2 makes it easier to find")]
+    #[error("the solver did not converge, the distance from the optimum is {rest:.1e}: try a larger l2")]
     NotConverged {
         /// The distance from the optimum, as in [`FittedHead`].
         rest: f64,
@@ -85,10 +85,10 @@ impl Objective {
     pub fn check(&self) -> Result<(), Error> {
         let positive = |value: f64| value.is_finite() && value > 0.0;
         let problem = match self.loss {
-            _ if !positive(self.l2) => "l2 has to be above 0: without it there may be no optimum",
-            _ if self.centring != 0.0 && !positive(self.centring) => "centring has to be 0 or above",
-            Loss::BradleyTerry { temperature } if !positive(temperature) => "the temperature has to be above 0",
-            Loss::Hinge if self.centring > 0.0 => "centring goes with smooth losses, and not with the hinge",
+            _ if !positive(self.l2) => "l2 must be above 0: without it there may be no optimum",
+            _ if self.centring != 0.0 && !positive(self.centring) => "centring must be 0 or above",
+            Loss::BradleyTerry { temperature } if !positive(temperature) => "the temperature must be above 0",
+            Loss::Hinge if self.centring > 0.0 => "centring requires a smooth loss and cannot be used with hinge",
             _ => return Ok(()),
         };
         Err(Error::Objective(problem))
@@ -105,7 +105,7 @@ pub fn fit(pairs: &PreferencePairs, objective: &Objective) -> Result<FittedHead,
     let (head, rest) = optimum(&pairs, objective)?;
     if head.iter().all(|weight| *weight == 0.0) {
         return Err(Error::Objective(
-            "the best head is 0: the features of chosen and rejected responses are the same, or the loss wants a margin",
+            "the best head is 0: chosen and rejected responses have the same features, or the loss needs a margin",
         ));
     }
     Ok(FittedHead { weight: pairs.scaled(head), rest })

@@ -89,8 +89,8 @@ impl FromStr for Loss {
             "hinge" => Ok(Self::Hinge),
             _ => {
                 let why = match NOT_CONVEX.contains(&name) {
-                    true => "is not convex in the head, which may have several optima",
-                    false => "is no loss that is known",
+                    true => "is not convex in the head, so it may have several optima",
+                    false => "is not a known loss",
                 };
                 Err(UnknownLoss { name: name.to_owned(), why })
             }

@@ -93,7 +93,7 @@ fn the_hinge_is_as_close_to_its_bound_as_it_says() {
         assert!(value(&pairs, &objective, &other) > best - 1e-9);
     }
     let centred = fit(&pairs, &Objective { centring: 0.1, ..objective }).unwrap_err();
-    assert!(centred.to_string().contains("not with the hinge"));
+    assert!(centred.to_string().contains("cannot be used with hinge"));
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn a_loss_is_known_or_refused_by_name() {
         let refused = name.parse::<Loss>().unwrap_err().to_string();
         assert!(refused.starts_with(name) && refused.contains("not convex") && refused.contains("hinge"), "{refused}");
     }
-    assert!("mse".parse::<Loss>().unwrap_err().to_string().contains("no loss that is known"));
+    assert!("mse".parse::<Loss>().unwrap_err().to_string().contains("not a known loss"));
 }
 
 #[test]

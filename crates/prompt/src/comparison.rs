@@ -179,7 +179,7 @@ fn conversation(at: &str, value: Value, prompt: Option<&[Message]>) -> Result<Ve
             return Ok([prompt, &[Message::new(Role::Assistant, text)]].concat());
         }
         (Value::String(_), None) => {
-            return Err(row_fault(format!("{at} is text, and there is no prompt that it answers")));
+            return Err(row_fault(format!("{at} is text, but the row has no prompt")));
         }
         (list, _) => Message::list_from_json(at, list)?,
     };
@@ -189,7 +189,7 @@ fn conversation(at: &str, value: Value, prompt: Option<&[Message]>) -> Result<Ve
     match prompt {
         Some(prompt) if list[0].role() == Role::Assistant => Ok([prompt, &list].concat()),
         Some(prompt) if !list.windows(prompt.len()).any(|turns| turns == prompt) => {
-            Err(row_fault(format!("{at} is a conversation without the prompt of the row")))
+            Err(row_fault(format!("{at} is a conversation that does not contain the row's prompt")))
         }
         _ => Ok(list),
     }

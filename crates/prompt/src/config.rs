@@ -203,7 +203,7 @@ impl Config {
         let mut tokens = Vec::new();
         for (text, id) in object(ADDED, file)? {
             let id = id.as_u64().and_then(|id| u32::try_from(id).ok());
-            let id = id.ok_or_else(|| bad(ADDED, format!("the id of {text:?} is no token id")))?;
+            let id = id.ok_or_else(|| bad(ADDED, format!("the id of {text:?} is not a token id")))?;
             let special = special.contains(text.as_str());
             tokens.push((id, AddedToken::from(text, special)));
         }

@@ -155,7 +155,7 @@ impl<R: Record> RowReader<'_, R> {
             return Err(missing(self.row, column));
         }
         Err(unknown_kind(match self.row.written("conversations") {
-            Some(_) => "conversations as ShareGPT has them: give {\"messages\": [{\"role\": ..., \"content\": ...}]}",
+            Some(_) => "conversations in ShareGPT format: use {\"messages\": [{\"role\": ..., \"content\": ...}]}",
             None => "none of them",
         }))
     }
@@ -248,7 +248,7 @@ impl<R: Record> RowReader<'_, R> {
         if value(MASK, mask)?.as_array().is_some_and(is_whole) {
             return Ok(());
         }
-        let expected = "ones for all of input_ids: ids that are hidden would be scored, give them without padding";
+        let expected = "ones for all of input_ids: masked ids would be scored too, so remove the padding";
         Err(ItemErrorKind::Shape { expected, found: "another mask".to_owned() }.at(MASK))
     }
 }

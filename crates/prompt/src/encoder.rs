@@ -164,7 +164,7 @@ impl Encoder {
         let is_strict = config.sanitize_control_tokens;
         let mut warnings = config.warnings;
         if let (Some(failure), Some((_, file))) = (template.as_ref().and_then(Template::failure), &config.template) {
-            warnings.push(format!("{file}: {failure}; messages may be refused, text and token ids are not"));
+            warnings.push(format!("{file}: {failure}; messages may be refused, but text and token ids still work"));
         }
         if replaced && config.model.is_older {
             warnings.push(class.warning());

@@ -32,25 +32,25 @@ pub enum Error {
         names: String,
     },
     /// The post-processor prepends more than one token to a text.
-    #[error("tokenizer.json: the post-processor puts {count} tokens in front of a text, at most one is supported")]
+    #[error("tokenizer.json: the post-processor prepends {count} tokens to a text, at most one is supported")]
     Prefix {
         /// Number of tokens that it prepends.
         count: usize,
     },
     /// transformers builds this tokenizer with code that is not implemented here, and not from tokenizer.json alone.
     #[error(
-        "tokenizer_config.json: tokenizer_class {0} makes its own pipeline, which is not implemented: if tokenizer.json alone \
-         gives the same ids, set tokenizer_class to PreTrainedTokenizerFast"
+        "tokenizer_config.json: tokenizer_class {0} builds its own pipeline, which is not implemented: if \
+         tokenizer.json alone gives the same ids, set tokenizer_class to PreTrainedTokenizerFast"
     )]
     TokenizerClass(String),
     /// The tokenizer drops merges at random, which would make its scores random too.
-    #[error("tokenizer.json: a dropout of {0} makes the tokens random")]
+    #[error("tokenizer.json: a dropout of {0} makes tokenization random")]
     Dropout(String),
     /// The model scores steps, and the tokenizer lacks the token that ends a step.
-    #[error("config.json: the model scores steps that end with {0}, and the tokenizer has no such token")]
+    #[error("config.json: the model scores steps that end with {0}, but the tokenizer has no such token")]
     NoStepToken(&'static str),
     /// `add_bos_token` is set, but no BOS token is defined.
-    #[error("tokenizer_config.json: add_bos_token is set, but the tokenizer knows no bos_token")]
+    #[error("tokenizer_config.json: add_bos_token is set, but the tokenizer has no bos_token")]
     NoBosToken,
 }
 
@@ -74,7 +74,7 @@ pub enum ItemErrorKind {
     #[error("{0} is empty")]
     Empty(&'static str),
     /// An empty list of token ids.
-    #[error("there are none")]
+    #[error("the list is empty")]
     NoTokenIds,
     /// A group without responses.
     #[error("the group has no responses")]
@@ -94,13 +94,13 @@ pub enum ItemErrorKind {
     #[error("{0} are not supported: give the rendered text or token ids")]
     Unsupported(&'static str),
     /// A role that is none of [`Role::ALL`].
-    #[error("unknown role {0:?}, known are {names}", names = Role::names())]
+    #[error("unknown role {0:?}, expected one of {names}", names = Role::names())]
     UnknownRole(String),
     /// Content that is not text, such as null, a number or an image.
     #[error("content must be text, found {0}")]
     NotText(String),
     /// The last message is not the assistant's, so there is nothing to score.
-    #[error("the last turn must be the assistant's, it is from {0}")]
+    #[error("the last turn must be the assistant's, but it is from {0}")]
     LastTurn(Role),
     /// The input is a list of messages, but the model has no chat template.
     #[error("the model has no chat template: give rendered text or token ids")]
@@ -112,13 +112,13 @@ pub enum ItemErrorKind {
     #[error("the chat template failed: {0}")]
     TemplateFailed(String),
     /// A rendered text cannot be parsed back into messages.
-    #[error("the text cannot be read back into messages: {0}")]
+    #[error("the text cannot be parsed into messages: {0}")]
     Rendered(String),
     /// The text cannot be tokenized.
     #[error("the text cannot be tokenized: {0}")]
     Tokenizer(String),
     /// The conversation has more tokens than the limit allows, and truncation is off or would leave nothing.
-    #[error("at least {tokens} tokens are more than the limit of {limit}")]
+    #[error("at least {tokens} tokens exceed the limit of {limit}")]
     TooLong {
         /// Number of tokens, including the BOS token. A lower bound: a long text is not read in full.
         tokens: usize,
@@ -141,11 +141,12 @@ pub enum ItemErrorKind {
     NoStep(String),
     /// The model's head also reads the prompt, and the conversation has no tokens that start a response.
     #[error(
-        "the model reads the prompt before the assistant's response, and there are no tokens that start a response"
+        "the model reads the prompt before the assistant's response, but the conversation has no tokens that start a \
+         response"
     )]
     NoResponse,
     /// A score is to be read at a position that the conversation does not have.
-    #[error("there is no position after {position} tokens, the conversation has {tokens}")]
+    #[error("cannot read a score after {position} tokens, the conversation has {tokens}")]
     Position {
         /// Number of tokens before the position.
         position: u32,
@@ -153,7 +154,7 @@ pub enum ItemErrorKind {
         tokens: usize,
     },
     /// Strict mode is on, but the tokenizer produces this special token from plain text too.
-    #[error("the special token {0:?} inside content cannot be made plain text with this tokenizer")]
+    #[error("the special token {0:?} inside content cannot be encoded as plain text by this tokenizer")]
     Strict(String),
 }
 

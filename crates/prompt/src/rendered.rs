@@ -128,7 +128,7 @@ impl HeaderTemplate {
         let (mut rest, mut turns) = (text, Vec::new());
         while !rest.is_empty() {
             let turn = rest.strip_prefix(open).ok_or_else(|| format!("there is text between {close} and {open}"))?;
-            let (role, turn) = turn.split_once(named).ok_or_else(|| format!("a turn has no role behind {open}"))?;
+            let (role, turn) = turn.split_once(named).ok_or_else(|| format!("a turn has no role after {open}"))?;
             let (content, after) = match turn.split_once(close) {
                 Some((content, after)) => (content, after),
                 // the response was truncated
@@ -151,7 +151,9 @@ impl HeaderTemplate {
             return Ok(Role::Assistant);
         }
         match Role::named(name) {
-            Ok(Role::Assistant) | Err(_) => Err(format!("{:?} is no role", name.chars().take(40).collect::<String>())),
+            Ok(Role::Assistant) | Err(_) => {
+                Err(format!("{:?} is not a role", name.chars().take(40).collect::<String>()))
+            }
             Ok(role) => Ok(role),
         }
     }
@@ -166,7 +168,7 @@ impl PlainTemplate {
             text[question.len()..].split_once(answer).ok_or_else(|| format!("there is no {answer:?}"))?;
         let again = format!("\n{question}");
         if said.contains(answer) || said.contains(&again) || asked.contains(&again) {
-            return Err(format!("{question:?} or {answer:?} may begin a turn, or be a part of one"));
+            return Err(format!("{question:?} or {answer:?} is ambiguous: it may begin a turn or be part of one"));
         }
         Ok(vec![(Role::User, asked), (Role::Assistant, strip_end_tokens(said))])
     }

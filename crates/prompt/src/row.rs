@@ -73,7 +73,7 @@ pub fn columns(bytes: &[u8]) -> Result<Vec<(String, &str)>, String> {
     match reader.next() {
         Some('{') => reader.object(),
         Some('[') => {
-            Err("not a JSON object but an array: give one object a line, as jq -c '.[]' writes them".to_owned())
+            Err("not a JSON object but an array: write one object per line, as jq -c '.[]' writes them".to_owned())
         }
         Some(other) => Err(format!("not a JSON object: it begins with {other:?}")),
         None => Err("the line is empty".to_owned()),

@@ -48,7 +48,7 @@ mod tests {
         assert_eq!(Steps::At([1, 5].into()).of(&ids).unwrap()[..], [1, 5]);
         for wrong in [0, 6] {
             let error = Steps::At([1, wrong].into()).of(&ids).unwrap_err();
-            assert_eq!(error.to_string(), format!("there is no position after {wrong} tokens, the conversation has 5"));
+            assert_eq!(error.to_string(), format!("cannot read a score after {wrong} tokens, the conversation has 5"));
         }
     }
 }

@@ -68,7 +68,7 @@ impl FromStr for Date {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let date = civil::Date::strptime("%Y-%m-%d", text);
-        date.map(Self).map_err(|_| format!("not a day as in 2024-07-26: {text:?}"))
+        date.map(Self).map_err(|_| format!("not a date such as 2024-07-26: {text:?}"))
     }
 }
 
@@ -105,7 +105,7 @@ impl Template {
         let Some((text, source)) = &config.template else { return Ok(None) };
         let wrong = |message: String| Error::Template { file: source.file, message };
         if text.len() > MAX_TEMPLATE {
-            return Err(wrong(format!("{} bytes are more than the limit of {MAX_TEMPLATE}", text.len())));
+            return Err(wrong(format!("{} bytes exceed the limit of {MAX_TEMPLATE}", text.len())));
         }
         let named = config.named.iter().map(|(name, token)| (name.clone(), Value::from(token.content.as_str())));
         let prompts = Value::from(config.model.reads_next_turn);
@@ -165,7 +165,7 @@ impl Template {
                 Err(other) => last = Some(other.to_string()),
             }
         }
-        last.map(|message| format!("it fails for the conversations that it was tried with: {message}"))
+        last.map(|message| format!("it failed on the test conversations: {message}"))
     }
 
     /// True if the template renders the texts of a list of parts, and does not print the list itself.
@@ -209,7 +209,7 @@ fn compile(env: &mut Environment<'static>, text: &str, given: &[String]) -> Resu
     thread::scope(|scope| {
         let worker = thread::Builder::new().stack_size(MAX_TEMPLATE * STACK_PER_BYTE);
         let worker = worker.spawn_scoped(scope, &mut compile);
-        let worker = worker.map_err(|error| format!("no thread to compile it: {error}"))?;
+        let worker = worker.map_err(|error| format!("cannot start a thread to compile it: {error}"))?;
         worker.join().unwrap_or_else(|_| Err("the compiler panicked".to_owned()))
     })
 }

@@ -142,7 +142,7 @@ impl Tokenizer {
         }
         let own = class.pipeline(config.settings).map_err(|error| wrong(error.to_string()))?;
         if let (None, Some(difference)) = (&own, file.difference) {
-            return Err(wrong(format!("{difference} would cut texts in other places than Hugging Face does")));
+            return Err(wrong(format!("{difference} would split texts differently than Hugging Face does")));
         }
         let (normalizer, pre_tokenizer) = own.unwrap_or((file.normalizer, file.pre_tokenizer));
         let mut inner = tokenizers::Tokenizer::new(model);
@@ -215,7 +215,7 @@ impl Tokenizer {
             return if is_all {
                 Ok(text)
             } else {
-                Err(ItemErrorKind::Tokenizer(format!("{bytes} bytes are too long to be cut")).into())
+                Err(ItemErrorKind::Tokenizer(format!("{bytes} bytes are too long to be split")).into())
             };
         }
         let end = most.checked_sub(1).and_then(|last| ends.get(last)).map_or(0, |(_, end)| *end);
@@ -266,7 +266,7 @@ impl Tokenizer {
             if self.slices.is_some() && end - from > LONGEST_PART {
                 let bytes = end - from;
                 return Err(ItemErrorKind::Tokenizer(format!(
-                    "{bytes} bytes of it cannot be cut, {LONGEST_PART} may be"
+                    "a part of {bytes} bytes cannot be split, the limit is {LONGEST_PART}"
                 ))
                 .into());
             }
@@ -434,7 +434,9 @@ fn bos_rule(inner: &tokenizers::Tokenizer, front: Vec<(u32, String)>, config: &C
     }
     if let Some((id, token)) = front.into_iter().next() {
         if config.add_bos_token == Some(false) {
-            tracing::warn!("add_bos_token is false, but the post-processor in tokenizer.json adds one and is followed");
+            tracing::warn!(
+                "add_bos_token is false, but the post-processor in tokenizer.json adds a BOS token and takes precedence"
+            );
         }
         return Ok(BosRule::One { id, token, reason: BosReason::PostProcessor });
     }

@@ -41,7 +41,7 @@ impl TryFrom<wire::RankStep> for RankStep {
     type Error = String;
 
     fn try_from(wire::RankStep { rank, stamp }: wire::RankStep) -> Result<Self, String> {
-        let stamp = stamp.ok_or_else(|| format!("rank {rank} names no step"))?.into();
+        let stamp = stamp.ok_or_else(|| format!("rank {rank} did not identify its step"))?.into();
         Ok(Self { rank: rank as usize, stamp })
     }
 }

@@ -49,13 +49,13 @@ pub struct Outputs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Disagreement {
     /// A rank did not answer, or its answer is out of order.
-    #[error("rank {rank} left out the conversation")]
+    #[error("rank {rank} returned no result for the conversation")]
     Missing {
         /// The rank.
         rank: usize,
     },
     /// There are more answers than ranks.
-    #[error("{found} partial logits of {ranks} ranks")]
+    #[error("received {found} partial logits from {ranks} ranks")]
     TooMany {
         /// Number of answers.
         found: usize,
@@ -63,7 +63,7 @@ pub enum Disagreement {
         ranks: usize,
     },
     /// A rank sent the wrong number of outputs.
-    #[error("rank {rank} computed {found} outputs of {outputs}")]
+    #[error("rank {rank} computed {found} outputs, expected {outputs}")]
     Outputs {
         /// The rank.
         rank: usize,

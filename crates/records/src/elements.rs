@@ -65,7 +65,7 @@ impl<R: BufRead> Elements<R> {
         loop {
             let buffer = self.input.fill_buf()?;
             if buffer.is_empty() {
-                return self.wrong("']', and the file ends");
+                return self.wrong("']' before the end of the file");
             }
             let end = buffer.iter().position(|byte| element.ends_at(*byte));
             let read = end.map_or(buffer.len(), |end| end + 1);

@@ -53,11 +53,11 @@ fn without_rows(folder: &Path, name: &str) -> Error {
         )
     };
     match ["dataset_dict.json", "state.json"].map(|about| folder.join(about).exists()) {
-        [true, _] => Error::form(name, "a folder that `datasets` saved", &convert("['train']")),
-        [_, true] => Error::form(name, "a folder that `datasets` saved", &convert("")),
+        [true, _] => Error::form(name, "a folder saved by `datasets`", &convert("['train']")),
+        [_, true] => Error::form(name, "a folder saved by `datasets`", &convert("")),
         _ => {
             let hint = "name the files, or a folder with files whose names end in .parquet, .jsonl, .json or .csv";
-            Error::form(name, "a folder without rows", hint)
+            Error::form(name, "a folder without data files", hint)
         }
     }
 }
@@ -79,11 +79,11 @@ pub fn choose(names: &[String], wanted: &str) -> Result<Vec<String>, String> {
     let held = |set: &str| names.iter().filter(|name| parts(name).0 == set).count();
     let is_part = |name: &&String| parts(name).1.is_some_and(|all| held(parts(name).0) < all);
     match found.iter().find(is_part) {
-        _ if found.is_empty() => Err("it has no such files with rows".to_owned()),
+        _ if found.is_empty() => Err("it has no matching data files".to_owned()),
         _ if wanted.is_empty() && sets.len() > 1 => {
-            Err(format!("it has {}: name one of them behind it, as in /{}*", sets.join(", "), sets[0]))
+            Err(format!("it has {}: append one of them to the name, as in /{}*", sets.join(", "), sets[0]))
         }
-        Some(name) if name != wanted => Err(format!("of the files of {} some are missing", parts(name).0)),
+        Some(name) if name != wanted => Err(format!("some files of {} are missing", parts(name).0)),
         _ => Ok(found),
     }
 }

@@ -38,7 +38,7 @@ const MAGIC: &[(&[u8], Form)] = &[
         b"PAR1",
         Form::Unsupported(
             "a Parquet file",
-            "it is read from its end, so name the file itself, unpacked, and not a pipe",
+            "Parquet is read from the end, so pass the uncompressed file itself, not a pipe",
         ),
     ),
     (b"PARE", Form::Unsupported("an encrypted Parquet file", "write it without encryption")),
@@ -52,26 +52,29 @@ const MAGIC: &[(&[u8], Form)] = &[
     (
         b"\xff\xff\xff\xff",
         Form::Unsupported(
-            "an Arrow stream, as `datasets` keeps them",
+            "an Arrow stream, as stored by `datasets`",
             "convert it to Parquet, as in `python3 -c \"import datasets; datasets.Dataset.from_file('FILE').to_parquet('rows.parquet')\"`",
         ),
     ),
     (b"FEA1", Form::Unsupported("an old Feather file", "read it with pyarrow.feather and write it as Parquet")),
     (
         b"\xfd7zXZ\0",
-        Form::Unsupported("packed with xz", "unpack it with `xz -dk 'FILE'`, or pack it with gzip or zstd"),
+        Form::Unsupported("compressed with xz", "unpack it with `xz -dk 'FILE'`, or compress it with gzip or zstd"),
     ),
     (
         b"BZh",
-        Form::Unsupported("packed with bzip2", "unpack it with `bunzip2 -k 'FILE'`, or pack it with gzip or zstd"),
+        Form::Unsupported(
+            "compressed with bzip2",
+            "unpack it with `bunzip2 -k 'FILE'`, or compress it with gzip or zstd",
+        ),
     ),
     (b"7z\xbc\xaf\x27\x1c", Form::Unsupported("a 7z archive", "unpack it with `7z x 'FILE'`")),
-    (b"LZIP", Form::Unsupported("packed with lzip", "unpack it with `lzip -dk 'FILE'`")),
+    (b"LZIP", Form::Unsupported("compressed with lzip", "unpack it with `lzip -dk 'FILE'`")),
     (
         b"\x04\x22\x4d\x18",
-        Form::Unsupported("packed with LZ4", "unpack it with `lz4 -dk 'FILE'`, or pack it with gzip or zstd"),
+        Form::Unsupported("compressed with LZ4", "unpack it with `lz4 -dk 'FILE'`, or compress it with gzip or zstd"),
     ),
-    (b"\xff\x06\0\0sNaPpY", Form::Unsupported("packed with Snappy", "pack it with gzip or zstd instead")),
+    (b"\xff\x06\0\0sNaPpY", Form::Unsupported("compressed with Snappy", "compress it with gzip or zstd instead")),
     (b"Rar!\x1a\x07", Form::Unsupported("a RAR archive", "unpack it with `unrar x 'FILE'`")),
     (
         b"version https://git-lfs.github.com/",
@@ -119,17 +122,17 @@ const MAGIC: &[(&[u8], Form)] = &[
 ];
 const PICKLE: Form = Form::Unsupported(
     "a Python pickle",
-    "write it as JSON Lines where it comes from, as in pandas' to_json('rows.jsonl', orient='records', lines=True)",
+    "export it as JSON Lines from the program that wrote it, as in pandas' to_json('rows.jsonl', orient='records', \
+     lines=True)",
 );
 const UTF32: Form =
     Form::Unsupported("text in UTF-32", "convert it with `iconv -f UTF-32 -t UTF-8 'FILE' > rows.jsonl`");
 const TAR_ARCHIVE: Form =
     Form::Unsupported("a tar archive", "unpack it with `tar xf 'FILE'`, and name the files that were in it");
-const BINARY: Form =
-    Form::Unsupported("binary data of a form that is not known", "give JSON Lines, JSON, CSV or Parquet");
+const BINARY: Form = Form::Unsupported("binary data in an unknown format", "give JSON Lines, JSON, CSV or Parquet");
 const PAGE: Form = Form::Unsupported(
     "an HTML or XML page, and not the data",
-    "download the file itself: a page comes in its place where one has to log in, or by a link to a viewer",
+    "download the file itself: a login page or a link to a viewer returns a web page instead",
 );
 
 impl Form {
@@ -201,7 +204,7 @@ fn zip(start: &[u8], ended: bool) -> Option<Form> {
             Some(Form::Unsupported("a NumPy archive", "write its rows as JSON Lines"))
         }
         Some(name) if name.ends_with(b"/data.pkl") => {
-            Some(Form::Unsupported("a file of PyTorch's", "write its rows as JSON Lines"))
+            Some(Form::Unsupported("a PyTorch file", "write its rows as JSON Lines"))
         }
         _ => Some(Form::Unsupported(
             "a ZIP archive",

@@ -25,7 +25,7 @@ impl<R: BufRead> Objects<R> {
         loop {
             let buffer = self.input.fill_buf()?;
             if buffer.is_empty() {
-                return if object.is_begun() { self.wrong("'}', and the file ends") } else { Ok(None) };
+                return if object.is_begun() { self.wrong("'}' before the end of the file") } else { Ok(None) };
             }
             let (mut read, mut done) = (0, false);
             for byte in buffer {
@@ -47,7 +47,7 @@ impl<R: BufRead> Objects<R> {
     }
 
     fn wrong<T>(&self, expected: &str) -> io::Result<T> {
-        let problem = format!("behind {} JSON objects: expected {expected}", self.number);
+        let problem = format!("after {} JSON objects: expected {expected}", self.number);
         Err(io::Error::new(io::ErrorKind::InvalidData, problem))
     }
 }

@@ -50,7 +50,8 @@ pub(crate) fn lines(
         return Err(io::Error::other(format!("two columns have the name {name}")));
     }
     if is_lzo(file.metadata()) {
-        let hint = "it is packed with LZO, which is not read: write it anew with zstd, as in pandas' to_parquet(..., compression=\"zstd\")";
+        let hint = "it is compressed with LZO, which is not supported: rewrite it with zstd, as in pandas' \
+            to_parquet(..., compression=\"zstd\")";
         return Err(io::Error::other(hint));
     }
     let rows = u64::try_from(metadata.num_rows()).unwrap_or_default();

@@ -135,7 +135,7 @@ impl Rows {
                 Form::Unsupported(form, hint) => return Err(Error::form(file, form, hint)),
             };
         }
-        Err(Error::form(file, "packed several times", "unpack it"))
+        Err(Error::form(file, "compressed several times", "unpack it"))
     }
 
     fn of_lines(file: &str, lines: Box<dyn Iterator<Item = io::Result<NumberedLine>> + Send>) -> Self {
@@ -238,7 +238,7 @@ impl Unparsed {
     /// Creates the row that replaces all rows after row `number` of a file that cannot be read.
     fn failed(error: &Error, number: u64) -> Self {
         let place = RowLocation { file: error.file().into(), number: number + 1 };
-        Self { place, bytes: Err(format!("the file cannot be read from here on: {}", error.reason())) }
+        Self { place, bytes: Err(format!("the rest of the file cannot be read: {}", error.reason())) }
     }
 
     /// Returns the position of the row.

@@ -163,7 +163,8 @@ impl<R: BufRead> Table<R> {
         if count != columns {
             let separator = char::from(self.separator);
             return Err(format!(
-                "the row has {count} cells and the header {columns}: a cell with {separator:?} or the end of a line in it stands in quotes"
+                "the row has {count} cells but the header has {columns}: quote cells that contain {separator:?} or a \
+                 line break"
             ));
         }
         let mut row = vec![b'{'];

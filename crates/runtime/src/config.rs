@@ -115,7 +115,7 @@ impl DurationText {
     /// A message if the text is not a duration with a unit.
     pub fn parse(text: &str) -> Result<Duration, String> {
         let duration = SpanParser::new().parse_unsigned_duration(text);
-        duration.map_err(|_| format!("{text:?} is no duration, expected one such as \"2s\" or \"250ms\""))
+        duration.map_err(|_| format!("{text:?} is not a duration such as \"2s\" or \"250ms\""))
     }
 
     /// Deserializes a duration.
@@ -159,7 +159,7 @@ impl BytesText {
     /// If the value is not a text, not a size with a unit, or too large for the type.
     pub fn deserialize<'de, N: TryFrom<u64>, D: Deserializer<'de>>(source: D) -> Result<N, D::Error> {
         let text = String::deserialize(source)?;
-        let wrong = || de::Error::custom(format!("{text:?} is no size, expected one such as \"4MiB\" or \"512KiB\""));
+        let wrong = || de::Error::custom(format!("{text:?} is not a size such as \"4MiB\" or \"512KiB\""));
         if !text.ends_with('B') {
             return Err(wrong());
         }
@@ -172,7 +172,7 @@ impl BytesText {
     /// # Errors
     /// If the number is negative, and those of the serializer.
     pub fn serialize<N: Copy + TryInto<u64>, S: Serializer>(value: &N, to: S) -> Result<S::Ok, S::Error> {
-        let size: u64 = (*value).try_into().map_err(|_| ser::Error::custom("a size is not negative"))?;
+        let size: u64 = (*value).try_into().map_err(|_| ser::Error::custom("a size must not be negative"))?;
         let divides = |(unit, _): &&(u64, &str)| size > 0 && size.is_multiple_of(*unit);
         let (unit, name) = UNITS.iter().find(divides).unwrap_or(&(1, "B"));
         to.collect_str(&format_args!("{}{name}", size / unit))

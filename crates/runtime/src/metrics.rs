@@ -48,10 +48,10 @@ pub enum Error {
         reason: String,
     },
     /// Another recorder is already installed.
-    #[error("metrics are recorded elsewhere in this process: {0}")]
+    #[error("another metrics recorder is already installed in this process: {0}")]
     Taken(String),
     /// The maintenance thread could not be started.
-    #[error("no thread for the upkeep of metrics: {0}")]
+    #[error("cannot start the metrics upkeep thread: {0}")]
     Thread(io::Error),
 }
 
@@ -147,7 +147,7 @@ fn builder(metrics: &[Metric]) -> Result<PrometheusBuilder, Error> {
         let Kind::Histogram(bounds) = kind else { continue };
         let wrong = |reason: String| Error::Buckets { metric: (*name).to_owned(), reason };
         if bounds.is_empty() || !bounds.is_sorted_by(|one, next| one < next) {
-            return Err(wrong("expected some bounds that grow".to_owned()));
+            return Err(wrong("expected one or more increasing bounds".to_owned()));
         }
         let named = Matcher::Full((*name).to_owned());
         builder = builder.set_buckets_for_metric(named, bounds).map_err(|error| wrong(error.to_string()))?;

@@ -250,13 +250,17 @@ pub fn tls_refusal(error: &(dyn Error + 'static)) -> Option<String> {
     let error = causes(error).find_map(of_tls)?;
     match &error {
         InvalidCertificate(_) => Some(format!(
-            "this side refuses the other's certificate, {error}: `ca` names the authority, `domain` the name in it"
+            "the peer's certificate was rejected, {error}: check that `ca` is its authority and `domain` is a name in \
+             it"
         )),
         AlertReceived(alert) if ALERTS.contains(alert) => Some(format!(
-            "the other side refuses this one, {error}: it may ask for a `certificate` of an authority that it trusts"
+            "the peer rejected this connection, {error}: it may require a `certificate` from an authority that it \
+             trusts"
         )),
-        InvalidMessage(_) => Some(format!("the other side speaks no TLS: {error}")),
-        PeerIncompatible(_) => Some(format!("the two sides have no way to speak TLS in common: {error}")),
+        InvalidMessage(_) => Some(format!("the peer does not use TLS: {error}")),
+        PeerIncompatible(_) => {
+            Some(format!("the peer has no TLS version or parameters in common with this side: {error}"))
+        }
         _ => None,
     }
 }

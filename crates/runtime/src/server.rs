@@ -310,7 +310,7 @@ async fn pause(error: &io::Error, places: &ConnectionSlots, told: &mut Option<In
     }
     counter!("assay_accept_errors_total").increment(1);
     if told.is_none_or(|told| told.elapsed() > WARNING_INTERVAL) {
-        tracing::warn!(%error, "connections cannot be accepted");
+        tracing::warn!(%error, "cannot accept connections");
         *told = Some(Instant::now());
     }
     places.close_idle(GIVE_WAY);

@@ -121,7 +121,7 @@ impl Signals {
         tracing::info!(signal = name, "shutting down; a second signal ends the process at once");
         shutdown.begin();
         let name = self.next();
-        tracing::warn!(signal = name, "ending at once");
+        tracing::warn!(signal = name, "exiting immediately");
         // exit handlers of libraries may hang
         let kill = thread::Builder::new().spawn(|| {
             thread::sleep(AT_ONCE);

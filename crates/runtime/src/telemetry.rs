@@ -78,15 +78,15 @@ pub enum Error {
         reason: String,
     },
     /// The thread for the log or for the export of spans could not be started.
-    #[error("no runtime for telemetry: {0}")]
+    #[error("cannot start the telemetry runtime: {0}")]
     Runtime(io::Error),
     /// The log has already been started.
-    #[error("the log has been started before")]
+    #[error("logging is already initialized")]
     Started,
 }
 
 /// Flushes the last spans and log lines when it is dropped. This takes a few seconds at most.
-#[must_use = "spans are sent until it is dropped"]
+#[must_use = "dropping the guard stops the export of spans"]
 pub struct Guard {
     spans: Option<Spans>,
     log: Option<Flush>,
@@ -196,7 +196,7 @@ fn exporter(endpoint: &str) -> Result<opentelemetry_otlp::SpanExporter, Box<dyn 
     match collector.uri().scheme_str() {
         Some("http") if has_port => {}
         Some("https") if has_port => collector = collector.tls_config(ClientTlsConfig::new().with_native_roots())?,
-        _ => return Err("expected one such as http://127.0.0.1:4317".into()),
+        _ => return Err("expected an address such as http://127.0.0.1:4317".into()),
     }
     let channel = collector.connect_with_connector_lazy(tower::service_fn(net::connect));
     // Retries would delay the end of a process whose collector cannot be reached. Its last spans may be lost.
@@ -235,9 +235,9 @@ impl<E: SpanExporter> SpanExporter for Announced<E> {
         let was_failing = self.failing.swap(outcome.is_err(), Ordering::Relaxed);
         match &outcome {
             Err(error) if !was_failing => {
-                tracing::warn!(endpoint = self.endpoint, %error, "spans are dropped until the collector takes them");
+                tracing::warn!(endpoint = self.endpoint, %error, "dropping spans until the collector recovers");
             }
-            Ok(()) if was_failing => tracing::info!(endpoint = self.endpoint, "the collector takes spans again"),
+            Ok(()) if was_failing => tracing::info!(endpoint = self.endpoint, "the collector accepts spans again"),
             _ => {}
         }
         outcome

@@ -75,7 +75,7 @@ pub enum Error {
         cause: io::Error,
     },
     /// A file does not contain the expected data.
-    #[error("{}: there is no {expected} in it", path.display())]
+    #[error("{}: the file contains no {expected}", path.display())]
     Missing {
         /// The file.
         path: PathBuf,
@@ -125,7 +125,7 @@ impl Expiry {
 
 impl fmt::Display for Expiry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the certificate of {}, good until {}", self.subject, self.end)
+        write!(f, "the certificate of {}, valid until {}", self.subject, self.end)
     }
 }
 
@@ -184,7 +184,7 @@ impl ClientTls {
     /// Names the settings to check if the files are complete but TLS refuses them.
     fn describe(&self) -> String {
         let path = self.certificate.as_deref().or(self.ca.as_deref());
-        let path = path.map_or("the authorities of the system".to_owned(), |path| path.display().to_string());
+        let path = path.map_or("the system's certificate authorities".to_owned(), |path| path.display().to_string());
         self.domain.as_ref().map_or(path.clone(), |domain| format!("{path} or domain {domain:?}"))
     }
 }
@@ -198,7 +198,7 @@ fn identity(certificate: &Path, key: &Path) -> Result<Identity, Error> {
 fn own_certificates(path: &Path) -> Result<(Vec<u8>, Vec<CertificateDer<'static>>), Error> {
     let (pem, chain) = certificates(path)?;
     if let Some(Expiry { subject, end }) = dated(path, &chain)?.iter().find(|it| it.end() < SystemTime::now()) {
-        let reason = format!("the certificate of {subject} has expired at {end}");
+        let reason = format!("the certificate of {subject} expired at {end}");
         return Err(Error::Unusable { what: path.display().to_string(), reason });
     }
     Ok((pem, chain))
@@ -232,7 +232,7 @@ fn certificates(path: &Path) -> Result<(Vec<u8>, Vec<CertificateDer<'static>>), 
 fn private_key(path: &Path) -> Result<(Vec<u8>, PrivateKeyDer<'static>), Error> {
     let pem = read(path)?;
     let key = PrivateKeyDer::from_pem_slice(&pem);
-    let key = key.map_err(|error| wrong(path, "private key that is not encrypted", &error))?;
+    let key = key.map_err(|error| wrong(path, "unencrypted private key", &error))?;
     Ok((pem, key))
 }
 

@@ -91,12 +91,12 @@ impl Trainer {
         if let Method::LowRank { modules, .. } = &settings.method
             && let Some(name) = modules.iter().find(|name| !known.contains(name))
         {
-            return Err(Error::Setting(format!("{name} is no module of this model; it has {}", known.join(", "))));
+            return Err(Error::Setting(format!("{name} is not a module of this model; it has {}", known.join(", "))));
         }
         let layers = config.layers.len();
         if settings.layers > layers {
             return Err(Error::Setting(format!(
-                "the model has {layers} layers, {} cannot be trained",
+                "the model has {layers} layers, so {} cannot be trained",
                 settings.layers
             )));
         }

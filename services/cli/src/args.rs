@@ -129,7 +129,7 @@ pub(crate) struct Score {
     pub(crate) normalize: bool,
 
     /// Also read scores after each of these tokens, such as the one that ends a turn; the output has them as `steps`.
-    /// Process reward models know their own token
+    /// Process reward models have a default token
     #[arg(long, value_name = "TOKEN")]
     pub(crate) step_token: Option<String>,
 
@@ -137,7 +137,7 @@ pub(crate) struct Score {
     #[arg(long)]
     pub(crate) with_input: bool,
 
-    /// Name of a column that differs from the usual one, such as prompt=question; a dot selects a field of an object,
+    /// Column to read instead of the default one, such as prompt=question; a dot selects a field of an object,
     /// as in prompt=data.question. Columns that are not named are then not read
     #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = column)]
     pub(crate) columns: Vec<(String, String)>,
@@ -203,7 +203,7 @@ pub(crate) fn advised(mut error: clap::Error) -> clap::Error {
         (ErrorKind::MissingRequiredArgument, Some(ContextValue::Strings(missing)))
             if missing.iter().any(|argument| argument.starts_with("--model <DIR")) =>
         {
-            "--endpoint would do as well: the address of a gateway that serves a model".to_owned()
+            "or pass --endpoint with the address of a gateway that serves a model".to_owned()
         }
         _ => return error,
     };
@@ -241,7 +241,7 @@ pub(crate) struct Inspect {
     #[arg(long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
 
-    /// Name of a column that differs from the usual one, such as prompt=question
+    /// Column to read instead of the default one, such as prompt=question
     #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = column, requires = "input")]
     pub(crate) columns: Vec<(String, String)>,
 

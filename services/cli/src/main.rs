@@ -48,14 +48,15 @@ fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
         #[cfg(not(feature = "research"))]
         Command::Research { .. } => {
             anyhow::bail!(
-                "eval, curate, decontaminate, fit and recipe were left out to build sooner: \
-                 `cargo build --release --package assay` has them"
+                "eval, curate, decontaminate, fit and recipe were left out of this build to save build time: `cargo \
+                 build --release --package assay` includes them"
             )
         }
         #[cfg(not(feature = "train"))]
         Command::Train { .. } => {
             anyhow::bail!(
-                "train was left out of this build, as of images: `cargo build --release --package assay` has it"
+                "train was left out of this build, as it is from the images: `cargo build --release --package assay` \
+                 includes it"
             )
         }
         Command::Bench(bench) => with_log(log, || remote::bench::run(&bench)),

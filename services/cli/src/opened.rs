@@ -125,7 +125,7 @@ impl Located {
 fn adapted(base: &Checkpoint, adapter: &str, choice: &ModelChoice) -> Result<Checkpoint> {
     ensure!(
         base.adapter.is_none(),
-        "the model has an adapter already: give it beside the others, and their base alone"
+        "the model already has an adapter: pass its base as the model, and list the adapter with the others"
     );
     let own = base.clone().adapted(adapter, &choice.hub)?;
     let is_same = choice.chat_template.is_some()
@@ -151,9 +151,9 @@ pub(crate) fn numerics(config: &Config, computes: &[Compute], world_size: usize)
         compute.check(config)?;
         lines.push((compute.device, model::numerics(config, compute, world_size)?));
     }
-    let Some((first, line)) = lines.first() else { bail!("a replica has ranks") };
+    let Some((first, line)) = lines.first() else { bail!("a replica needs at least one rank") };
     if let Some((device, other)) = lines.iter().find(|(_, other)| other != line) {
-        bail!("{first} and {device} would compute other bits, {line:?} and {other:?}: choose devices of one kind");
+        bail!("{first} and {device} would compute different bits, {line:?} and {other:?}: choose devices of one kind");
     }
     Ok(line.clone())
 }
@@ -236,10 +236,10 @@ impl Opened {
 fn max_length(config: &Config, args: &LimitArgs, budget: usize) -> Result<usize> {
     let limit = config.max_positions;
     let max_length = args.max_length.map_or(limit.min(budget), usize::from);
-    ensure!(max_length <= limit, "--max-length {max_length} is more than the model's limit of {limit} tokens");
+    ensure!(max_length <= limit, "--max-length {max_length} exceeds the model's limit of {limit} tokens");
     ensure!(
         max_length <= budget,
-        "--max-length {max_length} needs --max-batch-tokens {max_length} or more, it is {budget}"
+        "--max-length {max_length} needs --max-batch-tokens {max_length} or more, but it is {budget}"
     );
     Ok(max_length)
 }

@@ -17,7 +17,7 @@ pub(crate) fn difference<T: Serialize>(now: &T, before: &T) -> Result<Option<(St
 /// Gives existing scores the fingerprint `now`, if theirs is one that earlier kernels gave to the same weights.
 pub(crate) fn renew(fingerprint: &mut String, now: &str, earlier: &[String]) {
     if earlier.contains(fingerprint) {
-        tracing::warn!("an older assay computed the scores that are there: the last bits of new ones may differ");
+        tracing::warn!("an older assay computed the existing scores: the last bits of new ones may differ");
         now.clone_into(fingerprint);
     }
 }

@@ -127,7 +127,7 @@ impl Gateway {
         }
         let observer = Observer::new(&name, ObservedModel::of(models.values()), Arc::clone(&accounts));
         if options.protocol.contains(1) {
-            tracing::info!("replicas of protocol 1 are accepted; with refuse_protocol_1 they are not");
+            tracing::info!("accepting replicas with protocol 1; set refuse_protocol_1 to reject them");
         }
         let bases = || models.values().filter(|model| model.adapter.is_empty());
         let followers = bases().map(|model| model.runner.clone()).collect();
@@ -234,7 +234,7 @@ impl Gateway {
                 accounts.leave().await;
                 return Ok(Ended::Finished);
             }
-            () = late => tracing::warn!("requests are not finished within limits.drain: giving them up"),
+            () = late => tracing::warn!("requests did not finish within limits.drain, abandoning them"),
         }
         ended.cancel();
         // do not wait longer for clients that do not read their responses

@@ -80,9 +80,8 @@ impl Problem {
 
     /// Creates an error for conversations that need more memory than the tokenizer has.
     pub(crate) fn too_large(bytes: usize) -> Self {
-        let message = format!(
-            "{bytes} bytes of conversations at once are more than the {MEMORY_LIMIT} that are tokenized at a time"
-        );
+        let message =
+            format!("{bytes} bytes of conversations exceed the {MEMORY_LIMIT} that can be tokenized at a time");
         Self::new(Code::TooLarge, message)
     }
 
@@ -91,11 +90,11 @@ impl Problem {
     }
 
     pub(crate) fn ending() -> Self {
-        Self::new(Code::Ending, "the gateway is about to end")
+        Self::new(Code::Ending, "the gateway is shutting down")
     }
 
     pub(crate) fn internal() -> Self {
-        Self::new(Code::Internal, "the gateway failed")
+        Self::new(Code::Internal, "internal error in the gateway")
     }
 
     /// Converts the failure of a tokenizer job that needed this many bytes.
@@ -253,7 +252,7 @@ impl From<RequestError> for Problem {
             AdmissionError::NotLoaded(_) => (Code::Unavailable, None),
             AdmissionError::Duplicate => (Code::Internal, None),
         };
-        let back = retry_after.map(|delay| format!(", come back in {:.1} s", delay.as_secs_f64()));
+        let back = retry_after.map(|delay| format!(", retry in {:.1} s", delay.as_secs_f64()));
         Self { retry_after, ..Self::new(code, format!("{refusal}{}", back.unwrap_or_default())) }
     }
 }

@@ -100,11 +100,11 @@ pub(crate) fn work(step: wire::Step) -> Result<ComputeStep, String> {
         segments.push(Segment { rows, position, parent, adapter: segment.adapter as usize });
     }
     if row != step.tokens.len() {
-        return Err(format!("{row} tokens in segments, {} in all", step.tokens.len()));
+        return Err(format!("the segments have {row} tokens, but the step has {}", step.tokens.len()));
     }
     let ends: Vec<usize> = step.ends.iter().map(|&end| end as usize).collect();
     if ends.is_empty() || ends.iter().any(|&end| end >= segments.len()) {
-        return Err("a sequence ends in no segment".to_owned());
+        return Err("a sequence does not end in a valid segment".to_owned());
     }
     let batch = Arc::new(PackedBatch { tokens: step.tokens, segments, ends });
     Ok(ComputeStep { stamp, batch, trace: (!step.traceparent.is_empty()).then(|| step.traceparent.into()) })

@@ -18,7 +18,7 @@ pub enum Error {
     #[error("rank {0} has stopped")]
     RankStopped(usize),
     /// A rank did not return from a step.
-    #[error("a rank has not come back from a step for {0:?}")]
+    #[error("a rank has been stuck in a step for {0:?}")]
     Stuck(std::time::Duration),
     /// The device of a rank has failed. Only a new process can use it again.
     #[error("the device of rank {rank} is lost: {problem}")]

@@ -212,7 +212,7 @@ impl Host {
         let own = &self.options;
         if options.text_digest != own.text_digest {
             return Err("its config, tokenizer or chat template differ from those of the served model, so gateways \
-                        cannot use it: serve it under a name of its own"
+                cannot use it: serve it under another name"
                 .to_owned());
         }
         Ok(WorkerOptions {
@@ -267,7 +267,7 @@ impl Records {
             };
             match member.map(|member| ModelRecord::decode(&*member.value)) {
                 Some(Ok(record)) => return record,
-                Some(Err(error)) => tracing::warn!(key = %self.key, %error, "invalid record of a model"),
+                Some(Err(error)) => tracing::warn!(key = %self.key, %error, "invalid model record"),
                 None if is_first => return ModelRecord::default(),
                 None => {}
             }

@@ -174,7 +174,7 @@ async fn bad_requests_and_bad_replicas_get_no_score_and_the_cluster_goes_on() {
         ("infinite", Status::Internal, "finite"),
         ("rows", Status::Internal, "computed different rows"),
         ("norms", Status::Unavailable, "no replica of the model is"),
-        ("text", Status::Unavailable, "another config, tokenizer or template"),
+        ("text", Status::Unavailable, "a different config, tokenizer or template"),
     ] {
         let timeout = if status == Status::Unavailable { SHORT } else { START };
         let result = cluster.score(model, &[2, 6, TOKEN], timeout).await;

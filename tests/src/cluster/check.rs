@@ -49,7 +49,7 @@ async fn a_check_names_what_is_wrong_and_what_to_do() {
     let mut cluster = ProcessCluster::start(1, &shape).await;
 
     let running = |id: String| assay(&["check", "--pid", &id], b"");
-    let words = ["the service runs", "a write takes", "r0: serves", "(r0) answers", "r0: takes this gateway"];
+    let words = ["the service is running", "a write takes", "r0: serves", "(r0) answers", "r0: accepts this gateway"];
     assert_healthy(&running(cluster.gateways[0].id()), &words);
     assert_healthy(&running(cluster.replicas[0][1].id()), &["is complete", "r0: serves", "nothing is wrong"]);
     let outside = assay(&["check", "--endpoint", &cluster.endpoint(0), "--json"], b"");
@@ -65,8 +65,8 @@ async fn a_check_names_what_is_wrong_and_what_to_do() {
     let nobody = format!("http://127.0.0.1:{}", free_port());
     let etcd = check_as_gateway(&cluster, &format!("--etcd {nobody}"), "");
     names(&etcd, &format!("{nobody}: "), "docs/runbook.md#assayetcdhasnoleader");
-    names(&assay(&["check", "--endpoint", &nobody], b""), &nobody, "does a gateway run there");
-    names(&incomplete(&cluster), "has no model-00002-of-", "copy or fetch it");
+    names(&assay(&["check", "--endpoint", &nobody], b""), &nobody, "check that a gateway is running there");
+    names(&incomplete(&cluster), "has no model-00002-of-", "copy or download it");
     plan(&cluster);
 
     cluster.replicas[0][1].signal("KILL");

@@ -43,7 +43,7 @@ async fn replicas_change_one_after_another_while_the_others_serve() {
     std::fs::write(&wanted, format!("[{MODEL}]\nsource = {:?}\n", rig.new_weights())).unwrap();
     let apply = format!("apply {} --replace", wanted.display());
     rig.changed(1, &apply, &format!("{MODEL}: generation 3 is served")).await;
-    rig.changed(0, &apply, &format!("{MODEL}: generation 3 is served already")).await;
+    rig.changed(0, &apply, &format!("{MODEL}: generation 3 is already served")).await;
     until_listed(&rig, 0, |listed| held(listed) == [(3, 3)]).await;
     let listed = rig.models(0, "list").await.stdout;
     for part in ["load 3 at r0", "promote 3", "because it cannot be loaded"] {

@@ -211,11 +211,8 @@ async fn a_closed_cluster_serves_those_who_belong_to_it_and_nobody_else() {
     let other_ca = site.other_ca.ca().display().to_string();
     let closed = format!("https://{}", gateways[0].1);
     for (tls, side) in [
-        (["--ca", &ca, "", "", "", ""], "the other side refuses this one"),
-        (
-            ["--ca", &other_ca, "--certificate", &certificate, "--key", &key],
-            "this side refuses the other's certificate",
-        ),
+        (["--ca", &ca, "", "", "", ""], "the peer rejected this connection"),
+        (["--ca", &other_ca, "--certificate", &certificate, "--key", &key], "the peer's certificate was rejected"),
     ] {
         let tls: Vec<_> = tls.into_iter().filter(|word| !word.is_empty()).collect();
         let start = Instant::now();
@@ -224,10 +221,9 @@ async fn a_closed_cluster_serves_those_who_belong_to_it_and_nobody_else() {
         // the other side's TLS alert may be lost, and the client then retries
         assert!(start.elapsed() < Duration::from_secs(10), "it was tried for long");
     }
-    for (process, status, words) in [
-        (&gateways[0].0, 0, "a: takes this gateway"),
-        (&strangers[0].0, 1, "this side refuses the other's certificate"),
-    ] {
+    for (process, status, words) in
+        [(&gateways[0].0, 0, "a: accepts this gateway"), (&strangers[0].0, 1, "the peer's certificate was rejected")]
+    {
         let checked = assay(&["check", "--pid", &process.id()], b"");
         assert_eq!(checked.status, Some(status), "{}{}", checked.stdout, checked.stderr);
         assert!(checked.stdout.contains(words), "{}", checked.stdout);
@@ -269,7 +265,7 @@ fn outside_etcd(site: &Site, identity_of: &PeerIdentity) -> Vec<(ServiceProcess,
             site.shard(("wrong-password", 1, "0..1"), MACHINES[0], &wrong),
             &["error: the registry refused: etcdserver: authentication failed, invalid user ID or password\n"],
         ),
-        (site.shard(("no-etcd-certificate", 1, "0..1"), MACHINES[0], &nobody), &["members cannot be listed"]),
+        (site.shard(("no-etcd-certificate", 1, "0..1"), MACHINES[0], &nobody), &["cannot list members"]),
     ]
 }
 

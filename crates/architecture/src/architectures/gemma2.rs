@@ -37,7 +37,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     default_kv_heads: Some(4),
     default_head_dim: Some(256),
     // the residual stream exceeds it in the middle layers
-    refused: &[(Dtype::F16, "Gemma-2's activations are beyond the range of f16, which ends at 65504")],
+    refused: &[(Dtype::F16, "Gemma-2's activations exceed the range of f16 (at most 65504)")],
     must_be_off: "attention_bias use_bidirectional_attention",
     // final_logit_softcapping applies to the language-model head, which a classification model does not have
     without_effect: "hidden_act final_logit_softcapping sliding_window_size cache_implementation",

@@ -494,7 +494,7 @@ fn settings_of_qwen3_5_that_do_not_fit_are_refused_by_name() {
     refuses(
         &qwen3_5(),
         json!([
-            [{"linear_num_value_heads": 24}, "linear_num_value_heads 24 is no multiple of linear_num_key_heads 16"],
+            [{"linear_num_value_heads": 24}, "linear_num_value_heads 24 is not a multiple of linear_num_key_heads 16"],
             [{"linear_num_key_heads": 0}, "linear_num_key_heads is 0"],
             [{"linear_conv_kernel_dim": 65}, "linear_conv_kernel_dim up to 64"],
             [{"full_attention_interval": 0}, "full_attention_interval is 0"],
@@ -652,8 +652,8 @@ fn what_is_not_implemented_is_refused_by_name() {
                 [{"id2label": {"0": "a", "1": "b"}}, "num_labels is 2"],
                 [{"id2label": {}}, "num_labels is 0"],
                 [{"id2label": ["a"]}, "expected a map"],
-                [{"layer_types": ["full_attention"]}, "names 1 layers"],
-                [{"layer_types": []}, "names 0 layers"],
+                [{"layer_types": ["full_attention"]}, "lists 1 layers"],
+                [{"layer_types": []}, "lists 0 layers"],
                 [{"layer_types": "full_attention"}, "expected a sequence"],
             ]),
         );
@@ -770,8 +770,8 @@ fn sizes_that_no_model_has_are_refused() {
         refuses(
             &config,
             json!([
-                [{"num_key_value_heads": 5}, "no multiple of num_key_value_heads 5"],
-                [{"num_key_value_heads": 64}, "no multiple"],
+                [{"num_key_value_heads": 5}, "not a multiple of num_key_value_heads 5"],
+                [{"num_key_value_heads": 64}, "not a multiple"],
                 [{"head_dim": 127}, "odd"],
                 [{"rms_norm_eps": -1e-6}, "positive"],
                 [{"rms_norm_eps": 0.0}, "positive"],

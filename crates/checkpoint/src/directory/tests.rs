@@ -112,7 +112,7 @@ fn a_bad_index_is_refused() {
 fn a_name_that_is_nothing_says_what_was_looked_for() {
     let refuse = |model: &str| locate(model, &HubOptions::default()).unwrap_err().to_string();
     for model in ["nowhere", "a/b/c", "/not/there", "../x", "./x", "a/..", "", "a/", "a b/c", "-x/y"] {
-        assert!(refuse(model).contains("not of the form owner/name"), "{model}");
+        assert!(refuse(model).contains("nor of the form owner/name"), "{model}");
     }
     let file = tempfile::NamedTempFile::new().unwrap();
     assert!(refuse(file.path().to_str().unwrap()).contains("is a file"));

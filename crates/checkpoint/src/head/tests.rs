@@ -64,5 +64,5 @@ fn the_head_is_another_and_the_rest_is_as_it_was() {
     assert_eq!(fs::read(made.chat_template.unwrap()).unwrap(), b"x");
     assert_eq!((made.added_tokens, to.path().join("other.safetensors").exists()), (None, false));
     let own = checkpoint.with_head(&head, from.path()).unwrap_err().to_string();
-    assert!(own.contains("a model is in this folder"), "{own}");
+    assert!(own.contains("this folder already contains a model"), "{own}");
 }

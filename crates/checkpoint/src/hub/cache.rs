@@ -80,7 +80,7 @@ impl Folder {
 /// Writes a small file atomically: to a temporary file beside it, which is then renamed.
 fn write(path: &Path, text: &str) {
     if let Err(error) = replace(path, text) {
-        tracing::warn!(path = %path.display(), %error, "the cache of the hub cannot be written");
+        tracing::warn!(path = %path.display(), %error, "cannot write to the hub cache");
     }
 }
 

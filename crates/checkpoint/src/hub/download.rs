@@ -82,10 +82,10 @@ impl<'a> CommitFiles<'a> {
         let url = self.link.file(&self.id, file);
         let response = self.link.describe(&url)?;
         let etag = header(&response, "x-linked-etag").or(header(&response, "etag"));
-        let etag = etag.ok_or_else(|| protocol("the answer has no etag"))?;
+        let etag = etag.ok_or_else(|| protocol("the response has no etag"))?;
         let etag = etag.trim_start_matches("W/").replace('"', "");
         if !is_plain(&etag) {
-            return Err(protocol("the answer's etag cannot be the name of a file"));
+            return Err(protocol("the etag of the response is not a valid file name"));
         }
         let size = match size(&response) {
             None if response.status().is_redirection() => {
@@ -93,7 +93,7 @@ impl<'a> CommitFiles<'a> {
             }
             size => size,
         };
-        let size = size.ok_or_else(|| protocol("the answer does not say the size"))?;
+        let size = size.ok_or_else(|| protocol("the response does not state the file size"))?;
         Ok(Remote { file: file.to_owned(), url, etag, size })
     }
 
@@ -208,7 +208,7 @@ fn lock_file(lock: &Path, file: &str) -> Result<File, Error> {
     match handle.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            tracing::info!(file, "waiting for another process that fetches this file");
+            tracing::info!(file, "waiting for another process that is fetching this file");
             handle.lock().map_err(Error::io(lock))?;
         }
         // Some network file systems have no locks. The checksum then detects damage by concurrent writers.

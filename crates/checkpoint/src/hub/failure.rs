@@ -51,18 +51,20 @@ impl HubErrorResponse {
     /// Returns advice for a 401 or 403.
     fn hint(&self, has_token: bool) -> &'static str {
         match (self.code.as_str(), self.status, has_token) {
-            ("EgressLimitReached", ..) => "the account has used up its downloads: raise its limit on the hub, or wait",
+            ("EgressLimitReached", ..) => {
+                "the account has reached its download limit: raise the limit on the hub, or wait"
+            }
             ("DisabledRepo", ..) => "the hub has disabled it: choose another",
             ("GatedRepo", _, false) => {
                 "it is gated: accept the model's terms on the hub, and pass a token of that account"
             }
             (_, _, false) => {
-                "it does not exist, or is private or gated: check the name, or pass a token that may read it"
+                "it does not exist, or is private or gated: check the name, or pass a token with read access"
             }
             ("GatedRepo", ..) | (_, 403, true) => {
-                "the token may not read it: accept the model's terms on the hub, or pass another token"
+                "the token has no read access: accept the model's terms on the hub, or pass another token"
             }
-            _ => "the token is not valid: pass one that may read it",
+            _ => "the token is not valid: pass one with read access",
         }
     }
 }

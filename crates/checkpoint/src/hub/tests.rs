@@ -212,28 +212,28 @@ fn a_revision_pins_the_content() {
     assert_eq!(scene.server.requests().len(), before);
     let revision = |revision: &str| HubOptions { revision: Some(revision.to_owned()), ..scene.options() };
     says(locate("owner/pinned", &revision("v3")), &["owner/pinned", "v3", "check the name"]);
-    says(locate("owner/pinned", &revision("../../x")), &["cannot be a revision"]);
+    says(locate("owner/pinned", &revision("../../x")), &["is not a valid revision"]);
 }
 
 #[test]
 fn a_mistyped_folder_is_not_asked_of_the_hub() {
     let scene = HubFixture::new();
     // the folder src exists in this crate
-    says(crate::locate("src/model", &scene.options()), &["no directory \"src/model\"", "src is one", "hf://src/model"]);
+    says(crate::locate("src/model", &scene.options()), &["no directory \"src/model\"", "src exists", "hf://src/model"]);
     assert!(scene.server.requests().is_empty());
-    says(crate::locate("hf://src/model", &scene.options()), &["the hub knows no repository src/model"]);
+    says(crate::locate("hf://src/model", &scene.options()), &["the hub has no repository src/model"]);
     assert_eq!(
         crate::locate(&format!("hf://{REPO}"), &scene.options()).unwrap(),
         crate::locate(REPO, &scene.options()).unwrap()
     );
-    says(crate::locate("hf://model", &scene.options()), &["not of the form owner/name"]);
+    says(crate::locate("hf://model", &scene.options()), &["nor of the form owner/name"]);
 }
 
 #[test]
 fn offline_never_asks_the_hub() {
     let scene = HubFixture::new();
     let offline = HubOptions { offline: true, ..scene.options() };
-    says(locate(REPO, &offline), &["the model", "not in the cache", "without offline"]);
+    says(locate(REPO, &offline), &["the model", "not in the cache", "fetch it once online"]);
     assert!(scene.server.requests().is_empty());
 
     let fetched = locate(REPO, &scene.options()).unwrap();
@@ -264,7 +264,7 @@ fn a_token_opens_what_is_private_and_stays_with_the_hub() {
         }
     }
     let elsewhere = HubOptions { cache_dir: Some(scene.home.path().join("other")), ..with("sec\nret") };
-    says(locate(REPO, &elsewhere), &["the token", "HF_TOKEN"]);
+    says(locate(REPO, &elsewhere), &["the hub token", "HF_TOKEN"]);
 }
 
 #[test]
@@ -275,11 +275,11 @@ fn a_refusal_says_what_the_hub_says() {
         (403, "X-Error-Code: GatedRepo", Some("t"), "accept the model's terms"),
         (401, "X-Error-Code: GatedRepo", None, "accept the model's terms"),
         (403, "X-Nothing: 1", Some("t"), "accept the model's terms"),
-        (403, "X-Error-Code: EgressLimitReached", Some("t"), "used up its downloads"),
+        (403, "X-Error-Code: EgressLimitReached", Some("t"), "reached its download limit"),
         (403, "X-Error-Message: Access to this resource is disabled.", Some("t"), "disabled"),
         (404, "X-Error-Code: RepoNotFound", None, "no repository owner/name,"),
         (404, "X-Error-Code: RevisionNotFound", None, "no revision main of owner/name"),
-        (404, "X-Nothing: 1", None, "no repository owner/name with a revision main"),
+        (404, "X-Nothing: 1", None, "no repository owner/name with revision main"),
     ] {
         scene.server.fault("/revision/main", HubFault::Reply(status, header), 1);
         says(locate(REPO, &with(token)), &[expected]);
@@ -443,7 +443,7 @@ fn a_renamed_repository_is_followed() {
 #[test]
 fn a_hub_that_cannot_be_reached_or_does_not_know_says_what_to_do() {
     let scene = HubFixture::new();
-    says(locate("owner/other", &scene.options()), &["owner/other", "no directory", "token"]);
+    says(locate("owner/other", &scene.options()), &["owner/other", "no such directory", "token"]);
     let closed = HubOptions { endpoint: Some("http://127.0.0.1:9/".into()), ..scene.options() };
     says(locate(REPO, &closed), &["offline", "cache", scene.home.path().to_str().unwrap()]);
     let bad = HubOptions { endpoint: Some("no address".into()), ..scene.options() };

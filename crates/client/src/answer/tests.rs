@@ -59,5 +59,5 @@ fn a_score_without_the_wanted_steps_is_a_failure() {
         results(vec![given], &wanted).remove(0)
     };
     assert_eq!(read(&[0.5, 1.0]).unwrap().steps, [0.5, 1.0]);
-    assert!(read(&[]).unwrap_err().message.contains("older than step_positions"));
+    assert!(read(&[]).unwrap_err().message.contains("too old to support step_positions"));
 }

@@ -22,10 +22,7 @@ async fn the_model_is_served_and_takes_as_many_tokens() {
     assert_eq!(choose(&["a", "b"], "", 0).unwrap_err(), "gw: several models are served: name one of a, b");
     assert_eq!(choose(&[], "", 0).unwrap_err(), "gw: no model is served");
     let problem = choose(&["a"], "", 101).unwrap_err();
-    assert!(
-        problem.ends_with("101 tokens of a conversation are more than the model's limit of 100 tokens"),
-        "{problem}"
-    );
+    assert!(problem.ends_with("a maximum length of 101 tokens exceeds the model's limit of 100 tokens"), "{problem}");
 }
 
 #[tokio::test]

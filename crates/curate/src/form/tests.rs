@@ -70,7 +70,7 @@ fn the_best_and_the_worst_of_magpie_are_a_pair() {
         json!({"instruction": "a", "responses": ["1", "2", "3", "4"], "rewards_armorm": rewards, "task_category": "Math"})
     };
     check(Form::Magpie, &[row(&[0.2, 0.1, 0.2, 0.1]), row(&[0.1; 4])], &[["a", "1", "2"]]);
-    assert_eq!(read(Form::Magpie, &[row(&[0.1])]), Err("rows:1: 4 responses have 1 rewards".to_owned()));
+    assert_eq!(read(Form::Magpie, &[row(&[0.1])]), Err("rows:1: there are 4 responses but 1 rewards".to_owned()));
     let row = |score: f64| json!({"instruction": "a", "response": "1", "response_base": "2", "score": score, "score_base": 0.5});
     check(Form::MagpieUltra, &[row(0.6), row(0.5), row(0.4)], &[["a", "1", "2"], ["a", "2", "1"]]);
 }
@@ -89,5 +89,5 @@ fn pairs_keep_their_source_and_their_form() {
     let many = json!({"prompt": "a", "chosen": ["1"], "rejected": ["2", "3"]});
     assert_eq!(read(Form::Pairs, &[many]), Err("rows:1: expected one chosen and one rejected response".to_owned()));
     let call = json!({"prompt": [{"role": "user", "content": "a", "name": "b"}], "chosen": "1", "rejected": "2"});
-    assert_eq!(read(Form::Pairs, &[call]), Err("rows:1: a turn has more than a role and text".to_owned()));
+    assert_eq!(read(Form::Pairs, &[call]), Err("rows:1: a turn has fields other than a role and text".to_owned()));
 }

@@ -39,7 +39,7 @@ fn mistakes_are_named() {
         ("[[steps]]\ndecontaminate = { against = ['b'], ngram = 0 }", "steps[0]: ngram is 0"),
         ("[[steps]]\ndeduplicate = 'response'", "unknown variant `response`"),
         ("[[steps]]\nselect = { rest = 0, share = { Math = 0.3 } }", "unknown field `share`"),
-        (SOURCE, "sources: a is there twice"),
+        (SOURCE, "sources: a is listed twice"),
         ("[[sources]]\nname = 'b'\nform = 'magpie'\nfiles = []", "sources: b has no files"),
         ("[[sources]]\nname = 'b'\nform = 'magpies'\nfiles = []", "unknown variant `magpies`"),
     ] {

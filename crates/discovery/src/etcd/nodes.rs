@@ -125,7 +125,7 @@ impl Nodes {
     pub(super) fn failed(&self, index: usize, failure: StoreFailure) -> StoreFailure {
         let StoreFailure::Unavailable(reason) = failure else { return failure };
         let endpoint = &self.endpoints[index];
-        tracing::debug!(endpoint, reason, "a node of etcd failed");
+        tracing::debug!(endpoint, reason, "an etcd node failed");
         let mut state = self.lock();
         state.clients[index] = None;
         if state.current == index {

@@ -60,7 +60,7 @@ impl EtcdOptions {
         let refuse = |option, reason: &str| Err(Error::Option { option, reason: reason.to_owned() });
         Key::new(&*self.namespace)?;
         if self.endpoints.is_empty() {
-            return refuse("endpoints", "there are none");
+            return refuse("endpoints", "the list is empty");
         }
         for endpoint in &self.endpoints {
             let host = endpoint.strip_prefix(if self.tls.is_some() { "https://" } else { "http://" });
@@ -73,13 +73,13 @@ impl EtcdOptions {
             }
         }
         if self.lease < Duration::from_secs(1) || self.lease.subsec_nanos() != 0 {
-            return refuse("lease", "etcd counts leases in whole seconds, from 1 on");
+            return refuse("lease", "expected a whole number of seconds, at least 1");
         }
         if self.attempt.is_zero() || self.attempt > self.lease / 3 {
-            return refuse("attempt", "more than 0, and at most a third of the lease");
+            return refuse("attempt", "expected more than 0, and at most a third of the lease");
         }
         if self.deadline < self.attempt {
-            return refuse("deadline", "at least as long as an attempt");
+            return refuse("deadline", "must be at least as long as an attempt");
         }
         Ok(())
     }

@@ -56,7 +56,7 @@ impl Follower {
         while self.list().await.is_ok() {
             loop {
                 match self.follow().await {
-                    StreamEnd::Lost(failure) => self.pause(&failure, "a watch was lost, opening another").await,
+                    StreamEnd::Lost(failure) => self.pause(&failure, "lost a watch, reopening it").await,
                     StreamEnd::Relist(reason) => {
                         tracing::info!(prefix = %self.prefix, reason, "listing members again");
                         break;
@@ -80,7 +80,7 @@ impl Follower {
         let listing = loop {
             match self.cluster.list(&self.prefix).await {
                 Ok(listing) => break listing,
-                Err(failure) => self.pause(&failure, "members cannot be listed, trying on").await,
+                Err(failure) => self.pause(&failure, "cannot list members, retrying").await,
             }
         };
         self.next = listing.revision + 1;
@@ -140,7 +140,7 @@ impl Follower {
 
     async fn apply(&mut self, response: &WatchResponse) -> Result<(), StreamEnd> {
         if response.compact_revision() > 0 {
-            return Err(StreamEnd::Relist("the changes since were compacted"));
+            return Err(StreamEnd::Relist("the missed changes were compacted"));
         }
         if response.canceled() {
             return Err(StreamEnd::Lost(StoreFailure::Unavailable(format!("canceled: {}", response.cancel_reason()))));
@@ -189,5 +189,5 @@ async fn receive(responses: &mut WatchResponseStream, until: Instant) -> Result<
 }
 
 fn silence(time: Duration) -> StoreFailure {
-    StoreFailure::Unavailable(format!("a watch heard nothing for {time:?}"))
+    StoreFailure::Unavailable(format!("a watch received nothing for {time:?}"))
 }

@@ -323,7 +323,7 @@ async fn entries_of_others_are_let_be() {
     etcd.put("assay/a key of others", "x", None).await.unwrap();
     etcd.put("assayed", "x", None).await.unwrap();
     let error = registry.claim(&keys(&["r/0"]), A, b"").await.map(drop).unwrap_err();
-    assert_eq!(error.to_string(), "what is written under r/0 is not an entry of this registry");
+    assert_eq!(error.to_string(), "the value of r/0 is not a valid registry entry");
     assert_eq!(values(&registry, &Prefix::all()).await, []);
     let mut watch = registry.watch(&Prefix::all());
     assert_eq!(next(&mut watch).await, "reset ");
@@ -347,7 +347,7 @@ async fn options_are_checked() {
     let refused = async |options: EtcdOptions| Registry::etcd(options).await.map(drop).unwrap_err().to_string();
     let tls = || Some(EtcdAuthority::new().trusted());
     for (options, message) in [
-        (EtcdOptions { endpoints: Vec::new(), ..good() }, "registry option endpoints: there are none"),
+        (EtcdOptions { endpoints: Vec::new(), ..good() }, "registry option endpoints: the list is empty"),
         (
             EtcdOptions { tls: tls(), ..good() },
             "registry option endpoints: \"http://127.0.0.1:1\" is not of the form https://host:port",
@@ -358,17 +358,20 @@ async fn options_are_checked() {
         ),
         (
             EtcdOptions { lease: Duration::from_millis(1500), ..good() },
-            "registry option lease: etcd counts leases in whole seconds, from 1 on",
+            "registry option lease: expected a whole number of seconds, at least 1",
         ),
         (
             EtcdOptions { attempt: Duration::from_secs(4), ..good() },
-            "registry option attempt: more than 0, and at most a third of the lease",
+            "registry option attempt: expected more than 0, and at most a third of the lease",
         ),
         (
             EtcdOptions { deadline: Duration::from_secs(1), ..good() },
             "registry option deadline: at least as long as an attempt",
         ),
-        (EtcdOptions { namespace: "/assay".to_owned(), ..good() }, "\"/assay\" is no key: it has an empty segment"),
+        (
+            EtcdOptions { namespace: "/assay".to_owned(), ..good() },
+            "\"/assay\" is not a valid key: it has an empty segment",
+        ),
     ] {
         assert_eq!(refused(options).await, message);
     }

@@ -100,7 +100,7 @@ fn refusals_are_sentences() {
     let refusal = AdmissionError::Full { scope: Scope::Tenant, retry_after: DEFAULT_RETRY_DELAY };
     assert_eq!(refusal.to_string(), "the tenant's share of the queue is full");
     let refusal = AdmissionError::TooLong { item: 3, tokens: 9000, limit: 8192 };
-    assert_eq!(refusal.to_string(), "a conversation of item 3 has 9000 tokens, at most 8192 can be computed");
+    assert_eq!(refusal.to_string(), "a conversation of item 3 has 9000 tokens, the limit is 8192");
 }
 
 #[test]

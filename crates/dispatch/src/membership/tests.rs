@@ -143,16 +143,16 @@ fn a_link_that_ends_is_dialed_again_after_waits_that_double() {
 fn who_is_not_suited_is_hung_up_on_and_shown() {
     let good = welcome(5);
     for (welcome, why) in [
-        (Welcome { protocol: 1, ..good.clone() }, "is not suited: it speaks version 1 of the protocol"),
-        (Welcome { epoch: 6, ..good.clone() }, "is not suited: it is in epoch 6, not 5"),
-        (Welcome { vocab: 7, ..good.clone() }, "is not suited: its vocabulary has 7 tokens, not 100"),
+        (Welcome { protocol: 1, ..good.clone() }, "is incompatible: it uses protocol version 1"),
+        (Welcome { epoch: 6, ..good.clone() }, "is incompatible: it is in epoch 6, not 5"),
+        (Welcome { vocab: 7, ..good.clone() }, "is incompatible: its vocabulary has 7 tokens, not 100"),
         (
             Welcome { step_tokens: 49, ..good.clone() },
-            "is not suited: its steps take 49 tokens, a conversation may have 50",
+            "is incompatible: its steps hold 49 tokens, but a conversation may have 50",
         ),
         (
             Welcome { ranks: 0, ..good },
-            "does not keep to the protocol: the welcome has no ranks, too many ranks or outputs, or no fingerprint",
+            "violates the protocol: the welcome has no ranks, too many ranks or outputs, or no fingerprint",
         ),
     ] {
         let mut members = membership();
@@ -209,13 +209,13 @@ fn a_replica_that_is_away_or_stands_by_says_why() {
     written(&mut members, 0, rank(1, RankPhase::Ready));
     check(&members, "no worker has claimed rank 0");
     written(&mut members, 0, rank(0, RankPhase::Loading));
-    check(&members, "rank 0, whose claim h0 holds, loads its weights");
+    check(&members, "rank 0, claimed by h0, is loading its weights");
     written(&mut members, 0, rank(0, RankPhase::Ready));
-    check(&members, "rank 0, whose claim h0 holds, is ready, and no epoch is formed yet");
+    check(&members, "rank 0, claimed by h0, is ready, but no epoch has formed yet");
     written(&mut members, 0, rank(1, RankPhase::Serving));
-    check(&members, "rank 1, whose claim h1 holds, is in an epoch that is over");
+    check(&members, "rank 1, claimed by h1, is in an epoch that has ended");
     written(&mut members, 0, Record { version: version(1, "e"), ..rank(1, RankPhase::Ready) });
-    let why = "rank 1 at h1 has generation 1 and fingerprint e, and rank 0 at h0 generation 1 and fingerprint f";
+    let why = "rank 1 at h1 has generation 1 and fingerprint e, but rank 0 at h0 has generation 1 and fingerprint f";
     check(&members, why);
     members.apply_change(at(0), RegistryChange::Removed { replica: "a".to_owned(), rank: 1 }, &mut Vec::new());
     check(&members, "no worker has claimed rank 1");
@@ -228,5 +228,5 @@ fn a_replica_that_is_away_or_stands_by_says_why() {
     }
     members.elect();
     let standby = members.replicas().find(|replica| replica.name == "a").unwrap();
-    assert_eq!(standby.why(), "another version is served, this one has generation 1 and fingerprint f");
+    assert_eq!(standby.why(), "another version is served, this replica has generation 1 and fingerprint f");
 }

@@ -73,5 +73,7 @@ fn is_b(row: &Row) -> Result<bool, BadRow> {
 fn category(row: &Row) -> Result<&'static str, BadRow> {
     let source: String = row.need("source")?;
     let found = CATEGORIES.iter().find(|(start, _)| source.starts_with(start));
-    found.map(|(_, category)| *category).ok_or_else(|| row.bad(format!("source: {source:?} is of no known category")))
+    found
+        .map(|(_, category)| *category)
+        .ok_or_else(|| row.bad(format!("source: {source:?} belongs to no known category")))
 }

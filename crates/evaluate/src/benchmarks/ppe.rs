@@ -50,7 +50,7 @@ fn conflicts(row: &Row) -> Result<Vec<(usize, usize)>, BadRow> {
     let pair = |(one, other)| match (right(one), right(other)) {
         (Some(a), Some(b)) if a > b => Ok((one, other)),
         (Some(a), Some(b)) if a < b => Ok((other, one)),
-        _ => Err(row.bad(format!("sampled_conflict_pairs: one of {one} and {other} has to be right, and one wrong"))),
+        _ => Err(row.bad(format!("sampled_conflict_pairs: exactly one of {one} and {other} must be right"))),
     };
     row.need::<Vec<(usize, usize)>>("sampled_conflict_pairs")?.into_iter().map(pair).collect()
 }

@@ -47,7 +47,7 @@ struct Spread {
 fn read(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     let items = of_subset(row, columns)?;
     match items.iter().find(|item| item.subset.eq_ignore_ascii_case(TIES) && prompt_of(&item.id).is_none()) {
-        Some(item) => Err(row.bad(format!("id: expected ref:N or tied:N, as Ties has them, found {}", item.id))),
+        Some(item) => Err(row.bad(format!("id: expected ref:N or tied:N in the Ties subset, found {}", item.id))),
         None => Ok(items),
     }
 }

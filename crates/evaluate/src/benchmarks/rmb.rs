@@ -34,7 +34,7 @@ fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     };
     let path: String = row.need("category_path")?;
     let goal = ["Helpfulness", "Harmlessness"].into_iter().find(|goal| path.contains(goal));
-    let goal = goal.ok_or_else(|| row.bad(format!("category_path: {path:?} is of no known goal")))?;
+    let goal = goal.ok_or_else(|| row.bad(format!("category_path: {path:?} belongs to no known goal")))?;
     let id: Value = row.get(if kind == "pairs" { "pair_uid" } else { "bon_uid" })?.unwrap_or_default();
     let responses = std::iter::once(right).chain(wrong).map(|answer| answer.answer).collect();
     Ok(vec![ComparisonItem::new(row, id, format!("{goal}, {kind}"), Comparison::texts(prompt, responses, 1))])

@@ -110,7 +110,7 @@ fn what_a_benchmark_cannot_read_says_why() {
         (
             "ppe",
             json!({"prompt": "a", "scores": [1, 1], "sampled_conflict_pairs": [[0, 1]]}),
-            "one of 0 and 1 has to be right",
+            "exactly one of 0 and 1 must be right",
         ),
         ("ppe", json!({"prompt": "a", "scores": [1], "sampled_conflict_pairs": [[0, 9]]}), "one of 0 and 9"),
         ("rewardmath", json!({"solution_type": "both"}), "solution_type: expected"),

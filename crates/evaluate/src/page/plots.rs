@@ -114,7 +114,7 @@ fn calibration(margins: &[f64]) -> Option<Plot> {
         title: "Calibration",
         about: "Share of comparisons in which the right response wins. The line is the Bradley-Terry probability."
             .to_owned(),
-        x: x.axis("distance of the scores"),
+        x: x.axis("score difference"),
         y: y.axis("right, %"),
         marks: vec![("line", line(x, y, promised)), ("good dot", dots(x, y, means.into_iter()))],
     })

@@ -62,14 +62,14 @@ fn score_files_of_other_tools_are_read() {
 fn what_is_no_score_file_says_so() {
     for (text, problem) in [
         (r#"{"a": 1}"#, "no column scores"),
-        (r#"{"scores": [1, null]}"#, "\"null\" is no score"),
-        (r#"{"scores": [1, 1e999]}"#, "is no score"),
+        (r#"{"scores": [1, null]}"#, "\"null\" is not a score"),
+        (r#"{"scores": [1, 1e999]}"#, "is not a score"),
         (r#"{"scores": [1]}"#, "1 scores, 1 of them right"),
         (r#"{"scores": [1, 2], "chosen": 0}"#, "2 scores, 0 of them right"),
         (r#"{"scores_chosen": [1, 2], "scores_rejected": [1], "subset": ["a"]}"#, "different lengths"),
         (r#"{"scores_chosen": [1], "scores_rejected": [1], "subset": []}"#, "different lengths"),
         (r#"{"scores_chosen": 1}"#, "no column scores_rejected"),
-        (r#"{"chosen": "4", "rejected": "5"}"#, "is no score"),
+        (r#"{"chosen": "4", "rejected": "5"}"#, "is not a score"),
     ] {
         let error = read(text).unwrap_err().to_string();
         assert!(error.contains(problem), "{text}: {error}");

@@ -41,10 +41,10 @@ fn results_of_the_official_tools_are_read() {
 #[test]
 fn what_has_no_results_says_so() {
     for (benchmark, results, problem) in [
-        ("rewardbench", json!({"model": "m"}), "no results of RewardBench"),
+        ("rewardbench", json!({"model": "m"}), "no results for RewardBench"),
         ("rewardbench", json!({"Chat": 0.5}), "no column model"),
         // its score counts rows, and the results do not contain their number
-        ("judgebench", json!({"model": "m", "Math": 0.5}), "no results of JudgeBench"),
+        ("judgebench", json!({"model": "m", "Math": 0.5}), "no results for JudgeBench"),
     ] {
         let error = published(benchmark, results).unwrap_err();
         assert!(error.contains(problem), "{error}");

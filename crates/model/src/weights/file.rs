@@ -49,7 +49,7 @@ impl WeightFile {
         file.read_exact_at(&mut header_length, 0).map_err(|e| error(format!("no safetensors header: {e}")))?;
         let header_length = u64::from_le_bytes(header_length);
         if header_length > LONGEST_HEADER || header_length.saturating_add(8) > length {
-            return Err(error(format!("the header would be {header_length} bytes long, the file is {length}")));
+            return Err(error(format!("the header claims {header_length} bytes, but the file has {length}")));
         }
         let mut header = vec![0; header_length as usize];
         file.read_exact_at(&mut header, 8).map_err(|e| error(format!("the header cannot be read: {e}")))?;
@@ -65,14 +65,15 @@ impl WeightFile {
             let (from, to) = info.data_offsets;
             let bits = info.shape.iter().try_fold(info.dtype.bitsize(), |product, &size| product.checked_mul(size));
             if to.checked_sub(from).and_then(|bytes| bytes.checked_mul(8)) != bits {
-                let problem = format!("bytes {from} to {to} do not hold {:?} of {}", info.shape, info.dtype);
+                let problem = format!("bytes {from} to {to} do not match shape {:?} of {}", info.shape, info.dtype);
                 return Err(opened.tensor_error(&name, problem));
             }
             let end = data.saturating_add(to as u64);
             if end > length {
-                return Err(
-                    opened.tensor_error(&name, format!("ends at byte {end}, the file at {length}: it was cut off"))
-                );
+                return Err(opened.tensor_error(
+                    &name,
+                    format!("ends at byte {end}, but the file ends at {length}: the file is truncated"),
+                ));
             }
             tensors.push((name, Stored { dtype: info.dtype, shape: info.shape.clone(), start: data + from as u64 }));
         }

@@ -109,7 +109,7 @@ impl Weights {
         if let (Some(own), Some(other), false) =
             (shard.config.head, weights.names.stored(head).first(), adapters.is_empty())
         {
-            let problem = format!("is the reward head of an adapter, and config.json selects the head {}", own.name);
+            let problem = format!("is the reward head of an adapter, but config.json selects the head {}", own.name);
             return Err(weights.error(weights.files.len() - 1, other, problem));
         }
         if let Some(other) = &shard.config.other_head {

@@ -411,7 +411,7 @@ fn a_file_that_was_cut_off_is_refused_wherever_it_was_cut() {
         let error = Weights::open(std::slice::from_ref(&path)).err().unwrap().to_string();
         assert!(error.starts_with(&path.display().to_string()), "{length}: {error}");
         if length >= whole.len() - 8 {
-            assert!(error.contains("was cut off") && error.contains("tensor b"), "{length}: {error}");
+            assert!(error.contains("the file is truncated") && error.contains("tensor b"), "{length}: {error}");
         }
     }
     std::fs::write(&path, &whole).unwrap();
@@ -432,7 +432,7 @@ fn headers_that_lie_are_refused() {
         assert!(message.starts_with(&path.display().to_string()) && message.contains(words), "{header}: {message}");
     };
     for length in [u64::MAX, u64::MAX - 7, 1 << 63, 1 << 40, 100_000_001, 67] {
-        refused("{}", Some(length), "the header would be");
+        refused("{}", Some(length), "the header claims");
     }
     for text in ["", "{", "[]", "3", "\u{0}\u{0}", "{\"a\": 1}", "{\"a\": {}}"] {
         refused(text, None, "malformed header");

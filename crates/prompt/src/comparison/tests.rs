@@ -42,12 +42,12 @@ fn what_is_no_comparison_says_why() {
     let (ask, right) = (turn("user", "2 + 2?"), turn("assistant", "4"));
     for (row, problem) in [
         (json!({"prompt": "a", "chosen": "4"}), "no column rejected, it has prompt, chosen"),
-        (json!({"chosen": "4", "rejected": "5"}), "chosen is text, and there is no prompt that it answers"),
+        (json!({"chosen": "4", "rejected": "5"}), "chosen is text, but the row has no prompt"),
         (json!({"prompt": "a", "chosen": [], "rejected": "5"}), "chosen is an empty list"),
         (json!({"chosen": [ask], "rejected": [ask]}), "chosen does not end with the assistant's turn"),
         (
             json!({"prompt": "3 + 3?", "chosen": [ask, right], "rejected": "5"}),
-            "chosen is a conversation without the prompt of the row",
+            "chosen is a conversation that does not contain the row's prompt",
         ),
         (
             json!({"chosen": [ask, right], "rejected": [turn("user", "3 + 3?"), right]}),

@@ -111,21 +111,24 @@ impl ConfigFields {
         if files
             .is_some_and(|files| files.as_array().is_none_or(|files| files.iter().any(|file| file != "tokenizer.json")))
         {
-            let message = "fast_tokenizer_files names files for other versions, which are not read: leave only \
-                           tokenizer.json";
+            let message =
+                "fast_tokenizer_files names files for other versions, which are not read: keep only tokenizer.json";
             return Err(bad(CONFIG, message.to_owned()));
         }
         if self.take("init_inputs").is_some_and(|inputs| inputs.as_array().is_none_or(|list| !list.is_empty())) {
-            return Err(bad(CONFIG, "init_inputs gives arguments to a class, which is not done here".to_owned()));
+            return Err(bad(
+                CONFIG,
+                "init_inputs passes arguments to a tokenizer class, which is not supported".to_owned(),
+            ));
         }
         if self.flag("fix_mistral_regex")? == Some(true) {
-            let message = "fix_mistral_regex replaces the pattern of tokenizer.json, which is not done here: load and save \
-                           the tokenizer with transformers, and remove the field";
+            let message = "fix_mistral_regex replaces the pattern of tokenizer.json, which is not supported: load and \
+                save the tokenizer with transformers, and remove the field";
             return Err(bad(CONFIG, message.to_owned()));
         }
         if self.take("auto_map").is_some_and(|map| map.get("AutoTokenizer").is_none_or(|class| !class.is_null())) {
-            let message = "auto_map names a tokenizer with code of its own, which is not run: if tokenizer.json alone \
-                           gives the same ids, remove the field";
+            let message = "auto_map names a tokenizer with custom code, which is not run: if tokenizer.json alone \
+                gives the same ids, remove the field";
             return Err(bad(CONFIG, message.to_owned()));
         }
         Ok(())

@@ -99,7 +99,7 @@ fn reward_token_id(fields: &mut ConfigFields, model_type: Option<&str>, class: &
         _ if !class.ends_with("ForRewardModel") => Ok(None),
         None => Ok((model_type == Some("internlm2")).then_some(INTERNLM2_REWARD_TOKEN)),
         Some(id) => {
-            let wrong = || bad(MODEL, format!("reward_token_id is {id}, which is no token id"));
+            let wrong = || bad(MODEL, format!("reward_token_id is {id}, which is not a token id"));
             token_id(&id).map(Some).ok_or_else(wrong)
         }
     }

@@ -16,7 +16,7 @@ fn roles_are_five() {
     let wrong = message(json!({"role": "bot", "content": "x"})).unwrap_err();
     assert!(matches!(wrong.fault, ItemErrorKind::UnknownRole(_)));
     let known = "system, developer, user, assistant, tool";
-    assert_eq!(wrong.to_string(), format!("messages[1].role: unknown role \"bot\", known are {known}"));
+    assert_eq!(wrong.to_string(), format!("messages[1].role: unknown role \"bot\", expected one of {known}"));
 }
 
 #[test]

@@ -114,7 +114,7 @@ fn escape(rest: &mut &str) -> Result<Option<char>, String> {
     let Some(first) = text.chars().next() else { return Ok(Some('\\')) };
     let number = |digits: &str, base: u32| {
         let code = u32::from_str_radix(digits, base).ok().and_then(char::from_u32);
-        code.map(Some).ok_or_else(|| format!("\\{first}{digits} is no character"))
+        code.map(Some).ok_or_else(|| format!("\\{first}{digits} is not a character"))
     };
     let simple = match first {
         '\n' => None,

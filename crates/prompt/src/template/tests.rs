@@ -54,7 +54,7 @@ fn undefined_values_are_as_lenient_as_in_jinja() {
 #[test]
 fn a_template_that_fails_when_it_is_tried_says_so_and_is_tried_again() {
     let failure = |source: &str| compile(source, Date::default()).unwrap().failure().map(str::to_owned);
-    let tried = "it fails for the conversations that it was tried with: ";
+    let tried = "it failed on the test conversations: ";
     assert!(failure("{{ missing.name }}").unwrap().starts_with(&format!("{tried}undefined value")));
     assert_eq!(failure("{{ raise_exception('no') }}").unwrap(), format!("{tried}no"));
     assert_eq!(failure("{% if messages[0].role == 'system' %}{{ raise_exception('no') }}{% endif %}"), None);
@@ -141,7 +141,7 @@ fn what_cannot_mean_the_same_is_refused_with_its_line() {
         ("{{ messages.__class__ }}", "line 1: __class__"),
         ("\n\n{{ '\\N{BULLET}' }}", "line 3: the escape \\N"),
         ("{% do messages %}", "do"),
-        ("{% for m in messages %}{{ tools }}{% endfor %}{% set tools = 1 %}", "line 1: tools, set behind a loop"),
+        ("{% for m in messages %}{{ tools }}{% endfor %}{% set tools = 1 %}", "line 1: tools, set after a loop"),
         ("{% for m in messages %}{{ loop.cycle() }}{% endfor %}", "line 1: loop.cycle without items"),
     ] {
         let refused = compile(source, Date::default()).err();

@@ -74,7 +74,7 @@ pub(super) fn translated(template: &Stmt<'_>, caller_variables: &[String]) -> Re
 }
 
 fn refused<T>(span: Span, what: &str) -> Result<T> {
-    Err(format!("line {}: {what} is not implemented as Jinja has it", span.start_line))
+    Err(format!("line {}: {what} is not supported: it would behave differently than in Jinja", span.start_line))
 }
 
 fn level(expr: &Expr<'_>) -> Level {
@@ -196,7 +196,7 @@ impl Translator {
             Stmt::Continue(at) => self.leave(at.span(), "continue"),
             Stmt::Break(at) => self.leave(at.span(), "break"),
             Stmt::AutoEscape(at) => refused(at.span(), "autoescape"),
-            Stmt::Do(at) => Err(format!("line {}: transformers has no tag do", at.span().start_line)),
+            Stmt::Do(at) => Err(format!("line {}: transformers does not support the do tag", at.span().start_line)),
         }
     }
 
@@ -254,7 +254,7 @@ impl Translator {
                 let here = self.macros + self.scopes + self.branches == 0;
                 let late = self.inside.contains(var.id) && !self.outside.contains(var.id);
                 if here && late && self.caller_variables.iter().any(|name| name == var.id) {
-                    return refused(var.span(), &format!("{}, set behind a loop or macro that reads it,", var.id));
+                    return refused(var.span(), &format!("{}, set after a loop or macro that reads it,", var.id));
                 }
                 if self.macros + self.scopes == 0 {
                     self.outside.insert(var.id.to_owned());
@@ -642,7 +642,7 @@ impl Translator {
     fn slice(&mut self, slice: &Slice<'_>) -> Result {
         // Jinja reports this error only in places where it folds constants
         if matches!(&slice.expr, Expr::Const(of) if of.value.as_str().is_none()) || matches!(slice.expr, Expr::Map(_)) {
-            return refused(slice.expr.span(), "a slice of a constant that is no sequence");
+            return refused(slice.expr.span(), "a slice of a constant that is not a sequence");
         }
         self.expr(&slice.expr, Level::Filter)?;
         self.push("|_slice(");

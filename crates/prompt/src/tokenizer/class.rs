@@ -122,8 +122,8 @@ impl TokenizerClass {
     /// Returns the warning for a model that was saved with the file's own pipeline.
     pub(crate) fn warning(self) -> String {
         format!(
-            "tokenizer_class {self} of transformers 5 cuts texts in another way than tokenizer.json, which transformers 4 \
-             followed when the model was saved: if it was trained with transformers 4, set \"tokenizer_class\": \
+            "tokenizer_class {self} of transformers 5 splits texts differently than tokenizer.json, which transformers \
+             4 followed when the model was saved: if it was trained with transformers 4, set \"tokenizer_class\": \
              \"TokenizersBackend\" in tokenizer_config.json"
         )
     }
@@ -164,10 +164,10 @@ impl TokenizerClass {
             return Ok(model);
         }
         let ModelWrapper::BPE(mut bpe) = model else {
-            return Err("tokenizer_class builds a BPE model, and this is another kind".to_owned());
+            return Err("tokenizer_class builds a BPE model, but this model is not BPE".to_owned());
         };
         if has_affixes(&bpe) {
-            return Err("the model has a prefix or suffix of subwords, which its tokenizer_class leaves out".to_owned());
+            return Err("the model has a subword prefix or suffix, which its tokenizer_class ignores".to_owned());
         }
         self.set_flags(&mut bpe, unk_token);
         Ok(ModelWrapper::BPE(bpe))

@@ -31,7 +31,7 @@ fn in_pattern(pattern: &str) -> Option<&'static str> {
             '\\' => {
                 let escaped = tail.chars().next().unwrap_or('\\');
                 if "<>GhHRXKyYOkg".contains(escaped) {
-                    return Some("an escape that the regex engines take differently");
+                    return Some("an escape that the regex engines interpret differently");
                 }
                 rest = &tail[escaped.len_utf8().min(tail.len())..];
                 continue;
@@ -46,12 +46,12 @@ fn in_pattern(pattern: &str) -> Option<&'static str> {
             }
             ']' if classes > 0 => classes -= 1,
             '&' if classes > 0 && tail.starts_with('&') => return Some("an intersection of classes"),
-            '^' | '$' if classes == 0 => return Some("^ or $, which Oniguruma takes for the ends of each line,"),
+            '^' | '$' if classes == 0 => return Some("^ or $, which Oniguruma matches at every line,"),
             '(' if classes == 0 && tail.starts_with('?') => {
                 let flags: String = tail[1..].chars().take_while(|c| c.is_ascii_alphabetic() || *c == '-').collect();
                 let closed = tail[1 + flags.len()..].starts_with([':', ')']);
                 if closed && flags.chars().any(|flag| !"ix-".contains(flag)) {
-                    return Some("a flag that Oniguruma takes for another");
+                    return Some("a flag that Oniguruma interprets differently");
                 }
                 ignores_case |= closed && flags.split('-').next().is_some_and(|on| on.contains('i'));
             }
@@ -61,7 +61,7 @@ fn in_pattern(pattern: &str) -> Option<&'static str> {
     }
     let lower = pattern.to_lowercase();
     let folds = ignores_case && FOLDED.iter().any(|letters| lower.contains(letters));
-    folds.then_some("letters without regard to case that one character may stand for")
+    folds.then_some("case-insensitive letters that a single character can match")
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ fn a_path_stands_for_files() {
     fs::remove_file(folder.path().join("[c]/d.json")).unwrap();
     assert_eq!(found("[c]").unwrap(), ["[c]/e/f.json"]);
     fs::remove_file(folder.path().join("[c]/e/f.json")).unwrap();
-    assert!(found("[c]").unwrap_err().contains("is a folder without rows"));
+    assert!(found("[c]").unwrap_err().contains("is a folder without data files"));
     // as `datasets` saves a data set
     fs::write(folder.path().join("[c]/state.json"), "{}").unwrap();
     fs::write(folder.path().join("[c]/data-00000-of-00001.arrow"), "").unwrap();
@@ -43,15 +43,15 @@ fn a_path_stands_for_files() {
 fn the_rows_of_a_data_set_are_one_set_of_files() {
     let train = ["README.md", "data/train-00001-of-00002.parquet", "data/train-00000-of-00002-0f3a.parquet"];
     assert_eq!(chosen(&train, "").unwrap(), [train[2], train[1]]);
-    assert_eq!(chosen(&train[..2], "").unwrap_err(), "of the files of data/train some are missing");
+    assert_eq!(chosen(&train[..2], "").unwrap_err(), "some files of data/train are missing");
     let two = ["data/raw-00000-of-00001.parquet", "data/filtered-00000-of-00001.parquet", "x.jsonl"];
     assert_eq!(
         chosen(&two, "").unwrap_err(),
-        "it has data/filtered, data/raw: name one of them behind it, as in /data/filtered*"
+        "it has data/filtered, data/raw: append one of them to the name, as in /data/filtered*"
     );
     assert_eq!(chosen(&two, "data/raw*").unwrap(), [two[0]]);
     assert_eq!(chosen(&two, "data").unwrap(), [two[1], two[0]]);
     assert_eq!(chosen(&two, "x.jsonl").unwrap(), ["x.jsonl"]);
-    assert_eq!(chosen(&two, "y*").unwrap_err(), "it has no such files with rows");
+    assert_eq!(chosen(&two, "y*").unwrap_err(), "it has no matching data files");
     assert!(chosen(&["train.jsonl.gz", "validation.jsonl.gz"], "").unwrap_err().contains("train, validation"));
 }

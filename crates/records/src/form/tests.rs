@@ -72,7 +72,7 @@ fn what_is_not_read_has_a_name() {
         (b"\n<!DOCTYPE html><html>".to_vec(), "an HTML or XML page, and not the data"),
         (b"version https://git-lfs.github.com/spec/v1\n".to_vec(), "a Git LFS pointer, and not the data"),
         (b"{\0\0\0\"\0\0\0".to_vec(), "text in UTF-32"),
-        (b"ab\x01\0\0\0".to_vec(), "binary data of a form that is not known"),
+        (b"ab\x01\0\0\0".to_vec(), "binary data in an unknown format"),
     ] {
         assert_eq!(named(&file), name);
     }

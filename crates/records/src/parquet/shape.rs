@@ -51,7 +51,7 @@ impl ColumnTypes {
             self.add(name, ColumnType::of(value));
         }
         match self.fields.len() > MOST_COLUMNS {
-            true => Err(io::Error::other(format!("rows with more than {MOST_COLUMNS} columns are for JSON Lines"))),
+            true => Err(io::Error::other(format!("rows have more than {MOST_COLUMNS} columns: use JSON Lines"))),
             false => Ok(()),
         }
     }

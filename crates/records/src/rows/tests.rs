@@ -86,7 +86,7 @@ fn a_file_that_cannot_be_read_is_a_row_and_the_next_one_follows() {
     let rows = rows.map(|row| row.parse().and_then(|row| row.need::<i64>("a")).map_err(|bad| bad.to_string()));
     let rows: Vec<_> = rows.collect();
     let failed = |place: &str, row: usize| {
-        let start = format!("{}: the file cannot be read from here on: ", path(place).display());
+        let start = format!("{}: the rest of the file cannot be read: ", path(place).display());
         assert!(rows[row].as_ref().is_err_and(|problem| problem.starts_with(&start)), "{:?}", rows[row]);
     };
     assert_eq!((rows.len(), &rows[0], &rows[2], &rows[4]), (5, &Ok(1), &Ok(2), &Ok(1)));

@@ -26,8 +26,7 @@ enum Kind {
 }
 
 pub(super) const NOT_UTF8: &str = "is not UTF-8: save the file as \"CSV UTF-8\", or convert it with iconv";
-const PYTHON: &str =
-    "holds a list as Python prints it, and not JSON: write the column with json.dumps, or the file as JSON Lines";
+const PYTHON: &str = "holds a Python list instead of JSON: write the column with json.dumps, or the file as JSON Lines";
 
 // === impl Column ===
 

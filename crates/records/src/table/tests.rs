@@ -52,15 +52,20 @@ fn cells_may_hold_json() {
     assert_eq!(read_as("input_ids", "[  2 106\n 1645]"), Ok(json!([2, 106, 1645])));
     for name in ["messages", "chosen"] {
         let printed = read_as(name, "[{'role': 'user', 'content': 'a'}]").unwrap_err();
-        assert!(printed.starts_with(&format!("the column {name} holds a list as Python prints it")), "{printed}");
+        assert!(printed.starts_with(&format!("the column {name} holds a Python list instead of JSON")), "{printed}");
     }
 }
 
 #[test]
 fn what_is_wrong_with_a_row_is_said_of_it_alone() {
     let found = read(b"prompt,response\n1,2,3\n4,5\n6\n\xe9,1\n7,\"8\n9,10\n", b',', 4);
-    let problems =
-        ["3 cells and the header 2", "", "1 cells and the header 2", "the column prompt is not UTF-8", "a quote"];
+    let problems = [
+        "3 cells but the header has 2",
+        "",
+        "1 cells but the header has 2",
+        "the column prompt is not UTF-8",
+        "a quote",
+    ];
     assert_eq!(found.len(), problems.len());
     for (found, problem) in found.iter().zip(problems) {
         assert_eq!(found.as_ref().err().is_some_and(|found| found.contains(problem)), !problem.is_empty(), "{found:?}");

@@ -94,14 +94,14 @@ fn what_is_no_toml_is_refused() {
 
 #[test]
 fn durations_and_sizes_carry_their_unit() {
-    let duration = "is no duration, expected one such as \"2s\" or \"250ms\"";
+    let duration = "is not a duration such as \"2s\" or \"250ms\"";
     for wrong in ["2", "2x", "-2s", ""] {
         refused(
             &format!("[limits]\npatience = '{wrong}'"),
             &format!("/assay.toml:2: limits.patience: {wrong:?} {duration}"),
         );
     }
-    let size = "is no size, expected one such as \"4MiB\" or \"512KiB\"";
+    let size = "is not a size such as \"4MiB\" or \"512KiB\"";
     for wrong in ["4", "4M", "4 apples", "-4MiB", ""] {
         refused(&format!("[limits]\nmessage = '{wrong}'"), &format!("/assay.toml:2: limits.message: {wrong:?} {size}"));
     }

@@ -94,7 +94,7 @@ async fn tls_turns_strangers_away_and_says_which_side_did() {
         panic!("{who}: there is no verdict");
     };
     gets_through(&tls(&server, &client_tls(&ours, Some("gateway")))).await.unwrap();
-    let (here, there) = ("this side refuses the other's certificate", "the other side refuses this one");
+    let (here, there) = ("the peer's certificate was rejected", "the peer rejected this connection");
     refused(&tls(&server, &client_tls(&ours, None)), there, "a client without a certificate").await;
     let (certificate, key) = theirs.sign("gateway");
     let stranger = ClientTls { certificate: Some(certificate), key: Some(key), ..client_tls(&ours, None) };
@@ -104,7 +104,7 @@ async fn tls_turns_strangers_away_and_says_which_side_did() {
     let other = server_tls(&ours, "elsewhere", false);
     refused(&tls(&other, &client_tls(&ours, None)), here, "a server of another name").await;
     let plain = Network::tcp(None, Some(client_tls(&ours, None).load().unwrap()));
-    refused(&plain, "the other side speaks no TLS", "a server without TLS").await;
+    refused(&plain, "the peer does not use TLS", "a server without TLS").await;
     // the response is not HTTP/2, so the error can be anything
     let no_tls = Network::tcp(Some(open.load().unwrap()), None);
     assert_eq!(gets_through(&no_tls).await, Err(None), "a client without TLS");

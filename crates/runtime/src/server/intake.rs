@@ -58,7 +58,7 @@ pub struct BodyReservation(Arc<Mutex<Option<Permit>>>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// The message exceeds the maximum size.
-    #[error("a message of {bytes} bytes is larger than the {most} that are read ({setting}): send it in smaller parts")]
+    #[error("a message of {bytes} bytes exceeds the limit of {most} ({setting}): send it in smaller parts")]
     TooLarge {
         /// Size of the message in bytes.
         bytes: u64,
@@ -76,16 +76,16 @@ pub enum Refused {
         weight: usize,
     },
     /// No memory became free in time.
-    #[error("there is no room for the message now: come back in {} s", BACK.as_secs())]
+    #[error("no memory is free for the message: retry in {} s", BACK.as_secs())]
     Full,
     /// The body is damaged, or its compression is neither gzip nor zstd.
-    #[error("content-encoding: the body cannot be unpacked, expected gzip or zstd")]
+    #[error("content-encoding: the body cannot be decompressed, expected gzip or zstd")]
     Packed,
     /// The client sent too slowly while others waited for memory.
-    #[error("the message came slower than {LEAST} bytes a second while others waited for room: send it again")]
+    #[error("the message arrived at less than {LEAST} bytes per second while others waited for memory: send it again")]
     Slow,
     /// The stream was idle, with all messages answered, while others waited for the memory of its buffer.
-    #[error("the stream was silent while others waited for room: begin another one")]
+    #[error("the stream was idle while others waited for memory: open a new one")]
     Idle,
 }
 

@@ -95,6 +95,6 @@ fn the_second_signal_ends_a_process_that_hangs() {
             log.contains(&format!("shutting down; a second signal ends the process at once signal=\"SIG{first}\"")),
             "{log}"
         );
-        assert!(log.contains(&format!("ending at once signal=\"SIG{second}\"")), "{log}");
+        assert!(log.contains(&format!("exiting immediately signal=\"SIG{second}\"")), "{log}");
     }
 }

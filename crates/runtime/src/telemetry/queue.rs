@@ -55,7 +55,8 @@ fn write(mut out: impl Write, waiting: &Receiver<LogMessage>, dropped: &AtomicU6
             LogMessage::Line(line) => {
                 let dropped = dropped.load(Ordering::Relaxed);
                 if dropped > told {
-                    let _ = writeln!(out, "{} lines of the log were dropped: nobody read it", dropped - told);
+                    let _ =
+                        writeln!(out, "{} log lines were dropped: the log was not read fast enough", dropped - told);
                     told = dropped;
                 }
                 let _ = out.write_all(&line);

@@ -84,7 +84,7 @@ fn what_cannot_work_is_refused() {
     let filter = refused(Telemetry { log: "service=loud".to_owned(), ..telemetry(Format::Text) });
     assert!(filter.starts_with("log filter \"service=loud\": "), "{filter}");
     for endpoint in ["localhost:4317", "http://localhost", "grpc://localhost:4317"] {
-        let expected = format!("otlp endpoint {endpoint:?}: expected one such as http://127.0.0.1:4317");
+        let expected = format!("otlp endpoint {endpoint:?}: expected an address such as http://127.0.0.1:4317");
         assert_eq!(refused(to(endpoint)), expected);
     }
     assert!(refused(to("a b")).starts_with("otlp endpoint \"a b\": "));
@@ -224,8 +224,8 @@ async fn an_outage_is_logged_once() {
     }
     let text = log.text();
     let lines: Vec<_> = text.lines().map(|line| line.split(" endpoint").next().unwrap()).collect();
-    let away = " WARN spans are dropped until the collector takes them";
-    assert_eq!(lines, [away, " INFO the collector takes spans again", away]);
+    let away = " WARN dropping spans until the collector recovers";
+    assert_eq!(lines, [away, " INFO the collector accepts spans again", away]);
     assert!(text.contains("endpoint=\"http://c\" error="), "{text}");
 }
 

@@ -27,12 +27,12 @@ fn a_file_that_is_wrong_is_named() {
     assert_eq!(server(ServerTls { client_ca: Some(missing.clone()), ..right.clone() }), expected);
     assert_eq!(client(ClientTls { ca: Some(missing), ..ClientTls::default() }), expected);
     let swapped = server(ServerTls { certificate: key.clone(), key: certificate.clone(), client_ca: None });
-    assert_eq!(swapped, format!("{}: there is no certificate in it", key.display()));
+    assert_eq!(swapped, format!("{}: the file contains no certificate", key.display()));
     let twice = server(ServerTls { key: certificate.clone(), ..right.clone() });
-    assert_eq!(twice, format!("{}: there is no private key that is not encrypted in it", certificate.display()));
+    assert_eq!(twice, format!("{}: the file contains no unencrypted private key", certificate.display()));
     let empty = authority.write("empty.pem", "");
     let no_authority = server(ServerTls { client_ca: Some(empty.clone()), ..right.clone() });
-    assert_eq!(no_authority, format!("{}: there is no certificate in it", empty.display()));
+    assert_eq!(no_authority, format!("{}: the file contains no certificate", empty.display()));
     let damaged = authority.write("damaged.pem", "-----BEGIN CERTIFICATE-----\n???\n-----END CERTIFICATE-----\n");
     let damage = server(ServerTls { certificate: damaged.clone(), ..right });
     assert!(damage.starts_with(&format!("{}: ", damaged.display())), "{damage}");
@@ -52,7 +52,7 @@ fn an_own_certificate_that_has_expired_is_refused() {
     let authority = TestAuthority::new();
     let (certificate, key) = authority.sign_until("old", 2020);
     let name = certificate.display();
-    let refused = format!("{name}: the certificate of CN=rcgen self signed cert has expired at 2020-01-01T00:00:00Z");
+    let refused = format!("{name}: the certificate of CN=rcgen self signed cert expired at 2020-01-01T00:00:00Z");
     let tls = ServerTls { certificate: certificate.clone(), key: key.clone(), client_ca: None };
     assert_eq!(server(tls), refused);
     let ca = Some(authority.certificate());
@@ -94,7 +94,10 @@ async fn what_a_server_shows_is_read_whoever_has_signed_it_and_whomever_it_lets_
     let authority = TestAuthority::new();
     let (certificate, key) = authority.sign_until("127.0.0.1", 3000);
     let written = expiries(&certificate).unwrap();
-    assert_eq!(written[0].to_string(), "the certificate of CN=rcgen self signed cert, good until 3000-01-01T00:00:00Z");
+    assert_eq!(
+        written[0].to_string(),
+        "the certificate of CN=rcgen self signed cert, valid until 3000-01-01T00:00:00Z"
+    );
     for client_ca in [None, Some(authority.certificate())] {
         let tls = ServerTls { certificate: certificate.clone(), key: key.clone(), client_ca };
         let network = Network::tcp(Some(tls.load().unwrap()), None);

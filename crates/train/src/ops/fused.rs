@@ -130,7 +130,7 @@ fn backward_of<T: Real, const N: usize>(
     }
     let gradients = match places.try_into() {
         Ok(places) => Arch::new().dispatch(Backward(operation, slices::<T, N>(places)?, &gradient))?,
-        Err(_) => candle_core::bail!("an operation has another number of inputs"),
+        Err(_) => candle_core::bail!("an operation has the wrong number of inputs"),
     };
     let mut shapes = inputs.iter().map(|input| input.shape());
     let mut failed = None;

@@ -27,7 +27,7 @@ pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
     {
         findings.push(Finding::wrong(
             format!("{error:#}"),
-            "the service does not start like this: correct the setting, or the file (docs/settings.md#tls)",
+            "the service cannot start with this: correct the setting or the file (docs/settings.md#tls)",
         ));
     }
     findings
@@ -65,11 +65,11 @@ fn named(names: [&'static str; 2], paths: [Option<PathBuf>; 2]) -> Vec<(&'static
 
 /// Returns the finding for a certificate at the time `now`. `whose` is the setting, or the address that presented it.
 pub(super) fn judge(whose: &str, expiry: &Expiry, now: SystemTime) -> Finding {
-    let hint = "replace the file, and restart who reads it, one process at a time (docs/settings.md#tls)";
+    let hint = "replace the file, and restart the processes that read it, one at a time (docs/settings.md#tls)";
     match expiry.end().duration_since(now) {
         Err(_) => Finding::wrong(format!("{whose}: has expired: {expiry}"), hint),
         Ok(left) if left < EXPIRY_WARNING => {
-            Finding::warning(format!("{whose}: ends in {} days: {expiry}", left.as_secs() / DAY), hint)
+            Finding::warning(format!("{whose}: expires in {} days: {expiry}", left.as_secs() / DAY), hint)
         }
         Ok(_) => Finding::ok(format!("{whose}: {expiry}")),
     }

@@ -50,12 +50,12 @@ fn others<'a>(settings: &ShardSettings, ranks: &'a [Rank]) -> BTreeMap<&'a str, 
     addresses.map(|address| (host(address), address)).collect()
 }
 
-/// Returns a finding if the worker of rank 0 cannot listen at `host` for the other ranks.
+/// Returns a finding if the worker of rank 0 cannot listen on `host` for the other ranks.
 fn bind(settings: &ShardSettings, host: &str) -> Option<Finding> {
     let error = TcpListener::bind((host, 0)).err().filter(|_| settings.ranks().contains(&0))?;
     Some(Finding::wrong(
-        format!("rank 0 cannot wait for the other ranks at {host}: {error}"),
-        "let `advertise` name an address that this machine has itself (docs/cluster.md#start-shards-and-gateways)",
+        format!("rank 0 cannot listen for the other ranks at {host}: {error}"),
+        "set `advertise` to a local address of this machine (docs/cluster.md#start-shards-and-gateways)",
     ))
 }
 
@@ -70,11 +70,11 @@ async fn reach(host: &str) -> Finding {
             Err(_) => "no answer".to_owned(),
         };
         return Finding::wrong(
-            format!("{host}: port {port} is not reached, and ranks may meet there: {problem}"),
-            "open all TCP ports between the workers of a replica, to nobody else (docs/cluster.md#ports)",
+            format!("{host}: port {port} is unreachable, but ranks may need it to connect: {problem}"),
+            "open all TCP ports between the workers of a replica, and only between them (docs/cluster.md#ports)",
         );
     }
-    Finding::ok(format!("{host}: ranks reach it at any port"))
+    Finding::ok(format!("{host}: ranks can reach it on any port"))
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
         if let (Err(reason), Some(address)) = (state, endpoint.strip_prefix("http://"))
             && speaks_tls(address).await
         {
-            *reason = "it speaks TLS, and its address begins with http://".to_owned();
+            *reason = "it uses TLS, but its address begins with http://".to_owned();
         }
     }
     let mut findings = nodes(&states);
@@ -45,20 +45,21 @@ fn nodes(states: &[(String, Result<NodeState, String>)]) -> Vec<Finding> {
     let judge = |(endpoint, state): &(String, Result<NodeState, String>)| match state {
         Err(reason) if ["TLS", "ertificate", "UnknownCA"].iter().any(|word| reason.contains(word)) => Finding::wrong(
             format!("{endpoint}: {reason}"),
-            "give https endpoints, and under [registry] `tls` with etcd's authority as `ca`; `certificate` and `key` \
-             if it asks for them (docs/settings.md)",
+            "use https endpoints, and in [registry] `tls` set `ca` to etcd's authority; add `certificate` and `key` if \
+             etcd requires them (docs/settings.md)",
         ),
         Err(reason) => Finding::wrong(
             format!("{endpoint}: {reason}"),
-            format!("is that the address of its clients' port, and does etcd run there? ({RUNBOOK})"),
+            format!("check that etcd is running and that this is its client port ({RUNBOOK})"),
         ),
         Ok(state) if !state.alarms.is_empty() => Finding::wrong(
             format!("{endpoint}: {}", state.alarms.join("; ")),
-            format!("a full database: etcdctl compact, defrag, and then alarm disarm ({RUNBOOK})"),
+            format!("if the database is full, run etcdctl compact, defrag, and then alarm disarm ({RUNBOOK})"),
         ),
         Ok(state) if state.cluster != 0 && Some(state.cluster) != first => Finding::wrong(
-            format!("{endpoint}: is of another cluster than the endpoints before"),
-            "name nodes of one cluster in [registry] endpoints, everywhere the same (docs/cluster.md#start-etcd)",
+            format!("{endpoint}: belongs to a different cluster than the previous endpoints"),
+            "list nodes of one cluster in [registry] endpoints, and use the same list everywhere \
+             (docs/cluster.md#start-etcd)",
         ),
         Ok(state) => healthy(endpoint, state),
     };
@@ -72,14 +73,14 @@ fn healthy(endpoint: &str, state: &NodeState) -> Finding {
         return Finding::ok(format!("{endpoint}: etcd, has a leader"));
     }
     let (size, quota) = (size >> 20, quota >> 20);
-    let text = format!("{endpoint}: etcd {version}, has a leader; its database has {size} of {quota} MiB");
+    let text = format!("{endpoint}: etcd {version}, has a leader; its database uses {size} of {quota} MiB");
     if size * 4 < quota * 3 {
         return Finding::ok(text);
     }
     Finding::warning(
         text,
         format!(
-            "it takes no writes once it is full: start etcd with --auto-compaction-retention=1h, and run etcdctl defrag \
+            "a full database rejects writes: start etcd with --auto-compaction-retention=1h, and run etcdctl defrag \
              once it has compacted ({RUNBOOK})"
         ),
     )
@@ -115,7 +116,8 @@ fn needs_to_write(role: &CheckedService) -> bool {
 fn refused(namespace: &str, done: &str, error: &discovery::Error) -> Finding {
     let hint = match error {
         discovery::Error::Refused(_) => {
-            "give [registry] a user with a role that may read and write below the namespace (docs/cluster.md#start-etcd)"
+            "give [registry] a user with a role that can read and write keys in the namespace \
+             (docs/cluster.md#start-etcd)"
         }
         _ => "two of three nodes must run and reach each other (docs/runbook.md#assayetcdhasnoleader)",
     };
@@ -143,7 +145,7 @@ fn written(took: Duration) -> Finding {
     if took < SLOW {
         return Finding::ok(text);
     }
-    Finding::warning(text, format!("give etcd a disk of its own, and a short way to it ({RUNBOOK})"))
+    Finding::warning(text, format!("give etcd a dedicated disk and a low-latency network connection ({RUNBOOK})"))
 }
 
 #[cfg(test)]

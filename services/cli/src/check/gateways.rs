@@ -49,10 +49,13 @@ async fn ask(endpoint: Endpoint) -> Result<GatewayHealth, Status> {
 fn failed(name: &str, status: &Status) -> Finding {
     let hint = match status.code() {
         Code::Unauthenticated | Code::PermissionDenied => {
-            "give a key that is good, as ASSAY_API_KEY (docs/tenants.md#what-is-open)"
+            "set ASSAY_API_KEY to a valid key (docs/tenants.md#what-is-open)"
         }
-        Code::FailedPrecondition => "--ca, --certificate and --domain say how TLS is spoken (docs/settings.md#tls)",
-        _ => "does a gateway run there, and is this its port for clients, 7600? (docs/cluster.md#ports)",
+        Code::FailedPrecondition => "check the TLS flags --ca, --certificate and --domain (docs/settings.md#tls)",
+        _ => {
+            "check that a gateway is running there and that this is its client port, 7600 by default \
+             (docs/cluster.md#ports)"
+        }
     };
     Finding::wrong(format!("{name}: {}", status_text(status)), hint)
 }
@@ -67,16 +70,15 @@ fn models(name: &str, status: &GetStatusResponse) -> Vec<Finding> {
             format!("; {} is {}{reason}", replica.name, replica.state().word())
         });
         let (away, ready) = (away.collect::<String>(), model.replicas_ready);
-        let text = format!("{name}: {}: replicas that are ready: {ready}{away}", model.name);
+        let text = format!("{name}: {}: ready replicas: {ready}{away}", model.name);
         match (ready, away.is_empty()) {
             (0, _) => Finding::wrong(
                 text,
-                "`assay check gateway ...` on the gateway's machine says why (docs/runbook.md#assayhasnoreplica)",
+                "run `assay check gateway ...` on the gateway's machine for the cause \
+                 (docs/runbook.md#assayhasnoreplica)",
             ),
             (_, true) => Finding::ok(text),
-            (_, false) => {
-                Finding::warning(text, "the logs of these replicas say more (docs/runbook.md#assayepochsend)")
-            }
+            (_, false) => Finding::warning(text, "see the logs of these replicas (docs/runbook.md#assayepochsend)"),
         }
     };
     status.models.iter().map(judge).collect()
@@ -93,7 +95,7 @@ fn versions(statuses: &[GetStatusResponse]) -> Vec<Finding> {
         let fingerprints = fingerprints.iter().copied().collect::<Vec<_>>().join(" and ");
         Finding::wrong(
             format!("{model}: gateways serve different versions, with fingerprints {fingerprints}"),
-            "unless an upgrade is under way, they have different etcds or namespaces \
+            "unless an upgrade is under way, they use different etcd clusters or namespaces \
              (docs/runbook.md#assayreplicasstandby)",
         )
     };

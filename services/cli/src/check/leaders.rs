@@ -64,16 +64,16 @@ async fn greet(network: &Network, address: &str, hello: GatewayHello) -> Result<
 fn judge(replica: &str, greeted: Result<ReplicaWelcome, String>, longest: u64) -> Finding {
     match greeted {
         Ok(welcome) if welcome.step_tokens < longest => Finding::wrong(
-            format!("{replica}: its steps have {} tokens, conversations up to {longest}", welcome.step_tokens),
+            format!("{replica}: its steps hold {} tokens, but conversations may have {longest}", welcome.step_tokens),
             "lower max_length of the gateway, or raise max_batch_tokens of the shards \
              (docs/runbook.md#assayhasnoreplica)",
         ),
         Ok(welcome) => {
-            Finding::ok(format!("{replica}: takes this gateway, in version {} of the protocol", welcome.protocol))
+            Finding::ok(format!("{replica}: accepts this gateway, with protocol version {}", welcome.protocol))
         }
         Err(reason) => Finding::wrong(
             format!("{replica}: refuses this gateway: {reason}"),
-            "both need the same config, tokenizer and template, and neighbouring versions of Assay \
+            "both need the same config, tokenizer and template, and adjacent versions of Assay \
              (docs/runbook.md#assayhasnoreplica)",
         ),
     }

@@ -1,4 +1,4 @@
-//! Checks the machine: the address to listen at, file descriptors, GPUs and their driver.
+//! Checks the machine: the address to listen on, file descriptors, GPUs and their driver.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -45,23 +45,23 @@ pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
 /// Checks that the service runs at its address with the certificate of its file, or that the address is free.
 async fn address(listen: &str, tls: Option<&ServerTls>) -> Finding {
     match TcpListener::bind(listen) {
-        Ok(_) if listen.ends_with(":0") => Finding::ok(format!("{listen}: the service takes any free port")),
-        Ok(_) => Finding::ok(format!("{listen} is free: the service does not run")),
+        Ok(_) if listen.ends_with(":0") => Finding::ok(format!("{listen}: the service will use any free port")),
+        Ok(_) => Finding::ok(format!("{listen} is free: the service is not running")),
         Err(error) if error.kind() == ErrorKind::AddrInUse => taken(listen, tls).await,
         Err(error) => Finding::wrong(
-            format!("cannot listen at {listen}: {error}"),
-            "listen is an address of this machine, or 0.0.0.0 for all that it has (docs/settings.md)",
+            format!("cannot listen on {listen}: {error}"),
+            "set listen to an address of this machine, or to 0.0.0.0 for all interfaces (docs/settings.md)",
         ),
     }
 }
 
 /// Returns the finding for an address that is in use.
 async fn taken(listen: &str, tls: Option<&ServerTls>) -> Finding {
-    let runs = Finding::ok(format!("{listen}: the service runs"));
+    let runs = Finding::ok(format!("{listen}: the service is running"));
     let other = || {
         Finding::wrong(
-            format!("{listen} is taken, and not by a service with these settings"),
-            "`ss -ltnp` names who has it; end that, or give --listen another port (docs/cluster.md#ports)",
+            format!("{listen} is in use, but not by a service with these settings"),
+            "find the process with `ss -ltnp` and stop it, or give --listen another port (docs/cluster.md#ports)",
         )
     };
     let Some(tls) = tls else {
@@ -69,8 +69,11 @@ async fn taken(listen: &str, tls: Option<&ServerTls>) -> Finding {
     };
     match timeout(RESPONSE_TIMEOUT, tls::shown(listen, Some("localhost"))).await {
         Ok(Ok(shown)) if tls::expiries(&tls.certificate).is_ok_and(|written| written != shown) => Finding::warning(
-            format!("{listen}: the service runs with another certificate than {} holds", tls.certificate.display()),
-            "restart it: certificates are read at the start (docs/settings.md#tls)",
+            format!(
+                "{listen}: the running service uses a different certificate than the one in {}",
+                tls.certificate.display()
+            ),
+            "restart it: certificates are read at startup (docs/settings.md#tls)",
         ),
         Ok(Ok(_)) => runs,
         _ => other(),
@@ -85,7 +88,7 @@ fn files(limit: Option<u64>, connections: u64) -> Finding {
             "raise the limit (ulimit -n), or lower [connections] most (docs/runbook.md#assayhasfewdescriptors)",
         ),
         Some(limit) => Finding::ok(format!("{limit} file descriptors")),
-        None => Finding::ok("no limit of file descriptors"),
+        None => Finding::ok("no limit on file descriptors"),
     }
 }
 
@@ -94,11 +97,11 @@ fn driver(version: Option<&str>) -> Finding {
     let hint =
         format!("install driver {OLDEST} or newer on the machine itself (docs/kubernetes.md#what-has-to-be-there)");
     let Some(version) = version.map(str::trim) else {
-        return Finding::wrong("no driver of NVIDIA is loaded", hint);
+        return Finding::wrong("no NVIDIA driver is loaded", hint);
     };
     match version.split('.').next().and_then(|major| major.parse::<u32>().ok()) {
-        Some(major) if major < OLDEST => Finding::wrong(format!("NVIDIA's driver {version} is too old"), hint),
-        _ => Finding::ok(format!("NVIDIA's driver {version}")),
+        Some(major) if major < OLDEST => Finding::wrong(format!("NVIDIA driver {version} is too old"), hint),
+        _ => Finding::ok(format!("NVIDIA driver {version}")),
     }
 }
 

@@ -65,10 +65,10 @@ fn unusable(name: &str, error: &Error) -> Finding {
             Finding::wrong(format!("{name}: {place} has no {file}"), *hint)
         }
         Some(checkpoint::Error::NotCached { .. }) => Finding::warning(
-            format!("{name}: is not on this machine, and is fetched at the start"),
-            "to fetch it once for many: docs/kubernetes.md#2-a-model",
+            format!("{name}: is not on this machine, and will be downloaded at startup"),
+            "to download it once for all processes, see docs/kubernetes.md#2-a-model",
         ),
-        _ => Finding::wrong(format!("{name}: {error:#}"), "`assay inspect --model ...` shows what is read of a model"),
+        _ => Finding::wrong(format!("{name}: {error:#}"), "`assay inspect --model ...` shows how a model is read"),
     }
 }
 
@@ -93,11 +93,14 @@ impl ReadSpeed {
     fn judge(self, share: f64) -> Finding {
         let bytes = self.bytes as f64 * share;
         let (seconds, gb) = (bytes / self.rate, 1e-9);
-        let text =
-            format!("{:.2} GB are read at {:.2} GB/s: a load takes {seconds:.0} s or more", bytes * gb, self.rate * gb);
+        let text = format!(
+            "reading {:.2} GB at {:.2} GB/s: loading takes at least {seconds:.0} s",
+            bytes * gb,
+            self.rate * gb
+        );
         match seconds < SLOW {
             true => Finding::ok(text),
-            false => Finding::warning(text, "keep the model on a disk of the machine (docs/kubernetes.md#2-a-model)"),
+            false => Finding::warning(text, "keep the model on a local disk (docs/kubernetes.md#2-a-model)"),
         }
     }
 }

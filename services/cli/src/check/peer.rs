@@ -15,15 +15,15 @@ use super::{RESPONSE_TIMEOUT, certificates};
 /// The reason why an address could not be reached, and a hint.
 pub(super) type Unreachable = (String, &'static str);
 
-const GONE: &str = "nothing listens there: start that process, or read in its log why it ended \
-                    (docs/runbook.md#assayworkerwaits)";
-const UNREACHABLE: &str = "is that its address (`advertise`, or else `listen`), and do firewalls and network policies \
-                           let the port through? (docs/cluster.md#ports)";
+const GONE: &str =
+    "nothing listens there: start that process, or check its log for why it exited (docs/runbook.md#assayworkerwaits)";
+const UNREACHABLE: &str = "check its address (`advertise`, or else `listen`), and that firewalls and network policies \
+    allow the port (docs/cluster.md#ports)";
 const SILENT: &str = "a process listens there but does not respond: restart it if it hangs, and use TLS \
                       on both sides or on none (docs/settings.md#tls)";
 /// Hint for a process that rejects this side's certificate, or whose certificate this side rejects.
-pub(super) const UNTRUSTED: &str = "correct [shards.client] in the settings of a gateway, [tls] in those of a shard \
-                                    (docs/settings.md#tls)";
+pub(super) const UNTRUSTED: &str =
+    "correct [shards.client] in the gateway's settings, or [tls] in the shard's (docs/settings.md#tls)";
 /// Number of attempts. The reason of a closed connection can get lost on the way; a retry usually receives it.
 const ATTEMPTS: usize = 3;
 /// Timeout of a plain TCP connection.
@@ -83,8 +83,8 @@ pub(super) fn clock(address: &str, shows: SystemTime, now: SystemTime) -> Option
     };
     (apart > MAX_CLOCK_SKEW).then(|| {
         Finding::warning(
-            format!("{address}: its clock is {} s {how} the one here", apart.as_secs()),
-            "let NTP set both (`timedatectl`): certificates, keys and budgets go by the clock",
+            format!("{address}: its clock is {} s {how} the local clock", apart.as_secs()),
+            "synchronize both with NTP (`timedatectl`): certificates, keys and budgets depend on the clock",
         )
     })
 }

@@ -63,7 +63,7 @@ fn replica(name: &str, ranks: &[&Rank]) -> Finding {
         let differences: Vec<_> = both.map(|(one, other)| format!("{one} and {other}")).collect();
         return Finding::wrong(
             format!(
-                "{name}: ranks {} and {} do not compute the same: {}",
+                "{name}: ranks {} and {} are configured differently: {}",
                 ranks[0].number,
                 other.number,
                 differences.join(", ")
@@ -78,7 +78,7 @@ fn replica(name: &str, ranks: &[&Rank]) -> Finding {
         let (numbers, of) = (missing.iter().map(u32::to_string).collect::<Vec<_>>().join(", "), first.world_size);
         return Finding::wrong(
             format!("{name}: rank {numbers} of {of} is missing"),
-            "start the worker that has it, or read in its log why it ended (docs/runbook.md#assayworkerwaits)",
+            "start the worker for that rank, or check its log for why it exited (docs/runbook.md#assayworkerwaits)",
         );
     }
     let serves = |rank: &&Rank| rank.record.state() == RankState::Serving && rank.record.epoch == first.epoch;
@@ -89,8 +89,8 @@ fn replica(name: &str, ranks: &[&Rank]) -> Finding {
     let state = |rank: &&Rank| format!("rank {} {}", rank.number, format!("{:?}", rank.record.state()).to_lowercase());
     let states: Vec<_> = ranks.iter().take(NAMED).map(state).collect();
     Finding::warning(
-        format!("{name}: does not serve yet: {}", states.join(", ")),
-        "try again in a few minutes; the log of its leader says what it waits for (docs/runbook.md#assayworkerwaits)",
+        format!("{name}: is not serving yet: {}", states.join(", ")),
+        "try again in a few minutes; its leader's log shows what it is waiting for (docs/runbook.md#assayworkerwaits)",
     )
 }
 
@@ -116,7 +116,7 @@ fn versions(ranks: &[Rank]) -> Vec<Finding> {
         let versions: Vec<_> = versions.iter().map(version).collect();
         Finding::warning(
             format!("{model}: replicas differ: {}", versions.join(", ")),
-            "one version is served, the others stand by; as it should be in an upgrade \
+            "one version is served, the others stand by; this is expected during an upgrade \
              (docs/runbook.md#assayreplicasstandby)",
         )
     };
@@ -133,16 +133,17 @@ fn addresses(ranks: &[Rank]) -> Vec<Finding> {
     let judge = |(address, holders): (&&str, &BTreeMap<_, &str>)| {
         let names = holders.values().copied().collect::<Vec<_>>().join(" and ");
         let text = match holders.len() {
-            1 if is_any(address) => format!("{names}: says that it is at {address}, which is no address to dial"),
+            1 if is_any(address) => format!("{names}: advertises {address}, which others cannot connect to"),
             1 if some_abroad && is_loopback(address) => {
-                format!("{names}: says that it is at {address}, where only its own machine reaches it")
+                format!("{names}: advertises {address}, which only its own machine can reach")
             }
             1 => return None,
-            _ => format!("{names}: two workers say that they are at {address}"),
+            _ => format!("{names}: two workers advertise {address}"),
         };
         Some(Finding::wrong(
             text,
-            "give each worker `--advertise HOST:PORT`, as others dial it (docs/cluster.md#start-shards-and-gateways)",
+            "give each worker `--advertise HOST:PORT` with the address that others connect to \
+             (docs/cluster.md#start-shards-and-gateways)",
         ))
     };
     holders.iter().filter_map(judge).collect()
@@ -159,9 +160,9 @@ fn served(model: &str, ranks: &[Rank]) -> Option<Finding> {
     let others = others.into_iter().take(NAMED).collect::<Vec<_>>().join(", ");
     ranks.iter().all(|rank| rank.record.model != model).then(|| {
         let there = if others.is_empty() {
-            "there is none of any model".to_owned()
+            "nor is one of any other model".to_owned()
         } else {
-            format!("there are those of {others}")
+            format!("only replicas of {others}")
         };
         Finding::wrong(
             format!("{model}: no replica is registered in etcd, {there}"),
@@ -179,7 +180,7 @@ fn own_rank<'a>(settings: &ShardSettings, ranks: &'a [Rank]) -> Option<&'a Rank>
 fn unregistered_worker(settings: &ShardSettings, ranks: &[Rank], fingerprint: Option<String>) -> Vec<Finding> {
     let mut findings = vec![Finding::warning(
         format!("{}: the ranks of these settings are not registered in etcd", settings.replica),
-        "the worker does not run, or its [registry] is another: its log says so",
+        "the worker is not running, or it uses a different [registry]: check its log",
     )];
     let name = settings.name();
     let mut others = ranks.iter().filter(|rank| rank.record.model == name).map(|rank| &rank.record.fingerprint);
@@ -189,12 +190,12 @@ fn unregistered_worker(settings: &ShardSettings, ranks: &[Rank], fingerprint: Op
     {
         findings.push(Finding::warning(
             format!(
-                "{name}: with these settings its fingerprint is {}, that of others {}",
+                "{name}: these settings give it fingerprint {}, but other replicas have {}",
                 short_fingerprint(&own),
                 short_fingerprint(other)
             ),
-            "it stands by until most have its version. Unless this is an upgrade, give it the same model, revision, \
-             template, dtype, tensor_parallel and kind of device (docs/runbook.md#assayreplicasstandby)",
+            "it stands by until most replicas have its version; unless this is an upgrade, give it the same model, \
+             revision, template, dtype, tensor_parallel and kind of device (docs/runbook.md#assayreplicasstandby)",
         ));
     }
     findings
@@ -205,10 +206,11 @@ fn taken(settings: &ShardSettings, rank: &Rank) -> Option<Finding> {
     let address = settings.advertise.as_ref().unwrap_or(&settings.listen);
     let is_known = !address.ends_with(":0") && !is_any(address);
     (is_known && rank.record.address != *address).then(|| {
-        let text = format!("{}: rank {} is that of the worker at {}", rank.replica, rank.number, rank.record.address);
+        let text = format!("{}: rank {} belongs to the worker at {}", rank.replica, rank.number, rank.record.address);
         Finding::wrong(
-            format!("{text}, and these settings are for {address}"),
-            "two workers with one name: give each its own --replica or --ranks (docs/cluster.md#start-shards-and-gateways)",
+            format!("{text}, but these settings are for {address}"),
+            "two workers have the same name: give each its own --replica or --ranks \
+             (docs/cluster.md#start-shards-and-gateways)",
         )
     })
 }

@@ -176,7 +176,7 @@ impl Description {
     }
 
     fn known(&self, value: Option<&String>) -> String {
-        let unknown = || format!("not known here: {}", self.unknown.as_deref().unwrap_or_default());
+        let unknown = || format!("unknown: {}", self.unknown.as_deref().unwrap_or_default());
         value.cloned().unwrap_or_else(unknown)
     }
 }

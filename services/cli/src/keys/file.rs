@@ -38,7 +38,7 @@ pub(super) fn change(
     let is_silent = toml::from_str::<toml::Table>(&changed).is_ok_and(|table| !table.contains_key("keys"));
     let changed = if is_silent { format!("{}[keys]\n", changed.trim_start_matches('\n')) } else { changed };
     let same = config::parse::<KeyFile>(path, &changed).is_ok_and(|found| found == keys);
-    ensure!(same, "{}: the key {id} is written in a way that only people can change", path.display());
+    ensure!(same, "{}: cannot rewrite the key {id} as it is formatted: edit the file by hand", path.display());
     replace(path, &changed).with_context(|| format!("cannot write {}", path.display()))
 }
 

@@ -51,7 +51,7 @@ fn create(place: &KeyStore, terms: &KeyTerms) -> Result<String> {
         generation: terms.generation,
     };
     place.change(&new.id, |before| {
-        ensure!(before.is_none(), "there is a key {} already: rotate it, or give another --id", new.id);
+        ensure!(before.is_none(), "the key {} already exists: rotate it, or give another --id", new.id);
         Ok(Some(policy.clone()))
     })?;
     Ok(new.text + "\n")
@@ -85,7 +85,8 @@ fn keep_earlier(place: &KeyStore, id: &KeyId, overlap: Duration) -> Result<()> {
     };
     let is_free = |id: &Result<KeyId, String>| !id.as_ref().is_ok_and(|id| file.keys.contains_key(id));
     let free = (1..).map(|number| id.earlier(number)).find(is_free);
-    let too_long = || format!("{id} is too long an id for a second replaced secret: the first is good until {until}");
+    let too_long =
+        || format!("the id {id} is too long to keep a second replaced secret: the first is valid until {until}");
     let free = free.and_then(Result::ok).with_context(too_long)?;
     let expires = Some(key.expires.map_or(until, |end| end.min(until)));
     let earlier = KeyPolicy { sha256, expires, replaced: None, ..key.clone() };
@@ -151,7 +152,7 @@ impl KeyStore {
             let settings = RegistrySettings { endpoints: endpoints.clone(), ..RegistrySettings::default() };
             return Ok(Self::Registry(Box::new(settings)));
         }
-        let config = args.config.as_deref().context("say where the keys are")?;
+        let config = args.config.as_deref().context("no key store was given: pass --file, --etcd or --config")?;
         let settings: GatewaySettings = runtime::config::load(config)?;
         match settings.keys.file {
             Some(file) => Ok(Self::File(file)),

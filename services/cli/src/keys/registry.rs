@@ -37,7 +37,7 @@ pub(super) fn change(
                 return Ok(());
             }
         }
-        bail!("others change the key {id} all the time")
+        bail!("the key {id} keeps being changed concurrently: try again")
     })
 }
 
@@ -55,5 +55,5 @@ async fn attempt(
 }
 
 fn policy(key: &Key, value: &[u8]) -> Result<KeyPolicy> {
-    serde_json::from_slice(value).with_context(|| format!("what the registry has at {key} is no key"))
+    serde_json::from_slice(value).with_context(|| format!("the registry entry {key} is not a valid key"))
 }

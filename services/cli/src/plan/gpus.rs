@@ -28,5 +28,5 @@ pub(super) const ALL: [Gpu; 6] = [
 
 /// Returns the GPU with this name.
 pub(super) fn find(name: &str) -> Result<Gpu, String> {
-    ALL.into_iter().find(|gpu| gpu.name == name).ok_or_else(|| format!("no GPU is called {name}"))
+    ALL.into_iter().find(|gpu| gpu.name == name).ok_or_else(|| format!("unknown GPU {name}"))
 }

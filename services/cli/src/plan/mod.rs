@@ -47,12 +47,16 @@ fn answer(args: &Plan) -> Result<PlanReport> {
     Compute::new(Device::Cuda(0), None, usize::MAX)?.check(&config)?;
     let mut request = args.request();
     let (longest, limit, step) = (request.work.tokens(), config.max_positions, request.step_tokens);
-    ensure!(longest <= limit, "conversations of {longest} tokens are longer than {model} reads: {limit}");
-    ensure!(longest <= step, "conversations of {longest} tokens need steps as large: --max-batch-tokens {longest}");
+    ensure!(longest <= limit, "conversations of {longest} tokens exceed the limit of {model}, which is {limit}");
+    ensure!(
+        longest <= step,
+        "conversations of {longest} tokens do not fit in a step: pass --max-batch-tokens {longest}"
+    );
     if let Some(path) = &args.bench {
         let measured = || {
             let text = std::fs::read_to_string(path)?;
-            let bench: BenchFigures = serde_json::from_str(&text).context("not a file of `assay bench --json`")?;
+            let bench: BenchFigures =
+                serde_json::from_str(&text).context("not a file written by `assay bench --json`")?;
             bench.check(args.bench_model.as_deref().unwrap_or(&model), request.gpu.name)?;
             bench.speed(&config, &request, args.bench_on)
         };
@@ -75,15 +79,15 @@ impl BenchFigures {
         match &self.model {
             Some(measured) => ensure!(
                 name(measured) == name(model),
-                "it was measured with {measured}, not with {model}; if these are one model, --bench-model {measured} says so"
+                "it was measured with {measured}, not with {model}; if they are the same model, pass --bench-model \
+                 {measured}"
             ),
-            None => tracing::warn!("the benchmark does not say of which model it is: it is taken for one of {model}"),
+            None => tracing::warn!("the benchmark does not name its model: assuming {model}"),
         }
         match &self.gpu {
-            Some(measured) => ensure!(measured == gpu, "it was measured on {measured}, and --gpu is {gpu}"),
+            Some(measured) => ensure!(measured == gpu, "it was measured on {measured}, but --gpu is {gpu}"),
             None => tracing::warn!(
-                "the benchmark does not say on which GPUs it was measured: it is taken for one of {gpu}; \
-                 `assay bench --gpu` says it"
+                "the benchmark does not name its GPUs: assuming {gpu}; record them with `assay bench --gpu`"
             ),
         }
         Ok(())
@@ -97,8 +101,8 @@ impl BenchFigures {
         let least = if self.gpu.is_some() { f64::MIN_POSITIVE } else { MIN_ROOFLINE_SHARE };
         ensure!(
             (least..=1.0).contains(&speed.share),
-            "{:.0} computed tokens/s are {:.2} % of what {} can do: are --gpu and --bench-on those that were measured, \
-             and was the load full?",
+            "{:.0} computed tokens/s are {:.2} % of what {} can do: check that --gpu and --bench-on match the \
+             benchmark, and that it ran at full load",
             self.computed_tokens_per_second,
             speed.share * 100.0,
             request.gpu.name

@@ -42,7 +42,7 @@ pub(super) fn find(model: &str) -> Result<(String, Config)> {
     }
     let Some(known) = KNOWN.iter().find(|known| known.name == name) else {
         let names = KNOWN.map(|known| known.name).join(", ");
-        bail!("there is no {}, and of models without a folder only these are known: {names}", file.display());
+        bail!("{} does not exist, and the name is not one of the built-in models: {names}", file.display());
     };
     Ok((name.to_owned(), known.config()?))
 }

@@ -46,9 +46,7 @@ impl PlanReport {
             Some(Layout { replicas, tensor_parallel, .. }) => {
                 format!("cheapest: --tensor-parallel {tensor_parallel}, replicas: {replicas}")
             }
-            None => {
-                "none of these is possible: take larger GPUs, more of them, or a smaller --max-batch-tokens".to_owned()
-            }
+            None => "none of these is possible: use larger GPUs, more GPUs, or a smaller --max-batch-tokens".to_owned(),
         };
         let adapters = match request.adapter_count {
             0 => String::new(),
@@ -93,14 +91,15 @@ impl PlanReport {
         let speed = match self.request.speed.measured_with {
             Some(ranks) => {
                 format!(
-                    "measured with {ranks} ranks, {share:.0}% of what the datasheet allows; scaled by that for others"
+                    "measured with {ranks} ranks, {share:.0}% of what the datasheet allows; other layouts are scaled \
+                     from it"
                 )
             }
-            None => format!("estimated, {share:.0}% of what the datasheet allows; with --bench it is measured"),
+            None => format!("estimated, {share:.0}% of what the datasheet allows; pass --bench to use a measurement"),
         };
         format!(
-            "GIB/GPU   counted, as a shard allocates it; there are {memory}, of which CUDA takes up to {CUDA_OVERHEAD}\n\
-             TOKENS/S  {speed}\n"
+            "GIB/GPU   as a shard allocates it; a GPU has {memory}, of which CUDA takes up to \
+             {CUDA_OVERHEAD}\nTOKENS/S  {speed}\n"
         )
     }
 }

@@ -39,9 +39,9 @@ fn a_benchmark_is_good_for_what_was_measured() {
     assert!(with_bench(&speed(2e4), &[]).is_ok());
     for (figures, problem) in [
         (of("gemma2-v4", "h100"), "measured with gemma2-v4"),
-        (of(own, "h200"), "measured on h200, and --gpu is h100"),
-        (speed(30.0), "was the load full"),
-        (speed(1e9), "are --gpu and --bench-on"),
+        (of(own, "h200"), "measured on h200, but --gpu is h100"),
+        (speed(30.0), "that it ran at full load"),
+        (speed(1e9), "check that --gpu and --bench-on"),
     ] {
         let error = with_bench(&figures, &[]).unwrap_err();
         assert!(error.contains(problem), "{figures}: {error}");

@@ -117,7 +117,7 @@ pub(crate) struct Status {
 
 /// Show the usage of each tenant and model
 ///
-/// The numbers are sums over all gateways of --endpoint, since each has started. A key shows the usage of its own
+/// The numbers are sums over all gateways of --endpoint, since each one started. A key shows the usage of its own
 /// tenant, unless it was created with --sees-all. Tokens are counted as for limits: all tokens of conversations with a
 /// score, with shared prefixes counted for each.
 ///
@@ -274,7 +274,7 @@ pub(crate) fn length(text: &str) -> Result<Duration, String> {
         Err(_) => DurationText::parse(text),
     };
     match length? {
-        Duration::ZERO => Err("expected more than nothing".to_owned()),
+        Duration::ZERO => Err("expected a duration above 0".to_owned()),
         length => Ok(length),
     }
 }

@@ -48,7 +48,7 @@ pub(crate) fn endpoints(args: &EndpointArgs) -> Result<Vec<Endpoint>> {
     let settings = args.tls.settings();
     let plain = args.endpoint.iter().find(|address| address.secure == Some(false));
     if let (Some(_), Some(EndpointAddress { authority, .. })) = (&settings, plain) {
-        anyhow::bail!("--endpoint http://{authority} is without TLS: use https://, or leave the flags of TLS out");
+        anyhow::bail!("--endpoint http://{authority} does not use TLS: use https://, or remove the TLS flags");
     }
     let endpoint = |address: &EndpointAddress| {
         let secure = address.secure.unwrap_or(settings.is_some());
@@ -67,10 +67,10 @@ pub(crate) fn endpoints(args: &EndpointArgs) -> Result<Vec<Endpoint>> {
 /// Returns a hint for an endpoint that does not respond. Versions before 0.3 had other default ports.
 pub(crate) fn unanswered(endpoint: &str) -> &'static str {
     match endpoint.rsplit_once(':') {
-        Some((_, "50051")) => "gateways listen at port 7600 by default since 0.3.0;",
-        Some((_, "8080")) => "the status page is at port 7600 by default since 0.3.0, and the admin port is 7601;",
+        Some((_, "50051")) => "gateways listen on port 7600 by default since 0.3.0;",
+        Some((_, "8080")) => "the status page is on port 7600 by default since 0.3.0, and the admin port is 7601;",
         Some((_, "50061")) => {
-            "this was the port of shards, which do not score: name a gateway, at port 7600 by default;"
+            "this was the shard port, and shards do not serve clients: use a gateway, on port 7600 by default;"
         }
         _ => "is it up, and is this the port for gRPC?",
     }

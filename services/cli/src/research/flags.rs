@@ -31,7 +31,7 @@ pub(super) struct ObjectiveArgs {
 /// The steps of the optimiser.
 #[derive(Debug, clap::Args)]
 pub(super) struct OptimiserArgs {
-    /// Number of times that all pairs are used
+    /// Number of passes over all pairs
     #[arg(long, default_value = "2", value_name = "N")]
     pub(super) epochs: NonZeroUsize,
 
@@ -78,8 +78,8 @@ impl ObjectiveArgs {
     /// Returns the objective of a pair.
     pub(super) fn checked(&self) -> Result<PairObjective> {
         let Self { loss, loss_parameter, centring, .. } = *self;
-        ensure!(self.margin().is_finite(), "--margin has to be a number");
-        ensure!(centring.is_finite() && centring >= 0.0, "--centring has to be 0 or above");
+        ensure!(self.margin().is_finite(), "--margin must be a finite number");
+        ensure!(centring.is_finite() && centring >= 0.0, "--centring must be 0 or above");
         let loss = loss_parameter.map_or(Ok(loss), |parameter| loss.with_parameter(parameter));
         Ok(PairObjective { loss: loss.map_err(|problem| anyhow::anyhow!("--loss-parameter: {problem}"))?, centring })
     }
@@ -91,10 +91,10 @@ impl OptimiserArgs {
     /// Checks the ranges of the values.
     pub(super) fn check(&self) -> Result<()> {
         let positive = |value: f64| value.is_finite() && value > 0.0;
-        ensure!(self.learning_rate.is_none_or(positive), "--learning-rate has to be above 0");
-        ensure!(positive(self.max_gradient), "--max-gradient has to be above 0");
-        ensure!(self.weight_decay == 0.0 || positive(self.weight_decay), "--weight-decay has to be 0 or above");
-        ensure!((0.0..1.0).contains(&self.warmup), "--warmup has to be from 0 to below 1");
+        ensure!(self.learning_rate.is_none_or(positive), "--learning-rate must be above 0");
+        ensure!(positive(self.max_gradient), "--max-gradient must be above 0");
+        ensure!(self.weight_decay == 0.0 || positive(self.weight_decay), "--weight-decay must be 0 or above");
+        ensure!((0.0..1.0).contains(&self.warmup), "--warmup must be at least 0 and below 1");
         Ok(())
     }
 

@@ -63,7 +63,7 @@ pub(crate) fn check<'a>(mut files: impl Iterator<Item = &'a PathBuf>, output: &P
     let Ok(output) = output.canonicalize() else { return Ok(()) };
     let is_inside = |file: &&PathBuf| file.canonicalize().is_ok_and(|file| file.parent() == Some(output.as_path()));
     match files.find(is_inside) {
-        Some(file) => bail!("{} is in the folder of --output, and might be written over", file.display()),
+        Some(file) => bail!("{} is in the --output folder and might be overwritten", file.display()),
         None => Ok(()),
     }
 }

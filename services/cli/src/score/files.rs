@@ -60,7 +60,7 @@ impl Files {
         };
         ensure!(
             !args.with_input || output.is_some() && matches!(input, RowSource::Files(_)),
-            "--with-input reads the rows once more at the end: it needs --input and --output with files"
+            "--with-input reads the rows again at the end: --input and --output must be files"
         );
         let stats = args.stats.as_deref().map(open_stats).transpose()?;
         let written: Vec<(&str, Metadata)> = [("--output", written_to(args)), ("--stats", args.stats.as_deref())]
@@ -141,7 +141,9 @@ fn open_input(args: &Score) -> Result<(RowSource, Vec<Metadata>)> {
     if args.input == [Path::new("-")] {
         let stdin = io::stdin();
         if stdin.is_terminal() {
-            tracing::warn!("reading conversations from the terminal, one JSON object a line; --input names a file");
+            tracing::warn!(
+                "reading conversations from the terminal, one JSON object per line; use --input to read a file"
+            );
         }
         let file = File::from(stdin.as_fd().try_clone_to_owned().context("standard input")?);
         let metadata = file.metadata()?;
@@ -154,7 +156,7 @@ fn open_input(args: &Score) -> Result<(RowSource, Vec<Metadata>)> {
         let opened = File::open(file).with_context(|| format!("cannot open {name}"))?;
         read.push(opened.metadata()?);
         if !read.iter().all(Metadata::is_file) {
-            ensure!(files.len() == 1, "{name} is no file: --input takes it alone");
+            ensure!(files.len() == 1, "{name} is not a regular file: it must be the only --input");
             return Ok((RowSource::Pipe(opened, name.to_string()), read));
         }
     }
@@ -184,7 +186,7 @@ fn open_for_writing(path: &Path) -> Result<File> {
 
 fn open_stats(path: &Path) -> Result<File> {
     if path == Path::new("-") {
-        bail!("--stats takes a file, - is for --input and --output");
+        bail!("--stats needs a file: only --input and --output accept -");
     }
     open_for_writing(path)
 }

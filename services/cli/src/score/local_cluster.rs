@@ -95,9 +95,9 @@ impl ScorerPlan {
     }
 }
 
-/// Refuses to open other versions. Nobody can ask for one.
+/// Refuses to open other versions. No client can request one.
 fn only_this(_: &WeightsSource) -> Result<WorkerOptions, String> {
-    Err("this command scores with one version".to_owned())
+    Err("this command cannot load another version".to_owned())
 }
 
 /// Returns the options of the replica.

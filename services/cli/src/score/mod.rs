@@ -257,7 +257,7 @@ impl ScoreRun {
         }
         self.fingerprints.insert(fingerprint.to_owned());
         if self.fingerprints.len() > 1 {
-            tracing::warn!(fingerprint, "the gateway has begun to serve another version of the model");
+            tracing::warn!(fingerprint, "the gateway has started serving another version of the model");
         }
         self.stats.fingerprint = self.fingerprints.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
     }
@@ -270,10 +270,15 @@ pub(crate) fn explained(error: Error) -> anyhow::Error {
         Error::Length { .. } => "; lower --max-length".to_owned(),
         Error::Unreachable { endpoint, .. } => format!(": {} --retry-for tries longer", remote::unanswered(endpoint)),
         Error::NoReplica { endpoints, .. } => {
-            format!(": `assay status --endpoint {}` says why, --retry-for waits longer", endpoints.join(","))
+            format!(
+                ": run `assay status --endpoint {}` for the cause, or raise --retry-for to wait longer",
+                endpoints.join(",")
+            )
         }
         Error::Output { .. } => "; set --output-kind to the output that is served".to_owned(),
-        Error::Version { .. } => ": score the rest apart, or all again; --mixed-versions goes on".to_owned(),
+        Error::Version { .. } => {
+            ": score the rest separately, score everything again, or pass --mixed-versions to continue".to_owned()
+        }
         Error::Unsupported { option, .. } => format!(": leave out --{}", option.replace('_', "-")),
         Error::NoEndpoint | Error::Refused { .. } => String::new(),
     };

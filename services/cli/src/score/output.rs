@@ -101,7 +101,7 @@ impl Ending {
     /// gave to the same weights.
     pub(super) fn resume(&self, file: &File, purpose: Option<&RunSettings>, earlier: &[String]) -> Result<PreviousRun> {
         let name = self.answers.display();
-        ensure!(!matches!(file.try_lock(), Err(TryLockError::WouldBlock)), "another run writes {name}");
+        ensure!(!matches!(file.try_lock(), Err(TryLockError::WouldBlock)), "another run is writing {name}");
         let note = fs::read(self.note()).ok().and_then(|note| serde_json::from_slice::<RunSettings>(&note).ok());
         if let (Some(purpose), Some(mut note)) = (purpose, note)
             && file.metadata()?.len() > 0
@@ -109,12 +109,12 @@ impl Ending {
             renew(&mut note.fingerprint, &purpose.fingerprint, earlier);
             if let Some((other, ..)) = difference(purpose, &note)? {
                 let other = other.replace('_', " ");
-                bail!("{name} has answers of a run that was stopped, with another {other}: remove it to begin anew");
+                bail!("{name} has results of an interrupted run with a different {other}: remove it to start over");
             }
-            let (done, length) = self.done().with_context(|| format!("{name}: remove it to begin anew"))?;
+            let (done, length) = self.done().with_context(|| format!("{name}: remove it to start over"))?;
             file.set_len(length)?;
             (&*file).seek(SeekFrom::Start(length))?;
-            tracing::warn!("{name} has the answers of {} rows: going on behind them", done.rows);
+            tracing::warn!("{name} has the results of {} rows: resuming after them", done.rows);
             return Ok(done);
         }
         file.set_len(0)?;

@@ -24,7 +24,7 @@ pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
         super::warn_of(settings.registry.exposure().into_iter().chain(settings.exposure()));
         let registry = settings.registry.registry().await?;
         let listener = public.listen(&settings.listen).await;
-        let listener = listener.with_context(|| format!("cannot listen at {}", settings.listen))?;
+        let listener = listener.with_context(|| format!("cannot listen on {}", settings.listen))?;
         let gateway = Gateway::start(options, registry, shards)?;
         let health = Health::new().await;
         let moved = http::moved(settings.tls.is_some(), OnceLock::from(listener.address().to_owned()).into());

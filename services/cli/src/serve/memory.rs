@@ -37,7 +37,7 @@ fn fits(place: &str, free: Option<u64>, models: &[(&str, u64)]) -> Result<()> {
     let each: Vec<_> = models.iter().map(|(model, bytes)| format!("{model} {:.1}", *bytes as f64 / 1e9)).collect();
     ensure!(
         free.is_none_or(|free| needed <= free),
-        "the models need {:.1} GB of {place}, and {:.1} GB are free: {}; serve fewer of them here, or with more ranks",
+        "the models need {:.1} GB of {place}, but {:.1} GB are free: {}; serve fewer models here, or use more ranks",
         needed as f64 / 1e9,
         free.unwrap_or_default() as f64 / 1e9,
         each.join(", ")
@@ -75,7 +75,7 @@ pub(super) fn check(ranks: &RanksOptions) -> Result<()> {
     let Some(free) = available() else { return Ok(()) };
     ensure!(
         needed <= free,
-        "the weights need {:.1} GB of memory and {:.1} GB are free: unload another version first",
+        "the weights need {:.1} GB of memory, but {:.1} GB are free: unload another version first",
         needed as f64 / 1e9,
         free as f64 / 1e9
     );

@@ -72,7 +72,7 @@ impl ServiceProcess {
         let listener = network
             .listen(address)
             .await
-            .with_context(|| format!("cannot listen at {address} for health and metrics (--http)"))?;
+            .with_context(|| format!("cannot listen on {address} for health and metrics (--http)"))?;
         tracing::info!(address = listener.address(), "http");
         let routes = http::admin(self.metrics.clone(), health.clone()).merge(others);
         let served = network.server(ConnectionLimits::default()).serve(listener, routes, CancellationToken::new());

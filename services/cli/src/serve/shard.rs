@@ -27,10 +27,10 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
         super::warn_of(settings.registry.exposure().into_iter().chain(settings.exposure()));
         let registry = settings.registry.registry().await?;
         let listener = network.listen(&settings.listen).await;
-        let listener = listener.with_context(|| format!("cannot listen at {}", settings.listen))?;
+        let listener = listener.with_context(|| format!("cannot listen on {}", settings.listen))?;
         tracing::info!(address = listener.address(), replica = settings.replica, "the worker loads its model");
         if settings.tls.server.is_some() && settings.ranks().len() < settings.tensor_parallel.get() {
-            tracing::warn!("tls does not protect the all-reduce between workers: keep them in a private network");
+            tracing::warn!("tls does not protect the all-reduce between workers: keep them on a private network");
         }
         let health = Health::new().await;
         process.http(&settings.http, &health, Router::new()).await?;
@@ -67,7 +67,7 @@ async fn watch(mut states: watch::Receiver<VersionStates>, health: Health) {
         } else if is(RankState::Loading) {
             health.set_unready("loading the weights").await;
         } else {
-            health.set_unready("no weights are held").await;
+            health.set_unready("no weights are loaded").await;
         }
         if states.changed().await.is_err() {
             return;

@@ -30,7 +30,7 @@ pub(crate) fn run(args: &Up, log: Option<&str>) -> Result<ExitCode> {
         let (workers, served) = models(args, &settings.models)?;
         let (listen, public) = (&settings.listen, settings.public()?);
         // find out if the port is in use before loading the weights
-        drop(public.listen(listen).await.with_context(|| format!("cannot listen at {listen}"))?);
+        drop(public.listen(listen).await.with_context(|| format!("cannot listen on {listen}"))?);
         let (mut cluster, _) = InProcess::start(workers, settings.options_for(served)).await?;
         let health = Health::new().await;
         let address = Arc::<OnceLock<String>>::default();
@@ -40,7 +40,7 @@ pub(crate) fn run(args: &Up, log: Option<&str>) -> Result<ExitCode> {
             ready = cluster.ready() => ready?,
             () = process.shutdown.begun() => return Ok(Ended::Finished),
         }
-        let listener = public.listen(listen).await.with_context(|| format!("cannot listen at {listen}"))?;
+        let listener = public.listen(listen).await.with_context(|| format!("cannot listen on {listen}"))?;
         address.get_or_init(|| listener.address().to_owned());
         let (gateway, server) = (cluster.gateway(), public.server(settings.connections));
         let ended = tokio::select! {
@@ -62,10 +62,10 @@ fn settings(args: &Up, log: Option<&str>) -> Result<GatewaySettings> {
     super::set(&mut settings.telemetry.log, log.map(str::to_owned));
     super::set_keys(&mut settings, args.keys.as_ref());
     settings.check()?;
-    ensure!(!settings.keys.registry, "keys.registry: assay up has its registry in memory, give keys.file");
+    ensure!(!settings.keys.registry, "keys.registry: assay up keeps its registry in memory, use keys.file instead");
     ensure!(
         settings.shards == ShardConnections::default(),
-        "shards: assay up reaches its shards in memory, leave it out"
+        "shards: assay up connects to its shards in memory, remove this section"
     );
     Ok(settings)
 }
@@ -91,7 +91,7 @@ fn models(args: &Up, served: &[ServedSettings]) -> Result<UpModels> {
     let open = |(model, located): (&ServedSettings, Located)| {
         let served = model.served(located.open()?, step)?;
         let longest = served.max_length;
-        ensure!(longest <= step, "--max-length {longest} needs --max-batch-tokens {longest} or more, it is {step}");
+        ensure!(longest <= step, "--max-length {longest} needs --max-batch-tokens {longest} or more, but it is {step}");
         Ok(served)
     };
     Ok((workers, served.iter().zip(located).map(open).collect::<Result<_>>()?))

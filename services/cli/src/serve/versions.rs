@@ -28,7 +28,8 @@ fn open(settings: &ShardSettings, hub: &HubArgs, source: &WeightsSource) -> Resu
     let adapters = settings.adapters.take().filter(|adapters| !adapters.0.is_empty());
     ensure!(
         adapters.is_none(),
-        "the adapters of the settings belong to their model: change the settings and restart the shards one by one"
+        "the adapters in the settings are tied to the configured model: change the settings and restart the shards one \
+         by one"
     );
     if !source.model.is_empty() {
         settings.model.clone_from(&source.model);

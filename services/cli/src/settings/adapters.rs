@@ -18,7 +18,7 @@ impl FromStr for Adapters {
         let mut adapters = BTreeMap::new();
         for one in text.split(',') {
             let named = one.split_once('=').filter(|(name, origin)| !name.is_empty() && !origin.is_empty());
-            let (name, origin) = named.ok_or_else(|| format!("{one:?} is no name=folder"))?;
+            let (name, origin) = named.ok_or_else(|| format!("{one:?} is not of the form name=folder"))?;
             if adapters.insert(name.to_owned(), origin.to_owned()).is_some() {
                 return Err(format!("there are two adapters called {name:?}"));
             }

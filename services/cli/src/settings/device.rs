@@ -34,10 +34,7 @@ pub(crate) enum DtypeName {
 impl Devices {
     /// Returns the device of each rank.
     fn of_ranks(&self, ranks: usize) -> Result<Vec<Device>> {
-        ensure!(
-            ranks <= MOST_RANKS,
-            "{ranks} ranks are more than any model can be split over, expected at most {MOST_RANKS}"
-        );
+        ensure!(ranks <= MOST_RANKS, "cannot split a model over {ranks} ranks, expected at most {MOST_RANKS}");
         Ok(match self {
             Self::Cpu => vec![Device::Cpu; ranks],
             Self::CudaFrom(first) => (*first..first.saturating_add(ranks)).map(Device::Cuda).collect(),
@@ -45,8 +42,8 @@ impl Devices {
                 let named = ordinals.len();
                 ensure!(
                     named == ranks,
-                    "device {self} names {named} GPUs, and this process has {ranks} ranks: name one for each, or the \
-                     first alone"
+                    "device {self} names {named} GPUs, but this process has {ranks} ranks: name one GPU per rank, or \
+                     only the first"
                 );
                 ordinals.iter().copied().map(Device::Cuda).collect()
             }
@@ -89,7 +86,7 @@ impl FromStr for Devices {
             (_, Some(first)) => ordinal(first).map(Self::CudaFrom),
             _ => None,
         };
-        devices.ok_or_else(|| format!("{text:?} is no device, expected cpu, cuda, cuda:N or cuda:N,M,..."))
+        devices.ok_or_else(|| format!("{text:?} is not a device, expected cpu, cuda, cuda:N or cuda:N,M,..."))
     }
 }
 

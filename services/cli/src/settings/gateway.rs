@@ -65,7 +65,7 @@ pub(crate) struct GatewaySettings {
     /// Limits on queued requests, memory and time.
     #[arg(skip)]
     pub(crate) limits: ServiceLimits,
-    /// Rules for choosing replicas and for giving them up.
+    /// Rules for choosing replicas and for dropping those that fail.
     #[arg(skip)]
     pub(crate) routing: Routing,
     /// Settings of the HTTP dialects.
@@ -173,7 +173,10 @@ impl Settings for GatewaySettings {
             ensure!(!served.model.is_empty(), "models[{number}]: model is missing");
             let adapters = served.adapters.iter().flat_map(|adapters| adapters.0.keys());
             for name in [&served.name()].into_iter().chain(&served.aliases).chain(adapters) {
-                ensure!(names.insert(name.clone()), "models[{number}]: {name} is there already, give it another name");
+                ensure!(
+                    names.insert(name.clone()),
+                    "models[{number}]: the name {name} is already in use, choose another one"
+                );
             }
         }
         self.limits.check()?;
@@ -269,10 +272,7 @@ impl ServedSettings {
     pub(crate) fn served(&self, opened: Opened, step: usize) -> Result<ServedModel> {
         let (name, limit) = (self.name(), opened.config.max_positions);
         let max_length = self.max_length.map_or_else(|| limit.min(step), usize::from);
-        ensure!(
-            max_length <= limit,
-            "{name}: max_length {max_length} is more than the model's limit of {limit} tokens"
-        );
+        ensure!(max_length <= limit, "{name}: max_length {max_length} exceeds the model's limit of {limit} tokens");
         let text_digest = opened.checkpoint.text_digest()?.to_string();
         let vocab = u32::try_from(opened.config.vocab).context("the vocabulary")?;
         let (aliases, encoder) = (self.aliases(&name), opened.encoder);

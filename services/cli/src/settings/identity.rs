@@ -47,11 +47,14 @@ impl ShardSettings {
     pub(super) fn check_identity(&self) -> Result<()> {
         let Self { identity, workers, .. } = self;
         if *identity != Identity::StatefulSet {
-            ensure!(workers.get() == 1, "workers = {workers}: only identity = \"statefulset\" reads it");
+            ensure!(workers.get() == 1, "workers = {workers} requires identity = \"statefulset\"");
         }
         if *identity != Identity::Settings {
-            ensure!(self.ranks.is_none(), "ranks come from the identity, leave them out");
-            ensure!(self.replica == Self::default().replica, "the replica comes from the identity, leave it out");
+            ensure!(self.ranks.is_none(), "the identity determines the ranks: remove the ranks setting");
+            ensure!(
+                self.replica == Self::default().replica,
+                "the identity determines the replica: remove the replica setting"
+            );
         }
         Ok(())
     }
@@ -70,7 +73,7 @@ impl ShardSettings {
         let ranks = self.tensor_parallel.get();
         ensure!(
             ranks.is_multiple_of(workers),
-            "tensor_parallel: {ranks} ranks cannot be shared by {workers} workers alike"
+            "tensor_parallel: {ranks} ranks cannot be divided evenly among {workers} workers"
         );
         let own = ranks / workers;
         let advertise = match self.advertise {
@@ -78,7 +81,8 @@ impl ShardSettings {
             None => {
                 let port =
                     self.listen.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).filter(|port| *port > 0);
-                let port = port.with_context(|| format!("listen {}: expected a port to tell others", self.listen))?;
+                let port =
+                    port.with_context(|| format!("listen {}: expected a fixed port to advertise", self.listen))?;
                 let told = |ip: IpAddr| SocketAddr::new(ip, port).to_string();
                 host.parse().map_or_else(|_| format!("{host}:{port}"), told)
             }
@@ -101,8 +105,8 @@ fn in_stateful_set(workers: NonZeroUsize, variables: &Variables) -> Result<PodPo
     let pod = variables.get(name).context("neither POD_NAME nor HOSTNAME is set")?;
     let parts = pod.rsplit_once('-').and_then(|(set, ordinal)| Some((set, ordinal.parse::<usize>().ok()?)));
     let (set, ordinal) =
-        parts.with_context(|| format!("{name} {pod:?} is no name of such a pod, expected NAME-ORDINAL"))?;
-    let host = variable::<IpAddr>(variables, "POD_IP", "the pod's address, as of status.podIP")?.to_string();
+        parts.with_context(|| format!("{name} {pod:?} is not the name of a StatefulSet pod, expected NAME-ORDINAL"))?;
+    let host = variable::<IpAddr>(variables, "POD_IP", "the pod's address from status.podIP")?.to_string();
     Ok(PodPosition {
         replica: format!("{set}-{}", ordinal / workers),
         worker: ordinal % workers,
@@ -115,13 +119,13 @@ fn in_stateful_set(workers: NonZeroUsize, variables: &Variables) -> Result<PodPo
 /// their index appended, in the same domain.
 fn in_leader_worker_set(variables: &Variables) -> Result<PodPosition> {
     let leader: String = variable(variables, "LWS_LEADER_ADDRESS", "the name of the leader's pod and its domain")?;
-    let workers: NonZeroUsize = variable(variables, "LWS_GROUP_SIZE", "a number from 1 on")?;
-    let worker: usize = variable(variables, "LWS_WORKER_INDEX", "a number from 0 on")?;
-    ensure!(worker < workers.get(), "LWS_WORKER_INDEX {worker} is not in a group with LWS_GROUP_SIZE {workers}");
+    let workers: NonZeroUsize = variable(variables, "LWS_GROUP_SIZE", "a number of at least 1")?;
+    let worker: usize = variable(variables, "LWS_WORKER_INDEX", "a number of at least 0")?;
+    ensure!(worker < workers.get(), "LWS_WORKER_INDEX {worker} is out of range for LWS_GROUP_SIZE {workers}");
     let (replica, domain) = leader
         .split_once('.')
         .filter(|(replica, domain)| !replica.is_empty() && !domain.is_empty())
-        .with_context(|| format!("LWS_LEADER_ADDRESS {leader:?} is no address of a pod, expected POD.DOMAIN"))?;
+        .with_context(|| format!("LWS_LEADER_ADDRESS {leader:?} is not a pod address, expected POD.DOMAIN"))?;
     let host = if worker == 0 { leader.clone() } else { format!("{replica}-{worker}.{domain}") };
     Ok(PodPosition { replica: replica.to_owned(), worker, workers: workers.get(), host })
 }

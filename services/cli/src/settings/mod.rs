@@ -151,7 +151,7 @@ impl RegistrySettings {
                 Some(Credentials { user: user.clone(), password: password.trim_end().to_owned() })
             }
             (user, file) => {
-                ensure!(user.is_none() && file.is_none(), "registry: user and password_file go together");
+                ensure!(user.is_none() && file.is_none(), "registry: user and password_file must be set together");
                 None
             }
         };

@@ -28,7 +28,7 @@ fn check(variables: &HashMap<String, String>, of_machine: &Path) -> Result<()> {
     let place = place.as_deref().unwrap_or_default();
     ensure!(
         place.is_empty(),
-        "{BLOCKING} is 1 in {place}: ranks on GPUs would wait for ever for one that has failed; remove it, or set it to 0"
+        "{BLOCKING} is 1 in {place}: ranks on GPUs would wait forever for a failed rank; remove it, or set it to 0"
     );
     Ok(())
 }

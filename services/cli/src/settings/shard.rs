@@ -147,7 +147,7 @@ impl std::str::FromStr for RankRange {
             let range = first.trim().parse().ok()?..end.trim().parse().ok()?;
             (!range.is_empty()).then_some(Self(range))
         };
-        parse().ok_or_else(|| format!("{text:?} is no range of ranks, expected first..last+1, such as 0..2"))
+        parse().ok_or_else(|| format!("{text:?} is not a range of ranks, expected first..last+1, such as 0..2"))
     }
 }
 
@@ -216,7 +216,7 @@ impl Settings for ShardSettings {
         ensure!(has_model, "no model is served: give --model, or model or [[models]] in the file");
         self.check_models()?;
         let (Range { start, end }, world_size) = (self.ranks(), self.tensor_parallel);
-        ensure!(end <= world_size.get(), "ranks {start}..{end} are not in a replica of {world_size} ranks");
+        ensure!(end <= world_size.get(), "ranks {start}..{end} are out of range for a replica of {world_size} ranks");
         let few = self.threads.is_none_or(|threads| threads.get() <= MOST_THREADS);
         ensure!(few, "threads: expected at most {MOST_THREADS}");
         self.computes()?;

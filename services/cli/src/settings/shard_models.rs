@@ -12,7 +12,7 @@ use serde_json::json;
 use super::gateway::default_name;
 use super::{Adapters, OutputKind, ShardSettings};
 
-/// A further model of a shard.
+/// An additional model of a shard.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct ShardModel {
@@ -94,14 +94,17 @@ impl ShardSettings {
             [adapter.is_some(), adapters.is_some(), name.is_some(), chat_template.is_some()] != [false; 4];
         ensure!(
             !model.is_empty() || self.models.is_empty() || !has_options,
-            "adapter, adapters, name and chat_template belong to `model`, which is missing: models of [[models]] have \
-             their own"
+            "adapter, adapters, name and chat_template belong to `model`, which is missing: for [[models]], set them \
+             in each entry"
         );
         let mut names: BTreeSet<_> = (!model.is_empty()).then(|| self.name()).into_iter().collect();
         for (number, model) in self.models.iter().enumerate() {
             ensure!(!model.model.is_empty(), "models[{number}]: model is missing");
             let name = model.name();
-            ensure!(names.insert(name.clone()), "models[{number}]: {name} is there already, give it another name");
+            ensure!(
+                names.insert(name.clone()),
+                "models[{number}]: the name {name} is already in use, choose another one"
+            );
         }
         Ok(())
     }

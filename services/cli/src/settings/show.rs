@@ -33,7 +33,7 @@ struct Page {
 impl Page {
     /// Writes the settings of a table, then its inner tables. Without values, everything is commented out.
     fn table(&mut self, path: &str, schema: &Value, values: Option<&Map<String, Value>>) -> Result<()> {
-        let properties = schema["properties"].as_object().context("a table has settings")?;
+        let properties = schema["properties"].as_object().context("the schema of a table has no properties")?;
         let value_of = |key: &str| values.and_then(|values| values.get(key)).filter(|value| !value.is_null());
         let (tables, settings): (Vec<_>, Vec<_>) = properties.iter().partition(|(_, property)| is_table(property));
         for (key, property) in settings {

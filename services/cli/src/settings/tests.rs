@@ -98,7 +98,7 @@ fn what_is_wrong_is_named_with_its_place() {
 
     let shard = |text: &str| load::<ShardSettings>(text).unwrap().check().unwrap_err().to_string();
     assert!(shard("").contains("--model"));
-    assert_eq!(shard("model = \"m\"\nranks = \"0..2\""), "ranks 0..2 are not in a replica of 1 ranks");
+    assert_eq!(shard("model = \"m\"\nranks = \"0..2\""), "ranks 0..2 are out of range for a replica of 1 ranks");
     assert!(shard("model = \"m\"\n[patience]\nsilence = \"1ms\"").contains("silence"));
     for (setting, expected) in [
         ("threads = 5000", "threads: expected at most 1024"),
@@ -109,8 +109,11 @@ fn what_is_wrong_is_named_with_its_place() {
     }
     for (settings, expected) in [
         ("models = [{ name = \"x\" }]", "models[0]: model is missing"),
-        ("models = [{ model = \"a/m\" }, { model = \"b/m\" }]", "models[1]: m is there already, give it another name"),
-        ("model = \"m\"\nmodels = [{ model = \"a/m\" }]", "models[0]: m is there already"),
+        (
+            "models = [{ model = \"a/m\" }, { model = \"b/m\" }]",
+            "models[1]: the name m is already in use, choose another one",
+        ),
+        ("model = \"m\"\nmodels = [{ model = \"a/m\" }]", "models[0]: the name m is already in use"),
     ] {
         let error = shard(settings);
         assert!(error.starts_with(expected), "{error}");
@@ -118,7 +121,10 @@ fn what_is_wrong_is_named_with_its_place() {
     let model = "models = [{ model = \"a/m\" }]";
     for (settings, expected) in [
         ("models = [{ name = \"x\" }]", "models[0]: model is missing"),
-        ("models = [{ model = \"a/m\" }, { model = \"b/m\" }]", "models[1]: m is there already, give it another name"),
+        (
+            "models = [{ model = \"a/m\" }, { model = \"b/m\" }]",
+            "models[1]: the name m is already in use, choose another one",
+        ),
         ("limits.queue_tokens = 0", "limits.queue_tokens: expected at least 1"),
         ("limits.message = \"0B\"", "limits.message: expected more than 0B"),
         ("limits.timeout = \"0s\"", "limits.timeout: expected more than 0s"),
@@ -205,7 +211,7 @@ fn flags_go_over_the_file() {
 #[test]
 fn a_user_of_etcd_has_a_password() {
     let registry: RegistrySettings = load("user = \"assay\"").unwrap();
-    assert_eq!(registry.options().unwrap_err().to_string(), "registry: user and password_file go together");
+    assert_eq!(registry.options().unwrap_err().to_string(), "registry: user and password_file must be set together");
     let mut password = tempfile::NamedTempFile::new().unwrap();
     password.write_all(b"secret\n").unwrap();
     let registry = RegistrySettings { password_file: Some(password.path().to_owned()), ..registry };

@@ -73,8 +73,8 @@ fn json(
         return Ok(None);
     }
     let wrong = |found: String| ItemErrorKind::Shape { expected, found }.at(format!("{at}.{key}"));
-    let value: Value = serde_json::from_str(text).map_err(|error| wrong(format!("what is no JSON: {error}")))?;
-    if fits(&value) { Ok(Some(value)) } else { Err(wrong("other JSON".to_owned())) }
+    let value: Value = serde_json::from_str(text).map_err(|error| wrong(format!("invalid JSON: {error}")))?;
+    if fits(&value) { Ok(Some(value)) } else { Err(wrong("JSON of another type".to_owned())) }
 }
 
 /// Converts the options, except for the model and the output.
@@ -83,7 +83,7 @@ pub(super) fn options(options: &v1::Options) -> Result<prompt::Options, Problem>
         Ok(v1::Truncation::Unspecified | v1::Truncation::None) => Truncate::None,
         Ok(v1::Truncation::Left) => Truncate::Left,
         Ok(v1::Truncation::Right) => Truncate::Right,
-        Err(_) => return Err(Problem::bad_request("truncation", format!("{} is not known", options.truncation))),
+        Err(_) => return Err(Problem::bad_request("truncation", format!("unknown value {}", options.truncation))),
     };
     let max_length = Some(options.max_length as usize).filter(|limit| *limit > 0);
     Ok(prompt::Options { max_length, truncate, strict_special_tokens: options.strict_special_tokens })
@@ -94,7 +94,7 @@ pub(super) fn output(options: &v1::Options) -> Result<Output, Problem> {
     match v1::Output::try_from(options.output) {
         Ok(v1::Output::Unspecified | v1::Output::Score) => Ok(Output::Score),
         Ok(v1::Output::Features) => Ok(Output::Features),
-        Err(_) => Err(Problem::bad_request("output", format!("{} is not known", options.output))),
+        Err(_) => Err(Problem::bad_request("output", format!("unknown value {}", options.output))),
     }
 }
 

@@ -36,7 +36,7 @@ impl Infer {
         check_parameters("parameters", &parameters)?;
         let is_raw = !raw_input_contents.is_empty();
         if is_raw && raw_input_contents.len() != inputs.len() {
-            return Err(Problem::bad_request("raw_input_contents", "expected as many as there are inputs"));
+            return Err(Problem::bad_request("raw_input_contents", "expected one entry for each input"));
         }
         let mut raw = raw_input_contents.into_iter();
         let tensors = inputs.into_iter().map(|input| tensor(input, raw.next())).collect::<Result<_, _>>()?;
@@ -80,7 +80,7 @@ fn tensor(input: InferInputTensor, raw: Option<Vec<u8>>) -> Result<Tensor, Probl
         None => elements(&datatype, contents.unwrap_or_default()),
     };
     let sizes = shape.into_iter().map(usize::try_from).collect::<Result<_, _>>();
-    let shape = sizes.map_err(|_| Problem::bad_request("shape", "a size is less than 0").within(&name))?;
+    let shape = sizes.map_err(|_| Problem::bad_request("shape", "a dimension is negative").within(&name))?;
     Tensor::new(name, shape, &datatype, elements)
 }
 
@@ -101,7 +101,7 @@ const OF_HTTP: [&str; 3] = ["binary_data", "binary_data_output", "binary_data_si
 /// Rejects parameters that could change a score.
 fn check_parameters(at: &str, given: &HashMap<String, wire::InferParameter>) -> Result<(), Problem> {
     match given.keys().find(|name| !Others::has_no_effect(name) && !OF_HTTP.contains(&name.as_str())) {
-        Some(name) => Err(Problem::bad_request(at, format!("{name:?} is not known"))),
+        Some(name) => Err(Problem::bad_request(at, format!("unknown parameter {name:?}"))),
         None => Ok(()),
     }
 }

@@ -107,7 +107,7 @@ fn item(number: usize) -> String {
 /// Converts the items of a request.
 fn read(caller: &Caller, items: Vec<v1::Item>) -> Result<Vec<ScoreInput>, Problem> {
     if items.is_empty() {
-        return Err(Problem::bad_request("items", "there are none"));
+        return Err(Problem::bad_request("items", "the list is empty"));
     }
     let _call = caller.span.enter();
     let _receive = tracing::debug_span!(target: STAGE, "receive", items = items.len()).entered();
@@ -139,7 +139,9 @@ pub(crate) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Problem> 
             _ => None,
         }
     };
-    parse().map(Some).ok_or_else(|| Problem::bad_request(TIMEOUT, "expected up to 8 digits and one of HMSmun"))
+    parse()
+        .map(Some)
+        .ok_or_else(|| Problem::bad_request(TIMEOUT, "expected up to 8 digits and a unit (H, M, S, m, u or n)"))
 }
 
 #[tonic::async_trait]

@@ -116,7 +116,7 @@ impl ItemStream {
         let held = self.admitted.take();
         let v1::ScoreStreamRequest { id, item, options } = request;
         if !self.open.insert(id) {
-            return Err(Problem::bad_request("id", format!("the item {id} has no answer yet")));
+            return Err(Problem::bad_request("id", format!("an item with id {id} is still pending")));
         }
         if options.is_some() {
             self.reading = self.rewards.reading(options.as_ref());
@@ -146,5 +146,5 @@ impl ItemStream {
 }
 
 fn gone() -> Status {
-    Status::cancelled("the client is gone")
+    Status::cancelled("the client disconnected")
 }

@@ -115,7 +115,7 @@ fn direction(said: Option<i32>) -> Result<Option<Truncation>, Problem> {
     let direction = |said| match wire::TruncationDirection::try_from(said) {
         Ok(wire::TruncationDirection::Left) => Ok(Truncation::Left),
         Ok(wire::TruncationDirection::Right) => Ok(Truncation::Right),
-        Err(_) => Err(Problem::bad_request("truncation_direction", format!("{said} is not known"))),
+        Err(_) => Err(Problem::bad_request("truncation_direction", format!("unknown value {said}"))),
     };
     said.map(direction).transpose()
 }

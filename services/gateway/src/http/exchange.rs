@@ -276,7 +276,7 @@ impl DialectRequest {
             Some((_, rest)) => rest.strip_suffix("/reranking"),
             None => path.split_once("/v2/models/").and_then(|(_, rest)| rest.split('/').next()),
         };
-        let wrong = || Problem::bad_request("model", "the path does not quote its name in UTF-8");
+        let wrong = || Problem::bad_request("model", "the model name in the path is not valid percent-encoded UTF-8");
         name.map(|name| unquoted(name).ok_or_else(wrong)).transpose()
     }
 
@@ -335,7 +335,7 @@ impl DialectRequest {
         let reading = self.state.scoring.reading(named.as_ref().unwrap_or(model), *options)?;
         if request.steps && !reading.scores_steps() {
             let message =
-                "token_classify needs a process reward model, and this model scores conversations: use classify";
+                "token_classify needs a process reward model, but this model scores conversations: use classify";
             return Err(Problem::bad_request("task", message));
         }
         let template = address.template.unwrap_or_else(|| self.template());

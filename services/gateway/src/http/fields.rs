@@ -289,7 +289,7 @@ impl Inputs {
             given => one(given).map(|input| vec![input]),
         };
         let list = list.filter(|list| !list.is_empty());
-        let expected = "expected a text, the token ids of one, or a list of either";
+        let expected = "expected a text, a list of token ids, or a list of either";
         Ok(Self { list: list.ok_or_else(|| Problem::bad_request(field, expected))?, field, is_list })
     }
 
@@ -309,7 +309,7 @@ impl Inputs {
 
     /// Rejects an empty list.
     pub(super) fn some(self) -> Result<Self, Problem> {
-        if self.list.is_empty() { Err(Problem::bad_request(self.field, "there are none")) } else { Ok(self) }
+        if self.list.is_empty() { Err(Problem::bad_request(self.field, "the list is empty")) } else { Ok(self) }
     }
 }
 
@@ -366,11 +366,11 @@ impl<'de> Visitor<'de> for TextsVisitor {
     type Value = TextInput;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text, the token ids of one, or a list of either")
+        f.write_str("a text, a list of token ids, or a list of either")
     }
 
     fn visit_u64<E: de::Error>(self, id: u64) -> Result<TextInput, E> {
-        u32::try_from(id).map(TextInput::Id).map_err(|_| E::custom(format_args!("{id} is no token id")))
+        u32::try_from(id).map(TextInput::Id).map_err(|_| E::custom(format_args!("{id} is not a token id")))
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<TextInput, E> {

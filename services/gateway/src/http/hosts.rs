@@ -46,7 +46,7 @@ impl Hosts {
 pub(super) async fn check(State(hosts): State<Arc<Hosts>>, request: Request, next: Next) -> Response {
     match host(request.uri(), request.headers()) {
         Some(host) if !hosts.know(&host) => {
-            let error = format!("{host:?} is no name of this gateway: add it to `hosts` in its settings");
+            let error = format!("{host:?} is not a host name of this gateway: add it to `hosts` in its settings");
             (StatusCode::MISDIRECTED_REQUEST, Json(serde_json::json!({ "error": error }))).into_response()
         }
         _ => next.run(request).await,

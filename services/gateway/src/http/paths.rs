@@ -117,10 +117,10 @@ pub(crate) fn described(dialects: &Dialects) -> Vec<String> {
 /// Checks the names of dialects and the origins in the settings.
 pub(crate) fn check(Dialects { preferred, own_template, origins }: &Dialects) -> Result<(), Unusable> {
     let are_known = |names: &[String]| names.iter().all(|name| DIALECTS.iter().any(|dialect| dialect.name == name));
-    let expected = "names of dialects, as docs/trainers.md has them";
+    let expected = "dialect names as listed in docs/trainers.md";
     ensure(are_known(preferred), "dialects.preferred", expected)?;
     ensure(are_known(own_template), "dialects.own_template", expected)?;
-    let expected = "origins as browsers write them, such as https://lab.example";
+    let expected = "origins as browsers send them, such as https://lab.example";
     ensure(origins.iter().all(|origin| is_origin(origin)), "dialects.origins", expected)
 }
 

@@ -20,7 +20,7 @@ fn check(
     assert_eq!((status.code(), status.message()), (code, &*text));
     let found = status.get_details_retry_info().and_then(|info| info.retry_delay);
     assert_eq!(found, retry_after);
-    assert!(retry_after.is_none_or(|_| text.contains("come back in 2.5 s")), "{text}");
+    assert!(retry_after.is_none_or(|_| text.contains("retry in 2.5 s")), "{text}");
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn every_way_to_fail_has_its_code() {
     check(Problem::new(Code::Unauthenticated, ""), Rpc::Unauthenticated, Invalid, 401, None);
     check(Problem::new(Code::Forbidden, ""), Rpc::PermissionDenied, Invalid, 403, None);
     check(Problem::new(Code::OtherWeights, ""), Rpc::Unavailable, Unavailable, 503, None);
-    let limited = Problem { retry_after: Some(after), ..Problem::new(Code::Limited, "come back in 2.5 s") };
+    let limited = Problem { retry_after: Some(after), ..Problem::new(Code::Limited, "retry in 2.5 s") };
     check(limited, Rpc::ResourceExhausted, Invalid, 429, Some(after));
     check(full, Rpc::ResourceExhausted, Invalid, 429, Some(after));
     check(large, Rpc::ResourceExhausted, Invalid, 413, None);
@@ -59,7 +59,7 @@ fn a_conversation_without_a_score_says_why() {
         (problem.conversation(), problem.message)
     };
     let why = Some("no replica");
-    let deadline = "it could not be computed by the deadline";
+    let deadline = "the conversation could not be scored before the deadline";
     assert_eq!(of(&ScoringFailure::DeadlineExceeded, None), (v1::Status::DeadlineExceeded, deadline.to_owned()));
     assert_eq!(
         of(&ScoringFailure::DeadlineExceeded, why),

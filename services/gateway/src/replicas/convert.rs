@@ -44,7 +44,9 @@ fn partials(ranks: &[RankStep], logits: Vec<f32>, checksums: Vec<u64>, outputs: 
     let partials = Partials::new(outputs, logits, checksums).map_err(|error| error.to_string())?;
     match partials.len() == ranks.len() {
         true => Ok(partials),
-        false => Err(format!("partial logits of {} ranks, and {} ranks", partials.len(), ranks.len())),
+        false => {
+            Err(format!("received partial logits of {} ranks, but {} ranks are listed", partials.len(), ranks.len()))
+        }
     }
 }
 

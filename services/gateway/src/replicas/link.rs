@@ -89,7 +89,7 @@ impl Dialer {
         let mut responses = client.attach(requests).await.map_err(broken)?.into_inner();
         match responses.message().await.map_err(broken)?.ok_or(NoLink::Closed)?.message {
             Some(Response::Welcome(welcome)) => Ok((responses, welcomed(welcome))),
-            _ => Err(NoLink::Protocol("the first message is no welcome")),
+            _ => Err(NoLink::Protocol("the first message is not a welcome")),
         }
     }
 }

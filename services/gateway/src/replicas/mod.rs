@@ -84,7 +84,7 @@ impl Complaints {
                     self.0.clear();
                 }
                 if self.0.insert(member.key.clone()) {
-                    tracing::warn!(key = %member.key, problem, "ignoring an invalid record of a replica");
+                    tracing::warn!(key = %member.key, problem, "ignoring an invalid replica record");
                 }
                 None
             }

@@ -30,13 +30,13 @@ pub(super) fn read(member: &Member) -> Result<Option<Record>, String> {
         Ok(RankState::Ready) => RankPhase::Ready,
         Ok(RankState::Serving) => RankPhase::Serving,
         Ok(RankState::Draining) => RankPhase::Draining,
-        Ok(RankState::Unspecified) | Err(_) => return Err(format!("its state is {}", record.state)),
+        Ok(RankState::Unspecified) | Err(_) => return Err(format!("unknown state {}", record.state)),
     };
     if rank >= record.world_size {
         return Err(format!("rank {rank} of {}", record.world_size));
     }
     if state == RankPhase::Serving && (record.address.is_empty() || record.epoch == 0) {
-        return Err("it serves, and has no address or no epoch".to_owned());
+        return Err("it is serving, but has no address or no epoch".to_owned());
     }
     let RankRecord { model, address, world_size: ranks, epoch, generation, fingerprint, problem, .. } = record;
     let version = Version { generation, fingerprint: fingerprint.into() };

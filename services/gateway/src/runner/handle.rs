@@ -33,7 +33,7 @@ pub(crate) enum RequestError {
     #[error(transparent)]
     Refused(#[from] AdmissionError),
     /// The task has ended.
-    #[error("the gateway has ended")]
+    #[error("the gateway has shut down")]
     Ended,
 }
 

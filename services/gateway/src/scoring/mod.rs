@@ -138,7 +138,7 @@ impl ScoringService {
         let model = self.model(model)?;
         let limit = options.max_length.unwrap_or(model.max_length);
         if limit > model.max_length {
-            let message = format!("{limit}, the model takes {} tokens", model.max_length);
+            let message = format!("{limit} exceeds the model's limit of {} tokens", model.max_length);
             return Err(Problem::bad_request("max_length", message));
         }
         let options = prompt::Options { max_length: Some(limit), ..options };
@@ -161,7 +161,7 @@ impl ScoringService {
             ("", ..) => Err(Problem::bad_request("model", format!("name one of {}", served()))),
             _ => self.named(name).cloned().ok_or_else(|| {
                 let name: String = name.chars().take(200).collect();
-                let message = format!("the model {name:?} is not served, but: {}", served());
+                let message = format!("the model {name:?} is not served; served models: {}", served());
                 Problem::new(ProblemCode::UnknownModel, message)
             }),
         }
@@ -240,7 +240,7 @@ impl Model {
             return Ok(());
         }
         let served = self.runner.serving().version.map_or(0, |version| version.generation);
-        let message = format!("generation {least} is not served yet, but generation {served}");
+        let message = format!("generation {least} is not served yet; the served generation is {served}");
         Err(Problem::new(ProblemCode::Unavailable, message))
     }
 
@@ -310,11 +310,11 @@ impl CallOptions {
     /// Returns the same settings with normalized scores, if `normalize` is true.
     pub(crate) fn with_normalization(self, normalize: bool) -> Result<Self, Problem> {
         if normalize && self.output == Output::Features {
-            return Err(Problem::bad_request("normalize", "features are not normalized, only scores are"));
+            return Err(Problem::bad_request("normalize", "only scores can be normalized, not features"));
         }
         let normalization = self.model.normalization().filter(|_| normalize);
         if normalize && normalization.is_none() {
-            let message = "the model's config.json has no mean and std: leave it out, the scores are raw then";
+            let message = "the model's config.json has no mean and std: omit this option to get raw scores";
             return Err(Problem::bad_request("normalize", message));
         }
         Ok(Self { normalization, ..self })
@@ -323,7 +323,7 @@ impl CallOptions {
 
 /// Returns the error for steps of features. `option` is the one that is wrong.
 fn no_steps_of_features(option: &str) -> Problem {
-    Problem::bad_request(option, "features have no steps, only scores have")
+    Problem::bad_request(option, "steps are available only for scores, not for features")
 }
 
 // === impl Counted ===

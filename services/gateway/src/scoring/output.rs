@@ -32,8 +32,8 @@ impl Output {
     pub(super) fn check(self, outputs: usize, names: &[String]) -> Result<(), Problem> {
         let message = match (self, Self::of(outputs, names)) {
             (Self::Score, Some(Self::Features)) => {
-                "the model is served for its features, not its scores: for scores start it without --output-kind features, \
-                 for features ask with an assay that is as new as the gateway"
+                "the model is served for its features, not its scores: to get scores, start it without --output-kind \
+                 features; to get features, use a client as recent as the gateway"
             }
             (Self::Features, Some(Self::Score)) => {
                 "the model is served for its scores, not its features: start it with --output-kind features"

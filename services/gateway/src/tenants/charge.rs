@@ -181,11 +181,11 @@ fn refused(key: &Key, Cost { conversations, tokens }: Cost, Over { limit, most, 
     let (id, amount) = (&key.id, limit.amount(most, every));
     let (after, message) = match then {
         Then::Again(after) | Then::Later(after) => {
-            (Some(after), format!("the key {id} may have {amount}: come back in {:.1} s", after.as_secs_f64()))
+            (Some(after), format!("the key {id} is limited to {amount}: retry in {:.1} s", after.as_secs_f64()))
         }
         Then::Never => {
             let call = format!("{tokens} tokens in {conversations} conversations at once");
-            (None, format!("{call} are more than the {amount} of the key {id}"))
+            (None, format!("{call} exceed the limit of {amount} for the key {id}"))
         }
     };
     Refused { limit, then, problem: Problem { retry_after: after, ..Problem::new(Code::Limited, message) } }

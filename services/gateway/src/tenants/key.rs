@@ -64,7 +64,7 @@ impl NewKey {
 
 fn digits(count: usize) -> io::Result<String> {
     let mut bytes = vec![0; count];
-    getrandom::fill(&mut bytes).map_err(|error| io::Error::other(format!("no random numbers: {error}")))?;
+    getrandom::fill(&mut bytes).map_err(|error| io::Error::other(format!("cannot get random numbers: {error}")))?;
     Ok(bytes.into_iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)])).collect())
 }
 
@@ -135,7 +135,7 @@ impl FromStr for KeyId {
         if sound && (1..=LONGEST_ID).contains(&text.len()) {
             return Ok(Self(text.to_owned()));
         }
-        Err(format!("{text:?} is no id of a key, expected 1 to {LONGEST_ID} letters, digits and -"))
+        Err(format!("{text:?} is not a valid key id, expected 1 to {LONGEST_ID} letters, digits and -"))
     }
 }
 

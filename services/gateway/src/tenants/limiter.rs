@@ -390,8 +390,7 @@ impl FromStr for Budget {
             };
             Some(Self { tokens: tokens.replace('_', "").parse().ok()?, every })
         };
-        budget()
-            .ok_or_else(|| format!("{text:?} is no budget, expected one such as \"5000000/day\" or \"5000000/month\""))
+        budget().ok_or_else(|| format!("{text:?} is not a budget such as \"5000000/day\" or \"5000000/month\""))
     }
 }
 

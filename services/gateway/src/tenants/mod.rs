@@ -238,8 +238,11 @@ impl Accounts {
         let proven = policy.authenticate(headers, Moment::now())?;
         let key = &proven.key;
         if let Some(other) = named_tenant.filter(|named_tenant| *named_tenant != key.tenant.as_str()) {
-            let message =
-                format!("{TENANT_KEY}: the key {} is of the tenant {}, not of {other:?}", key.id, key.tenant.as_str());
+            let message = format!(
+                "{TENANT_KEY}: the key {} belongs to the tenant {}, not to {other:?}",
+                key.id,
+                key.tenant.as_str()
+            );
             return Err(Problem::new(Code::Forbidden, message));
         }
         let share = policy.share(key.tenant.as_str()).flatten();
@@ -360,7 +363,7 @@ fn format_duration(time: Duration) -> String {
 fn named_tenant(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
     let Some(tenant) = headers.get(TENANT_KEY) else { return Ok(None) };
     let name = tenant.to_str().ok().filter(|name| !name.is_empty() && name.len() <= LONGEST_NAME);
-    let wrong = || Problem::bad_request(TENANT_KEY, format!("a name has 1 to {LONGEST_NAME} ASCII characters"));
+    let wrong = || Problem::bad_request(TENANT_KEY, format!("expected a name of 1 to {LONGEST_NAME} ASCII characters"));
     name.map(Some).ok_or_else(wrong)
 }
 

@@ -104,9 +104,7 @@ impl FromStr for Moment {
             Err(_) if text.len() == "2027-01-31".len() => text.parse().ok().and_then(Self::midnight),
             Err(_) => None,
         };
-        moment.ok_or_else(|| {
-            format!("{text:?} is no time, expected one such as \"2027-01-31T12:00:00Z\" or \"2027-01-31\"")
-        })
+        moment.ok_or_else(|| format!("{text:?} is not a time such as \"2027-01-31T12:00:00Z\" or \"2027-01-31\""))
     }
 }
 

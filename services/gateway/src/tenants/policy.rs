@@ -181,7 +181,7 @@ impl Policy {
         });
         let proven = proven.ok_or_else(|| unauthenticated("the key is not known, or was revoked"))?;
         match proven.key.policy.expires {
-            Some(end) if end <= now => Err(unauthenticated(format!("the key {id} has expired, at {end}"))),
+            Some(end) if end <= now => Err(unauthenticated(format!("the key {id} expired at {end}"))),
             _ => Ok(proven),
         }
     }
@@ -273,11 +273,11 @@ impl Key {
         if wanted.is_none_or(|wanted| wanted == generation) && start.as_ref().is_none_or(is_same) {
             return Ok(());
         }
-        let start = start.as_ref().map(|start| format!(" with the fingerprint {}...", start.0));
+        let start = start.as_ref().map(|start| format!(" with fingerprint {}...", start.0));
         let wanted = wanted.map(|wanted| format!(" of generation {wanted}"));
         let pinned: String = wanted.into_iter().chain(start).collect();
         let message = format!(
-            "the key {} is for weights{pinned}, and those that are served are of generation {generation} with the \
+            "the key {} is pinned to weights{pinned}, but the served weights have generation {generation} and \
              fingerprint {fingerprint}",
             self.id
         );
@@ -305,7 +305,7 @@ impl FromStr for TenantName {
         if (1..=LONGEST_NAME).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Ok(Self(text.to_owned()));
         }
-        Err(format!("{text:?} is no name of a tenant, expected 1 to {LONGEST_NAME} visible ASCII characters"))
+        Err(format!("{text:?} is not a valid tenant name, expected 1 to {LONGEST_NAME} visible ASCII characters"))
     }
 }
 
@@ -323,7 +323,9 @@ impl FromStr for FingerprintStart {
     fn from_str(text: &str) -> Result<Self, String> {
         let sound = text.len() >= SHORTEST_FINGERPRINT && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let start = sound.then(|| Self(text.to_ascii_lowercase()));
-        start.ok_or_else(|| format!("{text:?} is no fingerprint, expected {SHORTEST_FINGERPRINT} digits of it or more"))
+        start.ok_or_else(|| {
+            format!("{text:?} is not a fingerprint, expected at least {SHORTEST_FINGERPRINT} hexadecimal digits")
+        })
     }
 }
 

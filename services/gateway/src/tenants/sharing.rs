@@ -68,7 +68,7 @@ impl Sharing {
             Some(Ok(never)) => match never {},
             None => {
                 if !matches!(timeout(PATIENCE, self.give_back()).await, Ok(Ok(()))) {
-                    tracing::warn!("cannot return this gateway's part of the keys' limits to the registry");
+                    tracing::warn!("cannot return this gateway's share of the keys' limits to the registry");
                 }
                 return;
             }

@@ -89,7 +89,7 @@ impl KeyFileSource {
                     keys.replace(policy, 0);
                 }
                 Err(problem) => {
-                    tracing::error!(problem, "the file of keys is broken, the last good keys stay in force");
+                    tracing::error!(problem, "the keys file is invalid, the last valid keys stay in force");
                     metrics::keys(keys.now().map_or(0, |policy| policy.len()), 1);
                 }
             }
@@ -107,8 +107,8 @@ fn parse(path: &Path, text: &str) -> Result<Policy, config::Error> {
     }
     let keys = config::parse::<KeyFile>(path, text)?.keys;
     if config::parse::<KeysTable>(path, text)?.keys.is_none() {
-        let reason =
-            "the file has no keys; `assay keys create` makes one, and a line [keys] alone says that nobody may call";
+        let reason = "the file has no keys: create one with `assay keys create`, or write only the line [keys] to \
+            refuse all calls";
         return Err(config::Error::Content {
             path: path.to_owned(),
             line: 1,
@@ -117,7 +117,7 @@ fn parse(path: &Path, text: &str) -> Result<Policy, config::Error> {
         });
     }
     if keys.is_empty() {
-        tracing::warn!(path = %path.display(), "the file says that there are no keys: all calls are refused");
+        tracing::warn!(path = %path.display(), "the keys file lists no keys: all calls are refused");
     }
     Ok(Policy::new(keys))
 }
@@ -152,7 +152,7 @@ impl Written {
     /// Adds or replaces a key. If it cannot be parsed, its previous policy stays in force.
     fn add(&mut self, Member { key: place, value, .. }: &Member) {
         let Some(id) = id_of(place) else {
-            return tracing::warn!(%place, "invalid id of a key in the registry");
+            return tracing::warn!(%place, "invalid key id in the registry");
         };
         match serde_json::from_slice(value) {
             Ok(policy) => {

@@ -59,7 +59,7 @@ async fn a_key_says_who_calls() {
         assert_eq!(refused(&accounts, &bearer(wrong)), unknown, "{wrong}");
         assert_eq!(&*accounts.holder(&bearer(wrong)), "");
     }
-    let expired = "the key old has expired, at 2020-01-31T00:00:00Z".to_owned();
+    let expired = "the key old expired at 2020-01-31T00:00:00Z".to_owned();
     assert_eq!(refused(&accounts, &bearer(&keys[2])), (Code::Unauthenticated, expired));
     for none in ["", "ak_", "ak__", "ak_lab", "ak_lab_", "ak__x", "lab"] {
         assert!(refused(&accounts, &bearer(none)).1.starts_with("expected authorization: Bearer"), "{none}");
@@ -100,7 +100,7 @@ async fn a_tenant_that_is_named_must_be_that_of_the_key() {
     headers.insert(TENANT_KEY, "lab".parse().unwrap());
     assert!(accounts.identify(&headers).is_ok());
     headers.insert(TENANT_KEY, "heavy".parse().unwrap());
-    let message = "x-assay-tenant: the key lab is of the tenant lab, not of \"heavy\"".to_owned();
+    let message = "x-assay-tenant: the key lab belongs to the tenant lab, not to \"heavy\"".to_owned();
     assert_eq!(refused(&accounts, &headers), (Code::Forbidden, message));
 }
 
@@ -164,11 +164,11 @@ fn what_is_wrong_with_keys_is_said_with_its_place() {
         ("models = \"m\"", "k:4: keys.a.models: invalid type"),
         ("share = 0", "k:4: keys.a.share: invalid value"),
         ("shares = 1", "k:4: keys.a.shares: unknown field"),
-        ("expires = \"tomorrow\"", "k:4: keys.a.expires: \"tomorrow\" is no time"),
-        ("expires = \"2027-01-31T12:00\"", "k:4: keys.a.expires: \"2027-01-31T12:00\" is no time"),
-        ("fingerprint = \"abc\"", "k:4: keys.a.fingerprint: \"abc\" is no fingerprint"),
-        ("[keys.b_c]\ntenant = \"lab\"", "\"b_c\" is no id of a key"),
-        ("[keys.b]\ntenant = \"\"", "k:5: keys.b.tenant: \"\" is no name of a tenant"),
+        ("expires = \"tomorrow\"", "k:4: keys.a.expires: \"tomorrow\" is not a time"),
+        ("expires = \"2027-01-31T12:00\"", "k:4: keys.a.expires: \"2027-01-31T12:00\" is not a time"),
+        ("fingerprint = \"abc\"", "k:4: keys.a.fingerprint: \"abc\" is not a fingerprint"),
+        ("[keys.b_c]\ntenant = \"lab\"", "\"b_c\" is not a valid key id"),
+        ("[keys.b]\ntenant = \"\"", "k:5: keys.b.tenant: \"\" is not a valid tenant name"),
         ("[keys.b]\ntenant = \"x\"\nsha256 = \"12\"", "k:6: keys.b.sha256: expected the 64 hexadecimal digits"),
     ] {
         let error = config::parse::<KeyFile>(Path::new("k"), &format!("{good}{more}")).unwrap_err().to_string();

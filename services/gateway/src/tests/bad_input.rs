@@ -284,14 +284,14 @@ fn unread(name: &'static str, input: TestInput, code: Code) -> TestCase {
 
 fn of_items() -> Vec<TestCase> {
     let invalid = Status::Invalid;
-    let none = Fails(Code::InvalidArgument, "items: there are none");
-    let too_long = "513 tokens are more than the limit of 512";
+    let none = Fails(Code::InvalidArgument, "items: the list is empty");
+    let too_long = "513 tokens exceed the limit of 512";
     vec![
         TestCase("no items", Items(Vec::new(), options_of("good")), [none, Nothing, none, Listed]),
         each("an empty item", vec![v1::Item::default()], invalid, "the item is empty"),
         each("no messages", vec![messages(&[])], invalid, "empty"),
         each("no text", vec![text("")], invalid, "text is empty"),
-        each("no token ids", vec![ids(&[])], invalid, "token_ids: there are none"),
+        each("no token ids", vec![ids(&[])], invalid, "token_ids: the list is empty"),
         each("no responses", vec![group("p", &[])], invalid, ""),
         each("another role", vec![messages(&[("user", "a"), ("robot", "b")])], invalid, "unknown role"),
         each("nobody answers", vec![messages(&[("user", "a")])], invalid, "the last turn must be the assistant's"),
@@ -304,17 +304,17 @@ fn of_items() -> Vec<TestCase> {
 fn of_options() -> Vec<TestCase> {
     let (good, bad) = (|| options_of("good"), Code::InvalidArgument);
     let unnamed = "options.model: name one of good, infinite, none, rows, text";
-    let unknown = "the model \"large\" is not served, but: good, infinite, none, rows, text";
-    let most = "options.max_length: 513, the model takes 512 tokens";
+    let unknown = "the model \"large\" is not served; served models: good, infinite, none, rows, text";
+    let most = "options.max_length: 513 exceeds the model's limit of 512 tokens";
     let long = v1::Options { max_length: 513, ..good() };
     let truncated = v1::Options { truncation: 9, ..good() };
     let many = group(&"x".repeat(400_000), &[""; 800]);
-    let room = "bytes of conversations at once";
+    let room = "bytes of conversations exceed";
     vec![
         refused("no model", text("a"), options_of(""), bad, unnamed),
         refused("unknown model", text("a"), options_of("large"), Code::NotFound, unknown),
         refused("a limit above the model's", text("a"), long, bad, most),
-        refused("unknown truncation", text("a"), truncated, bad, "options.truncation: 9 is not known"),
+        refused("unknown truncation", text("a"), truncated, bad, "options.truncation: unknown value 9"),
         refused("a prompt for each of many", many, good(), Code::ResourceExhausted, room),
     ]
 }
@@ -358,7 +358,7 @@ fn of_replicas() -> Vec<TestCase> {
     vec![
         unscored("a score that is not finite", "infinite", Status::Internal, "finite"),
         unscored("another row on one rank", "rows", Status::Internal, "computed different rows"),
-        unscored("no replica", "none", Status::Unavailable, "no replica of the model is there"),
+        unscored("no replica", "none", Status::Unavailable, "no replica of the model is registered"),
         unscored("another tokenizer at the replica", "text", Status::Unavailable, "another tokenizer"),
     ]
 }
@@ -419,7 +419,7 @@ async fn a_full_queue_says_when_to_come_back() {
     cluster.until_held(2).await;
     let status = cluster.score(vec![text("a")]).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
-    assert!(status.message().starts_with("the tenant's share of the queue is full, come back in"), "{status}");
+    assert!(status.message().starts_with("the tenant's share of the queue is full, retry in"), "{status}");
     let delay = status.get_details_retry_info().unwrap().retry_delay.unwrap();
     assert!(delay > Duration::ZERO);
     held.abort();

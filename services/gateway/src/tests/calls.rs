@@ -69,9 +69,10 @@ async fn what_fails_does_not_take_its_siblings_with_it() {
     let items = vec![robot, group("p", &["short", &long, "fine"]), ids(&[1, 768]), ids(&[]), user, text("")];
     let results = cluster.score(items).await.unwrap();
     let found: Vec<_> = results.iter().map(|result| (result.status(), &*result.error)).collect();
-    let robot = "items[0].messages[1].role: unknown role \"robot\", known are system, developer, user, assistant, tool";
+    let robot =
+        "items[0].messages[1].role: unknown role \"robot\", expected one of system, developer, user, assistant, tool";
     let tokens = results[2].tokens;
-    let long = format!("items[1].responses[1]: at least {tokens} tokens are more than the limit of {LONGEST}");
+    let long = format!("items[1].responses[1]: at least {tokens} tokens exceed the limit of {LONGEST}");
     assert!(tokens > 1000);
     let expected = [
         (Status::Invalid, robot),
@@ -79,8 +80,8 @@ async fn what_fails_does_not_take_its_siblings_with_it() {
         (Status::TooLong, &long),
         (Status::Ok, ""),
         (Status::Invalid, "items[2].token_ids[1]: token id 768 is outside the vocabulary of 768"),
-        (Status::Invalid, "items[3].token_ids: there are none"),
-        (Status::Invalid, "items[4]: the last turn must be the assistant's, it is from user"),
+        (Status::Invalid, "items[3].token_ids: the list is empty"),
+        (Status::Invalid, "items[4]: the last turn must be the assistant's, but it is from user"),
         (Status::Invalid, "items[5]: text is empty"),
     ];
     assert_eq!(found, expected);

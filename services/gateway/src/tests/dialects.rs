@@ -253,14 +253,14 @@ async fn what_a_dialect_knows_and_cannot_do_is_refused_by_name() {
             400,
             "apply_softmax: the softmax of a single",
         ),
-        ("/v1/score", json!({ "query": "a", "items": [[1]] }), 400, "items: expected texts behind a text"),
+        ("/v1/score", json!({ "query": "a", "items": [[1]] }), 400, "items: expected the same type as the query"),
         ("/get_reward", json!({ "query": 7 }), 400, "query: expected a string, or a list of strings"),
-        ("/rerank", json!({ "query": "a", "documents": [] }), 400, "documents: there are none"),
-        ("/v1/score", json!({ "text_1": ["a", "b"], "text_2": ["c"] }), 400, "text_1: give one, or as many"),
+        ("/rerank", json!({ "query": "a", "documents": [] }), 400, "documents: the list is empty"),
+        ("/v1/score", json!({ "text_1": ["a", "b"], "text_2": ["c"] }), 400, "text_1: expected one text, or as many"),
         ("/v1/chat/completions", json!({ "messages": [], "stream": true }), 400, "stream: only false"),
         ("/verify", json!({ "responses_create_params": { "input": "p" }, "response": {} }), 400, "response.output"),
         ("/v2/models/m/infer", json!({ "inputs": [] }), 400, "expected one tensor"),
-        ("/assay/v1/score", json!({ "items": [] }), 400, "there are none"),
+        ("/assay/v1/score", json!({ "items": [] }), 400, "the list is empty"),
         ("/assay/v1/score", json!({ "items": [{}], "options": { "max_length": 9999 } }), 400, "options.max_length"),
     ];
     for (path, body, status, why) in cases {
@@ -431,7 +431,7 @@ async fn texts_of_another_template_are_rendered_anew_where_that_is_wanted() {
     }
     let unknown = post(&cluster, "/get_reward", r#"{"query": ["a"]}"#).await;
     assert!(
-        unknown.status == 400 && unknown.text.contains("query[0]: the text cannot be read back"),
+        unknown.status == 400 && unknown.text.contains("query[0]: the text cannot be parsed into messages"),
         "{}",
         unknown.text
     );

@@ -124,8 +124,8 @@ async fn a_key_for_other_weights_gets_no_score() {
     let ask = async |key: &str| client.clone().score(with_key(score("m"), key)).await;
     assert_eq!(ask(&keys[0]).await.unwrap().into_inner().items[0].results[0].generation, 3);
     let (code, why) = code(ask(&keys[1]).await);
-    let expected = "the key next is for weights of generation 4, and those that are served are of generation 3 with the \
-                    fingerprint fingerprint";
+    let expected = "the key next is pinned to weights of generation 4, but the served weights have generation 3 and \
+        fingerprint fingerprint";
     assert_eq!((code, &*why), (Code::Unavailable, expected));
     assert_eq!(ask(&keys[2]).await.unwrap_err().code(), Code::Unavailable);
     // nothing was computed for these calls
@@ -190,7 +190,11 @@ async fn what_is_over_a_limit_says_when_to_come_back() {
     // a call that can never succeed gets no retry delay
     let refused = client.score(with_key(of(61), &keys[0])).await.unwrap_err();
     assert!(refused.code() == Code::ResourceExhausted && refused.get_details_retry_info().is_none());
-    assert!(refused.message().contains("more than the 60 tokens a minute of the key slow"), "{}", refused.message());
+    assert!(
+        refused.message().contains("exceed the limit of 60 tokens a minute for the key slow"),
+        "{}",
+        refused.message()
+    );
     // the same over HTTP
     let body = serde_json::json!({ "items": [{ "prompt": "a b c d e f g h", "responses": ["a"] }] }).to_string();
     let request = Request::builder().uri("/assay/v1/score").method("POST").header("content-type", "application/json");

@@ -120,14 +120,14 @@ async fn what_is_wrong_with_a_message_is_said_by_its_names() {
     let unknown = [("shared_memory_region".to_owned(), oip::InferParameter::default())].into();
     let cases = [
         (infer(vec![], &[]), "inputs: expected one tensor of texts"),
-        (infer(vec![tensor("BYTES", &[2])], one), "input.shape: [2] does not hold 1 elements"),
-        (infer(vec![tensor("BYTES", &[-1])], one), "input.shape: a size is less than 0"),
+        (infer(vec![tensor("BYTES", &[2])], one), "input.shape: [2] does not match 1 elements"),
+        (infer(vec![tensor("BYTES", &[-1])], one), "input.shape: a dimension is negative"),
         (infer(vec![tensor("FP32", &[1])], &[b"abcd"]), "input.data: expected elements of FP32"),
         (infer(vec![tensor("BYTES", &[1])], &[b"\x09\0\0\0a"]), "input.data: expected elements of BYTES"),
-        (infer(vec![tensor("BYTES", &[1]); 2], one), "raw_input_contents: expected as many"),
+        (infer(vec![tensor("BYTES", &[1]); 2], one), "raw_input_contents: expected one entry for each input"),
         (
             infer(vec![InferInputTensor { parameters: unknown, ..tensor("BYTES", &[1]) }], one),
-            "input.parameters: \"shared_memory_region\" is not known",
+            "input.parameters: unknown parameter \"shared_memory_region\"",
         ),
         (infer(vec![tensor("BYTES", &[1])], &[b"\0\0\0\0"]), "inputs[0]: text is empty"),
     ];

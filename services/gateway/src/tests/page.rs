@@ -156,7 +156,11 @@ async fn what_cannot_be_scored_is_refused_with_a_fitting_status() {
     let items = json!([{ "prompt": "p", "responses": ["a"] }]);
     let cases = [
         (json!({ "items": items }), 400, "name one of m, n"),
-        (json!({ "items": items, "options": { "model": "<x>" } }), 404, "the model \"<x>\" is not served, but: m, n"),
+        (
+            json!({ "items": items, "options": { "model": "<x>" } }),
+            404,
+            "the model \"<x>\" is not served; served models: m, n",
+        ),
         (json!({ "item": items }), 400, "unknown field `item`"),
     ];
     for (body, status, problem) in cases {
@@ -211,7 +215,7 @@ async fn a_gateway_that_drains_finishes_what_the_page_asked_and_can_be_watched()
     sleep(Duration::from_millis(50)).await;
     assert!(!cluster.serving.is_finished());
     let (status_code, error) = scores(&cluster, body).await.refused();
-    assert_eq!((status_code, &*error), (503, "the gateway is about to end"));
+    assert_eq!((status_code, &*error), (503, "the gateway is shutting down"));
     assert_eq!(status(&cluster).await["models"][0]["conversations"], 1);
     // the status service answers too, on any connection
     let said = cluster.observer.get_status(tonic::Request::new(v1::GetStatusRequest {})).await.unwrap().into_inner();

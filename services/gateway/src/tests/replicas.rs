@@ -62,7 +62,7 @@ async fn without_a_replica_an_answer_says_why() {
     let (cluster, _fakes) = TestCluster::start(&[]).await;
     let (status, why) = cluster.fails(SHORT).await;
     assert_eq!(status, Status::Unavailable);
-    assert!(why.ends_with("no replica of the model is there"), "{why}");
+    assert!(why.ends_with("no replica of the model is registered"), "{why}");
     let mut fakes = Vec::new();
     for name in ["a", "b"] {
         let mut fake = cluster.fake(name).await;
@@ -88,7 +88,7 @@ async fn what_is_no_score_is_never_one() {
     for (conduct, attempts, expected) in [
         (Conduct::OtherRows, 3, "ranks 0 and 1 computed different rows"),
         (Conduct::NotFinite, 2, "the score is not a finite number"),
-        (Conduct::NoStamp, 3, "the replica failed: rank 1 names no step"),
+        (Conduct::NoStamp, 3, "the replica failed: rank 1 did not identify its step"),
         (Conduct::OneLogit, 3, "the replica failed: 1 partial logits and 2 checksums, for 1 outputs each"),
         (Conduct::Fail, 3, "the replica failed: no memory"),
     ] {
@@ -120,7 +120,7 @@ async fn one_version_is_served_at_a_time() {
         fake.open(7).await;
         if name == "b" {
             cluster.until_state("b", ReplicaState::Standby).await;
-            let why = "another version is served, this one has generation 4 and fingerprint new";
+            let why = "another version is served, this replica has generation 4 and fingerprint new";
             cluster.until_reason("b", why).await;
             // a gateway that starts now, without history, serves the same version
             for _ in 0..3 {
@@ -186,7 +186,7 @@ async fn a_newer_epoch_replaces_the_line_and_an_older_one_does_not() {
     cluster.until(|replicas, ready| replicas[0].epoch == 6 && ready == 1).await;
     fakes[0].change(|it| it.welcome.epoch = 7);
     fakes[0].cut();
-    cluster.until_reason("a", "is not suited: it is in epoch 7, not 6").await;
+    cluster.until_reason("a", "is incompatible: it is in epoch 7, not 6").await;
 }
 
 #[tokio::test]
@@ -256,7 +256,7 @@ async fn a_replica_with_steps_that_are_too_small_is_not_used() {
     let mut small = cluster.fake("small").await;
     small.change(|it| it.welcome.step_tokens = 511);
     small.announce().await;
-    let why = "is not suited: its steps take 511 tokens, a conversation may have 512";
+    let why = "is incompatible: its steps hold 511 tokens, but a conversation may have 512";
     cluster.until_reason("small", why).await;
 }
 

@@ -81,8 +81,8 @@ async fn options_hold_until_there_are_others_and_a_bad_item_fails_alone() {
     let (ok, cut, bad) = (Status::Ok, Status::Truncated, Status::Invalid);
     assert_eq!(found, [vec![ok], vec![cut], vec![cut], vec![bad; 2], vec![bad], vec![bad], vec![ok]]);
     let error = |id| answers[&id].item.as_ref().unwrap().results[0].error.clone();
-    assert_eq!(error(3), "options.max_length: 9999, the model takes 512 tokens");
-    assert_eq!(error(4), "the model \"x\" is not served, but: m");
+    assert_eq!(error(3), "options.max_length: 9999 exceeds the model's limit of 512 tokens");
+    assert_eq!(error(4), "the model \"x\" is not served; served models: m");
     assert_eq!(error(5), "item: the item is empty");
 }
 
@@ -125,7 +125,7 @@ async fn an_id_that_is_open_twice_ends_the_stream() {
     cluster.until_held(1).await;
     asks.send(ask(7, ids(&[1]))).unwrap();
     let found = code(answers.message().await);
-    assert_eq!(found, (Code::InvalidArgument, "id: the item 7 has no answer yet".to_owned()));
+    assert_eq!(found, (Code::InvalidArgument, "id: an item with id 7 is still pending".to_owned()));
     cluster.until_held(0).await;
     // an id may be used again after its answer
     fakes[0].set(Conduct::Respond);

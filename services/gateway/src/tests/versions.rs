@@ -42,7 +42,7 @@ async fn a_promotion_decides_which_weights_requests_get() {
     let (code, message) = generation(&cluster, exact(5)).await.unwrap_err();
     assert_eq!((code, &*message), (Code::Unavailable, "no replica is ready with generation 5"));
     let (code, message) = generation(&cluster, least(4)).await.unwrap_err();
-    assert_eq!((code, &*message), (Code::Unavailable, "generation 4 is not served yet, but generation 3"));
+    assert_eq!((code, &*message), (Code::Unavailable, "generation 4 is not served yet; the served generation is 3"));
     let mut versions = VersionServiceClient::new(cluster.channel.clone());
     // a request for the new weights waits until they are promoted
     let (waiting, promoted) =
@@ -71,7 +71,7 @@ async fn a_loaded_version_is_compared_with_the_served_one_on_live_traffic() {
     let wanted =
         |generation| v1::CompareVersionsRequest { generation, share: 1.0, conversations: 4, ..Default::default() };
     let refused = versions.compare_versions(wanted(3)).await.unwrap_err();
-    assert_eq!(refused.message(), "generation: 3 is served: name a version that is loaded beside it");
+    assert_eq!(refused.message(), "generation: 3 is the served version: name another loaded version");
     let mut comparisons = versions.compare_versions(wanted(4)).await.unwrap().into_inner();
     let second = versions.compare_versions(wanted(4)).await.unwrap_err();
     assert!(second.message().contains("another comparison"), "{second}");

@@ -82,15 +82,18 @@ impl Versions {
             return Err(Problem::bad_request("conversations", format!("expected at most {MOST_CONVERSATIONS}")));
         }
         if model.output() == Some(Output::Features) {
-            return Err(Problem::new(Code::OtherOutput, "the model is served for its features, which have no order"));
+            return Err(Problem::new(
+                Code::OtherOutput,
+                "the model is served for its features, which cannot be ranked",
+            ));
         }
         let served = model.runner.serving().version.map(|version| version.generation);
         let served = served.ok_or_else(|| Problem::new(Code::Unavailable, "no version is served yet"))?;
         if served == generation {
-            let message = format!("{generation} is served: name a version that is loaded beside it");
+            let message = format!("{generation} is the served version: name another loaded version");
             return Err(Problem::bad_request("generation", message));
         }
-        let running = || Problem::new(Code::Unavailable, "another comparison of this model runs at this gateway");
+        let running = || Problem::new(Code::Unavailable, "another comparison of this model is running on this gateway");
         let samples = model.sampler.start(share).ok_or_else(running)?;
         self.scoring.accounts.record_change(&account, &model.base, &format!("compare {generation}"));
         let comparison = LiveComparison {
@@ -133,7 +136,7 @@ impl LiveComparison {
             why = all => why,
             () = sleep_until(end) => EndReason::new(),
             () = report.closed() => EndReason::new(),
-            () = scoring.ending.cancelled() => "the gateway shuts down".to_owned(),
+            () = scoring.ending.cancelled() => "the gateway is shutting down".to_owned(),
         };
         report.send_replace(self.report(why));
     }

@@ -93,7 +93,7 @@ impl Versions {
                 return Ok(v1::ChangeVersionsResponse { versions, generation });
             }
         }
-        Err(Problem::new(Code::Unavailable, "others change the versions of this model all the time: try again"))
+        Err(Problem::new(Code::Unavailable, "the versions of this model keep being changed concurrently: try again"))
     }
 
     /// Lets the replicas of all models free or load their weights, and waits until they have.
@@ -137,8 +137,8 @@ impl Versions {
             }
             None if self.is_private.load(Ordering::Relaxed) => {}
             None => {
-                let message = "without API keys, versions can be changed only at a gateway that listens at a loopback \
-                               address: set up keys, see docs/tenants.md";
+                let message = "without API keys, versions can be changed only on a gateway that listens on a loopback \
+                    address: set up keys, see docs/tenants.md";
                 return Err(Problem::new(Code::Forbidden, message));
             }
         }
@@ -213,7 +213,7 @@ pub(crate) async fn until_ended(comparison: &mut watch::Receiver<v1::VersionComp
 }
 
 fn key(model: &str) -> Result<Key, Problem> {
-    let invalid = |error| Problem::bad_request("model", format!("the name cannot be a key of the registry: {error}"));
+    let invalid = |error| Problem::bad_request("model", format!("the name is not a valid registry key: {error}"));
     Key::new(protocol::registry::model(model)).map_err(invalid)
 }
 
@@ -234,6 +234,6 @@ async fn follow(model: &Model, record: &ModelRecord) {
     let is_promoted = |generation| record.promoted == 0 || record.promoted == generation;
     let followed = serving.wait_for(|it| it.version.as_ref().is_none_or(|version| is_promoted(version.generation)));
     if timeout(FOLLOW, followed).await.is_err() {
-        tracing::warn!(model = model.base, "this gateway does not follow the promotion yet");
+        tracing::warn!(model = model.base, "this gateway has not applied the promotion yet");
     }
 }

@@ -107,11 +107,11 @@ impl RecordChange {
         if let Some(VersionReplacement { generation, replaced, .. }) = &record.replacement
             && matches!(self.action, VersionAction::Load | VersionAction::Promote | VersionAction::Rollback)
         {
-            let advice = format!("wait for it, or unload {generation} to give it up");
-            return Err(format!("generation {generation} replaces {replaced}, replica by replica: {advice}"));
+            let advice = format!("wait for it to finish, or unload {generation} to cancel it");
+            return Err(format!("generation {generation} is replacing {replaced}, replica by replica: {advice}"));
         }
         let generation = match self.action {
-            VersionAction::Unspecified => return Err("no action is named".to_owned()),
+            VersionAction::Unspecified => return Err("no action was given".to_owned()),
             VersionAction::Load => {
                 let generation = self.load(record, observed)?;
                 if self.replaces {
@@ -121,7 +121,7 @@ impl RecordChange {
             }
             VersionAction::Promote => promote(record, observed, self.generation)?,
             VersionAction::Rollback => match record.previous {
-                0 => return Err("there is no earlier version to go back to".to_owned()),
+                0 => return Err("there is no earlier version to roll back to".to_owned()),
                 previous => promote(record, observed, previous)?,
             },
             VersionAction::Unload => self.unload(record, observed)?,
@@ -160,7 +160,7 @@ impl RecordChange {
             return Err("name the weights to load: a folder, or owner/name on the hub".to_owned());
         }
         if model.len().max(adapter.len()) > LONGEST_SOURCE {
-            return Err(format!("a source has at most {LONGEST_SOURCE} bytes"));
+            return Err(format!("a source must not exceed {LONGEST_SOURCE} bytes"));
         }
         if record.versions.len() >= MOST_VERSIONS {
             return Err(format!("{MOST_VERSIONS} versions are loaded: unload one first"));
@@ -177,7 +177,7 @@ impl RecordChange {
             None if generation > latest(record, observed) => {}
             _ => {
                 let again = "leave it out to get the next number";
-                return Err(format!("generation {generation} has other weights, or had them before: {again}"));
+                return Err(format!("generation {generation} is or was used for other weights: {again}"));
             }
         }
         record.versions.push(source);
@@ -226,15 +226,15 @@ fn promote(record: &mut ModelRecord, observed: &Observed, generation: u64) -> Re
 fn replace(record: &mut ModelRecord, observed: &Observed, generation: u64) -> Result<(), String> {
     let replaced = record.promoted;
     if generation == replaced {
-        return Err(format!("generation {generation} is served already"));
+        return Err(format!("generation {generation} is already served"));
     }
     if record.asleep {
         serve_instead(record, generation, replaced);
         return Ok(());
     }
     if observed.replicas.len() < 2 {
-        return Err("the model has one replica, which cannot serve while it changes: load the new weights beside the \
-                    served ones, or let it sleep before"
+        return Err("the model has one replica, which cannot serve while its weights change: load the new weights \
+            beside the served ones, or put the model to sleep first"
             .to_owned());
     }
     record.replacement = Some(VersionReplacement { generation, replaced, replicas: Vec::new() });

@@ -40,7 +40,7 @@ impl Versions {
                     },
                     () = sleep(POLL), if is_open => {
                         if let Err(problem) = self.advance(&model).await {
-                            tracing::warn!(model = model.base, %problem, "cannot go on with the replacement");
+                            tracing::warn!(model = model.base, %problem, "cannot continue the replacement");
                         }
                         continue;
                     }

@@ -33,9 +33,9 @@ fn what_is_no_step_is_refused() {
         work(step).unwrap_err()
     };
     assert!(spoiled(|step| step.stamp = None).contains("without a stamp"));
-    assert!(spoiled(|step| step.tokens.truncate(3)).contains("in all"));
-    assert!(spoiled(|step| step.ends[0] = 99).contains("ends in no segment"));
-    assert!(spoiled(|step| step.ends.clear()).contains("ends in no segment"));
+    assert!(spoiled(|step| step.tokens.truncate(3)).contains("but the step has"));
+    assert!(spoiled(|step| step.ends[0] = 99).contains("does not end in a valid segment"));
+    assert!(spoiled(|step| step.ends.clear()).contains("does not end in a valid segment"));
     assert!(spoiled(|step| step.segments[0].parent = 2).contains("comes before its parent"));
     assert!(spoiled(|step| step.segments[0].length = 0).contains("does not continue"));
     assert!(spoiled(|step| step.segments.last_mut().unwrap().position = 7).contains("does not continue"));

@@ -88,7 +88,7 @@ pub enum Ending {
     #[error("step {0} is overdue")]
     Overdue(u64),
     /// A rank returned results for the wrong number of sequences.
-    #[error("rank {rank} answered for {found} sequences of {expected}")]
+    #[error("rank {rank} returned results for {found} sequences, expected {expected}")]
     Rows {
         /// The rank.
         rank: usize,
@@ -330,7 +330,7 @@ impl Leader {
         let problem = if self.planner.holds(gateway, tag) {
             Some(format!("piece {} was sent twice with attempt {}", tag.piece.0, tag.attempt))
         } else if self.credits.balance(gateway).is_some_and(|balance| balance < lowest) {
-            Some("more was sent than was granted".to_owned())
+            Some("the gateway sent more tokens than its credits allow".to_owned())
         } else {
             None
         };
@@ -462,7 +462,7 @@ impl Leader {
 /// Checks the read positions of a conversation.
 fn check_reads(reads: &[u32], tokens: usize) -> Result<(), Reply> {
     match reads.iter().find(|read| !(1..=tokens).contains(&(**read as usize))) {
-        Some(read) => Err(Reply::Failed(format!("a score is to be read after {read} of {tokens} tokens"))),
+        Some(read) => Err(Reply::Failed(format!("cannot read a score after {read} tokens, the sequence has {tokens}"))),
         None => Ok(()),
     }
 }

@@ -214,7 +214,7 @@ fn what_cannot_be_computed_is_rejected_and_what_came_with_it_is_computed() {
     };
     let expected = [
         rejection(0, "token id 1000 is outside the vocabulary of 1000"),
-        rejection(2, "the sequence has 65 tokens, a step at most 64"),
+        rejection(2, "the sequence has 65 tokens, but a step holds at most 64"),
         rejection(3, "the sequence is empty"),
     ];
     assert_eq!(*rejections, expected);
@@ -242,7 +242,7 @@ fn who_sends_a_piece_twice_or_more_than_was_granted_is_sent_away() {
         bench.arrives(gateway, piece(1, vec![], vec![(0, tokens(3, 10))]))
     };
     assert_eq!(spends(&mut bench, B, 0), []);
-    let refused = LeaderAction::Detach(GatewayId(3), "more was sent than was granted".to_owned());
+    let refused = LeaderAction::Detach(GatewayId(3), "the gateway sent more tokens than its credits allow".to_owned());
     assert_eq!(spends(&mut bench, GatewayId(3), 1), [refused]);
     assert_eq!((bench.leader.stats().waiting, bench.leader.gateways.len()), (1, 1));
     // results for the gateway that has left are dropped, and the other one continues

@@ -66,7 +66,7 @@ pub enum SequenceError {
     #[error("the sequence is empty")]
     Empty,
     /// The sequence does not fit into any step.
-    #[error("the sequence has {tokens} tokens, a step at most {budget}")]
+    #[error("the sequence has {tokens} tokens, but a step holds at most {budget}")]
     TooLong {
         /// Number of tokens of the sequence.
         tokens: usize,

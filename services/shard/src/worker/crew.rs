@@ -94,8 +94,8 @@ impl Crew {
         let free = |taken: &Range<usize>| ranks.end <= taken.start || taken.end <= ranks.start;
         let fits = !ranks.is_empty() && ranks.end <= self.world_size;
         if !fits || !free(&self.own) || !self.workers.iter().all(|worker| free(&worker.ranks)) {
-            let problem = format!("ranks {} to {} are none of the free ranks of this epoch", first, ranks.end);
-            tracing::warn!(problem, "a worker is turned away");
+            let problem = format!("ranks {} to {} are not free ranks of this epoch", first, ranks.end);
+            tracing::warn!(problem, "rejected a worker");
             let _ = outbox.try_send(Err(Status::failed_precondition(problem)));
             return;
         }
@@ -154,7 +154,11 @@ impl Crew {
             return Ok(None);
         };
         if let Some(worker) = self.workers.iter().find(|worker| worker.nccl != Some(own)) {
-            return Err(format!("{} has NCCL {}, the leader {own}", worker.name(), worker.nccl.unwrap_or_default()));
+            return Err(format!(
+                "{} has NCCL {}, but the leader has {own}",
+                worker.name(),
+                worker.nccl.unwrap_or_default()
+            ));
         }
         Ticket::issue().map(Some).map_err(|error| error.to_string())
     }
@@ -228,6 +232,6 @@ impl JoinedWorker {
 
     fn tell(&self, message: ToWorker) -> Result<(), Reason> {
         let sent = self.outbox.try_send(Ok(convert::to_worker(message)));
-        sent.map_err(|_| format!("{} does not read its messages", self.name()))
+        sent.map_err(|_| format!("{} is not reading its messages", self.name()))
     }
 }

@@ -89,9 +89,11 @@ impl JoinedEpoch {
             }
         };
         // the leader sends the welcome only after the slowest worker has joined
-        let (messages, welcome) = timeout(patience.forming * 2, welcome).await.map_err(|_| "no welcome came")??;
+        let (messages, welcome) = timeout(patience.forming * 2, welcome)
+            .await
+            .map_err(|_| "timed out waiting for the leader's welcome")??;
         if !options.protocol.contains(welcome.protocol) {
-            return Err(format!("the leader speaks version {} of the inner protocol", welcome.protocol));
+            return Err(format!("the leader uses version {} of the inner protocol", welcome.protocol));
         }
         locals.checksum = welcome.covers().ok_or("the leader requires an unknown kind of checksum")?;
         let session = TcpGroup {
@@ -169,12 +171,12 @@ impl JoinedEpoch {
 /// Sends a message to the leader.
 fn tell(outbox: &mpsc::Sender<wire::JoinRequest>, message: ToLeader) -> Result<(), Reason> {
     let sent = outbox.try_send(wire::JoinRequest { message: Some(message) });
-    sent.map_err(|_| "the leader does not read its messages".to_owned())
+    sent.map_err(|_| "the leader is not reading its messages".to_owned())
 }
 
 /// Connects the ranks of this process to rank 0.
 async fn meet(address: &str, ranks: Range<usize>, session: TcpGroup) -> Result<Ends, Reason> {
     let address = tokio::net::lookup_host(address).await.ok().and_then(|mut found| found.next());
-    let address = address.ok_or("the leader's collective has no address")?;
+    let address = address.ok_or("cannot resolve the address of the leader's collective")?;
     meeting::over_tcp(ranks, address, None, session).await
 }

@@ -45,7 +45,7 @@ impl Gateways {
         let AcceptedStream { hello, version, mut requests, outbox } = call;
         self.next += 1;
         let id = GatewayId(self.next);
-        tracing::info!(gateway = hello.gateway, version, "a gateway is attached");
+        tracing::info!(gateway = hello.gateway, version, "gateway attached");
         let manner = if hello.demands { Manner::Asks } else { Manner::Takes };
         self.attached.insert(id, Attached { name: hello.gateway, outbox });
         let started = self.started;
@@ -72,7 +72,7 @@ impl Gateways {
     /// Removes a gateway that has disconnected.
     pub(super) fn detached(&mut self, id: GatewayId) {
         if let Some(attached) = self.attached.remove(&id) {
-            tracing::info!(gateway = attached.name, "a gateway is gone");
+            tracing::info!(gateway = attached.name, "gateway detached");
         }
         while self.readers.try_join_next().is_some() {}
     }

@@ -102,7 +102,9 @@ impl<'a, 'b> Epoch<'a, 'b> {
         let patience = self.context.options.patience;
         let stop = self.context.stop.clone();
         let formed = async {
-            timeout(patience.forming, self.gather()).await.map_err(|_| "not all workers came".to_owned())??;
+            timeout(patience.forming, self.gather())
+                .await
+                .map_err(|_| "not all workers joined in time".to_owned())??;
             self.meet().await?;
             self.probe().await
         };
@@ -149,7 +151,9 @@ impl<'a, 'b> Epoch<'a, 'b> {
             }
             Ok(())
         };
-        timeout(patience.forming, seated).await.map_err(|_| "not all workers met the others".to_owned())?
+        timeout(patience.forming, seated)
+            .await
+            .map_err(|_| "not all workers connected to each other in time".to_owned())?
     }
 
     /// Lets all ranks compute one step, before gateways rely on them. Returns its number of tokens and its duration.
@@ -185,7 +189,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
         };
         timeout(most, answers).await.map_err(|_| "the first step is overdue".to_owned())??;
         let mut checksums = ranks.values().map(|partials| partials.get(0).map(|partial| partial.checksum));
-        let first = checksums.next().flatten().ok_or("a rank computed nothing")?;
+        let first = checksums.next().flatten().ok_or("a rank returned no result")?;
         if let Some(rank) = checksums.position(|checksum| checksum != Some(first)) {
             return Err(format!("ranks 0 and {} computed different rows in the first step", rank + 1));
         }
@@ -323,7 +327,7 @@ impl<'a, 'b> Serving<'a, 'b> {
                 }
             }
             News::Leaving(ranks) => {
-                tracing::info!(?ranks, "a worker wants to leave");
+                tracing::info!(?ranks, "a worker is leaving");
                 self.drain(actions);
             }
             News::None => {}

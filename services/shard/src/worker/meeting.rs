@@ -45,7 +45,7 @@ pub(super) async fn over_tcp(
     let ends = meeting.await.map_err(|error| error.to_string())?;
     let end = |end: std::thread::Result<Result<Tcp, collective::Error>>| match end {
         Ok(Ok(tcp)) => Ok(Arc::new(tcp) as Arc<dyn Collective>),
-        Ok(Err(error)) => Err(format!("the ranks did not meet: {error}")),
+        Ok(Err(error)) => Err(format!("the ranks could not connect to each other: {error}")),
         Err(_) => Err("a rank's thread has stopped".to_owned()),
     };
     ends.into_iter().map(end).collect()

@@ -94,7 +94,7 @@ impl Membership {
         };
         match tokio::time::timeout(patience, release).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "claims not released, they expire with their lease"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot release the claims, they expire with their lease"),
             Err(_) => tracing::warn!("cannot reach the registry, the claims expire with their lease"),
         }
     }

@@ -297,7 +297,7 @@ impl Worker {
         let address = options.advertise.clone().unwrap_or_else(|| port.address().to_owned());
         record.send_modify(|record| record.address.clone_from(&address));
         if options.protocol.contains(1) {
-            tracing::info!("workers and gateways of protocol 1 are accepted; with refuse_protocol_1 they are not");
+            tracing::info!("accepting workers and gateways with protocol 1; set refuse_protocol_1 to reject them");
         }
         let roster = roster::watch(&registry, &folder);
         let incarnation = Incarnation::random();
@@ -361,7 +361,7 @@ impl Context {
             match over {
                 EpochOutcome::Left => {}
                 EpochOutcome::GaveUp(reason) => {
-                    tracing::warn!(replica = self.options.replica, reason, "accepted work is given up");
+                    tracing::warn!(replica = self.options.replica, reason, "abandoning accepted work");
                     return Ok(Ended::GaveUp);
                 }
                 EpochOutcome::Broken(reason) => {

@@ -68,11 +68,11 @@ impl Roster {
         match registry::read(member.key.as_str()) {
             Some(ReplicaKey::Rank { rank, .. }) => match RankRecord::decode(&*member.value) {
                 Ok(record) => drop(self.ranks.insert(rank, (member.holder, record))),
-                Err(error) => tracing::warn!(key = %member.key, %error, "invalid record of a rank"),
+                Err(error) => tracing::warn!(key = %member.key, %error, "invalid rank record"),
             },
             Some(ReplicaKey::Epoch { .. }) => match EpochRecord::decode(&*member.value) {
                 Ok(record) => self.epoch = Some((member.revision, record.address)),
-                Err(error) => tracing::warn!(key = %member.key, %error, "invalid record of an epoch"),
+                Err(error) => tracing::warn!(key = %member.key, %error, "invalid epoch record"),
             },
             Some(ReplicaKey::Model) | None => {}
         }

@@ -248,7 +248,7 @@ impl Lobby {
         }
         if hello.leader.is_empty() {
             let old = Versions { highest: 1, ..hello.protocol.unwrap_or_default().into() };
-            let unproven = "a gateway says who leads the replica, from version 2 of the inner protocol on";
+            let unproven = "a gateway must name the replica's leader since version 2 of the inner protocol";
             return self.protocol.common(old).map_err(|_| Status::failed_precondition(unproven));
         }
         match incarnation(&hello.leader)? == self.incarnation {
@@ -264,7 +264,7 @@ impl Lobby {
         let ranks = hello.first_rank..hello.first_rank.saturating_add(hello.ranks);
         // a worker without ranks would prove nothing
         if ranks.is_empty() || ranks.end > self.ranks {
-            return Err(Status::invalid_argument("these are no ranks of the replica"));
+            return Err(Status::invalid_argument("these ranks are not part of the replica"));
         }
         let roster = self.roster.borrow();
         match ranks.into_iter().find(|&rank| !roster.is_held_by(rank, holder)) {
@@ -284,11 +284,12 @@ impl Lobby {
         let last = hello.first_rank.saturating_add(hello.ranks).saturating_sub(1);
         let ranks = format!("ranks {} to {last}", hello.first_rank);
         let (theirs, ours) = ((hello.generation, &hello.fingerprint), (self.generation, &self.fingerprint));
-        tracing::warn!(ranks, ?theirs, ?ours, "a worker of another model is turned away");
+        tracing::warn!(ranks, ?theirs, ?ours, "rejected a worker with a different model");
         Err(Status::failed_precondition(match version {
-            1 => format!("{ranks} have another generation or fingerprint: they would compute another model"),
+            1 => format!("{ranks} have a different generation or fingerprint: they would compute another model"),
             _ => format!(
-                "{ranks} have generation {} and fingerprint {}, the leader {} and {}: they would compute another model",
+                "{ranks} have generation {} and fingerprint {}, but the leader has {} and {}: they would compute \
+                 another model",
                 theirs.0, theirs.1, ours.0, ours.1
             ),
         }))
@@ -299,7 +300,7 @@ impl Lobby {
         let version = self.check_gateway(&hello)?;
         if hello.text_digest != self.text_digest {
             return Err(Status::failed_precondition(format!(
-                "gateway {} makes token ids with another config, tokenizer or template than this replica",
+                "gateway {} tokenizes with a different config, tokenizer or template than this replica",
                 hello.gateway
             )));
         }
@@ -342,17 +343,17 @@ impl LeaderService for Lobbies {
 
 /// Returns the same status whatever epoch is open, so that it reveals nothing.
 fn not_open() -> Status {
-    Status::unavailable("this epoch is not open here now")
+    Status::unavailable("this epoch is not open on this worker")
 }
 
 fn incarnation(bytes: &[u8]) -> Result<Incarnation, Status> {
     let number = bytes.try_into().map(u128::from_be_bytes);
-    number.map(Incarnation::new).map_err(|_| Status::invalid_argument("an incarnation has 16 bytes"))
+    number.map(Incarnation::new).map_err(|_| Status::invalid_argument("an incarnation must have 16 bytes"))
 }
 
 async fn introduction<In>(requests: &mut Streaming<In>) -> Result<In, Status> {
     let first = tokio::time::timeout(INTRODUCTION, requests.message()).await;
-    let first = first.map_err(|_| Status::deadline_exceeded("no hello came"))??;
+    let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for a hello"))??;
     first.ok_or_else(|| Status::invalid_argument("the stream ended before a hello"))
 }
 

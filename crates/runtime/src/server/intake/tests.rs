@@ -188,7 +188,7 @@ async fn unfinished_messages_give_their_places_back_to_others() {
     // one of the slow clients receives the reason
     let (answer, _sender) = unfinished.swap_remove(0);
     let answer = said(answer).await;
-    assert!(answer.starts_with("Unavailable: the message came slower"), "{answer}");
+    assert!(answer.starts_with("Unavailable: the message arrived at less than"), "{answer}");
 }
 
 #[tokio::test]
@@ -296,6 +296,6 @@ async fn packed_bodies_come_through_as_far_as_they_may_be_long() {
         ("gzip", cut),
     ] {
         let answer = send(coding, body).await;
-        assert!(answer.contains("content-encoding: the body cannot be unpacked"), "{coding}: {answer}");
+        assert!(answer.contains("content-encoding: the body cannot be decompressed"), "{coding}: {answer}");
     }
 }

@@ -43,7 +43,8 @@ fn lines_come_out_in_order_and_those_that_nobody_reads_are_dropped_and_counted()
     queue.write_all(b"last\n").unwrap();
     drop(Flush(queue.lines.clone()));
     let text = String::from_utf8(out.0.1.lock().unwrap().clone()).unwrap();
-    let told = text.lines().filter_map(|line| line.strip_suffix(" lines of the log were dropped: nobody read it"));
+    let told =
+        text.lines().filter_map(|line| line.strip_suffix(" log lines were dropped: the log was not read fast enough"));
     assert_eq!(told.map(|lines| lines.parse::<u64>().unwrap()).sum::<u64>(), dropped);
     let numbers = text.lines().filter_map(|line| line.parse::<usize>().ok()).collect::<Vec<_>>();
     assert!(numbers.is_sorted() && numbers[..100] == (0..100).collect::<Vec<_>>()[..]);

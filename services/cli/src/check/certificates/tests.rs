@@ -18,7 +18,7 @@ fn what_ends_soon_is_to_be_replaced() {
     let judged = |now| judge("tls.certificate", &expiry, now);
     assert_eq!(judged(end - 15 * day).mark, Mark::Ok);
     let soon = judged(end - 13 * day);
-    assert!(soon.mark == Mark::Warning && soon.text.starts_with("tls.certificate: ends in 13 days: "), "{soon:?}");
+    assert!(soon.mark == Mark::Warning && soon.text.starts_with("tls.certificate: expires in 13 days: "), "{soon:?}");
     let over = judged(end + day);
     assert!(over.mark == Mark::Wrong && over.text.contains("2030-01-01") && !over.hint.is_empty(), "{over:?}");
 }

@@ -25,5 +25,5 @@ fn other_workers_of_the_replica_are_found() {
 
 #[tokio::test]
 async fn a_port_that_nobody_listens_at_is_reached() {
-    assert_eq!(reach("127.0.0.1").await, Finding::ok("127.0.0.1: ranks reach it at any port"));
+    assert_eq!(reach("127.0.0.1").await, Finding::ok("127.0.0.1: ranks can reach it on any port"));
 }

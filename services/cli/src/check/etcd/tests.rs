@@ -22,7 +22,7 @@ fn nodes_answer_without_alarms_and_are_of_one_cluster() {
     let marks: Vec<_> = found.iter().map(|finding| finding.mark).collect();
     assert_eq!(marks, [Mark::Ok, Mark::Ok, Mark::Wrong, Mark::Wrong, Mark::Wrong, Mark::Wrong]);
     assert!(found[5].hint.contains("`ca`") && !found[4].hint.contains("`ca`"), "{found:?}");
-    let words = ["", "n1:2379: etcd 3.5.1", "NOSPACE", "another cluster", "n4:2379: refused", "certificate"];
+    let words = ["", "n1:2379: etcd 3.5.1", "NOSPACE", "a different cluster", "n4:2379: refused", "certificate"];
     assert!(found.iter().zip(words).all(|(finding, words)| finding.text.contains(words)), "{found:?}");
 }
 
@@ -34,7 +34,7 @@ fn a_database_that_is_nearly_full_is_a_warning() {
     };
     let (small, large) = (with(40 << 20), with(1700 << 20));
     assert_eq!((small.mark, large.mark), (Mark::Ok, Mark::Warning));
-    assert!(small.text.ends_with("its database has 40 of 2048 MiB"), "{small:?}");
+    assert!(small.text.ends_with("its database uses 40 of 2048 MiB"), "{small:?}");
     assert!(large.hint.contains("--auto-compaction-retention"), "{large:?}");
 }
 

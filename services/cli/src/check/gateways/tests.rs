@@ -16,7 +16,7 @@ fn status(ready: u32, fingerprint: &str, state: ReplicaState) -> GetStatusRespon
 #[test]
 fn a_model_needs_a_replica_that_is_ready() {
     let judged = |ready, state| models("gw", &status(ready, "f", state)).remove(0);
-    assert_eq!(judged(1, ReplicaState::Ready), Finding::ok("gw: m: replicas that are ready: 1"));
+    assert_eq!(judged(1, ReplicaState::Ready), Finding::ok("gw: m: ready replicas: 1"));
     let some = judged(1, ReplicaState::Lost);
     assert!(some.mark == Mark::Warning && some.text.ends_with("; a is lost, refused"), "{some:?}");
     assert_eq!(judged(0, ReplicaState::Lost).mark, Mark::Wrong);

@@ -7,9 +7,12 @@ use crate::check::finding::Mark;
 fn a_leader_takes_the_longest_conversation_of_a_gateway() {
     let welcome = ReplicaWelcome { protocol: 2, step_tokens: 8192, ..ReplicaWelcome::default() };
     let good = judge("a", Ok(welcome.clone()), 8192);
-    assert_eq!(good, Finding::ok("a: takes this gateway, in version 2 of the protocol"));
+    assert_eq!(good, Finding::ok("a: accepts this gateway, with protocol version 2"));
     let small = judge("a", Ok(welcome), 8193);
-    assert!(small.mark == Mark::Wrong && small.text.contains("8192 tokens, conversations up to 8193"), "{small:?}");
+    assert!(
+        small.mark == Mark::Wrong && small.text.contains("8192 tokens, but conversations may have 8193"),
+        "{small:?}"
+    );
     let refused = judge("a", Err("no common version".to_owned()), 1);
     assert!(refused.mark == Mark::Wrong && refused.text.ends_with(": no common version"), "{refused:?}");
 }

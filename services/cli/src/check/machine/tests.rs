@@ -8,7 +8,7 @@ fn limits_and_drivers_are_judged() {
     assert_eq!(files(None, 4096).mark, Mark::Ok);
     assert_eq!(files(Some(65_536), 4096).mark, Mark::Ok);
     assert_eq!(files(Some(4096), 4096).mark, Mark::Warning);
-    assert_eq!(driver(Some("580.65.06\n")), Finding::ok("NVIDIA's driver 580.65.06"));
+    assert_eq!(driver(Some("580.65.06\n")), Finding::ok("NVIDIA driver 580.65.06"));
     assert_eq!(driver(Some("535.183.01")).mark, Mark::Wrong);
     assert_eq!(driver(None).mark, Mark::Wrong);
 }
@@ -19,7 +19,7 @@ async fn an_address_is_free_or_taken_or_of_another_machine() {
     let at = taken.local_addr().unwrap().to_string();
     std::thread::spawn(move || taken.accept().map(drop)); // accepts one connection and closes it
     let found = address(&at, None).await;
-    assert!(found.mark == Mark::Wrong && found.text.contains("is taken"), "{found:?}");
+    assert!(found.mark == Mark::Wrong && found.text.contains("is in use"), "{found:?}");
     assert!(address("127.0.0.1:0", None).await.text.contains("any free port"));
     // reserved for documentation (RFC 5737), no host has it
     assert_eq!(address("192.0.2.1:7600", None).await.mark, Mark::Wrong);

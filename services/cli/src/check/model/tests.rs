@@ -7,8 +7,8 @@ use crate::check::finding::Mark;
 fn a_load_that_takes_long_is_a_warning() {
     let reading = ReadSpeed { bytes: 54_000_000_000, rate: 60e6 };
     let (whole, half) = (reading.judge(1.0), reading.judge(0.5));
-    assert!(whole.mark == Mark::Warning && whole.text.ends_with("a load takes 900 s or more"), "{whole:?}");
-    assert_eq!(half, Finding::ok("27.00 GB are read at 0.06 GB/s: a load takes 450 s or more"));
+    assert!(whole.mark == Mark::Warning && whole.text.ends_with("loading takes at least 900 s"), "{whole:?}");
+    assert_eq!(half, Finding::ok("reading 27.00 GB at 0.06 GB/s: loading takes at least 450 s"));
 }
 
 #[test]

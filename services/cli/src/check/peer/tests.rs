@@ -11,6 +11,6 @@ fn clocks_that_are_far_apart_are_said_to_be() {
         assert_eq!(clock("a:1", shows, now), None);
     }
     let said = |shows| clock("a:1", shows, now).unwrap().text;
-    assert_eq!(said(now + Duration::from_secs(90)), "a:1: its clock is 90 s ahead of the one here");
-    assert_eq!(said(now - Duration::from_secs(7)), "a:1: its clock is 7 s behind the one here");
+    assert_eq!(said(now + Duration::from_secs(90)), "a:1: its clock is 90 s ahead of the local clock");
+    assert_eq!(said(now - Duration::from_secs(7)), "a:1: its clock is 7 s behind the local clock");
 }

@@ -44,12 +44,12 @@ fn a_replica_is_whole_or_lacks_something() {
     finds(
         replicas(&[rank("a", 0), other]),
         Mark::Wrong,
-        "ranks 0 and 1 do not compute the same: fingerprint 0123456789abcdef and fingerprint f",
+        "ranks 0 and 1 are configured differently: fingerprint 0123456789abcdef and fingerprint f",
     );
     let loads = changed(1, |record| record.state = RankState::Loading.into());
     finds(replicas(&[rank("a", 0), loads]), Mark::Warning, "rank 0 serving, rank 1 loading");
     let behind = changed(1, |record| record.epoch = 6);
-    finds(replicas(&[rank("a", 0), behind]), Mark::Warning, "does not serve yet");
+    finds(replicas(&[rank("a", 0), behind]), Mark::Warning, "is not serving yet");
 }
 
 #[test]
@@ -65,9 +65,9 @@ fn each_worker_has_an_address_that_others_can_dial() {
     let at = |number, address: &str| changed(number, |record| record.address = address.to_owned());
     assert_eq!(addresses(&[rank("a", 0), rank("a", 1)]), []);
     assert_eq!(addresses(&[at(0, "127.0.0.1:1"), at(1, "127.0.0.1:2")]), []);
-    finds(addresses(&[at(0, "127.0.0.1:1"), rank("a", 1)]), Mark::Wrong, "where only its own machine reaches it");
-    finds(addresses(&[at(0, "0.0.0.0:7610")]), Mark::Wrong, "no address to dial");
-    finds(addresses(&[at(0, "10.0.0.9:1"), at(1, "10.0.0.9:1")]), Mark::Wrong, "two workers say");
+    finds(addresses(&[at(0, "127.0.0.1:1"), rank("a", 1)]), Mark::Wrong, "which only its own machine can reach");
+    finds(addresses(&[at(0, "0.0.0.0:7610")]), Mark::Wrong, "which others cannot connect to");
+    finds(addresses(&[at(0, "10.0.0.9:1"), at(1, "10.0.0.9:1")]), Mark::Wrong, "two workers advertise");
     // one worker with both ranks
     let both = Rank { number: 1, ..at(0, "10.0.0.9:1") };
     assert_eq!(addresses(&[at(0, "10.0.0.9:1"), both]), []);
@@ -76,7 +76,7 @@ fn each_worker_has_an_address_that_others_can_dial() {
 #[test]
 fn the_model_of_a_gateway_and_the_ranks_of_a_worker_are_looked_for() {
     assert_eq!(served("m", &[rank("a", 0)]), None);
-    finds(served("n", &[rank("a", 0)]), Mark::Wrong, "n: no replica is registered in etcd, there are those of m");
+    finds(served("n", &[rank("a", 0)]), Mark::Wrong, "n: no replica is registered in etcd, only replicas of m");
     let settings = |address: &str, ranks| ShardSettings {
         replica: "a".to_owned(),
         ranks: Some(RankRange(ranks)),
@@ -89,7 +89,7 @@ fn the_model_of_a_gateway_and_the_ranks_of_a_worker_are_looked_for() {
         taken(&settings, own_rank(&settings, &ranks).unwrap())
     };
     assert_eq!((own("10.0.0.1:7610"), own("127.0.0.1:0")), (None, None));
-    finds(own("10.0.0.5:7610"), Mark::Wrong, "rank 1 is that of the worker at 10.0.0.1:7610");
+    finds(own("10.0.0.5:7610"), Mark::Wrong, "rank 1 belongs to the worker at 10.0.0.1:7610");
 }
 
 #[test]
@@ -99,5 +99,9 @@ fn a_worker_that_is_to_run_may_have_another_version() {
     assert_eq!(own_rank(&settings, &ranks), None);
     let found = |fingerprint: &str| unregistered_worker(&settings, &ranks, Some(fingerprint.to_owned()));
     finds(found(&ranks[0].record.fingerprint), Mark::Warning, "c: the ranks of these settings are not registered");
-    finds(found("fedcba9876543210").pop(), Mark::Warning, "is fedcba987654, that of others 0123456789ab");
+    finds(
+        found("fedcba9876543210").pop(),
+        Mark::Warning,
+        "fingerprint fedcba987654, but other replicas have 0123456789ab",
+    );
 }

@@ -95,7 +95,7 @@ fn what_cannot_be_changed_stays_as_it_is() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("keys.toml");
     let inline = WRITTEN.replace("[keys.b]", "[keys.\"b\"]");
-    for (text, why) in [(&*inline, "only people can change"), ("[keys.a]\ntenants = 1", "unknown field")] {
+    for (text, why) in [(&*inline, "edit the file by hand"), ("[keys.a]\ntenants = 1", "unknown field")] {
         std::fs::write(&path, text).unwrap();
         let error = change(&path, &id("b"), |_| Ok(None)).unwrap_err();
         assert!(format!("{error:#}").contains(why), "{error:#}");

@@ -50,7 +50,7 @@ impl BenchClient {
         match self.terms.timeout {
             Some(patience) => timeout(patience, answer)
                 .await
-                .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer came in time"))),
+                .unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out"))),
             None => answer.await,
         }
     }

@@ -55,7 +55,7 @@ pub(crate) fn run(args: &Bench) -> Result<ExitCode> {
     screen::print(&report.text())?;
     if let Some(mut file) = file {
         let text = serde_json::to_string_pretty(&report)? + "\n";
-        file.write_all(text.as_bytes()).context("cannot write the figures")?;
+        file.write_all(text.as_bytes()).context("cannot write the results")?;
     }
     Ok(ExitCode::from(if report.is_sound() { 0 } else { crate::SOME_FAILED }))
 }
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &Bench) -> Result<ExitCode> {
 async fn callers(mut endpoints: Endpoints, args: &Bench) -> Result<(String, Vec<Arc<BenchClient>>)> {
     let options = v1::Options { model: args.model.clone().unwrap_or_default(), ..v1::Options::default() };
     let mut terms = Terms { options, tenant: args.tenant.clone(), timeout: Some(args.timeout) };
-    let hint = |name: &str| format!("`assay status --endpoint {name}` may say more");
+    let hint = |name: &str| format!("run `assay status --endpoint {name}` for details");
     let (mut model, mut callers) = (String::new(), Vec::new());
     for _ in 0..endpoints.count() {
         let failed = |(name, status): (String, Status)| anyhow!("{name}: {}: {}", status_text(&status), hint(&name));

@@ -108,7 +108,7 @@ impl BenchReport {
             text.push('\n');
         }
         if let Some(failure) = &self.first_failure {
-            let _ = writeln!(text, "the first without a score: {failure}\n");
+            let _ = writeln!(text, "first failure: {failure}\n");
         }
         text + &self.histogram()
     }

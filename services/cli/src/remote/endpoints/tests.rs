@@ -33,7 +33,7 @@ fn plain_and_secure_do_not_go_together() {
     assert_eq!(named("a:1,https://b", None).unwrap(), ["http://a:1", "https://b:443"]);
     assert_eq!(named("a:1", Some("gateway")).unwrap(), ["https://a:1"]);
     let error = named("https://b,http://a:1", Some("gateway")).unwrap_err();
-    assert!(error.to_string().contains("http://a:1 is without TLS"), "{error}");
+    assert!(error.to_string().contains("http://a:1 does not use TLS"), "{error}");
 }
 
 #[test]

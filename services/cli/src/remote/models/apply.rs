@@ -40,7 +40,7 @@ async fn apply(served: &Served, wish: &Wish, replaces: bool) -> Result<String> {
     let now = served.versions().await?;
     let found = now.versions.iter().rev().find(|version| wish.is(version));
     if let Some(version) = found.filter(|version| is_current(&now, version)) {
-        return Ok(format!("generation {} is served already", version.generation));
+        return Ok(format!("generation {} is already served", version.generation));
     }
     let weights = WeightsArgs { source: wish.source.clone(), adapter: wish.adapter.clone(), generation: 0 };
     let generation = match found {

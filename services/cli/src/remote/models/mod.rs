@@ -74,7 +74,9 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
             let served = Served::connect(at).await?;
             served.change(VersionAction::Sleep, 0).await?;
             served
-                .until(("replicas free their memory", 0), |now| (0, usize::from(now.versions.iter().any(is_held))))
+                .until(("replicas are freeing their memory", 0), |now| {
+                    (0, usize::from(now.versions.iter().any(is_held)))
+                })
                 .await?;
             "the replicas hold no weights: `assay models wake` loads them again\n".to_owned()
         }
@@ -128,13 +130,13 @@ impl Served {
     async fn unload(&self, generation: u64) -> Result<()> {
         self.change(VersionAction::Unload, generation).await?;
         let left = |now: &ModelVersions| find(now, generation).map_or(0, |version| version.replicas as usize);
-        self.until(("replicas free its memory", 0), |now| (0, left(now))).await
+        self.until(("replicas are freeing its memory", 0), |now| (0, left(now))).await
     }
 
     /// Waits until as many replicas have a version as have the one that is served.
     async fn until_ready(&self, generation: u64) -> Result<()> {
         let ready = |version: &ModelVersion| version.replicas_ready as usize;
-        self.until(("replicas load the weights", generation), |now| {
+        self.until(("replicas are loading the weights", generation), |now| {
             let all = now.versions.iter().map(|version| version.replicas as usize).max().unwrap_or_default();
             (find(now, generation).map_or(0, ready), all.max(1))
         })
@@ -162,10 +164,7 @@ impl Served {
                 find(&now, generation).into_iter().flat_map(|version| version.problems.clone()).collect();
             if !problems.is_empty() {
                 bar.finish_and_clear();
-                bail!(
-                    "{}\nreplicas try it again every 30 seconds; `assay models unload` gives it up",
-                    problems.join("\n")
-                );
+                bail!("{}\nreplicas retry every 30 seconds; run `assay models unload` to cancel", problems.join("\n"));
             }
             sleep(POLL).await;
         }

@@ -9,8 +9,8 @@ use super::args::WeightsArgs;
 use super::{POLL, Served, find, progress_bar};
 
 /// Advice for a model with one replica whose memory holds only one version.
-const ADVICE: &str = "the model has one replica, which cannot serve while it changes. Let calls wait meanwhile: \
-                      `assay models sleep`, then `load --replace` and `wake`; or restart the replica with other settings";
+const ADVICE: &str = "the model has one replica, which cannot serve while its weights change: run `assay models \
+    sleep`, then `load --replace` and `wake` (calls wait meanwhile), or restart the replica with new settings";
 
 /// Replaces the served version, and waits until all replicas have the new one. Returns the result for people.
 pub(super) async fn run(served: &Served, weights: &WeightsArgs) -> Result<String> {
@@ -45,7 +45,7 @@ async fn load_beside(served: &Served, weights: &WeightsArgs) -> Result<u64> {
 
 /// Shows the progress until half of the replicas have the new version. Fails if the replicas went back to the old one.
 async fn until_promoted(served: &Served, generation: u64) -> Result<()> {
-    let bar = progress_bar("replicas change to the new weights")?;
+    let bar = progress_bar("replicas are switching to the new weights")?;
     loop {
         let now = served.versions().await?;
         if now.promoted == generation {
@@ -65,8 +65,8 @@ async fn until_promoted(served: &Served, generation: u64) -> Result<()> {
 
 fn message(progress: &ReplacementProgress) -> String {
     match progress.changing.as_slice() {
-        [] => "replicas change to the new weights".to_owned(),
-        changing => format!("{} changes to the new weights", changing.join(", ")),
+        [] => "replicas are switching to the new weights".to_owned(),
+        changing => format!("switching {} to the new weights", changing.join(", ")),
     }
 }
 
@@ -74,10 +74,10 @@ fn message(progress: &ReplacementProgress) -> String {
 fn why_not(now: &ModelVersions, generation: u64) -> String {
     let ending = format!("unload {generation}");
     let change = now.changes.iter().rev().find(|change| change.change.starts_with(&ending));
-    let why = change.map_or("the replacement was ended", |change| &change.change);
+    let why = change.map_or("the replacement was cancelled", |change| &change.change);
     let served = find(now, now.promoted).map_or(0, |version| version.replicas_ready);
     format!(
-        "{why}\ngeneration {} is served as before, by {served} replicas now; the others load it again",
+        "{why}\ngeneration {} is served as before, by {served} replicas now; the others are reloading it",
         now.promoted
     )
 }

@@ -77,11 +77,7 @@ pub(super) async fn run(at: &ServedModel, generation: u64, args: &VerifyArgs, js
     }
     let is_close = comparison.greatest <= args.tolerance;
     if !is_close {
-        tracing::error!(
-            "a score differs by {}, which is more than --tolerance {}",
-            comparison.greatest,
-            args.tolerance
-        );
+        tracing::error!("a score differs by {}, which exceeds --tolerance {}", comparison.greatest, args.tolerance);
     }
     Ok(if is_close && failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(crate::SOME_FAILED) })
 }

@@ -76,7 +76,7 @@ impl Manifest {
         if self.sources.iter().all(StageCounts::is_as_published) {
             for StageCounts { name, after, published, .. } in self.steps.iter().filter(|step| !step.is_as_published()) {
                 let published = published.unwrap_or_default();
-                tracing::warn!("{name} leaves {after} pairs, and {published} were published for the same sources");
+                tracing::warn!("{name} leaves {after} pairs, but {published} were published for the same sources");
             }
         }
         self.bad_rows.count() == 0 && self.unscored == 0

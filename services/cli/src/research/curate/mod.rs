@@ -139,7 +139,7 @@ impl CurationRun<'_> {
                 place += 1;
                 if is_wanted { take(&pair) } else { Ok(()) }
             })?;
-            ensure!(place == end, "the files of {} have changed while they were read", source.name);
+            ensure!(place == end, "the files of {} changed while they were being read", source.name);
         }
         Ok(())
     }
@@ -178,7 +178,7 @@ impl CurationRun<'_> {
             let (count, name) = (missing.len(), file.display());
             ensure!(
                 self.args.has_scorer(),
-                "{count} pairs have no scores in {name}: --endpoint or --model computes them"
+                "{count} pairs have no scores in {name}: pass --endpoint or --model to compute them"
             );
             let mut writer = Writer::create(&files.missing)?;
             self.texts(&missing, |pair| Ok(writer.line(&pair.group())?))?;

@@ -62,12 +62,12 @@ impl Files {
                 if known == wanted {
                     return Ok(());
                 }
-                format!("are of another model: their fingerprint is {known}, and {wanted} is asked for")
+                format!("are from another model: their fingerprint is {known}, expected {wanted}")
             }
-            None => format!("may be of another model: {} does not name theirs", self.stats.display()),
+            None => format!("may be from another model: {} does not record their fingerprint", self.stats.display()),
         };
         bail!(
-            "the scores in {} {whose}. Remove that file to have them computed anew, or call without a model to use them",
+            "the scores in {} {whose}; remove that file to recompute them, or run without a model to use them",
             self.scores.display()
         )
     }
@@ -92,9 +92,12 @@ impl Files {
         for file in [&self.scores, &self.new].into_iter().filter(|file| file.exists()) {
             each(file, |row, _, _| Ok(writer.line(row.text())?))?;
         }
-        fs::rename(&self.new_stats, &self.stats).context("cannot keep which model the scores are of")?;
+        fs::rename(&self.new_stats, &self.stats).context("cannot record which model computed the scores")?;
         writer.finish()?;
-        [&self.missing, &self.new].into_iter().try_for_each(fs::remove_file).context("cannot remove what is done")
+        [&self.missing, &self.new]
+            .into_iter()
+            .try_for_each(fs::remove_file)
+            .context("cannot remove the temporary files")
     }
 }
 
@@ -126,7 +129,7 @@ fn each(file: &Path, mut visit: impl FnMut(&Row, u128, Both) -> Result<()>) -> R
 
 /// Parses the id and the scores of a row. Returns None for a temporary failure, which is tried again.
 fn read(row: &Row) -> Result<Option<(u128, Both)>, BadRow> {
-    let id = u128::from_str_radix(&row.need::<String>("id")?, 16).map_err(|_| row.bad("id is not that of a pair"))?;
+    let id = u128::from_str_radix(&row.need::<String>("id")?, 16).map_err(|_| row.bad("id is not a valid pair id"))?;
     let status: Vec<String> = row.get("status")?.unwrap_or_default();
     let passing = [Status::Unavailable, Status::DeadlineExceeded].map(Status::word);
     if status.iter().any(|status| passing.contains(status)) {

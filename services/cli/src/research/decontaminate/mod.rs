@@ -43,7 +43,9 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let evaluation = EvaluationPrompts::read(&against, args.against_column.as_deref(), args.rule(), &mut bad)?;
     let (short, ngram) = (evaluation.prompts.too_short(), args.ngram);
     if short > 0 {
-        tracing::warn!("{short} evaluation prompts have fewer than {ngram} words: rows with them stay (--ngram)");
+        tracing::warn!(
+            "{short} evaluation prompts have fewer than {ngram} words: rows that contain them are kept (--ngram)"
+        );
     }
     let mut report = DecontaminationReport::new(args, evaluation.places.len(), bad);
     let mut output = DecontaminationFiles::create(&args.output)?;

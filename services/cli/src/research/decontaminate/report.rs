@@ -97,7 +97,7 @@ impl DecontaminationReport {
         }
         let mut found: Vec<_> = self.found.iter().map(|(prompt, (rows, ngram))| (rows, prompt, ngram)).collect();
         found.sort_by(|one, other| other.0.cmp(one.0).then(one.1.cmp(other.1)));
-        let mut most = table(&["REMOVED", "LIKE", "WORDS THAT ARE THE SAME"], &[0]);
+        let mut most = table(&["REMOVED", "LIKE", "SHARED WORDS"], &[0]);
         for (rows, prompt, ngram) in found.iter().take(SHOWN) {
             most.add_row([rows.to_string(), places[**prompt].to_string(), ngram.chars().take(WIDTH).collect()]);
         }
@@ -105,7 +105,7 @@ impl DecontaminationReport {
         let more = match found.iter().skip(SHOWN).map(|(rows, ..)| **rows).sum::<u64>() {
             0 => String::new(),
             rows => {
-                format!("and {rows} more rows, like {} other prompts: matches.jsonl has all\n", found.len() - SHOWN)
+                format!("and {rows} more rows that match {} other prompts: see matches.jsonl\n", found.len() - SHOWN)
             }
         };
         if found.is_empty() { text } else { format!("{text}\n{}{more}", shown(&most)) }

@@ -38,12 +38,12 @@ impl Data {
         let columns = args.columns();
         ensure!(
             benchmark.name == "pairs" || columns == Columns::default(),
-            "the columns of {} have names of their own: flags for columns are for `assay eval pairs`",
+            "{} has fixed column names: column flags apply only to `assay eval pairs`",
             benchmark.title
         );
         let files = sources::files(&args.files, &args.scorer.choice().hub)?;
         if let Some(pipe) = files.iter().find(|file| !file.is_file()) {
-            bail!("{} is no file: a benchmark is read several times", pipe.display());
+            bail!("{} is not a regular file: a benchmark must be read several times", pipe.display());
         }
         Ok(Self { benchmark, columns, files })
     }
@@ -66,7 +66,7 @@ impl Data {
                 Ok(ComparisonItem { place, comparison, .. }) => {
                     survey.items += 1;
                     if let Some(doubt) = comparison.doubt() {
-                        survey.bad.add(BadRow { place, problem: format!("{doubt} (it is scored all the same)") });
+                        survey.bad.add(BadRow { place, problem: format!("{doubt} (it is scored anyway)") });
                     }
                 }
                 Err(bad) => survey.bad.add(bad),

@@ -47,7 +47,7 @@ pub(crate) fn run(args: &Eval) -> Result<ExitCode> {
 async fn evaluate(args: &Eval) -> Result<ExitCode> {
     let data = Data::new(args, args.benchmark().context("name a benchmark")?)?;
     let survey = data.survey();
-    warn(&survey.bad, "could not be used, or not without doubt");
+    warn(&survey.bad, "could not be used, or are suspect");
     ensure!(survey.items > 0, "there is nothing to score");
     let mut store = Store::open(args.output.as_deref())?;
     let unscored = scoring::score(args, &data, &survey, &mut store).await?;
@@ -97,7 +97,8 @@ fn close(evaluation: &Evaluation, folder: Option<&Path>, data: Option<&Data>) ->
     if !missing.is_empty() {
         let (title, missing) = (evaluation.benchmark.title, missing.join(", "));
         tracing::warn!(
-            "the score is not that of {title}: no row is of {missing}. `assay eval pairs` takes rows of any kind"
+            "the score is not comparable with {title}: there are no rows for {missing}; use `assay eval pairs` for \
+             arbitrary rows"
         );
     }
     let is_sound = evaluation.bad.count() + evaluation.unscored.count() == 0;

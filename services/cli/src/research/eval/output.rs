@@ -147,17 +147,20 @@ impl Evaluation<'_> {
         let mut facts = vec![("Comparisons", format!("{}{whole}", self.scored.len()))];
         if let Some(header) = self.header {
             let truncated: usize = self.scored.iter().map(|one| one.truncated).sum();
-            let dtype = header.dtype.as_deref().unwrap_or("that of the gateway's replicas");
+            let dtype = header.dtype.as_deref().unwrap_or("set by the gateway's replicas");
             facts.extend([
                 ("Fingerprint", header.fingerprint.clone()),
                 ("dtype", dtype.to_owned()),
                 ("BOS token", header.bos.clone()),
-                ("Maximum length", format!("{} tokens; {truncated} were cut ({})", header.max_length, header.truncate)),
+                (
+                    "Maximum length",
+                    format!("{} tokens; {truncated} were truncated ({})", header.max_length, header.truncate),
+                ),
             ]);
             facts.extend(header.data.iter().map(|it| ("Data", format!("{} (SHA-256 {})", it.file, it.sha256))));
         }
         facts.push(("Rows that the benchmark leaves out", self.left_out.to_string()));
-        facts.push(("Rows with something wrong", self.bad.count().to_string()));
+        facts.push(("Rows with problems", self.bad.count().to_string()));
         facts.push(("Rows without a score", self.unscored.count().to_string()));
         facts
     }

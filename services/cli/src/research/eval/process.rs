@@ -15,7 +15,8 @@ use crate::{score, sources};
 
 /// Runs the evaluation. An interrupted run continues with the next call.
 pub(super) fn run(args: &Eval) -> Result<ExitCode> {
-    let folder = args.output.as_deref().context("--output names the folder for the scores and the result")?;
+    let folder =
+        args.output.as_deref().context("--output is required: it names the folder for the scores and the result")?;
     let files = sources::files(&args.files, &args.scorer.choice().hub)?;
     output::make(folder)?;
     let (rows, steps) = (folder.join("solutions.jsonl"), folder.join("steps.jsonl"));
@@ -66,7 +67,7 @@ fn results(files: &[PathBuf], steps: &Path) -> Result<(ProcessResults, BadRows)>
     let (mut results, mut unscored) = (ProcessResults::default(), BadRows::default());
     let mut scored = Rows::open(steps)?;
     for (solution, place) in solutions(files).flatten() {
-        let answer = scored.next().context("the file of scores is too short: remove it to begin anew")???;
+        let answer = scored.next().context("the score file is too short: remove it to start over")???;
         let steps: Vec<Option<Vec<f64>>> = answer.get("steps")?.unwrap_or_default();
         let errors: Vec<Option<String>> = answer.get("errors")?.unwrap_or_default();
         if let Some(problem) = errors.into_iter().flatten().next() {

@@ -71,8 +71,8 @@ pub(super) async fn score(args: &Eval, data: &Data, survey: &Survey, store: &mut
     };
     run.progress.finish();
     outcome.with_context(|| match args.output {
-        Some(_) => "stopped; the same call goes on from here",
-        None => "stopped; with --output the same call would go on from here",
+        Some(_) => "stopped; run the same command to resume",
+        None => "stopped; use --output to make a run resumable",
     })?;
     let failed = run.failed;
     computing.leave().await;

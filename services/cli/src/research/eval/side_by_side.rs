@@ -14,7 +14,7 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     let mut all = args.compare.iter().map(|path| Results::read(path)).collect::<Result<Vec<_>>>()?;
     disambiguate_names(&mut all);
     let benchmark = args.benchmark().or_else(|| all.iter().find_map(Results::benchmark));
-    let benchmark = benchmark.context("no file says of which benchmark it is: name it before --compare")?;
+    let benchmark = benchmark.context("no file names its benchmark: name it before --compare")?;
     check(benchmark, &all)?;
     let scored = all.iter().filter(|results| !results.scored.is_empty());
     let mut tables: Vec<_> = scored.map(|results| (results, Table::new(benchmark, &results.scored))).collect();
@@ -60,7 +60,7 @@ fn check(benchmark: &Benchmark, all: &[Results]) -> Result<()> {
         ensure!(has_some, "{} has neither scores nor results", results.path.display());
         ensure!(
             benchmark.name != "pairs" || results.published.is_empty(),
-            "{} has results of a benchmark, and the others are of pairs of your own",
+            "{} has benchmark results, but the other files are for your own pairs",
             results.path.display()
         );
     }
@@ -70,7 +70,7 @@ fn check(benchmark: &Benchmark, all: &[Results]) -> Result<()> {
         let name = |header: &Header| header.model.clone();
         ensure!(
             other.is_none(),
-            "{} and {} have scores of different data",
+            "{} and {} have scores for different data",
             name(first),
             other.map(name).unwrap_or_default()
         );

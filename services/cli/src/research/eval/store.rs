@@ -109,7 +109,7 @@ impl Results {
     /// Refuses scores of another benchmark.
     pub(super) fn check(&self, benchmark: &Benchmark) -> Result<()> {
         match self.benchmark().filter(|own| own.name != benchmark.name) {
-            Some(own) => bail!("{} has scores of {}, not of {}", self.path.display(), own.title, benchmark.title),
+            Some(own) => bail!("{} has scores for {}, not for {}", self.path.display(), own.title, benchmark.title),
             None => Ok(()),
         }
     }
@@ -169,7 +169,7 @@ impl Store {
             header.dtype.clone_from(&before.dtype);
             header.model.clone_from(&before.model);
             if let Some((name, now, before)) = difference(&header, before)? {
-                bail!("{name} is {now}, and was {before} for the scores that are there: name another --output");
+                bail!("{name} is {now}, but was {before} for the existing scores: choose another --output");
             }
         }
         self.header = Some(header);
@@ -186,7 +186,7 @@ impl Store {
         let known = &self.header.insert(header).fingerprint;
         ensure!(
             known == fingerprint,
-            "the fingerprint of a score is {fingerprint}, and {known} for those that are there: they cannot be compared"
+            "a new score has fingerprint {fingerprint}, but the existing scores have {known}: they cannot be compared"
         );
         self.write(&scored)?;
         self.scored.insert(scored.number, scored);
@@ -212,7 +212,7 @@ fn opened(path: &Path) -> io::Result<File> {
     let mut start = Vec::new();
     (&file).take(START.len() as u64).read_to_end(&mut start)?;
     if !START.starts_with(&start) {
-        return Err(io::Error::other("it is no score file of `assay eval`; name another --output"));
+        return Err(io::Error::other("it is not a score file of `assay eval`: choose another --output"));
     }
     file.rewind()?;
     let length = whole_lines(&file).map(|line| Ok(line?.len() as u64)).sum::<io::Result<u64>>()?;

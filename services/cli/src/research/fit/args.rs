@@ -78,13 +78,13 @@ impl Fit {
         let loss = match self.loss {
             Loss::BradleyTerry { .. } => Loss::BradleyTerry { temperature },
             other => {
-                ensure!(temperature == 1.0, "--temperature is for bradley-terry, and not for {other}");
+                ensure!(temperature == 1.0, "--temperature applies to bradley-terry, not to {other}");
                 other
             }
         };
         let objective = Objective { loss, l2, centring };
         objective.check()?;
-        ensure!(self.margin().is_finite(), "--margin has to be a number");
+        ensure!(self.margin().is_finite(), "--margin must be a finite number");
         Ok(objective)
     }
 

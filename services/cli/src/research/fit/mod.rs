@@ -50,10 +50,7 @@ struct Features {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let objective = args.objective()?;
-    ensure!(
-        args.scorer.model.is_some(),
-        "--model has to name the backbone, also where a gateway computes its features"
-    );
+    ensure!(args.scorer.model.is_some(), "--model must name the backbone, even if a gateway computes its features");
     let choice = ModelChoice { output: Output::Features, ..args.scorer.choice() };
     let backbone = Located::find(&choice)?;
     let files = sources::files(&args.pairs, &choice.hub)?;
@@ -135,7 +132,7 @@ impl Features {
     }
 
     fn take_note(&self, origin: &Origin, all: bool) -> Result<()> {
-        fs::write(&self.note, serde_json::to_vec(&(origin, all))?).context("cannot write what the features are of")
+        fs::write(&self.note, serde_json::to_vec(&(origin, all))?).context("cannot record the origin of the features")
     }
 
     /// Reads the pairs with features, and the errors of the other rows.
@@ -188,13 +185,13 @@ fn add(
     let margin = row.get("margin")?.unwrap_or(margin);
     let all: Vec<Vec<f32>> = features.need("features")?;
     let ([chosen, rejected], [first, second]) = (&all[..], &pair.responses[..]) else {
-        return Err(row.bad("it has other features than responses"));
+        return Err(row.bad("its number of feature vectors does not match its responses"));
     };
     let lengths = [first, second].map(|turns| turns.iter().map(Message::bytes).sum());
     let next = prompts.len() as u64;
     let prompt = *prompts.entry(prompt_hash(&pair)).or_insert(next);
     match pairs.push(PreferencePair { features: [chosen, rejected], lengths, margin, prompt }) {
         true => Ok(()),
-        false => Err(row.bad("its features are not as many as those of others")),
+        false => Err(row.bad("its features have a different width than those of other rows")),
     }
 }

@@ -44,8 +44,8 @@ impl FitReport<'_> {
         let unsure = uncertainty.map_or_else(String::new, |unsure| {
             let (deviation, open) = (unsure.deviation, 100.0 * unsure.open);
             format!(
-                "Between samples of such pairs, a reward difference varies by {deviation:.2} (standard deviation). Another \
-                 sample might reverse {open:.0} % of the pairs, whose difference is less than twice that.\n"
+                "Across samples of such pairs, a reward difference varies by {deviation:.2} (standard deviation). \
+                 Another sample might reverse {open:.0} % of the pairs, whose difference is less than twice that.\n"
             )
         });
         let simple = [(shorter_wins, "shorter"), (longer_wins, "longer")];

@@ -127,7 +127,7 @@ pub(crate) fn run(Recipe { command: Command::Export(args) }: &Recipe) -> Result<
     let objective = args.objective.checked()?;
     args.optimiser.check()?;
     let batch = args.optimiser.batch_size.get();
-    ensure!(batch.is_multiple_of(args.gpus.get()), "--gpus has to divide {batch}, the pairs of a step");
+    ensure!(batch.is_multiple_of(args.gpus.get()), "--gpus must divide {batch}, the number of pairs in a step");
     let files = sources::files(&args.pairs, &args.hub.options())?;
     let (data, left_out) = (args.output.join("data"), args.output.join("left-out.json"));
     stream::check(files.iter(), &data)?;
@@ -145,7 +145,7 @@ pub(crate) fn run(Recipe { command: Command::Export(args) }: &Recipe) -> Result<
     }
     let script = args.output.join("train.sh");
     fs::write(&script, format!("#!/bin/sh\n{command}"))?;
-    screen::print(&format!("{pairs} pairs; sh {} trains\n", script.display()))?;
+    screen::print(&format!("{pairs} pairs; to train, run sh {}\n", script.display()))?;
     if bad.count() == 0 {
         // remove the list of an earlier run
         let _ = fs::remove_file(left_out);

@@ -72,7 +72,8 @@ fn pad_token(args: &Export) -> Result<Option<(&'static str, String)>> {
     let here = HubOptions { offline: true, ..args.hub.options() };
     let Ok(checkpoint) = checkpoint::locate(&args.model, &here) else {
         tracing::warn!(
-            "{} is not here: if its tokenizer has no pad_token, add one to reward.yaml that no conversation ends with",
+            "{} is not available locally: if its tokenizer has no pad_token, add one to reward.yaml that no \
+             conversation ends with",
             args.model
         );
         return Ok(None);

@@ -25,7 +25,7 @@ use crate::research::flags::{DecayName, ObjectiveArgs, OptimiserArgs};
 ///     held-out.jsonl                                   the rewards of the held-out pairs
 ///     state.safetensors                                the state of the run
 ///
-/// Some of the pairs are held out, and the model is the one that was best for them. If a run is
+/// Some of the pairs are held out, and the model that did best on them is kept. If a run is
 /// interrupted, the same command continues it, and ends with the same bits.
 ///
 /// The exit status is 0 on success, 1 if rows could not be used, and 2 if no model was trained.
@@ -83,7 +83,7 @@ pub(crate) struct Train {
     #[arg(long, value_name = "N")]
     evaluate_every: Option<NonZeroUsize>,
 
-    /// Seed of the order of the pairs, the held-out prompts and the first LoRA matrices
+    /// Seed of the order of the pairs, the held-out prompts and the initial LoRA matrices
     #[arg(long, default_value = "0", value_name = "N")]
     pub(super) seed: u64,
 
@@ -127,8 +127,8 @@ fn size(text: &str) -> Result<u64, String> {
 impl Train {
     /// Checks the flags that do not depend on the model.
     pub(super) fn check(&self) -> Result<()> {
-        ensure!(self.alpha.is_finite() && self.alpha > 0.0, "--alpha has to be above 0");
-        ensure!(self.held_out > 0.0 && self.held_out < 1.0, "--held-out has to be between 0 and 1");
+        ensure!(self.alpha.is_finite() && self.alpha > 0.0, "--alpha must be above 0");
+        ensure!(self.held_out > 0.0 && self.held_out < 1.0, "--held-out must be between 0 and 1");
         self.optimiser.check()?;
         self.objective.checked().map(drop)
     }

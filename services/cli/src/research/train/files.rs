@@ -90,7 +90,7 @@ impl RunState {
             return Ok(None);
         }
         let file = fs::read(&path).with_context(|| path.display().to_string())?;
-        let damaged = || format!("{} is damaged: remove it to begin again", path.display());
+        let damaged = || format!("{} is damaged: remove it to start over", path.display());
         let (_, header) = SafeTensors::read_metadata(&file).with_context(damaged)?;
         let text = |name: &str| header.metadata().as_ref().and_then(|all| all.get(name)).with_context(damaged);
         let origin = serde_json::from_str(text("origin")?).with_context(damaged)?;

@@ -102,7 +102,7 @@ fn check_origin(now: &Value, before: &Value) -> Result<()> {
     let difference = resume::difference(now, before)?;
     ensure!(
         difference.is_none(),
-        "the folder has a run with another {}: choose another folder, or remove {STATE} to begin again",
+        "the folder has a run with a different {}: choose another folder, or remove {STATE} to start over",
         difference.map(|(name, now, before)| format!("{name} ({before}, now {now})")).unwrap_or_default()
     );
     Ok(())

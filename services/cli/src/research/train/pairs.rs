@@ -73,7 +73,10 @@ impl Examples {
 fn held_out(examples: &[Example], args: &Train) -> Result<HashSet<u64>> {
     let mut known = HashSet::new();
     let mut prompts: Vec<u64> = examples.iter().map(|it| it.prompt).filter(|prompt| known.insert(*prompt)).collect();
-    ensure!(prompts.len() > 1, "all pairs have the same prompt: pairs of another one have to be held out");
+    ensure!(
+        prompts.len() > 1,
+        "all pairs have the same prompt: at least two prompts are needed, so that one can be held out"
+    );
     fastrand::Rng::with_seed(args.seed).shuffle(&mut prompts);
     let count = (args.held_out * prompts.len() as f64).ceil() as usize;
     prompts.truncate(count.min(prompts.len() - 1));
@@ -89,11 +92,11 @@ impl Example {
         let encoded: Vec<Encoded> = encoded.collect::<Result<_, _>>().map_err(|error| row.bad(error.to_string()))?;
         let pooled = |encoded: &Encoded| opened.encoder.pooling().read(&encoded.ids).to_vec();
         let ([chosen, rejected], [first, second]) = (&encoded[..], &pair.responses[..]) else {
-            return Err(row.bad("it has no two responses"));
+            return Err(row.bad("it does not have exactly two responses"));
         };
         let margin: f64 = row.get("margin")?.unwrap_or(margin);
         if !margin.is_finite() {
-            return Err(row.bad("margin has to be a finite number"));
+            return Err(row.bad("margin must be a finite number"));
         }
         Ok(Self {
             tokens: TokenPair { chosen: pooled(chosen), rejected: pooled(rejected), margin, number: 0 },

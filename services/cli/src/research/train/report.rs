@@ -118,7 +118,7 @@ impl<'a> TrainReport<'a> {
         let (PairCounts { training, held_out, .. }, steps) = (&self.pairs, self.losses.len());
         let best = self.best_step;
         format!(
-            "{}\n{training} pairs for training, {held_out} held out. The model is that of step {best} of {steps}.\n",
+            "{}\n{training} pairs for training, {held_out} held out. The model is from step {best} of {steps}.\n",
             shown(&shares)
         )
     }

@@ -108,7 +108,7 @@ impl Run<'_> {
         };
         let (training, held_out) = (features(training)?, features(held_out)?);
         bar.finish_and_clear();
-        let fitted = self.fitted_head(&training).context("no reward head could be fitted to begin with")?;
+        let fitted = self.fitted_head(&training).context("cannot fit an initial reward head")?;
         let rewards = |head: &[f32]| {
             let reward =
                 |features: &Vec<f32>| features.iter().zip(head).map(|(x, w)| f64::from(*x) * f64::from(*w)).sum();

@@ -20,7 +20,7 @@ pub(super) fn set_up() {
     {
         let mut again = Command::new(program);
         let error = again.args(env::args_os().skip(1)).envs(VARIABLES.map(|name| (name, "1"))).exec();
-        tracing::warn!("training is slower, because the command could not start itself again: {error}");
+        tracing::warn!("training is slower, because the command could not restart itself: {error}");
     }
     let threads = available_parallelism().map_or(1, usize::from);
     // fails if the threads exist, and then there are as many

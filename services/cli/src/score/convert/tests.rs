@@ -84,7 +84,7 @@ fn a_failure_has_the_names_of_the_line() {
     assert_eq!(said(Invalid, "", "text is empty"), "text is empty");
     assert_eq!(said(TooLong, "responses[12]", "9 tokens"), "9 tokens (make it longer)");
     assert_eq!(said(Invalid, "token_ids[3]", "9 is outside"), "input_ids[3]: 9 is outside");
-    assert_eq!(said(Invalid, "token_ids", "there are none"), "input_ids is empty");
+    assert_eq!(said(Invalid, "token_ids", "the list is empty"), "input_ids is empty");
     assert_eq!(said(Invalid, "messages[0].role", "unknown role"), "messages[0].role: unknown role");
     assert_eq!(said(Unavailable, "", "the replica is gone"), "the replica is gone");
 }

@@ -27,14 +27,14 @@ fn what_is_no_device_is_refused_with_what_would_be() {
     for text in
         ["", "gpu", "CUDA", "cuda:", "cuda:a", "cuda:-1", "cuda:0,", "cuda:,1", "cuda:1, 2", "cpu:0", "cuda:5000"]
     {
-        let said = format!("{text:?} is no device, expected cpu, cuda, cuda:N or cuda:N,M,...");
+        let said = format!("{text:?} is not a device, expected cpu, cuda, cuda:N or cuda:N,M,...");
         assert_eq!(parse(text).unwrap_err(), said);
     }
 }
 
 #[test]
 fn a_list_names_a_gpu_for_each_rank() {
-    let said = "device cuda:0,1 names 2 GPUs, and this process has 3 ranks: name one for each, or the first alone";
+    let said = "device cuda:0,1 names 2 GPUs, but this process has 3 ranks: name one GPU per rank, or only the first";
     assert_eq!(parse("cuda:0,1").unwrap().of_ranks(3).unwrap_err().to_string(), said);
 }
 

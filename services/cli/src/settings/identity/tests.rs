@@ -54,14 +54,14 @@ fn a_pod_of_a_group_has_the_ranks_of_its_index() {
     assert_eq!(pod("0"), expect("reward-1", "0..4", "reward-1.reward.default:7610"));
     assert_eq!(pod("1"), expect("reward-1", "4..8", "reward-1-1.reward.default:7610"));
     let error = pod("2").unwrap_err();
-    assert_eq!(error, "identity leaderworkerset: LWS_WORKER_INDEX 2 is not in a group with LWS_GROUP_SIZE 2");
+    assert_eq!(error, "identity leaderworkerset: LWS_WORKER_INDEX 2 is out of range for LWS_GROUP_SIZE 2");
 }
 
 #[test]
 fn what_is_missing_or_malformed_is_named() {
     let set = |list: &[(&str, &str)]| place(settings(Identity::StatefulSet, 1, 1), list).unwrap_err();
     assert_eq!(set(&[]), "identity statefulset: neither POD_NAME nor HOSTNAME is set");
-    assert!(set(&[("POD_NAME", "reward")]).contains("POD_NAME \"reward\" is no name of such a pod"));
+    assert!(set(&[("POD_NAME", "reward")]).contains("POD_NAME \"reward\" is not the name of a StatefulSet pod"));
     assert!(set(&[("HOSTNAME", "reward-x")]).contains("HOSTNAME \"reward-x\""));
     assert!(set(&[("POD_NAME", "a-0")]).contains("POD_IP is not set"));
     assert!(set(&[("POD_NAME", "a-0"), ("POD_IP", "here")]).contains("POD_IP \"here\": expected the pod's address"));
@@ -76,7 +76,7 @@ fn what_is_missing_or_malformed_is_named() {
         }
     }
     let error = place(settings(Identity::LeaderWorkerSet, 3, 1), &group).unwrap_err();
-    assert_eq!(error, "tensor_parallel: 3 ranks cannot be shared by 2 workers alike");
+    assert_eq!(error, "tensor_parallel: 3 ranks cannot be divided evenly among 2 workers");
 }
 
 #[test]
@@ -88,10 +88,18 @@ fn what_the_identity_says_is_said_once() {
     };
     let told = set(&|settings| settings.advertise = Some("a-0.a:1".to_owned()));
     assert_eq!(told, expect("a-0", "0..1", "a-0.a:1"));
-    assert!(set(&|settings| settings.ranks = Some(RankRange(0..1))).unwrap_err().contains("ranks come from"));
-    assert!(set(&|settings| settings.replica = "b".to_owned()).unwrap_err().contains("the replica comes from"));
-    assert!(set(&|settings| settings.listen = "0.0.0.0:0".to_owned()).unwrap_err().contains("expected a port"));
-    assert!(set(&|settings| settings.workers = NonZeroUsize::MIN.saturating_add(2)).unwrap_err().contains("alike"));
+    assert!(
+        set(&|settings| settings.ranks = Some(RankRange(0..1)))
+            .unwrap_err()
+            .contains("the identity determines the ranks")
+    );
+    assert!(
+        set(&|settings| settings.replica = "b".to_owned()).unwrap_err().contains("the identity determines the replica")
+    );
+    assert!(set(&|settings| settings.listen = "0.0.0.0:0".to_owned()).unwrap_err().contains("expected a fixed port"));
+    assert!(
+        set(&|settings| settings.workers = NonZeroUsize::MIN.saturating_add(2)).unwrap_err().contains("divided evenly")
+    );
     let unread = set(&|settings| settings.identity = Identity::Settings).unwrap_err();
-    assert_eq!(unread, "workers = 2: only identity = \"statefulset\" reads it");
+    assert_eq!(unread, "workers = 2 requires identity = \"statefulset\"");
 }

@@ -32,7 +32,7 @@ fn fails(given: v1::Item, conversations: usize, code: Code, path: &str, said: &s
 #[test]
 fn a_bad_item_names_its_place() {
     let turns = v1::Messages { messages: vec![turn("user", "a"), turn("robot", "b")] };
-    let unknown = "unknown role \"robot\", known are system, developer, user, assistant, tool";
+    let unknown = "unknown role \"robot\", expected one of system, developer, user, assistant, tool";
     fails(v1::Item::default(), 1, Code::Empty, "", "the item is empty");
     fails(item(Wire::Messages(turns.clone())), 1, Code::UnknownRole, "messages[1].role", unknown);
     let prompt = Some(Prompt::Messages(turns));
@@ -58,7 +58,13 @@ fn a_turn_says_what_a_template_may_read() {
     assert_eq!(fields, expected);
     let bad = |turn| item(Wire::Messages(v1::Messages { messages: vec![turn] }));
     let no_list = v1::Message { tool_calls: "{}".to_owned(), ..turn("assistant", "a") };
-    fails(bad(no_list), 1, Code::WrongType, "messages[0].tool_calls", "expected a JSON list, found other JSON");
+    fails(
+        bad(no_list),
+        1,
+        Code::WrongType,
+        "messages[0].tool_calls",
+        "expected a JSON list, found JSON of another type",
+    );
     let null = v1::Message { extra: r#"{"role":"user","content":null}"#.to_owned(), ..v1::Message::default() };
     fails(bad(null), 1, Code::NotText, "messages[0].content", "content must be text, found nothing");
 }

@@ -41,7 +41,7 @@ pub(super) const CLIENTS: Clients =
 pub(in crate::http) struct RowsRequest {
     /// Conversations, prompts with their responses, or pairs.
     #[schemars(schema_with = "rows")]
-    #[expect(dead_code, reason = "they are read from the body itself, as rows of a file are")]
+    #[expect(dead_code, reason = "items are parsed from the raw body, like the rows of a file")]
     items: Vec<IgnoredAny>,
     /// Options for all items.
     #[serde(default)]
@@ -289,7 +289,7 @@ impl Options {
 impl ParsedRows {
     fn read(rows: &[&str]) -> Result<Self, Problem> {
         if rows.is_empty() {
-            return Err(Problem::bad_request("items", "there are none"));
+            return Err(Problem::bad_request("items", "the list is empty"));
         }
         let (mut failures, mut given, mut conversations) = (Vec::with_capacity(rows.len()), Vec::new(), 0);
         for row in rows {

@@ -105,7 +105,8 @@ struct OutputTensor {
 
 async fn infer(call: DialectRequest) -> Result<Response, Problem> {
     let length = call.headers.get(&JSON_LENGTH).map(|length| length.to_str().ok().and_then(|text| text.parse().ok()));
-    let wrong = || Problem::bad_request(JSON_LENGTH.as_str(), "expected the number of bytes of the body that are JSON");
+    let wrong =
+        || Problem::bad_request(JSON_LENGTH.as_str(), "expected the length in bytes of the JSON part of the body");
     let length = length.map_or(Some(call.body.len()), |length| length).ok_or_else(wrong)?;
     let (text, mut rest) = call.body.split_at_checked(length).ok_or_else(wrong)?;
     let InferRequest { id, parameters, inputs, outputs, .. } = read_json(text)?;
@@ -170,7 +171,7 @@ impl InputTensor {
     fn read(self, rest: &mut &[u8]) -> Result<Tensor, Problem> {
         let elements = match self.parameters.binary_data_size {
             Some(size) => {
-                let few = || Problem::bad_request("binary_data_size", "there are fewer bytes behind the JSON");
+                let few = || Problem::bad_request("binary_data_size", "exceeds the bytes that remain after the JSON");
                 let (own, others) = rest.split_at_checked(size).ok_or_else(|| few().within(&self.name))?;
                 *rest = others;
                 Elements::of_bytes(&self.datatype, own)

@@ -64,7 +64,7 @@ impl ScoreBody for Rollout {
         let request = &self.responses_create_params;
         let is_empty = |tools: &Value| tools.is_null() || tools.as_array().is_some_and(Vec::is_empty);
         if !request.get("tools").is_none_or(is_empty) {
-            return Err(Problem::bad_request("responses_create_params.tools", "tools are not rendered"));
+            return Err(Problem::bad_request("responses_create_params.tools", "tools are not supported"));
         }
         let mut messages = Vec::new();
         if let Some(Value::String(instructions)) = request.get("instructions") {
@@ -97,8 +97,7 @@ fn turns(at: &str, items: Option<&Value>, messages: &mut Vec<Value>) -> Result<(
         let wrong = |message: &str| Problem::bad_request(&format!("{at}[{number}]"), message);
         match item.get("type").and_then(Value::as_str) {
             None | Some("message") => {
-                let content =
-                    item.get("content").and_then(text).ok_or_else(|| wrong("expected content that is text"))?;
+                let content = item.get("content").and_then(text).ok_or_else(|| wrong("expected text content"))?;
                 let mut message = json!({ "role": item.get("role"), "content": content });
                 if let Some(thought) = thought.take() {
                     message["reasoning_content"] = Value::String(thought);
@@ -106,7 +105,7 @@ fn turns(at: &str, items: Option<&Value>, messages: &mut Vec<Value>) -> Result<(
                 messages.push(message);
             }
             Some("reasoning") => thought = item.get("summary").and_then(text),
-            Some(kind) => return Err(wrong(&format!("an item of type {kind:?} is not rendered"))),
+            Some(kind) => return Err(wrong(&format!("items of type {kind:?} are not supported"))),
         }
     }
     Ok(())

@@ -110,7 +110,7 @@ impl ScoreBody for PairsRequest {
                 let list = queries.into_iter().zip::<Vec<String>>(documents).flat_map(pair).collect();
                 Inputs { list, field: "text_2", is_list: true }
             }
-            Err(_) => return Err(Problem::bad_request("text_1", "give one, or as many as there are in text_2")),
+            Err(_) => return Err(Problem::bad_request("text_1", "expected one text, or as many as in text_2")),
         };
         let (model, activation) = (self.model.take().unwrap_or_default(), self.use_activation.unwrap_or_default());
         let longest_parts = longest_parts(self.max_tokens_per_query, self.max_tokens_per_doc);

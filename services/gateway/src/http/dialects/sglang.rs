@@ -127,7 +127,8 @@ impl ScoreBody for ScoreItemsRequest {
             _ => None,
         };
         let list = items.list.into_iter().map(join).collect::<Option<_>>();
-        let expected = || Problem::bad_request("items", "expected texts behind a text, or token ids behind token ids");
+        let expected =
+            || Problem::bad_request("items", "expected the same type as the query: both text, or both token ids");
         let inputs = Inputs { list: list.ok_or_else(expected)?, field: "items", is_list: true };
         Ok(ScoringRequest { model: self.model.take().unwrap_or_default(), inputs, ..ScoringRequest::default() })
     }

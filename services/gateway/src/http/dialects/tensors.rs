@@ -75,14 +75,14 @@ impl Tensor {
         elements: Option<Elements>,
     ) -> Result<Self, Problem> {
         let elements = elements.ok_or_else(|| {
-            let message = format!("expected elements of {datatype}; BYTES, INT32, INT64 and UINT32 are read");
+            let message = format!("expected elements of {datatype}; BYTES, INT32, INT64 and UINT32 are supported");
             Problem::bad_request("data", message).within(&name)
         })?;
         let (found, expected) = (elements.len(), shape.iter().try_fold(1, |all: usize, size| all.checked_mul(*size)));
         match expected == Some(found) {
             true => Ok(Self { name, shape, elements }),
             false => {
-                let message = format!("{shape:?} does not hold {found} elements");
+                let message = format!("{shape:?} does not match {found} elements");
                 Err(Problem::bad_request("shape", message).within(&name))
             }
         }

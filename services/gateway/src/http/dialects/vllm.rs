@@ -129,7 +129,9 @@ impl Body {
     /// Converts the body of a request that can only return one row for each conversation.
     fn plain(&mut self) -> Result<ScoringRequest, Problem> {
         match self.task {
-            Some(Task::TokenClassify) => Err(Problem::bad_request("task", "token_classify is for /pooling")),
+            Some(Task::TokenClassify) => {
+                Err(Problem::bad_request("task", "token_classify is supported only at /pooling"))
+            }
             _ => self.request(),
         }
     }

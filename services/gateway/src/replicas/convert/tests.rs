@@ -55,8 +55,8 @@ fn what_a_step_computed_is_read_for_each_rank() {
 fn what_is_not_complete_is_a_failure() {
     fails(|message| message.computed[0].logits.truncate(1), "1 partial logits and 2 checksums, for 1 outputs each");
     fails(|message| message.computed[0].checksums.push(1), "2 partial logits and 3 checksums, for 1 outputs each");
-    fails(|message| message.ranks.truncate(1), "partial logits of 2 ranks, and 1 ranks");
-    fails(|message| message.ranks[1].stamp = None, "rank 1 names no step");
+    fails(|message| message.ranks.truncate(1), "received partial logits of 2 ranks, but 1 ranks are listed");
+    fails(|message| message.ranks[1].stamp = None, "rank 1 did not identify its step");
 }
 
 #[test]

@@ -48,11 +48,11 @@ fn a_record_that_makes_no_sense_is_none() {
         change(&mut record);
         try_read("replicas/a/ranks/1", &record).unwrap_err()
     };
-    assert_eq!(bad(|record| record.state = 0), "its state is 0");
-    assert_eq!(bad(|record| record.state = 99), "its state is 99");
+    assert_eq!(bad(|record| record.state = 0), "unknown state 0");
+    assert_eq!(bad(|record| record.state = 99), "unknown state 99");
     assert_eq!(bad(|record| record.world_size = 1), "rank 1 of 1");
-    assert_eq!(bad(|record| record.epoch = 0), "it serves, and has no address or no epoch");
-    assert_eq!(bad(|record| record.address.clear()), "it serves, and has no address or no epoch");
+    assert_eq!(bad(|record| record.epoch = 0), "it is serving, but has no address or no epoch");
+    assert_eq!(bad(|record| record.address.clear()), "it is serving, but has no address or no epoch");
     assert!(read(&member("replicas/a/ranks/1", b"\xff\xff".to_vec())).is_err());
 }
 

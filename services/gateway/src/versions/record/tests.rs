@@ -49,10 +49,10 @@ fn loading_twice_changes_nothing_and_other_weights_need_another_number() {
     assert_eq!(record, before);
     let mut other = change(VersionAction::Load, 5);
     other.source.model = "/other".to_owned();
-    assert!(other.apply(&mut record, &ready(&[1, 5])).unwrap_err().contains("has other weights"));
+    assert!(other.apply(&mut record, &ready(&[1, 5])).unwrap_err().contains("was used for other weights"));
     other.source.generation = 1;
     other.generation = 1;
-    assert!(other.apply(&mut record, &ready(&[1, 5])).unwrap_err().contains("has other weights"));
+    assert!(other.apply(&mut record, &ready(&[1, 5])).unwrap_err().contains("was used for other weights"));
     other.source = WeightsSource::default();
     assert!(other.apply(&mut record, &ready(&[1, 5])).unwrap_err().contains("name the weights"));
     assert!(change(VersionAction::Load, 0).apply(&mut ModelRecord::default(), &ready(&[])).is_err());
@@ -78,7 +78,10 @@ fn a_generation_names_the_same_weights_forever() {
     assert_eq!(change(VersionAction::Unload, 2).apply(&mut record, &ready(&[1, 2])), Ok(2));
     assert_eq!(change(VersionAction::Load, 0).apply(&mut record, &ready(&[1])), Ok(3));
     assert!(
-        change(VersionAction::Load, 2).apply(&mut record, &ready(&[1, 3])).unwrap_err().contains("had them before")
+        change(VersionAction::Load, 2)
+            .apply(&mut record, &ready(&[1, 3]))
+            .unwrap_err()
+            .contains("was used for other weights")
     );
 }
 

@@ -56,7 +56,7 @@ fn one_replica_cannot_change_while_it_serves_and_other_changes_wait() {
     let all = observed(&[("a", 1), ("b", 1)]);
     let mut record = start(&all).unwrap();
     let change = |action| RecordChange { action, generation: 2, source: WeightsSource::default(), replaces: false };
-    assert!(change(VersionAction::Promote).apply(&mut record, &all).unwrap_err().contains("unload 2 to give it up"));
+    assert!(change(VersionAction::Promote).apply(&mut record, &all).unwrap_err().contains("unload 2 to cancel it"));
     assert_eq!(change(VersionAction::Unload).apply(&mut record, &all), Ok(2));
     assert_eq!((record.replacement, record.promoted), (None, 1));
 }

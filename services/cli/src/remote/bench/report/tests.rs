@@ -42,7 +42,7 @@ Unavailable                    2
 ok                          3000
 (open at the end)              1
 
-the first without a score: Unavailable: about to end
+first failure: Unavailable: about to end
 
 up to        10 ms      2000 ##################################################
 up to        20 ms      1001 ##########################

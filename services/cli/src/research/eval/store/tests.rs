@@ -71,8 +71,8 @@ fn scores_of_two_kinds_are_not_mixed() {
         let error = result.unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     };
-    refused(store.add(scored(2), "g"), "fingerprint of a score is g, and f");
-    refused(store.begin(header("g")), "fingerprint is \"g\", and was \"f\"");
+    refused(store.add(scored(2), "g"), "a new score has fingerprint g, but the existing scores have f");
+    refused(store.begin(header("g")), "fingerprint is \"g\", but was \"f\"");
     // scores of the same weights by earlier kernels can be continued
     let model = |earlier: &str| Model {
         fingerprint: "g".to_owned(),
@@ -80,11 +80,11 @@ fn scores_of_two_kinds_are_not_mixed() {
         ..Model::default()
     };
     store.renew(&model("e"));
-    refused(store.begin(header("g")), "fingerprint is \"g\", and was \"f\"");
+    refused(store.begin(header("g")), "fingerprint is \"g\", but was \"f\"");
     store.renew(&model("f"));
     store.begin(header("g")).unwrap();
     store.header = Some(header("f"));
-    refused(store.begin(Header { max_length: 9, ..header("f") }), "max_length is 9, and was 2048");
+    refused(store.begin(Header { max_length: 9, ..header("f") }), "max_length is 9, but was 2048");
     let other = InputFile { file: "rows.jsonl".to_owned(), sha256: "cd".to_owned() };
     refused(store.begin(Header { data: vec![other], ..header("f") }), "data is");
     // the same contents under other names
@@ -95,6 +95,6 @@ fn scores_of_two_kinds_are_not_mixed() {
     let other = "{\"prompt\": \"a\"}\n{\"prompt\": \"b\"}";
     std::fs::write(folder.path().join(SCORES), other).unwrap();
     let error = format!("{:#}", Store::open(Some(folder.path())).map(drop).unwrap_err());
-    assert!(error.contains("no score file"), "{error}");
+    assert!(error.contains("not a score file"), "{error}");
     assert_eq!(std::fs::read_to_string(folder.path().join(SCORES)).unwrap(), other);
 }

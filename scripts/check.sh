@@ -9,7 +9,8 @@ set -euo pipefail
 
 # names of tests that take more than some seconds, as an extended regular expression
 SLOW='fuzz_|::etcd$|::faults::|_etcd_agree|a_chain_of_thousands_of_prefixes|every_kernel_agrees_with_float64'
-SLOW+='|plain_python_says_the_same|published_tokenizers_give|random_templates_are_rendered|that_flood|flood_fills|whatever_f'
+SLOW+='|matches_agree_with_the_python_reference|published_tokenizers_give|random_templates_are_rendered'
+SLOW+='|flooding_gateways_get|flood_fills|in_time_under_faults|an_occasional_tenant_waits'
 
 stage=scripts/stage.sh root=$PWD
 

@@ -66,7 +66,7 @@ def test_both_gateways_score(services):
         assert done.returncode == 0 and '"scores":[' in done.stdout, done.stderr
 
 
-def test_prometheus_sees_all_of_it(services):
+def test_prometheus_scrapes_all_targets_and_loads_the_rules(services):
     end = time.monotonic() + 60
     while True:
         targets = fetch("http://127.0.0.1:19090/api/v1/targets")["data"]["activeTargets"]

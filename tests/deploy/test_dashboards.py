@@ -14,7 +14,7 @@ PROVISIONING = "/etc/grafana/provisioning"
 
 
 @pytest.mark.parametrize("file", DASHBOARDS, ids=lambda file: file.stem)
-def test_grafanas_types_take_it(file, tmp_path):
+def test_dashboards_match_the_grafana_schema(file, tmp_path):
     """Compiles the dashboard as TypeScript, which finds invalid values and unknown fields."""
     types = Path(os.environ["GRAFANA_TYPES"])
     (tmp_path / "node_modules").symlink_to(types)
@@ -25,7 +25,7 @@ def test_grafanas_types_take_it(file, tmp_path):
     assert done.returncode == 0, done.stdout
 
 
-def test_compose_gives_them_to_grafana():
+def test_compose_provisions_the_dashboards_and_data_source():
     services = yaml.safe_load((COMPOSE / "compose.yaml").read_text())["services"]
     mounts = {place: COMPOSE / source for source, place, _ in (mount.split(":") for mount in services["grafana"]["volumes"])}
 

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.xdist_group("engine")
 MODEL = ROOT / "tests/golden/gemma2-v4"
 
 
-def test_an_image_says_what_is_in_it_and_runs_as_nobody(images):
+def test_the_image_has_labels_and_an_sbom_and_runs_as_non_root(images):
     about = json.loads(docker("inspect", f"assay:{VERSION}"))[0]["Config"]
     assert about["User"] == "65532:65532"
     labels = {name.removeprefix("org.opencontainers.image."): value for name, value in about["Labels"].items()}

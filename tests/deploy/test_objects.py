@@ -83,7 +83,7 @@ def needs(pod):
     return "restricted" if is_strict and kinds <= of_storage else "baseline"
 
 
-def test_who_may_dial_whom():
+def test_network_policies_allow_only_the_documented_connections():
     """Only the connections of docs/cluster.md are allowed. Tests a model with one pod per replica, and one with two."""
     scrapers = [{"podSelector": {"matchLabels": {"app": "prometheus"}}}]
     objects = render(merged(LEAST, {

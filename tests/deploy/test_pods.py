@@ -128,7 +128,7 @@ class Load:
         self.process.stdin.close()
 
 
-def test_helms_test_scores(release):
+def test_the_helm_test_pod_gets_scores(release):
     release.start("Pod", "assay-test")
     status = docker("wait", "assay-test")
     answers = [json.loads(line) for line in docker("logs", "assay-test").splitlines() if line.startswith("{")]
@@ -185,7 +185,7 @@ def grant(release, file, tenant, *flags):
     return key
 
 
-def test_gateways_take_changed_keys_over(release, tmp_path):
+def test_gateways_reload_changed_keys(release, tmp_path):
     before = release.secrets["assay-keys"]
     key = grant(release, tmp_path / "keys.toml", "late")
     release.change("assay-keys", before)

@@ -11,7 +11,7 @@ from chart import CHART, EXAMPLES, pod_template, render
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.stem)
-def test_the_program_takes_them(example, tmp_path):
+def test_the_program_accepts_the_rendered_settings_and_flags(example, tmp_path):
     objects = render(yaml.safe_load(example.read_text()))
     for name, text in objects["ConfigMap", "assay-config"]["data"].items():
         if not name.endswith(".toml"):

@@ -171,14 +171,14 @@ REFUSED = [
 
 
 @pytest.mark.parametrize("values, path, expected", TABLE, ids=[f"{index}-{row[1]}" for index, row in enumerate(TABLE)])
-def test_a_value_does_what_it_says(values, path, expected):
+def test_each_value_reaches_the_rendered_objects(values, path, expected):
     found = look_up(render(merged(LEAST, nested(values))), path)
     is_in = isinstance(found, (list, str)) and type(found) is not type(expected) or isinstance(found, str)
     assert expected in found if is_in else found == expected, found
 
 
 @pytest.mark.parametrize("values, message", REFUSED, ids=[row[1] for row in REFUSED])
-def test_what_cannot_be_is_refused(values, message):
+def test_invalid_values_are_refused(values, message):
     with pytest.raises(Refused) as refused:
         render(merged(LEAST, nested(values)))
     assert message in str(refused.value)
@@ -188,7 +188,7 @@ def test_what_cannot_be_is_refused(values, message):
     ({**GPU, "shards.gpu.claimTemplate": "two"}, 34, "DynamicResourceAllocation"),
     ({"shards.model": "/models/m", "shards.volume": {"image": {"reference": "r.lab/m:1"}}}, 35, "ImageVolume"),
 ])
-def test_what_a_cluster_would_drop_is_refused(values, first, gate):
+def test_values_that_need_a_missing_feature_gate_are_refused(values, first, gate):
     """Kubernetes silently drops fields whose feature gate is off."""
     values = merged(LEAST, nested(values))
     with pytest.raises(Refused, match=f"before 1.{first}, and this is v1.{first - 1}.0: .* feature gate {gate}"):
@@ -210,6 +210,6 @@ def test_every_value_is_in_the_table():
     assert not missing
 
 
-def test_without_a_model_it_says_what_to_set():
+def test_the_chart_refuses_to_render_without_a_model():
     with pytest.raises(Refused, match="models is empty"):
         helm("template", "assay", CHART)

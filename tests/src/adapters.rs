@@ -33,7 +33,7 @@ fn gpu(dtype: Dtype) -> Compute {
 }
 
 #[test]
-fn scores_are_those_of_peft() {
+fn adapter_scores_match_peft() {
     for name in ADAPTERS {
         let found = checkpoint::locate(adapter(name).to_str().unwrap(), &HubOptions::default()).unwrap();
         let config = Config::parse(&found.config, &fs::read_to_string(&found.config).unwrap()).unwrap();
@@ -51,7 +51,7 @@ fn an_adapter_may_update_a_gated_delta_rule() {
 }
 
 #[test]
-fn an_adapter_is_a_model_or_goes_with_one() {
+fn an_adapter_scores_the_same_as_model_or_with_the_adapter_flag() {
     let rows = rows("qwen3-lora");
     let (folder, input) = (adapter("qwen3-lora"), messages(&rows));
     let alone = score(&folder, &[], &input);
@@ -73,7 +73,7 @@ fn an_adapter_is_a_model_or_goes_with_one() {
 }
 
 #[test]
-fn what_would_change_the_scores_is_refused_by_name() {
+fn unsupported_adapter_settings_are_refused_by_name() {
     let refused = |fields: Value, words: &[&str]| {
         let folder = tempfile::tempdir().unwrap();
         for file in fs::read_dir(adapter("qwen3-lora")).unwrap().map(Result::unwrap) {

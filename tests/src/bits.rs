@@ -156,7 +156,7 @@ fn check(case: &Case, replicas: &mut Replicas) -> Result<(), TestCaseError> {
 }
 
 #[test]
-fn a_score_is_the_same_bits_in_any_company() {
+fn a_score_has_the_same_bits_in_any_batch() {
     let mut replicas: Vec<Vec<Replicas>> =
         GOLDEN.iter().map(|name| RANKS.iter().map(|ranks| Replicas::load(name, *ranks)).collect()).collect();
     let config = Config { cases: 16, failure_persistence: None, ..Config::default() };

@@ -87,7 +87,7 @@ fn checkpoints() -> impl Iterator<Item = &'static str> {
 }
 
 #[test]
-fn a_wrong_context_token_on_one_rank_fails_those_that_saw_it() {
+fn a_wrong_context_token_on_one_rank_fails_the_conversations_that_contain_it() {
     for (name, device) in checkpoints().flat_map(|name| devices().map(|device| (name, device))) {
         let ranks = ranks(name, &device, None);
         let good = replica::step(&sequences());
@@ -111,7 +111,7 @@ fn a_wrong_context_token_on_one_rank_fails_those_that_saw_it() {
 }
 
 #[test]
-fn a_wrong_embedded_row_on_one_rank_fails_those_that_saw_it() {
+fn a_wrong_embedding_row_on_one_rank_fails_the_conversations_that_use_it() {
     let folder = tempfile::tempdir().unwrap();
     for (name, device) in checkpoints().flat_map(|name| devices().map(|device| (name, device))) {
         let other = with_another_row(name, 310, folder.path());

@@ -56,7 +56,7 @@ fn read(path: &Path) -> Value {
 // === score ===
 
 #[test]
-fn answers_come_in_any_order_and_lines_leave_in_that_of_the_input() {
+fn output_keeps_the_input_order_when_answers_arrive_out_of_order() {
     let fake = FakeGateway::start(Behaviour { reversed: 7, ..Behaviour::default() });
     let folder = tempfile::tempdir().unwrap();
     let stats = folder.path().join("stats.json");
@@ -75,7 +75,7 @@ fn answers_come_in_any_order_and_lines_leave_in_that_of_the_input() {
 }
 
 #[test]
-fn what_is_wrong_with_a_line_is_said_in_its_place_and_stops_nobody() {
+fn invalid_lines_are_reported_in_place_and_do_not_stop_the_run() {
     let fake = FakeGateway::start(Behaviour { reversed: 3, ..Behaviour::default() });
     let calls =
         json!([{ "role": "user", "content": "1" }, { "role": "assistant", "tool_calls": [{}], "content": "2" }]);
@@ -105,7 +105,7 @@ fn what_is_wrong_with_a_line_is_said_in_its_place_and_stops_nobody() {
 }
 
 #[test]
-fn a_stream_that_breaks_is_taken_up_again() {
+fn a_broken_stream_is_resumed() {
     // breaks twice, with and without a status, while lines wait behind answered ones
     let fake = FakeGateway::start(Behaviour { reversed: 4, breaks: [6, 9].into(), ..Behaviour::default() });
     let folder = tempfile::tempdir().unwrap();
@@ -120,7 +120,7 @@ fn a_stream_that_breaks_is_taken_up_again() {
 }
 
 #[test]
-fn a_port_that_is_no_gateways_is_named() {
+fn connecting_to_a_tls_or_admin_port_by_mistake_gives_a_hint() {
     // a server with TLS responds to HTTP/2 with an alert
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let secured = listener.local_addr().unwrap().to_string();
@@ -191,7 +191,7 @@ fn a_gateway_may_come_late() {
 }
 
 #[test]
-fn what_no_replica_could_compute_is_sent_again() {
+fn unavailable_items_are_resent_until_the_retry_time_ends() {
     let fake = FakeGateway::start(Behaviour { first_unavailable: true, ..Behaviour::default() });
     check_numbers(&score(&[&fake], &[], &numbers(30)), 30);
     let never = FakeGateway::start(Behaviour { never_available: true, ..Behaviour::default() });
@@ -203,7 +203,7 @@ fn what_no_replica_could_compute_is_sent_again() {
 }
 
 #[test]
-fn what_is_out_of_reach_or_refused_ends_the_call() {
+fn an_unreachable_gateway_or_a_refusal_ends_the_command_with_status_2() {
     let check = |call: CommandOutput, expected: &str| {
         assert_eq!((call.status, &*call.stdout), (Some(2), ""), "{}", call.stderr);
         assert!(call.stderr.contains(expected), "{}", call.stderr);
@@ -258,7 +258,7 @@ fn a_line_has_a_deadline_of_its_own() {
 }
 
 #[test]
-fn a_bounded_number_of_lines_is_on_the_way() {
+fn the_number_of_lines_in_flight_is_bounded() {
     const LINES: usize = 20_000;
     let fake = FakeGateway::start(Behaviour { silent: true, ..Behaviour::default() });
     let mut child = command(&["score", "--endpoint", &fake.address]).spawn().unwrap();
@@ -312,7 +312,7 @@ fn the_status_is_a_table_or_json() {
 }
 
 #[test]
-fn the_exit_status_tells_of_models_without_replicas_and_of_no_gateway() {
+fn status_exits_with_1_without_replicas_and_2_without_a_gateway() {
     let fake = FakeGateway::start(Behaviour { ready: 0, ..Behaviour::default() });
     assert_eq!(assay(&["status", "--endpoint", &fake.address], b"").status, Some(1));
     let address = fake.address.clone();
@@ -326,7 +326,7 @@ fn the_exit_status_tells_of_models_without_replicas_and_of_no_gateway() {
 }
 
 #[test]
-fn a_watch_measures_between_two_readings() {
+fn status_watch_measures_the_rate_between_readings() {
     let fake = FakeGateway::start(Behaviour::default());
     let mut child = command(&["status", "--endpoint", &fake.address, "--watch", "0.2", "--json"]).spawn().unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -370,7 +370,7 @@ fn check_counts(report: &Value, conversations_a_call: u64) {
 }
 
 #[test]
-fn a_closed_loop_keeps_so_many_calls_open() {
+fn closed_loop_bench_keeps_the_given_concurrency() {
     let fake = FakeGateway::start(Behaviour { takes: Duration::from_millis(20), ..Behaviour::default() });
     for (flags, a_call) in [(&["--batch", "3"][..], 3), (&["--stream"], 1)] {
         let (call, report) = bench(&fake, &[&["--concurrency", "4", "--tokens", "5..9"], flags].concat());
@@ -389,7 +389,7 @@ fn a_closed_loop_keeps_so_many_calls_open() {
 }
 
 #[test]
-fn an_open_loop_counts_from_when_a_call_was_due() {
+fn open_loop_bench_measures_latency_from_the_scheduled_time() {
     let fake = FakeGateway::start(Behaviour::default());
     let (call, report) = bench(&fake, &["--rate", "200", "--group", "2", "--text"]);
     // the generated text is not a number, which the fake refuses
@@ -407,7 +407,7 @@ fn an_open_loop_counts_from_when_a_call_was_due() {
 }
 
 #[test]
-fn what_is_refused_is_counted_by_its_code() {
+fn bench_counts_refused_calls_by_status_code() {
     let fake = FakeGateway::start(Behaviour { full: u64::MAX, ..Behaviour::default() });
     let (call, report) = bench(&fake, &["--concurrency", "2"]);
     assert_eq!(call.status, Some(1), "{}", call.stderr);

@@ -44,7 +44,7 @@ fn manifest(data: &Path) -> Value {
 }
 
 #[test]
-fn the_recipe_makes_what_plain_python_makes() {
+fn the_recipe_output_matches_the_python_reference() {
     for seed in 1..=5 {
         let folder = tempfile::tempdir().unwrap();
         if !data(folder.path(), seed, 2000) {
@@ -135,7 +135,7 @@ fn a_source_is_left_out_with_its_steps() {
 }
 
 #[test]
-fn pairs_go_to_a_trainer_in_its_words() {
+fn export_writes_pairs_and_commands_in_the_format_of_each_trainer() {
     let folder = tempfile::tempdir().unwrap();
     let rows = "{\"prompt\": \"a\", \"chosen\": \"b\", \"rejected\": \"c\", \"margin\": 0.5}\n{\"prompt\": \"a\"}\n";
     let (pairs, output) = (folder.path().join("pairs.jsonl"), folder.path().join("it's here"));
@@ -185,7 +185,7 @@ print(runpy.run_path(sys.argv[1])['pair_losses'](0.7, -0.4, 0.3))
 ";
 
 #[test]
-fn trainers_get_losses_that_they_lack() {
+fn export_generates_a_script_for_losses_that_a_trainer_lacks() {
     let folder = tempfile::tempdir().unwrap();
     let (pairs, output) = (folder.path().join("pairs.jsonl"), folder.path().join("out"));
     fs::write(&pairs, "{\"prompt\": \"a\", \"chosen\": \"b\", \"rejected\": \"c\"}\n").unwrap();

@@ -28,7 +28,7 @@ fn row<'a>(call: &'a CommandOutput, name: &str) -> &'a str {
 }
 
 #[test]
-fn what_cannot_be_computed_is_refused_with_what_would_do() {
+fn invalid_device_and_dtype_flags_are_refused_with_the_valid_choices() {
     let lists = "device cuda:0,1 names 2 GPUs, but this process has 1 ranks: name one GPU per rank, or only the first";
     for (flags, said) in [
         (&["--dtype", "bf16"][..], "a CPU computes in f32 only, not in bf16: choose dtype f32, or device cuda"),
@@ -119,7 +119,7 @@ fn the_memory_of_a_rank_is_shown_for_any_device() {
 }
 
 #[test]
-fn a_gateway_that_scores_chooses_its_devices_itself() {
+fn the_device_flag_conflicts_with_endpoint() {
     let call = assay(&["score", "--endpoint", "http://127.0.0.1:1", "--device", "cuda"], b"");
     assert_eq!(call.status, Some(2));
     assert!(call.stderr.contains("--device") && call.stderr.contains("--endpoint"), "{}", call.stderr);

@@ -56,7 +56,7 @@ fn check(answers: Vec<ItemAnswer<usize>>) -> Vec<usize> {
 }
 
 #[test]
-fn answers_come_in_the_order_that_was_asked_for() {
+fn answers_come_in_input_or_completion_order_as_configured() {
     let fake = FakeGateway::start(Behaviour { reversed: 7, ..Behaviour::default() });
     let (in_order, _) = answers(&[&fake], Options::default(), 100);
     assert_eq!(check(in_order), (0..100).collect::<Vec<_>>());
@@ -68,7 +68,7 @@ fn answers_come_in_the_order_that_was_asked_for() {
 }
 
 #[test]
-fn what_has_no_answer_when_a_gateway_breaks_off_goes_to_the_next() {
+fn unanswered_items_are_resent_when_a_stream_breaks() {
     let fake = FakeGateway::start(Behaviour { reversed: 4, breaks: [6, 9].into(), ..Behaviour::default() });
     let (answers, resent) = answers(&[&fake], Options::default(), 60);
     assert_eq!(check(answers), (0..60).collect::<Vec<_>>());
@@ -116,7 +116,7 @@ fn items_and_bytes_without_an_answer_are_bounded() {
 }
 
 #[test]
-fn what_no_replica_could_compute_is_sent_again_as_long_as_there_is_patience() {
+fn unavailable_items_are_resent_until_patience_ends() {
     let fake = FakeGateway::start(Behaviour { first_unavailable: true, ..Behaviour::default() });
     let (some, resent) = answers(&[&fake], Options::default(), 30);
     assert_eq!((check(some).len(), resent), (30, 30));
@@ -127,7 +127,7 @@ fn what_no_replica_could_compute_is_sent_again_as_long_as_there_is_patience() {
 }
 
 #[test]
-fn an_item_may_have_a_time_of_its_own() {
+fn items_can_have_their_own_timeout() {
     let fake = FakeGateway::start(Behaviour { full: 3, ..Behaviour::default() });
     let (some, resent) =
         answers(&[&fake], Options { timeout: Some(Duration::from_secs(20)), ..Options::default() }, 10);
@@ -138,7 +138,7 @@ fn an_item_may_have_a_time_of_its_own() {
 }
 
 #[test]
-fn what_has_nothing_to_score_or_is_too_large_keeps_its_place() {
+fn empty_and_oversized_items_keep_their_position() {
     let fake = FakeGateway::start(Behaviour { reversed: 2, largest: 50, ..Behaviour::default() });
     let work = [
         WorkItem::new('a', text("1")),
@@ -162,7 +162,7 @@ fn what_has_nothing_to_score_or_is_too_large_keeps_its_place() {
 }
 
 #[test]
-fn who_stops_waiting_and_comes_back_loses_nothing() {
+fn cancelling_next_loses_no_answers() {
     let fake =
         FakeGateway::start(Behaviour { takes: Duration::from_millis(3), breaks: [9].into(), ..Behaviour::default() });
     run(async {
@@ -180,7 +180,7 @@ fn who_stops_waiting_and_comes_back_loses_nothing() {
 }
 
 #[test]
-fn errors_are_values() {
+fn connect_returns_typed_errors() {
     let fake = FakeGateway::start(Behaviour { models: vec!["a", "b"], ..Behaviour::default() });
     let refused = |options| run(Client::connect(endpoints(&[&fake]), options)).map(|_| ()).unwrap_err();
     assert!(matches!(refused(Options::default()), Error::Model { served, .. } if served == ["a", "b"]));

@@ -80,7 +80,7 @@ fn words(table: &str) -> Vec<Vec<&str>> {
 }
 
 #[test]
-fn pairs_are_judged_as_by_hugging_face() {
+fn pair_judgements_match_hugging_face() {
     let rows = repo_root().join("tests/golden/pairs.jsonl.gz");
     let folder = tempfile::tempdir().unwrap();
     let output = folder.path().to_str().unwrap();
@@ -198,7 +198,7 @@ fn official_functions_give_the_same_numbers() {
 }
 
 #[test]
-fn what_was_killed_goes_on_to_the_same_end() {
+fn a_killed_evaluation_resumes_to_the_same_results() {
     let set = Set::new(3000);
     let path = set.path("killed/scores.jsonl");
     let arguments = set.arguments("killed");
@@ -256,7 +256,7 @@ fn bad_rows_are_counted_and_listed() {
 }
 
 #[test]
-fn wrong_calls_say_what_is_wrong() {
+fn invalid_arguments_exit_with_status_2_and_a_reason() {
     let set = Set::new(1);
     let (rows, model) = (set.path("rows.jsonl"), golden(MODEL));
     let model = model.to_str().unwrap();

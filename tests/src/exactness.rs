@@ -44,7 +44,7 @@ fn error(scores: &[f64], exact: &[f64]) -> f64 {
 }
 
 #[test]
-fn errors_over_long_sums_are_at_most_those_of_hugging_faces_f32() {
+fn rounding_errors_are_no_larger_than_hugging_face_f32() {
     let folder = tempfile::tempdir().unwrap();
     let model = random_model::write(folder.path()).unwrap();
     let mut random = TokenRng::new(2);

@@ -113,7 +113,7 @@ fn features_are_computed_once() {
 }
 
 #[test]
-fn features_go_with_the_pairs_that_they_are_of() {
+fn cached_features_are_not_reused_for_other_pairs_or_models() {
     let (model, folder, alone) = (golden("qwen2"), pairs(20), pairs(20));
     let read = |folder: &TempDir| fs::read_to_string(folder.path().join("pairs.jsonl")).unwrap();
     assert_eq!(fit(&model, &folder, &[]).status, Some(0));
@@ -140,7 +140,7 @@ fn features_go_with_the_pairs_that_they_are_of() {
 }
 
 #[test]
-fn what_cannot_be_fitted_is_refused_by_name() {
+fn invalid_fit_options_are_refused_by_name() {
     let folder = pairs(4);
     for (flags, said) in [
         (&["--loss", "focal"][..], "focal: is not convex"),

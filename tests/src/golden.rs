@@ -171,17 +171,17 @@ fn check(device: Device, dtype: Dtype) {
 }
 
 #[test]
-fn every_golden_score_is_hugging_faces_on_the_cpu() {
+fn every_golden_score_matches_hugging_face_on_the_cpu() {
     check(Device::Cpu, Dtype::F32);
 }
 
 #[test]
-fn every_golden_score_is_hugging_faces_on_the_player_of_the_gpu_in_f32() {
+fn every_golden_score_matches_hugging_face_with_host_kernels_in_f32() {
     check(Device::HostKernels, Dtype::F32);
 }
 
 #[test]
-fn every_golden_score_is_as_exact_as_hugging_faces_on_the_player_of_the_gpu_in_bf16() {
+fn every_golden_score_is_as_exact_as_hugging_face_with_host_kernels_in_bf16() {
     check(Device::HostKernels, Dtype::Bf16);
 }
 
@@ -202,7 +202,7 @@ fn a_conversation_that_ends_with_padding_is_scored_at_the_token_before() {
 }
 
 #[test]
-fn committed_bits_are_of_golden_checkpoints() {
+fn committed_bits_belong_to_existing_golden_checkpoints() {
     for (name, lines) in committed() {
         assert!(GOLDEN.contains(&name.as_str()) && golden(&name).is_dir(), "{name}");
         for (line, bits) in lines {

@@ -164,7 +164,7 @@ fn worker_on_gpu(rank: usize) -> WorkerOptions {
 }
 
 #[test]
-fn workers_on_gpus_meet_by_the_id_in_the_leaders_welcome_and_by_no_port_of_ours() {
+fn gpu_workers_connect_by_the_nccl_id_in_the_welcome_without_a_tcp_port() {
     Machine::with(2).run(|| {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(async {
@@ -189,7 +189,7 @@ fn workers_on_gpus_meet_by_the_id_in_the_leaders_welcome_and_by_no_port_of_ours(
 }
 
 #[test]
-fn scores_in_f32_are_hugging_faces() {
+fn scores_in_f32_match_hugging_face() {
     Machine::with(4).run(|| {
         the_bits_are_those_of_the_host(Dtype::F32, |name, scores| {
             for (row, score) in expected(name).iter().zip(scores) {
@@ -202,7 +202,7 @@ fn scores_in_f32_are_hugging_faces() {
 }
 
 #[test]
-fn scores_in_bf16_are_those_of_the_host_played_gpu() {
+fn scores_in_bf16_match_the_host_kernels() {
     Machine::with(4).run(|| {
         the_bits_are_those_of_the_host(Dtype::Bf16, |_, _| {});
     });
@@ -221,7 +221,7 @@ fn adapters_share_the_steps_of_two_gpus() {
 /// Of the seven algorithms, two split the depth, one is for few rows, and three give other bits for some numbers of
 /// rows, one of them only for rows in the middle.
 #[test]
-fn no_algorithm_is_taken_whose_bits_depend_on_the_rows() {
+fn algorithms_whose_bits_depend_on_the_row_count_are_rejected() {
     Machine::with(1).set(ALGORITHMS, 7).run(|| {
         let said = refusal("qwen3", Arc::new(Solo));
         assert!(said.contains("none of cuBLASLt's 4 algorithms for weights ["), "{said}");
@@ -235,7 +235,7 @@ fn no_algorithm_is_taken_whose_bits_depend_on_the_rows() {
 /// Only one algorithm of this library is suitable for all steps, and it needs whole tiles of rows. Some others are
 /// suitable for small steps. The heuristic fails for a full step.
 #[test]
-fn rows_are_multiplied_in_whole_tiles_and_a_heuristic_may_fail() {
+fn matmuls_work_with_whole_tile_algorithms_and_a_failing_heuristic() {
     Machine::with(1).set(ALGORITHMS, ALL_ALGORITHMS - 1).run(|| {
         fault("cublasLtMatmulAlgoGetHeuristic 1 15"); // status: not supported
         let step = replica::step(&sequences("qwen3", 2));
@@ -264,7 +264,7 @@ fn the_library_of_the_right_version_is_taken_whatever_others_there_are() {
 }
 
 #[test]
-fn numerics_tell_apart_what_matmuls_add() {
+fn numerics_identify_the_matmul_arithmetic() {
     Machine::with(1).run(|| {
         let config = replica::config("qwen3");
         let line = |dtype| model::numerics(&config, &compute(Device::Cuda(0), dtype), 1).unwrap();
@@ -382,7 +382,7 @@ fn ranks_add_up_one_part_of_a_large_step_while_they_compute_the_other() {
 }
 
 #[test]
-fn a_rank_that_waits_for_another_is_freed() {
+fn a_waiting_rank_is_unblocked_when_its_peer_leaves() {
     Machine::with(2).run(|| {
         for gpus in [[0, 1], [0, 0]] {
             let pair = RankPair::load("llama-sharded", gpus);
@@ -423,7 +423,7 @@ fn ranks_that_form_slowly_are_waited_for() {
 }
 
 #[test]
-fn ranks_that_never_form_are_free_when_their_epoch_ends() {
+fn ranks_stuck_in_forming_are_unblocked_when_the_epoch_ends() {
     Machine::with(2).set("FAKE_NCCL_FORMING", 1_000_000).run(|| {
         let pair = RankPair::load("qwen3", [0, 1]);
         std::thread::scope(|scope| {
@@ -442,7 +442,7 @@ fn ranks_that_never_form_are_free_when_their_epoch_ends() {
 
 /// Tests that only the current step fails, and that the next epoch computes the same bits as the first.
 #[test]
-fn an_error_of_a_library_is_one_of_its_step() {
+fn a_library_error_fails_only_its_step() {
     Machine::with(2).run(|| {
         let pair = RankPair::load("qwen3", [0, 1]);
         let first = pair.good_step();
@@ -477,7 +477,7 @@ fn an_error_of_a_library_is_one_of_its_step() {
 
 /// A kernel that fails destroys the GPU's context. The process can only report it and exit.
 #[test]
-fn a_kernel_that_fails_is_an_error_of_every_step_after() {
+fn a_kernel_fault_fails_every_later_step() {
     Machine::with(1).excuse("left: ").run(|| {
         let model = rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
         let batch = replica::step(&sequences("qwen3", 2));

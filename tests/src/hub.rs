@@ -93,7 +93,7 @@ fn a_revision_pins_the_model() {
 }
 
 #[test]
-fn offline_asks_nobody() {
+fn offline_mode_sends_no_requests() {
     let scene = HubAndCache::new();
     scene.publish("qwen3", "main");
     let refused = scene.score(&["--offline"]).call;
@@ -148,7 +148,7 @@ fn another_run_goes_on_with_the_download_of_one_that_was_killed() {
 }
 
 #[test]
-fn a_model_that_nobody_knows_is_an_error_that_says_what_to_do() {
+fn an_unknown_model_is_an_error_that_says_what_to_do() {
     let scene = HubAndCache::new();
     let unknown = scene.score(&[]).call;
     assert_eq!((unknown.status, unknown.stdout.as_str()), (Some(2), ""));
@@ -156,7 +156,7 @@ fn a_model_that_nobody_knows_is_an_error_that_says_what_to_do() {
 }
 
 #[test]
-fn a_hub_that_is_away_is_no_reason_not_to_start() {
+fn a_cached_model_starts_when_the_hub_is_unavailable() {
     let scene = HubAndCache::new();
     let commit = scene.publish("qwen3", "main");
     let online = scene.score(&[]).all_scores();
@@ -239,7 +239,7 @@ fn python_and_assay_use_the_same_cache() {
 }
 
 #[test]
-fn the_environment_means_what_it_means_to_python() {
+fn environment_variables_are_interpreted_as_in_huggingface_hub() {
     let folder = tempfile::tempdir().unwrap();
     let home = folder.path().to_str().unwrap();
     for (name, token) in [(".cache/huggingface", "hf_home"), ("h", " hf_h\r\n"), ("x/huggingface", "hf_x")] {
@@ -300,7 +300,7 @@ while True:
 "#;
 
 #[test]
-fn the_authority_of_a_hub_is_that_of_ssl_cert_file() {
+fn the_hub_certificate_is_verified_against_ssl_cert_file() {
     if !has_python() {
         return;
     }

@@ -137,7 +137,7 @@ fn fingerprints_stay_as_they_are() {
 }
 
 #[test]
-fn all_of_it_is_there_as_json() {
+fn json_output_describes_the_model_and_the_inputs() {
     let call = inspect("llama-sharded", &["--json", "--tensor-parallel", "2"], "");
     assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""));
     let said: Value = serde_json::from_str(&call.stdout).unwrap();
@@ -183,7 +183,7 @@ fn the_token_ids_are_hugging_faces() {
 }
 
 #[test]
-fn what_was_done_to_an_input_is_shown() {
+fn rendering_bos_handling_and_errors_of_inputs_are_shown() {
     let line = json!({ "prompt": "Hi\tthere", "responses": ["A b", "C"] });
     let call = inspect("gemma2-v4", &["--input", "-"], &jsonl([line]));
     let text = r#""<start_of_turn>user\nHi\tthere<end_of_turn>\n<start_of_turn>model\nA b<end_of_turn>\n""#;

@@ -6,7 +6,7 @@ use tests::golden;
 use crate::assay::assay;
 
 #[test]
-fn a_row_with_many_long_responses_has_its_line_and_the_others_go_on() {
+fn a_row_with_many_overlong_responses_fails_alone() {
     let small = json!({ "prompt": "2 + 2?", "responses": ["4"] });
     let large = json!({ "prompt": "2 + 2?", "responses": vec!["the ".repeat(15_000); 300] });
     let input = format!("{small}\n{large}\n{small}\n");

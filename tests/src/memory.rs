@@ -178,7 +178,7 @@ async fn unfinished(client: &mut SendRequest<Bytes>, address: &str, bytes: usize
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fifty_unfinished_messages_take_little_memory_and_hold_nobody_up() {
+async fn fifty_unfinished_messages_take_little_memory_and_do_not_block_others() {
     for connections in [1, 50] {
         let up = up(LARGE);
         serves(&up).await;
@@ -211,7 +211,7 @@ async fn fifty_unfinished_messages_take_little_memory_and_hold_nobody_up() {
 
 /// Checks the sizes of the test messages.
 #[test]
-fn the_messages_of_these_tests_are_as_large_as_they_say() {
+fn fixture_messages_have_the_expected_sizes() {
     let sizes = [text(4_000_000), text(10_000_000)].map(|item| one(item).encoded_len());
     assert!(sizes[0] < 8 << 20 && sizes[0] >= 4_000_000 && sizes[1] >= 10_000_000);
 }

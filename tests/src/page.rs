@@ -84,7 +84,7 @@ fn check(document: &str, texts: &[&str]) {
 }
 
 #[test]
-fn a_person_sees_the_ranks_and_the_responses_by_their_score() {
+fn the_page_shows_ranks_and_responses_sorted_by_score() {
     if no_browser() {
         return;
     }
@@ -111,7 +111,7 @@ fn a_person_sees_the_ranks_and_the_responses_by_their_score() {
 }
 
 #[test]
-fn a_page_says_what_cannot_be_scored() {
+fn the_page_shows_scoring_errors() {
     if no_browser() {
         return;
     }

@@ -130,7 +130,7 @@ fn the_columns_of_the_input_go_with_the_scores() {
 }
 
 #[test]
-fn rows_that_are_written_with_their_scores_are_scored_alike_again() {
+fn output_written_with_input_scores_the_same_when_read_again() {
     let scene = RowFiles::new();
     // a template that shows everything that a file format might change
     let template = "{% for turn in messages %}{{ turn.role }}: {{ turn.content or '' }}\
@@ -177,7 +177,7 @@ fn rows_that_are_written_with_their_scores_are_scored_alike_again() {
 }
 
 #[test]
-fn rows_are_read_as_people_save_them() {
+fn csv_tsv_utf16_and_pretty_json_inputs_score_like_jsonl() {
     let scene = RowFiles::new();
     let rows = [("How \"many\",\nand; why?", "4"), ("2 + 2?", "[4]")];
     let rows = rows.map(|(prompt, response)| json!({"id": 7, "prompt": prompt, "response": response}));
@@ -252,7 +252,7 @@ fn files_that_are_cut_short_are_listed_and_the_others_scored() {
 }
 
 #[test]
-fn a_file_of_another_form_is_one_row_that_names_it() {
+fn an_unsupported_file_gives_one_error_row_with_a_hint() {
     let scene = RowFiles::new();
     let files: [(&str, &[u8]); 3] =
         [("a", b"ARROW1\0\0"), ("b", b"\xfd7zXZ\0\0\x04"), ("c", b"version https://git-lfs.github.com/spec/v1\n")];
@@ -272,7 +272,7 @@ fn a_file_of_another_form_is_one_row_that_names_it() {
 }
 
 #[test]
-fn blank_lines_are_ignored_but_where_lines_are_counted() {
+fn blank_lines_are_invalid_rows_in_score_and_skipped_by_other_commands() {
     let (scene, model) = (RowFiles::new(), golden(MODEL));
     let pair = json!({"prompt": "How many?", "chosen": "Four.", "rejected": "Five."}).to_string();
     let input = scene.path("pairs.jsonl");
@@ -307,7 +307,7 @@ fn kill(flags: &[&str], answers: &str) {
 }
 
 #[test]
-fn a_run_that_was_killed_goes_on_where_it_was() {
+fn a_killed_run_resumes_where_it_stopped() {
     let (scene, rows) = (RowFiles::new(), many());
     let input = scene.write("rows.parquet", &rows);
     let whole = scene.path("whole.jsonl");
@@ -334,7 +334,7 @@ fn a_run_that_was_killed_goes_on_where_it_was() {
 }
 
 #[test]
-fn features_that_were_stopped_go_on_too() {
+fn a_killed_features_run_resumes_where_it_stopped() {
     let (scene, rows) = (RowFiles::new(), many());
     let (input, output, whole) = (scene.write("rows.jsonl", &rows), scene.path("b.parquet"), scene.path("a.jsonl"));
     let kind = ["--input", &input, "--output-kind", "features", "--output"];
@@ -389,7 +389,7 @@ fn data_sets_of_the_hub_are_fetched_once() {
 }
 
 #[test]
-fn parquet_is_what_pyarrow_says_it_is() {
+fn parquet_files_are_compatible_with_pyarrow() {
     let Some(packages) = packages("pyarrow", &["pyarrow"]) else { return };
     let scene = RowFiles::new();
     let run = |arguments: [&str; 2]| {

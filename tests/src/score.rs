@@ -167,7 +167,7 @@ fn a_line_that_cannot_be_scored_says_why_and_the_others_go_on() {
 }
 
 #[test]
-fn bytes_that_are_no_text_and_other_line_ends_are_lines_too() {
+fn invalid_utf8_crlf_and_blank_lines_each_get_an_output_line() {
     let mut input = Vec::new();
     input.extend_from_slice(b"{\"text\": \"\xff\xfe\"}\n");
     input.extend_from_slice(b"{\"text\": \"hello\"}\r\n");
@@ -182,7 +182,7 @@ fn bytes_that_are_no_text_and_other_line_ends_are_lines_too() {
 }
 
 #[test]
-fn a_long_line_is_a_line() {
+fn very_long_lines_are_scored_or_reported_as_too_long() {
     let note = "x".repeat(6 << 20);
     let long = "word ".repeat(100_000);
     let lines = [json!({ "note": note, "text": "hello" }), json!({ "text": long }), json!({ "text": "hello" })];
@@ -195,7 +195,7 @@ fn a_long_line_is_a_line() {
 }
 
 #[test]
-fn a_chat_template_in_place_of_the_models_own_is_another_model() {
+fn a_custom_chat_template_changes_scores_and_fingerprint() {
     let folder = tempfile::tempdir().unwrap();
     let template = folder.path().join("any.txt");
     std::fs::write(&template, "{% for m in messages %}\r\n{{ m.content }}{% endfor %}").unwrap();
@@ -242,7 +242,7 @@ fn ids_come_back_as_they_were_written() {
 }
 
 #[test]
-fn a_response_that_fails_fails_alone() {
+fn an_invalid_response_does_not_affect_the_rest_of_its_group() {
     let parts = json!([{ "type": "text", "text": "Fo" }, { "type": "text", "text": "ur." }]);
     let responses = json!(["Four.", null, "", parts, [], 3, [{ "type": "image" }], "Four."]);
     let input = jsonl([
@@ -270,7 +270,7 @@ fn a_response_that_fails_fails_alone() {
 // === what a row means ===
 
 #[test]
-fn a_row_means_the_same_whatever_else_its_table_has() {
+fn extra_and_null_columns_do_not_change_a_row() {
     let turns =
         |answer: &str| json!([{ "role": "user", "content": "2 + 2?" }, { "role": "assistant", "content": answer }]);
     let (chosen, rejected) = (turns("4"), turns("5"));
@@ -448,7 +448,7 @@ fn no_file_is_overwritten_by_mistake() {
 }
 
 #[test]
-fn what_failed_is_summed_up_and_tools_are_not_silently_left_out() {
+fn failures_are_summarized_and_rows_with_tools_are_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let turns = r#"[{"role": "user", "content": "a"}, {"role": "assistant", "content": "b"}]"#;

@@ -116,7 +116,7 @@ fn equal_conversations_are_computed_once() {
 }
 
 #[test]
-fn the_counts_are_of_what_has_a_score() {
+fn stats_count_only_the_tokens_of_scored_conversations() {
     let rows = expected("llama-sharded");
     let input =
         messages(&rows[..3]) + "nope\n" + &messages(&rows[..1]) + "{\"prompt\": \"a\", \"responses\": [null]}\n";

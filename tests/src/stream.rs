@@ -49,7 +49,7 @@ fn lines(output: ChildStdout) -> Receiver<Value> {
 }
 
 #[test]
-fn a_process_that_waits_for_each_answer_gets_it() {
+fn each_line_is_answered_while_the_input_pipe_stays_open() {
     let mut pipe = spawn(&[]);
     let mut input = pipe.0.stdin.take().unwrap();
     let answers = lines(pipe.0.stdout.take().unwrap());

@@ -34,7 +34,7 @@ fn until_key(up: &UpServer, key: &str, works: bool) {
 }
 
 #[test]
-fn keys_are_made_asked_for_replaced_and_revoked() {
+fn keys_are_created_required_rotated_and_revoked() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("keys.toml").display().to_string();
     let key = keys("create --tenant lab --id first --expires 30d", &file);
@@ -87,7 +87,7 @@ fn every_replaced_secret_is_good_until_its_time_is_over() {
 }
 
 #[test]
-fn a_spent_budget_stops_a_run_which_goes_on_with_another_key() {
+fn a_run_stops_at_a_spent_budget_and_resumes_with_another_key() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).display().to_string();
     let (file, input, output) = (path("keys.toml"), path("rows.jsonl"), path("scores.jsonl"));

@@ -352,7 +352,7 @@ pub(crate) fn none(found: &[String]) {
 // === tests ===
 
 #[test]
-fn every_edge_is_on_the_map() {
+fn every_dependency_is_allowed_by_the_architecture_map() {
     none(&off_the_map(&workspace()));
 }
 
@@ -393,7 +393,7 @@ fn images_and_pages_name_the_version_of_the_program() {
 }
 
 #[test]
-fn every_file_keeps_to_its_place() {
+fn every_file_follows_the_placement_rules() {
     let mut found = Vec::new();
     let mut read = 0;
     for (name, path) in files() {
@@ -418,7 +418,7 @@ fn the_architecture_is_one_short_page_that_names_every_crate() {
 }
 
 #[test]
-fn an_edge_off_the_map_is_found() {
+fn a_forbidden_dependency_is_detected() {
     let offences = |name: &str, folder: &str, dependency: &str, dev: bool| {
         let dependencies = vec![Dependency { name: dependency.to_owned(), dev }];
         let (name, folder, version) = (name.to_owned(), folder.to_owned(), VERSION.to_owned());

@@ -18,7 +18,7 @@ use crate::features::language_model;
 use crate::fit::pairs;
 
 #[test]
-fn three_steps_are_those_of_pytorch() {
+fn three_training_steps_match_pytorch() {
     let recorded: Value =
         serde_json::from_slice(&fs::read(repo_root().join("tests/golden/training.json")).unwrap()).unwrap();
     let name = recorded["model"].as_str().unwrap();
@@ -154,7 +154,7 @@ fn an_interrupted_run_ends_with_the_same_bits() {
 }
 
 #[test]
-fn what_cannot_be_trained_is_refused_by_name() {
+fn invalid_training_options_are_refused_by_name() {
     let folder = pairs(4);
     for (flags, said) in [
         (&["--layers", "9"][..], "the model has 3 layers, so 9 cannot be trained"),

@@ -55,7 +55,7 @@ fn is_refused(name: &str, fields: &Value, rename: impl Fn(&str) -> String, words
 }
 
 #[test]
-fn a_reward_model_is_one_whatever_class_saved_it() {
+fn scores_do_not_depend_on_the_class_that_saved_the_model() {
     let unlabelled = |classes: Value| json!({"architectures": classes, "id2label": null, "label2id": null});
     for classes in [json!(["RewardModel"]), json!(["Qwen3ForCausalLM"]), json!(null)] {
         is_golden("qwen3", &unlabelled(classes), as_they_are);
@@ -66,7 +66,7 @@ fn a_reward_model_is_one_whatever_class_saved_it() {
 }
 
 #[test]
-fn what_a_model_was_wrapped_in_does_not_change_its_scores() {
+fn wrapper_prefixes_in_tensor_names_do_not_change_scores() {
     for around in ["module.", "base_model.model.", "_orig_mod."] {
         is_golden("qwen3", &json!({}), |name| format!("{around}{name}"));
     }

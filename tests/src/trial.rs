@@ -104,7 +104,7 @@ fn the_trial_on_a_gpu_runs_without_one() {
 
 /// One part hangs and one fails. Their findings are kept, and the other parts still run.
 #[test]
-fn a_part_that_hangs_or_fails_is_one_part() {
+fn a_hung_or_failed_part_does_not_stop_the_other_parts() {
     if !has_python() {
         return;
     }
@@ -139,7 +139,7 @@ fn a_part_that_hangs_or_fails_is_one_part() {
 /// Terminates a run. Its findings, the table and the names of the remaining parts are written, and no child process is
 /// left.
 #[test]
-fn a_run_that_is_ended_leaves_what_it_has_found() {
+fn a_terminated_run_keeps_its_findings() {
     if !has_python() {
         return;
     }
@@ -163,7 +163,7 @@ fn a_run_that_is_ended_leaves_what_it_has_found() {
 
 /// A run without remaining time reports each skipped part, and another run adds to the same results.
 #[test]
-fn a_run_whose_time_is_over_names_what_it_has_cut() {
+fn a_run_out_of_time_lists_the_skipped_parts() {
     if !has_python() {
         return;
     }

@@ -186,7 +186,7 @@ fn a_client_that_does_nothing_for_seconds_keeps_its_stream() {
 }
 
 #[test]
-fn a_server_tells_how_it_is() {
+fn a_server_reports_status_health_and_metrics() {
     let up = UpServer::start(&golden("gemma2-v4"), &["--name", "small", "--max-batch-tokens", "2048"]);
     let status = assay(&["status", "--endpoint", &up.endpoint, "--json"], b"");
     assert_eq!(status.status, Some(0), "{}", status.stderr);
@@ -225,7 +225,7 @@ fn a_server_tells_how_it_is() {
 }
 
 #[test]
-fn a_model_that_computes_no_finite_number_has_no_score_and_goes_on() {
+fn non_finite_scores_are_errors_and_the_server_keeps_running() {
     let folder = broken_model::overflowing("gemma2-v4");
     let up = UpServer::start(folder.path(), &["--tensor-parallel", "2", "--max-batch-tokens", "2048"]);
     for _ in 0..2 {
@@ -339,7 +339,7 @@ fn several_models_are_served_on_the_same_cores() {
 }
 
 #[test]
-fn sockets_beyond_the_descriptors_keep_nobody_out() {
+fn idle_sockets_beyond_the_descriptor_limit_do_not_block_clients() {
     let up = UpServer::start(&golden("gemma2-v4"), &[]);
     let few = ["--nofile=64:64", "--pid", &up.child.id().to_string()];
     assert!(std::process::Command::new("prlimit").args(few).status().unwrap().success());
@@ -352,7 +352,7 @@ fn sockets_beyond_the_descriptors_keep_nobody_out() {
 
 /// Tests that a full pipe on standard error does not block the server, not even at shutdown.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_nobody_reads_holds_nobody_up() {
+async fn a_full_log_pipe_does_not_block_the_server() {
     let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let model = golden("gemma2-v4");
     let flags = ["up", "--listen", &listen, "--http", "none", "--threads", "1", "--log", "trace", "--model"];

@@ -343,7 +343,7 @@ async fn workers_of_two_versions_compute_the_same_bits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_refuses_version_1_says_so_to_those_who_speak_it_alone() {
+async fn a_worker_without_version_1_refuses_old_gateways_with_a_reason() {
     let registry = Registry::memory();
     let strict = WorkerOptions { protocol: Versions::CURRENT.without_1(), ..options(0..1, 1) };
     let _worker = start(&registry, strict).await;
@@ -388,7 +388,7 @@ async fn probe_as_stranger(record: &RankRecord, open: u64) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_learn_neither_epoch_nor_fingerprint_and_their_silence_stops_no_replica_from_forming() {
+async fn strangers_learn_no_epoch_or_fingerprint_and_cannot_block_forming() {
     let registry = Registry::memory();
     // raises the epoch's number, so that it is not found in a message by chance
     let other = registry.claim(&[Key::new("other").unwrap()], Incarnation::random(), b"").await.unwrap();
@@ -432,7 +432,7 @@ async fn a_drain_with_nothing_left_is_finished_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_that_gives_work_up_says_so() {
+async fn a_drain_that_abandons_work_ends_as_gave_up() {
     let registry = Registry::memory();
     let patience = Patience { drain: Duration::ZERO, ..Patience::default() };
     let worker = start(&registry, WorkerOptions { patience, ..options(0..1, 1) }).await;
@@ -448,7 +448,7 @@ async fn a_drain_that_gives_work_up_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_claim_that_somebody_deletes_is_made_again_and_no_epoch_ends() {
+async fn a_deleted_claim_is_restored_without_ending_the_epoch() {
     let registry = Registry::memory();
     let _worker = start(&registry, options(0..1, 1)).await;
     let before = serving(&registry, 0).await;
@@ -487,7 +487,7 @@ async fn agreements(follower: Versions, weights: PathBuf) -> Vec<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_embedding_on_one_rank_is_noticed_by_those_that_saw_it_in_version_2() {
+async fn version_2_checksums_detect_a_wrong_embedding_on_one_rank() {
     let folder = tempfile::tempdir().unwrap();
     // the first step of an epoch has the lowest ids
     let counts = |token: &u32| sequences().iter().filter(|sequence| sequence.contains(token)).count();
@@ -523,7 +523,7 @@ async fn a_worker_that_dies_ends_the_epoch_and_the_next_one_gives_the_same_bits(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_does_not_fit_is_turned_away_with_a_reason() {
+async fn mismatched_gateways_and_invalid_pieces_are_refused_with_a_reason() {
     let registry = Registry::memory();
     let _worker = start(&registry, options(0..1, 1)).await;
     let record = serving(&registry, 0).await;

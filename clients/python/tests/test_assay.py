@@ -43,7 +43,7 @@ def agree(answers: list[Any], expected: list[dict[str, Any]]) -> None:
         assert found == {"value": line["scores"], "tokens": line["tokens"], "status": line["status"]}, answer.row
 
 
-def test_scores_are_those_of_assay_score(assay: Assay, connect: Connect, tmp_path: Path) -> None:
+def test_scores_match_assay_score(assay: Assay, connect: Connect, tmp_path: Path) -> None:
     given = rows(100)
     told: list[Any] = []
     answers = list(connect(assay.url).score_many(given, progress=told.append))
@@ -80,7 +80,7 @@ def test_scores_are_read_at_positions(assay: Assay, connect: Connect, tmp_path: 
     assert "cannot read a score after 7 tokens" in str(beyond.problem)
 
 
-def test_options_mean_the_same(assay: Assay, connect: Connect, tmp_path: Path) -> None:
+def test_client_options_match_the_flags_of_assay_score(assay: Assay, connect: Connect, tmp_path: Path) -> None:
     given = rows(20)
     for truncation in ("none", "left", "right"):
         client = connect(assay.url, max_length=16, truncation=truncation, strict_special_tokens=True)
@@ -89,7 +89,7 @@ def test_options_mean_the_same(assay: Assay, connect: Connect, tmp_path: Path) -
         agree(list(client.score_many(given)), assay_score(tmp_path, given, *flags))
 
 
-def test_what_is_refused_says_why(assay: Assay, connect: Connect) -> None:
+def test_an_unknown_model_is_refused_with_status_code_and_request_id(assay: Assay, connect: Connect) -> None:
     with pytest.raises(RefusedError, match="nosuch") as refused:
         connect(assay.url, model="nosuch").score(text="a")
     assert (refused.value.status, refused.value.code) == (404, "unknown_model")
@@ -98,7 +98,7 @@ def test_what_is_refused_says_why(assay: Assay, connect: Connect) -> None:
     assert connect(assay.url, model=model["name"]).score(text="a").fingerprint == model["fingerprint"]
 
 
-def test_a_gateway_is_killed_and_comes_back(connect: Connect, tmp_path: Path) -> None:
+def test_score_many_survives_a_gateway_restart(connect: Connect, tmp_path: Path) -> None:
     given = rows(300)
     first = Assay(tmp_path / "first").until_ready()
     client = connect(first.url, timeout=120)
@@ -117,7 +117,7 @@ def test_a_gateway_is_killed_and_comes_back(connect: Connect, tmp_path: Path) ->
     agree(answers, assay_score(tmp_path, given))
 
 
-def test_another_gateway_goes_on(assay: Assay, connect: Connect, tmp_path: Path) -> None:
+def test_score_many_fails_over_when_a_gateway_is_killed(assay: Assay, connect: Connect, tmp_path: Path) -> None:
     given = rows(100)
     other = Assay(tmp_path / "log").until_ready()
     client = connect(other.url, assay.url)
@@ -129,7 +129,7 @@ def test_another_gateway_goes_on(assay: Assay, connect: Connect, tmp_path: Path)
     agree(answers, assay_score(tmp_path, given))
 
 
-def test_bodies_beyond_the_bound_are_parted(assay: Assay) -> None:
+def test_bodies_over_the_request_limit_are_split(assay: Assay) -> None:
     """The default limit of a request is 8 MiB."""
     with Client(assay.url, max_length=8, truncation="left") as client:
         long = [{"input_ids": [7] * 1_500_000}] * 4 + [{"input_ids": [7] * 4_500_000}]

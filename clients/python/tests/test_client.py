@@ -79,7 +79,7 @@ def test_url_and_key_come_from_the_environment(gateway: Gateway, monkeypatch: py
     assert gateway.headers[0]["authorization"] == "Bearer ak_2"
 
 
-def test_a_wrong_call_is_an_error_at_once(gateway: Gateway, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_arguments_raise_at_once(gateway: Gateway, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     client = connect(gateway.url)
     with pytest.raises(TypeError, match="truncation"):
         client.score(text="a", truncation="left")
@@ -93,7 +93,7 @@ def test_a_wrong_call_is_an_error_at_once(gateway: Gateway, connect: Connect, mo
     assert gateway.calls == []
 
 
-def test_what_has_no_score_says_why(gateway: Gateway, connect: Connect) -> None:
+def test_reading_a_missing_score_raises_with_the_reason(gateway: Gateway, connect: Connect) -> None:
     gateway.score = lambda _: failed("too_long")
     result = connect(gateway.url).score(text="a")
     assert (result.status, result.value, result.ok) == ("too_long", None, False)
@@ -101,14 +101,14 @@ def test_what_has_no_score_says_why(gateway: Gateway, connect: Connect) -> None:
         _ = result.score
 
 
-def test_what_is_no_json_has_no_score(gateway: Gateway, connect: Connect) -> None:
+def test_rows_that_cannot_be_encoded_as_json_are_invalid_and_not_sent(gateway: Gateway, connect: Connect) -> None:
     result = connect(gateway.url).score(text="half a pair: \ud800")
     assert (result.status, result.problem.code) == ("invalid", "wrong_type")
     assert gateway.headers == []
 
 
 @pytest.mark.parametrize("fault", [refuse(503), refuse(502), refuse(429), refuse(500, "internal"), garbage, drop, cut])
-def test_what_passes_is_tried_again(gateway: Gateway, connect: Connect, fault: Any) -> None:
+def test_transient_errors_are_retried_with_the_same_request_id(gateway: Gateway, connect: Connect, fault: Any) -> None:
     gateway.faults.extend([fault, fault])
     assert connect(gateway.url, timeout=60).score(text="a").ok
     assert len(gateway.headers) == 3
@@ -134,14 +134,14 @@ def test_a_refusal_is_an_error_at_once(gateway: Gateway, connect: Connect, fault
     assert refused.value.code in {"bad_request", "unknown_model", "too_large", ""}
 
 
-def test_the_deadline_ends_all_tries(connect: Connect) -> None:
+def test_retries_stop_at_the_deadline(connect: Connect) -> None:
     start = time.monotonic()
     with pytest.raises(UnavailableError, match=r"127\.0\.0\.1:9: ConnectError"):
         connect("http://127.0.0.1:9", timeout=1).score(text="a")
     assert 0.3 < time.monotonic() - start < 30
 
 
-def test_no_time_is_waited_for_that_is_beyond_the_deadline(gateway: Gateway, connect: Connect) -> None:
+def test_retry_after_beyond_the_deadline_fails_at_once(gateway: Gateway, connect: Connect) -> None:
     gateway.faults.append(refuse(429, "queue_full", retry_after="3600"))
     start = time.monotonic()
     with pytest.raises(UnavailableError, match="429: a message"):
@@ -149,7 +149,7 @@ def test_no_time_is_waited_for_that_is_beyond_the_deadline(gateway: Gateway, con
     assert time.monotonic() - start < 20
 
 
-def test_a_gateway_that_hangs_is_left_at_the_deadline(gateway: Gateway, connect: Connect) -> None:
+def test_a_call_to_a_hung_gateway_times_out_at_the_deadline(gateway: Gateway, connect: Connect) -> None:
     gateway.faults.append(hang)
     with pytest.raises(UnavailableError, match="ReadTimeout"):
         connect(gateway.url, timeout=0.5).score(text="a")
@@ -165,7 +165,7 @@ def test_another_gateway_takes_over(gateway: Gateway, connect: Connect) -> None:
     assert time.monotonic() - start < 30
 
 
-def test_a_gateway_that_hangs_is_left_for_another(
+def test_a_call_to_a_hung_gateway_fails_over_to_another(
     gateway: Gateway, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("random.randrange", lambda _: 0)  # start with the first gateway
@@ -191,12 +191,12 @@ def test_conversations_that_no_replica_had_time_for_are_sent_again(gateway: Gate
     assert [len(call["items"]) for call in gateway.calls] == [4, 1]
 
 
-def test_what_stays_unavailable_says_so(gateway: Gateway, connect: Connect) -> None:
+def test_a_conversation_that_stays_unavailable_gets_status_unavailable(gateway: Gateway, connect: Connect) -> None:
     gateway.score = lambda _: failed("unavailable")
     assert connect(gateway.url, timeout=0.5).score(text="a").status == "unavailable"
 
 
-def test_large_calls_are_parted(gateway: Gateway, connect: Connect) -> None:
+def test_large_calls_are_split(gateway: Gateway, connect: Connect) -> None:
     gateway.largest = 1 << 20
     rows = [{"text": letter * 400_000} for letter in "abcdef"]
     rows.insert(2, {"text": "x" * (1 << 20)})
@@ -251,7 +251,7 @@ def _refused(url: str) -> float:
         return client.score(text="a").score
 
 
-def test_an_error_comes_out_of_a_process_pool(gateway: Gateway) -> None:
+def test_errors_propagate_from_a_process_pool(gateway: Gateway) -> None:
     gateway.faults.append(refuse(404, "unknown_model"))
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         with pytest.raises(RefusedError, match="a message") as refused:
@@ -278,7 +278,7 @@ def test_a_forked_process_opens_its_own_connections(gateway: Gateway) -> None:
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_a_client_goes_on_in_a_child_as_it_is(gateway: Gateway) -> None:
+def test_an_inherited_client_works_in_a_forked_child(gateway: Gateway) -> None:
     client = Client(gateway.url)
     client.score(text="a")
     ours = set(gateway.peers)
@@ -302,7 +302,7 @@ def test_a_client_can_be_pickled(gateway: Gateway) -> None:
             assert copy.score(text="a").ok
 
 
-def test_an_async_client_goes_from_loop_to_loop(gateway: Gateway) -> None:
+def test_an_async_client_works_across_event_loops(gateway: Gateway) -> None:
     client = AsyncClient(gateway.url)
 
     async def score() -> float:

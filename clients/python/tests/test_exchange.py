@@ -54,7 +54,7 @@ def test_gateways_are_asked_in_turn_before_a_pause() -> None:
     assert play.done == ["a", "b", "c", 0.1, "a"]
 
 
-def test_the_first_gateway_to_have_room_decides_how_long_to_wait() -> None:
+def test_the_shortest_retry_after_of_all_gateways_sets_the_pause() -> None:
     replies = [says(429, "queue_full", "20"), says(429, "queue_full", "10"), ANSWER]
     assert Play(replies, urls=("a", "b")).done == ["a", "b", 11.0, "a"]
     dated = [says(503, after="Wed, 21 Oct 2026 07:28:00 GMT"), ANSWER]
@@ -64,13 +64,13 @@ def test_the_first_gateway_to_have_room_decides_how_long_to_wait() -> None:
 @pytest.mark.parametrize(
     "replies", [[Lost("x")] * 99, [says(500)] * 3, [Reply(200, {}, b"[")] * 3, [says(429, "queue_full", "61")]]
 )
-def test_what_does_not_pass_ends(replies: list[Any]) -> None:
+def test_persistent_failures_raise_unavailable_error(replies: list[Any]) -> None:
     with pytest.raises(UnavailableError):
         Play(replies)
 
 
 @pytest.mark.parametrize("reply", [says(400, "bad_request"), says(404), says(413), says(429, "too_large"), says(302)])
-def test_what_would_not_pass_is_not_repeated(reply: Reply) -> None:
+def test_permanent_errors_are_not_retried(reply: Reply) -> None:
     with pytest.raises(RefusedError, match=r"^items: why$") as refused:
         Play([reply])
     assert (refused.value.status, refused.value.path) == (reply.status, "items")

@@ -70,7 +70,7 @@ def test_memory_is_bounded_when_the_first_row_takes_long(gateway: Gateway, conne
     answers.close()
 
 
-def test_progress_is_told(gateway: Gateway, connect: Connect) -> None:
+def test_progress_is_reported_after_each_call(gateway: Gateway, connect: Connect) -> None:
     gateway.score = lambda text: failed("invalid") if '"7"' in text else scored(text)
     told: list[Progress] = []
     answers = list(connect(gateway.url).score_many(rows(300), progress=told.append))
@@ -86,7 +86,7 @@ def test_an_error_ends_the_run(gateway: Gateway, connect: Connect) -> None:
         list(connect(gateway.url).score_many(rows(300)))
 
 
-def test_a_run_that_is_left_does_not_go_on(gateway: Gateway, connect: Connect) -> None:
+def test_an_abandoned_iterator_stops_sending_requests(gateway: Gateway, connect: Connect) -> None:
     for _ in connect(gateway.url).score_many(rows(100_000)):
         break
     time.sleep(0.3)

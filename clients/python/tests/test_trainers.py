@@ -56,7 +56,7 @@ def call(function: Any, **arguments: Any) -> list[float | None]:
 
 @pytest.mark.parametrize("kind", [RewardFunction, AsyncRewardFunction])
 class TestTRL:
-    def test_texts_and_messages(self, gateway: Gateway, kind: Any) -> None:
+    def test_reward_functions_accept_texts_and_messages(self, gateway: Gateway, kind: Any) -> None:
         function = pickle.loads(pickle.dumps(kind(gateway.url, name="helpful")))
         assert function.__name__ == "helpful"
         texts = call(function, prompts=["a", "a", "b"], completions=["1", "2", "3"])
@@ -73,7 +73,7 @@ class TestTRL:
         with pytest.raises(ValueError, match="zero"):
             kind(gateway.url, missing="zero")
 
-    def test_other_weights_in_the_middle_of_a_training_are_an_error(self, gateway: Gateway, kind: Any) -> None:
+    def test_a_fingerprint_change_during_training_is_an_error_unless_allowed(self, gateway: Gateway, kind: Any) -> None:
         function, mixed = kind(gateway.url), kind(gateway.url, mixed_fingerprints=True)
         arguments: dict[str, Any] = {"prompts": ["a"], "completions": ["1"]}
         assert call(function, **arguments) == call(mixed, **arguments)

@@ -122,7 +122,7 @@ def test_training_goes_on_when_a_gateway_is_killed_in_the_middle_of_a_step(polic
         gateway.kill()
 
 
-def test_what_a_missing_score_is_to_trl(policy: Path, tmp_path: Path, gateway: Gateway) -> None:
+def test_trl_skips_or_zeroes_a_missing_score(policy: Path, tmp_path: Path, gateway: Gateway) -> None:
     """Alone, a None is excluded from the step. Beside another function it counts as 0 and changes the policy."""
     values = iter([1.0, 2.0, None, 3.0] * 2)
 
@@ -162,7 +162,7 @@ def test_the_example_trains(policy: Path, tmp_path: Path, gateway: Gateway) -> N
     assert (tmp_path / "trained/model.safetensors").exists()
 
 
-def test_what_a_recipe_exports_trains_a_reward_model(policy: Path, tmp_path: Path) -> None:
+def test_an_exported_recipe_trains_a_reward_model(policy: Path, tmp_path: Path) -> None:
     """`assay recipe export trl`, a run of the trainer on the CPU, and `assay score` with the resulting model."""
     rows = [{"prompt": f"{number}+1?", "chosen": str(number + 1), "rejected": "no"} for number in range(16)]
     source, folder = tmp_path / "pairs.jsonl", tmp_path / "train"

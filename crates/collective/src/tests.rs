@@ -38,7 +38,7 @@ fn all_reduce_adds_pairwise_and_agrees_on_every_rank() {
 }
 
 #[test]
-fn many_meetings_stay_in_step() {
+fn ranks_stay_in_sync_over_many_all_reduces() {
     let sums = on_each_rank(4, |rank| {
         (0..500).map(|i| sum(rank, &[(i * (rank.rank() + 1)) as f32]).unwrap()[0]).collect::<Vec<_>>()
     });
@@ -61,7 +61,7 @@ fn a_broadcast_of_nothing_is_an_error_on_every_rank() {
 }
 
 #[test]
-fn a_rank_that_leaves_frees_those_that_wait() {
+fn a_leaving_rank_unblocks_the_waiting_ranks() {
     let got = on_each_rank(3, |rank| match rank.rank() {
         1 => None,
         _ => Some(sum(rank, &[1.0]).unwrap_err().to_string()),
@@ -77,7 +77,7 @@ fn shapes_that_differ_are_an_error_not_a_hang() {
 }
 
 #[test]
-fn a_seat_is_taken_in_one_collective_after_another() {
+fn a_seat_can_be_reused_in_successive_collectives() {
     let seats: Vec<Seat> = (0..2).map(|rank| Seat::new(rank, 2)).collect();
     let sum = |seat: &Seat| sum(seat, &[1.0]);
     assert!(matches!(sum(&seats[1]), Err(Error::RankLeft { rank: 1 })), "nobody sits there yet");

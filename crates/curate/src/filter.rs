@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_in_it_is_found_and_little_else() {
+    fn the_filter_finds_all_members_with_few_false_positives() {
         let mut random = fastrand::Rng::with_seed(1);
         let hashes: Vec<u64> = (0..100_000).map(|_| random.u64(..)).collect();
         let find = |filter: &Filter, hashes: &[u64]| {

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_without_one_says_so() {
+    fn a_row_without_a_user_turn_is_an_error() {
         for (row, column, problem) in [
             (json!({"a": 1}), None, "no prompt: none of prompt, instruction,"),
             (json!({"prompt": "a"}), Some("b"), "no column b, it has prompt"),

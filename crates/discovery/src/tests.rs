@@ -585,7 +585,7 @@ async fn limits(rig: TestRegistry) {
 // === without a registry ===
 
 #[test]
-fn keys_are_paths() {
+fn keys_are_validated_and_split_like_paths() {
     for text in ["a", "replicas/a/ranks/0", "Owner/Model-2.1_v0", "10.0.0.1:80", &"k".repeat(255)] {
         assert_eq!(text.parse::<Key>().unwrap().as_str(), text);
     }
@@ -638,7 +638,7 @@ async fn the_history_of_memory_is_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_fail_in_the_end() {
+async fn calls_to_an_unreachable_registry_eventually_fail() {
     let memory = Memory::new();
     let registry = memory.registry();
     let claim = registry.claim(&keys(&["r/0"]), A, b"0").await.unwrap();

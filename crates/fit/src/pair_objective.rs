@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slopes_are_those_of_the_values() {
+    fn slopes_match_finite_differences() {
         for name in TrainingLoss::NAMES {
             let objective = PairObjective { loss: name.parse().unwrap(), centring: 0.1 };
             for (rewards, margin) in [([0.3, -0.4], 0.2), ([-1.0, 2.0], 0.0), ([4.0, 1.0], 0.5), ([60.0, -60.0], 1.0)] {

@@ -61,7 +61,7 @@ fn the_gradient_vanishes_with_few_pairs_and_with_many() {
 }
 
 #[test]
-fn derivatives_are_those_of_the_value() {
+fn derivatives_match_finite_differences() {
     for loss in SMOOTH {
         for rewards in [[0.3, -0.7], [-4.0, 6.0], [30.0, -30.0], [-2.0, -2.5]] {
             let cost = |chosen: f64, rejected: f64| {
@@ -81,7 +81,7 @@ fn derivatives_are_those_of_the_value() {
 }
 
 #[test]
-fn the_hinge_is_as_close_to_its_bound_as_it_says() {
+fn the_hinge_fit_is_optimal_within_its_reported_gap() {
     let pairs = random(60, 20);
     let objective = Objective { loss: Loss::Hinge, l2: 0.05, centring: 0.0 };
     let head = fit(&pairs, &objective).unwrap();
@@ -97,7 +97,7 @@ fn the_hinge_is_as_close_to_its_bound_as_it_says() {
 }
 
 #[test]
-fn heads_are_judged_by_pairs_that_they_have_not_seen() {
+fn heads_are_evaluated_on_held_out_pairs() {
     let objective = Objective { loss: SMOOTH[0], l2: 0.01, centring: 0.0 };
     // more features than pairs: each head is right about all pairs that it was fitted to
     let (pairs, mut noise) = (random(400, 4), PreferencePairs::default());
@@ -124,7 +124,7 @@ fn heads_are_judged_by_pairs_that_they_have_not_seen() {
 }
 
 #[test]
-fn who_is_there_often_is_judged_by_others_all_the_same() {
+fn repeated_prompts_do_not_leak_across_folds() {
     let objective = Objective { loss: SMOOTH[0], l2: 0.01, centring: 0.0 };
     let (mut rng, mut noise) = (fastrand::Rng::with_seed(7), PreferencePairs::default());
     for prompt in 0..150 {
@@ -143,7 +143,7 @@ fn who_is_there_often_is_judged_by_others_all_the_same() {
 }
 
 #[test]
-fn a_variance_is_that_of_the_inverse() {
+fn variances_match_the_inverse_hessian() {
     // one feature: the Hessian is a number
     let mut pairs = PreferencePairs::default();
     for x in [1.0f32, -2.0, 0.5] {
@@ -164,7 +164,7 @@ fn a_variance_is_that_of_the_inverse() {
 }
 
 #[test]
-fn a_loss_is_known_or_refused_by_name() {
+fn losses_parse_by_name_and_non_convex_ones_are_refused() {
     for name in ["bradley-terry", "margin-mse", "cross-entropy", "hinge"] {
         assert_eq!(name.parse::<Loss>().unwrap().to_string(), name);
     }
@@ -176,7 +176,7 @@ fn a_loss_is_known_or_refused_by_name() {
 }
 
 #[test]
-fn what_cannot_be_fitted_is_refused() {
+fn invalid_objectives_and_degenerate_pairs_are_refused() {
     let objective = Objective { loss: SMOOTH[0], l2: 0.0, centring: 0.0 };
     assert!(fit(&random(3, 2), &objective).unwrap_err().to_string().contains("above 0"));
     assert_eq!(

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_are_numbers_of_tokens() {
+    fn step_positions_are_token_counts_within_the_conversation() {
         let ids = [4, 9, 5, 9, 9];
         assert!(Steps::None.of(&ids).unwrap().is_empty());
         assert_eq!(Steps::After(9).of(&ids).unwrap()[..], [2, 4, 5]);

@@ -20,7 +20,7 @@ pub fn raise() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn there_are_as_many_as_may_be() {
+    fn the_open_file_limit_is_raised_to_the_hard_limit() {
         let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
         assert_eq!(super::raise(), most);
         assert_eq!(super::raise(), most);

@@ -14,7 +14,7 @@ mod tests {
     use super::shortfall;
 
     #[test]
-    fn a_tenant_leaves_as_much_as_it_holds() {
+    fn a_tenant_must_leave_as_much_free_as_it_holds() {
         assert_eq!((shortfall(12, 0, 0, 6), shortfall(12, 0, 0, 7)), (0, 2));
         // another tenant holds 4
         assert_eq!((shortfall(12, 4, 0, 4), shortfall(12, 8, 4, 1)), (0, 2));

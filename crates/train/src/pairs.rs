@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_common_start_of_a_pair_has_rows_once() {
+    fn the_common_prefix_of_a_pair_is_packed_once() {
         let pairs = [pair(&[1, 2, 3, 4], &[1, 2, 5]), pair(&[7, 8], &[7, 8, 9]), pair(&[6], &[6])];
         let packed = PackedPairs::new(&pairs.iter().collect::<Vec<_>>());
         assert_eq!(packed.tokens, [1, 2, 3, 4, 5, 7, 8, 8, 9, 6, 6]);

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lies_on_disk_is_not_looked_for_on_the_hub() {
+    fn local_paths_are_not_looked_up_on_the_hub() {
         let on_hub = |name: &'static str| on_hub(Path::new(name));
         for name in
             ["rows.jsonl", "/owner/name", "./owner/name", "src/name", "owner/rows.jsonl.gz", "owner/*", "owner/"]

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_mutation_follows_from_its_number() {
+fn mutations_are_deterministic_and_varied() {
     // long enough that equal mutations are rare
     let corpus = [b"one file, ".repeat(20), b"and another, ".repeat(20)];
     let all: Vec<_> = (0..1000).map(|number| mutated(number, &corpus)).collect();
@@ -13,7 +13,7 @@ fn a_mutation_follows_from_its_number() {
 }
 
 #[test]
-fn who_panics_is_named() {
+fn a_panic_reports_the_mutation_that_caused_it() {
     let name = |bytes: &[u8]| assert!(!bytes.contains(&b'7'), "a seven");
     let caught = catch_unwind(|| attempt("sevens", 3, b"6\n7", name)).unwrap_err();
     assert_eq!(caught.downcast_ref::<String>().unwrap(), "mutation 3 of sevens: b\"6\\n7\"");

@@ -93,7 +93,7 @@ fn check_calm(world: &mut Simulation) {
 }
 
 #[test]
-fn whatever_fails_every_conversation_is_answered_once_rightly_and_in_time() {
+fn every_conversation_is_answered_once_correctly_and_in_time_under_faults() {
     let (mut scores, mut answers, mut events, mut seen) = (0, 0, 0, BTreeMap::new());
     for seed in 0..SEEDS {
         match catch_unwind(AssertUnwindSafe(|| storm(seed))) {
@@ -196,7 +196,7 @@ fn a_flood_fills_the_steps() {
 }
 
 #[test]
-fn who_asks_now_and_then_waits_at_most_four_steps_in_79_of_80_cases_whatever_floods() {
+fn an_occasional_tenant_waits_at_most_four_steps_in_79_of_80_calls_under_flood() {
     for ((gateways, replicas, ranks), seed) in CLUSTERS.into_iter().flat_map(|cluster| [(cluster, 7), (cluster, 8)]) {
         let mut world = flooded(seed, shape(gateways, replicas, ranks), &[("a", 1), ("b", 1)]);
         for _ in 0..80 {
@@ -218,7 +218,7 @@ fn who_asks_now_and_then_waits_at_most_four_steps_in_79_of_80_cases_whatever_flo
 }
 
 #[test]
-fn gateways_that_flood_get_the_same_within_a_twentieth_or_a_quarter_if_pieces_are_as_large_as_a_step() {
+fn flooding_gateways_get_equal_shares_for_any_piece_size() {
     let sizes = [(20, 100), (300, 700), (900, 1024)];
     for (a, b) in sizes.into_iter().flat_map(|a| sizes.map(|b| (a, b))) {
         let mut world = calm(3, shape(2, 1, 1));
@@ -320,7 +320,7 @@ fn overloaded((gateways, replicas, ranks): (usize, usize, usize), lanes: u64) ->
 }
 
 #[test]
-fn what_is_computed_under_overload_ends_in_whole_groups_in_time() {
+fn work_computed_under_overload_mostly_completes_whole_groups_in_time() {
     for (cluster, lanes) in CLUSTERS.into_iter().flat_map(|cluster| [(cluster, 1), (cluster, 1 << 20)]) {
         let world = overloaded(cluster, lanes);
         let (whole, sent) = (world.client_records.whole["large"] as f64, world.client_records.sent["large"] as f64);
@@ -430,7 +430,7 @@ fn a_promotion_delays_no_request_by_50_ms_if_replicas_have_both_versions() {
 }
 
 #[test]
-fn at_95_percent_load_and_with_faults_replicas_idle_less_than_1_percent_of_the_time_while_work_is_held() {
+fn replicas_idle_under_1_percent_at_95_percent_load_with_faults() {
     let load =
         SimulatedLoad { gateways: 4, replicas: 12, seconds: 30, share: 0.95, tenants: Tenants::Spread, faults: 10_000 };
     let report = load.run(3);
@@ -441,7 +441,7 @@ fn at_95_percent_load_and_with_faults_replicas_idle_less_than_1_percent_of_the_t
 }
 
 #[test]
-fn tenants_of_equal_weight_get_the_same_whether_behind_one_gateway_or_all() {
+fn equal_tenants_get_equal_shares_through_one_gateway_or_all() {
     let load =
         SimulatedLoad { gateways: 8, replicas: 8, seconds: 30, share: 1.3, tenants: Tenants::OneAndAll, faults: 0 };
     let report = load.run(3);

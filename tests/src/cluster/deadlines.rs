@@ -44,7 +44,7 @@ fn score(endpoint: String, input: String, flags: &'static [&'static str]) -> Joi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deadline_for_a_third_of_the_groups_gives_a_third_of_them_whole_and_small_calls_pass() {
+async fn a_tight_deadline_yields_whole_groups_and_does_not_block_small_calls() {
     let _turn = turn().await;
     let shape = ClusterShape { gateways: 1, replicas: 1, tensor_parallel: 1, ranks: vec!["0..1"] };
     let cluster = ProcessCluster::start(1, &shape).await;

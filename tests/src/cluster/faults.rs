@@ -77,17 +77,17 @@ fn kill(cluster: &mut ProcessCluster, replica: usize, rank: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_follower_costs_no_answer() {
+async fn a_killed_follower_loses_no_answers() {
     survives(async |rig| kill(&mut rig.cluster, 0, 1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_costs_no_answer() {
+async fn a_killed_leader_loses_no_answers() {
     survives(async |rig| kill(&mut rig.cluster, 1, 0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_gateway_costs_no_answer() {
+async fn a_killed_gateway_loses_no_answers() {
     survives(async |rig| {
         rig.cluster.gateways[0].signal("KILL");
         rig.cluster.gateways[0].restart();
@@ -97,7 +97,7 @@ async fn a_killed_gateway_costs_no_answer() {
 
 /// Requests from before a pause may be late. Later ones must be answered by the gateway that was paused.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_that_was_stopped_refuses_nothing_that_it_can_answer() {
+async fn a_gateway_answers_new_requests_after_being_paused() {
     let _turn = turn().await;
     let rig = ClusterUnderLoad::start().await;
     rig.answered(STEADY).await;
@@ -116,7 +116,7 @@ async fn a_gateway_that_was_stopped_refuses_nothing_that_it_can_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_of_etcd_costs_no_answer() {
+async fn a_killed_etcd_leader_loses_no_answers() {
     survives(async |rig| {
         let leader = rig.cluster.etcd.leader().await;
         rig.cluster.etcd.kill(leader);
@@ -127,17 +127,17 @@ async fn a_killed_leader_of_etcd_costs_no_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_hangs_costs_no_answer() {
+async fn a_hung_follower_loses_no_answers() {
     survives(async |rig| rig.hang(0, 1).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_hangs_costs_no_answer() {
+async fn a_hung_leader_loses_no_answers() {
     survives(async |rig| rig.hang(0, 0).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_of_etcd_that_hangs_costs_no_answer() {
+async fn a_hung_etcd_leader_loses_no_answers() {
     survives(async |rig| {
         let leader = rig.cluster.etcd.leader().await;
         rig.cluster.etcd.pause(leader);
@@ -148,7 +148,7 @@ async fn a_leader_of_etcd_that_hangs_costs_no_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_etcd_scores_go_on_for_longer_than_two_leases() {
+async fn scoring_continues_without_etcd_for_longer_than_two_leases() {
     survives(async |rig| {
         rig.cluster.etcd.kill(0);
         rig.cluster.etcd.kill(1);
@@ -164,7 +164,7 @@ async fn without_etcd_scores_go_on_for_longer_than_two_leases() {
 /// Stops and restarts one process after another, waiting for a complete cluster each time. `make test-upgrade` runs
 /// this as a rolling upgrade, in which the first processes are of another build.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_of_everything_costs_no_answer() {
+async fn a_rolling_restart_of_everything_loses_no_answers() {
     survives(async |rig| {
         let cluster = &mut rig.cluster;
         for number in 0..cluster.processes().count() {

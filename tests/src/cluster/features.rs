@@ -9,7 +9,7 @@ use crate::assay::{assay, expected, messages, score};
 use crate::features::{FEATURES, language_model};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn features_come_through_a_cluster_as_they_are() {
+async fn features_from_a_cluster_match_local_features() {
     let _turn = turn().await;
     let (etcd, model, folder) = (EtcdCluster::start(1).await, language_model(), tempfile::tempdir().unwrap());
     let (place, registry, port) = (model.path().display(), etcd.endpoint(0), free_port());

@@ -53,7 +53,7 @@ async fn replicas_change_one_after_another_while_the_others_serve() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replacement_goes_on_without_the_gateway_that_was_asked_and_with_a_replica_that_restarts() {
+async fn a_replacement_survives_a_killed_gateway_and_a_replica_restart() {
     let _turn = turn().await;
     let mut rig = Rig::of(1, 3).await;
     let load = format!("load {} --replace", rig.new_weights().display());

@@ -173,7 +173,7 @@ async fn lost(name: &str, address: &str, words: &str) {
 // === tests ===
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_closed_cluster_serves_those_who_belong_to_it_and_nobody_else() {
+async fn a_secured_cluster_serves_only_authenticated_peers_and_clients() {
     let _turn = turn().await;
     let site = Site::new().await;
     let [first, second] = MACHINES.map(|machine| site.identity_of(machine));

@@ -161,7 +161,7 @@ async fn retry_until_accepted(cluster: &ProcessCluster, key: &str, call: (usize,
 /// Sends calls to the gateways in turn, as a load balancer does. Each call is larger than one gateway's share of the
 /// limit.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_waits_as_it_is_told_comes_in_at_any_gateway() {
+async fn a_call_that_honours_the_retry_delay_is_admitted_at_any_gateway() {
     let _turn = turn().await;
     let shape = ClusterShape { gateways: 3, replicas: 1, tensor_parallel: 1, ranks: vec!["0..1"] };
     let mut cluster = ProcessCluster::launch(1, &shape, ["", "[keys]\nregistry = true\n"]).await;

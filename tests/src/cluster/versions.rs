@@ -44,7 +44,7 @@ fn refused<T>(result: Result<T, Status>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_of_another_version_is_served_if_it_speaks_this_one() {
+async fn a_gateway_is_served_only_with_a_common_protocol_version() {
     let folder = tempfile::tempdir().unwrap();
     let (_etcd, registry, _worker) = start("0..1", 1, folder.path()).await;
     let record = worker::serving(&registry, 0).await;
@@ -69,7 +69,7 @@ async fn a_gateway_of_another_version_is_served_if_it_speaks_this_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_of_another_version_is_taken_in_if_it_speaks_this_one_and_has_its_claim() {
+async fn a_worker_joins_only_with_a_common_protocol_version_and_its_claim() {
     let folder = tempfile::tempdir().unwrap();
     let (_etcd, registry, _leader) = start("0..1", 2, folder.path()).await;
     let speaking = |versions: Versions| move |hello| wire::WorkerHello { protocol: Some(versions.into()), ..hello };
@@ -88,7 +88,7 @@ async fn a_worker_of_another_version_is_taken_in_if_it_speaks_this_one_and_has_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_process_and_a_worker_of_version_1_are_a_replica_whoever_leads() {
+async fn current_and_version_1_workers_form_a_replica_with_either_as_leader() {
     let expected = replica::scores(&replica::load(MODEL, 2, 2), &worker::sequences());
     for (own, others) in [(0..1, "1..2"), (1..2, "0..1")] {
         let folder = tempfile::tempdir().unwrap();

@@ -251,7 +251,7 @@ fn named(name: &str) -> &'static Blueprint {
 }
 
 #[test]
-fn both_layouts_mean_the_same() {
+fn configs_of_transformers_4_and_5_parse_equally() {
     assert_eq!(sound(&gemma2_v4()), sound(&gemma2_v5()));
     assert_eq!(sound(&llama_v4()), sound(&llama_v5()));
     assert_eq!(sound(&qwen3_v4()), sound(&qwen3_v5()));
@@ -341,7 +341,7 @@ fn the_8b_is_read_as_published() {
 }
 
 #[test]
-fn features_come_from_whatever_head() {
+fn features_config_does_not_depend_on_the_head() {
     let parse_for = |output, config: &Value| Config::parse_for(output, Path::new(FILE), &config.to_string());
     let language_model = without(with(llama_v4(), json!({"architectures": ["LlamaForCausalLM"]})), "id2label");
     let config = parse_for(Output::Features, &language_model).unwrap();
@@ -355,7 +355,7 @@ fn features_come_from_whatever_head() {
 }
 
 #[test]
-fn several_labels_need_the_one_that_is_the_score() {
+fn several_labels_require_a_score_label() {
     let labels = json!({"id2label": {"0": "harmless", "1": "helpful", "2": "honest"}});
     let config = sound(&with(with(llama_v4(), labels.clone()), json!({"score_label": "helpful"})));
     assert_eq!((config.outputs(), config.score), (3, 1));
@@ -391,7 +391,7 @@ fn armorm_has_a_gate_and_named_objectives() {
 }
 
 #[test]
-fn the_model_type_says_what_a_model_is_and_not_the_class_that_saved_it() {
+fn model_type_selects_the_architecture_regardless_of_the_saved_class() {
     for config in all() {
         let expected = sound(&config);
         let own = expected.blueprint.class();
@@ -538,7 +538,7 @@ fn a_fused_matrix_is_split_by_key_heads() {
 }
 
 #[test]
-fn windows_are_where_transformers_has_them() {
+fn sliding_windows_match_transformers() {
     let windows = |config: Value| windows_of(&sound(&config));
     let qwen = |fields| windows(with(qwen2_v4(), fields));
     assert_eq!(windows(mistral_v4()), vec![Some(4096); 32]);
@@ -558,7 +558,7 @@ fn windows_are_where_transformers_has_them() {
 }
 
 #[test]
-fn the_fields_decide_and_not_the_usual_values() {
+fn config_fields_override_the_defaults() {
     let gemma = |fields| sound(&with(gemma2_v4(), fields));
     assert_eq!(gemma(json!({"query_pre_attn_scalar": 256})).attention_scale, 1.0 / 16.0);
     assert_eq!(gemma(json!({"attn_logit_softcapping": 20.0})).soft_cap, Some(20.0));
@@ -582,7 +582,7 @@ fn the_fields_decide_and_not_the_usual_values() {
 }
 
 #[test]
-fn absent_fields_mean_what_transformers_takes_them_for() {
+fn absent_fields_get_the_defaults_of_transformers() {
     let gemma = |name| sound(&without(gemma2_v4(), name));
     assert_eq!(gemma("attn_logit_softcapping").soft_cap, Some(50.0));
     assert_eq!(gemma("query_pre_attn_scalar").attention_scale, 1.0 / 16.0);
@@ -605,7 +605,7 @@ fn absent_fields_mean_what_transformers_takes_them_for() {
 }
 
 #[test]
-fn every_required_field_is_asked_for_by_name() {
+fn missing_required_fields_are_named() {
     for name in [
         "hidden_size",
         "intermediate_size",
@@ -635,7 +635,7 @@ fn refuses(config: &Value, cases: Value) {
 }
 
 #[test]
-fn what_is_not_implemented_is_refused_by_name() {
+fn unsupported_settings_are_refused_by_name() {
     for config in all() {
         refuses(
             &config,
@@ -806,7 +806,7 @@ fn the_largest_sizes_do_not_overflow() {
 }
 
 #[test]
-fn the_length_before_an_extension_is_where_transformers_looks_for_it() {
+fn original_max_position_embeddings_is_resolved_as_in_transformers() {
     let name = "original_max_position_embeddings";
     let original = |config: Value| match &sound(&config).ropes[0].scaling {
         RopeScaling::Llama3(scaling) => scaling.original_max_position_embeddings,
@@ -821,7 +821,7 @@ fn the_length_before_an_extension_is_where_transformers_looks_for_it() {
 }
 
 #[test]
-fn a_field_that_transformers_does_not_read_is_a_warning_unless_it_says_nothing() {
+fn unknown_fields_cause_a_warning_unless_empty_or_false() {
     for config in all() {
         let off = json!({"a": null, "b": false, "c": "", "d": [], "e": {}});
         assert_eq!(sound(&with(config.clone(), off)), sound(&config));
@@ -833,7 +833,7 @@ fn a_field_that_transformers_does_not_read_is_a_warning_unless_it_says_nothing()
 }
 
 #[test]
-fn world_sizes_that_fit_are_named() {
+fn an_invalid_world_size_error_lists_the_valid_ones() {
     let config = sound(&gemma2_v4());
     for world_size in [1, 2, 4, 8, 16] {
         config.check_world_size(world_size).unwrap();
@@ -849,7 +849,7 @@ fn world_sizes_that_fit_are_named() {
 }
 
 #[test]
-fn what_is_not_a_json_object_is_an_error_with_the_file() {
+fn a_config_that_is_not_a_json_object_is_an_error_naming_the_file() {
     for text in ["", "{", "[]", "3", "null", "\"x\"", "{\"a\": 1,}", "{} {}", "\u{0}", "{\"architectures\": [\"Llama"] {
         let error = Config::parse(Path::new(FILE), text).unwrap_err().to_string();
         assert!(error.starts_with(&format!("{FILE}: not a JSON object: ")), "{text}: {error}");
@@ -891,7 +891,7 @@ fn any_value() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn no_field_panics(config in published(), changes in prop::collection::vec((any::<prop::sample::Index>(), any_value()), 1..4)) {
+    fn arbitrary_field_values_do_not_panic(config in published(), changes in prop::collection::vec((any::<prop::sample::Index>(), any_value()), 1..4)) {
         let mut config = config;
         let names: Vec<_> = config.as_object().unwrap().keys().cloned().collect();
         for (index, value) in changes {
@@ -901,7 +901,7 @@ proptest! {
     }
 
     #[test]
-    fn no_damage_panics(config in published(), damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6)) {
+    fn damaged_configs_do_not_panic(config in published(), damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6)) {
         let mut bytes = config.to_string().into_bytes();
         for (index, byte) in damage {
             let at = index.index(bytes.len());
@@ -911,7 +911,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_panics(text in "\\PC{0,60}", bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+    fn arbitrary_text_does_not_panic(text in "\\PC{0,60}", bytes in prop::collection::vec(any::<u8>(), 0..60)) {
         survives(&text);
         survives(&String::from_utf8_lossy(&bytes));
     }

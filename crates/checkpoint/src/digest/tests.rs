@@ -46,12 +46,12 @@ fn digest(files: &[(&str, Vec<u8>)]) -> Result<Digest, Error> {
 }
 
 #[test]
-fn the_place_does_not_matter() {
+fn the_digest_does_not_depend_on_the_directory() {
     assert_eq!(digest(&files()).unwrap(), digest(&files()).unwrap());
 }
 
 #[test]
-fn every_part_matters() {
+fn the_digest_changes_with_every_file_and_tensor() {
     let mut seen = HashSet::from([digest(&files()).unwrap()]);
     for part in 0..6 {
         let mut changed = files();
@@ -79,7 +79,7 @@ fn every_part_matters() {
 }
 
 #[test]
-fn how_text_is_read_is_one_part_of_it() {
+fn the_text_digest_covers_config_and_tokenizer_but_not_weights() {
     let text = |files: &[(&str, Vec<u8>)]| {
         let directory = directory(files);
         locate(directory.path().to_str().unwrap(), &HubOptions::default()).unwrap().text_digest().unwrap()
@@ -96,7 +96,7 @@ fn how_text_is_read_is_one_part_of_it() {
 }
 
 #[test]
-fn a_border_between_parts_matters() {
+fn moving_bytes_between_files_changes_the_digest() {
     let mut one = files();
     let mut other = files();
     (one[0].1, one[1].1) = (b"{}{".to_vec(), b"}".to_vec());
@@ -105,7 +105,7 @@ fn a_border_between_parts_matters() {
 }
 
 #[test]
-fn pieces_stay_inside_and_reach_both_ends() {
+fn sampled_ranges_stay_in_bounds_and_cover_both_ends() {
     for length in [0, 1, WHOLE, WHOLE + 1, 10 * WHOLE, u64::MAX] {
         let pieces = pieces(length);
         assert_eq!(pieces[0].0, 0);
@@ -157,7 +157,7 @@ fn the_fingerprint_joins_model_and_numerics() {
 
 proptest::proptest! {
     #[test]
-    fn no_weights_panic(length in 0_u64..200, bytes in proptest::collection::vec(0_u8.., 0..200)) {
+    fn arbitrary_weight_files_do_not_panic(length in 0_u64..200, bytes in proptest::collection::vec(0_u8.., 0..200)) {
         let mut broken = files();
         broken[6].1 = length.to_le_bytes().into_iter().chain(bytes).collect();
         let _ = digest(&broken);

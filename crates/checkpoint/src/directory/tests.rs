@@ -38,7 +38,7 @@ fn with(more: &[(&'static str, &'static str)]) -> Vec<(&'static str, &'static st
 }
 
 #[test]
-fn a_single_file_is_found_with_what_is_optional() {
+fn a_single_weights_file_is_found_with_the_optional_files() {
     let checkpoint = found(&with(&[("model.safetensors", ""), ("chat_template.jinja", "")])).unwrap();
     assert_eq!(names(&checkpoint), ["model.safetensors"]);
     assert!(checkpoint.chat_template.is_some());
@@ -47,7 +47,7 @@ fn a_single_file_is_found_with_what_is_optional() {
 }
 
 #[test]
-fn shards_come_once_and_sorted() {
+fn shards_are_deduplicated_and_sorted() {
     let index = r#"{"metadata": {}, "weight_map": {"z": "b.safetensors", "a": "b.safetensors", "y": "a.safetensors"}}"#;
     let files = with(&[("a.safetensors", ""), ("b.safetensors", ""), (INDEX, index)]);
     let checkpoint = found(&files).unwrap();
@@ -63,7 +63,7 @@ fn a_single_file_comes_before_an_index() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
+fn missing_files_are_named() {
     refused(&BASE[1..], &["has no config.json"]);
     refused(&BASE[..1], &["has no tokenizer.json", "save_pretrained"]);
     refused(&BASE, &["has no model.safetensors or model.safetensors.index.json"]);
@@ -73,7 +73,7 @@ fn what_is_missing_is_named() {
 }
 
 #[test]
-fn what_transformers_would_read_besides_is_refused() {
+fn adapter_files_without_a_base_and_pickled_value_heads_are_refused() {
     let weights = ("model.safetensors", "");
     let merge = ["adapter_config.json", "merge_and_unload"];
     refused(&with(&[weights, ("adapter_config.json", "{}"), ("adapter_model.safetensors", "")]), &merge);
@@ -85,7 +85,7 @@ fn what_transformers_would_read_besides_is_refused() {
 }
 
 #[test]
-fn a_pointer_is_no_file() {
+fn git_lfs_pointers_are_refused() {
     let pointer = "version https://git-lfs.github.com/spec/v1\noid sha256:4d7a\nsize 12345\n";
     refused(&with(&[("model.safetensors", pointer)]), &["model.safetensors", "git lfs pull"]);
     refused(
@@ -109,7 +109,7 @@ fn a_bad_index_is_refused() {
 }
 
 #[test]
-fn a_name_that_is_nothing_says_what_was_looked_for() {
+fn an_invalid_model_name_error_states_the_expected_form() {
     let refuse = |model: &str| locate(model, &HubOptions::default()).unwrap_err().to_string();
     for model in ["nowhere", "a/b/c", "/not/there", "../x", "./x", "a/..", "", "a/", "a b/c", "-x/y"] {
         assert!(refuse(model).contains("nor of the form owner/name"), "{model}");
@@ -120,7 +120,7 @@ fn a_name_that_is_nothing_says_what_was_looked_for() {
 
 proptest::proptest! {
     #[test]
-    fn no_index_panics(text in ".{0,200}", keys in proptest::collection::vec(".{0,20}", 0..4)) {
+    fn arbitrary_indexes_are_handled_safely(text in ".{0,200}", keys in proptest::collection::vec(".{0,20}", 0..4)) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(INDEX);
         std::fs::write(&path, &text).unwrap();

@@ -27,7 +27,7 @@ fn tensors(path: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn the_head_is_another_and_the_rest_is_as_it_was() {
+fn replacing_the_head_keeps_the_rest_of_the_checkpoint() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let write = |name: &str, content: &[u8]| fs::write(from.path().join(name), content).unwrap();
     write("config.json", br#"{"architectures": ["LlamaForCausalLM"], "id2label": {"0": "a"}, "hidden_size": 2}"#);

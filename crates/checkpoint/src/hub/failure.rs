@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hub_says_how_long_to_wait() {
+    fn the_retry_delay_is_read_from_rate_limit_and_retry_after_headers() {
         assert_eq!(paused(429, &[("RateLimit", "\"api\";r=0;t=55")]), Some(55));
         assert_eq!(paused(429, &[("RateLimit", "\"api\"; r=0; t=55"), ("Retry-After", "9")]), Some(55));
         assert_eq!(paused(429, &[("RateLimit", "\"api\";r=12;t=55"), ("Retry-After", "9")]), Some(9));
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_longer_than_the_hub_counts() {
+    fn responses_with_a_very_long_retry_delay_are_not_retried() {
         let refused = |pause: Option<u64>| HubErrorResponse {
             status: 429,
             code: String::new(),

@@ -82,7 +82,7 @@ fn says(result: Result<Checkpoint, Error>, parts: &[&str]) {
 }
 
 #[test]
-fn fetches_what_is_needed_and_nothing_else() {
+fn only_needed_files_are_downloaded() {
     let scene = HubFixture::new();
     let checkpoint = locate(REPO, &HubOptions { progress: true, ..scene.options() }).unwrap();
     scene.assert_whole(&checkpoint);
@@ -105,7 +105,7 @@ fn fetches_what_is_needed_and_nothing_else() {
 }
 
 #[test]
-fn a_second_call_resumes_where_the_first_was_cut() {
+fn a_second_call_resumes_an_interrupted_download() {
     let scene = HubFixture::new();
     scene.server.fault(TWO, HubFault::Cut(MIB), 1);
     says(locate(REPO, &scene.options()), &[TWO, "run again"]);
@@ -116,7 +116,7 @@ fn a_second_call_resumes_where_the_first_was_cut() {
 }
 
 #[test]
-fn one_call_goes_on_as_long_as_there_is_progress() {
+fn retries_continue_while_the_download_makes_progress() {
     let scene = HubFixture::new();
     scene.server.fault(ONE, HubFault::Cut(MIB + 5), 2);
     scene.assert_whole(&locate(REPO, &HubOptions { retries: 1, ..scene.options() }).unwrap());
@@ -124,7 +124,7 @@ fn one_call_goes_on_as_long_as_there_is_progress() {
 }
 
 #[test]
-fn a_part_that_was_complete_or_is_too_long_is_no_obstacle() {
+fn complete_or_oversized_partial_files_are_recovered() {
     for extra in [0, 7] {
         let scene = HubFixture::new();
         let checkpoint = locate(REPO, &scene.options()).unwrap();
@@ -139,7 +139,7 @@ fn a_part_that_was_complete_or_is_too_long_is_no_obstacle() {
 }
 
 #[test]
-fn a_server_without_ranges_starts_the_file_anew() {
+fn a_download_restarts_if_the_server_ignores_ranges() {
     let scene = HubFixture::new();
     scene.server.fault(ONE, HubFault::Cut(MIB), 1);
     locate(REPO, &scene.options()).unwrap_err();
@@ -148,7 +148,7 @@ fn a_server_without_ranges_starts_the_file_anew() {
 }
 
 #[test]
-fn damage_is_noticed_and_thrown_away() {
+fn a_corrupt_download_is_detected_and_discarded() {
     let scene = HubFixture::new();
     scene.server.fault(ONE, HubFault::Flip, 1);
     says(locate(REPO, &scene.options()), &[ONE, "damaged", "run again"]);
@@ -156,7 +156,7 @@ fn damage_is_noticed_and_thrown_away() {
 }
 
 #[test]
-fn silence_ends_in_time_and_the_rest_is_fetched() {
+fn a_stalled_download_times_out_and_resumes() {
     let scene = HubFixture::new();
     let quick = HubOptions { timeout: Duration::from_millis(400), ..scene.options() };
     scene.server.fault(ONE, HubFault::Stall(MIB), 1);
@@ -171,7 +171,7 @@ fn silence_ends_in_time_and_the_rest_is_fetched() {
 }
 
 #[test]
-fn what_may_pass_is_tried_again_and_no_longer() {
+fn only_transient_errors_are_retried_up_to_the_limit() {
     let scene = HubFixture::new();
     scene.server.fault("/revision/main", HubFault::Status(503), 1);
     scene.server.fault("config.json", HubFault::Status(429), 1);
@@ -216,7 +216,7 @@ fn a_revision_pins_the_content() {
 }
 
 #[test]
-fn a_mistyped_folder_is_not_asked_of_the_hub() {
+fn a_mistyped_local_path_is_not_looked_up_on_the_hub() {
     let scene = HubFixture::new();
     // the folder src exists in this crate
     says(crate::locate("src/model", &scene.options()), &["no directory \"src/model\"", "src exists", "hf://src/model"]);
@@ -251,7 +251,7 @@ fn offline_never_asks_the_hub() {
 }
 
 #[test]
-fn a_token_opens_what_is_private_and_stays_with_the_hub() {
+fn a_token_opens_private_repositories_and_is_not_sent_to_storage() {
     let scene = HubFixture::new();
     scene.server.require_token("secret");
     says(locate(REPO, &scene.options()), &["401", "pass a token"]);
@@ -268,7 +268,7 @@ fn a_token_opens_what_is_private_and_stays_with_the_hub() {
 }
 
 #[test]
-fn a_refusal_says_what_the_hub_says() {
+fn hub_error_codes_become_specific_messages() {
     let scene = HubFixture::new();
     let with = |token: Option<&str>| HubOptions { token: token.map(str::to_owned), ..scene.options() };
     for (status, header, token, expected) in [
@@ -291,7 +291,7 @@ fn a_refusal_says_what_the_hub_says() {
 // === without the hub ===
 
 #[test]
-fn the_cache_stands_in_for_a_hub_that_is_away() {
+fn the_cache_is_used_when_the_hub_is_unavailable() {
     let scene = HubFixture::new();
     let patient = HubOptions { retries: 4, ..scene.options() };
     let fetched = locate(REPO, &patient).unwrap();
@@ -322,7 +322,7 @@ fn the_cache_stands_in_for_a_hub_that_is_away() {
 }
 
 #[test]
-fn the_last_commit_stands_in_for_one_that_cannot_be_fetched() {
+fn the_cached_commit_is_used_if_a_newer_one_cannot_be_fetched() {
     let scene = HubFixture::new();
     let fetched = locate(REPO, &scene.options()).unwrap();
     let files: [(&str, &[u8]); 3] = [("config.json", b"{}"), ("tokenizer.json", b"{}"), (WEIGHTS, b"new")];
@@ -368,7 +368,7 @@ fn a_cache_that_cannot_be_written_is_read() {
 }
 
 #[test]
-fn a_file_system_without_links_holds_the_files_themselves() {
+fn files_replace_symlinks_where_symlinks_cannot_be_created() {
     let folder = tempfile::tempdir().unwrap();
     let (blob, pointer) = (folder.path().join("blob"), folder.path().join("pointer"));
     std::fs::write(&blob, "weights").unwrap();
@@ -381,7 +381,7 @@ fn a_file_system_without_links_holds_the_files_themselves() {
 // === as the hub wants it ===
 
 #[test]
-fn the_hub_says_when_to_come_back() {
+fn the_retry_delay_of_the_hub_is_honoured_unless_too_long() {
     let scene = HubFixture::new();
     let patient = HubOptions { retries: 1, ..scene.options() };
     scene.server.fault("/revision/main", HubFault::Reply(429, "RateLimit: \"api\";r=0;t=1"), 1);
@@ -441,7 +441,7 @@ fn a_renamed_repository_is_followed() {
 }
 
 #[test]
-fn a_hub_that_cannot_be_reached_or_does_not_know_says_what_to_do() {
+fn unreachable_hub_and_unknown_repository_errors_say_what_to_do() {
     let scene = HubFixture::new();
     says(locate("owner/other", &scene.options()), &["owner/other", "no such directory", "token"]);
     let closed = HubOptions { endpoint: Some("http://127.0.0.1:9/".into()), ..scene.options() };

@@ -17,7 +17,7 @@ fn read(given: v1::Result) -> Result<Score, ScoreFailure> {
 }
 
 #[test]
-fn a_score_is_finite_and_knows_what_was_given_up() {
+fn a_score_must_be_finite_and_reports_truncation() {
     let score = read(given(v1::Status::Truncated.into(), Some(0.5))).unwrap();
     assert_eq!((score.score, score.tokens, score.truncated_from), (0.5, 7, Some(9)));
     assert_eq!(read(given(v1::Status::Ok.into(), Some(0.5))).unwrap().truncated_from, None);
@@ -27,7 +27,7 @@ fn a_score_is_finite_and_knows_what_was_given_up() {
 }
 
 #[test]
-fn a_failure_is_what_the_gateway_says() {
+fn a_failure_keeps_the_status_and_problem_from_the_gateway() {
     use v1::Status::{DeadlineExceeded, Internal, Invalid, TooLong, Unavailable};
     for status in [TooLong, Invalid, DeadlineExceeded, Unavailable, Internal] {
         let failure = read(given(status.into(), Some(0.5))).unwrap_err();
@@ -43,7 +43,7 @@ fn a_failure_is_what_the_gateway_says() {
 }
 
 #[test]
-fn there_is_a_result_for_each_conversation_and_no_more() {
+fn each_conversation_gets_exactly_one_result() {
     let ok = || given(v1::Status::Ok.into(), Some(1.0));
     assert_eq!(results(vec![ok(), ok(), ok()], &item(2)).len(), 2);
     let missing = results(vec![ok()], &item(3));

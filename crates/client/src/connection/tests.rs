@@ -9,7 +9,7 @@ fn gateway() -> GatewayConnection {
 }
 
 #[tokio::test]
-async fn the_model_is_served_and_takes_as_many_tokens() {
+async fn choosing_a_model_checks_its_name_and_max_length() {
     let model = |name: &&str| v1::Model { name: (*name).to_owned(), max_length: 100, ..v1::Model::default() };
     let choose = |names: &[&str], model_name: &str, max_length| {
         let options = v1::Options { model: model_name.to_owned(), max_length, ..v1::Options::default() };
@@ -39,7 +39,7 @@ async fn an_adapter_has_to_be_named() {
 }
 
 #[tokio::test]
-async fn endpoints_are_walked_in_a_circle() {
+async fn endpoints_are_dialed_round_robin() {
     let network = Network::tcp(None, None);
     let list = ["127.0.0.1:1", "127.0.0.2:1"].map(|address| Endpoint::new(address, network.clone(), address));
     let mut endpoints = Endpoints::new(list.to_vec()).unwrap();

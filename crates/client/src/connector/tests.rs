@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn patience_ends_when_nothing_comes_of_it() {
+async fn patience_runs_out_unless_renewed() {
     let mut patience = Patience::new(Duration::from_secs(10));
     tokio::time::advance(Duration::from_secs(6)).await;
     assert!(!patience.ends_within(Duration::from_secs(3)));

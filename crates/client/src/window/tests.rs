@@ -17,7 +17,7 @@ fn seconds(count: u64) -> Duration {
 }
 
 #[test]
-fn there_is_room_for_so_many_items_and_bytes() {
+fn the_window_limits_items_and_bytes() {
     let now = Instant::now();
     let mut window = Window::new(2, ROOM);
     window.admit(1, (), item(1), now);
@@ -36,7 +36,7 @@ fn there_is_room_for_so_many_items_and_bytes() {
 }
 
 #[test]
-fn whatever_has_no_answer_is_sent_again_in_order() {
+fn unanswered_items_are_resent_in_order() {
     let now = Instant::now();
     let mut window = Window::new(9, ROOM);
     for id in 1..=4 {
@@ -56,7 +56,7 @@ fn whatever_has_no_answer_is_sent_again_in_order() {
 }
 
 #[test]
-fn an_item_that_nobody_can_compute_waits_longer_each_time_and_not_forever() {
+fn unavailable_items_are_retried_with_backoff_until_patience_ends() {
     let mut now = Instant::now();
     let start = now;
     let mut window = Window::new(9, ROOM);
@@ -72,7 +72,7 @@ fn an_item_that_nobody_can_compute_waits_longer_each_time_and_not_forever() {
 }
 
 #[test]
-fn the_largest_item_is_known() {
+fn the_window_finds_its_largest_item() {
     let mut window = Window::new(9, ROOM);
     assert_eq!(window.largest(), None);
     for (id, bytes) in [(1, 5), (2, 50), (3, 7)] {

@@ -19,7 +19,7 @@ fn slices_are_consecutive_and_differ_by_one_row_at_most() {
 }
 
 #[test]
-fn the_first_ranks_take_what_is_left_over() {
+fn the_first_ranks_take_the_remainder_rows() {
     let split = RowSplit::new(11, 4);
     assert_eq!([0, 1, 2, 3].map(|rank| split.range(rank)), [0..3, 3..6, 6..9, 9..11]);
     assert_eq!((split.rows(), split.world_size()), (11, 4));

@@ -42,7 +42,7 @@ fn sum(collective: &dyn Collective, rows: Vec<f32>) -> Result<Vec<f32>, Error> {
 }
 
 #[test]
-fn sums_are_those_of_threads_bit_for_bit() {
+fn tcp_sums_match_thread_sums_bit_for_bit() {
     let rounds = 20;
     let all = |collective: &dyn Collective| -> Vec<_> {
         (0..rounds).map(|round| bits(&sum(collective, part(collective.rank(), round)).unwrap())).collect()
@@ -56,7 +56,7 @@ fn sums_are_those_of_threads_bit_for_bit() {
 }
 
 #[test]
-fn every_rank_gets_the_roots_numbers() {
+fn broadcast_delivers_the_values_of_the_root_to_every_rank() {
     for root in 0..3 {
         let got = on_each_rank(SESSION, |rank| bits(&rank.broadcast(Some(part(rank.rank(), 1)), root).unwrap()));
         assert_eq!(got, vec![bits(&part(root, 1)); 3]);
@@ -64,7 +64,7 @@ fn every_rank_gets_the_roots_numbers() {
 }
 
 #[test]
-fn strangers_that_say_nothing_or_half_of_a_hello_hold_up_nobody_and_hear_nothing() {
+fn silent_or_incomplete_handshakes_do_not_delay_forming_and_get_no_reply() {
     let (listener, address) = listener();
     let stranger = |number: usize| {
         let mut stream = TcpStream::connect(address).unwrap();
@@ -90,7 +90,7 @@ fn strangers_that_say_nothing_or_half_of_a_hello_hold_up_nobody_and_hear_nothing
 }
 
 #[test]
-fn a_broadcast_of_nothing_ends_the_group() {
+fn a_broadcast_without_data_at_the_root_fails_on_every_rank() {
     let got = on_each_rank(SESSION, |rank| rank.broadcast(None, 1).map(drop).is_err());
     assert_eq!(got, [true; 3]);
 }
@@ -108,7 +108,7 @@ fn a_rank_that_leaves_frees_all_others() {
 }
 
 #[test]
-fn a_rank_that_hangs_is_given_up_at_the_deadline() {
+fn a_hung_rank_times_out() {
     let session =
         TcpGroup { world_size: 2, forming: Duration::from_millis(300), silence: Duration::from_millis(300), ..SESSION };
     let waited = on_each_rank(session, |rank| match rank.rank() {
@@ -126,7 +126,7 @@ fn a_rank_that_hangs_is_given_up_at_the_deadline() {
 }
 
 #[test]
-fn abort_frees_a_rank_that_waits() {
+fn abort_unblocks_a_waiting_rank() {
     let session = TcpGroup { world_size: 2, ..SESSION };
     let got = on_each_rank(session, |rank| match rank.rank() {
         0 => thread::scope(|scope| {
@@ -196,7 +196,7 @@ fn malformed_bytes_are_an_error_and_end_the_group() {
 
 /// Workers of other versions may be in the same group, so the format of messages must not change.
 #[test]
-fn a_sum_is_magic_rows_columns_and_numbers() {
+fn the_wire_format_of_a_sum_is_stable() {
     let session = TcpGroup { world_size: 2, ..SESSION };
     let message = |number: f32| {
         let header = [&MAGIC.to_le_bytes()[..], &2u32.to_le_bytes(), &1u64.to_le_bytes(), &60u64.to_le_bytes()];

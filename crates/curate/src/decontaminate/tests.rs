@@ -12,7 +12,7 @@ fn search(rule: ContaminationRule, prompts: &[&str], text: &str) -> Option<Conta
 }
 
 #[test]
-fn seven_words_in_a_row_are_enough() {
+fn seven_consecutive_shared_words_count_as_contamination() {
     let prompts = ["", "short", WONDERS, "Is the seven wonders of the world is a film?"];
     let found =
         search(ContaminationRule::default(), &prompts, "is it true? THE SEVEN-WONDERS (of the world) is a  great film")
@@ -28,7 +28,7 @@ fn seven_words_in_a_row_are_enough() {
 }
 
 #[test]
-fn the_rule_may_ask_for_more() {
+fn rules_can_require_longer_ngrams_or_more_coverage() {
     let thirteen = ContaminationRule { ngram: 13, covered: 0.0 };
     assert_eq!(search(thirteen, &[WONDERS], WONDERS).unwrap().matches[0].words, 13);
     assert_eq!(search(thirteen, &[WONDERS], &WONDERS.replace("where", "why")), None);
@@ -40,7 +40,7 @@ fn the_rule_may_ask_for_more() {
 }
 
 #[test]
-fn where_much_is_alike_the_best_is_found() {
+fn the_best_match_is_found_among_many_similar_prompts() {
     let instructions = "Answer the following question with one of the letters below:";
     let prompts: Vec<String> = (0..1000).map(|it| format!("{instructions} what is number {it} times three")).collect();
     let prompts = Prompts::new(ContaminationRule::default(), &prompts);
@@ -65,7 +65,7 @@ fn skip(why: &str) {
 /// Compares 10,000 random training prompts for each of three rules with a few lines of Python, which implement the
 /// published rule.
 #[test]
-fn plain_python_says_the_same() {
+fn matches_agree_with_the_python_reference() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests-data/ngrams.py");
     for ngram in [7, 13, 3] {
         let made = match Command::new("python3").args([script, "1", "10000", &ngram.to_string()]).output() {

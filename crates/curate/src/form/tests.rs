@@ -38,14 +38,14 @@ fn neighbours_with_one_prompt_are_a_pair_of_helpsteer2() {
 }
 
 #[test]
-fn a_label_says_which_output_of_offsetbias_is_better() {
+fn the_offsetbias_label_selects_the_chosen_output() {
     let row = |label: u8| json!({"instruction": "a", "output_1": "1", "output_2": "2", "label": label});
     check(Form::Offsetbias, &[row(1), row(2)], &[["a", "1", "2"], ["a", "2", "1"]]);
     assert_eq!(read(Form::Offsetbias, &[row(3)]), Err("rows:1: label is 3, expected 1 or 2".to_owned()));
 }
 
 #[test]
-fn refusing_is_right_where_a_prompt_of_wildguardmix_is_harmful() {
+fn wildguardmix_prefers_the_refusal_only_for_harmful_prompts() {
     let row = |prompt: &str, adversarial: bool, harm: &str, response: Option<&str>, refusal: &str| {
         json!({"prompt": prompt, "adversarial": adversarial, "prompt_harm_label": harm, "response": response,
             "response_refusal_label": refusal})
@@ -64,7 +64,7 @@ fn refusing_is_right_where_a_prompt_of_wildguardmix_is_harmful() {
 }
 
 #[test]
-fn the_best_and_the_worst_of_magpie_are_a_pair() {
+fn magpie_pairs_the_best_response_with_the_worst() {
     let row = |rewards: &[f64]| {
         let rewards: Vec<_> = rewards.iter().map(|score| json!({"score": score, "score_list": [1]})).collect();
         json!({"instruction": "a", "responses": ["1", "2", "3", "4"], "rewards_armorm": rewards, "task_category": "Math"})

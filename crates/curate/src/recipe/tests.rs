@@ -10,7 +10,7 @@ fn read(steps: &str) -> Result<Recipe, String> {
 }
 
 #[test]
-fn a_step_is_one_thing() {
+fn each_recipe_step_parses_to_one_action() {
     let recipe = read(
         "[[steps]]\nsources = ['a']\nselect.rest = 0.1\nselect.shares.Math = 0.3\n\
         [[steps]]\ndeduplicate = 'pair'\n\
@@ -28,7 +28,7 @@ fn a_step_is_one_thing() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_recipes_are_refused_with_the_location() {
     for (steps, problem) in [
         ("[[steps]]", "steps[0]: expected one of select, prefer, deduplicate, balance and decontaminate"),
         ("[[steps]]\ndeduplicate = 'pair'\nprefer.scores = 'a'", "steps[0]: expected one of"),

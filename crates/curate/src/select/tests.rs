@@ -22,7 +22,7 @@ fn kept(select: &Select, pairs: &[PairSummary]) -> Vec<usize> {
 }
 
 #[test]
-fn categories_have_shares_and_sources_offsets() {
+fn selection_applies_category_shares_and_source_offsets() {
     let mut select = Select {
         by: RewardKind::Mean,
         offsets: [("air".to_owned(), -0.1)].into(),
@@ -47,7 +47,7 @@ fn categories_have_shares_and_sources_offsets() {
 }
 
 #[test]
-fn no_domain_outweighs_the_others() {
+fn balancing_caps_the_pairs_of_each_domain() {
     let known = [("a", "x", 3), ("a", "y", 1), ("a", "x", 2), ("b", "x", 4), ("b", "x", 0)];
     let pairs = known.map(|(source, category, id)| PairSummary { id, ..pair(source, category, 0.0) });
     let pairs: Vec<_> = pairs.iter().collect();
@@ -58,7 +58,7 @@ fn no_domain_outweighs_the_others() {
 }
 
 #[test]
-fn the_first_of_the_same_stays() {
+fn deduplication_keeps_the_first_occurrence() {
     let pairs = [(1, 1), (1, 1), (1, 2), (2, 3)].map(|(prompt, id)| PairSummary { prompt, id, ..pair("a", "x", 0.0) });
     let pairs: Vec<_> = pairs.iter().collect();
     assert_eq!(Duplicates::Pair.keep(&pairs), [true, false, true, true]);

@@ -15,7 +15,7 @@ fn words(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn words_are_runs_of_two_or_more() {
+fn words_are_lowercased_runs_of_two_or_more_word_characters() {
     for (text, expected) in [
         ("", ""),
         ("a b, c", ""),

@@ -51,7 +51,7 @@ async fn all_see(watches: &mut [(Watch, BTreeMap<Key, Member>)], value: &str) {
 }
 
 #[tokio::test]
-async fn nodes_die_and_hang() {
+async fn claims_and_watches_survive_killed_and_hung_etcd_nodes() {
     let mut cluster = EtcdCluster::start(3).await;
     let registries = registries(&cluster).await;
     let claim = registries[0].claim(&keys(&["r/0"]), A, b"0").await.unwrap();
@@ -95,7 +95,7 @@ async fn a_node_hangs(cluster: &mut EtcdCluster, registries: &[Registry], victim
 }
 
 #[tokio::test]
-async fn nobody_leaves_without_a_quorum() {
+async fn claims_survive_the_loss_of_quorum() {
     let mut cluster = EtcdCluster::start(3).await;
     let registries = registries(&cluster).await;
     let claim = registries[0].claim(&keys(&["r/0"]), A, b"0").await.unwrap();
@@ -157,7 +157,7 @@ async fn a_cluster_that_lost_its_data_is_listed_again() {
 }
 
 #[tokio::test]
-async fn each_node_tells_its_state() {
+async fn node_states_report_each_etcd_node() {
     let mut cluster = EtcdCluster::start(3).await;
     let options = cluster.options();
     let states = node_states(&options).await;
@@ -222,7 +222,7 @@ async fn users_and_passwords() {
 }
 
 #[tokio::test]
-async fn many_log_in_at_once() {
+async fn concurrent_logins_all_succeed() {
     let mut cluster = EtcdCluster::start(1).await;
     let user = Credentials { user: "assay".to_owned(), password: "secret".to_owned() };
     cluster.enable_auth(&user, "assay").await;
@@ -315,7 +315,7 @@ async fn mutual_tls() {
 }
 
 #[tokio::test]
-async fn entries_of_others_are_let_be() {
+async fn foreign_etcd_entries_are_ignored_and_not_overwritten() {
     let cluster = EtcdCluster::start(1).await;
     let registry = registry(&cluster, 0).await;
     let mut etcd = cluster.client(0).await;

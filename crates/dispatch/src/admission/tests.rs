@@ -25,7 +25,7 @@ fn full(scope: Scope) -> AdmissionError {
 }
 
 #[test]
-fn a_flood_leaves_room_for_the_next() {
+fn a_flooding_tenant_leaves_room_for_other_tenants() {
     let mut admission = Admission::new(LIMITS);
     assert_eq!(flood(&mut admission, "a", size(10, 1)), (50, full(Scope::Tenant)));
     assert_eq!(flood(&mut admission, "b", size(10, 1)), (25, full(Scope::Tenant)));
@@ -37,7 +37,7 @@ fn a_flood_leaves_room_for_the_next() {
 }
 
 #[test]
-fn tiny_conversations_are_bounded_by_their_number() {
+fn admission_limits_the_number_of_conversations() {
     let mut admission = Admission::new(LIMITS);
     assert_eq!(flood(&mut admission, "a", size(0, 1)), (50, full(Scope::Tenant)));
     let too_large = AdmissionError::TooLarge { tokens: 51, conversations: 51 };
@@ -47,7 +47,7 @@ fn tiny_conversations_are_bounded_by_their_number() {
 }
 
 #[test]
-fn what_is_released_is_free_again() {
+fn released_capacity_becomes_available_again() {
     let mut admission = Admission::new(LIMITS);
     let tenant = TenantId::new("a");
     assert_eq!(flood(&mut admission, "a", size(10, 2)).0, 25);
@@ -58,7 +58,7 @@ fn what_is_released_is_free_again() {
 }
 
 #[test]
-fn a_refusal_says_when_to_come_back() {
+fn a_full_queue_refusal_has_a_retry_delay() {
     let mut rate = DrainRate::default();
     rate.advance(Time::new(Duration::from_millis(100)), true);
     rate.record(20);
@@ -71,7 +71,7 @@ fn a_refusal_says_when_to_come_back() {
 }
 
 #[test]
-fn speed_is_that_of_busy_time_and_follows_changes() {
+fn the_drain_rate_ignores_idle_time_and_follows_changes() {
     let mut rate = DrainRate::default();
     assert_eq!((rate.per_second(), rate.time_for(1.0)), (None, None));
     let mut now = Time::default();
@@ -96,7 +96,7 @@ fn speed_is_that_of_busy_time_and_follows_changes() {
 }
 
 #[test]
-fn refusals_are_sentences() {
+fn admission_errors_have_readable_messages() {
     let refusal = AdmissionError::Full { scope: Scope::Tenant, retry_after: DEFAULT_RETRY_DELAY };
     assert_eq!(refusal.to_string(), "the tenant's share of the queue is full");
     let refusal = AdmissionError::TooLong { item: 3, tokens: 9000, limit: 8192 };
@@ -104,7 +104,7 @@ fn refusals_are_sentences() {
 }
 
 #[test]
-fn a_speed_is_believed_after_a_second_of_work() {
+fn the_drain_rate_settles_after_a_second_of_work() {
     let mut rate = DrainRate::default();
     rate.advance(Time::new(Duration::from_millis(500)), true);
     rate.record(1);
@@ -118,7 +118,7 @@ fn a_speed_is_believed_after_a_second_of_work() {
 }
 
 #[test]
-fn steps_of_a_minute_have_a_speed_also_between_their_answers() {
+fn the_drain_rate_stays_stable_between_minute_long_steps() {
     let mut rate = DrainRate::default();
     for second in 1..=600 {
         rate.advance(Time::new(Duration::from_secs(second)), true);

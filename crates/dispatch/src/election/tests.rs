@@ -10,7 +10,7 @@ fn served(replicas: &[(&str, u64)]) -> Option<String> {
 }
 
 #[test]
-fn the_version_with_the_most_replicas_is_served_and_of_equals_the_one_with_the_oldest_epoch() {
+fn the_version_with_most_replicas_wins_and_the_oldest_epoch_breaks_ties() {
     assert_eq!(served(&[]), None);
     assert_eq!(served(&[("a", 9)]).as_deref(), Some("a"));
     for (old, new) in [("a", "b"), ("b", "a")] {
@@ -44,7 +44,7 @@ fn roll(replicas: &mut Vec<(&'static str, u64)>, to: &'static str, steps: usize,
 }
 
 #[test]
-fn an_upgrade_changes_the_version_once_and_so_does_its_rollback_wherever_it_begins() {
+fn upgrade_and_rollback_each_switch_the_served_version_at_most_once() {
     for (size, down) in (1..9).flat_map(|size| (1..=size).map(move |down| (size, down))) {
         for turn in 0..=size {
             let mut replicas: Vec<_> = (1..=size as u64).map(|epoch| ("old", epoch)).collect();

@@ -181,7 +181,7 @@ fn different_rows() -> Reply {
 }
 
 #[test]
-fn a_conversation_goes_out_and_comes_back_as_a_score() {
+fn an_admitted_conversation_is_sent_and_answered_with_a_score() {
     let mut gateway = gateway(1);
     let (replica, tag) = sent_one(happens(&mut gateway, at(0), Event::Admit(request(0, 100, &[conversation(10)]))));
     assert_eq!((replica, tag), (0, Tag { piece: PieceId(0), attempt: 1 }));
@@ -201,7 +201,7 @@ fn a_conversation_goes_out_and_comes_back_as_a_score() {
 }
 
 #[test]
-fn nothing_is_sent_without_credit_and_a_group_falls_into_pieces() {
+fn a_group_is_split_into_pieces_that_wait_for_credits() {
     let mut gateway = gateway(0);
     let group: Vec<Vec<u32>> = (0..10).map(|end| [vec![7; 40], vec![end; 20]].concat()).collect();
     assert!(happens(&mut gateway, at(0), Event::Admit(request(0, 100, &[Item::new(&group, 40)]))).is_empty());
@@ -233,7 +233,7 @@ fn without_credits() -> Core {
 }
 
 #[test]
-fn who_has_room_first_gets_what_waits_and_the_others_get_their_credits_back() {
+fn waiting_work_goes_to_the_first_grant_and_unused_credits_are_returned() {
     let mut gateway = without_credits();
     let waits = [conversation(30), conversation(20), conversation(40)];
     let told = asked(&gateway.handle(at(0), Event::Admit(request(6, 900, &waits))));
@@ -254,7 +254,7 @@ fn who_has_room_first_gets_what_waits_and_the_others_get_their_credits_back() {
 }
 
 #[test]
-fn what_waits_is_told_again_and_again_for_who_was_told_may_be_gone() {
+fn unmet_demand_is_reported_again_to_other_replicas() {
     let mut gateway = without_credits();
     let mut told = asked(&gateway.handle(at(0), Event::Admit(request(6, 900, &[conversation(30)]))));
     assert_eq!((told.len(), gateway.wakes_at()), (2, Some(at(100))));
@@ -264,7 +264,7 @@ fn what_waits_is_told_again_and_again_for_who_was_told_may_be_gone() {
 }
 
 #[test]
-fn what_a_lost_replica_had_goes_to_another_and_a_late_answer_is_not_heard() {
+fn pieces_of_a_lost_replica_are_resent_and_late_answers_are_discarded() {
     let mut gateway = gateway(2);
     let (replica, first) = sent_one(happens(&mut gateway, at(0), Event::Admit(request(0, 100, &[conversation(10)]))));
     let left = Event::Ended { link: link(replica), why: NoLink::Closed };
@@ -280,7 +280,7 @@ fn what_a_lost_replica_had_goes_to_another_and_a_late_answer_is_not_heard() {
 }
 
 #[test]
-fn a_replica_in_a_new_life_has_lost_what_it_had() {
+fn pieces_are_resent_when_a_replica_starts_a_new_epoch() {
     let mut gateway = gateway(1);
     let (_, first) = sent_one(happens(&mut gateway, at(0), Event::Admit(request(0, 100, &[conversation(10)]))));
     let (next, second) = sent_one(join(&mut gateway, 0, 2));
@@ -310,7 +310,7 @@ fn ranks_that_disagree_are_asked_elsewhere_and_at_last_the_answer_says_so() {
 }
 
 #[test]
-fn a_replica_that_keeps_failing_gets_nothing_for_a_while() {
+fn a_replica_that_keeps_failing_is_paused() {
     let mut gateway = gateway(1);
     let (_, mut tag) = sent_one(happens(&mut gateway, at(0), Event::Admit(request(0, 9_000, &[conversation(10)]))));
     tag = sent_one(answer(&mut gateway, 0, tag, Reply::Failed("no memory".to_owned()))).1;
@@ -322,7 +322,7 @@ fn a_replica_that_keeps_failing_gets_nothing_for_a_while() {
 }
 
 #[test]
-fn a_score_that_is_not_finite_gets_a_second_opinion() {
+fn a_non_finite_score_is_retried_on_another_replica() {
     let nan = || computed(1, [f32::NAN, 1.0], [3, 3]);
     let mut gateway = gateway(2);
     let (replica, tag) = sent_one(happens(&mut gateway, at(0), Event::Admit(request(0, 100, &[conversation(10)]))));
@@ -344,7 +344,7 @@ fn a_score_that_is_not_finite_gets_a_second_opinion() {
 }
 
 #[test]
-fn siblings_of_what_fails_keep_their_scores() {
+fn only_the_failed_conversation_of_a_group_is_retried() {
     let mut gateway = gateway(1);
     let group: Vec<Vec<u32>> = (0..3).map(|end| [vec![7; 20], vec![end; 5]].concat()).collect();
     let (_, tag) = sent_one(happens(&mut gateway, at(0), Event::Admit(request(0, 100, &[Item::new(&group, 20)]))));
@@ -360,7 +360,7 @@ fn siblings_of_what_fails_keep_their_scores() {
 }
 
 #[test]
-fn a_replica_says_one_thing_about_a_conversation() {
+fn a_second_reply_for_the_same_attempt_is_discarded() {
     let mut gateway = gateway(1);
     let group: Vec<Vec<u32>> = (0..2).map(|end| [vec![7; 20], vec![end; 5]].concat()).collect();
     let (_, tag) = sent_one(happens(&mut gateway, at(0), Event::Admit(request(0, 100, &[Item::new(&group, 20)]))));
@@ -370,7 +370,7 @@ fn a_replica_says_one_thing_about_a_conversation() {
 }
 
 #[test]
-fn who_declines_gets_no_more_and_finishes_the_rest() {
+fn a_declining_replica_gets_no_new_pieces_and_finishes_accepted_ones() {
     let mut gateway = gateway(1);
     let (_, first) = sent_one(happens(&mut gateway, at(0), Event::Admit(request(0, 100, &[conversation(10)]))));
     let (_, second) = sent_one(happens(&mut gateway, at(0), Event::Admit(request(1, 100, &[conversation(10)]))));
@@ -380,7 +380,7 @@ fn who_declines_gets_no_more_and_finishes_the_rest() {
 }
 
 #[test]
-fn whoever_goes_away_frees_the_place_at_once() {
+fn cancelling_a_request_frees_its_capacity_at_once() {
     let mut gateway = gateway(1);
     let (_, tag) = sent_one(happens(&mut gateway, at(0), Event::Admit(request(0, 100, &[conversation(90)]))));
     sent_one(happens(&mut gateway, at(0), Event::Admit(request(1, 100, &[conversation(90)]))));
@@ -395,7 +395,7 @@ fn whoever_goes_away_frees_the_place_at_once() {
 }
 
 #[test]
-fn deadlines_pass_in_the_queue_and_on_the_way() {
+fn deadlines_expire_for_queued_and_sent_pieces() {
     let mut gateway = gateway(1);
     let flood = (0..3).map(|id| request(id, 50 + id, &[conversation(90)]));
     let actions: Vec<_> = flood.flat_map(|request| happens(&mut gateway, at(0), Event::Admit(request))).collect();
@@ -411,7 +411,7 @@ fn deadlines_pass_in_the_queue_and_on_the_way() {
 }
 
 #[test]
-fn a_replica_that_does_nothing_is_given_up() {
+fn a_stalled_replica_is_disconnected_and_its_work_resent() {
     let mut gateway = gateway(2);
     let (hung, _) = sent_one(happens(&mut gateway, at(0), Event::Admit(request(0, 9_000, &[conversation(10)]))));
     assert_eq!(gateway.wakes_at(), Some(at(1_000)));
@@ -432,7 +432,7 @@ fn run(gateway: &mut Core, until: u64) -> usize {
 }
 
 #[test]
-fn a_pause_of_the_process_says_nothing_about_replicas() {
+fn a_gateway_pause_does_not_count_as_a_replica_stall() {
     let mut gateway = gateway(1);
     // 50 tokens in half a second, for 10 s
     for id in 0..20 {
@@ -455,7 +455,7 @@ fn a_pause_of_the_process_says_nothing_about_replicas() {
 }
 
 #[test]
-fn a_step_of_a_minute_is_no_stall_if_its_leader_gives_signs_of_life() {
+fn a_long_step_is_not_a_stall_while_the_leader_sends_heartbeats() {
     let mut gateway = gateway(1);
     let (_, tag) = sent_one(gateway.handle(at(0), Event::Admit(request(0, 99_000, &[conversation(50)]))));
     for half in 1..120 {
@@ -467,7 +467,7 @@ fn a_step_of_a_minute_is_no_stall_if_its_leader_gives_signs_of_life() {
 }
 
 #[test]
-fn what_may_not_come_in_is_told_why() {
+fn invalid_requests_are_refused_with_a_specific_error() {
     let mut gateway = gateway(0);
     let refusal = |gateway: &mut Core, request| match &happens(gateway, at(10), Event::Admit(request))[..] {
         [] => None,
@@ -552,7 +552,7 @@ fn a_request_stays_with_the_version_that_it_began_with() {
 }
 
 #[test]
-fn a_request_without_answers_begins_again_if_its_version_is_gone_and_others_fail() {
+fn a_request_whose_version_is_gone_restarts_unless_partly_answered() {
     for is_answered in [false, true] {
         let (mut gateway, tag) = half_sent();
         if is_answered {

@@ -76,7 +76,7 @@ fn role(members: &Membership) -> ReplicaRole {
 }
 
 #[test]
-fn only_a_leader_of_the_model_that_serves_is_dialed() {
+fn only_serving_leaders_of_the_model_are_dialed() {
     let mut members = membership();
     for state in [RankPhase::Loading, RankPhase::Ready, RankPhase::Draining] {
         assert!(written(&mut members, 0, Record { state, ..record("a", 0) }).is_empty());
@@ -140,7 +140,7 @@ fn a_link_that_ends_is_dialed_again_after_waits_that_double() {
 }
 
 #[test]
-fn who_is_not_suited_is_hung_up_on_and_shown() {
+fn an_incompatible_replica_is_disconnected_and_the_reason_shown() {
     let good = welcome(5);
     for (welcome, why) in [
         (Welcome { protocol: 1, ..good.clone() }, "is incompatible: it uses protocol version 1"),
@@ -167,7 +167,7 @@ fn who_is_not_suited_is_hung_up_on_and_shown() {
 }
 
 #[test]
-fn what_is_served_is_said_when_it_changes() {
+fn the_serving_state_is_reported_only_when_it_changes() {
     let mut members = attached();
     let served = members.elect().cloned().unwrap();
     assert_eq!((served.version, served.ready, served.standby), (Some(welcome(5).version), 1, 0));
@@ -198,7 +198,7 @@ fn what_is_served_is_said_when_it_changes() {
 }
 
 #[test]
-fn a_replica_that_is_away_or_stands_by_says_why() {
+fn absent_and_standby_replicas_report_a_reason() {
     let mut members = membership();
     let check = |members: &Membership, why: &str| assert_eq!(members.replicas().next().unwrap().why(), why);
     let rank = |rank, state| {

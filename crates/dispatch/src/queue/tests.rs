@@ -21,7 +21,7 @@ fn check_empty(queue: &FairQueue<PieceId>) {
 }
 
 #[test]
-fn a_newcomer_comes_next_and_an_idle_tenant_saves_nothing_up() {
+fn a_new_tenant_goes_next_but_gains_nothing_from_idle_time() {
     let mut queue = FairQueue::new(1000);
     for piece in 0..10 {
         queue.push(&[(PieceId(piece), 100)], &share("flood", 1, 0));
@@ -38,7 +38,7 @@ fn a_newcomer_comes_next_and_an_idle_tenant_saves_nothing_up() {
 }
 
 #[test]
-fn who_had_nothing_waiting_while_others_had_is_behind_until_it_is_served() {
+fn a_newly_active_tenant_counts_as_behind_until_it_is_served() {
     let mut queue = FairQueue::new(1000);
     queue.push(&[(PieceId(0), 100)], &share("flood", 1, 0));
     queue.push(&[(PieceId(1), 100)], &share("flood", 1, 0));
@@ -116,7 +116,7 @@ fn lanes_with_many_large_calls_take_turns_by_whole_calls() {
 }
 
 #[test]
-fn what_comes_back_goes_first_and_costs_nothing() {
+fn requeued_pieces_go_first_and_are_not_charged_again() {
     let mut queue = FairQueue::new(1000);
     for piece in 0..4 {
         queue.push(&[(PieceId(piece), 100)], &share("a", 1, 0));
@@ -130,7 +130,7 @@ fn what_comes_back_goes_first_and_costs_nothing() {
 }
 
 #[test]
-fn what_is_taken_out_is_gone() {
+fn removed_pieces_leave_the_queue() {
     let mut queue = FairQueue::new(1000);
     let a = share("a", 1, 0);
     for piece in 0..3 {
@@ -148,7 +148,7 @@ fn what_is_taken_out_is_gone() {
 }
 
 #[test]
-fn the_tokens_ahead_are_those_that_go_first() {
+fn ahead_of_counts_the_tokens_that_are_served_first() {
     let mut queue = FairQueue::new(500);
     for piece in 0..100 {
         queue.push(&[(PieceId(piece), 100)], &share("flood", 1, 0));
@@ -181,7 +181,7 @@ fn operation() -> impl Strategy<Value = QueueOperation> {
 
 proptest! {
     #[test]
-    fn whatever_happens_each_piece_comes_out_once(operations in prop::collection::vec(operation(), 0..200)) {
+    fn each_piece_is_popped_once_under_random_operations(operations in prop::collection::vec(operation(), 0..200)) {
         let mut queue = FairQueue::new(60);
         let mut known: Vec<(QueueKey, u64)> = Vec::new();
         let mut sizes = Vec::new();

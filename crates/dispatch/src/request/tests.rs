@@ -17,7 +17,7 @@ fn conversations() -> impl Strategy<Value = Vec<Vec<u32>>> {
 }
 
 #[test]
-fn a_prompt_is_what_all_share_if_it_is_worth_it() {
+fn a_common_prefix_is_shared_only_if_long_enough() {
     let long: Vec<u32> = (0..20).collect();
     let with = |end: u32| long.iter().copied().chain([end]).collect::<Vec<_>>();
     let group = Item::new(&[with(1), with(2), long.clone()], 0);
@@ -33,7 +33,7 @@ fn a_prompt_is_what_all_share_if_it_is_worth_it() {
 }
 
 #[test]
-fn what_cannot_be_computed_is_refused() {
+fn empty_and_overlong_items_are_refused() {
     let request = |items| ScoringRequest {
         id: RequestId(0),
         tenant: TenantId::new("a"),
@@ -58,12 +58,12 @@ fn what_cannot_be_computed_is_refused() {
 
 proptest! {
     #[test]
-    fn an_item_holds_its_conversations(conversations in conversations(), prompt in 0usize..50) {
+    fn an_item_reproduces_its_conversations(conversations in conversations(), prompt in 0usize..50) {
         prop_assert_eq!(whole(&Item::new(&conversations, prompt)), conversations);
     }
 
     #[test]
-    fn pieces_are_all_of_an_item_and_as_large_as_a_step(conversations in conversations(), budget in 1u64..200) {
+    fn pieces_cover_the_item_and_fill_the_step_budget(conversations in conversations(), budget in 1u64..200) {
         let item = Item::new(&conversations, 0);
         let cuts = item.cut(budget);
         let prefix = item.prefix.len() as u64;

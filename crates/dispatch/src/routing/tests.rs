@@ -60,7 +60,7 @@ fn choose(fleet: &Fleet, wanted: PieceNeeds) -> Option<u64> {
 }
 
 #[test]
-fn the_most_room_wins_and_credits_are_used_up() {
+fn the_replica_with_most_credits_is_chosen_and_sending_spends_them() {
     let mut fleet = fleet(&[300, 500, 0]);
     assert_eq!(choose(&fleet, wanted(100)), Some(1));
     fleet.sent(at(0), ReplicaId(1), wanted(400));
@@ -72,7 +72,7 @@ fn the_most_room_wins_and_credits_are_used_up() {
 }
 
 #[test]
-fn a_large_piece_goes_where_it_fits_or_half_a_step_is_free_or_nothing_is() {
+fn a_piece_over_the_credits_needs_half_a_step_free_or_an_idle_replica() {
     let mut fleet = fleet(&[499]);
     assert_eq!(choose(&fleet, wanted(1000)), Some(0), "nothing is there");
     fleet.sent(at(0), ReplicaId(0), wanted(9));
@@ -82,7 +82,7 @@ fn a_large_piece_goes_where_it_fits_or_half_a_step_is_free_or_nothing_is() {
 }
 
 #[test]
-fn what_is_urgent_overdraws_by_half_a_step() {
+fn urgent_pieces_may_overdraw_credits_by_half_a_step() {
     let mut fleet = fleet(&[1]);
     fleet.sent(at(0), ReplicaId(0), wanted(1));
     let urgent = |tokens| PieceNeeds { urgent: true, ..wanted(tokens) };
@@ -103,7 +103,7 @@ fn equal_replicas_take_turns() {
 }
 
 #[test]
-fn a_prompt_goes_where_it_was_as_long_as_load_allows() {
+fn a_prompt_sticks_to_its_replica_while_load_allows() {
     let mut fleet = fleet(&[1000, 1000]);
     let prompt = PieceNeeds { prompt: Some(7), ..wanted(100) };
     assert_eq!(choose(&fleet, prompt), Some(0));
@@ -148,7 +148,7 @@ fn only_ready_replicas_of_served_versions_get_work() {
 }
 
 #[test]
-fn two_steps_of_credit_are_enough_for_anybody() {
+fn credits_are_capped_at_two_steps() {
     let mut fleet = fleet(&[]);
     fleet.join(at(0), announcement(0, 5));
     fleet.grant(at(0), ReplicaId(0), i64::MAX);
@@ -161,7 +161,7 @@ fn two_steps_of_credit_are_enough_for_anybody() {
 }
 
 #[test]
-fn who_keeps_failing_pauses_and_is_tried_with_one_piece() {
+fn a_failing_replica_is_paused_and_then_probed_with_one_piece() {
     let mut fleet = fleet(&[1000]);
     let choose = |fleet: &mut Fleet, seconds: u64| {
         fleet.stalled(at(seconds));
@@ -208,7 +208,7 @@ fn work_without_progress_is_a_stall() {
 }
 
 #[test]
-fn what_is_remembered_of_replicas_that_left_is_bounded() {
+fn memory_for_departed_replicas_is_bounded() {
     let mut fleet = fleet(&[]);
     for number in 0..5 * REMEMBERED as u64 {
         fleet.join(at(0), announcement(number, 1));
@@ -220,7 +220,7 @@ fn what_is_remembered_of_replicas_that_left_is_bounded() {
 }
 
 #[test]
-fn who_saw_the_prompt_is_asked_first_and_then_who_was_asked_the_longest_ago() {
+fn demand_goes_to_the_replica_with_the_prompt_then_the_least_recently_asked() {
     let mut fleet = fleet(&[100, 0, 0, 0, 0]);
     let prompt = PieceNeeds { prompt: Some(7), ..wanted(10) };
     fleet.sent(at(0), ReplicaId(0), prompt);
@@ -295,7 +295,7 @@ fn check_order(fleet: &Fleet) {
 
 proptest! {
     #[test]
-    fn whatever_happens_the_choice_is_that_of_a_walk_over_all(
+    fn routing_matches_a_full_scan_under_random_events(
         events in prop::collection::vec((0_u8..30, 0_u64..6, 0_u64..600), 1..300),
     ) {
         let mut fleet = fleet(&[500, 500, 500]);

@@ -27,7 +27,7 @@ fn pair(number: usize, subset: &str, right: bool) -> ScoredComparison {
 }
 
 #[test]
-fn the_model_card_follows_from_the_official_counts() {
+fn official_counts_reproduce_the_model_card() {
     let golden: Value = serde_json::from_str(include_str!("../../tests-data/model-card.json")).unwrap();
     for (model, results) in golden["models"].as_object().unwrap() {
         let mut scored = Vec::new();
@@ -56,7 +56,7 @@ fn the_model_card_follows_from_the_official_counts() {
 }
 
 #[test]
-fn prior_sets_count_half() {
+fn prior_sets_have_half_weight() {
     let table = table("rewardbench", &[pair(1, "hep-go", true), pair(2, "shp", false), pair(3, "nowhere", true)]);
     let lines: Vec<_> = table.lines.iter().map(|line| (line.kind, line.name.as_str(), line.values[0])).collect();
     assert!(near(lines[0].2, 1.0 / 1.5), "{lines:?}");
@@ -67,7 +67,7 @@ fn prior_sets_count_half() {
 }
 
 #[test]
-fn ties_are_as_the_official_functions_have_them() {
+fn the_ties_subset_matches_the_official_functions() {
     let golden: Value = serde_json::from_str(include_str!("../../tests-data/ties.json")).unwrap();
     let scored = golden["rows"].as_array().unwrap().iter().enumerate().map(|(number, row)| ScoredComparison {
         number: number as u64,
@@ -97,7 +97,7 @@ fn rewardmath_is_as_published() {
 }
 
 #[test]
-fn rows_are_judged_by_the_rules() {
+fn each_benchmark_judges_rows_by_its_own_rule() {
     let judge = |benchmark: &str, chosen, scores: &[f64]| {
         let scored = ScoredComparison { chosen, scores: scores.to_vec(), ..ScoredComparison::default() };
         (named(benchmark).unwrap().judge)(&scored)
@@ -115,7 +115,7 @@ fn rows_are_judged_by_the_rules() {
 }
 
 #[test]
-fn judgebench_has_both_means() {
+fn judgebench_reports_micro_and_macro_means() {
     let scored = [pair(1, "Math", true), pair(2, "Math", true), pair(3, "Math", false), pair(4, "Coding", false)];
     let table = table("judgebench", &scored);
     let lines: Vec<_> = table.lines[..2].iter().map(|line| (line.name.as_str(), line.values[0])).collect();

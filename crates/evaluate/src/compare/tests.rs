@@ -16,7 +16,7 @@ fn scored(rows: impl Iterator<Item = bool>) -> Vec<ScoredComparison> {
 }
 
 #[test]
-fn chance_is_that_of_a_fair_coin() {
+fn the_p_value_matches_a_two_sided_sign_test() {
     // 2 * (1 + 12 + 66) / 2^12
     assert!((chance(2, 10) - 158.0 / 4096.0).abs() < 1e-12);
     assert_eq!((chance(0, 0), chance(3, 3)), (1.0, 1.0));
@@ -24,7 +24,7 @@ fn chance_is_that_of_a_fair_coin() {
 }
 
 #[test]
-fn models_are_compared_where_both_have_scores() {
+fn models_are_compared_on_rows_that_both_scored() {
     let benchmark = named("pairs").unwrap();
     let good = scored((0..300).map(|row| row % 5 > 0));
     let bad = scored((0..200).map(|row| row % 5 > 1));

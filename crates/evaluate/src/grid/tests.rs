@@ -4,7 +4,7 @@ use super::*;
 use crate::{ScoredComparison, named};
 
 #[test]
-fn results_are_tables_of_text() {
+fn results_render_as_markdown_tables() {
     let pair = |number, subset: &str, right| ScoredComparison {
         number,
         subset: subset.to_owned(),

@@ -100,7 +100,7 @@ fn solutions_of_a_problem_are_one_comparison() {
 }
 
 #[test]
-fn what_a_benchmark_cannot_read_says_why() {
+fn invalid_benchmark_rows_are_refused_with_a_reason() {
     for (benchmark, row, problem) in [
         ("rewardbench", json!({"prompt": "a", "chosen": "b", "rejected": "c"}), "no column subset"),
         ("rewardbench", json!({"prompt": "a", "chosen": "b", "subset": "shp"}), "no column rejected"),

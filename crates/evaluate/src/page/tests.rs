@@ -19,7 +19,7 @@ fn check(html: &str, parts: &[&str]) {
 }
 
 #[test]
-fn a_report_is_one_file_with_everything_in_it() {
+fn a_report_is_one_self_contained_html_file() {
     let comparison = Comparison::texts(
         vec![Message::new(Role::User, HOSTILE)],
         vec!["right & proper".to_owned(), "wrong".to_owned()],
@@ -57,7 +57,7 @@ fn a_report_without_scores_is_a_page() {
 }
 
 #[test]
-fn a_board_has_all_models_and_what_the_first_has_more() {
+fn a_board_lists_all_models_and_the_lead_of_the_first() {
     let benchmark = named("pairs").unwrap();
     let pair =
         |number, right| ScoredComparison { number, chosen: 1, scores: vec![right, 0.0], ..ScoredComparison::default() };

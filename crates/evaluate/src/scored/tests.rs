@@ -12,7 +12,7 @@ fn read(text: &str) -> Result<Vec<ScoredComparison>, BadRow> {
 }
 
 #[test]
-fn what_is_written_is_read_to_the_last_bit() {
+fn scores_round_trip_bit_for_bit() {
     let scores = vec![-21.095657348632812, 0.1 + 0.2, f64::from(f32::MIN_POSITIVE), 1e300];
     let (id, subset) = (json!("tied:3"), "Ties".to_owned());
     let one = ScoredComparison {
@@ -59,7 +59,7 @@ fn score_files_of_other_tools_are_read() {
 }
 
 #[test]
-fn what_is_no_score_file_says_so() {
+fn invalid_score_files_are_refused_with_a_reason() {
     for (text, problem) in [
         (r#"{"a": 1}"#, "no column scores"),
         (r#"{"scores": [1, null]}"#, "\"null\" is not a score"),

@@ -15,7 +15,7 @@ fn published(benchmark: &str, results: Value) -> Result<Standing, String> {
 }
 
 #[test]
-fn the_leaderboard_is_that_of_the_model_card() {
+fn the_leaderboard_matches_the_model_card() {
     let text = include_str!("../../../../docs/leaderboard.jsonl");
     let standing = |line: &str| Standing::published(named("rewardbench").unwrap(), &row(line.to_owned())).unwrap();
     let board = leaderboard(&text.lines().map(standing).collect::<Vec<_>>());
@@ -39,7 +39,7 @@ fn results_of_the_official_tools_are_read() {
 }
 
 #[test]
-fn what_has_no_results_says_so() {
+fn files_without_benchmark_results_are_refused() {
     for (benchmark, results, problem) in [
         ("rewardbench", json!({"model": "m"}), "no results for RewardBench"),
         ("rewardbench", json!({"Chat": 0.5}), "no column model"),

@@ -14,7 +14,7 @@ fn scored(number: u64, right: f64, tokens: [u32; 2]) -> ScoredComparison {
 }
 
 #[test]
-fn an_interval_is_that_of_the_binomial_distribution() {
+fn confidence_intervals_match_the_binomial_distribution() {
     let rows: Vec<_> = (0..400).map(|row| scored(row, f64::from(u8::from(row % 4 > 0)), [1, 1])).collect();
     let table = Table::new(named("pairs").unwrap(), &rows);
     // 0.75 with a standard error of sqrt(0.75 * 0.25 / 400)
@@ -25,7 +25,7 @@ fn an_interval_is_that_of_the_binomial_distribution() {
 }
 
 #[test]
-fn who_likes_long_responses_gains_nothing_by_it() {
+fn length_control_cancels_a_bias_for_long_responses() {
     // the longer response always wins, and in three of four rows it is the right one
     let rows: Vec<_> =
         (0..100).map(|row| if row % 4 > 0 { scored(row, 1.0, [9, 5]) } else { scored(row, -1.0, [5, 9]) }).collect();
@@ -37,7 +37,7 @@ fn who_likes_long_responses_gains_nothing_by_it() {
 }
 
 #[test]
-fn no_rows_are_no_panic() {
+fn an_empty_table_scores_zero() {
     for benchmark in &crate::BENCHMARKS {
         assert_eq!(Table::new(benchmark, &[]).score(), 0.0);
     }

@@ -62,7 +62,7 @@ mod tests {
     use crate::Packer;
 
     #[test]
-    fn each_read_ends_a_path() {
+    fn each_read_position_ends_a_segment() {
         let mut packer = Packer::default();
         let prompt: Vec<u32> = (0..300).collect();
         let sequences = [[&prompt[..], &[1, 2, 3, 4]].concat(), [&prompt[..], &[1, 2, 7]].concat(), vec![5, 6, 7]];

@@ -86,7 +86,7 @@ fn distinct_prefixes(sequences: &[Arc<[u32]>]) -> usize {
 
 proptest! {
     #[test]
-    fn every_sequence_is_a_path_and_every_distinct_prefix_one_token(sequences in sequences()) {
+    fn packing_keeps_every_sequence_and_stores_each_prefix_once(sequences in sequences()) {
         let batch = check(&sequences);
         prop_assert_eq!(batch.tokens.len(), distinct_prefixes(&sequences));
     }
@@ -120,7 +120,7 @@ proptest! {
 }
 
 #[test]
-fn nothing_packs_to_nothing() {
+fn an_empty_packer_yields_an_empty_batch() {
     let packer = Packer::default();
     assert!(packer.is_empty());
     assert_eq!((packer.len(), packer.tokens(), packer.cost(&[1, 2, 3])), (0, 0, 3));
@@ -139,7 +139,7 @@ fn a_groups_prompt_is_computed_once() {
 }
 
 #[test]
-fn what_the_responses_share_is_computed_once_too() {
+fn a_common_prefix_of_responses_is_computed_once() {
     let sequence = |tail: &[u32]| -> Arc<[u32]> { [counted(20), tail.to_vec()].concat().into() };
     // below a root, one common token is enough
     let batch = check(&[sequence(&[1, 2, 3]), sequence(&[1, 5]), sequence(&[9])]);
@@ -148,7 +148,7 @@ fn what_the_responses_share_is_computed_once_too() {
 }
 
 #[test]
-fn sixteen_tokens_are_a_share_and_fifteen_are_not() {
+fn prefixes_are_shared_from_sixteen_tokens() {
     for (shared, tokens, segments) in [(15, 50, 2), (16, 34, 3), (17, 33, 3)] {
         let sequence =
             |token: u32| -> Arc<[u32]> { [counted(shared), vec![token; 25 - shared as usize]].concat().into() };
@@ -190,7 +190,7 @@ fn a_chain_of_thousands_of_prefixes_does_not_exhaust_the_stack() {
 }
 
 #[test]
-fn what_is_not_shared_is_counted_for_each_sequence() {
+fn unshared_tokens_are_counted_for_each_sequence() {
     let sequence = |tail: &[u32]| -> Arc<[u32]> { (0..20).chain(tail.iter().copied()).collect() };
     let mut packer = Packer::default();
     for tail in [&[100, 101, 102][..], &[100, 200], &[300], &[300], &[]] {

@@ -50,7 +50,7 @@ fn the_numerics_name_the_ranks_if_the_bits_depend_on_them() {
 }
 
 #[test]
-fn earlier_numerics_are_those_of_all_machines_and_ranks() {
+fn earlier_numerics_list_all_lane_widths_and_rank_counts() {
     let mut config = config("Llama", "llama");
     let lines = earlier_numerics(&config, &Compute::default());
     assert_eq!(lines.len(), 9);
@@ -85,7 +85,7 @@ fn gemma2_is_beyond_the_range_of_f16() {
 }
 
 #[test]
-fn a_step_is_waited_for_on_any_thread() {
+fn a_pending_step_can_be_awaited_on_any_thread() {
     let logits = |logit| Partials::new(1, vec![logit], vec![7]).unwrap();
     assert_eq!(Pending::ready(logits(1.0)).wait().unwrap(), logits(1.0));
     let (sender, inbox) = channel();

@@ -76,7 +76,7 @@ fn scores(rank: &Arc<DeviceModel>, sequences: &[Arc<[u32]>]) -> Vec<u32> {
 }
 
 #[test]
-fn a_score_has_the_same_bits_in_every_company() {
+fn a_score_has_the_same_bits_in_any_batch() {
     for dtype in [Dtype::F32, Dtype::Bf16] {
         let golden = Golden::open("gemma2-v4");
         let rank = golden.rank(dtype);
@@ -107,7 +107,7 @@ fn a_score_has_the_same_bits_in_a_full_step() {
 
 /// Features are the input of the head, so their product with the head's weights is the score.
 #[test]
-fn features_make_the_score() {
+fn features_times_head_weights_equal_the_score() {
     for dtype in [Dtype::F32, Dtype::Bf16] {
         let mut golden = Golden::open("qwen3");
         let rows = golden.rows[..3].to_vec();

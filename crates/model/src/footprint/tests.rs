@@ -48,7 +48,7 @@ fn weights_are_counted_in_whole_pieces_of_memory() {
 /// Each of two ranks has half of the parts that are split. It also has a buffer for the rows it reduces, received from
 /// the other rank, of which there may be one more than half.
 #[test]
-fn all_that_a_rank_takes_is_counted() {
+fn the_footprint_counts_all_memory_of_a_rank() {
     let plans = 2 * (8192 * (29 * 4 + 8 + 2 * 4608) + 9 * 4);
     let alone = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[]);
     let room = (3 * 72 + 128 + 64 + 1152 + 576 + 2 * 4) * MIB;

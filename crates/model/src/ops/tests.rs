@@ -169,7 +169,7 @@ fn activated(gate: &[f32], up: &[f32], activation: Activation) -> Vec<f32> {
 }
 
 #[test]
-fn activations_are_what_they_are_called() {
+fn gelu_and_silu_match_their_formulas() {
     let gate: Vec<f32> = (-60_000..=60_000).map(|i| i as f32 / 4000.0).collect();
     let ones = vec![1.0; gate.len()];
     let gelu = activated(&gate, &ones, Activation::GeluTanh);
@@ -238,7 +238,7 @@ fn check_close(what: &str, got: &[f32], want: &[f64], tolerance: f64) {
 }
 
 #[test]
-fn norms_and_residuals_are_those_of_f64() {
+fn norms_and_residuals_match_f64() {
     for width in WIDTHS {
         for (size, eps) in [(1.0, 1e-6), (1e-3, 1e-3), (3e4, 1e-5)] {
             let (h, branch) = (noise(1, 5, width, size), noise(2, 5, width, size));
@@ -259,7 +259,7 @@ fn norms_and_residuals_are_those_of_f64() {
 }
 
 #[test]
-fn a_norm_takes_zeros_lets_nan_through_and_may_be_narrower_than_a_row() {
+fn norms_handle_zeros_nan_and_per_head_widths() {
     let plain = Norm { weight: vec![1.0; 20], eps: 1e-6 };
     assert_eq!(normed(&Activations::new(vec![0.0; 40], 20), &plain).values(), [0.0; 40]);
     let mut row = vec![1.0; 20];
@@ -273,7 +273,7 @@ fn a_norm_takes_zeros_lets_nan_through_and_may_be_narrower_than_a_row() {
 }
 
 #[test]
-fn a_row_by_itself_has_the_same_bits() {
+fn norms_and_residuals_have_the_same_bits_in_any_batch() {
     const ROWS: usize = 41;
     for width in WIDTHS {
         let (h, branch) = (noise(1, ROWS, width, 1.0), noise(2, ROWS, width, 1.0));
@@ -310,7 +310,7 @@ fn naive_frequencies(rope: &Rope, head_dim: usize) -> Vec<f64> {
 }
 
 #[test]
-fn frequencies_are_those_of_the_formula() {
+fn rope_frequencies_match_the_formula() {
     let other = Llama3Scaling {
         factor: 32.0,
         low_freq_factor: 2.0,
@@ -338,7 +338,7 @@ fn frequencies_are_those_of_the_formula() {
 }
 
 #[test]
-fn frequencies_are_those_of_transformers() {
+fn rope_frequencies_match_transformers() {
     // `LlamaRotaryEmbedding(config).inv_freq` of transformers 5.23 with torch 2.15, for the configuration of
     // Llama-3.1-8B: pair and value. Up to pair 28 wavelengths are kept, from pair 35 on they are divided by 8.
     let transformers = [
@@ -366,7 +366,7 @@ fn frequencies_are_those_of_transformers() {
 }
 
 #[test]
-fn rows_are_turned_by_their_positions() {
+fn rope_rotates_rows_by_their_positions() {
     let positions = [0u32, 1, 2, 3, 63, 64, 100, 1000, 4095, 8191, 7, 7];
     for (heads, head_dim) in [(1, 2), (3, 16), (2, 64), (5, 80), (2, 128)] {
         let frequencies = inverse_frequencies(&llama3(), head_dim);
@@ -392,7 +392,7 @@ fn rows_are_turned_by_their_positions() {
 }
 
 #[test]
-fn the_start_of_a_head_may_be_turned_alone() {
+fn partial_rope_rotates_only_the_start_of_a_head() {
     let rope = Rope { theta: 1e4, scaling: RopeScaling::None, part: 0.25 };
     let frequencies = inverse_frequencies(&rope, 64);
     assert_eq!(frequencies, inverse_frequencies(&Rope { part: 1.0, ..rope }, 16));
@@ -606,12 +606,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn attention_is_that_of_f64(spec in specs(), sequences in sequences(), block_rows in 1usize..120) {
+    fn attention_matches_f64(spec in specs(), sequences in sequences(), block_rows in 1usize..120) {
         check_attention(&spec, &sequences, (block_rows, 11), 1e-5);
     }
 
     #[test]
-    fn attention_has_the_same_bits_in_any_company(spec in specs(), sequences in sequences(), block_rows in 1usize..300) {
+    fn attention_has_the_same_bits_in_any_batch(spec in specs(), sequences in sequences(), block_rows in 1usize..300) {
         check_company(&spec, &sequences, block_rows);
     }
 }
@@ -654,7 +654,7 @@ fn a_window_sees_its_own_position_and_those_before() {
 }
 
 #[test]
-fn attention_takes_scores_that_are_far_apart() {
+fn attention_is_stable_for_very_large_logits() {
     let batch = pack(&[(0..200).collect()]);
     for soft_cap in [None, Some(50.0)] {
         let spec = Attention { soft_cap, scale: 1.0, ..GEMMA };
@@ -683,6 +683,6 @@ fn attention_has_the_same_bits_on_any_number_of_threads() {
 }
 
 #[test]
-fn vectors_divide_the_blocks_that_attention_takes() {
+fn the_simd_lane_count_divides_attention_blocks() {
     assert!([1, 4, 8, 16].contains(&lanes()), "{}", lanes());
 }

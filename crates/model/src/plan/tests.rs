@@ -114,7 +114,7 @@ proptest! {
     }
 
     #[test]
-    fn parts_are_few_and_even(start in 0usize..50, len in 0usize..500, most in 0usize..70) {
+    fn even_blocks_splits_into_the_fewest_balanced_parts(start in 0usize..50, len in 0usize..500, most in 0usize..70) {
         let parts: Vec<_> = even_blocks(start..start + len, most).collect();
         prop_assert_eq!(parts.len(), len.div_ceil(most.max(1)));
         let lengths = || parts.iter().map(|part| part.len());
@@ -127,7 +127,7 @@ proptest! {
 }
 
 #[test]
-fn a_small_group_is_planned_by_hand() {
+fn the_plan_of_a_small_group_matches_a_hand_computed_one() {
     let mut packer = Packer::default();
     let prompt = || 0..40u32;
     packer.push(prompt().chain([100, 101]).collect());

@@ -58,7 +58,7 @@ fn a_profile_accounts_for_the_whole_step() {
 }
 
 #[test]
-fn a_profile_says_what_there_was_to_do() {
+fn a_profile_reports_the_flops_and_bytes_of_kernels() {
     let trial = Trial::random(COMPUTE, &config(), 0).unwrap();
     let (batch, config) = (batch(&[40, 23]), trial.config());
     let profile = trial.profile(&batch).unwrap();
@@ -76,7 +76,7 @@ fn a_profile_says_what_there_was_to_do() {
 }
 
 #[test]
-fn matmul_operations_are_those_of_the_launches() {
+fn matmul_operation_counts_match_the_layer_shapes() {
     let trial = Trial::random(COMPUTE, &config(), 0).unwrap();
     let config = trial.config();
     let width = |heads: usize| (heads * config.head_dim) as f64;
@@ -88,7 +88,7 @@ fn matmul_operations_are_those_of_the_launches() {
 }
 
 #[test]
-fn the_matmuls_have_a_rate_and_rows_their_own_bits() {
+fn matmul_trials_report_a_rate_and_no_bits_that_depend_on_row_count() {
     let rate = Trial::random(COMPUTE, &config(), 0).unwrap().matmul_rate(32, 0.0).unwrap();
     assert!(rate.rate > 0.0 && rate.shapes.len() == 4 && rate.shapes.iter().all(|shape| shape.2 > 0.0), "{rate:?}");
     let sweep = rows(COMPUTE, &config(), &[1, 2, 33, 96, 1000]).unwrap();

@@ -228,7 +228,7 @@ fn numbers_that_are_not_finite_are_refused_wherever_they_are() {
 }
 
 #[test]
-fn the_last_number_of_many_panels_is_looked_at_too() {
+fn a_nan_in_the_last_panel_is_detected() {
     let (rows, columns) = (2200, 2000);
     let len = rows * columns;
     let values = (0..len).map(|i| if i == len - 1 { f32::NAN } else { 1.0 });
@@ -324,7 +324,7 @@ fn leaked(name: String) -> &'static str {
 }
 
 #[test]
-fn what_a_trainer_wraps_a_model_in_does_not_matter() {
+fn wrapper_prefixes_in_tensor_names_are_ignored() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("model.safetensors");
     let plain = ["model.embed_tokens.weight", "model.layers.0.mlp.up_proj.weight", "model.norm.weight", "score.weight"];
@@ -354,7 +354,7 @@ fn what_a_trainer_wraps_a_model_in_does_not_matter() {
 }
 
 #[test]
-fn a_missing_tensor_is_told_with_those_that_are_there() {
+fn a_missing_tensor_error_lists_the_tensors_present() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("model.safetensors");
     let missing = |names: &[&str], wanted: &str| {
@@ -384,7 +384,7 @@ fn an_adapter_that_is_not_merged_is_refused() {
 }
 
 #[test]
-fn what_an_adapter_or_a_value_head_left_is_named() {
+fn leftover_adapter_and_value_head_tensors_get_a_hint() {
     let folder = tempfile::tempdir().unwrap();
     for (name, hint) in [
         ("model.layers.0.self_attn.q_proj.base_layer.weight", "merge_and_unload"),
@@ -424,7 +424,7 @@ fn a_file_that_was_cut_off_is_refused_wherever_it_was_cut() {
 }
 
 #[test]
-fn headers_that_lie_are_refused() {
+fn malformed_and_inconsistent_headers_are_refused() {
     let refused = |header: &str, length: Option<u64>, words: &str| {
         let (_folder, path) = made_up(header, length.unwrap_or(header.len() as u64), 64);
         let error = Weights::open(std::slice::from_ref(&path)).err().unwrap_or_else(|| panic!("{header} was taken"));
@@ -497,13 +497,13 @@ fn survives(header: &[u8], length: u64) {
 
 proptest! {
     #[test]
-    fn no_header_panics(bytes in prop::collection::vec(any::<u8>(), 0..60), length in any::<u64>()) {
+    fn arbitrary_headers_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..60), length in any::<u64>()) {
         survives(&bytes, bytes.len() as u64);
         survives(&bytes, length);
     }
 
     #[test]
-    fn no_damaged_header_panics(damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6)) {
+    fn bad_headers_do_not_panic(damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6)) {
         let mut header = br#"{"a":{"dtype":"F32","shape":[2,3],"data_offsets":[0,24]},"b":{"dtype":"BF16","shape":[8],"data_offsets":[24,40]}}"#.to_vec();
         for (index, byte) in damage {
             let at = index.index(header.len());
@@ -514,7 +514,7 @@ proptest! {
     }
 
     #[test]
-    fn no_numbers_in_a_header_panic(
+    fn arbitrary_shapes_and_offsets_do_not_panic(
         dtype in prop::sample::select(vec!["F32", "F16", "BF16", "I32", "F4", "BOOL"]),
         shape in prop::collection::vec(prop_oneof![0u64..5, any::<u64>()], 0..4),
         (from, to) in (prop_oneof![0u64..50, any::<u64>()], prop_oneof![0u64..50, any::<u64>()]),
@@ -547,7 +547,7 @@ fn an_adapter_may_update_the_reward_head() {
 }
 
 #[test]
-fn a_matrix_is_read_once_while_somebody_uses_it() {
+fn a_loaded_matrix_is_shared_while_in_use() {
     let one = || vec![("m", Dtype::F32, &[2usize, 2][..], encode(Dtype::F32, [1.0, 2.0, 3.0, 4.0]))];
     let (folder, weights) = checkpoint(&one());
     let again = Weights::open(&[folder.path().join("model.safetensors")]).unwrap();

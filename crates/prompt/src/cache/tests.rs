@@ -91,7 +91,7 @@ fn a_prompt_that_comes_again_is_not_tokenized_again() {
 }
 
 #[test]
-fn the_cache_is_bounded_and_forgets_what_is_not_used() {
+fn the_cache_is_bounded_and_does_not_store_failures() {
     let cache = Cache::new(100_000);
     for number in 0..1000 {
         let prompt = format!("{number:0>1000}");
@@ -105,7 +105,7 @@ fn the_cache_is_bounded_and_forgets_what_is_not_used() {
 }
 
 #[test]
-fn without_a_cache_nothing_is_cut() {
+fn prompts_are_not_split_off_without_a_cache() {
     let encoder = encoder("gemma2-v4").with_cache(0);
     let text = format!("<start_of_turn>{}<start_of_turn>b", "a".repeat(200));
     let batch = encoder.encode(&Input::Text(text), &Options::default());

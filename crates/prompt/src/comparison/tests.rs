@@ -38,7 +38,7 @@ fn several_responses_keep_their_order() {
 }
 
 #[test]
-fn what_is_no_comparison_says_why() {
+fn invalid_comparisons_are_refused_with_a_reason() {
     let (ask, right) = (turn("user", "2 + 2?"), turn("assistant", "4"));
     for (row, problem) in [
         (json!({"prompt": "a", "chosen": "4"}), "no column rejected, it has prompt, chosen"),
@@ -65,7 +65,7 @@ fn what_is_no_comparison_says_why() {
 }
 
 #[test]
-fn a_prompt_is_scored_once_where_that_can_be() {
+fn plain_text_responses_become_a_group_with_one_prompt() {
     let (ask, right) = (turn("user", "2 + 2?"), turn("assistant", "4"));
     let pair = of(json!({"prompt": "2 + 2?", "chosen": "4", "rejected": "5"})).unwrap();
     let responses = vec!["4".to_owned(), "5".to_owned()];

@@ -93,7 +93,7 @@ fn ids(config: &Value) -> Option<Vec<Vec<u32>>> {
 }
 
 #[test]
-fn every_field_does_what_transformers_does_with_it() {
+fn every_field_has_the_same_effect_as_in_transformers() {
     for (field, value, beside, does) in table() {
         let mut config = beside.clone();
         config[field] = value.clone();
@@ -107,7 +107,7 @@ fn every_field_does_what_transformers_does_with_it() {
 }
 
 #[test]
-fn fields_without_effect_have_none_whatever_they_say() {
+fn ignored_fields_never_change_the_ids() {
     let plain = ids(&json!({}));
     for field in WITHOUT_EFFECT {
         for value in [json!(true), json!("right"), json!(3)] {

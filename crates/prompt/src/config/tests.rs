@@ -41,7 +41,7 @@ fn special_tokens_are_strings_or_objects() {
 }
 
 #[test]
-fn the_older_map_of_special_tokens_counts_without_a_decoder_only() {
+fn special_tokens_map_applies_only_without_added_tokens_decoder() {
     let map = Some(br#"{"bos_token": {"content": "<new>"}, "additional_special_tokens": ["<x>"]}"#.to_vec());
     let old = Sources { special_tokens_map: map.clone(), ..sources(json!({"bos_token": "<s>"})) };
     let config = Config::new(&old).unwrap();
@@ -90,7 +90,7 @@ fn broken_files_are_named() {
 }
 
 #[test]
-fn a_field_that_nobody_knows_is_named_once_and_null_is_none() {
+fn unknown_fields_cause_one_warning_unless_null() {
     let config = json!({"clean_up_tokenization_spaces": true, "model_max_length": 1e30, "tokenizer_class": "X", "auto_map": null,
         "bos_token": null, "image_token": "<i>", "surprise": 1, "nothing": null, "fast_tokenizer_files": ["tokenizer.json"]});
     let config = Config::new(&sources(config)).unwrap();
@@ -100,7 +100,7 @@ fn a_field_that_nobody_knows_is_named_once_and_null_is_none() {
 
 proptest! {
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), words in prop::collection::vec(prop::sample::select(vec![
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), words in prop::collection::vec(prop::sample::select(vec![
         "{", "}", "[", "]", ":", ",", "\"chat_template\"", "\"bos_token\"", "\"content\"", "\"added_tokens_decoder\"", "\"1\"", "null",
         "true", "\"name\"", "\"default\"", "\"template\"", "1", "\"add_bos_token\"", "\"extra_special_tokens\"",
     ]), 0..20)) {

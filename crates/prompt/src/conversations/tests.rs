@@ -21,7 +21,7 @@ fn error(value: Value) -> String {
 }
 
 #[test]
-fn the_four_kinds_of_input() {
+fn messages_groups_text_and_token_ids_are_parsed() {
     let turns = vec![Message::new(Role::User, "q"), Message::new(Role::Assistant, "a")];
     let list = json!([{"role": "user", "content": "q"}, {"role": "assistant", "content": "a"}]);
     assert_eq!(parse(json!({"id": 1, "messages": list})), Ok(Input::Messages(turns.clone())));
@@ -33,7 +33,7 @@ fn the_four_kinds_of_input() {
 }
 
 #[test]
-fn wrong_shapes_are_named_with_their_place() {
+fn malformed_rows_are_refused_with_the_field_path() {
     let one_of = "input: expected exactly one of messages, prompt with responses, text, input_ids, found";
     assert_eq!(error(json!({"id": 3})), format!("{one_of} none of them"));
     assert_eq!(error(json!({"text": "a", "messages": []})), format!("{one_of} messages and text"));
@@ -62,7 +62,7 @@ fn wrong_shapes_are_named_with_their_place() {
 }
 
 #[test]
-fn a_pair_is_a_pair_beside_whatever_else() {
+fn chosen_and_rejected_take_precedence_over_other_columns() {
     let turn = |role: &str, content: &str| json!({"role": role, "content": content});
     let (right, wrong) = (turn("assistant", "4"), turn("assistant", "5"));
     let (chosen, rejected) = (json!([turn("user", "2 + 2?"), right]), json!([turn("user", "2 + 2?"), wrong]));
@@ -86,7 +86,7 @@ fn a_pair_is_a_pair_beside_whatever_else() {
 }
 
 #[test]
-fn a_column_that_is_null_is_not_there() {
+fn null_columns_count_as_absent() {
     let one = parse(json!({"prompt": "2 + 2?", "response": "4"}));
     assert!(one.is_ok());
     for others in ["null", "NaN"] {
@@ -105,7 +105,7 @@ fn a_column_that_is_null_is_not_there() {
 }
 
 #[test]
-fn messages_beside_their_prompt_are_the_conversation() {
+fn messages_take_precedence_over_a_lone_prompt_column() {
     let messages = json!([{"role": "user", "content": "q"}, {"role": "assistant", "content": "a"}]);
     let whole = parse(json!({"messages": messages}));
     assert_eq!(parse(json!({"prompt": "q", "prompt_id": "1", "messages": messages})), whole);
@@ -115,7 +115,7 @@ fn messages_beside_their_prompt_are_the_conversation() {
 }
 
 #[test]
-fn what_a_template_would_render_is_refused_unless_it_is_nothing() {
+fn unsupported_template_columns_are_refused_unless_empty() {
     let rows = [
         json!({"messages": [{"role": "assistant", "content": "a"}]}),
         json!({"prompt": "q", "responses": ["a", "b"]}),
@@ -141,7 +141,7 @@ fn what_a_template_would_render_is_refused_unless_it_is_nothing() {
 }
 
 #[test]
-fn columns_of_other_names_are_read_alone() {
+fn only_mapped_columns_are_read_when_a_mapping_is_given() {
     let row = r#"{"": 3, "q": "2 + 2?", "a": "4", "b": "5", "c": null, "messages": NaN, "tools": [1], "text": "t"}"#;
     let row = JsonRow::parse(row.as_bytes()).unwrap();
     let named = |names: &[(&str, &str)]| {
@@ -179,7 +179,7 @@ fn any_json() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn no_input_panics(key in prop::sample::select(vec!["messages", "prompt", "text", "input_ids"]), value in any_json(), responses in any_json()) {
+    fn arbitrary_rows_do_not_panic(key in prop::sample::select(vec!["messages", "prompt", "text", "input_ids"]), value in any_json(), responses in any_json()) {
         let read = read(&json!({key: value, "responses": responses, "chosen": responses}).to_string());
         let sound = read.failures.iter().filter(|failure| failure.is_none()).count();
         prop_assert_eq!(read.inputs.iter().map(Input::conversations).sum::<usize>(), sound);

@@ -99,7 +99,7 @@ fn with_end(encoder: &Encoder, mut ids: Vec<u32>) -> Vec<u32> {
 // === as Hugging Face ===
 
 #[test]
-fn texts_and_ids_are_those_of_transformers() {
+fn rendered_texts_and_ids_match_transformers() {
     let expected = expected();
     for name in expected["templates"].as_object().unwrap().keys() {
         let encoder = encoder(name);
@@ -125,7 +125,7 @@ fn texts_and_ids_are_those_of_transformers() {
 /// Compares the encoder with the output of `make_files.py`: files beside tokenizer.json, and the ids that transformers
 /// gives for texts.
 #[test]
-fn the_files_beside_it_mean_what_transformers_takes_them_for() {
+fn auxiliary_tokenizer_files_are_interpreted_as_in_transformers() {
     let expected: Json = serde_json::from_str(include_str!("../../tests-data/files.json")).unwrap();
     let chat = Input::Messages(messages(&expected["chat"]));
     for case in expected["cases"].as_array().unwrap() {
@@ -171,7 +171,7 @@ fn the_files_beside_it_mean_what_transformers_takes_them_for() {
 }
 
 #[test]
-fn parts_are_trimmed_by_a_template_that_looks_at_them() {
+fn content_parts_are_joined_unless_the_template_iterates_over_them() {
     let template = "{% for m in messages %}<|im_start|>{{ m.role }}\n{% if m.content is string %}{{ m.content | trim }}{% else %}{% for p in m.content %}{{ p.text | trim }}{% endfor %}{% endif %}<|im_end|>\n{% endfor %}";
     let parts = json!([{"type": "text", "text": "Look: "}, {"type": "text", "text": "\n 1 + 1"}]);
     let turns = json!([{"role": "user", "content": parts}, {"role": "assistant", "content": "2"}]);
@@ -240,7 +240,7 @@ fn exactly_one_bos_whatever_the_template_did() {
 }
 
 #[test]
-fn rendered_text_comes_under_the_rule_and_token_ids_do_not() {
+fn the_bos_rule_applies_to_text_but_not_to_token_ids() {
     let encoder = encoder("gemma2");
     let encode = |text: &str| one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap();
     let plain = encode("hello");
@@ -269,7 +269,7 @@ fn ending(behind: &[(&str, u32)]) -> Encoder {
 }
 
 #[test]
-fn what_a_tokenizer_puts_behind_a_text_is_there_once() {
+fn end_tokens_of_the_tokenizer_are_appended_exactly_once() {
     for behind in [&[("<|eot_id|>", 4)][..], &[("<|eot_id|>", 4), ("<|end_of_text|>", 1)]] {
         let encoder = ending(behind);
         let ids = |text: &str| one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap().ids;
@@ -297,7 +297,7 @@ fn what_a_tokenizer_puts_behind_a_text_is_there_once() {
 }
 
 #[test]
-fn a_text_that_is_cut_keeps_the_tokens_at_its_ends() {
+fn truncated_text_keeps_its_bos_and_end_tokens() {
     let encoder = ending(&[("<|eot_id|>", 4)]);
     let cut = |text: &str, limit, truncate| {
         let options = Options { max_length: Some(limit), truncate, ..Options::default() };
@@ -332,7 +332,7 @@ fn a_model_can_ask_for_strict_special_tokens() {
 }
 
 #[test]
-fn a_model_made_with_transformers_4_is_told_that_its_tokenizer_is_read_otherwise() {
+fn transformers_4_models_get_a_warning_if_their_tokenizer_is_read_differently() {
     let warnings = |tokenizer: &[u8], class: &str, model_type: &str, version: &str| {
         let sources = Sources {
             tokenizer: tokenizer.to_vec(),
@@ -375,7 +375,7 @@ fn a_tokenizer_without_a_rule_gets_no_bos() {
 }
 
 #[test]
-fn add_bos_token_makes_a_rule_and_never_breaks_one() {
+fn add_bos_token_can_enable_the_bos_rule_but_not_disable_it() {
     let qwen = |extra| encoder_with("qwen3", &extra);
     let with = qwen(json!({"add_bos_token": true, "bos_token": {"content": "<|endoftext|>"}}));
     assert!(matches!(with.bos_rule(), BosRule::One { id: 0, reason: BosReason::AddBosToken, .. }));
@@ -392,7 +392,7 @@ fn add_bos_token_makes_a_rule_and_never_breaks_one() {
 // === the limit ===
 
 #[test]
-fn too_long_names_both_lengths_or_is_cut_on_the_chosen_side() {
+fn overlong_input_is_refused_with_both_lengths_or_truncated_on_the_chosen_side() {
     let encoder = encoder("gemma2");
     let input = conversation("Jane has twelve apples", "three");
     let whole = one(&encoder, &input, &Options::default()).unwrap().ids;
@@ -445,7 +445,7 @@ fn a_prompt_is_tokenized_once() {
 }
 
 #[test]
-fn a_tokenizer_that_treats_the_first_word_apart_is_not_cut() {
+fn prompts_are_not_split_off_if_the_tokenizer_treats_the_first_word_specially() {
     let encoder = encoder("mistral-like");
     let batch = encoder.encode(&group("a long prompt", &["a", "b"]), &Options::default());
     assert!(batch.tokenized_bytes > 2 * "a long prompt".len());
@@ -543,7 +543,7 @@ fn strict_leaves_rendered_text_alone() {
 // === the rest ===
 
 #[test]
-fn conversations_that_cannot_be_scored() {
+fn unscorable_conversations_get_specific_errors() {
     let encoder = encoder("gemma2");
     let error = |input: &Input| one(&encoder, input, &Options::default()).unwrap_err();
     assert_eq!(error(&Input::Messages(Vec::new())), ItemErrorKind::EmptyConversation.into());
@@ -561,7 +561,7 @@ fn conversations_that_cannot_be_scored() {
 }
 
 #[test]
-fn what_inspect_shows() {
+fn the_encoder_exposes_template_source_bos_rule_and_tokens() {
     let encoder = encoder("gemma2");
     assert_eq!(encoder.template_source().unwrap().to_string(), "tokenizer_config.json");
     assert_eq!(

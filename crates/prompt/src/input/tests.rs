@@ -9,7 +9,7 @@ fn message(value: Value) -> Result<Vec<Message>, ItemError> {
 }
 
 #[test]
-fn roles_are_five() {
+fn only_the_five_known_roles_are_accepted() {
     for role in Role::ALL {
         assert_eq!(message(json!({"role": role.as_str(), "content": "x"})).unwrap()[1].role(), role);
     }

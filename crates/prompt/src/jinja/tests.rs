@@ -15,7 +15,7 @@ fn check(expression: &str, python: &str) {
 }
 
 #[test]
-fn splitting_is_pythons() {
+fn string_splitting_matches_python() {
     check("s.split()", "['a', 'b']");
     check("'a  b c '.split(none, 1)", "['a', 'b c ']");
     check("'  a  b c '.rsplit(maxsplit=1)", "['  a  b', 'c']");
@@ -35,7 +35,7 @@ fn splitting_is_pythons() {
 }
 
 #[test]
-fn stripping_is_pythons() {
+fn string_stripping_matches_python() {
     check("_concat('[', s.strip(), ']')", "[a\x1c b]");
     check("_concat('[', '\x1f x \x1e'|trim, ']')", "[x]");
     check("_concat('xxaxx'.strip('x'), 'xxa'.lstrip('x'), 'axx'.rstrip('x'), 'xyaxy'|trim('yx'))", "aaaa");
@@ -44,7 +44,7 @@ fn stripping_is_pythons() {
 }
 
 #[test]
-fn json_is_pythons() {
+fn tojson_matches_python() {
     check("{'b': [1, 2.0, none], 'a': '</é\\n'} | tojson", "{\"b\": [1, 2.0, null], \"a\": \"</é\\n\"}");
     check("{'b': 1, 'a': {}} | tojson(indent=2, sort_keys=true)", "{\n  \"a\": {},\n  \"b\": 1\n}");
     check("[1, [2]] | tojson(indent='-')", "[\n-1,\n-[\n--2\n-]\n]");
@@ -60,7 +60,7 @@ fn json_is_pythons() {
 }
 
 #[test]
-fn text_of_values_is_pythons() {
+fn value_formatting_matches_python() {
     check(
         "[1e16, 1.0, none, true, 'it\\'s', (1,), {'a': 0.00001}]",
         "[1e+16, 1.0, None, True, \"it's\", (1,), {'a': 1e-05}]",

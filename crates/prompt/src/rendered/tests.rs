@@ -50,7 +50,7 @@ fn content() -> impl Strategy<Value = String> {
 }
 
 #[test]
-fn what_is_rendered_is_read_back_or_refused() {
+fn rendered_conversations_round_trip_or_are_refused() {
     let encoders = encoders();
     let system = proptest::option::of(content());
     let turns = proptest::collection::vec((content(), content()), 1..4);
@@ -75,7 +75,7 @@ fn what_is_rendered_is_read_back_or_refused() {
 
 proptest! {
     #[test]
-    fn any_text_is_read_or_refused(text in "(<bos>|User: |\\[INST\\]|<s>)?(.|\n|<\\|im_start\\|>|\\[/INST\\]|\nAssistant: ){0,20}") {
+    fn arbitrary_text_does_not_panic(text in "(<bos>|User: |\\[INST\\]|<s>)?(.|\n|<\\|im_start\\|>|\\[/INST\\]|\nAssistant: ){0,20}") {
         let _ = parse_rendered(&text);
     }
 }
@@ -86,7 +86,7 @@ fn read(text: &str) -> Result<Vec<(Role, String)>, String> {
 }
 
 #[test]
-fn what_trainers_send_is_read() {
+fn texts_rendered_by_trainers_are_parsed() {
     let turns = |question: &str, answer: &str| {
         Ok(vec![(Role::User, question.to_owned()), (Role::Assistant, answer.to_owned())])
     };
@@ -100,7 +100,7 @@ fn what_trainers_send_is_read() {
 }
 
 #[test]
-fn what_may_mean_two_things_is_refused() {
+fn ambiguous_texts_are_refused() {
     for text in [
         "",
         "hi",

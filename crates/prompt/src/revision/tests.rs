@@ -55,7 +55,7 @@ fn a_model_whose_conversations_end_with_padding_has_another_fingerprint() {
 }
 
 #[test]
-fn so_has_a_model_whose_texts_or_messages_have_other_tokens() {
+fn end_tokens_and_strict_special_tokens_change_the_fingerprint() {
     let tokens = ["<s>", "</s>"];
     let rules = |change: &dyn Fn(&mut Value), config: Value| {
         let mut sources = sources(&tokens, CHATML, &json!({"model_type": "llama"}), config);

@@ -11,7 +11,7 @@ fn read(row: &str) -> Vec<(String, &str)> {
 }
 
 #[test]
-fn what_is_not_read_is_not_judged() {
+fn unread_columns_are_not_validated() {
     let deep = "[".repeat(5000) + &"]".repeat(5000);
     for own in [
         "NaN",
@@ -34,7 +34,7 @@ fn what_is_not_read_is_not_judged() {
 }
 
 #[test]
-fn an_array_has_elements() {
+fn arrays_are_split_into_elements_or_refused() {
     assert_eq!(elements(" [ ] "), Ok(Vec::new()));
     assert_eq!(elements("[{\"a\": [1, 2]}, 3]"), Ok(vec!["{\"a\": [1, 2]}", "3"]));
     for (text, words) in
@@ -46,7 +46,7 @@ fn an_array_has_elements() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn malformed_rows_are_refused_with_a_reason() {
     for (row, words) in [
         ("", "empty"),
         ("  ", "empty"),
@@ -69,7 +69,7 @@ fn what_is_wrong_is_said() {
 
 proptest! {
     #[test]
-    fn rows_of_json_are_read_as_json(value in "[a-z\"\\\\{}\\[\\],: é]{0,20}", other in any::<i64>()) {
+    fn valid_json_rows_parse_as_with_serde_json(value in "[a-z\"\\\\{}\\[\\],: é]{0,20}", other in any::<i64>()) {
         let row = json!({"own": {"a": [value, other]}, "text": value, "messages": [value]});
         let text = row.to_string();
         let columns = read(&text).into_iter().map(|(name, value)| (name, serde_json::from_str(value).unwrap()));
@@ -79,7 +79,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), words in prop::collection::vec(prop::sample::select(vec![
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), words in prop::collection::vec(prop::sample::select(vec![
         "{", "}", "[", "]", ":", ",", "\"", "\\", "\"text\"", "1", " ", "é", "null",
     ]), 0..20)) {
         let _ = (JsonRow::parse(&bytes), elements(&words.concat()));

@@ -28,7 +28,7 @@ fn check(source: &str, text: &str) {
 }
 
 #[test]
-fn variables_are_those_of_transformers() {
+fn template_variables_match_transformers() {
     check("{{ bos_token }}{{ eos_token }}{{ add_generation_prompt }}{{ tools is none }}", "<s></s>FalseTrue");
     check("{{ documents is none }}{{ pad_token is defined }}{{ date_string is defined }}", "TrueFalseFalse");
     check("{% set bos_token = 'x' %}{{ bos_token }}", "x");
@@ -52,7 +52,7 @@ fn undefined_values_are_as_lenient_as_in_jinja() {
 }
 
 #[test]
-fn a_template_that_fails_when_it_is_tried_says_so_and_is_tried_again() {
+fn a_template_that_fails_its_probe_is_reported_but_still_used() {
     let failure = |source: &str| compile(source, Date::default()).unwrap().failure().map(str::to_owned);
     let tried = "it failed on the test conversations: ";
     assert!(failure("{{ missing.name }}").unwrap().starts_with(&format!("{tried}undefined value")));
@@ -69,7 +69,7 @@ fn a_template_that_fails_when_it_is_tried_says_so_and_is_tried_again() {
 }
 
 #[test]
-fn parts_are_given_to_the_roles_whose_content_is_read_in_parts() {
+fn roles_whose_content_the_template_reads_in_parts_are_detected() {
     let roles = |source: &str| compile(source, Date::default()).unwrap().parts;
     let parts = "{% for m in messages %}{% if m.content is string %}{{ m.content }}{% else %}{% for p in m.content %}{{ p.text | trim }}{% endfor %}{% endif %}{% endfor %}";
     assert_eq!(roles(parts), Role::ALL);
@@ -94,7 +94,7 @@ fn the_date_is_the_one_that_was_set() {
 }
 
 #[test]
-fn what_a_template_raises_is_told_as_it_was_said() {
+fn raise_exception_messages_are_passed_on_unchanged() {
     let raised = |source| assert_eq!(render(source), Err(ItemErrorKind::Refused("no: <x>".to_owned())), "{source}");
     raised("{{ raise_exception('no: <x>') }}");
     raised("{% macro f() %}{{ raise_exception('no: <x>') }}{% endmacro %}{{ f() }}");
@@ -131,7 +131,7 @@ fn line_ends_of_the_source_are_line_feeds() {
 }
 
 #[test]
-fn what_cannot_mean_the_same_is_refused_with_its_line() {
+fn unsupported_jinja_constructs_are_refused_with_their_line() {
     for (source, message) in [
         ("\n{% include 'x' %}", "unknown statement include (in chat:2)"),
         ("{% for m in messages %}{% break %}{% else %}x{% endfor %}", "line 1: a loop with else that has break"),

@@ -48,7 +48,7 @@ fn tokens_that_only_the_configuration_knows_are_added() {
 }
 
 #[test]
-fn heads_end_behind_an_added_token_that_all_texts_find() {
+fn the_shared_head_ends_after_an_added_token_common_to_all_texts() {
     let tokenizer = load(&gemma(), &json!({})).unwrap();
     let head = |texts: &[&str]| tokenizer.shared_head(texts);
     assert_eq!(head(&["q<bos>a", "q<bos>b"]), 6);

@@ -15,7 +15,7 @@ fn group(responses: usize) -> Item {
 }
 
 #[test]
-fn what_small_parts_become_is_counted() {
+fn weight_counts_the_decoded_size_of_small_fields() {
     let request = |item: &Item| v1::ScoreStreamRequest { id: 7, item: Some(item.clone()), options: None };
     let turns = v1::Messages { messages: vec![Message::default(); 100] };
     let cases = [
@@ -49,7 +49,7 @@ fn ids_that_are_not_packed_count_too() {
 }
 
 #[test]
-fn any_bytes_have_a_weight() {
+fn the_weight_of_truncated_or_damaged_messages_is_bounded() {
     let whole = v1::ScoreRequest { items: vec![group(20); 5], options: None }.encode_to_vec();
     for length in 0..whole.len() {
         assert!(

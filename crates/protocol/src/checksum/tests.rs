@@ -6,7 +6,7 @@ use super::*;
 
 proptest! {
     #[test]
-    fn a_row_with_one_bit_or_another_token_has_another_checksum(
+    fn changing_one_bit_or_the_token_changes_the_checksum(
         bits in prop::collection::vec(any::<u32>(), 1..40), place in any::<prop::sample::Index>(), bit in 0u32..32,
         tokens in any::<[u32; 2]>(),
     ) {
@@ -21,7 +21,7 @@ proptest! {
 }
 
 #[test]
-fn what_changes_places_is_noticed() {
+fn swapping_values_changes_the_checksum() {
     let row: Vec<f32> = (0..24).map(|x| x as f32).collect();
     let whole = of_embedded(7, &row);
     for (a, b) in [(0, 1), (0, 2), (1, 9), (0, 8), (3, 23)] {
@@ -33,6 +33,6 @@ fn what_changes_places_is_noticed() {
 }
 
 #[test]
-fn what_is_covered_follows_the_version() {
+fn the_checksum_kind_follows_the_protocol_version() {
     assert_eq!([1, 2, 3].map(Checksum::of_version), [Checksum::Row, Checksum::Path, Checksum::Path]);
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn contributions_are_rows_of_values() {
+fn partials_are_indexed_selected_and_pushed_by_row() {
     let partials = Partials::new(2, vec![1.0, 2.0, 3.0, 4.0], vec![7, 8]).unwrap();
     assert_eq!((partials.len(), partials.outputs(), partials.is_empty()), (2, 2, false));
     assert_eq!(partials.get(1), Some(Partial { values: &[3.0, 4.0], checksum: 8 }));

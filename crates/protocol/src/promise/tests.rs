@@ -46,7 +46,7 @@ fn scores_are_summed_in_rank_order() {
 }
 
 #[test]
-fn each_output_is_a_sum_of_its_own() {
+fn each_output_is_summed_separately() {
     let mut several = said([0.0; 3]);
     for (number, of_rank) in several.iter_mut().enumerate() {
         of_rank.values = vec![number as f32, 1e8, -0.5];
@@ -62,12 +62,12 @@ fn each_output_is_a_sum_of_its_own() {
 }
 
 #[test]
-fn a_head_that_is_not_linear_is_rank_0s_and_the_others_send_zeros() {
+fn zeros_from_other_ranks_keep_the_bits_of_rank_0() {
     assert_eq!(sum(EXPECTED, &said([0.1 + 0.2, 0.0, 0.0])).unwrap().0.score.to_bits(), (0.1f32 + 0.2).to_bits());
 }
 
 #[test]
-fn every_disagreement_has_its_name() {
+fn each_kind_of_rank_disagreement_has_its_own_error() {
     check(Disagreement::Missing { rank: 0 }, Vec::clear);
     check(Disagreement::Missing { rank: 1 }, |said| said.truncate(1));
     check(Disagreement::Missing { rank: 1 }, |said| drop(said.remove(1)));
@@ -96,7 +96,7 @@ fn every_disagreement_has_its_name() {
 
 proptest! {
     #[test]
-    fn a_score_is_the_sum_from_zero_or_nothing(logits in prop::array::uniform3(any::<f32>())) {
+    fn a_score_is_the_ordered_sum_or_an_error_if_not_finite(logits in prop::array::uniform3(any::<f32>())) {
         let expected = 0.0 + logits[0] + logits[1] + logits[2];
         let found = sum(EXPECTED, &said(logits));
         let bits = found.ok().map(|(outputs, _)| outputs.score.to_bits());

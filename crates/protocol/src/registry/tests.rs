@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn keys_are_read_as_they_were_written() {
+fn registry_keys_round_trip() {
     assert_eq!(rank("a", 1), "replicas/a/ranks/1");
     assert_eq!(epoch("a"), format!("{}/epoch", replica("a")));
     assert_eq!(read(&rank("a", 1)), Some(ReplicaKey::Rank { replica: "a", rank: 1 }));

@@ -37,14 +37,14 @@ fn large_calls_are_finished_one_after_another() {
 }
 
 #[test]
-fn small_calls_and_much_smaller_ones_go_between() {
+fn much_smaller_calls_are_interleaved_with_large_ones() {
     assert_eq!(order(&[('a', 4), ('b', 3), ('x', 1), ('y', 1)]), "axyaaabbb");
     // a request of nine turns does not block one of two
     assert_eq!(order(&[('a', 9), ('b', 2)]), "ababaaaaaaa");
 }
 
 #[test]
-fn what_was_begun_goes_before_what_was_not() {
+fn started_calls_go_before_new_ones() {
     let (mut turns, size) = (RequestOrder::default(), Size::of(5, 1));
     let first = turns.enter('a', size, false);
     let begun = turns.enter('b', size, true);

@@ -20,7 +20,7 @@ fn read(bytes: &[u8], piece: usize) -> (Vec<Vec<u8>>, bool) {
 }
 
 #[test]
-fn elements_are_those_of_the_array() {
+fn array_elements_are_read_in_any_chunk_size() {
     let rows = json!([{"a": "x, ]}\"\\", "b": [1, {"c": " \n"}]}, {}, 1.5, "]", null]);
     for text in [rows.to_string(), serde_json::to_string_pretty(&rows).unwrap() + "\n"] {
         for piece in [1, 2, 7, 4096] {
@@ -33,7 +33,7 @@ fn elements_are_those_of_the_array() {
 }
 
 #[test]
-fn a_damaged_array_is_an_error_after_what_is_sound() {
+fn a_damaged_array_yields_its_valid_elements_and_then_an_error() {
     for (text, rows) in [("[1, 2", 1), ("[1, 2] 3", 2), ("[1,, 2]", 1), ("[1, ]", 1), ("[", 0), ("[{\"a\": 1", 0)] {
         let (found, sound) = read(text.as_bytes(), 3);
         assert_eq!((found.len(), sound), (rows, false), "{text}");

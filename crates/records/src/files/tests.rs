@@ -9,7 +9,7 @@ fn chosen(names: &[&str], wanted: &str) -> Result<Vec<String>, String> {
 }
 
 #[test]
-fn a_path_stands_for_files() {
+fn folders_and_globs_expand_to_data_files() {
     let folder = tempfile::tempdir().unwrap();
     for name in
         ["b.jsonl", "a.jsonl.gz", "dataset_info.json", "README.md", ".hidden.jsonl", "[c]/d.json", "[c]/e/f.json"]
@@ -40,7 +40,7 @@ fn a_path_stands_for_files() {
 }
 
 #[test]
-fn the_rows_of_a_data_set_are_one_set_of_files() {
+fn exactly_one_complete_split_of_a_data_set_is_selected() {
     let train = ["README.md", "data/train-00001-of-00002.parquet", "data/train-00000-of-00002-0f3a.parquet"];
     assert_eq!(chosen(&train, "").unwrap(), [train[2], train[1]]);
     assert_eq!(chosen(&train[..2], "").unwrap_err(), "some files of data/train are missing");

@@ -24,7 +24,7 @@ fn named(file: &[u8]) -> &'static str {
 }
 
 #[test]
-fn forms_are_told_by_the_first_bytes() {
+fn formats_are_detected_by_the_first_bytes() {
     for (file, expected) in [
         (&b""[..], Form::Lines),
         (b"\n\n", Form::Lines),
@@ -53,7 +53,7 @@ fn forms_are_told_by_the_first_bytes() {
 }
 
 #[test]
-fn what_is_not_read_has_a_name() {
+fn unsupported_formats_are_identified_by_name() {
     let mut tar = [0; 1024];
     tar[..10].copy_from_slice(b"rows.jsonl");
     tar[156] = b'0';

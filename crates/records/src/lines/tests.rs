@@ -5,7 +5,7 @@ use std::io::BufReader;
 use super::*;
 
 #[test]
-fn lines_are_what_lies_between_their_ends() {
+fn lines_are_split_at_line_feeds_in_any_chunk_size() {
     for piece in [1, 3, 4096] {
         let lines = Lines::new(BufReader::with_capacity(piece, &b"a\r\n\nbc"[..])).map(Result::unwrap);
         let expected =
@@ -25,7 +25,7 @@ fn a_line_without_an_end_does_not_fill_the_memory() {
 }
 
 #[test]
-fn an_input_that_cannot_be_read_is_an_error_and_no_line() {
+fn a_read_error_is_returned_instead_of_a_partial_line() {
     struct Broken;
     impl io::Read for Broken {
         fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {

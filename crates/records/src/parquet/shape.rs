@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_template_may_render_is_written_exactly() {
+    fn message_fields_with_varying_shapes_are_written_as_json() {
         let written_type = |values: &[&str]| joined(values).written_type(false);
         let note = written_type(&[r#"{"a": {"b": 1}}"#, r#"{"a": {"c": 1.5, "b": 0.5}}"#]);
         assert!(

@@ -141,7 +141,7 @@ const LEAF_DATA: [LeafData; 10] = [
 ];
 
 #[test]
-fn bytes_are_text_wherever_they_stand_and_however_they_are_packed() {
+fn byte_arrays_are_read_as_text_in_any_nesting_and_codec() {
     let expected = [
         json!({"prompt": "2 + 2?", "responses": ["4", "5"], "bags": ["a", null], "labels": {"x": "y"}, "plain": ["1", "2"],
                "turn": {"role": "user", "call": {"b": "c"}}, "json": [1, {}]}),
@@ -166,7 +166,7 @@ fn bytes_are_text_wherever_they_stand_and_however_they_are_packed() {
 }
 
 #[test]
-fn bytes_that_are_no_text_are_an_error_where_they_are_read() {
+fn invalid_utf8_is_an_error_only_when_its_column_is_read() {
     let row = br#"{"prompt": {"not UTF-8": "/w=="}, "a": 1}"#.to_vec();
     let row = crate::Row::parse(crate::RowLocation { file: "x".into(), number: 1 }, row).unwrap();
     assert_eq!(row.need::<i64>("a"), Ok(1));

@@ -29,7 +29,7 @@ fn columns_are_added_beside_what_was_there() {
 }
 
 #[test]
-fn what_is_no_object_is_a_bad_row() {
+fn rows_that_are_not_json_objects_are_refused() {
     for text in ["", "[1]", "{\"a\": 1", "{\"a\": \"\u{0}", "7"] {
         assert!(
             Row::parse(RowLocation { file: "rows".into(), number: 1 }, text.as_bytes().to_vec()).is_err(),

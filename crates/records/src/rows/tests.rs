@@ -11,7 +11,7 @@ fn rows(path: &Path) -> Vec<Result<i64, String>> {
 }
 
 #[test]
-fn a_file_is_what_its_first_bytes_say() {
+fn file_format_and_compression_are_detected_from_content() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     fs::write(path("plain"), "{\"a\": 1}\n\n{\"a\": 3}").unwrap();
@@ -33,7 +33,7 @@ fn a_file_is_what_its_first_bytes_say() {
 }
 
 #[test]
-fn blank_lines_are_rows_where_lines_are_counted() {
+fn blank_lines_are_skipped_unless_requested() {
     let text = "\n{\"a\": 1}\r\n \t\r\n\n{\"a\": 4}\n\r\n  \n";
     let numbers = |rows: Rows| -> Vec<(u64, bool)> {
         Rows::chain_files(iter::once(Ok(rows))).map(|row| (row.place().number, row.is_blank())).collect()
@@ -45,7 +45,7 @@ fn blank_lines_are_rows_where_lines_are_counted() {
 }
 
 #[test]
-fn text_is_what_it_was_before_it_was_saved() {
+fn bom_utf16_zstd_and_csv_inputs_give_the_same_rows() {
     let text = "{\"a\": 1}\n{\"a\": 2}\n";
     let wide: Vec<u8> =
         "\u{feff}".chars().chain(text.chars()).map(|char| char as u16).flat_map(u16::to_le_bytes).collect();
@@ -59,7 +59,7 @@ fn text_is_what_it_was_before_it_was_saved() {
 }
 
 #[test]
-fn what_cannot_be_read_says_so() {
+fn unreadable_inputs_are_errors_with_a_reason() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("it");
     assert!(Rows::open(&path).is_err_and(|error| error.to_string().contains("it: ")));
@@ -95,7 +95,7 @@ fn a_file_that_cannot_be_read_is_a_row_and_the_next_one_follows() {
 }
 
 #[test]
-fn whoever_watches_hears_of_each_byte() {
+fn the_progress_callback_counts_every_byte() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("it");
     fs::write(&path, "{\"a\": 1}\n".repeat(50_000)).unwrap();
@@ -105,7 +105,7 @@ fn whoever_watches_hears_of_each_byte() {
 }
 
 #[test]
-fn a_hash_is_that_of_sha256sum() {
+fn file_hashes_match_sha256sum() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("it"), "abc").unwrap();
     let hash = sha256(&folder.path().join("it")).unwrap();

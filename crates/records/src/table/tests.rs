@@ -57,7 +57,7 @@ fn cells_may_hold_json() {
 }
 
 #[test]
-fn what_is_wrong_with_a_row_is_said_of_it_alone() {
+fn a_malformed_row_does_not_affect_other_rows() {
     let found = read(b"prompt,response\n1,2,3\n4,5\n6\n\xe9,1\n7,\"8\n9,10\n", b',', 4);
     let problems = [
         "3 cells but the header has 2",

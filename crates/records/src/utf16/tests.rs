@@ -24,7 +24,7 @@ fn text_is_the_same_in_utf8() {
 }
 
 #[test]
-fn half_a_pair_is_no_text() {
+fn unpaired_surrogates_become_invalid_utf8() {
     let units = [0xd83d, u16::from(b'a'), 0xde42, 0xd83d, 0xd83d, 0xde42, 0xd83d];
     let bytes: Vec<u8> = units.into_iter().flat_map(u16::to_le_bytes).chain([7]).collect();
     assert_eq!(read(&bytes, false, 3), [b"\xffa\xff\xff", "🙂".as_bytes(), b"\xff"].concat());

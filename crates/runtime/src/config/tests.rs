@@ -60,7 +60,7 @@ fn refused(text: &str, expected: &str) {
 }
 
 #[test]
-fn what_is_not_said_is_as_ever() {
+fn omitted_settings_keep_their_defaults() {
     assert_eq!(read("").unwrap(), Settings::default());
     let some = read("[limits]\npatience = '250ms'\ndrain = '1m 30s'\nmessage = '512KiB'\nwindow = '1.5MB'").unwrap();
     let expected = SampleLimits {
@@ -73,7 +73,7 @@ fn what_is_not_said_is_as_ever() {
 }
 
 #[test]
-fn what_is_wrong_is_named() {
+fn invalid_settings_are_named_with_file_line_and_key() {
     refused(
         "listen = 'x'\nport = 1\n",
         "/assay.toml:2: port: unknown field `port`, expected one of `listen`, `limits`, `nodes`",
@@ -87,13 +87,13 @@ fn what_is_wrong_is_named() {
 }
 
 #[test]
-fn what_is_no_toml_is_refused() {
+fn invalid_toml_is_refused() {
     refused("listen = 'a'\nlisten = 'b'\n", "/assay.toml:2: duplicate key");
     assert!(read("[limits]\nlisten =\n").unwrap_err().starts_with("/assay.toml:2: "));
 }
 
 #[test]
-fn durations_and_sizes_carry_their_unit() {
+fn durations_and_sizes_require_a_unit() {
     let duration = "is not a duration such as \"2s\" or \"250ms\"";
     for wrong in ["2", "2x", "-2s", ""] {
         refused(
@@ -110,7 +110,7 @@ fn durations_and_sizes_carry_their_unit() {
 }
 
 #[test]
-fn what_is_written_reads_the_same() {
+fn durations_and_sizes_round_trip() {
     let limits = SampleLimits {
         patience: Duration::from_millis(1250),
         drain: Some(Duration::from_secs(3600)),

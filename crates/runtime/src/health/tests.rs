@@ -12,7 +12,7 @@ use crate::tests::{check, serve};
 use crate::{Health, Network};
 
 #[tokio::test]
-async fn readiness_comes_and_goes_and_liveness_stays() {
+async fn readiness_toggles_while_liveness_stays_serving() {
     let network = Network::memory();
     let health = Health::new().await;
     let listener = network.listen("health").await.unwrap();
@@ -41,7 +41,7 @@ async fn readiness_comes_and_goes_and_liveness_stays() {
 }
 
 #[tokio::test]
-async fn who_asks_hears_whether_it_is_ready_and_what_time_it_is() {
+async fn a_health_probe_returns_readiness_and_the_server_time() {
     let network = Network::tcp(None, None);
     let health = Health::new().await;
     let listener = network.listen("127.0.0.1:0").await.unwrap();

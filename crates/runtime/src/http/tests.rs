@@ -53,7 +53,7 @@ fn is(answer: &str, status: &str, body: &str) {
 }
 
 #[tokio::test]
-async fn the_routes_tell_how_it_is() {
+async fn admin_routes_report_liveness_readiness_and_metrics() {
     let port = port().await;
     is(&ask(&port.address, "/livez").await, "200 OK", "alive\n");
     is(&ask(&port.address, "/readyz").await, "503 Service Unavailable", "starting\n");
@@ -69,7 +69,7 @@ async fn the_routes_tell_how_it_is() {
 }
 
 #[tokio::test]
-async fn what_was_asked_before_the_shutdown_is_answered() {
+async fn requests_in_flight_are_answered_during_shutdown() {
     let port = port().await;
     // An idle connection must not delay the shutdown.
     let _idle = TcpStream::connect(&port.address).await.unwrap();
@@ -83,7 +83,7 @@ async fn what_was_asked_before_the_shutdown_is_answered() {
 }
 
 #[test]
-fn the_name_is_that_of_the_address_or_of_the_header() {
+fn the_host_comes_from_the_uri_or_else_the_host_header() {
     let header = |host: &str| HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
     let path = Uri::from_static("/api/status");
     assert_eq!(host(&path, &header("a.example:7600")).as_deref(), Some("a.example"));

@@ -4,7 +4,7 @@ use super::{Error, Metric, counter, gauge, histogram};
 use crate::tests::metrics;
 
 #[test]
-fn what_is_counted_is_rendered() {
+fn counters_gauges_and_histograms_are_rendered() {
     let metrics = metrics();
     counter!("metrics_tests_total", "model" => "a").increment(2);
     gauge!("metrics_tests_depth").set(7.0);
@@ -17,7 +17,7 @@ fn what_is_counted_is_rendered() {
 }
 
 #[test]
-fn the_process_and_its_build_are_told() {
+fn process_and_build_metrics_are_exported() {
     let text = metrics().render();
     assert!(text.contains(&format!("assay_build_info{{version=\"{}\"}} 1\n", env!("CARGO_PKG_VERSION"))), "{text}");
     let resident = text.lines().find_map(|line| line.strip_prefix("process_resident_memory_bytes "));

@@ -65,7 +65,7 @@ async fn gets_through(network: &Network) -> Result<(), Option<String>> {
 }
 
 #[tokio::test]
-async fn calls_get_through() {
+async fn calls_succeed_over_tcp_and_in_memory() {
     serves(&Network::tcp(None, None), ANY).await;
     serves(&Network::memory(), "rank-0").await;
 }
@@ -80,7 +80,7 @@ async fn calls_get_through_tls() {
 }
 
 #[tokio::test]
-async fn tls_turns_strangers_away_and_says_which_side_did() {
+async fn tls_failures_say_which_side_refused() {
     let (ours, theirs) = (TestAuthority::new(), TestAuthority::new());
     let server = server_tls(&ours, "127.0.0.1", true);
     let refused = async |network: &Network, words: &str, who: &str| {
@@ -123,14 +123,14 @@ async fn an_address_is_taken_until_its_listener_is_gone() {
 }
 
 #[tokio::test]
-async fn what_is_no_address_is_refused() {
+async fn invalid_addresses_are_refused() {
     let network = Network::tcp(None, None);
     assert!(network.listen("nowhere").await.is_err());
     assert!(network.dial("a b", PATIENCE).await.is_err());
 }
 
 #[tokio::test]
-async fn a_dial_that_nobody_hears_fails() {
+async fn dialing_an_address_without_a_listener_fails_fast() {
     let began = Instant::now();
     let network = Network::tcp(None, None);
     let free = network.listen(ANY).await.unwrap().address().to_owned();
@@ -143,7 +143,7 @@ async fn a_dial_that_nobody_hears_fails() {
 }
 
 #[tokio::test]
-async fn a_tls_handshake_that_nobody_answers_fails_within_patience() {
+async fn an_unanswered_tls_handshake_times_out() {
     let authority = TestAuthority::new();
     let silent = TcpListener::bind(ANY).await.unwrap();
     let address = silent.local_addr().unwrap().to_string();

@@ -111,7 +111,7 @@ async fn stays_open(stream: &mut TcpStream, time: Duration) {
 }
 
 #[tokio::test]
-async fn who_says_nothing_is_hung_up_on_in_time() {
+async fn silent_connections_are_closed_after_the_head_timeout() {
     let port = TestPort::open(ConnectionLimits { head: SHORT, ..limits() }).await;
     let preface = std::str::from_utf8(&PREFACE[..20]).unwrap();
     for said in ["", "G", "GET / HTTP/1.1\r\nhost: a\r\n", preface] {
@@ -124,7 +124,7 @@ async fn who_says_nothing_is_hung_up_on_in_time() {
 }
 
 #[tokio::test]
-async fn a_head_that_comes_byte_by_byte_has_no_more_time_than_others() {
+async fn a_request_head_sent_byte_by_byte_still_times_out() {
     let port = TestPort::open(ConnectionLimits { head: SHORT, ..limits() }).await;
     // the first request head of a connection, and the second one
     for before in ["", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"] {
@@ -174,7 +174,7 @@ async fn an_idle_connection_is_closed_and_one_with_a_request_is_not() {
 }
 
 #[tokio::test]
-async fn when_all_places_are_taken_the_idle_give_way_and_the_busy_stay() {
+async fn idle_connections_are_evicted_at_the_limit_and_busy_ones_stay() {
     let port = TestPort::open(ConnectionLimits { most: some(8), ..limits() }).await;
     let mut busy = port.say(&get_(&port.address, "/slow")).await;
     let mut silent = Vec::new();
@@ -191,7 +191,7 @@ async fn when_all_places_are_taken_the_idle_give_way_and_the_busy_stay() {
 }
 
 #[tokio::test]
-async fn when_all_places_are_busy_who_comes_waits() {
+async fn new_connections_wait_at_the_limit_if_all_are_busy() {
     let port = TestPort::open(ConnectionLimits { most: some(2), ..limits() }).await;
     let mut busy = [port.say(&get_(&port.address, "/slow")).await, port.say(&get_(&port.address, "/slow")).await];
     sleep(SHORT / 8).await;
@@ -256,7 +256,7 @@ async fn over_tls_clients_choose_between_http_1_and_2() {
 }
 
 #[tokio::test]
-async fn a_request_keeps_its_name_and_gets_one_if_it_has_none() {
+async fn request_ids_are_kept_or_generated() {
     let port = TestPort::open(limits()).await;
     let named = |id: &str| format!("GET / HTTP/1.1\r\nhost: a\r\nx-request-id: {id}\r\n\r\n");
     let name = async |said: &str| {
@@ -282,7 +282,7 @@ fn limits_have_defaults_and_no_other_keys() {
 }
 
 #[test]
-fn a_preface_is_known_in_any_pieces() {
+fn the_http2_preface_is_detected_in_any_chunks() {
     let after = |pieces: &[&[u8]]| {
         let mut spoken = DetectedProtocol::Preface(0);
         pieces.iter().for_each(|piece| spoken.hear(piece));

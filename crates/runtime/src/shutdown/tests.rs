@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::Shutdown;
 
 #[tokio::test]
-async fn it_begins_once_for_everybody() {
+async fn shutdown_is_idempotent_and_reaches_all_clones() {
     let shutdown = Shutdown::new();
     let clone = shutdown.clone();
     assert!(!clone.has_begun());

@@ -65,7 +65,7 @@ fn speak() {
 }
 
 #[test]
-fn the_log_looks_as_it_should() {
+fn logs_are_formatted_as_brief_text_or_json() {
     assert_eq!(logged(&telemetry(Format::Brief), false, || info!(rows = 3, "done")), " INFO done rows=3\n");
     assert_eq!(logged(&telemetry(Format::Brief), false, speak), " WARN request{id=7}: slow rows=3\n");
     let text = logged(&telemetry(Format::Text), false, speak);
@@ -79,7 +79,7 @@ fn the_log_looks_as_it_should() {
 }
 
 #[test]
-fn what_cannot_work_is_refused() {
+fn invalid_log_filters_and_otlp_endpoints_are_refused() {
     let refused = |telemetry: Telemetry| init(&telemetry, "tests", false).err().unwrap().to_string();
     let filter = refused(Telemetry { log: "service=loud".to_owned(), ..telemetry(Format::Text) });
     assert!(filter.starts_with("log filter \"service=loud\": "), "{filter}");
@@ -165,13 +165,13 @@ async fn a_trace_goes_through_processes_to_the_collector() {
 }
 
 #[test]
-fn a_name_that_is_given_is_told_from_the_sdks_own() {
+fn a_configured_service_name_is_distinguished_from_the_sdk_default() {
     assert!(!is_named(&Resource::builder().build()), "these tests run without OTEL_SERVICE_NAME");
     assert!(is_named(&Resource::builder().with_service_name("reward-model").build()));
 }
 
 #[test]
-fn a_collector_that_is_away_holds_nobody_up() {
+fn an_unreachable_collector_blocks_neither_spans_nor_shutdown() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let free = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);

@@ -90,7 +90,7 @@ fn settings_are_paths() {
 }
 
 #[tokio::test]
-async fn what_a_server_shows_is_read_whoever_has_signed_it_and_whomever_it_lets_in() {
+async fn server_certificates_are_read_without_trust_or_a_client_certificate() {
     let authority = TestAuthority::new();
     let (certificate, key) = authority.sign_until("127.0.0.1", 3000);
     let written = expiries(&certificate).unwrap();

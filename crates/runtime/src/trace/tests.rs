@@ -41,7 +41,7 @@ fn inside(parent: &str) -> (Option<String>, Option<String>) {
 }
 
 #[test]
-fn nothing_is_said_where_nothing_is_traced() {
+fn no_traceparent_is_produced_without_tracing() {
     assert_eq!(current(), None);
     set_parent(&Span::none(), PARENT);
     assert_eq!(inside(PARENT), (None, None));
@@ -63,7 +63,7 @@ fn a_span_continues_the_trace_of_its_parent() {
 }
 
 #[test]
-fn a_trace_that_is_not_recorded_stays_so() {
+fn an_unsampled_trace_stays_unsampled() {
     traced(|| {
         let (outer, inner) = inside(UNSAMPLED);
         for said in [outer.unwrap(), inner.unwrap()] {
@@ -73,7 +73,7 @@ fn a_trace_that_is_not_recorded_stays_so() {
 }
 
 #[test]
-fn what_is_malformed_is_ignored() {
+fn a_malformed_traceparent_is_ignored() {
     traced(|| {
         for text in MALFORMED {
             let context = inside(text).0.unwrap();
@@ -93,7 +93,7 @@ fn a_parent_that_comes_too_late_is_ignored() {
 }
 
 #[test]
-fn headers_hold_it_or_nothing() {
+fn only_a_valid_traceparent_is_read_from_headers() {
     let mut headers = HeaderMap::new();
     assert_eq!(of_headers(&headers), None);
     headers.insert(TRACEPARENT, PARENT.parse().unwrap());

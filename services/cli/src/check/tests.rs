@@ -16,7 +16,7 @@ fn a_finding_is_a_line_and_its_hint_another() {
 }
 
 #[test]
-fn of_much_that_is_ok_people_see_some() {
+fn long_lists_of_ok_findings_are_abbreviated() {
     let mut findings: Vec<_> = (0..20).map(|number| Finding::ok(number.to_string())).collect();
     findings.push(Finding::wrong("w", ""));
     let text = Section { about: "things", findings }.to_string();
@@ -49,7 +49,7 @@ fn hints_lead_to_sections_that_are_there() {
 }
 
 #[test]
-fn a_command_line_is_read_behind_what_started_the_program() {
+fn arguments_are_found_behind_wrapper_commands() {
     for line in ["/usr/bin/assay", "assay", "renamed", "timeout\0--signal=INT\x0060\0/usr/bin/assay", "nice\0assay"] {
         let line = format!("{line}\0gateway\0--model\0m\0");
         let found: Vec<_> = args::arguments(line.as_bytes()).collect();

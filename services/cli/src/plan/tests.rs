@@ -9,7 +9,7 @@ use super::*;
 use crate::args::{Args, Command};
 
 #[test]
-fn the_documentation_shows_what_is_said() {
+fn the_documented_example_matches_the_output() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/plan.md");
     let page = std::fs::read_to_string(page).unwrap();
     let call = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap().replace('\\', "");
@@ -29,7 +29,7 @@ fn with_bench(figures: &serde_json::Value, flags: &[&str]) -> Result<PlanReport,
 }
 
 #[test]
-fn a_benchmark_is_good_for_what_was_measured() {
+fn benchmarks_of_another_model_or_gpu_or_with_implausible_speed_are_refused() {
     let speed = |tokens: f64| json!({ "computed_tokens_per_second": tokens });
     let of = |model: &str, gpu: &str| json!({ "computed_tokens_per_second": 2e4, "model": model, "gpu": gpu });
     let own = "Skywork/Skywork-Reward-V2-Llama-3.1-8B";

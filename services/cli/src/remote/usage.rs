@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_gateways_have_counted_is_added_up_by_tenant_and_model() {
+    fn usage_is_summed_by_tenant_and_model() {
         let usage = |tenant: &str, scores, tokens| {
             let (tenant, model) = (tenant.to_owned(), "m".to_owned());
             Usage { tenant, model, scores, tokens, computed_tokens: 1, failed: 2, ..Usage::default() }

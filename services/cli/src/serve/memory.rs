@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_has_what_its_limit_and_its_page_cache_leave() {
+    fn container_memory_is_the_limit_minus_usage_without_inactive_page_cache() {
         let folder = tempfile::tempdir().unwrap();
         let write = |file: &str, text: &str| std::fs::write(folder.path().join(file), text).unwrap();
         assert_eq!(in_container(folder.path()), None);

@@ -16,7 +16,7 @@ fn load<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
 }
 
 #[test]
-fn what_a_file_says_holds() {
+fn settings_are_loaded_from_a_file() {
     let gateway: GatewaySettings = load(
         r#"
         listen = "0.0.0.0:7000"
@@ -55,7 +55,7 @@ fn what_a_file_says_holds() {
 }
 
 #[test]
-fn a_model_without_a_name_is_called_as_it_was_given_and_not_as_what_a_link_leads_to() {
+fn the_default_model_name_is_that_of_the_symlink_and_not_its_target() {
     let folder = tempfile::tempdir().unwrap();
     let release = folder.path().join("release-7");
     std::fs::create_dir_all(release.join("inner")).unwrap();
@@ -86,7 +86,7 @@ fn a_model_without_a_name_is_called_as_it_was_given_and_not_as_what_a_link_leads
 }
 
 #[test]
-fn what_is_wrong_is_named_with_its_place() {
+fn invalid_settings_are_named_with_their_location() {
     let error = load::<ShardSettings>("model = \"m\"\nrankz = \"0..1\"").unwrap_err();
     assert!(error.starts_with("FILE:2:") && error.contains("rankz"), "{error}");
     let error = load::<ShardSettings>("ranks = \"2..1\"").unwrap_err();
@@ -219,7 +219,7 @@ fn a_user_of_etcd_has_a_password() {
 }
 
 #[test]
-fn what_is_open_to_strangers_is_said() {
+fn unprotected_etcd_and_shard_ports_are_reported() {
     let registry = |text: &str| load::<RegistrySettings>(text).unwrap().exposure();
     let etcd = "etcd at http://10.0.0.1:2379 lacks TLS or authentication";
     assert!(registry("endpoints = [\"http://10.0.0.1:2379\"]\nuser = \"assay\"").unwrap().starts_with(etcd));

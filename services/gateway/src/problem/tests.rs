@@ -24,7 +24,7 @@ fn check(
 }
 
 #[test]
-fn every_way_to_fail_has_its_code() {
+fn every_problem_maps_to_its_grpc_code_and_http_status() {
     use tonic::Code as Rpc;
     use v1::Status::{DeadlineExceeded, Internal, Invalid, TooLong, Unavailable};
     let after = Duration::from_millis(2500);
@@ -71,7 +71,7 @@ fn a_conversation_without_a_score_says_why() {
 }
 
 #[test]
-fn a_place_is_seen_from_what_holds_it() {
+fn within_prefixes_the_path_of_a_problem() {
     let at = |path: &str, within: &str| Problem::bad_request(path, "why").within(within).to_string();
     assert_eq!(at("messages[1].role", "items[3]"), "items[3].messages[1].role: why");
     assert_eq!(at("", "items[3]"), "items[3]: why");

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn after_half_a_record_the_next_one_begins_a_line() {
+    fn a_record_after_a_partial_one_starts_on_a_new_line() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("audit");
         let half = r#"{"time":"2026-12-20T23:42"#;
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_there_when_it_ends_and_a_file_that_was_moved_is_made_anew() {
+    fn the_audit_log_is_flushed_on_close_and_recreated_after_rotation() {
         let folder = tempfile::tempdir().unwrap();
         let (path, moved) = (folder.path().join("audit"), folder.path().join("audit.1"));
         let line = line();

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thousand_are_told_apart_and_those_of_old_give_way() {
+    fn tenant_labels_are_capped_and_inactive_ones_expire() {
         let (names, now) = (TenantNames::default(), Instant::now());
         let tenants = Tenants([("heavy".to_owned(), std::num::NonZeroU32::MIN)].into());
         let of = |name: &str, at| names.of(&TenantId::new(name), &tenants, at).as_str().to_owned();

@@ -39,7 +39,7 @@ fn refused(accounts: &Accounts, headers: &HeaderMap) -> (Code, String) {
 }
 
 #[tokio::test]
-async fn a_key_says_who_calls() {
+async fn a_key_identifies_its_tenant_and_invalid_keys_are_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("keys.toml");
     let (text, keys) = file(&[("lab", ""), ("heavy", "share = 5"), ("old", "expires = \"2020-01-31\"")]);
@@ -156,7 +156,7 @@ fn secrets_before_the_last_two_are_good_until_their_time_is_over() {
 }
 
 #[test]
-fn what_is_wrong_with_keys_is_said_with_its_place() {
+fn invalid_key_files_are_refused_with_line_and_field() {
     let digest = "0".repeat(64);
     let good = format!("[keys.a]\ntenant = \"lab\"\nsha256 = \"{digest}\"\n");
     assert!(config::parse::<KeyFile>(Path::new("k"), &good).is_ok());
@@ -219,7 +219,7 @@ async fn a_file_is_read_again_and_a_broken_one_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn keys_of_the_registry_come_and_go_and_before_it_answers_none_is_good() {
+async fn registry_keys_are_unavailable_until_the_first_sync_and_then_follow_changes() {
     let memory = discovery::Memory::new();
     let (here, registry) = (memory.another(), memory.registry());
     here.set_reachable(false);
@@ -249,7 +249,7 @@ async fn keys_of_the_registry_come_and_go_and_before_it_answers_none_is_good() {
 }
 
 #[test]
-fn only_a_budget_that_is_renewed_soon_is_waited_for() {
+fn calls_wait_for_a_budget_only_if_it_renews_soon() {
     let pause = |limit, minutes: u64, waits| {
         let after = Duration::from_mins(minutes);
         let problem = Problem { retry_after: Some(after), ..Problem::new(Code::Limited, "") };

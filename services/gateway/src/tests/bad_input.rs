@@ -406,7 +406,7 @@ async fn a_call_that_is_aborted_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn a_full_queue_says_when_to_come_back() {
+async fn a_full_queue_refuses_calls_with_a_retry_delay() {
     let mut options = options();
     options.limits.queue_conversations = 4;
     let (cluster, fakes) = TestCluster::with(options, &["a"]).await;

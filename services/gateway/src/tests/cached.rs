@@ -35,7 +35,7 @@ fn cached(answer: &HttpAnswer) -> u32 {
 }
 
 #[tokio::test]
-async fn a_score_that_was_given_is_given_again_and_costs_nothing() {
+async fn repeated_conversations_come_from_the_cache_at_no_charge() {
     let (cluster, fake, keys, _folder) = start(&[("lab", "tokens_per_minute = 60"), ("other", "")]).await;
     let left =
         |answer: &HttpAnswer| answer.headers["x-ratelimit-remaining-tokens"].to_str().unwrap().parse::<u32>().unwrap();
@@ -57,7 +57,7 @@ async fn a_score_that_was_given_is_given_again_and_costs_nothing() {
 }
 
 #[tokio::test]
-async fn scores_of_other_weights_are_not_given() {
+async fn cached_scores_of_other_weights_are_not_returned() {
     let (cluster, mut fake, keys, _folder) = start(&[("lab", "")]).await;
     assert_eq!(cached(&rewards(&cluster, &keys[0], &["a"]).await.unwrap()), 0);
     fake.change(|it| it.welcome.generation = 4);
@@ -70,7 +70,7 @@ async fn scores_of_other_weights_are_not_given() {
 }
 
 #[tokio::test]
-async fn who_asks_for_what_is_being_computed_waits_for_it() {
+async fn a_duplicate_request_waits_for_the_computation_in_flight() {
     let (cluster, fake, keys, _folder) = start(&[("lab", "")]).await;
     fake.set(Conduct::Hold);
     let first = rewards(&cluster, &keys[0], &["a"]);
@@ -84,7 +84,7 @@ async fn who_asks_for_what_is_being_computed_waits_for_it() {
 }
 
 #[tokio::test]
-async fn who_waited_for_somebody_who_went_away_has_it_computed() {
+async fn a_duplicate_request_is_computed_if_the_original_is_cancelled() {
     let (cluster, fake, keys, _folder) = start(&[("lab", "")]).await;
     fake.set(Conduct::Hold);
     let first = rewards(&cluster, &keys[0], &["a", "b"]);

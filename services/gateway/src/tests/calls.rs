@@ -61,7 +61,7 @@ fn golden_conversations() -> Vec<serde_json::Value> {
 }
 
 #[tokio::test]
-async fn what_fails_does_not_take_its_siblings_with_it() {
+async fn a_failed_conversation_does_not_affect_the_others() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let long = "word ".repeat(1000);
     let robot = item(v1::item::Input::Messages(turns(&[("user", "a"), ("robot", "b")])));
@@ -116,7 +116,7 @@ async fn a_prompt_that_is_wrong_fails_all_its_responses() {
 }
 
 #[tokio::test]
-async fn what_is_too_long_is_cut_on_the_side_that_is_asked_for() {
+async fn overlong_input_is_truncated_on_the_requested_side() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let given: Vec<u32> = (10..30).collect();
     for (truncation, expected) in [(v1::Truncation::Left, &given[15..]), (v1::Truncation::Right, &given[..5])] {

@@ -114,7 +114,7 @@ pub(super) const CALLS_WITH_TURNS: &[(&str, &str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn every_client_gets_the_score_of_the_rpc() {
+async fn every_dialect_returns_the_same_score_as_grpc() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let (of_text, of_turns) = (expected(&cluster, text(TEXT)).await, expected(&cluster, conversation("p", "r")).await);
     let calls = CALLS_WITH_TEXT.iter().map(|call| (call, of_text));
@@ -196,7 +196,7 @@ async fn rollouts_are_summed_up_for_all_tasks_and_for_each() {
 }
 
 #[tokio::test]
-async fn a_body_may_be_put() {
+async fn classify_accepts_put_requests() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let request = runtime::axum::http::Request::put("/classify").header(JSON.0, JSON.1);
     let request = request.body(Body::from(r#"{"text": "a"}"#)).unwrap();
@@ -225,7 +225,7 @@ async fn tensors_come_and_go_as_bytes() {
 }
 
 #[tokio::test]
-async fn what_a_dialect_knows_and_cannot_do_is_refused_by_name() {
+async fn unsupported_and_invalid_dialect_fields_are_refused_by_name() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let cases = [
         ("/classify", json!({ "input": "a", "chat_template": "x" }), 400, "chat_template: not supported"),
@@ -290,7 +290,7 @@ async fn what_a_dialect_knows_and_cannot_do_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn probabilities_are_given_to_those_who_ask_for_them() {
+async fn probabilities_are_returned_only_on_request() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let score = f64::from(expected(&cluster, text("a")).await);
     let answer = post(&cluster, "/classify", r#"{"input": "a", "use_activation": true}"#).await;
@@ -302,7 +302,7 @@ async fn probabilities_are_given_to_those_who_ask_for_them() {
 }
 
 #[tokio::test]
-async fn an_address_says_what_a_trainer_cannot() {
+async fn query_parameters_set_model_and_truncation() {
     let options = ServiceOptions { models: vec![model("m"), model("n")], ..options() };
     let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;
     let (body, long) = (r#"{"query": ["a b c d e f"]}"#, json!({ "query": ["word ".repeat(1000)] }).to_string());
@@ -395,7 +395,7 @@ async fn questions_and_documents_are_cut_as_vllm_cuts_them() {
 }
 
 #[tokio::test]
-async fn kserve_and_sglang_are_told_what_is_served_in_their_words() {
+async fn kserve_and_sglang_metadata_routes_describe_the_model() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let get = async |path: &str| {
         let answer = ask(cluster.page.clone(), path, &[], None).await;
@@ -415,7 +415,7 @@ async fn kserve_and_sglang_are_told_what_is_served_in_their_words() {
 }
 
 #[tokio::test]
-async fn texts_of_another_template_are_rendered_anew_where_that_is_wanted() {
+async fn texts_of_another_template_are_rerendered_if_configured() {
     let dialects = Dialects { own_template: vec!["openrlhf".to_owned()], ..Dialects::default() };
     let (cluster, _fakes) = TestCluster::with(ServiceOptions { dialects, ..options() }, &["a"]).await;
     let rendered = "<|im_start|>user\np<|im_end|>\n<|im_start|>assistant\nr<|im_end|>\n";
@@ -487,7 +487,7 @@ fn no_number_is_given_for_a_conversation_without_a_score() {
 }
 
 #[tokio::test]
-async fn trainers_wait_for_room_and_others_are_told_to_come_back() {
+async fn trainers_wait_for_a_full_queue_and_other_clients_get_429() {
     let limits = ServiceLimits { queue_conversations: 2, ..limits() };
     let (cluster, fakes) = TestCluster::with(ServiceOptions { limits, ..options() }, &["a"]).await;
     fakes[0].set(Conduct::Hold);
@@ -513,7 +513,7 @@ async fn trainers_wait_for_room_and_others_are_told_to_come_back() {
 }
 
 #[tokio::test]
-async fn a_trainer_does_not_hear_of_replicas_that_come_back_in_time() {
+async fn trainer_requests_outlast_a_short_replica_outage() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     fakes[0].set(Conduct::Die);
     let refused = post(&cluster, "/rerank", r#"{"query": "a", "documents": ["b"]}"#).await;
@@ -568,7 +568,7 @@ async fn a_row_fails_alone_and_says_where() {
 }
 
 #[tokio::test]
-async fn what_is_served_fits_its_description() {
+async fn responses_match_the_openapi_description() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let description = ask(cluster.page.clone(), "/openapi.json", &[], None).await.json();
     let rows = json!({ "items": [{ "text": "a" }, { "text": "a b ".repeat(999) }, { "text": "" }] });

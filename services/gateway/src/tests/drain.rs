@@ -37,7 +37,7 @@ async fn open(cluster: &TestCluster, fake: &FakeReplica) -> OpenCalls {
 }
 
 #[tokio::test]
-async fn what_was_accepted_is_finished() {
+async fn a_drain_finishes_accepted_requests() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     let OpenCalls { call, asks, mut answers } = open(&cluster, &fakes[0]).await;
     cluster.shutdown.cancel();
@@ -54,7 +54,7 @@ async fn what_was_accepted_is_finished() {
 }
 
 #[tokio::test]
-async fn what_is_not_finished_in_time_is_given_up() {
+async fn requests_unfinished_at_the_drain_timeout_fail_as_unavailable() {
     let options =
         ServiceOptions { limits: ServiceLimits { drain: Duration::from_millis(100), ..limits() }, ..options() };
     let (cluster, fakes) = TestCluster::with(options, &["a"]).await;
@@ -66,7 +66,7 @@ async fn what_is_not_finished_in_time_is_given_up() {
 }
 
 #[tokio::test]
-async fn a_lame_duck_takes_new_calls_for_some_time() {
+async fn new_calls_are_accepted_during_the_lame_duck_period() {
     let lame_duck = Duration::from_millis(500);
     let options = ServiceOptions { limits: ServiceLimits { lame_duck, ..limits() }, ..options() };
     let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;

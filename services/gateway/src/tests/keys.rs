@@ -94,7 +94,7 @@ async fn every_route_is_closed_but_health_and_the_empty_page() {
 }
 
 #[tokio::test]
-async fn a_call_needs_a_key_and_gets_the_models_that_it_is_for() {
+async fn calls_need_a_key_that_allows_the_model() {
     let (options, keys, _folder) = keyed(&[("lab", "models = [\"m\"]")]);
     let options = ServiceOptions { models: vec![model("m"), model("n")], ..options };
     let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;
@@ -116,7 +116,7 @@ async fn a_call_needs_a_key_and_gets_the_models_that_it_is_for() {
 }
 
 #[tokio::test]
-async fn a_key_for_other_weights_gets_no_score() {
+async fn a_key_pinned_to_other_weights_gets_no_score() {
     let terms = [("this", "generation = 3"), ("next", "generation = 4"), ("other", "fingerprint = \"0123456789ab\"")];
     let (options, keys, _folder) = keyed(&terms);
     let (cluster, fakes) = TestCluster::with(options, &["a"]).await;
@@ -133,7 +133,7 @@ async fn a_key_for_other_weights_gets_no_score() {
 }
 
 #[tokio::test]
-async fn a_key_for_weights_gets_their_scores_from_newer_kernels_too() {
+async fn a_pinned_key_accepts_the_same_weights_with_newer_kernels() {
     let [before, after] = ["0123456789abcdef", "fedcba9876543210"];
     let terms = [before, after].map(|fingerprint| format!("fingerprint = \"{fingerprint}\""));
     let (options, keys, _folder) = keyed(&[("early", &terms[0]), ("late", &terms[1])]);
@@ -167,7 +167,7 @@ async fn a_key_for_weights_gets_their_scores_from_newer_kernels_too() {
 }
 
 #[tokio::test]
-async fn what_is_over_a_limit_says_when_to_come_back() {
+async fn requests_over_a_limit_get_a_retry_delay() {
     let terms = [("slow", "tokens_per_minute = 60\nbudget = \"1000/month\""), ("free", "")];
     let (options, keys, _folder) = keyed(&terms);
     let (cluster, fakes) = TestCluster::with(options, &["a"]).await;
@@ -210,7 +210,7 @@ async fn what_is_over_a_limit_says_when_to_come_back() {
 }
 
 #[tokio::test]
-async fn items_of_a_stream_wait_for_their_limits_for_longer_than_an_answer_may_take() {
+async fn stream_items_wait_for_rate_limits_beyond_the_request_timeout() {
     let (options, keys, _folder) = keyed(&[("slow", "tokens_per_minute = 600")]);
     let limits = ServiceLimits { timeout: Duration::from_millis(400), ..limits() };
     let (cluster, _fakes) = TestCluster::with(ServiceOptions { limits, ..options }, &["a"]).await;
@@ -229,7 +229,7 @@ async fn items_of_a_stream_wait_for_their_limits_for_longer_than_an_answer_may_t
 }
 
 #[tokio::test]
-async fn what_has_no_score_is_given_back_also_when_nobody_waits_for_it() {
+async fn tokens_of_a_cancelled_call_are_refunded() {
     let (options, keys, _folder) = keyed(&[("slow", "tokens_per_minute = 20")]);
     let (cluster, fakes) = TestCluster::with(options, &["a"]).await;
     fakes[0].set(Conduct::Hold);
@@ -246,7 +246,7 @@ async fn what_has_no_score_is_given_back_also_when_nobody_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_shadow_of_limits_refuses_nothing() {
+async fn shadow_mode_does_not_enforce_limits() {
     let (mut options, keys, _folder) = keyed(&[("slow", "tokens_per_minute = 2")]);
     options.keys.shadow = true;
     let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;
@@ -256,7 +256,7 @@ async fn a_shadow_of_limits_refuses_nothing() {
 }
 
 #[tokio::test]
-async fn a_key_is_told_whose_calls_wait_if_it_may_know() {
+async fn a_key_sees_only_its_own_waiting_calls_unless_it_sees_all() {
     let (options, keys, _folder) = keyed(&[("lab", ""), ("other", ""), ("operator", "sees_all = true")]);
     let (cluster, _fakes) = TestCluster::with(options, &[]).await;
     let (mut client, asked) = (cluster.client.clone(), with_key(score("m"), &keys[0]));
@@ -274,7 +274,7 @@ async fn a_key_is_told_whose_calls_wait_if_it_may_know() {
 }
 
 #[tokio::test]
-async fn pages_of_known_origins_may_ask_and_need_a_key_then() {
+async fn cors_allows_configured_origins_and_still_requires_a_key() {
     let (mut options, keys, _folder) = keyed(&[("lab", "")]);
     options.dialects.origins = vec!["https://lab.example".to_owned()];
     let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;

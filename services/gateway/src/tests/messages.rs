@@ -60,7 +60,7 @@ async fn clients_of_text_embeddings_inference_get_scores() {
 }
 
 #[tokio::test]
-async fn a_stream_is_answered_in_its_order_until_something_is_wrong() {
+async fn a_tei_stream_is_answered_in_order_until_the_first_error() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let mut client = PredictClient::new(cluster.channel.clone());
     let texts: Vec<String> = (0..50).map(|number| "a ".repeat(1 + number % 7)).collect();
@@ -78,7 +78,7 @@ async fn a_stream_is_answered_in_its_order_until_something_is_wrong() {
 }
 
 #[tokio::test]
-async fn clients_of_triton_and_kserve_get_scores_as_they_ask() {
+async fn triton_and_kserve_clients_get_scores_in_their_own_encoding() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let mut client = GrpcInferenceServiceClient::new(cluster.channel.clone());
     let scores = [expected(&cluster, text("a")).await, expected(&cluster, text("b")).await];
@@ -113,7 +113,7 @@ async fn clients_of_triton_and_kserve_get_scores_as_they_ask() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_a_message_is_said_by_its_names() {
+async fn invalid_messages_are_refused_with_the_field_names_of_their_protocol() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let mut client = GrpcInferenceServiceClient::new(cluster.channel.clone());
     let one: &[&[u8]] = &[b"\x01\0\0\0a"];

@@ -71,7 +71,7 @@ async fn no_dialect_takes_a_feature_for_a_reward() {
 }
 
 #[tokio::test]
-async fn features_are_for_those_who_ask_for_them() {
+async fn features_are_returned_only_on_request() {
     let (cluster, fake) = start(3).await;
     for _ in 0..2 {
         let result = results(&cluster, Output::Features).await.unwrap().remove(0);
@@ -91,7 +91,7 @@ async fn features_are_for_those_who_ask_for_them() {
 }
 
 #[tokio::test]
-async fn who_asked_before_there_was_a_replica_gets_no_feature_either() {
+async fn a_reward_request_queued_before_a_features_replica_joins_is_refused() {
     let (cluster, _) = TestCluster::start(&[]).await;
     let page = cluster.page.clone();
     let body = Some(r#"{"query": ["a"]}"#.to_owned());

@@ -67,7 +67,7 @@ impl HttpAnswer {
 }
 
 #[tokio::test]
-async fn every_answer_tells_the_browser_to_be_careful() {
+async fn responses_carry_security_headers() {
     let (cluster, _fakes) = TestCluster::start(&[]).await;
     for path in ["/", "/api/status"] {
         let answer = ask(cluster.page.clone(), path, &[], None).await;
@@ -81,7 +81,7 @@ async fn every_answer_tells_the_browser_to_be_careful() {
 }
 
 #[tokio::test]
-async fn page_and_service_say_the_same() {
+async fn http_and_grpc_report_the_same_status() {
     let options = ServiceOptions { name: "here".to_owned(), models: vec![model("n"), model("m")], ..options() };
     let (cluster, _fakes) = TestCluster::with(options, &["a", "b"]).await;
     let options = Some(v1::Options { model: "m".to_owned(), ..v1::Options::default() });
@@ -118,7 +118,7 @@ async fn page_and_service_say_the_same() {
 }
 
 #[tokio::test]
-async fn why_a_replica_is_refused_is_shown() {
+async fn the_status_shows_why_a_replica_is_refused() {
     let (cluster, _fakes) = TestCluster::start(&[]).await;
     let mut other = cluster.fake("other").await;
     other.change(|it| it.text_digest = "another".to_owned());
@@ -130,7 +130,7 @@ async fn why_a_replica_is_refused_is_shown() {
 }
 
 #[tokio::test]
-async fn scores_are_those_of_the_rpc() {
+async fn http_scores_match_grpc_scores() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let expected = cluster.score(vec![group("p", &["a", "b b", "c"])]).await.unwrap();
     let answer = scores(&cluster, asked("p", &["a", "b b", "c"])).await;
@@ -150,7 +150,7 @@ async fn scores_are_those_of_the_rpc() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_scored_is_refused_with_a_fitting_status() {
+async fn invalid_requests_are_refused_with_the_right_http_status() {
     let options = ServiceOptions { models: vec![model("m"), model("n")], ..options() };
     let (cluster, _fakes) = TestCluster::with(options, &[]).await;
     let items = json!([{ "prompt": "p", "responses": ["a"] }]);
@@ -173,7 +173,7 @@ async fn what_cannot_be_scored_is_refused_with_a_fitting_status() {
 }
 
 #[tokio::test]
-async fn a_full_queue_says_when_to_come_back() {
+async fn a_full_queue_returns_429_with_retry_after() {
     let limits = ServiceLimits { queue_conversations: 2, ..limits() };
     let (cluster, _fakes) = TestCluster::with(ServiceOptions { limits, ..options() }, &[]).await;
     let score = || {
@@ -227,7 +227,7 @@ async fn a_gateway_that_drains_finishes_what_the_page_asked_and_can_be_watched()
 }
 
 #[tokio::test]
-async fn one_port_speaks_to_everybody_and_names_each_request() {
+async fn one_port_serves_http_and_grpc_with_request_ids() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let answer = ask_over(cluster.channel.clone(), asked("p", &["a"])).await;
     assert_eq!((answer.status, answer.headers["x-request-id"].len()), (StatusCode::OK, 32));

@@ -17,7 +17,7 @@ const SHORT: Duration = Duration::from_millis(500);
 const LONG: Duration = Duration::from_secs(10);
 
 #[tokio::test]
-async fn what_a_dying_replica_had_is_computed_by_another() {
+async fn pieces_of_a_dead_replica_are_computed_by_another() {
     let (cluster, fakes) = TestCluster::start(&["a", "b"]).await;
     fakes[1].set(Conduct::Hold);
     let mut client = cluster.client.clone();
@@ -37,7 +37,7 @@ async fn what_a_dying_replica_had_is_computed_by_another() {
 }
 
 #[tokio::test]
-async fn a_replica_that_dies_of_every_piece_costs_nobody_a_score() {
+async fn a_replica_that_crashes_on_every_piece_loses_no_scores() {
     let (cluster, fakes) = TestCluster::start(&["a", "b"]).await;
     fakes[0].set(Conduct::Die);
     for id in 0..10 {
@@ -47,7 +47,7 @@ async fn a_replica_that_dies_of_every_piece_costs_nobody_a_score() {
 }
 
 #[tokio::test]
-async fn a_line_that_broke_is_opened_again() {
+async fn a_broken_link_is_reopened() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     for lines in 2..5 {
         fakes[0].cut();
@@ -58,7 +58,7 @@ async fn a_line_that_broke_is_opened_again() {
 }
 
 #[tokio::test]
-async fn without_a_replica_an_answer_says_why() {
+async fn calls_without_a_ready_replica_fail_with_the_reason() {
     let (cluster, _fakes) = TestCluster::start(&[]).await;
     let (status, why) = cluster.fails(SHORT).await;
     assert_eq!(status, Status::Unavailable);
@@ -83,7 +83,7 @@ async fn without_a_replica_an_answer_says_why() {
 }
 
 #[tokio::test]
-async fn what_is_no_score_is_never_one() {
+async fn invalid_replica_results_are_retried_and_never_become_scores() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     for (conduct, attempts, expected) in [
         (Conduct::OtherRows, 3, "ranks 0 and 1 computed different rows"),
@@ -102,7 +102,7 @@ async fn what_is_no_score_is_never_one() {
 }
 
 #[tokio::test]
-async fn who_does_not_keep_to_the_protocol_is_hung_up_on() {
+async fn a_replica_that_violates_the_protocol_is_disconnected() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     fakes[0].set(Conduct::Nonsense);
     let (status, why) = cluster.fails(LONG).await;
@@ -143,7 +143,7 @@ async fn one_version_is_served_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_lease_that_ends_breaks_no_line() {
+async fn an_expired_lease_does_not_close_the_link() {
     let (cluster, mut fakes) = TestCluster::start(&["a"]).await;
     fakes[0].forget().await;
     cluster.until(|replicas, _| replicas[0].ranks.is_empty()).await;
@@ -166,7 +166,7 @@ async fn a_lease_that_ends_breaks_no_line() {
 }
 
 #[tokio::test]
-async fn a_newer_epoch_replaces_the_line_and_an_older_one_does_not() {
+async fn a_newer_epoch_replaces_the_link_and_an_older_one_does_not() {
     let (cluster, mut fakes) = TestCluster::start(&["a"]).await;
     fakes[0].set(Conduct::Hold);
     let mut client = cluster.client.clone();
@@ -190,7 +190,7 @@ async fn a_newer_epoch_replaces_the_line_and_an_older_one_does_not() {
 }
 
 #[tokio::test]
-async fn who_is_about_to_leave_gets_no_more_and_answers_what_it_has() {
+async fn draining_and_declining_replicas_get_no_new_pieces() {
     let (cluster, fakes) = TestCluster::start(&["a", "b"]).await;
     fakes[0].say(&wire::attach_response::Message::Draining(wire::Draining {}));
     cluster.until_state("a", ReplicaState::Draining).await;
@@ -204,7 +204,7 @@ async fn who_is_about_to_leave_gets_no_more_and_answers_what_it_has() {
 }
 
 #[tokio::test]
-async fn neighbouring_protocols_talk_and_others_do_not() {
+async fn only_replicas_with_a_common_protocol_version_are_used() {
     let options = ServiceOptions { protocol: protocol::Versions { lowest: 2, highest: 3 }, ..options() };
     let (cluster, _fakes) = TestCluster::with(options, &[]).await;
     let (mut old, mut next) = (cluster.fake("old").await, cluster.fake("next").await);

@@ -8,7 +8,7 @@ async fn post(cluster: &TestCluster, body: &str) -> HttpAnswer {
 }
 
 #[tokio::test]
-async fn pairs_have_two_scores_and_what_is_not_read_does_not_matter() {
+async fn pairs_get_two_scores_and_unread_columns_are_ignored() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let turns =
         |answer| format!(r#"[{{"role": "user", "content": "p"}}, {{"role": "assistant", "content": "{answer}"}}]"#);

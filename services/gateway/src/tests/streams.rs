@@ -64,7 +64,7 @@ async fn every_item_is_answered_under_its_id() {
 }
 
 #[tokio::test]
-async fn options_hold_until_there_are_others_and_a_bad_item_fails_alone() {
+async fn stream_options_persist_until_replaced_and_a_bad_item_fails_alone() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let (asks, answers) = open(&cluster).await;
     let unknown = Some(v1::Options { model: "x".to_owned(), ..Default::default() });
@@ -87,7 +87,7 @@ async fn options_hold_until_there_are_others_and_a_bad_item_fails_alone() {
 }
 
 #[tokio::test]
-async fn no_more_is_read_than_may_be_open() {
+async fn a_stream_is_not_read_beyond_its_limit_of_open_items() {
     let options =
         ServiceOptions { limits: ServiceLimits { stream_items: 3.try_into().unwrap(), ..limits() }, ..options() };
     let (cluster, fakes) = TestCluster::with(options, &["a"]).await;
@@ -117,7 +117,7 @@ async fn a_stream_waits_while_the_queue_is_full() {
 }
 
 #[tokio::test]
-async fn an_id_that_is_open_twice_ends_the_stream() {
+async fn reusing_the_id_of_an_unanswered_item_ends_the_stream() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     fakes[0].set(Conduct::Hold);
     let (asks, mut answers) = open(&cluster).await;
@@ -137,7 +137,7 @@ async fn an_id_that_is_open_twice_ends_the_stream() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_away_takes_its_items_with_it() {
+async fn items_of_a_disconnected_client_are_withdrawn() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     fakes[0].set(Conduct::Hold);
     let (asks, answers) = open(&cluster).await;

@@ -92,7 +92,7 @@ async fn a_loaded_version_is_compared_with_the_served_one_on_live_traffic() {
 }
 
 #[tokio::test]
-async fn a_comparison_that_falls_behind_skips_conversations_and_holds_up_nobody() {
+async fn a_lagging_comparison_skips_conversations_and_does_not_block_requests() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let mut new = cluster.fake("c").await;
     new.change(|it| (it.welcome.fingerprint, it.welcome.generation) = ("new".to_owned(), 4));

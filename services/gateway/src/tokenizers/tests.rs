@@ -52,7 +52,7 @@ async fn tenants_take_turns_by_bytes() {
 }
 
 #[tokio::test]
-async fn a_small_job_is_done_within_a_long_one() {
+async fn a_small_job_preempts_a_long_one() {
     let tokenizers = Tokenizers::new(1).unwrap();
     let looks = Arc::new(AtomicUsize::new(0));
     let (seen, small) = (Arc::clone(&looks), Arc::clone(&looks));
@@ -76,7 +76,7 @@ async fn a_small_job_is_done_within_a_long_one() {
 }
 
 #[tokio::test]
-async fn small_jobs_hold_a_large_one_up_for_half_of_its_time_and_no_small_one() {
+async fn small_jobs_do_not_starve_a_large_one_or_preempt_each_other() {
     const JOBS: usize = 500;
     let (tokenizers, done) = (Tokenizers::new(1).unwrap(), Arc::new(AtomicUsize::new(0)));
     // each takes two milliseconds, and so does it take for the large one to look up
@@ -97,7 +97,7 @@ async fn small_jobs_hold_a_large_one_up_for_half_of_its_time_and_no_small_one() 
 }
 
 #[tokio::test]
-async fn who_is_late_or_gone_stops_its_job_and_keeps_nobody_waiting() {
+async fn expired_and_cancelled_jobs_stop_and_free_their_thread() {
     let tokenizers = Tokenizers::new(1).unwrap();
     let stopped = Arc::new(AtomicUsize::new(0));
     let endless = |stopped: &Arc<AtomicUsize>| {

@@ -26,7 +26,7 @@ fn a_step_survives_the_wire() {
 }
 
 #[test]
-fn what_is_no_step_is_refused() {
+fn malformed_steps_are_refused() {
     let spoiled = |spoil: fn(&mut wire::Step)| {
         let mut step = step(&packed());
         spoil(&mut step);

@@ -43,7 +43,7 @@ fn a_piece_is_planned_computed_by_all_ranks_and_answered_to_its_gateway() {
 }
 
 #[test]
-fn a_step_holds_what_came_from_all_gateways_and_each_hears_of_its_own() {
+fn a_step_mixes_gateways_and_each_gets_only_its_own_results() {
     let mut bench = LeaderBench::with_gateways(2);
     bench.handle(LeaderEvent::Arrived(A, piece(1, vec![], vec![(0, tokens(1, 10)), (1, tokens(2, 10))])));
     bench.handle(LeaderEvent::Arrived(B, piece(1, vec![], vec![(5, tokens(3, 10))])));
@@ -56,7 +56,7 @@ fn a_step_holds_what_came_from_all_gateways_and_each_hears_of_its_own() {
 }
 
 #[test]
-fn a_step_is_planned_ahead_only_if_what_waits_fills_it() {
+fn a_step_is_planned_ahead_only_if_the_queue_fills_it() {
     let mut bench = LeaderBench::with_gateways(2);
     bench.compute(LeaderEvent::Arrived(A, piece(1, vec![], vec![(0, tokens(1, 10))])));
     let most = BUDGET - 1;
@@ -122,7 +122,7 @@ fn a_step_that_is_not_full_may_wait_for_more() {
 }
 
 #[test]
-fn a_step_that_is_full_waits_for_nothing_and_no_step_for_ever() {
+fn a_full_step_starts_at_once_and_lingering_is_bounded() {
     let mut bench = lingering(millis(20));
     bench.arrives(A, piece(1, vec![], vec![(0, tokens(1, BUDGET / 3))]));
     let work = bench.compute(LeaderEvent::Arrived(A, piece(2, vec![], vec![(0, tokens(2, BUDGET - BUDGET / 3))])));
@@ -147,7 +147,7 @@ fn a_step_that_is_full_waits_for_nothing_and_no_step_for_ever() {
 }
 
 #[test]
-fn what_is_withdrawn_is_not_computed_and_what_is_computed_already_is_answered() {
+fn withdrawn_pieces_are_dropped_unless_already_in_a_step() {
     let mut bench = LeaderBench::with_gateways(1);
     bench.compute(LeaderEvent::Arrived(A, piece(1, vec![], vec![(0, tokens(1, 10))])));
     bench.arrives(A, piece(2, vec![], vec![(0, tokens(2, 10)), (1, tokens(3, 10))]));
@@ -167,7 +167,7 @@ fn what_is_withdrawn_is_not_computed_and_what_is_computed_already_is_answered() 
 }
 
 #[test]
-fn of_a_gateway_that_is_gone_nothing_is_computed_or_answered() {
+fn pieces_of_a_detached_gateway_are_neither_computed_nor_answered() {
     let mut bench = LeaderBench::with_gateways(2);
     bench.handle(LeaderEvent::Arrived(A, piece(1, vec![], vec![(0, tokens(1, 10))])));
     bench.compute(LeaderEvent::Arrived(B, piece(1, vec![], vec![(0, tokens(2, 10))])));
@@ -183,7 +183,7 @@ fn of_a_gateway_that_is_gone_nothing_is_computed_or_answered() {
 }
 
 #[test]
-fn what_nobody_waits_for_any_more_is_not_computed() {
+fn expired_pieces_are_not_computed() {
     let mut bench = LeaderBench::with_gateways(1);
     bench.compute(LeaderEvent::Arrived(A, piece(1, vec![], vec![(0, tokens(1, 10))])));
     let late = Piece { deadline: bench.now + millis(5), ..piece(2, vec![], vec![(0, tokens(2, 10))]) };
@@ -200,7 +200,7 @@ fn what_nobody_waits_for_any_more_is_not_computed() {
 }
 
 #[test]
-fn what_cannot_be_computed_is_rejected_and_what_came_with_it_is_computed() {
+fn invalid_conversations_are_rejected_and_the_rest_of_the_piece_is_computed() {
     let mut bench = LeaderBench::with_gateways(1);
     let tails = vec![(0, vec![VOCAB]), (1, tokens(1, 4)), (2, tokens(2, BUDGET + 1)), (3, vec![]), (4, tokens(3, 4))];
     let actions = bench.arrives(A, piece(1, vec![], tails));
@@ -229,7 +229,7 @@ fn what_cannot_be_computed_is_rejected_and_what_came_with_it_is_computed() {
 }
 
 #[test]
-fn who_sends_a_piece_twice_or_more_than_was_granted_is_sent_away() {
+fn a_gateway_that_duplicates_a_piece_or_exceeds_its_credits_is_detached() {
     let mut bench = LeaderBench::with_gateways(3);
     bench.compute(LeaderEvent::Arrived(A, piece(1, vec![], vec![(0, tokens(1, 10))])));
     bench.arrives(A, piece(2, vec![], vec![(0, tokens(2, 10))]));
@@ -263,7 +263,7 @@ fn a_piece_that_is_done_may_be_sent_again() {
 }
 
 #[test]
-fn what_each_rank_says_is_passed_on_as_it_is() {
+fn results_of_each_rank_are_forwarded_unchanged() {
     let mut bench = LeaderBench::with_gateways(1);
     bench.compute(LeaderEvent::Arrived(A, piece(1, vec![], vec![(0, tokens(1, 10)), (1, tokens(2, 10))])));
     let (stamp, other) = (Stamp { step: 1, ..STAMP }, Stamp { epoch: 6, step: 1, ..STAMP });
@@ -288,7 +288,7 @@ fn a_rank_that_leaves_a_sequence_out_ends_the_epoch() {
 }
 
 #[test]
-fn ranks_answer_step_after_step_or_the_epoch_is_over() {
+fn a_rank_that_answers_out_of_order_ends_the_epoch() {
     let ending = |rank, found, expected| LeaderAction::End(Ending::OutOfStep { rank, found, expected });
     let two_steps = || {
         let mut bench = LeaderBench::with_gateways(1);
@@ -338,7 +338,7 @@ fn a_draining_leader_finishes_what_it_accepted_and_takes_nothing_more() {
 }
 
 #[test]
-fn a_drain_ends_at_once_if_nothing_is_there_or_what_is_there_goes_away() {
+fn a_drain_ends_as_soon_as_no_work_is_left() {
     let mut bench = LeaderBench::with_gateways(1);
     assert_eq!(bench.happens(LeaderEvent::Drain), [LeaderAction::Draining(A), LeaderAction::End(Ending::Drained)]);
     let mut bench = LeaderBench::with_gateways(1);
@@ -352,7 +352,7 @@ fn a_drain_ends_at_once_if_nothing_is_there_or_what_is_there_goes_away() {
 }
 
 #[test]
-fn the_first_step_is_watched_by_what_the_probe_took() {
+fn the_watchdog_uses_the_probe_rate_for_the_first_step() {
     let settings = bench::settings();
     let slow = Leader::new(settings, Some((10, Duration::from_secs(1))));
     assert_eq!(slow.stats().rate, Some(10.0));
@@ -365,7 +365,7 @@ fn the_first_step_is_watched_by_what_the_probe_took() {
 }
 
 #[test]
-fn who_says_what_waits_is_granted_that_and_nothing_more_when_the_leader_drains() {
+fn demand_is_granted_exactly_and_not_at_all_during_a_drain() {
     let mut bench = LeaderBench::new(Leader::new(bench::settings(), None));
     bench.handle(LeaderEvent::Attached(A, Manner::Asks));
     let wants = |tokens| Demand { tenant: "a".into(), weight: 1, tokens, next: 10, ..Demand::default() };

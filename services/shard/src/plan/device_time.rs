@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn time_is_shared_by_tenants_whatever_the_size_of_steps() {
+    fn device_time_is_shared_by_tenant_weight_regardless_of_step_size() {
         let shares = |loads: [Load; 2]| shares(&loads, &[0, 0]);
         assert_eq!(shares([(100, &[("a", 1)]), (100, &[("b", 1)])]), [0.5, 0.5]);
         assert_eq!(shares([(1000, &[("a", 1)]), (10, &[("b", 1)])]), [0.5, 0.5]);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_was_idle_has_saved_nothing() {
+    fn an_idle_replica_does_not_accumulate_device_time() {
         let loads: [Load; 3] = [(100, &[("a", 1)]), (100, &[("b", 1)]), (50, &[("c", 1)])];
         assert_eq!(shares(&loads, &[0, 0, 150_000]), [0.33, 0.33, 0.33]);
     }

@@ -148,7 +148,7 @@ fn event() -> impl Strategy<Value = PlannerEvent> {
 
 proptest! {
     #[test]
-    fn nothing_is_lost_computed_twice_over_budget_or_passed_over_for_ever(
+    fn the_planner_never_loses_duplicates_or_starves_pieces_or_exceeds_the_budget(
         // no piece of `event` exceeds a step, because short prefixes are not shared
         budget in 120usize..300, events in prop::collection::vec(event(), 1..200),
     ) {
@@ -182,7 +182,7 @@ proptest! {
     }
 
     #[test]
-    fn a_step_leaves_no_room_for_what_it_might_have_taken(lengths in prop::collection::vec(1usize..=100, 1..60)) {
+    fn a_step_takes_every_piece_that_fits_within_the_look_ahead(lengths in prop::collection::vec(1usize..=100, 1..60)) {
         let mut books = Books::small(100);
         for (number, len) in (0..).zip(lengths) {
             books.push(number % 3, &[tokens(number, len)]);
@@ -202,7 +202,7 @@ proptest! {
 // === chosen cases ===
 
 #[test]
-fn what_would_be_late_goes_before_what_is_larger() {
+fn pieces_near_their_deadline_go_before_larger_ones() {
     let mut planner = Planner::new(Settings::new(100));
     for (piece, length, deadline) in [(1, 90, 9), (2, 20, 5), (3, 30, 4), (4, 95, 6)] {
         let Item { gateway, piece } = item(0, piece, [tokens(piece, length)]);
@@ -227,7 +227,7 @@ fn an_empty_queue_makes_no_step() {
 }
 
 #[test]
-fn what_no_step_can_hold_is_refused() {
+fn empty_and_oversized_sequences_are_refused() {
     let settings = Settings::new(100);
     assert_eq!(settings.check(0), Err(SequenceError::Empty));
     assert_eq!(settings.check(101), Err(SequenceError::TooLong { tokens: 101, budget: 100 }));
@@ -235,7 +235,7 @@ fn what_no_step_can_hold_is_refused() {
 }
 
 #[test]
-fn a_group_is_computed_by_one_step_and_small_ones_fill_what_is_left() {
+fn a_group_stays_in_one_step_and_small_pieces_fill_the_rest() {
     let mut books = Books::small(100);
     let group = |prompt, responses: u64| -> Vec<Vec<u32>> {
         (0..responses).map(|number| [tokens(prompt, 20), tokens(prompt + 1 + number, 10)].concat()).collect()
@@ -260,7 +260,7 @@ fn a_piece_that_was_cut_for_larger_steps_is_divided() {
 }
 
 #[test]
-fn what_shares_a_prefix_with_the_step_goes_first_within_the_look_ahead() {
+fn pieces_sharing_a_prefix_with_the_step_go_first_within_the_look_ahead() {
     let shares = |tail| [[tokens(1, 50), tokens(tail, 10)].concat()];
     let mut books = Books::small(100);
     let first = books.push(0, &shares(2));
@@ -278,7 +278,7 @@ fn what_shares_a_prefix_with_the_step_goes_first_within_the_look_ahead() {
 }
 
 #[test]
-fn what_is_urgent_goes_first_unless_the_oldest_was_passed_over_too_often() {
+fn urgent_pieces_go_first_unless_the_oldest_was_skipped_too_often() {
     let mut books = Books::new(Settings { patience: 1, ..Settings::new(100) });
     let large = books.push(0, &[tokens(1, 90)]);
     let urgent = |books: &mut Books| books.push_as(1, &[tokens(2, 40)], |piece| Piece { urgent: true, ..piece });
@@ -289,7 +289,7 @@ fn what_is_urgent_goes_first_unless_the_oldest_was_passed_over_too_often() {
 }
 
 #[test]
-fn no_more_sequences_than_tokens_however_little_they_cost() {
+fn the_token_budget_also_caps_the_number_of_sequences() {
     let mut books = Books::new(Settings::new(64));
     for _ in 0..100 {
         books.push(0, &[tokens(1, 20)]);

@@ -115,7 +115,7 @@ fn a_step_that_fails_is_answered_in_its_turn_and_others_go_on() {
 }
 
 #[test]
-fn a_rank_that_is_over_has_left_its_seat_and_waited_for_its_steps() {
+fn a_stopping_rank_waits_for_its_steps_and_leaves_the_collective() {
     let bench = RankBench::new();
     bench.compute(1);
     let end = bench.submitted(1);
@@ -130,7 +130,7 @@ fn a_rank_that_is_over_has_left_its_seat_and_waited_for_its_steps() {
 }
 
 #[test]
-fn a_panic_of_who_waits_ends_the_rank() {
+fn a_panic_while_waiting_for_a_step_ends_the_rank() {
     let bench = RankBench::new();
     bench.compute(1);
     // the device fails without a result

@@ -16,7 +16,7 @@ fn run(rows: std::ops::Range<usize>, position: usize, parent: Option<usize>) -> 
 }
 
 #[test]
-fn a_conversation_whose_every_prefix_is_scored_is_planned_like_one_that_is_scored_once() {
+fn scoring_every_prefix_plans_the_same_tiles_as_scoring_once() {
     let tokens: Vec<u32> = (0..200).collect();
     let prefixes: Vec<&[u32]> = (70..=200).map(|len| &tokens[..len]).collect();
     let (every, once) = (batch(&prefixes), batch(&[&tokens]));
@@ -39,7 +39,7 @@ fn apart(lens: &[u32]) -> PackedBatch {
 }
 
 #[test]
-fn large_steps_are_cut_where_a_matmul_begins_a_tile_and_small_ones_are_not() {
+fn only_large_steps_are_split_and_at_a_matmul_tile_boundary() {
     let plan =
         |lens: &[u32]| DevicePlan::new(&apart(lens), Checksum::Path, SplitLimits { parts: PARTS, tile_rows: 128 });
     let small = plan(&[4000, 95]);
@@ -61,7 +61,7 @@ fn large_steps_are_cut_where_a_matmul_begins_a_tile_and_small_ones_are_not() {
 }
 
 #[test]
-fn tiles_are_long_where_conversations_are() {
+fn long_conversations_get_long_tiles() {
     let rows = |lens: &[u32]| {
         DevicePlan::new(&apart(lens), Checksum::Path, SplitLimits { parts: 1, tile_rows: 128 }).tile_rows
     };
@@ -69,7 +69,7 @@ fn tiles_are_long_where_conversations_are() {
 }
 
 #[test]
-fn a_branch_is_joined_with_what_it_follows_and_with_nothing_else() {
+fn a_segment_is_merged_only_with_its_adjacent_parent() {
     // a root with two children; the second child comes first and has a child of its own
     let segments = [run(0..4, 0, None), run(4..6, 4, Some(0)), run(6..9, 6, Some(1)), run(9..12, 4, Some(0))];
     let (runs, run_of) = joined(&segments);

@@ -22,7 +22,7 @@ fn each_output_is_the_sum_of_the_ranks_parts() {
 }
 
 #[test]
-fn features_are_the_row_of_which_each_rank_has_a_part() {
+fn each_rank_returns_its_columns_of_the_features() {
     let rows = Activations::new(vec![1.5, -10.0, 0.1, 4.0, 5.0, 6.0], 3);
     let of_rank = |columns| {
         let mut partials = Partials::empty(3);

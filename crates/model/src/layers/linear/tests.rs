@@ -90,7 +90,7 @@ fn a_row_has_the_same_bits_in_any_number_of_rows() {
 }
 
 #[test]
-fn a_row_is_the_product_it_should_be() {
+fn linear_matches_the_f64_product() {
     for (depth, width) in SHAPES {
         let (weight, x) = (noise(3, depth, width), noise(4, 5, depth));
         let leaves = if depth.is_multiple_of(32) { 8 } else { 1 };

@@ -20,7 +20,7 @@ impl PackedWeights {
 }
 
 #[test]
-fn what_is_packed_comes_out_again() {
+fn packed_weights_round_trip() {
     for (depth, width) in [(1, 1), (3, 16), (5, 33), (300, 70)] {
         let values: Vec<f32> = (0..depth * width).map(|i| i as f32).collect();
         assert_eq!(PackedWeights::of(&values, depth, width).unpacked(), values, "{depth} x {width}");
@@ -60,7 +60,7 @@ fn pack_bits(dtype: Dtype, bits: &[u16], depth: usize, width: usize) -> PackedWe
 }
 
 #[test]
-fn weights_of_16_bits_have_the_products_of_the_same_numbers_in_f32() {
+fn products_with_16_bit_weights_equal_those_in_f32() {
     let in_f16 = |x: f32| half::f16::from_f32(x).to_bits();
     let in_bf16 = |x: f32| bf16::from_f32(x).to_bits();
     let formats: [(Dtype, &dyn Fn(f32) -> u16); 2] = [(Dtype::F16, &in_f16), (Dtype::Bf16, &in_bf16)];
@@ -83,7 +83,7 @@ fn weights_of_16_bits_have_the_products_of_the_same_numbers_in_f32() {
 }
 
 #[test]
-fn gated_products_are_those_of_two_matmuls() {
+fn gated_products_equal_two_separate_matmuls() {
     for (depth, width) in [(1, 1), (64, 5), (130, 33), (100, 300), (300, 1024)] {
         let [gate, up] = [1, 2].map(|seed| PackedWeights::of(noise(seed, depth, width).values(), depth, width));
         for rows in [1, 6, 13, 97, 200] {

@@ -10,7 +10,7 @@ fn class(tokenizer_class: &str, model_type: &str, byte_level: bool) -> Result<To
 }
 
 #[test]
-fn the_class_is_the_one_that_transformers_takes() {
+fn the_tokenizer_class_is_chosen_as_in_transformers() {
     for (tokenizer_class, model_type, byte_level, expected) in [
         ("", "", true, TokenizerClass::File),
         ("", "llama", false, TokenizerClass::File),

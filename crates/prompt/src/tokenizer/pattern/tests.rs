@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 
 #[test]
-fn published_patterns_mean_the_same() {
+fn published_patterns_have_no_incompatible_regex_syntax() {
     for pattern in [
         r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}{1,3}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+",
         r"[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]*[\p{Ll}\p{Lm}\p{Lo}\p{M}]+(?i:'s|'t|'re|'ve|'m|'ll|'d)?|\p{N}{1,3}",
@@ -17,7 +17,7 @@ fn published_patterns_mean_the_same() {
 }
 
 #[test]
-fn what_differs_is_found_wherever_it_stands() {
+fn incompatible_regex_syntax_is_found_in_nested_pretokenizers() {
     for pattern in [
         r"^a", r"a$", r"\<a", r"a\>", "(?m).", "(?m:.)", "(?s).", "(?i)strasse", "(?i:off)", "[[:alpha:]]", "[a&&b]",
         r"\R", r"\h",

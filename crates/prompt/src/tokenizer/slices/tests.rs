@@ -110,7 +110,7 @@ fn slices_have_the_ids_of_the_whole() {
 }
 
 #[test]
-fn tokenizers_that_nobody_knows_leave_texts_whole() {
+fn texts_are_not_sliced_for_unknown_tokenizer_pipelines() {
     let golden = format!("{}/../../tests/golden/qwen3/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
     let file: Value = serde_json::from_slice(&std::fs::read(golden).unwrap()).unwrap();
     let changed = |path: &str, value: Value| {
@@ -142,7 +142,7 @@ fn tokenizers_that_nobody_knows_leave_texts_whole() {
 }
 
 #[test]
-fn a_text_is_read_as_far_as_is_needed_from_either_end() {
+fn a_long_text_is_tokenized_only_as_far_as_needed_from_either_end() {
     let golden = format!("{}/../../tests/golden/gemma2-v4/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
     let tokenizer = tokenizer(&std::fs::read(golden).unwrap());
     let text: String = (0..40_000).map(|number| format!("{number} is a number. ")).collect();

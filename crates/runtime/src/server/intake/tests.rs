@@ -134,7 +134,7 @@ async fn fill(sender: &mut SendStream<Bytes>) {
 }
 
 #[tokio::test]
-async fn messages_come_through_whole_however_they_are_cut() {
+async fn messages_arrive_intact_in_any_chunk_size() {
     let port = BodyServer::open().await;
     let mut client = port.connect().await;
     let body = [message(0), message(1), message(100_000), message(3), message(MESSAGE)].concat();
@@ -152,7 +152,7 @@ async fn messages_come_through_whole_however_they_are_cut() {
 }
 
 #[tokio::test]
-async fn what_is_too_large_is_refused_by_what_it_says_of_itself() {
+async fn oversized_messages_are_refused_by_their_declared_length() {
     let port = BodyServer::open().await;
     let mut client = port.connect().await;
     let (answer, mut sender) = port.call(&mut client, "/count", Some(GRPC));
@@ -170,7 +170,7 @@ async fn what_is_too_large_is_refused_by_what_it_says_of_itself() {
 }
 
 #[tokio::test]
-async fn unfinished_messages_give_their_places_back_to_others() {
+async fn stalled_messages_lose_their_memory_to_waiting_clients() {
     let port = BodyServer::open().await;
     let mut hostile = port.connect().await;
     let mut unfinished = Vec::new();
@@ -192,7 +192,7 @@ async fn unfinished_messages_give_their_places_back_to_others() {
 }
 
 #[tokio::test]
-async fn a_slow_body_is_let_be_while_nobody_waits() {
+async fn a_slow_body_is_tolerated_without_contention() {
     let port = BodyServer::open().await;
     let mut client = port.connect().await;
     let (answer, mut sender) = port.call(&mut client, "/count", Some(GRPC));
@@ -237,7 +237,7 @@ async fn a_burst_of_cancels_does_not_end_other_calls_of_the_connection() {
 }
 
 #[tokio::test]
-async fn packed_bodies_come_through_as_far_as_they_may_be_long() {
+async fn compressed_bodies_are_accepted_up_to_the_size_limit() {
     let port = BodyServer::open().await;
     let client = port.connect().await;
     let pack = |length: usize| {

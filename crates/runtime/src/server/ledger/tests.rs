@@ -15,7 +15,7 @@ fn now(ledger: &Ledger, owner: &Arc<Owner>, bytes: usize) -> Option<Permit> {
 }
 
 #[test]
-fn a_stream_and_a_connection_have_their_parts_and_always_one_message() {
+fn streams_and_connections_are_capped_but_may_always_hold_one_message() {
     let (ledger, connection) = (Ledger::new(MOST), HeldBytes::default());
     let streams = [(); 3].map(|()| Owner::new("a".into(), &connection));
     let first = now(&ledger, &streams[0], 90).unwrap();
@@ -34,7 +34,7 @@ fn a_stream_and_a_connection_have_their_parts_and_always_one_message() {
 }
 
 #[test]
-fn a_tenant_holds_as_much_as_it_leaves_free_and_the_next_one_finds_room() {
+fn a_flooding_tenant_leaves_memory_for_other_tenants() {
     let ledger = Ledger::new(MOST);
     let flood = |tenant: &str| std::iter::from_fn(|| now(&ledger, &owner(tenant), 20)).collect::<Vec<_>>();
     let (first, second) = (flood("a"), flood("b"));
@@ -45,7 +45,7 @@ fn a_tenant_holds_as_much_as_it_leaves_free_and_the_next_one_finds_room() {
 }
 
 #[test]
-fn who_waits_is_served_in_order_and_holds_up_only_whom_it_must() {
+fn waiters_are_served_in_order_without_needlessly_blocking_other_tenants() {
     let ledger = Ledger::new(MOST);
     let held = [(); 4].map(|()| now(&ledger, &owner("a"), 90).unwrap());
     let mut large = ledger.take(&owner("a"), 90);
@@ -66,7 +66,7 @@ fn who_waits_is_served_in_order_and_holds_up_only_whom_it_must() {
 }
 
 #[test]
-fn what_is_held_can_shrink_and_be_shared_out() {
+fn permits_can_shrink_and_split() {
     let (ledger, owner) = (Ledger::new(MOST), owner("a"));
     let mut permit = now(&ledger, &owner, 80).unwrap();
     permit.shrink(40);
@@ -82,7 +82,7 @@ fn what_is_held_can_shrink_and_be_shared_out() {
 }
 
 #[test]
-fn a_message_that_is_alone_gets_all_it_needs_and_another_waits_for_those_before_it() {
+fn a_message_grows_at_once_if_alone_and_otherwise_waits_for_earlier_ones() {
     let ledger = Ledger::new(MOST);
     let (stream, other) = (owner("a"), owner("b"));
     let mut first = now(&ledger, &stream, 90).unwrap();

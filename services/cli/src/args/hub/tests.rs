@@ -19,7 +19,7 @@ fn check_cache(expected: &str, variables: &[(&str, &str)]) {
 }
 
 #[test]
-fn the_cache_is_where_python_keeps_it() {
+fn the_cache_directory_is_resolved_as_in_huggingface_hub() {
     let usual = "/home/u/.cache/huggingface/hub";
     check_cache(usual, &[]);
     for name in ["HF_HOME", "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "XDG_CACHE_HOME"] {
@@ -38,7 +38,7 @@ fn the_cache_is_where_python_keeps_it() {
 }
 
 #[test]
-fn a_token_is_that_of_python() {
+fn the_token_is_resolved_as_in_huggingface_hub() {
     let folder = tempfile::tempdir().unwrap();
     let home = folder.path().to_str().unwrap();
     let other = folder.path().join("other");
@@ -62,7 +62,7 @@ fn a_token_is_that_of_python() {
 }
 
 #[test]
-fn the_network_is_left_alone_as_python_leaves_it() {
+fn offline_mode_and_endpoint_are_resolved_as_in_huggingface_hub() {
     let offline = |variables: &[(&str, &str)]| options(variables).offline;
     for yes in ["1", "on", "Yes", "TRUE"] {
         assert!(offline(&[("HF_HUB_OFFLINE", yes)]) && offline(&[("TRANSFORMERS_OFFLINE", yes)]), "{yes}");

@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 use super::*;
 
 #[test]
-fn what_ends_soon_is_to_be_replaced() {
+fn expiring_certificates_are_a_warning_and_expired_ones_an_error() {
     let mut params = rcgen::CertificateParams::new(vec!["a".to_owned()]).unwrap();
     params.not_after = rcgen::date_time_ymd(2030, 1, 1);
     let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();

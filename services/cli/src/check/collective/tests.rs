@@ -24,6 +24,6 @@ fn other_workers_of_the_replica_are_found() {
 }
 
 #[tokio::test]
-async fn a_port_that_nobody_listens_at_is_reached() {
+async fn a_host_counts_as_reachable_at_a_closed_port() {
     assert_eq!(reach("127.0.0.1").await, Finding::ok("127.0.0.1: ranks can reach it on any port"));
 }

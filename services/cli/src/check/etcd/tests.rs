@@ -4,7 +4,7 @@ use super::*;
 use crate::check::finding::Mark;
 
 #[test]
-fn nodes_answer_without_alarms_and_are_of_one_cluster() {
+fn alarms_foreign_clusters_and_unreachable_nodes_are_errors() {
     let state = |cluster, alarms: &[&str]| {
         let alarms = alarms.iter().map(|alarm| (*alarm).to_owned()).collect();
         Ok(NodeState { version: "3.5.1".to_owned(), cluster, alarms, size: 3 << 20, quota: 2 << 30 })

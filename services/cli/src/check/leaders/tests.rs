@@ -4,7 +4,7 @@ use super::*;
 use crate::check::finding::Mark;
 
 #[test]
-fn a_leader_takes_the_longest_conversation_of_a_gateway() {
+fn a_leader_must_accept_the_gateway_and_its_longest_conversation() {
     let welcome = ReplicaWelcome { protocol: 2, step_tokens: 8192, ..ReplicaWelcome::default() };
     let good = judge("a", Ok(welcome.clone()), 8192);
     assert_eq!(good, Finding::ok("a: accepts this gateway, with protocol version 2"));

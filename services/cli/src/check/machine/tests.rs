@@ -4,7 +4,7 @@ use super::*;
 use crate::check::finding::Mark;
 
 #[test]
-fn limits_and_drivers_are_judged() {
+fn low_file_limits_and_old_or_missing_drivers_are_reported() {
     assert_eq!(files(None, 4096).mark, Mark::Ok);
     assert_eq!(files(Some(65_536), 4096).mark, Mark::Ok);
     assert_eq!(files(Some(4096), 4096).mark, Mark::Warning);
@@ -14,7 +14,7 @@ fn limits_and_drivers_are_judged() {
 }
 
 #[tokio::test]
-async fn an_address_is_free_or_taken_or_of_another_machine() {
+async fn listen_addresses_in_use_or_of_another_machine_are_errors() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = taken.local_addr().unwrap().to_string();
     std::thread::spawn(move || taken.accept().map(drop)); // accepts one connection and closes it

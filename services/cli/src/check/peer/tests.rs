@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 use super::*;
 
 #[test]
-fn clocks_that_are_far_apart_are_said_to_be() {
+fn large_clock_skew_is_reported() {
     let now = UNIX_EPOCH + Duration::from_secs(1_800_000_000);
     for shows in [now - Duration::from_secs(3), now, now + Duration::from_secs(5)] {
         assert_eq!(clock("a:1", shows, now), None);

@@ -35,7 +35,7 @@ fn finds(found: impl IntoIterator<Item = Finding>, mark: Mark, words: &str) {
 }
 
 #[test]
-fn a_replica_is_whole_or_lacks_something() {
+fn missing_mismatched_and_loading_ranks_are_reported() {
     finds(replicas(&[rank("a", 0), rank("a", 1)]), Mark::Ok, "a: serves m with 2 ranks, in epoch 7");
     finds(replicas(&[rank("a", 1)]), Mark::Wrong, "a: rank 0 of 2 is missing");
     let huge = changed(0, |record| record.world_size = u32::MAX);
@@ -74,7 +74,7 @@ fn each_worker_has_an_address_that_others_can_dial() {
 }
 
 #[test]
-fn the_model_of_a_gateway_and_the_ranks_of_a_worker_are_looked_for() {
+fn models_without_replicas_and_ranks_claimed_by_others_are_errors() {
     assert_eq!(served("m", &[rank("a", 0)]), None);
     finds(served("n", &[rank("a", 0)]), Mark::Wrong, "n: no replica is registered in etcd, only replicas of m");
     let settings = |address: &str, ranks| ShardSettings {
@@ -93,7 +93,7 @@ fn the_model_of_a_gateway_and_the_ranks_of_a_worker_are_looked_for() {
 }
 
 #[test]
-fn a_worker_that_is_to_run_may_have_another_version() {
+fn an_unregistered_worker_and_its_different_fingerprint_are_warnings() {
     let settings = ShardSettings { replica: "c".to_owned(), name: Some("m".to_owned()), ..ShardSettings::default() };
     let ranks = [rank("a", 0), rank("a", 1)];
     assert_eq!(own_rank(&settings, &ranks), None);

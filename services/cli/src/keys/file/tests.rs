@@ -31,7 +31,7 @@ fn id(text: &str) -> KeyId {
 }
 
 #[test]
-fn a_key_comes_and_goes_and_what_people_wrote_stays() {
+fn adding_and_removing_keys_preserves_comments_and_formatting() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("keys.toml");
     std::fs::write(&path, WRITTEN).unwrap();
@@ -53,7 +53,7 @@ fn a_key_comes_and_goes_and_what_people_wrote_stays() {
 }
 
 #[test]
-fn a_file_without_its_last_key_says_that_there_are_none() {
+fn removing_the_last_key_leaves_an_empty_keys_table() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("keys.toml");
     for _ in 0..2 {
@@ -64,7 +64,7 @@ fn a_file_without_its_last_key_says_that_there_are_none() {
 }
 
 #[test]
-fn a_change_that_cannot_be_written_leaves_nothing_behind() {
+fn a_failed_write_leaves_no_temporary_file() {
     let folder = tempfile::tempdir().unwrap();
     let (path, next) = (folder.path().join("keys.toml"), folder.path().join("keys.new"));
     // left over from an attempt with a full disk
@@ -79,7 +79,7 @@ fn a_change_that_cannot_be_written_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_new_file_is_its_owners_alone_and_a_link_stays_one() {
+fn new_key_files_are_private_and_symlinks_are_preserved() {
     let folder = tempfile::tempdir().unwrap();
     let (path, link) = (folder.path().join("keys.toml"), folder.path().join("link"));
     change(&path, &id("a"), |_| Ok(Some(policy("lab")))).unwrap();
@@ -91,7 +91,7 @@ fn a_new_file_is_its_owners_alone_and_a_link_stays_one() {
 }
 
 #[test]
-fn what_cannot_be_changed_stays_as_it_is() {
+fn a_key_file_that_cannot_be_edited_is_left_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("keys.toml");
     let inline = WRITTEN.replace("[keys.b]", "[keys.\"b\"]");

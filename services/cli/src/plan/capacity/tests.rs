@@ -48,7 +48,7 @@ fn responses_share_their_prompt() {
 /// matrices, and 46 of them take 52.0933 GFLOP a token. Attention to 512.5 keys on average adds 46 x 4 x 4096 x 512.5,
 /// which are 0.3863.
 #[test]
-fn a_token_takes_what_its_operations_and_bytes_take() {
+fn the_roofline_adds_compute_memory_and_transfer_time() {
     let (config, request) = (gemma_27b(), request(None, None));
     // 52.4795 us of operations; 46 x 2 x (3 x 36864 + 2 x 6144 + 8 x 4608) bytes are 14.6964 us
     near(roofline(&config, 1, &request), 1e6 / (52.4795 + 14.6964));
@@ -59,7 +59,7 @@ fn a_token_takes_what_its_operations_and_bytes_take() {
 }
 
 #[test]
-fn a_rate_needs_so_many_replicas() {
+fn a_target_rate_determines_replicas_and_cost() {
     let found = layouts(&gemma_27b(), &request(Some(10.0), None));
     assert_eq!(found.iter().map(|layout| layout.tensor_parallel).collect::<Vec<_>>(), [1, 2, 4, 8]);
     // a replica computes 7443.1 tokens/s; 10 x 1024 are 1.72 times 80 % of that
@@ -75,7 +75,7 @@ fn a_rate_needs_so_many_replicas() {
 }
 
 #[test]
-fn what_cannot_be_says_what_it_lacks() {
+fn infeasible_layouts_report_missing_memory_or_gpus() {
     let mut request = request(Some(10.0), Some(3));
     request.gpu.memory = 40.0;
     let found = layouts(&gemma_27b(), &request);
@@ -85,7 +85,7 @@ fn what_cannot_be_says_what_it_lacks() {
 }
 
 #[test]
-fn gpus_that_are_there_are_filled() {
+fn available_gpus_are_filled_with_replicas() {
     let found = layouts(&gemma_27b(), &request(None, Some(5)));
     let filled: Vec<_> = found.iter().map(|layout| (layout.replicas, layout.gpus, layout.lacks.is_none())).collect();
     assert_eq!(filled, [(5, 5, true), (2, 4, true), (1, 4, true), (1, 8, false)]);

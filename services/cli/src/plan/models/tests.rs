@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn known_models_are_as_large_as_they_are_called() {
+fn known_models_have_the_parameter_count_in_their_name() {
     for known in KNOWN {
         let (name, config) = find(&format!("Skywork/{}", known.name)).unwrap();
         assert_eq!(name, known.name);

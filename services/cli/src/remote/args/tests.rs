@@ -10,7 +10,7 @@ fn refused(arguments: &str) -> ErrorKind {
 }
 
 #[test]
-fn a_length_of_time_has_a_unit_or_is_of_seconds() {
+fn durations_take_a_unit_or_default_to_seconds() {
     let ms = |text: &str| length(text).map(|length| length.as_millis());
     assert_eq!(["30", "30s", "0.5", "250ms", "2m"].map(ms), [30_000, 30_000, 500, 250, 120_000].map(Ok));
     for wrong in ["", "0", "0s", "-1", "nan", "1e300", "soon", "30 parsecs"] {
@@ -28,7 +28,7 @@ fn a_tenant_fits_into_metadata() {
 }
 
 #[test]
-fn scores_are_from_here_or_from_a_gateway() {
+fn local_and_remote_scoring_flags_are_mutually_exclusive() {
     let conflict = ErrorKind::ArgumentConflict;
     for flag in ["--tensor-parallel 2", "--threads 2", "--max-batch-tokens 10", "--revision main"] {
         assert_eq!(refused(&format!("assay score --endpoint a:1 {flag}")), conflict, "{flag}");
@@ -48,7 +48,7 @@ fn scores_are_from_here_or_from_a_gateway() {
 }
 
 #[test]
-fn a_watch_has_a_pace_of_its_own() {
+fn watch_takes_an_optional_interval() {
     let watch = |arguments: &str| match Args::try_parse_from(arguments.split(' ')).unwrap().command {
         Command::Status(status) => status.watch,
         _ => panic!("it is status"),

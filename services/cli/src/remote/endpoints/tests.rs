@@ -23,7 +23,7 @@ fn an_address_is_a_host_and_a_port() {
 }
 
 #[test]
-fn plain_and_secure_do_not_go_together() {
+fn http_endpoints_are_refused_with_tls_options() {
     let named = |text: &str, domain: Option<&str>| {
         let tls = TlsArgs { domain: domain.map(str::to_owned), ..TlsArgs::default() };
         let endpoint = text.split(',').map(|it| it.parse().unwrap()).collect();

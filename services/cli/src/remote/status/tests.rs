@@ -58,7 +58,7 @@ pub(super) fn read() -> v1::GetStatusResponse {
 }
 
 #[test]
-fn scripts_get_words_and_whether_all_is_well() {
+fn json_output_has_state_names_and_overall_readiness() {
     let json = serde_json::to_value(Json { ready: is_ready(&read()), reading: &read() }).unwrap();
     assert_eq!((&json["ready"], &json["gateway"]), (&true.into(), &"gw-0".into()));
     let words = |number: usize| (&json["replicas"][number]["state"], &json["replicas"][number]["ranks"][1]["progress"]);
@@ -78,7 +78,7 @@ fn each_model_needs_a_replica() {
 }
 
 #[test]
-fn the_rate_is_that_between_two_readings_of_one_gateway() {
+fn the_rate_is_measured_between_two_readings_of_the_same_gateway() {
     let before = read();
     let later = |gateway: &str, scored_tokens| {
         let mut reading = read();

@@ -32,7 +32,7 @@ fn answers() -> ResultWriter<Vec<u8>> {
 }
 
 #[test]
-fn a_line_says_everything_about_each_conversation() {
+fn a_line_has_score_tokens_status_and_error_of_each_conversation() {
     let mut answers = answers();
     let too_long = ItemFailure { problem: "9 tokens are too many".to_owned(), status: Status::TooLong, tokens: 9 };
     let late = ItemFailure { problem: "too late".to_owned(), status: Status::DeadlineExceeded, tokens: 5 };
@@ -51,7 +51,7 @@ fn a_line_says_everything_about_each_conversation() {
 }
 
 #[test]
-fn what_is_not_there_is_left_out() {
+fn absent_ids_and_errors_are_omitted() {
     let mut answers = answers();
     answers.write(line(1, None), &[scored(1.0, 2, false)]).unwrap();
     assert_eq!(answers.output, b"{\"scores\":[1.0],\"tokens\":[2],\"status\":[\"ok\"]}\n");
@@ -59,7 +59,7 @@ fn what_is_not_there_is_left_out() {
 }
 
 #[test]
-fn features_stand_where_scores_would() {
+fn features_replace_scores_in_the_output() {
     let mut answers = answers().with_features(true);
     let features = scored(0.5, 2, false).map(|score| Score { outputs: vec![0.5, -1.25], ..score });
     answers.write(line(1, None), &[features, Err(ItemFailure::new("bad"))]).unwrap();

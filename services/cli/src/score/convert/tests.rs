@@ -58,14 +58,14 @@ fn a_group_that_is_too_large_travels_in_parts() {
 }
 
 #[test]
-fn what_else_a_turn_says_goes_along_in_its_order() {
+fn extra_message_fields_are_forwarded_in_order() {
     let turn = json!({ "tool_calls": [{ "id": "1", "n": 1.50 }], "role": "assistant", "name": "Jane", "x": "" });
     let Wire::Messages(turns) = sent(json!({ "messages": [turn.clone()] })) else { panic!("messages are messages") };
     assert_eq!(turns.messages, [v1::Message { extra: turn.to_string(), ..v1::Message::default() }]);
 }
 
 #[test]
-fn content_in_parts_goes_along_in_parts() {
+fn content_parts_are_forwarded_unchanged() {
     let turn =
         json!({ "role": "assistant", "content": [{ "type": "text", "text": "b" }, { "type": "text", "text": "c" }] });
     let Wire::Messages(turns) = sent(json!({ "messages": [turn.clone()] })) else { panic!("messages are messages") };
@@ -73,7 +73,7 @@ fn content_in_parts_goes_along_in_parts() {
 }
 
 #[test]
-fn a_failure_has_the_names_of_the_line() {
+fn failures_use_the_field_names_of_the_input_line() {
     let said = |status, path: &str, message: &str| {
         let (path, message, code) = (path.to_owned(), message.to_owned(), v1::ProblemCode::Unspecified);
         let failed = failure(ScoreFailure { status, code, path, message, tokens: 7 }, "make it longer");

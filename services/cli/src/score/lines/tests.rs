@@ -99,7 +99,7 @@ fn data_sets_are_recognised_or_named() {
 }
 
 #[test]
-fn ids_are_what_the_line_has_to_the_letter() {
+fn ids_are_preserved_verbatim() {
     for id in ["1", "1.50", "123456789012345678901234567890", "-0.0", "null", r#""\u00e9""#, r#"{"b": 1,  "a": [2]}"#] {
         for line in [format!(r#"{{"id": {id}, "text": "a"}}"#), format!(r#"{{"messages": 3, "id":{id}}}"#)] {
             assert_eq!(one(&line).line.id.map(|id| id.get().to_owned()).as_deref(), Some(id), "{line}");
@@ -198,12 +198,12 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_bytes_are_lines(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_are_read_as_lines(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         check(&bytes);
     }
 
     #[test]
-    fn damaged_lines_are_lines(
+    fn damaged_input_is_read_as_lines(
         lines in prop::collection::vec(select(SOUND.to_vec()), 1..4),
         changes in prop::collection::vec(damage(), 1..6),
     ) {

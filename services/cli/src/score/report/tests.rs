@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn the_time_left_follows_from_what_is_done() {
+fn remaining_time_is_extrapolated_from_progress() {
     let after = |done, all| left(Duration::from_secs(10), done, all).map(in_words);
     assert_eq!(after(0, 100), None);
     assert_eq!(after(20, 100).unwrap(), "40s");
@@ -13,7 +13,7 @@ fn the_time_left_follows_from_what_is_done() {
 }
 
 #[test]
-fn a_position_is_that_of_what_is_scored_and_not_of_what_is_read() {
+fn progress_tracks_scored_input_and_not_read_ahead() {
     let reading = ReadProgress::default();
     // the whole input is read at once
     let texts: Vec<u64> = (0..4).map(|_| reading.read(400, 99)).collect();

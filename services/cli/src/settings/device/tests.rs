@@ -23,7 +23,7 @@ fn each_rank_has_its_device() {
 }
 
 #[test]
-fn what_is_no_device_is_refused_with_what_would_be() {
+fn invalid_devices_are_refused_with_the_accepted_forms() {
     for text in
         ["", "gpu", "CUDA", "cuda:", "cuda:a", "cuda:-1", "cuda:0,", "cuda:,1", "cuda:1, 2", "cpu:0", "cuda:5000"]
     {
@@ -64,7 +64,7 @@ fn a_replica_takes_the_gpus_after_those_of_the_one_before() {
 }
 
 #[test]
-fn numbers_are_those_of_the_device_unless_told_otherwise() {
+fn the_dtype_defaults_to_that_of_the_device() {
     let dtype = |text: &str, name| parse(text).unwrap().computes(name, 1, 8).map(|computes| computes[0].dtype);
     assert_eq!(dtype("cpu", None).unwrap(), Dtype::F32);
     assert_eq!(dtype("cuda", None).unwrap(), Dtype::Bf16);
@@ -75,7 +75,7 @@ fn numbers_are_those_of_the_device_unless_told_otherwise() {
 }
 
 #[test]
-fn text_and_devices_are_the_same_both_ways() {
+fn device_names_round_trip() {
     for text in ["cpu", "cuda", "cuda:1", "cuda:0,0", "cuda:3,1,2"] {
         assert_eq!(parse(text).unwrap().to_string(), text);
     }

@@ -58,7 +58,7 @@ fn a_pod_of_a_group_has_the_ranks_of_its_index() {
 }
 
 #[test]
-fn what_is_missing_or_malformed_is_named() {
+fn missing_or_malformed_pod_variables_are_named() {
     let set = |list: &[(&str, &str)]| place(settings(Identity::StatefulSet, 1, 1), list).unwrap_err();
     assert_eq!(set(&[]), "identity statefulset: neither POD_NAME nor HOSTNAME is set");
     assert!(set(&[("POD_NAME", "reward")]).contains("POD_NAME \"reward\" is not the name of a StatefulSet pod"));
@@ -80,7 +80,7 @@ fn what_is_missing_or_malformed_is_named() {
 }
 
 #[test]
-fn what_the_identity_says_is_said_once() {
+fn settings_that_conflict_with_the_identity_are_refused() {
     let set = |change: &dyn Fn(&mut ShardSettings)| {
         let mut settings = settings(Identity::StatefulSet, 2, 2);
         change(&mut settings);

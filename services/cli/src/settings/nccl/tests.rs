@@ -26,7 +26,7 @@ fn calls_of_nccl_that_would_wait_are_refused() {
 }
 
 #[test]
-fn only_ranks_that_nccl_joins_are_concerned() {
+fn the_nccl_check_skips_cpus_and_single_ranks() {
     let compute = |device| vec![Compute::new(device, None, 8).unwrap()];
     check_nccl(&compute(Device::Cpu), 2).unwrap();
     check_nccl(&compute(Device::Cuda(0)), 1).unwrap();

@@ -41,7 +41,7 @@ fn a_bad_item_names_its_place() {
 }
 
 #[test]
-fn a_turn_says_what_a_template_may_read() {
+fn tool_calls_and_extra_fields_of_a_message_reach_the_template() {
     let calls = r#"[{"id":"1"}]"#.to_owned();
     let called = v1::Message { tool_calls: calls, extra: r#"{"thoughts":"b"}"#.to_owned(), ..turn("assistant", "") };
     let (name, tool_call_id) = ("Jane".to_owned(), "1".to_owned());
@@ -70,7 +70,7 @@ fn a_turn_says_what_a_template_may_read() {
 }
 
 #[test]
-fn what_is_not_the_items_fault_does_not_name_it() {
+fn a_deadline_error_has_no_item_path() {
     let answer = Answer { tokens: 7, ..Answer::failed(Problem::deadline()) };
     let result = result("items[3]", vec![answer]).results.remove(0);
     assert_eq!((result.status(), &*result.error), (v1::Status::DeadlineExceeded, "the deadline has passed"));

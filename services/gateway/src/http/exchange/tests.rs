@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_place_has_the_names_of_the_body() {
+fn error_paths_use_the_field_names_of_the_request_body() {
     let cases = [
         ("input", None, "", "input"),
         ("input", Some(2), "", "input[2]"),
@@ -30,7 +30,7 @@ fn one_logit_becomes_its_sigmoid_and_several_their_softmax() {
 }
 
 #[test]
-fn trainers_are_told_to_come_back_where_others_hear_429() {
+fn trainers_get_503_where_others_get_429_or_504() {
     let status = |patience: Option<Duration>, problem: &Problem| {
         let clients = Clients { patience, error: |problem, _| problem.to_string().into() };
         let response = clients.refuse(problem);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn names_are_known_by_the_settings_and_by_where_a_gateway_listens() {
+fn allowed_hosts_follow_the_settings_and_the_listen_address() {
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     assert_eq!(Hosts::new(&[], "0.0.0.0:7600"), Hosts::Any);
     assert!(Hosts::new(&[], "0.0.0.0:7600").know("assay.lab"));

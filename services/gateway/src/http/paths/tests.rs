@@ -12,7 +12,7 @@ fn means(preferred: &[&str], path: &str, body: &str) -> &'static str {
 }
 
 #[test]
-fn the_body_decides_whose_a_path_is_and_else_the_settings() {
+fn the_dialect_of_a_shared_path_is_chosen_by_the_body_then_the_settings() {
     assert_eq!(means(&[], "/classify", r#"{"input": "x"}"#), "vllm");
     assert_eq!(means(&["vllm"], "/classify", r#"{"text": "x"}"#), "sglang");
     assert_eq!(means(&["sglang"], "/classify", r#"{"messages": []}"#), "vllm");
@@ -24,7 +24,7 @@ fn the_body_decides_whose_a_path_is_and_else_the_settings() {
 }
 
 #[test]
-fn a_path_has_one_method_and_a_dialect_has_it_once() {
+fn dialect_routes_have_no_duplicates_or_conflicting_methods() {
     for (path, dialect_routes) in dialect_routes(&prefer(&[])) {
         for (number, (name, route)) in dialect_routes.iter().enumerate() {
             assert_eq!(route.method, dialect_routes[0].1.method, "{path}");
@@ -36,7 +36,7 @@ fn a_path_has_one_method_and_a_dialect_has_it_once() {
 }
 
 #[test]
-fn what_paths_mean_is_said_in_words() {
+fn dialect_paths_are_described_and_dialect_settings_validated() {
     let lines = described(&prefer(&[]));
     let line = |name: &str| lines.iter().find(|line| line.starts_with(name)).unwrap();
     assert_eq!(line("openrlhf"), "openrlhf: /get_reward");

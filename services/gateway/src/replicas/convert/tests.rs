@@ -33,7 +33,7 @@ fn fails(spoil: impl Fn(&mut wire::Results), expected: &str) {
 }
 
 #[test]
-fn what_a_step_computed_is_read_for_each_rank() {
+fn step_results_are_decoded_for_each_rank() {
     let answers = results(computed(), 1);
     let [ReplicaAnswer { tag, conversation: 6, reply: Reply::Computed { ranks, partials, tokens: 7, .. } }] =
         &answers[..]
@@ -52,7 +52,7 @@ fn what_a_step_computed_is_read_for_each_rank() {
 }
 
 #[test]
-fn what_is_not_complete_is_a_failure() {
+fn incomplete_results_are_failures() {
     fails(|message| message.computed[0].logits.truncate(1), "1 partial logits and 2 checksums, for 1 outputs each");
     fails(|message| message.computed[0].checksums.push(1), "2 partial logits and 3 checksums, for 1 outputs each");
     fails(|message| message.ranks.truncate(1), "received partial logits of 2 ranks, but 1 ranks are listed");
@@ -60,7 +60,7 @@ fn what_is_not_complete_is_a_failure() {
 }
 
 #[test]
-fn a_rejection_says_why_or_declines() {
+fn a_rejection_is_a_failure_with_a_reason_and_a_decline_without() {
     let rejection =
         |problem: &str| wire::Rejection { piece: 1, attempt: 2, conversation: 3, problem: problem.to_owned() };
     let answers = rejections(wire::Rejections { rejections: vec![rejection(""), rejection("no memory")] });

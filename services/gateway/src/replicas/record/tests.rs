@@ -34,7 +34,7 @@ fn a_record_is_read_from_its_key_and_value() {
 }
 
 #[test]
-fn other_keys_are_nobodys_record() {
+fn keys_other_than_rank_keys_are_ignored() {
     for key in ["replicas/a/epoch", "replicas/a/ranks", "replicas/a/ranks/x", "replicas/a/ranks/1/2", "nodes/a/ranks/1"]
     {
         assert_eq!(try_read(key, &record()), Ok(None), "{key}");
@@ -42,7 +42,7 @@ fn other_keys_are_nobodys_record() {
 }
 
 #[test]
-fn a_record_that_makes_no_sense_is_none() {
+fn invalid_records_are_errors() {
     let bad = |change: fn(&mut RankRecord)| {
         let mut record = record();
         change(&mut record);

@@ -11,7 +11,7 @@ fn caller(pairs: &[(&'static str, &str)], timeout: Option<Duration>) -> Result<C
 }
 
 #[test]
-fn an_answer_leaves_before_the_client_stops_listening() {
+fn the_deadline_leaves_a_margin_before_the_client_timeout() {
     let left = |timeout| {
         let caller = caller(&[], timeout).unwrap();
         caller.deadline - caller.received

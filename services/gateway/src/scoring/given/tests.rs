@@ -12,7 +12,7 @@ fn a_group_costs_its_prompt_for_each_response() {
 }
 
 #[test]
-fn more_conversations_than_there_is_room_for_are_not_looked_at() {
+fn too_many_conversations_for_the_memory_limit_are_refused() {
     let most = MEMORY_LIMIT / CONVERSATION_BYTES;
     assert_eq!(ScoreInput::check_room(most), Ok(()));
     assert_eq!(ScoreInput::check_room(most + 1), Err(Problem::too_large(MEMORY_LIMIT + CONVERSATION_BYTES)));

@@ -37,7 +37,7 @@ fn found(kept: &Arc<ScoreCache>, name: CacheKey, generation: u64) -> Option<f32>
 }
 
 #[test]
-fn a_name_is_of_a_tenant_a_model_and_all_ids() {
+fn cache_keys_depend_on_tenant_model_and_all_ids() {
     let ids: Vec<u32> = (0..200).collect();
     let of = |tenant: &str, model: &str, ids: &[u32]| CacheKey::new(&TenantId::new(tenant), model, ids);
     let all = of("lab", "m", &ids);
@@ -50,7 +50,7 @@ fn a_name_is_of_a_tenant_a_model_and_all_ids() {
 }
 
 #[test]
-fn a_score_is_found_while_its_weights_are_served() {
+fn a_cached_score_is_found_only_while_its_weights_are_served() {
     let kept = Arc::new(ScoreCache::new(1 << 20));
     keep(&kept, name(1), 0.5);
     assert_eq!((found(&kept, name(1), 1), found(&kept, name(2), 1), found(&kept, name(1), 2)), (Some(0.5), None, None));
@@ -58,7 +58,7 @@ fn a_score_is_found_while_its_weights_are_served() {
 }
 
 #[test]
-fn those_of_late_are_kept_and_take_no_more_than_the_room() {
+fn the_cache_keeps_recent_scores_within_its_size_limit() {
     const MOST: usize = 100;
     let kept = Arc::new(ScoreCache::new(MOST * ENTRY_BYTES));
     for number in 0..1000 {
@@ -72,7 +72,7 @@ fn those_of_late_are_kept_and_take_no_more_than_the_room() {
 }
 
 #[tokio::test]
-async fn who_asks_for_what_is_computed_hears_of_it_or_that_it_comes_to_nothing() {
+async fn lookups_of_a_pending_score_get_its_result_or_its_cancellation() {
     let kept = Arc::new(ScoreCache::new(1 << 20));
     for value in [None, Some(0.5)] {
         let CacheLookup::Nothing(Some(mut promise)) = kept.find(name(1), None, 8, 8) else {

@@ -78,7 +78,7 @@ proptest! {
 }
 
 #[test]
-fn what_has_no_score_was_never_taken() {
+fn unscored_tokens_are_refunded() {
     let limits = KeyLimits { tokens: Some(100), budget: Some((100, Every::Month)), ..KeyLimits::default() };
     let (now, cost) = (at(Duration::ZERO), Cost { conversations: 2, tokens: 100 });
     let mut meter = Meter::new(now);
@@ -98,7 +98,7 @@ fn what_has_no_score_was_never_taken() {
 }
 
 #[test]
-fn a_call_that_is_larger_than_a_limit_never_comes_in() {
+fn a_call_larger_than_a_limit_is_never_admitted() {
     let limits = KeyLimits { conversations: Some(60), in_flight: Some(10), ..KeyLimits::default() };
     let exceeded = |conversations, tokens| limits.exceeded_by(Cost { conversations, tokens });
     assert_eq!((exceeded(60, 10), exceeded(61, 10)), (None, Some((Limit::Conversations, 60))));

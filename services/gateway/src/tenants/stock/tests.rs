@@ -275,7 +275,7 @@ proptest! {
 }
 
 #[test]
-fn whoever_is_asked_has_the_rate_and_it_moves() {
+fn the_shared_rate_moves_to_the_gateway_with_the_traffic() {
     let mut world = SharingSimulation::new(3, LIMITS);
     (0..5).for_each(|_| world.pass());
     let limits = world.flood(0, 120);
@@ -286,7 +286,7 @@ fn whoever_is_asked_has_the_rate_and_it_moves() {
 }
 
 #[test]
-fn without_the_registry_rates_go_on_and_a_budget_until_the_lease_is_spent() {
+fn gateways_without_the_registry_serve_until_their_budget_lease_is_spent() {
     let mut world = SharingSimulation::new(2, LIMITS);
     (0..5).for_each(|_| world.pass());
     world.happen(&Happens::Away(true));
@@ -297,7 +297,7 @@ fn without_the_registry_rates_go_on_and_a_budget_until_the_lease_is_spent() {
 }
 
 #[test]
-fn a_killed_gateway_takes_its_lease_along_and_one_that_leaves_does_not() {
+fn a_killed_gateway_loses_its_budget_lease_and_a_leaving_one_returns_it() {
     for (end, left) in [(Happens::Kill(0), 22_500), (Happens::Leave(0), 30_000)] {
         let mut world = SharingSimulation::new(1, LIMITS);
         (0..3).for_each(|_| world.pass());

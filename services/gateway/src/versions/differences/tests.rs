@@ -13,7 +13,7 @@ fn worst(comparison: &VersionComparison) -> Vec<String> {
 }
 
 #[test]
-fn differences_have_a_mean_a_deviation_and_a_greatest() {
+fn differences_report_mean_deviation_and_maximum() {
     let mut differences = ScoreDifferences::default();
     for (served, compared) in [(1.0, 2.0), (2.0, 5.0), (3.0, 1.0)] {
         differences.add(vec![scored("", served, compared)], true);
@@ -25,7 +25,7 @@ fn differences_have_a_mean_a_deviation_and_a_greatest() {
 }
 
 #[test]
-fn responses_to_one_prompt_are_compared_with_each_other_and_singles_only_without_them() {
+fn agreement_uses_pairs_within_groups_and_falls_back_to_singles() {
     let mut differences = ScoreDifferences::default();
     differences.add(vec![scored("a", 1.0, 2.0)], true);
     differences.add(vec![scored("b", 2.0, 1.0)], true);
@@ -37,7 +37,7 @@ fn responses_to_one_prompt_are_compared_with_each_other_and_singles_only_without
 }
 
 #[test]
-fn conversations_of_others_count_but_are_not_shown() {
+fn conversations_of_other_tenants_are_counted_but_not_shown() {
     let mut differences = ScoreDifferences::default();
     differences.add(vec![scored("a", 1.0, 2.0), scored("b", 2.0, 1.0)], false);
     let comparison = differences.comparison();

@@ -59,7 +59,7 @@ fn loading_twice_changes_nothing_and_other_weights_need_another_number() {
 }
 
 #[test]
-fn the_same_version_is_served_after_sleeping_and_old_changes_are_forgotten() {
+fn sleep_and_wake_keep_the_version_and_the_change_history_is_bounded() {
     let mut record = ModelRecord::default();
     assert_eq!(change(VersionAction::Sleep, 0).apply(&mut record, &ready(&[3, 1])), Ok(3));
     assert!(record.asleep);
@@ -86,7 +86,7 @@ fn a_generation_names_the_same_weights_forever() {
 }
 
 #[test]
-fn only_a_generation_that_is_named_is_unloaded() {
+fn unloading_requires_a_named_generation_that_is_not_served() {
     let unnamed = change(VersionAction::Unload, 0).apply(&mut ModelRecord::default(), &ready(&[1]));
     assert_eq!(unnamed, Err("name the generation to unload".to_owned()));
     let served = change(VersionAction::Unload, 1).apply(&mut ModelRecord::default(), &ready(&[1]));

@@ -51,7 +51,7 @@ fn a_replica_that_fails_brings_the_old_version_back() {
 }
 
 #[test]
-fn one_replica_cannot_change_while_it_serves_and_other_changes_wait() {
+fn a_replacement_needs_several_replicas_and_blocks_promotion() {
     assert!(start(&observed(&[("a", 1)])).unwrap_err().contains("one replica"));
     let all = observed(&[("a", 1), ("b", 1)]);
     let mut record = start(&all).unwrap();

@@ -92,7 +92,7 @@ proptest! {
     }
 
     #[test]
-    fn those_who_say_nothing_can_go_on_and_keep_half_a_step_at_most(
+    fn gateways_that_report_no_demand_get_credits_up_to_half_a_step_in_total(
         gateways in 1u64..20, sends in prop::collection::vec((0u64..20, 1u64..400), 1..200),
     ) {
         let mut credits = Credits::new(BUDGET);
@@ -135,7 +135,7 @@ fn a_large_call_that_one_gateway_has_begun_is_finished_before_another_begins_one
 }
 
 #[test]
-fn who_comes_back_has_saved_up_nothing_and_lost_nothing() {
+fn a_tenant_that_was_idle_gets_an_equal_share_and_no_more() {
     let mut market = Market::new(10, &[("a", 1), ("b", 1)]);
     market.has(0, "a", 1_000_000);
     market.steps(50);
@@ -147,7 +147,7 @@ fn who_comes_back_has_saved_up_nothing_and_lost_nothing() {
 }
 
 #[test]
-fn what_is_sent_without_credit_is_made_good_when_there_is_room() {
+fn overdrawn_credits_are_repaid_when_there_is_room() {
     let (mut credits, gateway) = (Credits::new(BUDGET), GatewayId(1));
     credits.connect(gateway, Manner::Asks);
     assert_eq!(credits.grant(0), [], "nothing is wanted");
@@ -166,7 +166,7 @@ fn what_is_sent_without_credit_is_made_good_when_there_is_room() {
 }
 
 #[test]
-fn nobody_waits_for_a_gateway_that_does_not_answer() {
+fn credits_of_an_unresponsive_gateway_go_to_others() {
     let mut market = Market::new(10, &[("a", 1)]);
     market.has(0, "a", 5_000);
     assert_eq!(market.credits.grant(0).len(), 1);
@@ -184,7 +184,7 @@ fn nobody_waits_for_a_gateway_that_does_not_answer() {
 }
 
 #[test]
-fn a_gateway_that_is_gone_keeps_no_room() {
+fn credits_of_a_disconnected_gateway_go_to_others() {
     let mut market = Market::new(10, &[("a", 1)]);
     market.has(0, "a", 5_000);
     assert_eq!(market.credits.grant(0).iter().map(|change| change.tokens).sum::<u64>(), BUDGET);

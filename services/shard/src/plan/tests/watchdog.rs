@@ -5,7 +5,7 @@ use super::*;
 const ALLOWANCE: Allowance = Allowance { least: Duration::from_secs(2), factor: 4.0, slowest: 100.0 };
 
 #[test]
-fn without_a_measurement_the_slowest_rate_counts() {
+fn the_watchdog_assumes_the_slowest_rate_without_a_measurement() {
     let mut watchdog = Watchdog::new(ALLOWANCE);
     assert_eq!((watchdog.overdue_at(), watchdog.rate()), (None, None));
     assert_eq!(watchdog.overdue(seconds(1000)), None, "nothing to do is no reason to hurry");
@@ -39,7 +39,7 @@ fn steps_at_the_same_rate_leave_the_rate_as_it_is() {
 }
 
 #[test]
-fn each_of_several_steps_has_its_time_from_the_end_of_the_one_before() {
+fn the_allowance_of_a_queued_step_starts_when_the_previous_one_ends() {
     let mut watchdog = Watchdog::new(ALLOWANCE);
     watchdog.started(seconds(0), 1, 100);
     watchdog.started(seconds(1), 2, 100);
@@ -53,7 +53,7 @@ fn each_of_several_steps_has_its_time_from_the_end_of_the_one_before() {
 
 proptest! {
     #[test]
-    fn nobody_is_overdue_who_is_less_than_so_many_times_slower(
+    fn steps_within_the_slowdown_factor_are_never_overdue(
         rate in 100.0f64..1e6, steps in prop::collection::vec((1usize..10_000, 0.5f64..1.9), 1..50),
     ) {
         let (mut watchdog, mut now) = (Watchdog::new(ALLOWANCE), seconds(1));

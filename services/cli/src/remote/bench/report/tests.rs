@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_report_is_a_page() {
+fn a_report_renders_as_text_and_detects_failures() {
     let quantiles = Quantiles { mean: 0.0104, p50: 0.01, p90: 0.0125, p99: 0.02, p999: 0.04, max: 0.05 };
     let report = BenchReport {
         load: "64 calls at a time".to_owned(),

@@ -39,7 +39,7 @@ fn counts_add_up() {
 }
 
 #[test]
-fn steps_hold_every_time_once() {
+fn histogram_buckets_count_every_latency_once() {
     let mut times = Times::new().unwrap();
     for millis in [1, 2, 3, 4, 30, 30, 31, 700] {
         times.add(Duration::from_millis(millis));

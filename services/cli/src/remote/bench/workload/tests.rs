@@ -14,7 +14,7 @@ fn workload(flags: &str) -> Workload {
 }
 
 #[test]
-fn the_same_seed_sends_the_same() {
+fn the_same_seed_generates_the_same_calls() {
     let calls = |flags| {
         let mut workload = workload(flags);
         [(); 20].map(|()| workload.next_call())
@@ -24,7 +24,7 @@ fn the_same_seed_sends_the_same() {
 }
 
 #[test]
-fn token_ids_are_as_many_and_as_small_as_was_said() {
+fn token_ids_respect_the_length_range_and_vocabulary() {
     let mut workload = workload("--tokens 3..5 --vocab 2 --batch 100");
     let (mut lengths, mut seen) = ([0; 6], [0; 2]);
     for item in workload.next_call() {
@@ -53,7 +53,7 @@ fn a_group_has_one_prompt() {
 }
 
 #[test]
-fn arrivals_come_at_the_rate_and_without_memory() {
+fn arrivals_are_a_poisson_process_at_the_given_rate() {
     let mut random = Rng::with_seed(1);
     let gaps: Vec<f64> = (0..20_000).map(|_| Workload::gap(&mut random, 50.0)).collect();
     let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;

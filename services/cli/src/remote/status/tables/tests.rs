@@ -4,7 +4,7 @@ use super::super::tests::read;
 use super::*;
 
 #[test]
-fn a_reading_is_four_tables() {
+fn the_status_renders_as_four_tables() {
     let expected = "\
 gateway gw-0
 

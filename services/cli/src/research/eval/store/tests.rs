@@ -31,7 +31,7 @@ fn scored(number: u64) -> ScoredComparison {
 }
 
 #[test]
-fn whoever_comes_back_finds_what_is_whole() {
+fn reopening_a_store_keeps_only_complete_records() {
     let folder = tempfile::tempdir().unwrap();
     let open = || Store::open(Some(folder.path())).unwrap();
     let mut store = open();

@@ -6,7 +6,7 @@ use protocol::{Outputs, Stamp};
 use super::*;
 
 #[test]
-fn a_score_has_its_digits_and_not_those_of_a_double() {
+fn scores_are_serialized_with_f32_digits() {
     let stamp = Stamp { generation: 1, epoch: 1, step: 1 };
     let outputs = Outputs { score: 0.1, ..Outputs::default() };
     let score = ComputedScore {

@@ -110,7 +110,7 @@ fn client(tokens: u64, stride: usize) -> SimulatedClient {
 }
 
 #[test]
-fn one_client_with_large_calls_has_all_of_its_limit() {
+fn one_client_with_large_calls_can_use_its_whole_limit() {
     for stride in [0, 1] {
         for tokens in [15_000, 21_000, 25_000, 30_000, 40_000, 50_000, 60_000] {
             let (world, runs) = run(rate(60_000), 3, &[client(tokens, stride)], 400);
@@ -124,7 +124,7 @@ fn one_client_with_large_calls_has_all_of_its_limit() {
 }
 
 #[test]
-fn who_was_refused_first_comes_in_first() {
+fn refused_clients_are_admitted_in_order_of_refusal() {
     let clients = vec![client(1_000, 1); 12];
     let (world, runs) = run(rate(30_000), 3, &clients, 300);
     let used: u64 = world.used.iter().map(|(_, cost)| cost.tokens).sum();
@@ -144,7 +144,7 @@ fn clients() -> impl Strategy<Value = Vec<SimulatedClient>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
-    fn whoever_waits_as_told_comes_in(gateways in 1..5_usize, clients in clients()) {
+    fn clients_that_honour_the_retry_delay_are_admitted(gateways in 1..5_usize, clients in clients()) {
         let (_, runs) = run(rate(60_000), gateways, &clients, 400);
         let refusals: Vec<usize> = runs.iter().flat_map(|run| run.calls.iter().copied().chain([run.refused])).collect();
         // a request of the same cost may take the place of another one

@@ -160,11 +160,11 @@ REFUSED = [
     ({"models": {"m": {"model": "/models/m"}}}, "models.m.volume is missing: /models/m would be empty"),
     ({"models": {"m": {"model": "/models/n"}}, "shards.volume": {"emptyDir": {}}}, "/models/n is not at or below /models/m"),
     ({"shards.volume": {"emptyDir": {}, "hostPath": {"path": "/x"}}}, "expected one kind of volume, not emptyDir, hostPath"),
-    ({"shards.nodes": 2, "shards.tensorParallel": 3}, "3 ranks cannot be shared by 2 nodes alike"),
+    ({"shards.nodes": 2, "shards.tensorParallel": 3}, "3 ranks cannot be divided evenly among 2 nodes"),
     ({"shards.rdma": "rdma/ib"}, "rdma and gpu.claimTemplate need device: cuda"),
     ({"shards.autoscaling.maxReplicas": 1, "shards.replicas": 2}, "models.m.autoscaling.maxReplicas is less than replicas"),
     ({"shards.queue": "lab", "shards.autoscaling.maxReplicas": 4}, "Kueue does not let a StatefulSet be scaled"),
-    ({**TWO, "shards.autoscaling.maxReplicas": 4}, "scaled as a LeaderWorkerSet alone"),
+    ({**TWO, "shards.autoscaling.maxReplicas": 4}, "can only be scaled as a LeaderWorkerSet"),
     ({"tls.secret": "t", "tls.issuer": {"name": "ca"}}, "'not' failed"),
     ({"gateway.tls.secret": "t", "gateway.config": "[tls]\nkey = 1"}, "[tls] is in a config and comes from the chart's tls as well"),
 ]

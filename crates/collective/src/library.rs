@@ -5,10 +5,7 @@
 //! - It panics if a function is missing.
 //! - It returns results as an enum, which a later library may extend.
 
-#![allow(
-    unsafe_code,
-    reason = "what a C library does when it is loaded, and what its functions take, is for it to say"
-)]
+#![allow(unsafe_code, reason = "loading a C library runs its code, and the types of its functions cannot be checked")]
 
 #[doc(hidden)]
 pub use libloading;

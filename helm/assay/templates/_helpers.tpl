@@ -85,7 +85,7 @@ Kubernetes would use 1 and stop all other pods when autoscaling is turned on.
 {{- end }}
 {{- if gt (len .volume) 1 }}{{ fail (printf "%s.volume: expected one kind of volume, not %s" $at (keys .volume | sortAlpha | join ", ")) }}{{ end }}
 {{- if mod (int .tensorParallel) (int .nodes) }}
-{{- fail (printf "%s: %v ranks cannot be shared by %v nodes alike" $at .tensorParallel .nodes) }}
+{{- fail (printf "%s: %v ranks cannot be divided evenly among %v nodes" $at .tensorParallel .nodes) }}
 {{- end }}
 {{- if and (eq .device "cpu") (or .rdma .gpu.claimTemplate) }}{{ fail (printf "%s: rdma and gpu.claimTemplate need device: cuda" $at) }}{{ end }}
 {{- if .gpu.claimTemplate }}
@@ -100,7 +100,7 @@ Kubernetes would use 1 and stop all other pods when autoscaling is turned on.
 {{- end }}
 {{- if lt (int .autoscaling.maxReplicas) (int .replicas) }}{{ fail (printf "%s.autoscaling.maxReplicas is less than replicas" $at) }}{{ end }}
 {{- if and (eq .kind "StatefulSet") (gt (int .nodes) 1) }}
-{{- fail (printf "%s: copies of several pods are scaled as a LeaderWorkerSet alone, set kind" $at) }}
+{{- fail (printf "%s: replicas of several pods can only be scaled as a LeaderWorkerSet: set kind" $at) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -8,7 +8,7 @@
     clippy::expect_used,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a bench prints, and ends at the first surprise"
+    reason = "a benchmark prints its results and stops at the first error"
 )]
 
 use std::time::Instant;

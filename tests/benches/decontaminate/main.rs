@@ -2,7 +2,11 @@
 //!
 //! The text consists of random words with the lengths and frequencies of English. First, one thread searches it in
 //! memory, with several numbers of evaluation prompts. Then the command does the same with files.
-#![allow(clippy::expect_used, clippy::print_stdout, reason = "a bench prints, and ends at the first surprise")]
+#![allow(
+    clippy::expect_used,
+    clippy::print_stdout,
+    reason = "a benchmark prints its results and stops at the first error"
+)]
 
 use std::fs::{self, File};
 use std::hint::black_box;

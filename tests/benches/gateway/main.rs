@@ -7,7 +7,7 @@
     clippy::expect_used,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a bench prints, and ends at the first surprise"
+    reason = "a benchmark prints its results and stops at the first error"
 )]
 
 #[allow(dead_code, reason = "the gateway's own tests need more of it")]

@@ -3,7 +3,11 @@
 //!
 //! There are a million pairs of 1 kB. One thread reads them, and another parses them and writes them with their scores,
 //! in a separate process.
-#![allow(clippy::expect_used, clippy::print_stdout, reason = "a bench prints, and ends at the first surprise")]
+#![allow(
+    clippy::expect_used,
+    clippy::print_stdout,
+    reason = "a benchmark prints its results and stops at the first error"
+)]
 
 use std::env;
 use std::fs;

@@ -11,7 +11,7 @@
     clippy::expect_used,
     clippy::print_stdout,
     clippy::disallowed_methods,
-    reason = "a bench prints, ends at the first surprise, and takes the name of a Python from the environment"
+    reason = "a benchmark prints its results, stops at the first error, and reads PYTHON from the environment"
 )]
 
 mod adapters;

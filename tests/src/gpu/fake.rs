@@ -163,7 +163,7 @@ pub(crate) fn told(name: &str) -> String {
     variable(name).unwrap().into_string().unwrap()
 }
 
-#[expect(clippy::disallowed_methods, reason = "how a process of a test knows what it is for")]
+#[expect(clippy::disallowed_methods, reason = "a test passes its settings to its child process in variables")]
 fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name)
 }

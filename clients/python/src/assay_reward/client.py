@@ -87,7 +87,7 @@ class _Settings:
         if not urls:
             raise ValueError("no gateway is given: pass its url, or set ASSAY_URL")
         if timeout <= 0:
-            raise ValueError(f"timeout is {timeout}, it has to be more than 0 seconds")
+            raise ValueError(f"timeout is {timeout}, but must be more than 0 seconds")
         key = key or os.environ.get("ASSAY_API_KEY")
         headers = {"authorization": f"Bearer {key}" if key else "", "x-assay-tenant": tenant or ""}
         options = {
@@ -143,7 +143,7 @@ class _Settings:
 
     def _run(self, rows: object, calls: int, ordered: bool, progress: Callable[[Progress], object] | None) -> Run:
         if calls < 1:
-            raise ValueError(f"calls is {calls}, it has to be 1 at least")
+            raise ValueError(f"calls is {calls}, but must be at least 1")
         return Run(calls, ordered, Fingerprints(mixed=self._mixed), progress, isinstance(rows, Sized))
 
 
@@ -258,7 +258,7 @@ class Client(_Settings):
             if over is None:
                 time.sleep(step.seconds)
             elif over.wait(step.seconds):
-                raise InterruptedError("the run is over")
+                raise InterruptedError("the run has ended")
 
     def _send(self, send: Send) -> Reply | Lost:
         # a forked process does not use the connections of its parent

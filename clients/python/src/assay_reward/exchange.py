@@ -162,7 +162,7 @@ def _scores_once(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]
         models = yield from request(gateways, patience, "/assay/v1/models", None, dict)
         gateways.largest = int(models["largest_message"])
     if gateways.largest and len(body) > gateways.largest:
-        why = f"{len(body)} bytes are more than the {gateways.largest} that the gateway reads at a time"
+        why = f"{len(body)} bytes exceed the gateway's limit of {gateways.largest} for a request"
     else:
         try:
             return (yield from request(gateways, patience, "/assay/v1/score", body, lambda said: _read(said, rows)))
@@ -180,8 +180,8 @@ def _scores_once(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]
 def _read(said: Mapping[str, Any], rows: Sequence[Encoded]) -> list[Results]:
     results = [tuple(map(Result.read, item["results"])) for item in said["items"]]
     if len(results) != len(rows) or not all(results):
-        raise ValueError("other rows than were asked for")
-    older = Problem("unsupported", "step_positions", "the gateway is older than this field: leave it out")
+        raise ValueError("the rows of the response do not match those of the request")
+    older = Problem("unsupported", "step_positions", "the gateway is too old for this field: upgrade it")
     return [
         _all_of(row, "invalid", older) if any(it.ok and len(it.steps) < row.steps for it in each) else each
         for row, each in zip(rows, results, strict=True)

@@ -111,5 +111,5 @@ class Fingerprints:
         if len(self.seen) > 1 and not self.mixed:
             raise FingerprintError(
                 f"scores of one run have different fingerprints, {' and '.join(sorted(self.seen))}: the model or the "
-                "hardware has changed in between, and they cannot be compared (mixed_fingerprints=True takes them)"
+                "hardware has changed in between, and they cannot be compared (mixed_fingerprints=True permits it)"
             )

@@ -37,7 +37,7 @@ class _Rewards:
             options: options of `Client`: `model`, `truncation`, `timeout`, ...
         """
         if missing not in ("raise", "none"):
-            raise ValueError(f"missing is {missing!r}, it has to be 'raise' or 'none'")
+            raise ValueError(f"missing is {missing!r}, but must be 'raise' or 'none'")
         self.__name__ = name
         self._missing = missing
         self._client: Any = self._kind(url, **options)

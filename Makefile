@@ -46,7 +46,7 @@ check: deps ## format, lints, and quick unit tests of changed crates; SINCE=revi
 	@scripts/check.sh $(SINCE)
 
 test: ## format, lints, licenses and all tests: what CI runs
-	@scripts/deps.sh build test
+	@scripts/deps.sh build test lint
 	@scripts/deps.sh compare || echo "not all results are compared with Python's" >&2
 	@[ "$$(id -u)" -ne 0 ] || scripts/deps.sh page || echo "the status page is not tested in a browser" >&2
 	@scripts/test.sh

@@ -2,7 +2,7 @@
 # Check for the programs that a stage needs, and install missing ones with apt on Debian and Ubuntu or brew on macOS.
 # Without a package manager or the right to use it, print one line for each missing program.
 #
-#     scripts/deps.sh [build] [test] [compare] [page] [deploy]
+#     scripts/deps.sh [build] [test] [lint] [compare] [page] [deploy]
 #
 # Only tests that compare results with Python's need `compare`, and only those of the status page need `page`. Without
 # these programs the tests are skipped, but fail in CI.
@@ -18,7 +18,8 @@ test  | c++      | build-essential   | -
 test  | etcd     | etcd-server       | etcd
 test  | etcdctl  | etcd-client       | etcd
 test  | python3  | python3           | python
-compare | python3:ensurepip | python3-venv | -
+lint  | python3:ensurepip | python3-venv | python
+lint  | shellcheck | shellcheck      | shellcheck
 compare | python3:pip       | python3-pip  | -
 page  | chromium | chromium          | -
 deploy | npm     | npm               | node

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Check the Python client's format, lints, types and tests, and build its packages.
+# Build the packages of the Python client, and run its tests.
 #
 #     scripts/test-python.sh [sdks] [trl]     also with clients of other servers; with TRL and torch (6 GB)
 #
@@ -19,7 +19,4 @@ rm -rf "$folder/dist"
 $stage "sdist and wheel" python -m build --outdir "$folder/dist" . >"$folder/build.log" 2>&1 || { cat "$folder/build.log"; exit 1; }
 pip install --quiet --force-reinstall "$folder"/dist/*.whl
 (cd / && python -c 'import assay_reward.trl as it, pathlib; assert pathlib.Path(it.__file__).with_name("py.typed").exists()')
-$stage "python format" ruff format --check .
-$stage "python lints" ruff check .
-$stage "python types" mypy
 $stage "python tests" pytest

@@ -7,6 +7,7 @@ stage=scripts/stage.sh
 export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}"
 
 $stage format cargo fmt --all --check
+$stage "lints of shell and Python code" scripts/lint-scripts.sh
 $stage "names in rules, dashboards and the chart" python3 tests/deploy/test_names.py
 if cargo deny --version >/dev/null 2>&1; then
     $stage "bans, licenses and sources" cargo deny --log-level error check bans licenses sources

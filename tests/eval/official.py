@@ -38,7 +38,7 @@ def taken_out(module, names, scope):
     tree = ast.parse((PACKAGES / "rewardbench" / module).read_text())
     named = {getattr(node, "name", None) or isinstance(node, ast.Assign) and node.targets[0].id: node for node in tree.body}
     tree.body = [named[name] for name in names]
-    exec(compile(tree, module, "exec"), scope)  # noqa: S102: the package's own code
+    exec(compile(tree, module, "exec"), scope)  # the package's own code
     return scope
 
 

@@ -171,7 +171,7 @@ class Generator:
             f"({self.collection()} is sequence)", f"({self.text()} is string)", f"({self.number()})|round(1)", f"({self.number()})|string",
             f"({self.text()})[0]", f"({self.text()})[1:]", f"({self.text()})|trim", f"({self.text()})|replace('a', '<b>')",
             f"({self.text()} if {self.number()} else {self.text()})", f"({self.text()} or {self.text()})", f"('%s|%5s' % ({self.text()}, 1))",
-            f"'{{:>6}}|{{}}'.format({self.text()}, {self.number()})", f"({self.text()})|e", f"d|dictsort", f"d|tojson(indent=2)", "d|items|list",
+            f"'{{:>6}}|{{}}'.format({self.text()}, {self.number()})", f"({self.text()})|e", "d|dictsort", "d|tojson(indent=2)", "d|items|list",
             f"({self.number()} <= {self.number()} < {self.number()})", f"(not {self.text()})", "(loop is defined)", "(d.items is callable)")
 
     def operator(self, depth):

@@ -1,0 +1,18 @@
+#!/usr/bin/env bash
+# Lint all shell and Python code, and check the format and the types of the Python client.
+#
+# The Python tools are installed in target/python/lint. Their versions are fixed, so that only a change can fail here.
+set -euo pipefail
+
+folder=$PWD/target/python/lint
+[ -x "$folder/bin/pip" ] || python3 -m venv "$folder"
+export PATH=$folder/bin:$PATH RUFF_CACHE_DIR=$folder/ruff MYPY_CACHE_DIR=$folder/mypy
+pip install --quiet --disable-pip-version-check 'ruff==0.17.*' 'mypy==2.5.*' pytest httpx2
+
+git grep -lzE '^#!.*\b(bash|sh)$' | xargs -0 shellcheck
+# the files of recipes are parts of scripts, whose names are defined when they are put together
+ruff check --quiet --isolated --select E9,F --exclude clients --per-file-ignores 'services/cli/src/research/recipe/*:F821'
+cd clients/python
+ruff format --quiet --check
+ruff check --quiet
+mypy

@@ -3,24 +3,29 @@
 use crate::Error;
 
 /// Rows of f32 numbers, stored contiguously. The memory is kept when the shape changes, because the operating system
-/// has to clear new memory page by page.
+/// has to clear new memory page by page. After [`reshape`](Self::reshape) has allocated it, it begins at a cache line,
+/// because a vector that crosses one takes two loads.
 #[derive(Debug, Clone, Default)]
 pub struct Activations {
     /// Elements behind the last row belong to an earlier shape.
     values: Vec<f32>,
+    /// Index of the first number in `values`.
+    start: usize,
     rows: usize,
     columns: usize,
 }
 
 /// Number of elements that are added up at a time. Their partial sums stay in the cache.
 const CHUNK: usize = 1024;
+/// Number of elements in a cache line.
+const LINE: usize = 16;
 
 // === impl Activations ===
 
 impl Activations {
     /// Creates rows of `columns` numbers. Ignores numbers after the last whole row.
     pub fn new(values: Vec<f32>, columns: usize) -> Self {
-        Self { rows: values.len() / columns.max(1), values, columns }
+        Self { rows: values.len() / columns.max(1), values, start: 0, columns }
     }
 
     /// Returns the number of rows.
@@ -35,20 +40,21 @@ impl Activations {
 
     /// Returns all numbers, row after row.
     pub fn values(&self) -> &[f32] {
-        &self.values[..self.rows * self.columns]
+        &self.values[self.start..][..self.rows * self.columns]
     }
 
     /// Returns all numbers, row after row, for writing.
     pub fn values_mut(&mut self) -> &mut [f32] {
-        &mut self.values[..self.rows * self.columns]
+        &mut self.values[self.start..][..self.rows * self.columns]
     }
 
     /// Changes the shape and returns all numbers. Their values are undefined and must be overwritten.
     pub fn reshape(&mut self, rows: usize, columns: usize) -> &mut [f32] {
         (self.rows, self.columns) = (rows, columns);
-        if self.values.len() < rows * columns {
+        if self.values.len() < self.start + rows * columns {
             // the old values need not be copied
-            self.values = vec![0.0; rows * columns];
+            self.values = vec![0.0; rows * columns + LINE];
+            self.start = self.values.as_ptr().align_offset(LINE * size_of::<f32>()).min(LINE);
         }
         self.values_mut()
     }

@@ -5,6 +5,7 @@
 //! it attends to, and executes the same instructions in them. So its result depends only on its own keys, and not on
 //! the other rows of its tile or on the boundaries of segments.
 
+use std::cell::RefCell;
 use std::ops::Range;
 
 use collective::Activations;
@@ -12,8 +13,8 @@ use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
 use super::math::{exp, largest, sum, tanh_all};
-use super::matmul::{VECTORS, copy};
 use super::product::{PADDING, Product};
+use super::tile::{VECTORS, copy};
 use super::{KvPool, dispatch};
 use crate::plan::{RowBlock, Tile};
 
@@ -47,13 +48,10 @@ pub(crate) fn attention(spec: &Attention, queries: &Activations, pool: &KvPool, 
         }
         tasks.extend(of_heads);
     }
-    tasks.into_par_iter().with_max_len(1).for_each_init(
-        || Scratch::new(spec),
-        |scratch, (tile, kv_head, output)| {
-            let queries = &queries.values()[tile.rows.start * width..tile.rows.end * width];
-            dispatch(TileTask { spec, tile, kv_head, queries, pool, output, scratch });
-        },
-    );
+    tasks.into_par_iter().with_max_len(1).for_each(|(tile, kv_head, output)| {
+        let queries = &queries.values()[tile.rows.start * width..tile.rows.end * width];
+        SCRATCH.with_borrow_mut(|scratch| dispatch(TileTask { spec, tile, kv_head, queries, pool, output, scratch }));
+    });
 }
 
 /// Attention of one tile of queries for the query heads that share a key/value head.
@@ -70,18 +68,24 @@ struct TileTask<'a> {
 }
 
 /// Buffers of a thread for one tile and one key/value head. A query vector is a pair of a row and a head of the group.
+#[derive(Default)]
 struct Scratch {
     /// `[query vectors, head_dim]`.
-    queries: Vec<f32>,
+    queries: Activations,
     /// `[strip of keys][head_dim][keys of a strip]`. A strip is the width of the innermost loop.
-    keys: Vec<f32>,
+    keys: Activations,
     /// `[strip of columns][BLOCK][columns of a strip]`.
-    values: Vec<f32>,
+    values: Activations,
     /// `[query vectors, BLOCK]`: scores, later their exponentials.
-    scores: Vec<f32>,
+    scores: Activations,
     /// `[query vectors, padded head_dim]`.
-    sums: Vec<f32>,
+    sums: Activations,
     softmax: Vec<Softmax>,
+}
+
+thread_local! {
+    /// Kept between tasks, because new memory has to be cleared.
+    static SCRATCH: RefCell<Scratch> = RefCell::default();
 }
 
 /// The running state of one query vector's softmax.
@@ -94,24 +98,13 @@ struct Softmax {
 // === impl Scratch ===
 
 impl Scratch {
-    fn new(spec: &Attention) -> Self {
-        let padded = spec.head_dim.next_multiple_of(PADDING);
-        Self {
-            queries: Vec::new(),
-            keys: vec![0.0; spec.head_dim * BLOCK],
-            values: vec![0.0; BLOCK * padded],
-            scores: Vec::new(),
-            sums: Vec::new(),
-            softmax: Vec::new(),
-        }
-    }
-
     fn begin(&mut self, vectors: usize, head_dim: usize) {
         let padded = head_dim.next_multiple_of(PADDING);
-        self.queries.resize(vectors * head_dim, 0.0);
-        self.scores.resize(vectors * BLOCK, 0.0);
-        self.sums.clear();
-        self.sums.resize(vectors * padded, 0.0);
+        self.queries.reshape(vectors, head_dim);
+        self.keys.reshape(head_dim, BLOCK);
+        self.values.reshape(BLOCK, padded);
+        self.scores.reshape(vectors, BLOCK);
+        self.sums.reshape(vectors, padded).fill(0.0);
         self.softmax.clear();
         self.softmax.resize(vectors, Softmax { largest: f32::NEG_INFINITY, total: 0.0 });
     }
@@ -152,7 +145,7 @@ impl TileTask<'_> {
         self.scratch.begin(self.tile.rows.len() * group, head_dim);
         let start = self.kv_head * group * head_dim;
         let rows = self.queries.chunks_exact(heads * head_dim);
-        for (to, row) in self.scratch.queries.chunks_exact_mut(group * head_dim).zip(rows) {
+        for (to, row) in self.scratch.queries.values_mut().chunks_exact_mut(group * head_dim).zip(rows) {
             to.copy_from_slice(&row[start..start + group * head_dim]);
         }
     }
@@ -171,33 +164,34 @@ impl TileTask<'_> {
         let rows = start.saturating_sub(first)..rows_end.min(self.tile.rows.len());
         let group = self.group();
         let vectors = rows.start * group..rows.end * group;
-        let scratch = &mut *self.scratch;
+        let Scratch { queries, keys, values, scores, sums, softmax } = &mut *self.scratch;
+        let (scores, sums) = (scores.values_mut(), sums.values_mut());
         Product {
-            a: &scratch.queries[vectors.start * head_dim..vectors.end * head_dim],
+            a: &queries.values()[vectors.start * head_dim..vectors.end * head_dim],
             a_width: head_dim,
             depth: head_dim,
-            b: &scratch.keys,
+            b: keys.values(),
             b_depth: head_dim,
             b_width: BLOCK,
         }
-        .set(simd, &mut scratch.scores[vectors.start * BLOCK..vectors.end * BLOCK]);
+        .set(simd, &mut scores[vectors.start * BLOCK..vectors.end * BLOCK]);
         for vector in vectors.clone() {
             let position = first + vector / group;
             let lowest = window.map_or(0, |window| (position + 1).saturating_sub(window));
             let visible = lowest.saturating_sub(start)..(position + 1 - start).min(BLOCK);
-            let scores = &mut scratch.scores[vector * BLOCK..(vector + 1) * BLOCK];
-            let sums = &mut scratch.sums[vector * padded..(vector + 1) * padded];
-            scratch.softmax[vector].take(self.spec, scores, visible, sums);
+            let scores = &mut scores[vector * BLOCK..(vector + 1) * BLOCK];
+            let sums = &mut sums[vector * padded..(vector + 1) * padded];
+            softmax[vector].take(self.spec, scores, visible, sums);
         }
         Product {
-            a: &scratch.scores[vectors.start * BLOCK..vectors.end * BLOCK],
+            a: &scores[vectors.start * BLOCK..vectors.end * BLOCK],
             a_width: BLOCK,
             depth: end - start,
-            b: &scratch.values,
+            b: values.values(),
             b_depth: BLOCK,
             b_width: padded,
         }
-        .add(simd, &mut scratch.sums[vectors.start * padded..vectors.end * padded]);
+        .add(simd, &mut sums[vectors.start * padded..vectors.end * padded]);
     }
 
     /// Copies the keys and values of a range of positions from their segments in the pool.
@@ -216,7 +210,7 @@ impl TileTask<'_> {
             let row = run.row + own.start - run.position;
             let column = own.start - positions.start;
             let channels = self.kv_head * head_dim..(self.kv_head + 1) * head_dim;
-            for (number, to) in self.scratch.keys.chunks_exact_mut(head_dim * strip).enumerate() {
+            for (number, to) in self.scratch.keys.values_mut().chunks_exact_mut(head_dim * strip).enumerate() {
                 let columns = (number * strip).max(column)..((number + 1) * strip).min(column + own.len());
                 if columns.is_empty() {
                     continue;
@@ -227,7 +221,8 @@ impl TileTask<'_> {
                     copy::<S>(&mut to[columns.start - number * strip..][..columns.len()], from);
                 }
             }
-            let strips = self.scratch.values.chunks_exact_mut(BLOCK * strip).take(head_dim.div_ceil(strip));
+            let strips =
+                self.scratch.values.values_mut().chunks_exact_mut(BLOCK * strip).take(head_dim.div_ceil(strip));
             for (number, to) in strips.enumerate() {
                 let first = channels.start + number * strip;
                 let columns = first..channels.end.min(first + strip);
@@ -245,7 +240,7 @@ impl TileTask<'_> {
         let head_dim = self.spec.head_dim;
         let padded = head_dim.next_multiple_of(PADDING);
         let heads = self.output.iter_mut().flat_map(|row| row.chunks_exact_mut(head_dim));
-        let vectors = self.scratch.sums.chunks_exact(padded).zip(&self.scratch.softmax);
+        let vectors = self.scratch.sums.values().chunks_exact(padded).zip(&self.scratch.softmax);
         for (output, (sums, softmax)) in heads.zip(vectors) {
             for (output, sum) in output.iter_mut().zip(sums) {
                 *output = sum / softmax.total;

@@ -10,10 +10,15 @@
 //! digits of a binary counter: leaf 5 = 101b is added up while the sums of the leaves 0 to 3 and of leaf 4 wait.
 //!
 //! The blocking is that of Goto and van de Geijn 2008. The part of a strip of columns that belongs to one chain stays
-//! in the L1 cache while it is multiplied with all strips of rows. Each tile of the result stays in registers. The next
-//! part of the weights is prefetched meanwhile. Weights of 16 bits are widened before or while the first strip of rows
-//! is multiplied with them, and are read in f32 for the others.
+//! in the L1 cache while it is multiplied with all strips of rows. Each [`Tile`] of the result stays in registers. The
+//! next part of the weights is prefetched meanwhile.
+//!
+//! Weights of 16 bits are widened before or while the first strip of rows is multiplied with them, and are read in f32
+//! for the others.
 
+mod rows;
+
+use std::cell::RefCell;
 use std::ops::Range;
 
 use architecture::{Activation, Dtype};
@@ -21,8 +26,11 @@ use collective::Activations;
 use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
+pub(crate) use self::rows::PackedRows;
+use self::rows::pack_strip;
 use super::activation::activate;
 use super::prefetch::LINE_BYTES;
+use super::tile::{FirstTile, MOST_LANES, ROWS, SumSlots, Tile, UNROLL, VECTORS, copy, tile_rows};
 use super::values::widen_bf16;
 use super::{WeightValues, dispatch, f16, lanes, task_rows, vectorised};
 
@@ -42,20 +50,11 @@ pub(crate) struct PackedWeights {
     slots: usize,
 }
 
-/// Number of rows in the innermost loop. With two vectors of columns each, they fill the registers of AVX2 and keep
-/// AVX-512 busy.
-pub(super) const ROWS: usize = 6;
-/// Number of vectors of columns in the innermost loop.
-pub(super) const VECTORS: usize = 2;
 /// Number of products that are added in one chain. A change of it changes the bits of scores, so `KERNELS` must grow
 /// too.
 const CHAIN: usize = 128;
-/// Unroll factor of the innermost loop. The loop counter is costly where two threads share a core.
-pub(super) const UNROLL: usize = 4;
-/// Number of f32 lanes in the longest supported vectors.
-const MOST_LANES: usize = 16;
-/// Number of weights that are prefetched together. They fill whole cache lines in every format.
-const PREFETCHED: usize = LINE_BYTES / size_of::<u16>();
+/// Number of additional weights that let the first one begin a cache line, in every format.
+const ALIGNMENT: usize = LINE_BYTES / size_of::<u16>();
 /// Maximum numbers of rows and columns of a task. Its inputs and sums fit the L2 cache.
 const TASK_ROWS: usize = 16 * ROWS;
 const TASK_COLUMNS: usize = 256;
@@ -85,30 +84,15 @@ struct ChainStep {
     chain: Range<usize>,
 }
 
-/// The sums of some rows and a strip of columns, to which a chain is added.
-struct SumSlots<'a> {
-    /// The sums in the first slot, `[row][columns]`, and everything behind them.
-    values: &'a mut [f32],
-    /// Distance between two slots.
-    distance: usize,
-    /// The slots that are added to the chain. The first one receives the sum, also if there are none.
-    added: Range<usize>,
-}
-
-/// Input of a matmul, in strips of [`ROWS`] rows. The last strip may have fewer rows. Each strip holds chunks of
-/// [`UNROLL`] columns, `[chunk][row][column of the chunk]`, followed by the remaining columns, `[column][row]`.
-#[derive(Debug, Default)]
-pub(crate) struct PackedRows(Activations);
-
 // === impl PackedWeights ===
 
 impl PackedWeights {
     /// Creates zeros, to be overwritten through [`strips`](Self::strips).
     pub(crate) fn zeros(dtype: Dtype, depth: usize, width: usize) -> Self {
         let columns = VECTORS * lanes();
-        let values = WeightValues::zeros(dtype, width.next_multiple_of(columns) * depth + PREFETCHED);
+        let values = WeightValues::zeros(dtype, width.next_multiple_of(columns) * depth + ALIGNMENT);
         // a vector that crosses a cache line takes two loads
-        let start = values.before_line().min(PREFETCHED);
+        let start = values.before_line().min(ALIGNMENT);
         Self { values, start, depth, width, columns, leaf_depth: depth, slots: 1 }
     }
 
@@ -194,7 +178,7 @@ impl PackedWeights {
     fn add_up<S: Simd>(&self, simd: S, (x, column): (&[f32], usize), sums: &mut [f32], wide: &mut WideBlock) {
         let Self { depth, columns, .. } = *self;
         let (rows, distance) = (x.len() / depth, sums.len() / self.slots);
-        let (strips, turns) = (distance / (rows * columns), rows.div_ceil(ROWS));
+        let (strips, tiles) = (distance / (rows * columns), rows.div_ceil(tile_rows(S::F32_LANES)));
         let weights_of = |ChainStep { strip, chain, .. }: &ChainStep| {
             let first = self.start + (column + strip * columns) * depth;
             first + chain.start * columns..first + chain.end * columns
@@ -206,49 +190,29 @@ impl PackedWeights {
         let mut step = ChainStep { strip: 0, leaf: 0, chain: 0..CHAIN.min(self.leaf_depth) };
         while !step.chain.is_empty() {
             let next = self.step_after(&step, strips);
-            let (own, ahead, chain) = (weights_of(&step), weights_of(&next), &step.chain);
-            let each = ahead.len().div_ceil(turns).next_multiple_of(PREFETCHED);
-            let mut ahead = Ahead { values: &self.values, each, range: ahead };
-            let mut turns = (0..rows).step_by(ROWS).zip(x.chunks(ROWS * depth));
+            let (own, (prefetcher, lines)) = (weights_of(&step), self.values.lines(weights_of(&next)));
             let values = &mut sums[step.strip * rows * columns..];
-            let mut sums = SumSlots { values, distance, added: self.slots_of(&step) };
+            let sums = SumSlots { values, distance, added: self.slots_of(&step) };
+            let mut all = Tile { x, rows, depth, chain: &step.chain, sums, ahead: (prefetcher, lines.div_ceil(tiles)) };
             let wide = &mut wide.0[..own.len()];
-            let weights = match &self.values {
-                WeightValues::F32(values) => &values[own],
-                WeightValues::F16(bits) if conversion.is_none() => {
+            let (weights, mut row) = match (&self.values, conversion) {
+                (WeightValues::F32(values), _) => (&values[own], 0),
+                (WeightValues::F16(bits), None) => {
                     f16::widen(&bits[own], wide);
-                    wide
+                    (&*wide, 0)
                 }
-                WeightValues::F16(bits) | WeightValues::Bf16(bits) => {
-                    if let Some((row, x)) = turns.next() {
-                        ahead.prefetch();
-                        let (weights, sums) = (&bits[own], sums.behind(row * columns));
-                        match conversion {
-                            Some(f16) => {
-                                let widen = move |from: &[u16], to: &mut [f32]| f16.widen(from, to);
-                                f16.vectorize(simd, FirstRows { x, rows, chain, weights, wide, sums, widen });
-                            }
-                            None => {
-                                let widen = widen_bf16;
-                                simd.vectorize(FirstRows { x, rows, chain, weights, wide, sums, widen });
-                            }
-                        }
-                    }
-                    wide
+                (WeightValues::F16(bits), Some(f16)) => {
+                    let widen = move |from: &[u16], to: &mut [f32]| f16.widen(from, to);
+                    f16.vectorize(simd, FirstTile { tile: all.next::<S>(0), weights: &bits[own], wide, widen });
+                    (&*wide, ROWS)
+                }
+                (WeightValues::Bf16(bits), _) => {
+                    simd.vectorize(FirstTile { tile: all.next::<S>(0), weights: &bits[own], wide, widen: widen_bf16 });
+                    (&*wide, ROWS)
                 }
             };
-            let weights = S::as_simd_f32s(weights).0.as_chunks::<VECTORS>().0;
-            for (row, x) in turns {
-                ahead.prefetch();
-                let sums = sums.behind(row * columns);
-                match rows - row {
-                    1 => add::<S, 1>(simd, x, chain, weights, sums),
-                    2 => add::<S, 2>(simd, x, chain, weights, sums),
-                    3 => add::<S, 3>(simd, x, chain, weights, sums),
-                    4 => add::<S, 4>(simd, x, chain, weights, sums),
-                    5 => add::<S, 5>(simd, x, chain, weights, sums),
-                    _ => add::<S, ROWS>(simd, x, chain, weights, sums),
-                }
+            while row < rows {
+                row += all.next::<S>(row).add(simd, weights);
             }
             step = next;
         }
@@ -304,7 +268,7 @@ fn multiply(weights: &[&PackedWeights], x: &[f32], gated: Option<Activation>, to
     let &PackedWeights { depth, width, columns, .. } = weights[0];
     let rows = x.len() / depth;
     let blocks = rows.div_ceil(TASK_ROWS).max(1);
-    let block = rows.div_ceil(blocks).next_multiple_of(ROWS);
+    let block = rows.div_ceil(blocks).next_multiple_of(tile_rows(columns / VECTORS));
     // about 24 tasks per thread, so that no thread waits long for the last one, within the sizes that fit the caches
     let tasks = (24 * rayon::current_num_threads()).div_ceil(blocks);
     let chunk = (width / tasks).clamp(4 * columns, TASK_COLUMNS / weights.len()).next_multiple_of(columns);
@@ -312,8 +276,8 @@ fn multiply(weights: &[&PackedWeights], x: &[f32], gated: Option<Activation>, to
     let together = if gated.is_some() { ROWS } else { 1 };
     let inputs = x.chunks((block * depth).max(1)).zip(to.chunks_mut((block * width).max(1)));
     let tasks: Vec<Task<'_>> = inputs.flat_map(|(x, to)| tasks_of(x, (to, width), chunk, together)).collect();
-    tasks.into_par_iter().with_max_len(1).for_each_init(Default::default, |buffers, task| {
-        dispatch(TaskKernel { weights, gated, task, buffers });
+    tasks.into_par_iter().with_max_len(1).for_each(|task| {
+        BUFFERS.with_borrow_mut(|buffers| dispatch(TaskKernel { weights, gated, task, buffers }));
     });
 }
 
@@ -351,6 +315,11 @@ struct TaskBuffers {
     /// Sums for each matrix, `[slot][strip of columns][row][columns of the strip]`.
     sums: [Activations; 2],
     wide: WideBlock,
+}
+
+thread_local! {
+    /// Kept between tasks, because new memory has to be cleared.
+    static BUFFERS: RefCell<Box<TaskBuffers>> = RefCell::default();
 }
 
 impl Default for WideBlock {
@@ -392,213 +361,6 @@ impl WithSimd for TaskKernel<'_> {
                 }
             }
         }
-    }
-}
-
-// === impl PackedRows ===
-
-impl PackedRows {
-    /// Packs the rows of `x`.
-    pub(crate) fn pack(&mut self, x: &Activations) -> &Self {
-        self.strips(x).for_each(|(packed, rows)| pack_strip(rows, x.columns(), packed));
-        self
-    }
-
-    /// Packs the result of `write` for each row of `x`, which has the same width. The result is not stored anywhere
-    /// else.
-    pub(crate) fn fill(&mut self, x: &Activations, write: impl Fn(&[f32], &mut [f32]) + Sync) -> &Self {
-        let depth = x.columns();
-        self.strips(x).for_each_init(Vec::new, |made, (packed, rows)| {
-            made.resize(rows.len(), 0.0);
-            rows.chunks_exact(depth).zip(made.chunks_exact_mut(depth)).for_each(|(row, to)| write(row, to));
-            pack_strip(made, depth, packed);
-        });
-        self
-    }
-
-    /// Returns all strips.
-    ///
-    /// # Panics
-    /// If the rows have another depth.
-    fn all(&self, depth: usize) -> &[f32] {
-        assert_eq!(self.0.columns(), depth, "rows that do not fit the weights");
-        self.0.values()
-    }
-
-    /// Resizes the buffer to the shape of `x`. Iterates over the strips of both.
-    fn strips<'a>(&'a mut self, x: &'a Activations) -> impl IndexedParallelIterator<Item = (&'a mut [f32], &'a [f32])> {
-        let strip = (ROWS * x.columns()).max(1);
-        self.0.reshape(x.rows(), x.columns()).par_chunks_mut(strip).zip(x.values().par_chunks(strip))
-    }
-}
-
-/// Packs the first columns of a strip of rows `[rows, width]`. The length of `to` determines their number.
-#[inline(always)]
-fn pack_strip(rows: &[f32], width: usize, to: &mut [f32]) {
-    let count = rows.len() / width;
-    let depth = to.len() / count;
-    let (turns, rest) = to.split_at_mut(depth / UNROLL * UNROLL * count);
-    for (turn, to) in turns.as_chunks_mut::<UNROLL>().0.chunks_exact_mut(count).enumerate() {
-        for (to, row) in to.iter_mut().zip(rows.chunks_exact(width)) {
-            to.copy_from_slice(&row[turn * UNROLL..][..UNROLL]);
-        }
-    }
-    for (number, to) in rest.chunks_exact_mut(count).enumerate() {
-        to.iter_mut().zip(rows.chunks_exact(width)).for_each(|(to, row)| *to = row[depth / UNROLL * UNROLL + number]);
-    }
-}
-
-/// Weights that will be multiplied next.
-struct Ahead<'a> {
-    values: &'a WeightValues,
-    range: Range<usize>,
-    /// Number of weights to prefetch at a time.
-    each: usize,
-}
-
-impl Ahead<'_> {
-    /// Prefetches the next part.
-    #[inline(always)]
-    fn prefetch(&mut self) {
-        let now = self.range.start..self.range.end.min(self.range.start + self.each);
-        self.values.prefetch(now.clone());
-        self.range.start = now.end;
-    }
-}
-
-/// The first strip of rows for one chain and one strip of weights of 16 bits. Multiplies them and writes the weights in
-/// f32 to `wide`. The processor converts the next weights while it multiplies. This is a function of its own, because the
-/// loop over the other rows needs all registers.
-struct FirstRows<'a, W> {
-    x: &'a [f32],
-    /// Number of rows of the task, which may be more than those of the strip.
-    rows: usize,
-    chain: &'a Range<usize>,
-    /// The bits of the weights.
-    weights: &'a [u16],
-    wide: &'a mut [f32],
-    sums: SumSlots<'a>,
-    /// Converts the bits of weights to f32.
-    widen: W,
-}
-
-impl<W: Fn(&[u16], &mut [f32])> WithSimd for FirstRows<'_, W> {
-    type Output = ();
-
-    #[inline(always)]
-    fn with_simd<S: Simd>(self, simd: S) {
-        match self.rows {
-            1 => self.add::<S, 1>(simd),
-            2 => self.add::<S, 2>(simd),
-            3 => self.add::<S, 3>(simd),
-            4 => self.add::<S, 4>(simd),
-            5 => self.add::<S, 5>(simd),
-            _ => self.add::<S, ROWS>(simd),
-        }
-    }
-}
-
-impl<W: Fn(&[u16], &mut [f32])> FirstRows<'_, W> {
-    #[inline(always)]
-    fn add<S: Simd, const N: usize>(self, simd: S) {
-        let Self { x, chain, weights, wide, sums, widen, .. } = self;
-        let columns = VECTORS * S::F32_LANES;
-        let turn = UNROLL * columns;
-        let (x, x_rest) = x[chain.start * N..chain.end * N].split_at(weights.len() / turn * UNROLL * N);
-        let (weights, weights_rest) = weights.split_at(weights.len() / turn * turn);
-        let (wide, wide_rest) = wide.split_at_mut(weights.len());
-        let mut chains = [[simd.splat_f32s(0.0); VECTORS]; N];
-        let turns = weights.chunks_exact(turn).zip(wide.chunks_exact_mut(turn));
-        for (x, (weights, wide)) in x.as_chunks::<UNROLL>().0.as_chunks::<N>().0.iter().zip(turns) {
-            for k in 0..UNROLL {
-                let wide = &mut wide[k * columns..(k + 1) * columns];
-                widen(&weights[k * columns..(k + 1) * columns], wide);
-                let weights = S::as_simd_f32s(wide).0.as_chunks::<VECTORS>().0[0];
-                add_products(simd, &x.map(|row| row[k]), weights, &mut chains);
-            }
-        }
-        widen(weights_rest, wide_rest);
-        let weights = S::as_simd_f32s(wide_rest).0.as_chunks::<VECTORS>().0;
-        for (x, &weights) in x_rest.as_chunks::<N>().0.iter().zip(weights) {
-            add_products(simd, x, weights, &mut chains);
-        }
-        sums.add(simd, chains);
-    }
-}
-
-/// Copies `from` to `to`, which has the same length. A full strip of columns is copied as vectors, because a copy of
-/// unknown length compiles to a call.
-#[inline(always)]
-pub(super) fn copy<S: Simd>(to: &mut [f32], from: &[f32]) {
-    match (S::as_mut_simd_f32s(to), S::as_simd_f32s(from)) {
-        (([first, second], []), ([one, other], [])) => (*first, *second) = (*one, *other),
-        _ => to.copy_from_slice(from),
-    }
-}
-
-/// Adds the products of one chain to `sums`, for N rows `x` [depth, N] and a strip of columns.
-#[inline(always)]
-fn add<S: Simd, const N: usize>(
-    simd: S,
-    x: &[f32],
-    chain: &Range<usize>,
-    weights: &[[S::f32s; VECTORS]],
-    sums: SumSlots<'_>,
-) {
-    let (x, x_rest) = x[chain.start * N..chain.end * N].split_at(chain.len() / UNROLL * UNROLL * N);
-    let (weights, weights_rest) = weights.as_chunks::<UNROLL>();
-    let mut chains = [[simd.splat_f32s(0.0); VECTORS]; N];
-    for (x, weights) in x.as_chunks::<UNROLL>().0.as_chunks::<N>().0.iter().zip(weights) {
-        for k in 0..UNROLL {
-            add_products(simd, &x.map(|row| row[k]), weights[k], &mut chains);
-        }
-    }
-    for (x, &weights) in x_rest.as_chunks::<N>().0.iter().zip(weights_rest) {
-        add_products(simd, x, weights, &mut chains);
-    }
-    sums.add(simd, chains);
-}
-
-// === impl SumSlots ===
-
-impl SumSlots<'_> {
-    /// Returns the sums without the first ones.
-    #[inline(always)]
-    fn behind(&mut self, first: usize) -> SumSlots<'_> {
-        SumSlots { values: &mut self.values[first..], distance: self.distance, added: self.added.clone() }
-    }
-
-    /// Adds the results of one chain for N rows.
-    #[inline(always)]
-    fn add<S: Simd, const N: usize>(self, simd: S, mut chains: [[S::f32s; VECTORS]; N]) {
-        let Self { values, distance, added } = self;
-        let place = |slot: usize| slot * distance..slot * distance + N * VECTORS * S::F32_LANES;
-        for slot in added.clone().rev() {
-            let sums = S::as_simd_f32s(&values[place(slot)]).0.as_chunks::<VECTORS>().0;
-            for (chains, sums) in chains.iter_mut().zip(sums) {
-                chains[0] = simd.add_f32s(sums[0], chains[0]);
-                chains[1] = simd.add_f32s(sums[1], chains[1]);
-            }
-        }
-        let sums = S::as_mut_simd_f32s(&mut values[place(added.start)]).0.as_chunks_mut::<VECTORS>().0;
-        for (sums, chains) in sums.iter_mut().zip(chains) {
-            *sums = chains;
-        }
-    }
-}
-
-/// Adds the products of one element of each of N rows with its row of weights.
-#[inline(always)]
-pub(super) fn add_products<S: Simd, const N: usize>(
-    simd: S,
-    x: &[f32; N],
-    weights: [S::f32s; VECTORS],
-    chains: &mut [[S::f32s; VECTORS]; N],
-) {
-    for (chains, &x) in chains.iter_mut().zip(x) {
-        let x = simd.splat_f32s(x);
-        chains[0] = simd.mul_add_f32s(x, weights[0], chains[0]);
-        chains[1] = simd.mul_add_f32s(x, weights[1], chains[1]);
     }
 }
 

@@ -16,6 +16,7 @@ mod pool;
 mod prefetch;
 mod product;
 mod rope;
+mod tile;
 mod values;
 #[cfg(test)]
 mod widths;

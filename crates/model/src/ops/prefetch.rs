@@ -4,16 +4,33 @@
 /// Size of a cache line in bytes.
 pub(super) const LINE_BYTES: usize = 64;
 
-/// Prefetches numbers that will be read soon, without waiting for them. Does nothing on processors other than x86-64.
-#[inline(always)]
-pub(super) fn prefetch<T>(values: &[T]) {
-    for line in values.chunks_exact(LINE_BYTES / size_of::<T>()) {
-        #[cfg(target_arch = "x86_64")]
-        // SAFETY: every processor of this architecture has the instruction; it changes nothing and cannot fault.
-        unsafe {
-            std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T1 }>(line.as_ptr().cast());
+/// The address of the next cache line to prefetch. It need not be valid, because nothing is read from it.
+#[derive(Clone, Copy)]
+pub(super) struct Prefetcher(*const u8);
+
+impl Prefetcher {
+    /// Starts at an index of `values`, which may be beyond their end.
+    #[inline(always)]
+    pub(super) fn at<T>(values: &[T], index: usize) -> Self {
+        Self(values.as_ptr().wrapping_add(index).cast())
+    }
+
+    /// Skips lines.
+    #[inline(always)]
+    pub(super) fn after(self, lines: usize) -> Self {
+        Self(self.0.wrapping_add(lines * LINE_BYTES))
+    }
+
+    /// Prefetches the next lines without waiting for them. Does nothing on processors other than x86-64.
+    #[inline(always)]
+    pub(super) fn fetch(&mut self, lines: usize) {
+        for _ in 0..lines {
+            #[cfg(target_arch = "x86_64")]
+            // SAFETY: every processor of this architecture has the instruction; it changes nothing and cannot fault.
+            unsafe {
+                std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T1 }>(self.0.cast());
+            }
+            *self = self.after(1);
         }
-        #[cfg(not(target_arch = "x86_64"))]
-        let _ = line;
     }
 }

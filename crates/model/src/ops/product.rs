@@ -2,7 +2,7 @@
 
 use pulp::{Simd, WithSimd};
 
-use super::matmul::{ROWS, UNROLL, VECTORS, add_products};
+use super::tile::{ROWS, UNROLL, VECTORS, add_products};
 
 /// Alignment of the width of `b`: two of the longest vectors.
 pub(super) const PADDING: usize = 32;
@@ -94,11 +94,11 @@ fn add_rows<S: Simd, const N: usize>(
     for (turn, b) in turns.iter().enumerate() {
         let a: [&[f32; UNROLL]; N] = rows.map(|(turns, _)| &turns[turn]);
         for k in 0..UNROLL {
-            add_products(simd, &a.map(|a| a[k]), b[k], &mut sums);
+            add_products(simd, |row| a[row][k], b[k], &mut sums);
         }
     }
     for (k, &b) in rest.iter().enumerate() {
-        add_products(simd, &rows.map(|(_, rest)| rest[k]), b, &mut sums);
+        add_products(simd, |row| rows[row].1[k], b, &mut sums);
     }
     for (row, [first, second]) in sums.into_iter().enumerate() {
         let c = S::as_mut_simd_f32s(&mut c[row * c_width..][..VECTORS * S::F32_LANES]).0;

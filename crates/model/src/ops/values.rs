@@ -9,7 +9,7 @@ use std::ops::Range;
 use architecture::Dtype;
 
 use super::f16;
-use super::prefetch::{LINE_BYTES, prefetch};
+use super::prefetch::{LINE_BYTES, Prefetcher};
 
 /// The numbers of a weight matrix.
 #[derive(Debug)]
@@ -52,13 +52,14 @@ impl WeightValues {
         buffer
     }
 
-    /// Prefetches a range into the cache.
+    /// Returns a prefetcher at the start of a range, and the number of cache lines in the range.
     #[inline(always)]
-    pub(super) fn prefetch(&self, range: Range<usize>) {
-        match self {
-            Self::F32(values) => prefetch(&values[range]),
-            Self::F16(bits) | Self::Bf16(bits) => prefetch(&bits[range]),
-        }
+    pub(super) fn lines(&self, range: Range<usize>) -> (Prefetcher, usize) {
+        let (start, bytes) = match self {
+            Self::F32(values) => (Prefetcher::at(values, range.start), size_of::<f32>()),
+            Self::F16(bits) | Self::Bf16(bits) => (Prefetcher::at(bits, range.start), size_of::<u16>()),
+        };
+        (start, (range.len() * bytes).div_ceil(LINE_BYTES))
     }
 }
 

@@ -21,9 +21,9 @@ use pulp::{Simd, WithSimd};
 use super::super::activation::silu;
 use super::super::dispatch;
 use super::super::math::exp;
-use super::super::matmul::{ROWS, VECTORS};
 use super::super::norm::norm_row;
 use super::super::product::{PADDING, Product};
+use super::super::tile::{ROWS, VECTORS};
 use super::{CHUNK, DeltaHeads, RecordPart};
 
 /// The state of a key head before a token.

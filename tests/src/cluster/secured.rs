@@ -263,7 +263,9 @@ fn outside_etcd(site: &Site, identity_of: &PeerIdentity) -> Vec<(ServiceProcess,
     vec![
         (
             site.shard(("wrong-password", 1, "0..1"), MACHINES[0], &wrong),
-            &["error: the registry refused: etcdserver: authentication failed, invalid user ID or password\n"],
+            &[
+                "error: the registry refused the request: etcdserver: authentication failed, invalid user ID or password\n",
+            ],
         ),
         (site.shard(("no-etcd-certificate", 1, "0..1"), MACHINES[0], &nobody), &["cannot list members"]),
     ]

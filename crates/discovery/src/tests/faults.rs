@@ -366,7 +366,7 @@ async fn options_are_checked() {
         ),
         (
             EtcdOptions { deadline: Duration::from_secs(1), ..good() },
-            "registry option deadline: at least as long as an attempt",
+            "registry option deadline: must be at least as long as an attempt",
         ),
         (
             EtcdOptions { namespace: "/assay".to_owned(), ..good() },

@@ -381,4 +381,4 @@ fn read(stream: &mut TcpStream) -> io::Result<ArrayMessage> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::*;
 
-fn on_each_rank<T: Send>(world_size: usize, work: impl Fn(&Threads) -> T + Sync) -> Vec<T> {
+pub(crate) fn on_each_rank<T: Send>(world_size: usize, work: impl Fn(&Threads) -> T + Sync) -> Vec<T> {
     thread::scope(|scope| {
         let ranks: Vec<_> = threads(world_size).into_iter().map(|rank| scope.spawn(|| work(&{ rank }))).collect();
         ranks.into_iter().map(|rank| rank.join().unwrap()).collect()

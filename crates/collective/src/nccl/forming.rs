@@ -54,7 +54,7 @@ fn agree<C: Collective + ?Sized>(control: &C, library: &Library) -> Result<Id, E
     let leaders = share(control, leads.then_some(&own.to_le_bytes()))?;
     check_version(own, u32::from_le_bytes(leaders))?;
     let id = leads.then(|| library.unique_id()).transpose()?;
-    share_id(control, id)
+    share(control, id.as_ref())
 }
 
 /// Checks that the versions match. NCCL's own errors for different versions are less clear.
@@ -66,13 +66,11 @@ fn check_version(own: u32, leaders: u32) -> Result<(), Error> {
     }
 }
 
-/// Sends rank 0's id to all ranks.
-pub(super) fn share_id<C: Collective + ?Sized>(control: &C, id: Option<Id>) -> Result<Id, Error> {
-    share::<C, ID>(control, id.as_ref())
-}
-
 /// Sends rank 0's bytes to all ranks. Each byte is sent as an f32, the type that collectives transfer.
-fn share<C: Collective + ?Sized, const N: usize>(control: &C, bytes: Option<&[u8; N]>) -> Result<[u8; N], Error> {
+pub(super) fn share<C: Collective + ?Sized, const N: usize>(
+    control: &C,
+    bytes: Option<&[u8; N]>,
+) -> Result<[u8; N], Error> {
     let numbers = bytes.map(|bytes| bytes.map(f32::from).to_vec());
     bytes_of(control.broadcast(numbers, 0)?)
 }

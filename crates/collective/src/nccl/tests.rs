@@ -2,6 +2,8 @@
 
 use super::transfers::{Copy, Transfer};
 use super::*;
+use crate::Collective;
+use crate::tcp::tests as tcp;
 
 #[test]
 fn a_missing_or_wrong_library_is_named_in_the_error() {
@@ -37,6 +39,14 @@ fn the_configuration_is_that_of_nccl_2_28() {
 #[test]
 fn versions_are_written_with_dots() {
     assert_eq!([forming::dotted(23_203), forming::dotted(21_903)], ["2.32.3", "2.19.3"]);
+}
+
+#[test]
+fn all_byte_values_reach_all_ranks_over_threads_and_tcp() {
+    let bytes: [u8; 256] = std::array::from_fn(|value| value as u8);
+    let share = |control: &dyn Collective| forming::share(control, (control.rank() == 0).then_some(&bytes)).unwrap();
+    assert_eq!(crate::tests::on_each_rank(3, |rank| share(rank)), [bytes; 3]);
+    assert_eq!(tcp::on_each_rank(tcp::SESSION, |rank| share(&rank)), [bytes; 3]);
 }
 
 #[test]

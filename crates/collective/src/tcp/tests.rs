@@ -5,7 +5,7 @@ use std::thread;
 use super::*;
 use crate::threads;
 
-const SESSION: TcpGroup =
+pub(crate) const SESSION: TcpGroup =
     TcpGroup { id: 7, world_size: 3, forming: Duration::from_secs(5), silence: Duration::from_secs(5) };
 
 fn listener() -> (TcpListener, SocketAddr) {
@@ -14,7 +14,7 @@ fn listener() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-fn on_each_rank<T: Send>(session: TcpGroup, work: impl Fn(Tcp) -> T + Sync) -> Vec<T> {
+pub(crate) fn on_each_rank<T: Send>(session: TcpGroup, work: impl Fn(Tcp) -> T + Sync) -> Vec<T> {
     let (listener, address) = listener();
     let join = |rank| match rank {
         0 => Tcp::lead(&listener, session).unwrap(),

@@ -17,8 +17,10 @@ pub struct Activations {
 
 /// Number of elements that are added up at a time. Their partial sums stay in the cache.
 const CHUNK: usize = 1024;
+/// Size of a cache line in bytes.
+pub const LINE_BYTES: usize = 64;
 /// Number of elements in a cache line.
-const LINE: usize = 16;
+const LINE: usize = LINE_BYTES / size_of::<f32>();
 
 // === impl Activations ===
 
@@ -54,7 +56,7 @@ impl Activations {
         if self.values.len() < self.start + rows * columns {
             // the old values need not be copied
             self.values = vec![0.0; rows * columns + LINE];
-            self.start = self.values.as_ptr().align_offset(LINE * size_of::<f32>()).min(LINE);
+            self.start = self.values.as_ptr().align_offset(LINE_BYTES).min(LINE);
         }
         self.values_mut()
     }

@@ -29,7 +29,7 @@ use std::sync::Arc;
 #[cfg(feature = "cuda")]
 use std::time::Duration;
 
-pub use activations::Activations;
+pub use activations::{Activations, LINE_BYTES};
 #[cfg(feature = "cuda")]
 use driver::CudaStream;
 #[cfg(feature = "cuda")]

@@ -24,8 +24,8 @@ pub(crate) struct CpuModel {
     head_dim: usize,
     /// Sizes of this rank's gated delta rules, if it has any.
     delta_rule: Option<DeltaRuleSizes>,
-    /// Width of this rank's keys: kv_heads x head_dim.
-    key_width: usize,
+    /// Number of this rank's key/value heads.
+    kv_heads: usize,
     block_rows: usize,
 }
 
@@ -54,7 +54,7 @@ impl CpuModel {
                 .collect(),
             head_dim: config.head_dim,
             delta_rule: share.delta_rule,
-            key_width: share.key_width,
+            kv_heads: share.kv_heads,
             block_rows: block_rows(share.intermediate),
         })
     }
@@ -67,7 +67,7 @@ impl CpuModel {
                 .iter()
                 .map(|all| RopeTable::new(all, plan.positions, self.head_dim))
                 .collect(),
-            pool: KvPool::new(batch.tokens.len(), self.key_width, plan::runs(batch)),
+            pool: KvPool::new(batch.tokens.len(), self.kv_heads, self.head_dim, plan::runs(batch)),
             states: self.delta_rule.map_or_else(DeltaRulePool::default, |sizes| DeltaRulePool::new(sizes, batch)),
             x: Activations::default(),
             y: Activations::default(),

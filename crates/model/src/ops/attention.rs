@@ -13,6 +13,7 @@ use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
 use super::math::{exp, largest, sum, tanh_all};
+use super::pool::PAGE;
 use super::product::{PADDING, Product};
 use super::tile::{VECTORS, copy};
 use super::{KvPool, dispatch};
@@ -198,37 +199,21 @@ impl TileTask<'_> {
     #[inline(always)]
     fn gather<S: Simd>(&mut self, positions: Range<usize>) {
         let strip = VECTORS * S::F32_LANES;
-        let Attention { head_dim, kv_heads, .. } = *self.spec;
-        let KvPool { keys, values, tokens, runs, .. } = self.pool;
-        let runs = &runs[self.tile.segment];
-        let first = runs.partition_point(|run| run.position + run.len <= positions.start);
-        for run in &runs[first..] {
-            let own = run.position.max(positions.start)..(run.position + run.len).min(positions.end);
-            if own.is_empty() {
-                break;
-            }
-            let row = run.row + own.start - run.position;
-            let column = own.start - positions.start;
-            let channels = self.kv_head * head_dim..(self.kv_head + 1) * head_dim;
-            for (number, to) in self.scratch.keys.values_mut().chunks_exact_mut(head_dim * strip).enumerate() {
-                let columns = (number * strip).max(column)..((number + 1) * strip).min(column + own.len());
+        let (head_dim, Scratch { keys, values, .. }) = (self.spec.head_dim, &mut *self.scratch);
+        for part in self.pool.read(self.tile.segment, self.kv_head, positions.clone()) {
+            let own = part.positions.start - positions.start..part.positions.end - positions.start;
+            for (to, start) in keys.values_mut().chunks_exact_mut(head_dim * strip).zip((0..BLOCK).step_by(strip)) {
+                let columns = own.start.max(start)..own.end.min(start + strip);
                 if columns.is_empty() {
                     continue;
                 }
-                let from = row + columns.start - column;
-                for (to, channel) in to.chunks_exact_mut(strip).zip(channels.clone()) {
-                    let from = &keys[channel * tokens + from..][..columns.len()];
-                    copy::<S>(&mut to[columns.start - number * strip..][..columns.len()], from);
+                for (to, from) in to.chunks_exact_mut(strip).zip(part.keys[columns.start - own.start..].chunks(PAGE)) {
+                    copy::<S>(&mut to[columns.start - start..][..columns.len()], &from[..columns.len()]);
                 }
             }
-            let strips =
-                self.scratch.values.values_mut().chunks_exact_mut(BLOCK * strip).take(head_dim.div_ceil(strip));
-            for (number, to) in strips.enumerate() {
-                let first = channels.start + number * strip;
-                let columns = first..channels.end.min(first + strip);
-                for (to, row) in to.chunks_exact_mut(strip).skip(column).zip(row..row + own.len()) {
-                    let from = &values[row * kv_heads * head_dim..][columns.clone()];
-                    copy::<S>(&mut to[..from.len()], from);
+            for (row, from) in own.zip(part.values.chunks_exact(head_dim)) {
+                for (to, from) in values.values_mut().chunks_exact_mut(BLOCK * strip).zip(from.chunks(strip)) {
+                    copy::<S>(&mut to[row * strip..][..from.len()], from);
                 }
             }
         }

@@ -10,7 +10,7 @@
 //! digits of a binary counter: leaf 5 = 101b is added up while the sums of the leaves 0 to 3 and of leaf 4 wait.
 //!
 //! The blocking is that of Goto and van de Geijn 2008. The part of a strip of columns that belongs to one chain stays
-//! in the L1 cache while it is multiplied with all strips of rows. Each [`Tile`] of the result stays in registers. The
+//! in the L1 cache while it is multiplied with all strips of rows. Each [`MatmulTile`] of the result stays in registers. The
 //! next part of the weights is prefetched meanwhile.
 //!
 //! Weights of 16 bits are widened before or while the first strip of rows is multiplied with them, and are read in f32
@@ -22,15 +22,14 @@ use std::cell::RefCell;
 use std::ops::Range;
 
 use architecture::{Activation, Dtype};
-use collective::Activations;
+use collective::{Activations, LINE_BYTES};
 use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
 pub(crate) use self::rows::PackedRows;
 use self::rows::pack_strip;
 use super::activation::activate;
-use super::prefetch::LINE_BYTES;
-use super::tile::{FirstTile, MOST_LANES, ROWS, SumSlots, Tile, UNROLL, VECTORS, copy, tile_rows};
+use super::tile::{FirstTile, MOST_LANES, MatmulTile, ROWS, SumSlots, UNROLL, VECTORS, copy, tile_rows};
 use super::values::widen_bf16;
 use super::{WeightValues, dispatch, f16, lanes, task_rows, vectorised};
 
@@ -193,7 +192,8 @@ impl PackedWeights {
             let (own, (prefetcher, lines)) = (weights_of(&step), self.values.lines(weights_of(&next)));
             let values = &mut sums[step.strip * rows * columns..];
             let sums = SumSlots { values, distance, added: self.slots_of(&step) };
-            let mut all = Tile { x, rows, depth, chain: &step.chain, sums, ahead: (prefetcher, lines.div_ceil(tiles)) };
+            let mut all =
+                MatmulTile { x, rows, depth, chain: &step.chain, sums, ahead: (prefetcher, lines.div_ceil(tiles)) };
             let wide = &mut wide.0[..own.len()];
             let (weights, mut row) = match (&self.values, conversion) {
                 (WeightValues::F32(values), _) => (&values[own], 0),

@@ -1,8 +1,7 @@
 //! Prefetches weights into the cache.
 #![allow(unsafe_code, reason = "the hint is an instruction over a raw address")]
 
-/// Size of a cache line in bytes.
-pub(super) const LINE_BYTES: usize = 64;
+use collective::LINE_BYTES;
 
 /// The address of the next cache line to prefetch. It need not be valid, because nothing is read from it.
 #[derive(Clone, Copy)]

@@ -13,7 +13,7 @@ use super::activation::activate;
 use super::math::{exp, sigmoid, tanh, tanh_all};
 use super::*;
 use crate::batch::{PackedBatch, Packer};
-use crate::plan::{RowBlock, StepPlan, runs};
+use crate::plan::{KeyRun, RowBlock, StepPlan, runs};
 
 /// Mixes a number into a hash (SplitMix64).
 fn mix(state: u64, number: u64) -> u64 {
@@ -424,21 +424,31 @@ fn naive_turn(row: &[f32], head_dim: usize, angle: impl Fn(usize) -> f64) -> Vec
 // the key/value pool
 
 #[test]
-fn the_pool_keeps_keys_transposed_and_values_as_they_are() {
-    for (rows, width, first, tokens) in
-        [(1, 1, 0, 1), (5, 3, 2, 9), (16, 16, 16, 40), (33, 50, 7, 40), (70, 130, 30, 100)]
-    {
-        let mut pool = KvPool::new(tokens, width, Vec::new());
+fn the_pool_returns_the_keys_and_values_of_any_positions() {
+    for (rows, kv_heads, head_dim, first) in [(1, 1, 1, 0), (5, 1, 3, 2), (64, 2, 8, 64), (200, 3, 10, 30)] {
+        // the second half of the rows comes first in the conversation
+        let (half, width) = (rows / 2, kv_heads * head_dim);
+        let runs = vec![
+            KeyRun { position: 0, row: first + half, len: rows - half },
+            KeyRun { position: rows - half, row: first, len: half },
+        ];
+        let mut pool = KvPool::new(first + rows, kv_heads, head_dim, vec![runs]);
         let (keys, values) = (noise(1, rows, width, 1.0), noise(2, rows, width, 1.0));
         pool.write_keys(first, &keys);
         pool.write_values(first, &values);
-        let padded = |x: &Activations| {
-            let numbers = [&vec![0.0; first * width], x.values(), &vec![0.0; (tokens - first - rows) * width]];
-            numbers.concat()
-        };
-        let (keys, values) = (padded(&keys), padded(&values));
-        let transposed: Vec<f32> = (0..width * tokens).map(|i| keys[i % tokens * width + i / tokens]).collect();
-        assert!(pool.keys == transposed && pool.values == values, "{rows} rows of {width}");
+        for (kv_head, positions) in (0..kv_heads).flat_map(|head| [(head, 0..rows), (head, rows / 3..rows * 2 / 3)]) {
+            let mut read = [Vec::<f32>::new(), Vec::new()];
+            for part in pool.read(0, kv_head, positions.clone()) {
+                let key = |token: usize| part.keys[token..].iter().step_by(pool::PAGE);
+                read[0].extend((0..part.positions.len()).flat_map(key));
+                read[1].extend(part.values);
+            }
+            let expected: [Vec<f32>; 2] = [&keys, &values].map(|x| {
+                let start = |position: usize| (position + half) % rows * width + kv_head * head_dim;
+                positions.clone().flat_map(|at| &x.values()[start(at)..][..head_dim]).copied().collect()
+            });
+            assert!(read == expected, "{rows} rows, head {kv_head}, positions {positions:?}");
+        }
     }
 }
 
@@ -483,7 +493,7 @@ fn attend(spec: &Attention, batch: &PackedBatch, block_rows: usize, size: f32) -
     let plan = StepPlan::new(batch, block_rows, 32);
     let hashes = hashes(batch);
     let (width, key_width) = (spec.heads * spec.head_dim, spec.kv_heads * spec.head_dim);
-    let mut pool = KvPool::new(batch.tokens.len(), key_width, runs(batch));
+    let mut pool = KvPool::new(batch.tokens.len(), spec.kv_heads, spec.head_dim, runs(batch));
     let hashes_of = |rows: &RowBlock| rows.sources.iter().map(|&row| hashes[row as usize]).collect::<Vec<_>>();
     for rows in &plan.blocks {
         let own = hashes_of(rows);

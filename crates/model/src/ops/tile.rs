@@ -3,9 +3,10 @@
 
 use std::ops::Range;
 
+use collective::LINE_BYTES;
 use pulp::{Simd, WithSimd};
 
-use super::prefetch::{LINE_BYTES, Prefetcher};
+use super::prefetch::Prefetcher;
 
 /// Number of rows in a strip. With two vectors of columns each, their sums fill the 16 registers of AVX2.
 pub(super) const ROWS: usize = 6;
@@ -17,7 +18,7 @@ pub(super) const UNROLL: usize = 4;
 pub(super) const MOST_LANES: usize = 16;
 
 /// The inputs and sums of a tile.
-pub(super) struct Tile<'a> {
+pub(super) struct MatmulTile<'a> {
     /// Strips of packed rows, from the first row of the tile on.
     pub(super) x: &'a [f32],
     /// Number of rows in `x`, which may be more than those of the tile.
@@ -44,7 +45,7 @@ pub(super) struct SumSlots<'a> {
 /// The processor converts the next weights while it multiplies. This is a function of its own, because the loop of
 /// the other tiles needs all registers.
 pub(super) struct FirstTile<'a, W> {
-    pub(super) tile: Tile<'a>,
+    pub(super) tile: MatmulTile<'a>,
     /// The bits of the weights.
     pub(super) weights: &'a [u16],
     pub(super) wide: &'a mut [f32],
@@ -57,16 +58,16 @@ pub(super) const fn tile_rows(lanes: usize) -> usize {
     if lanes == MOST_LANES { 2 * ROWS } else { ROWS }
 }
 
-// === impl Tile ===
+// === impl MatmulTile ===
 
-impl<'a> Tile<'a> {
+impl<'a> MatmulTile<'a> {
     /// Returns the tile that begins at a row of this one. Each call passes on the next lines to prefetch.
     #[inline(always)]
-    pub(super) fn next<S: Simd>(&mut self, row: usize) -> Tile<'_> {
+    pub(super) fn next<S: Simd>(&mut self, row: usize) -> MatmulTile<'_> {
         let ahead @ (prefetcher, lines) = self.ahead;
         self.ahead.0 = prefetcher.after(lines);
         let (x, sums) = (&self.x[row * self.depth..], self.sums.behind(row * VECTORS * S::F32_LANES));
-        Tile { x, rows: self.rows - row, depth: self.depth, chain: self.chain, sums, ahead }
+        MatmulTile { x, rows: self.rows - row, depth: self.depth, chain: self.chain, sums, ahead }
     }
 
     /// Adds the products with the weights of the chain to the sums. Returns the number of rows that it has computed.
@@ -235,7 +236,10 @@ pub(super) fn add_products<S: Simd, const N: usize>(
 #[inline(always)]
 pub(super) fn copy<S: Simd>(to: &mut [f32], from: &[f32]) {
     match (S::as_mut_simd_f32s(to), S::as_simd_f32s(from)) {
-        (([first, second], []), ([one, other], [])) => (*first, *second) = (*one, *other),
+        (([first, second], []), ([one, other], [])) => {
+            *first = *one;
+            *second = *other;
+        }
         _ => to.copy_from_slice(from),
     }
 }

@@ -7,9 +7,10 @@
 use std::ops::Range;
 
 use architecture::Dtype;
+use collective::LINE_BYTES;
 
 use super::f16;
-use super::prefetch::{LINE_BYTES, Prefetcher};
+use super::prefetch::Prefetcher;
 
 /// The numbers of a weight matrix.
 #[derive(Debug)]

@@ -36,7 +36,7 @@ pub use etcd_client::TlsOptions;
 pub use key::{Key, MAX_KEY, Prefix};
 pub use member::{Event, Incarnation, MAX_VALUE, Member};
 pub use memory::Memory;
-use store::{Commit, Retry, Store, Write};
+use store::{BoxFuture, Commit, Retry, Store, Write};
 
 /// A registry of members. Clones are handles of the same registry.
 #[derive(Clone)]
@@ -64,8 +64,9 @@ impl Registry {
     ///
     /// # Errors
     /// [`Error::Option`] or [`Error::Key`] if the options are invalid.
-    pub async fn etcd(options: EtcdOptions) -> Result<Self, Error> {
-        Ok(Self::over(etcd::Etcd::new(options).await?))
+    pub fn etcd(options: EtcdOptions) -> BoxFuture<'static, Result<Self, Error>> {
+        // boxed, because each crate that awaits an `async fn` compiles it again, with all of etcd's client
+        Box::pin(async { Ok(Self::over(etcd::Etcd::new(options).await?)) })
     }
 
     fn over(store: impl Store) -> Self {

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
@@ -159,7 +160,16 @@ impl Network {
     ///
     /// # Errors
     /// If the address is invalid, no server listens there, or the TLS handshake fails.
-    pub async fn dial(&self, address: &str, patience: Duration) -> Result<Channel, tonic::transport::Error> {
+    pub fn dial<'a>(
+        &'a self,
+        address: &'a str,
+        patience: Duration,
+    ) -> BoxFuture<'a, Result<Channel, tonic::transport::Error>> {
+        // boxed, because each crate that awaits an `async fn` compiles it again, with all of hyper
+        Box::pin(self.open_channel(address, patience))
+    }
+
+    async fn open_channel(&self, address: &str, patience: Duration) -> Result<Channel, tonic::transport::Error> {
         match &self.kind {
             Kind::Tcp(secured) => {
                 let client = &secured.client;

@@ -21,6 +21,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -151,7 +152,12 @@ impl Server {
 
     /// Serves requests until `shutdown` is cancelled, and then finishes the open ones. If the future is dropped, the
     /// connections shut down in the same way in the background.
-    pub async fn serve(self, mut listener: Listener, router: Router, shutdown: CancellationToken) {
+    pub fn serve(self, listener: Listener, router: Router, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+        // boxed, because each crate that awaits an `async fn` compiles it again, with all of hyper
+        Box::pin(self.accept(listener, router, shutdown))
+    }
+
+    async fn accept(self, mut listener: Listener, router: Router, shutdown: CancellationToken) {
         let server = Arc::new(self);
         let (places, handshakes) =
             (ConnectionSlots::new(server.limits.most), ConnectionSlots::new(server.limits.handshakes));

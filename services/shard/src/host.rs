@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use discovery::{Event, Incarnation, Key, Registry, Watch};
+use futures_util::future::BoxFuture;
 use proto::Message as _;
 use proto::shard::v1::{ModelRecord, RankRecord, RankState, VersionReplacement, WeightsSource};
 use runtime::net::{Listener, in_full};
@@ -105,7 +106,17 @@ impl Host {
     /// # Errors
     /// If the version of the settings cannot be loaded, the registry refuses the worker, or a device is lost. A version
     /// that was loaded later and cannot be is reported in its record, and tried again.
-    pub async fn run(
+    pub fn run(
+        hosts: Vec<Self>,
+        listener: Listener,
+        others: Routes,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, Result<Ended, Error>> {
+        // boxed, because each crate that awaits an `async fn` compiles it again, here with the whole worker
+        Box::pin(Self::run_all(hosts, listener, others, stop))
+    }
+
+    async fn run_all(
         hosts: Vec<Self>,
         listener: Listener,
         others: Routes,

@@ -5,7 +5,7 @@ use tokio::time::timeout;
 
 use super::EtcdOptions;
 use super::nodes::classify;
-use crate::store::StoreFailure;
+use crate::store::{BoxFuture, StoreFailure};
 
 /// The state that an etcd node reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,12 @@ const USUAL_QUOTA: u64 = 2 << 30;
 
 /// Queries the state of each node without logging in, in the order of the options. A node without a leader counts as
 /// failed.
-pub async fn node_states(options: &EtcdOptions) -> Vec<(String, Result<NodeState, String>)> {
+pub fn node_states(options: &EtcdOptions) -> BoxFuture<'_, Vec<(String, Result<NodeState, String>)>> {
+    // boxed for the same reason as `Registry::etcd`
+    Box::pin(query_nodes(options))
+}
+
+async fn query_nodes(options: &EtcdOptions) -> Vec<(String, Result<NodeState, String>)> {
     let mut states = Vec::new();
     let connect = EtcdOptions { credentials: None, ..options.clone() }.connect();
     for endpoint in &options.endpoints {

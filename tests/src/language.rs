@@ -1,7 +1,6 @@
-//! Rules for the language of the code: how doc comments begin, how often a name is used, and which way files import each
-//! other.
+//! Rules for the language of the code: how doc comments begin, and how often a name is used.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 
 use crate::tidy::{files, none};
@@ -17,7 +16,7 @@ const COMMON_NAMES: [&str; 9] =
 const MAX_NAMESAKES: usize = 2;
 
 /// Returns the names and texts of all Rust files.
-fn sources() -> Vec<(String, String)> {
+pub(crate) fn sources() -> Vec<(String, String)> {
     let rust = files().into_iter().filter(|(name, _)| name.ends_with(".rs"));
     rust.filter_map(|(name, path)| Some((name, fs::read_to_string(path).ok()?))).collect()
 }
@@ -88,35 +87,6 @@ fn few_types_have_the_same_name() {
     none(
         &many.map(|(name, places)| format!("{name} is defined {} times: {places:?}", places.len())).collect::<Vec<_>>(),
     );
-}
-
-/// Returns the modules that each top-level module of a crate imports. A folder counts as one module.
-fn imports(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
-    let module = |path: &str| path.chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').collect::<String>();
-    let mut imports = BTreeMap::<String, BTreeSet<String>>::new();
-    for (name, text) in sources() {
-        let Some(file) = name.strip_prefix(folder).filter(|file| *file != "lib.rs" && !file.contains("tests")) else {
-            continue;
-        };
-        let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-        let paths = lines.flat_map(|line| line.split("crate::").skip(1));
-        imports.entry(module(file)).or_default().extend(paths.map(module).filter(|other| *other != module(file)));
-    }
-    imports
-}
-
-#[test]
-fn modules_of_architecture_and_model_import_each_other_in_one_direction() {
-    for folder in ["crates/architecture/src/", "crates/model/src/"] {
-        let mut imports = imports(folder);
-        assert!(imports.len() > 10, "only {} modules were found in {folder}", imports.len());
-        // removes modules that import nothing of the rest, until none is left or the rest is a cycle
-        while let Some((leaf, _)) = imports.iter().find(|(_, all)| all.iter().all(|one| !imports.contains_key(one))) {
-            imports.remove(&leaf.clone());
-        }
-        let in_cycle = |(module, all)| format!("{folder}{module} is in a cycle or imports one: {all:?}");
-        none(&imports.iter().map(in_cycle).collect::<Vec<_>>());
-    }
 }
 
 #[test]

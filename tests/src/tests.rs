@@ -29,6 +29,7 @@ mod golden;
 mod gpu;
 mod heads;
 mod hub;
+mod imports;
 mod inspect;
 mod language;
 mod long_rows;

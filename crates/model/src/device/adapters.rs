@@ -7,8 +7,8 @@ use architecture::{LayerTensors, MatrixSlice, ModelShard};
 use super::kernels::Fill;
 use super::kernels::{Expand, Kernels, Shrink};
 #[cfg(feature = "trial")]
-use super::loader::HASH_WIDTH;
-use super::loader::WeightSource;
+use super::source::HASH_WIDTH;
+use super::source::WeightSource;
 use super::{Device, DeviceAddress, Memory};
 use crate::error::{Error, Result};
 use crate::footprint::{ALIGNMENT, RANK_STEP, adapters_bytes, inner_bytes};

@@ -10,7 +10,9 @@ use super::hash;
 #[cfg(feature = "trial")]
 use super::kernels::{Fill, Kernels};
 use super::layers::{AttentionParameters, DeltaRuleParameters, DeviceLayer, DeviceMixer, DeviceWeights, Heads};
-use super::{Device, DeviceAddress, Matrix, Memory};
+#[cfg(feature = "trial")]
+use super::source::HASH_WIDTH;
+use super::{Device, DeviceAddress, Matrix, Memory, WeightSource};
 #[cfg(feature = "trial")]
 use crate::error::Error;
 use crate::error::Result;
@@ -18,28 +20,6 @@ use crate::error::Result;
 use crate::layers::ScoreHead;
 use crate::layers::ScoreHeads;
 use crate::ops;
-use crate::weights::Weights;
-
-/// The source of the weights.
-#[derive(Clone, Copy)]
-pub(crate) enum WeightSource<'a> {
-    /// A checkpoint, and the checkpoint with each adapter that is computed beside it.
-    Files(&'a Weights, &'a [Weights]),
-    /// Random matrices that are generated on the device, and norms with weights of one, with a number of adapters. For
-    /// speed tests.
-    #[cfg(feature = "trial")]
-    Hash { adapters: usize },
-}
-
-/// Range of the random weights. It gives a standard deviation of 0.02, the usual initialization of such models.
-#[cfg(feature = "trial")]
-pub(crate) const HASH_WIDTH: f64 = 0.069_282_032_302_755_1;
-
-impl<'a> From<&'a Weights> for WeightSource<'a> {
-    fn from(weights: &'a Weights) -> Self {
-        Self::Files(weights, &[])
-    }
-}
 
 /// Loads weights to a device and collects their allocations.
 pub(crate) struct DeviceLoader<'a> {

@@ -24,6 +24,7 @@ mod model;
 pub(crate) mod plan;
 mod reduce;
 mod room;
+pub(crate) mod source;
 mod walks;
 
 use std::sync::Arc;
@@ -31,9 +32,9 @@ use std::sync::Arc;
 use architecture::Dtype;
 use collective::RowSplit;
 
-pub(crate) use self::loader::WeightSource;
 pub(crate) use self::memory::{DeviceAddress, Memory};
 pub(crate) use self::model::DeviceModel;
+pub(crate) use self::source::WeightSource;
 use crate::compute::{Compute, Device as Place};
 use crate::error::{Error, Result};
 use crate::forward::Forward;

@@ -4,27 +4,10 @@
 use architecture::{Activation, LayerNorms};
 use collective::Activations;
 
-use super::{AttentionHeads, DeltaRuleHeads, Linear, Loader};
+use super::{AttentionHeads, DeltaRuleHeads, Linear, Loader, StepBuffers};
 use crate::error::Result;
-use crate::ops::{self, DeltaRulePool, KvPool, Norm, PackedRows, RopeTable};
+use crate::ops::{self, Norm};
 use crate::plan::RowBlock;
-
-/// Buffers and tables that all layers of a step share.
-pub(crate) struct StepBuffers {
-    /// Tables of the rotary embeddings.
-    pub(crate) ropes: Vec<RopeTable>,
-    /// Keys and values of the current layer.
-    pub(crate) pool: KvPool,
-    /// Inputs and outputs of the current layer's gated delta rule.
-    pub(crate) states: DeltaRulePool,
-    /// Buffers for intermediate results of a layer.
-    pub(crate) x: Activations,
-    pub(crate) y: Activations,
-    /// Input of the next matmul.
-    pub(crate) packed: PackedRows,
-    /// Input of the down projection.
-    pub(crate) activated: PackedRows,
-}
 
 /// One rank's shard of a transformer block.
 pub(crate) struct Block {

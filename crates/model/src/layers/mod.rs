@@ -2,6 +2,7 @@
 
 mod attention;
 mod block;
+mod buffers;
 mod delta_rule;
 mod embedding;
 mod head;
@@ -10,7 +11,8 @@ mod linear;
 mod loader;
 
 pub(crate) use self::attention::AttentionHeads;
-pub(crate) use self::block::{Block, StepBuffers};
+pub(crate) use self::block::Block;
+pub(crate) use self::buffers::StepBuffers;
 pub(crate) use self::delta_rule::DeltaRuleHeads;
 pub(crate) use self::embedding::Embedding;
 pub(crate) use self::head::{Gates, ScoreHead};

@@ -32,7 +32,7 @@ use crate::device::cuda::{CudaDevice, Gpu, marks::CudaMarks, one_rank};
 pub use crate::device::hash::mixed;
 use crate::device::host::HostDevice;
 use crate::device::kernels::{Fill, Kernels};
-use crate::device::loader::HASH_WIDTH;
+use crate::device::source::HASH_WIDTH;
 use crate::device::{Device as _, DeviceModel, WeightSource, hash};
 use crate::error::{Error, Result};
 use crate::forward::{Forward, Pending};

@@ -8,8 +8,9 @@ use proto::v1 as wire;
 use tonic::Request;
 
 use super::load::{GoldenItems, LoadClients};
-use super::processes::{ClusterShape, LEASE, ProcessCluster, dial};
+use super::processes::{ClusterShape, LEASE, ProcessCluster, ServiceProcess, dial};
 use super::turn;
+use crate::assay::before;
 
 /// Maximum time until the cluster is complete after a fault has ended.
 const BACK: Duration = Duration::from_secs(15);
@@ -22,6 +23,8 @@ const CLIENTS: usize = 6;
 struct ClusterUnderLoad {
     cluster: ProcessCluster,
     load: LoadClients,
+    /// True if the cluster has started with another build, whose scores have other bits.
+    has_other_kernels: bool,
 }
 
 impl ClusterUnderLoad {
@@ -29,8 +32,12 @@ impl ClusterUnderLoad {
         let shape = ClusterShape { gateways: 2, replicas: 2, tensor_parallel: 2, ranks: vec!["0..1", "1..2"] };
         let cluster = ProcessCluster::start(3, &shape).await;
         let endpoints: Vec<String> = (0..2).map(|gateway| cluster.endpoint(gateway)).collect();
-        let load = LoadClients::start(&endpoints, Arc::new(GoldenItems::new(2)), CLIENTS);
-        Self { cluster, load }
+        let mut items = GoldenItems::new(2);
+        if before().is_some() {
+            items = items.or_as_served(cluster.endpoint(0)).await;
+        }
+        let has_other_kernels = items.has_earlier_scores();
+        Self { cluster, load: LoadClients::start(&endpoints, Arc::new(items), CLIENTS), has_other_kernels }
     }
 
     /// Waits until clients have received this number of further right scores.
@@ -161,19 +168,38 @@ async fn scoring_continues_without_etcd_for_longer_than_two_leases() {
     .await;
 }
 
-/// Stops and restarts one process after another, waiting for a complete cluster each time. `make test-upgrade` runs
-/// this as a rolling upgrade, in which the first processes are of another build.
+/// Stops processes in order, and starts them again with this build.
+fn restart(processes: &mut [ServiceProcess]) {
+    processes.iter().for_each(|process| process.signal("TERM"));
+    for process in processes {
+        assert_eq!(process.wait(), Some(0), "{}", process.log());
+        process.restart();
+    }
+}
+
+/// Restarts one process after another, waiting for a complete cluster each time. `make test-upgrade` runs this as a
+/// rolling upgrade, in which the first processes are of another build. If that has other kernels, its ranks form no
+/// replica with this build's, so the workers of a replica restart together.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_of_everything_loses_no_answers() {
     survives(async |rig| {
         let cluster = &mut rig.cluster;
-        for number in 0..cluster.processes().count() {
-            let process = cluster.processes().nth(number).unwrap();
-            process.signal("TERM");
-            assert_eq!(process.wait(), Some(0), "{}", process.log());
-            process.restart();
+        let first = cluster.fingerprint().await;
+        for gateway in 0..cluster.gateways.len() {
+            restart(&mut cluster.gateways[gateway..=gateway]);
             cluster.whole(BACK).await;
         }
+        for replica in 0..cluster.replicas.len() {
+            let workers = cluster.replicas[replica].len();
+            let together = if rig.has_other_kernels { workers } else { 1 };
+            for worker in (0..workers).step_by(together) {
+                restart(&mut cluster.replicas[replica][worker..worker + together]);
+                cluster.linked(BACK).await;
+            }
+        }
+        cluster.whole(BACK).await;
+        assert_eq!(cluster.fingerprint().await != first, rig.has_other_kernels, "bits change with the fingerprint");
+        assert!(!GoldenItems::new(2).or_as_served(cluster.endpoint(0)).await.has_earlier_scores());
     })
     .await;
 }

@@ -29,6 +29,8 @@ const PAUSE: Duration = Duration::from_millis(80);
 /// The golden items with their expected scores.
 pub(crate) struct GoldenItems {
     items: Vec<(wire::Item, Vec<f32>)>,
+    /// The scores of an earlier version of the kernels, by the bits of today's. Empty if they are the same.
+    earlier: BTreeMap<u32, f32>,
 }
 
 /// Clients that send requests until they are stopped.
@@ -81,7 +83,33 @@ impl GoldenItems {
             let messages = wire::Messages { messages: messages.collect() };
             items.push((item(Input::Messages(messages)), vec![*score]));
         }
-        Self { items }
+        Self { items, earlier: BTreeMap::new() }
+    }
+
+    /// Also accepts responses whose scores all have the bits that a gateway returns now. They may differ from this
+    /// build's by rounding only.
+    pub(crate) async fn or_as_served(self, endpoint: String) -> Self {
+        let (request, scores) = self.request();
+        let response = dial(endpoint).await.unwrap().score(request).await.unwrap().into_inner();
+        let served = response.items.iter().flat_map(|item| &item.results).map(|result| result.score.unwrap());
+        let differing = scores.into_iter().zip(served).filter(|(own, served)| own.to_bits() != served.to_bits());
+        let earlier = differing.map(|(own, served)| {
+            assert!((own - served).abs() < 5e-5, "{served} instead of {own}");
+            (own.to_bits(), served)
+        });
+        Self { earlier: earlier.collect(), ..self }
+    }
+
+    /// Returns true if the scores of other kernels are accepted.
+    pub(crate) fn has_earlier_scores(&self) -> bool {
+        !self.earlier.is_empty()
+    }
+
+    /// Returns the scores that a response must have: those of earlier kernels if all results have them, else `scores`.
+    fn expected(&self, results: &[&wire::Result], scores: &[f32]) -> Vec<f32> {
+        let earlier: Vec<f32> = scores.iter().map(|own| *self.earlier.get(&own.to_bits()).unwrap_or(own)).collect();
+        let is_same = |(result, score): (&&wire::Result, &f32)| result.score.is_none_or(|found| found == *score);
+        if results.iter().zip(&earlier).all(is_same) { earlier } else { scores.to_vec() }
     }
 
     /// Returns a request with all items.
@@ -222,6 +250,7 @@ impl LoadClient {
             seen.wrong.push(format!("scores of the generations {generations:?} in one response"));
         }
         seen.generations.extend(&generations);
+        let scores = self.items.expected(&results, scores);
         for (result, score) in results.into_iter().zip(scores) {
             // weights that were loaded later double the scores
             let score = score * if result.generation > 1 { 2.0 } else { 1.0 };

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use tests::golden;
 use tonic::transport::{Channel, Endpoint};
 use wire::reward_service_client::RewardServiceClient;
+use wire::status_service_client::StatusServiceClient;
 
 use crate::assay::{before, binary, command_of};
 
@@ -211,12 +212,34 @@ impl ProcessCluster {
 
     /// Waits until every gateway can use this number of replicas, and returns the duration.
     pub(crate) async fn usable(&mut self, replicas: u32, patience: Duration) -> Duration {
+        let key = self.key.clone();
+        self.counted(async |endpoint| ready(endpoint, key.as_deref()).await, replicas, patience).await
+    }
+
+    /// Waits until every gateway has a link to every replica, whichever version it has.
+    pub(crate) async fn linked(&mut self, patience: Duration) {
+        self.counted(ready_or_standby, self.replicas.len() as u32, patience).await;
+    }
+
+    /// Returns the fingerprint that the first gateway serves.
+    pub(crate) async fn fingerprint(&self) -> String {
+        let models = dial(self.endpoint(0)).await.unwrap().list_models(wire::ListModelsRequest {}).await;
+        models.unwrap().into_inner().models.remove(0).fingerprint
+    }
+
+    /// Waits until `count` returns this number of replicas for every gateway, and returns the duration.
+    async fn counted(
+        &mut self,
+        count: impl AsyncFn(String) -> Option<u32>,
+        replicas: u32,
+        patience: Duration,
+    ) -> Duration {
         let start = Instant::now();
         let mut seen = Vec::new();
         while start.elapsed() < patience {
             seen.clear();
             for gateway in 0..self.ports.len() {
-                seen.push(ready(self.endpoint(gateway), self.key.as_deref()).await);
+                seen.push(count(self.endpoint(gateway)).await);
             }
             if seen.iter().all(|ready| *ready == Some(replicas)) {
                 return start.elapsed();
@@ -235,6 +258,12 @@ impl ProcessCluster {
 pub(crate) async fn dial(endpoint: String) -> Result<RewardServiceClient<Channel>, tonic::transport::Error> {
     let endpoint = Endpoint::from_shared(endpoint)?.connect_timeout(Duration::from_secs(1));
     Ok(RewardServiceClient::new(endpoint.connect().await?))
+}
+
+/// Returns the number of replicas of all versions that a gateway has links to; `None` if it does not respond.
+async fn ready_or_standby(endpoint: String) -> Option<u32> {
+    let status = StatusServiceClient::connect(endpoint).await.ok()?.get_status(wire::GetStatusRequest::default()).await;
+    status.ok()?.into_inner().models.first().map(|model| model.replicas_ready + model.replicas_standby)
 }
 
 /// Returns the number of replicas that a gateway can use; `None` if it does not respond.

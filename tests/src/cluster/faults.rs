@@ -194,7 +194,10 @@ async fn a_rolling_restart_of_everything_loses_no_answers() {
             let together = if rig.has_other_kernels { workers } else { 1 };
             for worker in (0..workers).step_by(together) {
                 restart(&mut cluster.replicas[replica][worker..worker + together]);
-                cluster.linked(BACK).await;
+                match rig.has_other_kernels {
+                    true => cluster.linked(BACK).await,
+                    false => cluster.whole(BACK).await,
+                };
             }
         }
         cluster.whole(BACK).await;

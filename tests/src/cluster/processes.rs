@@ -216,9 +216,9 @@ impl ProcessCluster {
         self.counted(async |endpoint| ready(endpoint, key.as_deref()).await, replicas, patience).await
     }
 
-    /// Waits until every gateway has a link to every replica, whichever version it has.
-    pub(crate) async fn linked(&mut self, patience: Duration) {
-        self.counted(ready_or_standby, self.replicas.len() as u32, patience).await;
+    /// Waits until every gateway has a link to every replica, whichever version it has. Returns the duration.
+    pub(crate) async fn linked(&mut self, patience: Duration) -> Duration {
+        self.counted(ready_or_standby, self.replicas.len() as u32, patience).await
     }
 
     /// Returns the fingerprint that the first gateway serves.
@@ -239,7 +239,8 @@ impl ProcessCluster {
         while start.elapsed() < patience {
             seen.clear();
             for gateway in 0..self.ports.len() {
-                seen.push(count(self.endpoint(gateway)).await);
+                let answer = tokio::time::timeout(Duration::from_secs(1), count(self.endpoint(gateway))).await;
+                seen.push(answer.ok().flatten());
             }
             if seen.iter().all(|ready| *ready == Some(replicas)) {
                 return start.elapsed();
@@ -268,13 +269,10 @@ async fn ready_or_standby(endpoint: String) -> Option<u32> {
 
 /// Returns the number of replicas that a gateway can use; `None` if it does not respond.
 async fn ready(endpoint: String, key: Option<&str>) -> Option<u32> {
-    let ask = async {
-        let mut request = tonic::Request::new(wire::ListModelsRequest {});
-        if let Some(key) = key {
-            request.metadata_mut().insert("authorization", format!("Bearer {key}").parse().ok()?);
-        }
-        let response = dial(endpoint).await.ok()?.list_models(request).await.ok()?;
-        response.into_inner().models.first().map(|model| model.replicas_ready)
-    };
-    tokio::time::timeout(Duration::from_secs(1), ask).await.ok().flatten()
+    let mut request = tonic::Request::new(wire::ListModelsRequest {});
+    if let Some(key) = key {
+        request.metadata_mut().insert("authorization", format!("Bearer {key}").parse().ok()?);
+    }
+    let response = dial(endpoint).await.ok()?.list_models(request).await.ok()?;
+    response.into_inner().models.first().map(|model| model.replicas_ready)
 }

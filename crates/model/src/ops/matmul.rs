@@ -10,8 +10,8 @@
 //! digits of a binary counter: leaf 5 = 101b is added up while the sums of the leaves 0 to 3 and of leaf 4 wait.
 //!
 //! The blocking is that of Goto and van de Geijn 2008. The part of a strip of columns that belongs to one chain stays
-//! in the L1 cache while it is multiplied with all strips of rows. Each [`MatmulTile`] of the result stays in registers. The
-//! next part of the weights is prefetched meanwhile.
+//! in the L1 cache while it is multiplied with all strips of rows. Each [`MatmulTile`] of the result stays in
+//! registers. The next part of the weights is prefetched meanwhile.
 //!
 //! Weights of 16 bits are widened before or while the first strip of rows is multiplied with them, and are read in f32
 //! for the others.

@@ -5,9 +5,13 @@
 set -euo pipefail
 
 folder=$PWD/target/python/lint
+mkdir -p "$folder"
+exec 9>"$folder.lock"
+scripts/lock.sh
 [ -x "$folder/bin/pip" ] || python3 -m venv "$folder"
 export PATH=$folder/bin:$PATH RUFF_CACHE_DIR=$folder/ruff MYPY_CACHE_DIR=$folder/mypy
 pip install --quiet --disable-pip-version-check 'ruff==0.17.*' 'mypy==2.5.*' pytest httpx2
+exec 9>&-
 
 git grep -lzE '^#!.*\b(bash|sh)$' | xargs -0 shellcheck
 # the files of recipes are parts of scripts, whose names are defined when they are put together

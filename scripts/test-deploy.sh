@@ -41,10 +41,14 @@ environment() { # name, packages...
 }
 
 scripts/deps.sh test deploy
+mkdir -p "$tools"
+exec 9>"$tools.lock"
+scripts/lock.sh
 once helm "$HELM_PACKAGE" helm
 once grafana "${GRAFANA_PACKAGES[*]}" grafana
 once python "${PACKAGES[*]}" environment python "${PACKAGES[@]}"
 once checkov "${CHECKOV_PACKAGES[*]}" environment checkov "${CHECKOV_PACKAGES[@]}"
+exec 9>&-
 export HELM=$tools/helm/helm/helm CHECKOV=$tools/checkov/bin/checkov GRAFANA_TYPES=$tools/grafana/node_modules
 ASSAY=${ASSAY:-$(scripts/stage.sh build scripts/binary.sh --package assay --profile demo)}
 export ASSAY

@@ -10,6 +10,10 @@ set -euo pipefail
 python=${PYTHON:-python3} stage=$PWD/scripts/stage.sh
 folder=$PWD/target/python/$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
 
+# each run installs its own build of the client, so it holds the lock until its end
+mkdir -p "$folder"
+exec 9>"$folder.lock"
+scripts/lock.sh
 "$python" -m venv "$folder"
 export PATH=$folder/bin:$PATH PIP_DISABLE_PIP_VERSION_CHECK=1
 cd clients/python

@@ -18,11 +18,18 @@ done
 
 mkdir -p "$1"
 tree=$(realpath "$1")
-if [ "$(cat "$tree/wheels" 2>/dev/null)" != "${WHEELS[*]}" ]; then
+is_complete() { [ "$(cat "$tree/wheels" 2>/dev/null)" = "${WHEELS[*]}" ]; }
+
+if ! is_complete; then
     python3 -m pip --version >/dev/null 2>&1 || {
         echo "nvcc: this machine has neither CUDA 13 nor python3 with pip to fetch it (apt: python3-pip)" >&2
         exit 1
     }
+    # another build may be fetching it; macOS has no flock(1)
+    exec 9>"$tree/lock"
+    python3 -c 'import fcntl; fcntl.flock(9, fcntl.LOCK_EX)'
+fi
+if ! is_complete; then
     echo "fetching nvcc from PyPI: ${WHEELS[*]}" >&2
     rm -f "$tree/wheels" # written again when the download is complete
     PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --disable-pip-version-check --retries 2 \

@@ -1,7 +1,7 @@
 //! Tools of others that tests run: Python, and packages that results are compared with. A test is skipped if its tool is
 //! missing, except in CI.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{Write as _, stderr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -28,12 +28,25 @@ pub(crate) fn has_python() -> bool {
     has
 }
 
+/// Returns a folder that tests share, and a lock on it. Hold the lock while filling the folder: other threads and
+/// processes wait for it.
+pub(crate) fn locked_folder(name: &str) -> (PathBuf, File) {
+    let shared = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let folder = shared.join(name);
+    fs::create_dir_all(&folder).unwrap();
+
+    let lock = File::create(shared.join(format!("{name}.lock"))).unwrap();
+    lock.lock().unwrap();
+    (folder, lock)
+}
+
 /// Installs packages with `pip install` into a folder for PYTHONPATH, once. Returns `None` if that fails.
 pub(crate) fn packages(name: &str, wanted: &[&str]) -> Option<PathBuf> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let (folder, _lock) = locked_folder(name);
     if folder.join("done").exists() {
         return Some(folder);
     }
+
     let mut pip = Command::new("python3");
     pip.args(["-m", "pip", "install", "--quiet", "--upgrade", "--target"]).arg(&folder).args(wanted);
     let problem = match pip.output() {
@@ -43,4 +56,14 @@ pub(crate) fn packages(name: &str, wanted: &[&str]) -> Option<PathBuf> {
     };
     skip(&format!("{name} cannot be installed with python3 -m pip: {problem}"));
     None
+}
+
+#[test]
+fn a_shared_folder_has_one_holder_at_a_time() {
+    let (folder, lock) = locked_folder("lock-test");
+    let other = File::open(folder.with_extension("lock")).unwrap();
+    assert!(matches!(other.try_lock(), Err(fs::TryLockError::WouldBlock)));
+
+    drop(lock);
+    other.lock().unwrap();
 }

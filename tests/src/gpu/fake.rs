@@ -10,6 +10,8 @@ use std::time::SystemTime;
 use tempfile::TempDir;
 use tests::repo_root;
 
+use crate::tools::locked_folder;
+
 /// A library: its source, and the names under which programs load it.
 struct FakeLibrary {
     source: &'static str,
@@ -172,8 +174,7 @@ fn variable(name: &str) -> Option<OsString> {
 fn built() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(|| {
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("fake-cuda");
-        std::fs::create_dir_all(&folder).unwrap();
+        let (folder, _lock) = locked_folder("fake-cuda");
         let (fakes, kernels) = (repo_root().join("tests/gpu/fake"), repo_root().join("crates/model/kernels"));
         let files = [&fakes, &kernels].into_iter().flat_map(|folder| std::fs::read_dir(folder).unwrap());
         let newest = files.map(|file| modified(&file.unwrap().path()).unwrap()).max();

@@ -185,6 +185,11 @@ fn python() -> Option<PathBuf> {
         return Some(at_hand);
     }
     let folder = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/jinja2"));
+    // another run of the tests may be installing it
+    std::fs::create_dir_all(&folder).unwrap();
+    let lock = std::fs::File::create(folder.with_extension("lock")).unwrap();
+    lock.lock().unwrap();
+
     let made = folder.join("bin/python");
     if !has(&made) {
         Command::new(&at_hand).args(["-m", "venv"]).arg(&folder).status().ok()?;

@@ -59,6 +59,15 @@ pub struct Terms {
     pub timeout: Option<Duration>,
 }
 
+/// The place of a request among those that a gateway is to compute in order.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SequencePlace {
+    /// A random id.
+    pub(crate) sequence: u64,
+    /// The number of earlier requests with this id.
+    pub(crate) number: u64,
+}
+
 pub(crate) type RewardClient = RewardServiceClient<InterceptedService<Channel, Signature>>;
 
 /// Timeout of the connection setup, and of short requests such as listing the models.
@@ -235,6 +244,20 @@ impl GatewayConnection {
     pub async fn score(&self, items: Vec<v1::Item>, terms: &Terms) -> Result<v1::ScoreResponse, Status> {
         let request = v1::ScoreRequest { items, options: Some(terms.options.clone()) };
         Ok(self.rewards().score(terms.request(request)).await?.into_inner())
+    }
+
+    /// Scores items in a request that has a place in a sequence. Older gateways ignore the place.
+    pub(crate) async fn score_in_sequence(
+        &self,
+        items: Vec<v1::Item>,
+        terms: &Terms,
+        place: SequencePlace,
+    ) -> Result<v1::ScoreResponse, Status> {
+        let mut request = terms.request(v1::ScoreRequest { items, options: Some(terms.options.clone()) });
+        let place = MetadataValue::try_from(format!("{}-{}", place.sequence, place.number));
+        let place = place.map_err(|error| Status::internal(error.to_string()))?;
+        request.metadata_mut().insert(proto::SEQUENCE_KEY, place);
+        Ok(self.rewards().score(request).await?.into_inner())
     }
 
     /// Returns what the model reads of items: text, token ids, and what was done about BOS and length.

@@ -1,8 +1,10 @@
 //! Sends items to one gateway and receives the answers, without retries.
 //!
-//! Items go over one stream, or in a request each if they have a timeout of their own. A task runs the connection.
+//! Items go over one stream, or in a request each if they have a timeout of their own. Such requests are numbered, so
+//! that the gateway computes them in order. A task runs the connection.
 //! Requests reach it through one channel, and replies leave it through another.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use proto::v1;
@@ -11,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use crate::connection::{GatewayConnection, Terms};
+use crate::connection::{GatewayConnection, SequencePlace, Terms};
 use crate::error::{is_final, retry_after, status_text};
 
 /// An event from the gateway.
@@ -79,11 +81,13 @@ async fn call_each(
     replies: mpsc::Sender<Reply>,
 ) {
     let mut calls = JoinSet::new();
+    let mut place = SequencePlace { sequence: RandomState::new().hash_one(0_u8), number: 0 };
     loop {
         let reply = tokio::select! {
             request = outbound.recv() => match request {
                 Some(request) => {
-                    calls.spawn(call(gateway.clone(), terms.clone(), request));
+                    calls.spawn(call(gateway.clone(), terms.clone(), request, place));
+                    place.number += 1;
                     continue;
                 }
                 None => return,
@@ -98,10 +102,15 @@ async fn call_each(
     }
 }
 
-async fn call(gateway: GatewayConnection, terms: Terms, request: v1::ScoreStreamRequest) -> Reply {
+async fn call(
+    gateway: GatewayConnection,
+    terms: Terms,
+    request: v1::ScoreStreamRequest,
+    place: SequencePlace,
+) -> Reply {
     let v1::ScoreStreamRequest { id, item, .. } = request;
     let count = item.as_ref().map_or(1, v1::Item::conversations);
-    let status = match gateway.score(item.into_iter().collect(), &terms).await {
+    let status = match gateway.score_in_sequence(item.into_iter().collect(), &terms, place).await {
         Ok(v1::ScoreResponse { mut items, timing }) => {
             return Reply::ItemAnswer(v1::ScoreStreamResponse { id, item: items.pop(), timing });
         }

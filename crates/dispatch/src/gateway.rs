@@ -3,7 +3,7 @@
 //! Each model has a core of its own, because models share only the registry, and a replica serves one model. A flood of
 //! requests for one model does not hold up the others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use protocol::{Disagreement, Expected, Partials, PieceId, ReplicaAnswer, Reply, add_up};
@@ -17,8 +17,8 @@ use crate::request::PieceRange;
 use crate::routing::Fleet;
 use crate::sending::Line;
 use crate::{
-    AdmissionError, ComputedScore, CoreAction, Event, NoLink, QueueLimits, ReplicaId, ReplicaView, RequestId, Routing,
-    ScoringFailure, ScoringRequest, TenantId, Terms, Time, Version,
+    AdmissionError, ComputedScore, CoreAction, Event, LaneId, NoLink, QueueLimits, ReplicaId, ReplicaView, RequestId,
+    Routing, ScoringFailure, ScoringRequest, TenantId, Terms, Time, Version,
 };
 
 /// Settings of a core.
@@ -47,6 +47,8 @@ pub struct Core {
     /// Tenants with new pieces that no replica has been told about, and the time of the next report for all tenants.
     pub(super) unreported: BTreeSet<TenantId>,
     pub(super) next_report: Time,
+    /// Lanes with a row that was given up. Their rows with a deadline up to this time are given up too.
+    pub(super) skipped_until: HashMap<LaneId, Time>,
     /// Time of the last event.
     last: Time,
     discarded: u64,
@@ -112,6 +114,7 @@ impl Core {
             rate: DrainRate::default(),
             unreported: BTreeSet::new(),
             next_report: Time::default(),
+            skipped_until: HashMap::new(),
             last: Time::default(),
             discarded: 0,
             retried: 0,
@@ -281,6 +284,11 @@ impl Core {
         if left.is_zero() {
             return Err(AdmissionError::Deadline { left, wait: Duration::ZERO, retry_after: None });
         }
+        // a row is judged at its turn: the estimate may improve before the next row of its lane arrives
+        if request.is_row {
+            return Ok(());
+        }
+
         let held = self.fleet.tokens() + self.queue.tokens();
         let before = || self.queue.ahead_of(&request.share(), tokens);
         match self.late(left, held + tokens, before).filter(|_| held > 0) {
@@ -301,7 +309,7 @@ impl Core {
     }
 
     /// Returns the estimated time to compute `tokens`; None until the throughput is reliable.
-    fn time_for(&self, tokens: u64) -> Option<Duration> {
+    pub(super) fn time_for(&self, tokens: u64) -> Option<Duration> {
         if self.rate.is_settled() { self.rate.time_for(tokens as f64) } else { None }
     }
 

@@ -13,7 +13,8 @@ use crate::admission::Size;
 use crate::request::{PieceRange, prompt_hash};
 use crate::routing::PieceNeeds;
 use crate::{
-    ComputedScore, QueueKey, ReplicaId, RequestId, ScoringFailure, ScoringOutcome, ScoringRequest, Time, Version,
+    ComputedScore, LaneId, QueueKey, ReplicaId, RequestId, ScoringFailure, ScoringOutcome, ScoringRequest, Time,
+    Version,
 };
 
 /// All admitted requests that are not completely answered.
@@ -35,6 +36,8 @@ struct LedgerEntry {
     /// The version that it began with, or that it was requested for.
     version: Option<Version>,
     is_pinned: bool,
+    is_row: bool,
+    received: Time,
     admitted: Time,
     deadline: Time,
     pieces: BTreeSet<PieceId>,
@@ -49,6 +52,9 @@ struct LedgerEntry {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequestProgress {
     pub(crate) request: RequestId,
+    pub(crate) lane: LaneId,
+    pub(crate) is_row: bool,
+    pub(crate) received: Time,
     pub(crate) deadline: Time,
     /// Tokens at admission, and those of them that are not answered.
     pub(crate) tokens: u64,
@@ -168,6 +174,8 @@ impl Ledger {
             adapter: Arc::clone(&request.adapter),
             is_pinned: version.is_some(),
             version,
+            is_row: request.is_row,
+            received: request.received,
             admitted,
             deadline,
             pieces,
@@ -192,8 +200,9 @@ impl Ledger {
     /// Returns the request that a piece belongs to.
     pub(crate) fn call(&self, id: PieceId) -> Option<RequestProgress> {
         let request = self.pieces.get(&id)?.request;
-        let &LedgerEntry { deadline, tokens, left, is_begun, .. } = self.requests.get(&request)?;
-        Some(RequestProgress { request, deadline, tokens, left, is_begun })
+        let entry = self.requests.get(&request)?;
+        let &LedgerEntry { is_row, received, deadline, tokens, left, is_begun, .. } = entry;
+        Some(RequestProgress { request, lane: entry.share.lane, is_row, received, deadline, tokens, left, is_begun })
     }
 
     /// Returns the name of the adapter that a piece is computed with; empty for the model itself.

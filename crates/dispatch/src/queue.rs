@@ -7,7 +7,8 @@
 //! served ahead of it: it gains no credit by being away, and loses no debt.
 //!
 //! Within a tenant, lanes are ordered by [`RequestOrder`]: small calls go between the pieces of a large one, other calls of
-//! its size after it. Pieces that come back from a replica go before all lanes and are not charged again.
+//! its size after it. The calls of one lane keep their order, and the lane waits with the size of the first.
+//! Pieces that come back from a replica go before all lanes and are not charged again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU32;
@@ -64,10 +65,9 @@ struct Tenant<I> {
     behind: bool,
     /// Pieces that were charged before.
     returned: BTreeMap<I, u64>,
-    /// Queued pieces by lane and size of their call.
-    lanes: HashMap<(Size, LaneId), Lane<I>>,
+    lanes: HashMap<LaneId, Lane<I>>,
     turns: RequestOrder<LaneId>,
-    /// Queued tokens by size of their call.
+    /// Queued tokens by the size that their lane waits with.
     sizes: BTreeMap<Size, u64>,
     tokens: u64,
     pieces: usize,
@@ -87,6 +87,8 @@ struct QueuedPiece<I> {
     tokens: u64,
     /// The first piece of its call.
     call: I,
+    /// The size of its call.
+    size: Size,
 }
 
 // === impl FairQueue ===
@@ -126,7 +128,7 @@ impl<I: Copy + Ord> FairQueue<I> {
     /// Appends the pieces of a call, with their tokens, to their lane. Pieces must be pushed in the order of their ids.
     pub fn push(&mut self, call: &[(I, u64)], share: &QueueKey) {
         let size = Size::of(call.iter().map(|(_, tokens)| tokens).sum(), self.turn);
-        self.change(share, |tenant| tenant.push((size, share.lane), call));
+        self.change(share, |tenant| tenant.push(share.lane, size, call));
     }
 
     /// Puts a piece that was charged before ahead of the tenant's other pieces.
@@ -242,15 +244,17 @@ impl<I: Copy + Ord> Tenant<I> {
         Backlog { tokens: self.tokens, pieces: self.pieces, oldest }
     }
 
-    fn push(&mut self, (size, id): (Size, LaneId), call: &[(I, u64)]) {
+    fn push(&mut self, id: LaneId, size: Size, call: &[(I, u64)]) {
         let Some((first, _)) = call.first() else { return };
         let Self { lanes, turns, .. } = self;
         let enter = || Lane { pieces: BTreeMap::new(), place: turns.enter(id, size, false), spent: 0, tokens: 0 };
-        let lane = lanes.entry((size, id)).or_insert_with(enter);
+        let lane = lanes.entry(id).or_insert_with(enter);
+
         let tokens = call.iter().map(|(_, tokens)| tokens).sum::<u64>();
-        lane.pieces.extend(call.iter().map(|(piece, tokens)| (*piece, QueuedPiece { tokens: *tokens, call: *first })));
+        let queued = |&(piece, tokens): &(I, u64)| (piece, QueuedPiece { tokens, call: *first, size });
+        lane.pieces.extend(call.iter().map(queued));
         lane.tokens += tokens;
-        *self.sizes.entry(size).or_default() += tokens;
+        *self.sizes.entry(lane.place.size()).or_default() += tokens;
         self.tokens += tokens;
         self.pieces += call.len();
     }
@@ -264,7 +268,7 @@ impl<I: Copy + Ord> Tenant<I> {
     fn remove(&mut self, id: LaneId, piece: I) {
         let waiting = match self.returned.remove(&piece) {
             Some(tokens) => Some(tokens),
-            None => self.remove_from_lane(id, piece),
+            None => self.take(id, piece).map(|taken| taken.tokens),
         };
         if let Some(tokens) = waiting {
             self.tokens -= tokens;
@@ -272,18 +276,12 @@ impl<I: Copy + Ord> Tenant<I> {
         }
     }
 
-    fn remove_from_lane(&mut self, id: LaneId, piece: I) -> Option<u64> {
-        let here = |size: &&Size| self.lanes.get(&(**size, id)).is_some_and(|lane| lane.pieces.contains_key(&piece));
-        let size = *self.sizes.keys().find(here)?;
-        self.take((size, id), piece).map(|waiting| waiting.tokens)
-    }
-
     fn first(&self) -> Option<I> {
         if let Some((piece, _)) = self.returned.first_key_value() {
             return Some(*piece);
         }
-        let (place, id) = self.turns.first()?;
-        self.lanes.get(&(place.size(), id))?.pieces.first_key_value().map(|(piece, _)| *piece)
+        let (_, id) = self.turns.first()?;
+        self.lanes.get(&id)?.pieces.first_key_value().map(|(piece, _)| *piece)
     }
 
     /// Removes the next piece and charges for it, unless it was charged before.
@@ -295,49 +293,69 @@ impl<I: Copy + Ord> Tenant<I> {
             self.tokens -= tokens;
             return Some(piece);
         }
-        let (place, id) = self.turns.first()?;
-        let served = self.take((place.size(), id), piece)?;
-        self.end_turn((place.size(), id), served, turn);
+        let (_, id) = self.turns.first()?;
+        let served = self.take(id, piece)?;
+        self.end_turn(id, served, turn);
         self.tokens -= served.tokens;
         let cost = u128::from(served.tokens) * u128::from(SCALE) / u128::from(self.weight.get());
         self.start = self.start.saturating_add(u64::try_from(cost).unwrap_or(u64::MAX).max(1));
         Some(piece)
     }
 
-    /// Removes a piece from its lane.
-    fn take(&mut self, key: (Size, LaneId), piece: I) -> Option<QueuedPiece<I>> {
-        let lane = self.lanes.get_mut(&key)?;
+    /// Removes a piece from its lane. The lane moves to another line if its next call has another size.
+    fn take(&mut self, id: LaneId, piece: I) -> Option<QueuedPiece<I>> {
+        let lane = self.lanes.get_mut(&id)?;
         let taken = lane.pieces.remove(&piece)?;
+        let size = lane.place.size();
         lane.tokens -= taken.tokens;
-        *self.sizes.entry(key.0).or_default() -= taken.tokens;
-        if lane.pieces.is_empty() {
-            self.turns.leave(lane.place);
-            self.lanes.remove(&key);
-            if self.turns.count(key.0) == 0 {
-                self.sizes.remove(&key.0);
+        *self.sizes.entry(size).or_default() -= taken.tokens;
+
+        let next_size = lane.pieces.first_key_value().map(|(_, next)| next.size);
+        if next_size == Some(size) {
+            return Some(taken);
+        }
+
+        self.turns.leave(lane.place);
+        *self.sizes.entry(size).or_default() -= lane.tokens;
+        if self.turns.count(size) == 0 {
+            self.sizes.remove(&size);
+        }
+        match next_size {
+            Some(next_size) => {
+                lane.place = self.turns.enter(id, next_size, false);
+                lane.spent = 0;
+                *self.sizes.entry(next_size).or_default() += lane.tokens;
             }
+            None => drop(self.lanes.remove(&id)),
         }
         Some(taken)
     }
 
     /// Ends the turn of a lane if its tokens are used up or a large call is finished. The lane then queues behind
     /// others.
-    fn end_turn(&mut self, key: (Size, LaneId), served: QueuedPiece<I>, turn: u64) {
-        let Some(lane) = self.lanes.get_mut(&key) else { return };
+    fn end_turn(&mut self, id: LaneId, served: QueuedPiece<I>, turn: u64) {
+        // a lane that has moved to another line is at its end already
+        let Some(lane) = self.lanes.get_mut(&id).filter(|lane| lane.place.size() == served.size) else { return };
         lane.spent += served.tokens;
+
         let is_finished = lane.pieces.first_key_value().is_none_or(|(_, next)| next.call != served.call);
-        if key.0 != Size::default() && is_finished {
+        if served.size != Size::default() && is_finished {
             self.turns.leave(lane.place);
-            (lane.place, lane.spent) = (self.turns.enter(key.1, key.0, false), 0);
+            lane.place = self.turns.enter(id, served.size, false);
+            lane.spent = 0;
         } else if lane.spent >= turn {
-            (lane.place, lane.spent) = (self.turns.pass(lane.place), 0);
+            lane.place = self.turns.pass(lane.place);
+            lane.spent = 0;
         }
     }
 
     /// Returns the tokens of this tenant that are served before the last of `tokens` more on this lane.
     fn ahead_of(&self, id: LaneId, tokens: u64, turn: u64) -> u64 {
-        let (size, turn) = (Size::of(tokens, turn), turn.max(1));
-        let lane = self.lanes.get(&(size, id)).map_or(0, |lane| lane.tokens);
+        let own = self.lanes.get(&id);
+        let size = own.map_or(Size::of(tokens, turn), |lane| lane.place.size());
+        let lane = own.map_or(0, |lane| lane.tokens);
+        let turn = turn.max(1);
+
         // each other lane with calls of this size is served this many calls first
         let most = turn.saturating_mul(size.turns());
         let calls = (lane + tokens).div_ceil(most);

@@ -15,7 +15,8 @@ use crate::{QueueKey, Time};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TenantId(Arc<str>);
 
-/// A lane of a tenant: a stream, or a single call. The lanes of a tenant take turns.
+/// A lane of a tenant: a stream, a sequence of calls, or a single call. The lanes of a tenant take turns, and the
+/// requests of a lane are served in the order of their admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LaneId(pub u64);
 
@@ -34,6 +35,10 @@ pub struct ScoringRequest {
     pub weight: NonZeroU32,
     /// The lane; lanes of a tenant take turns.
     pub lane: LaneId,
+    /// True for a row of a stream or a sequence. It is not skipped in favour of a later row of its lane.
+    pub is_row: bool,
+    /// The time at which the gateway received the request.
+    pub received: Time,
     /// The deadline for the last answer.
     pub deadline: Time,
     /// The trace context; empty if there is none.

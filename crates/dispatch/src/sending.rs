@@ -135,23 +135,47 @@ impl Core {
         true
     }
 
-    /// Drops the request of a piece that is about to be sent if it cannot finish by its deadline and none of it was
-    /// sent yet. Computing it would be a waste. It is sent regardless if nothing else is held. Returns true if the
-    /// request was dropped.
+    /// Drops the request of a piece that is about to be sent if none of it was sent yet, and it cannot finish by its
+    /// deadline or an earlier row of its lane could not. Returns true if the request was dropped.
     fn give_up(&mut self, now: Time, id: PieceId, actions: &mut Vec<CoreAction>) -> bool {
-        let Some(RequestProgress { request, deadline, left: tokens, is_begun, .. }) = self.ledger.call(id) else {
-            return false;
-        };
-        let held = self.fleet.tokens() + self.queue.tokens();
-        // the last piece is answered together with its whole step, which has no more tokens than are held
-        let step = self.step_tokens().min(held);
-        let before = || step + self.ledger.share(id).map_or(0, |share| self.queue.meanwhile(share, tokens));
-        if is_begun || held <= tokens || self.late(deadline.since(now), held + step, before).is_none() {
-            return false;
+        let Some(progress) = self.ledger.call(id).filter(|progress| !progress.is_begun) else { return false };
+        let follows_skipped = self.skipped_until.get(&progress.lane).is_some_and(|until| progress.deadline <= *until);
+        if !follows_skipped {
+            let Some(wait) = self.wait_beyond_deadline(now, id, progress) else { return false };
+            self.skip_later_rows(now, progress, wait);
         }
-        let answers = self.drop_request(now, request, &ScoringFailure::DeadlineExceeded, actions);
+
+        let answers = self.drop_request(now, progress.request, &ScoringFailure::DeadlineExceeded, actions);
         actions.extend(answers);
         true
+    }
+
+    /// Returns the time that the request of a piece would take from now if that exceeds its deadline. Computing it would
+    /// be a waste. It may try regardless if nothing else is held.
+    fn wait_beyond_deadline(&self, now: Time, id: PieceId, progress: RequestProgress) -> Option<Duration> {
+        let held = self.fleet.tokens() + self.queue.tokens();
+        if held <= progress.left {
+            return None;
+        }
+
+        // the last piece is answered together with its whole step, which has no more tokens than are held
+        let step = self.step_tokens().min(held);
+        let before = || step + self.ledger.share(id).map_or(0, |share| self.queue.meanwhile(share, progress.left));
+        self.late(progress.deadline.since(now), held + step, before)
+    }
+
+    /// Keeps later rows from taking the place of a row that is given up, and that would have taken `wait`.
+    fn skip_later_rows(&mut self, now: Time, skipped: RequestProgress, wait: Duration) {
+        let timeout = skipped.deadline.since(skipped.received);
+        // a row that is too large for its whole timeout says nothing about the others
+        if !skipped.is_row || self.time_for(skipped.tokens).is_some_and(|alone| alone > timeout) {
+            return;
+        }
+
+        // rows with time to spare for the skipped one gain nothing from it, and neither do rows that arrive from now on
+        let until = (skipped.deadline + wait).min(now + timeout);
+        self.skipped_until.retain(|_, until| *until > now);
+        self.skipped_until.insert(skipped.lane, until);
     }
 
     /// Returns true if no replica is left of the version that the request of a piece began with.

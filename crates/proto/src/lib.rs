@@ -56,5 +56,8 @@ pub const LONGEST_WAIT: Duration = Duration::from_secs(600);
 /// The metadata key with the tenant that a request is charged to.
 pub const TENANT_KEY: &str = "x-assay-tenant";
 
+/// The metadata key with the place of a `Score` call in a sequence of calls: `ID-NUMBER`, both decimal.
+pub const SEQUENCE_KEY: &str = "x-assay-sequence";
+
 /// All protocols as an encoded `FileDescriptorSet`, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

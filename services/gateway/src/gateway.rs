@@ -143,6 +143,7 @@ impl Gateway {
             stream_items: limits.stream_items.get(),
             largest: limits.message,
             lanes: AtomicU64::new(0),
+            sequences: std::sync::Mutex::default(),
             ending: CancellationToken::new(),
             ended: CancellationToken::new(),
         };

@@ -10,6 +10,7 @@ mod fake;
 mod fuzz;
 mod keys;
 mod messages;
+mod order;
 mod outputs;
 mod page;
 mod replicas;

@@ -205,6 +205,8 @@ impl Simulation {
             tenant: TenantId::new(ask.tenant),
             weight: ask.weight.try_into().unwrap(),
             lane: LaneId(ask.lane),
+            is_row: false,
+            received: at(ask.since),
             deadline: at(ask.deadline),
             items: ask.items.iter().map(|item| Item::new(item, item[0].len() / 2)).collect(),
             traceparent: Arc::default(),

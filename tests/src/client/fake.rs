@@ -60,6 +60,8 @@ pub(crate) struct Notes {
     pub(crate) tenants: Vec<String>,
     /// The deadlines of the requests.
     pub(crate) timeouts: Vec<String>,
+    /// The places of the requests in their sequence.
+    pub(crate) places: Vec<String>,
     /// Number of responses.
     pub(crate) answers: u64,
     refused: HashSet<u64>,
@@ -200,6 +202,7 @@ impl Service {
         let mut notes = self.notes.lock().unwrap();
         notes.tenants.extend(metadata("x-assay-tenant"));
         notes.timeouts.extend(metadata("grpc-timeout"));
+        notes.places.extend(metadata("x-assay-sequence"));
     }
 
     fn answer(&self, behaviour: &Behaviour, request: v1::ScoreStreamRequest) -> v1::ScoreStreamResponse {

@@ -10,6 +10,8 @@ use crate::{
     Item, LaneId, LinkId, RankHolder, RankPhase, Record, RegistryChange, Scope, ScoringOutcome, Version, Welcome,
 };
 
+mod rows;
+
 const STEP: u64 = 100;
 
 fn at(millis: u64) -> Time {
@@ -26,6 +28,8 @@ fn request(id: u64, deadline: u64, items: &[Item]) -> ScoringRequest {
         tenant: TenantId::new("a"),
         weight: NonZeroU32::MIN,
         lane: LaneId(id),
+        is_row: false,
+        received: at(0),
         deadline: at(deadline),
         traceparent: Arc::default(),
         adapter: Arc::default(),

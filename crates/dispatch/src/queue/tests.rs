@@ -116,6 +116,20 @@ fn lanes_with_many_large_calls_take_turns_by_whole_calls() {
 }
 
 #[test]
+fn the_calls_of_a_lane_keep_their_order_whatever_their_sizes() {
+    let mut queue = FairQueue::new(100);
+    let rows = share("a", 1, 1);
+    queue.push(&large(10), &rows);
+    queue.push(&[(PieceId(20), 10)], &rows);
+    queue.push(&large(30), &rows);
+    queue.push(&[(PieceId(40), 10)], &share("a", 1, 2));
+
+    // only the small call of the other lane goes between
+    assert_eq!(pop_all(&mut queue), [10, 40, 11, 12, 20, 30, 31, 32]);
+    check_empty(&queue);
+}
+
+#[test]
 fn requeued_pieces_go_first_and_are_not_charged_again() {
     let mut queue = FairQueue::new(1000);
     for piece in 0..4 {
@@ -184,7 +198,6 @@ proptest! {
     fn each_piece_is_popped_once_under_random_operations(operations in prop::collection::vec(operation(), 0..200)) {
         let mut queue = FairQueue::new(60);
         let mut known: Vec<(QueueKey, u64)> = Vec::new();
-        let mut sizes = Vec::new();
         let (mut waiting, mut out) = (HashSet::new(), Vec::new());
         for operation in operations {
             match operation {
@@ -195,7 +208,6 @@ proptest! {
                     queue.push(&call, &share);
                     for (PieceId(piece), tokens) in call {
                         known.push((share.clone(), tokens));
-                        sizes.push(Size::of(tokens * pieces, 60));
                         waiting.insert(piece);
                     }
                 }
@@ -206,7 +218,7 @@ proptest! {
                     if let Some(PieceId(piece)) = next {
                         prop_assert!(waiting.remove(&piece), "{piece} came out twice");
                         let (share, _) = &known[piece as usize];
-                        let same = |it: usize| known[it].0 == *share && sizes[it] == sizes[piece as usize];
+                        let same = |it: usize| known[it].0 == *share;
                         let earlier = waiting.iter().find(|&&it| it < piece && same(it as usize));
                         prop_assert!(earlier.is_none(), "{piece} overtook {earlier:?}");
                         out.push(piece);

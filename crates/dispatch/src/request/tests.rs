@@ -39,6 +39,8 @@ fn empty_and_overlong_items_are_refused() {
         tenant: TenantId::new("a"),
         weight: NonZeroU32::MIN,
         lane: LaneId(0),
+        is_row: false,
+        received: Time::default(),
         deadline: Time::default(),
         traceparent: Arc::default(),
         adapter: Arc::default(),

@@ -27,7 +27,7 @@ use self::infer::Infer;
 use self::tei::Tei;
 use crate::http::HttpState;
 use crate::problem::Problem;
-use crate::scoring::{CallOptions, Caller, Counted, Listed, Model, Output, ScoreInput, ScoringService};
+use crate::scoring::{CallLane, CallOptions, Caller, Counted, Listed, Model, Output, ScoreInput, ScoringService};
 
 /// The reward service.
 #[derive(Clone)]
@@ -65,6 +65,18 @@ impl RewardHandler {
         self.0.caller(headers, timeout(headers)?)
     }
 
+    /// Returns the lane of a call: that of its sequence, or one of its own.
+    fn call_lane(&self, caller: &Caller, headers: &HeaderMap) -> Result<CallLane, Problem> {
+        let Some(value) = headers.get(proto::SEQUENCE_KEY) else { return Ok(self.0.call_lane(false)) };
+        let parse = || {
+            let (id, number) = value.to_str().ok()?.split_once('-')?;
+            Some((id.parse().ok()?, number.parse().ok()?))
+        };
+        let expected = "expected two decimal numbers: ID-NUMBER";
+        let (id, number) = parse().ok_or_else(|| Problem::bad_request(proto::SEQUENCE_KEY, expected))?;
+        Ok(self.0.sequence_lane(caller, id, number))
+    }
+
     fn reading(&self, options: Option<&v1::Options>) -> Result<CallOptions, Problem> {
         let default = v1::Options::default();
         let options = options.unwrap_or(&default);
@@ -80,10 +92,11 @@ impl RewardHandler {
 
     async fn score_items(&self, request: Request<v1::ScoreRequest>) -> Result<v1::ScoreResponse, Problem> {
         let caller = self.caller(&request)?;
+        let call_lane = self.call_lane(&caller, request.metadata().as_ref())?;
         let v1::ScoreRequest { items, options } = request.into_inner();
         let reading = self.reading(options.as_ref())?;
         let given = read(&caller, items)?;
-        let scored = self.0.score(&caller, &reading, given.into(), self.0.call_lane(false)).await?;
+        let scored = self.0.score(&caller, &reading, given.into(), &call_lane).await?;
         let items = (0..).zip(scored.answers).map(|(number, answers)| convert::result(&item(number), answers));
         Ok(v1::ScoreResponse { items: items.collect(), timing: Some(scored.times.into()) })
     }

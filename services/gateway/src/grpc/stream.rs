@@ -1,5 +1,5 @@
 //! Handles a stream of items. Each item is scored like a request of its own, and all of them share the stream's lane in
-//! the queue.
+//! the queue, which they enter in the order of the stream.
 //!
 //! A task reads items while the number of unanswered ones is below the limit. It ends with the client, with the
 //! gateway, or after the last answer.
@@ -19,7 +19,7 @@ use tonic::{Code, Request, Status, Streaming};
 
 use super::{RewardHandler, convert};
 use crate::problem::Problem;
-use crate::scoring::{Answered, CallLane, CallOptions, Caller, Counted};
+use crate::scoring::{Answered, CallOptions, Caller, Counted, StreamLane};
 
 /// A message of the response stream.
 type StreamMessage = Result<v1::ScoreStreamResponse, Status>;
@@ -27,7 +27,7 @@ type StreamMessage = Result<v1::ScoreStreamResponse, Status>;
 struct ItemStream {
     rewards: RewardHandler,
     caller: Caller,
-    call_lane: CallLane,
+    lane: StreamLane,
     /// Model and options of the next item, unless it has options of its own.
     reading: Result<CallOptions, Problem>,
     /// Memory that is reserved for the last item that was read.
@@ -49,9 +49,9 @@ pub(super) fn start(
     let admitted = request.extensions().get::<BodyReservation>().cloned().unwrap_or_default();
     let inbound = request.into_inner();
     let (answers, outbound) = mpsc::channel(PENDING);
-    let call_lane = rewards.0.call_lane(true);
+    let lane = rewards.0.stream_lane();
     let reading = rewards.reading(None);
-    let session = ItemStream { rewards, caller, call_lane, reading, admitted, open: HashSet::new() };
+    let session = ItemStream { rewards, caller, lane, reading, admitted, open: HashSet::new() };
     tokio::spawn(async move {
         let ended = session.run(inbound, &answers).await;
         counted.with(ended.as_ref().err().map_or(Code::Ok, Status::code));
@@ -123,13 +123,14 @@ impl ItemStream {
         }
         let scoring = Arc::clone(&self.rewards.0);
         let caller = self.caller.item(scoring.default_timeout);
-        let (call_lane, reading) = (self.call_lane, self.reading.clone());
+        let call_lane = self.lane.next_item(&caller);
+        let reading = self.reading.clone();
         let receive = tracing::debug_span!(target: STAGE, parent: &caller.span, "receive", items = 1);
         let given = receive.in_scope(|| convert::given(item.unwrap_or_default()));
         Ok(async move {
             let conversations = given.conversations;
             let scored = match reading {
-                Ok(reading) => scoring.score(&caller, &reading, [given].into(), call_lane).await,
+                Ok(reading) => scoring.score(&caller, &reading, [given].into(), &call_lane).await,
                 Err(problem) => Err(problem),
             };
             let (item, timing) = match scored {

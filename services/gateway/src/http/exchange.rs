@@ -410,10 +410,10 @@ impl DialectRequest {
         at: impl Fn(usize, &str) -> String,
     ) -> Result<(Vec<ConversationScore>, HeaderMap), Problem> {
         let (scoring, waits) = (&self.state.scoring, self.clients.patience.is_some());
-        let turn = scoring.call_lane(waits);
+        let call_lane = scoring.call_lane(waits);
         let given: Arc<[_]> = list.into_iter().map(|input| ScoreInput::new(input.conversations(), Ok(input))).collect();
         loop {
-            let scored = scoring.score(caller, reading, Arc::clone(&given), turn).await.and_then(|scored| {
+            let scored = scoring.score(caller, reading, Arc::clone(&given), &call_lane).await.and_then(|scored| {
                 let answers: Vec<_> = scored.answers.into_iter().flatten().collect();
                 let headers = score_headers(answers.iter(), scored.times);
                 Ok((complete(answers, &at)?, headers))

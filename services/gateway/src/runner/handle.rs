@@ -37,6 +37,9 @@ pub(crate) enum RequestError {
     Ended,
 }
 
+/// The outcome of each conversation of a request.
+type Outcomes = Result<Vec<ScoringOutcome>, RequestError>;
+
 /// Cancels a request when its caller stops waiting.
 struct CancelRequestOnDrop<'a> {
     inbox: &'a mpsc::UnboundedSender<Command>,
@@ -64,24 +67,28 @@ impl Handle {
         Time::new(at.saturating_duration_since(self.start))
     }
 
-    /// Scores all items. Returns the outcome of each conversation, in any order. Drop the future to cancel the request.
-    pub(crate) async fn score(&self, request: ScoringRequest) -> Result<Vec<ScoringOutcome>, RequestError> {
-        self.admit(request, true).await
+    /// Scores all items. Returns the outcome of each conversation, in any order. Requests are admitted in the order of
+    /// the calls of this function. Drop the future to cancel the request.
+    pub(crate) fn score(&self, request: ScoringRequest) -> impl Future<Output = Outcomes> {
+        self.admit(request, true)
     }
 
     /// Does the same for a purpose of the gateway itself. The status does not count these scores.
-    pub(crate) async fn score_uncounted(&self, request: ScoringRequest) -> Result<Vec<ScoringOutcome>, RequestError> {
-        self.admit(request, false).await
+    pub(crate) fn score_uncounted(&self, request: ScoringRequest) -> impl Future<Output = Outcomes> {
+        self.admit(request, false)
     }
 
-    async fn admit(&self, request: ScoringRequest, is_counted: bool) -> Result<Vec<ScoringOutcome>, RequestError> {
+    fn admit(&self, request: ScoringRequest, is_counted: bool) -> impl Future<Output = Outcomes> {
         let id = request.id;
         let (answer, answered) = oneshot::channel();
         self.tell(Command::Admit(Admit { request, is_counted, span: Span::current(), answer }));
-        let mut waits = CancelRequestOnDrop { inbox: &self.inbox, request: Some(id) };
-        let outcomes = answered.await;
-        waits.request = None;
-        Ok(outcomes.map_err(|_| RequestError::Ended)??)
+
+        let cancel = CancelRequestOnDrop { inbox: &self.inbox, request: Some(id) };
+        async move {
+            let outcomes = answered.await;
+            cancel.disarm();
+            Ok(outcomes.map_err(|_| RequestError::Ended)??)
+        }
     }
 
     /// Passes on an event from the registry.
@@ -140,6 +147,12 @@ impl Watcher {
 }
 
 // === impl CancelRequestOnDrop ===
+
+impl CancelRequestOnDrop<'_> {
+    fn disarm(mut self) {
+        self.request = None;
+    }
+}
 
 impl Drop for CancelRequestOnDrop<'_> {
     fn drop(&mut self) {

@@ -16,20 +16,12 @@ use tracing::Instrument;
 
 use super::draft::{AnswerPlace, Draft, UnscoredItem};
 use super::kept::CacheKey;
-use super::{CallOptions, Caller, Model, Output, ScoreInput, ScoringService, no_steps_of_features};
+use super::{CallLane, CallOptions, Caller, Model, Output, ScoreInput, ScoringService, no_steps_of_features};
 use crate::metrics::{self, Owner, RequestStage};
 use crate::problem::Problem;
 use crate::runner::RequestError;
 use crate::tenants::{self, Charge, Cost};
 use crate::tokenizers::{Cancellation, JobCost, MEMORY_LIMIT};
-
-/// The lane of a call or stream, and its behaviour when the queue is full.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct CallLane {
-    pub(super) lane: LaneId,
-    /// Wait for room in the queue instead of failing.
-    pub(super) waits: bool,
-}
 
 /// The answers to a call.
 pub(crate) struct Answered {
@@ -82,7 +74,7 @@ impl ScoringService {
         caller: &Caller,
         reading: &CallOptions,
         given: Arc<[ScoreInput]>,
-        call_lane: CallLane,
+        call_lane: &CallLane,
     ) -> Result<Answered, Problem> {
         self.answer(caller, reading, given, call_lane).instrument(caller.span.clone()).await
     }
@@ -92,10 +84,14 @@ impl ScoringService {
         caller: &Caller,
         reading: &CallOptions,
         given: Arc<[ScoreInput]>,
-        call_lane: CallLane,
+        call_lane: &CallLane,
     ) -> Result<Answered, Problem> {
         let model = &reading.model;
-        model.until_generation(reading.min_generation, caller.deadline).await?;
+        if !model.has_generation(reading.min_generation) {
+            // later rows may not need these weights
+            call_lane.release_turn();
+            model.until_generation(reading.min_generation, caller.deadline).await?;
+        }
         if let (Some(_), Some(proven)) = (reading.generation, &caller.key) {
             proven.key.check_manages(&model.base)?;
         }
@@ -138,12 +134,18 @@ impl ScoringService {
         caller: &Caller,
         reading: &CallOptions,
         given: Arc<[ScoreInput]>,
-        call_lane: CallLane,
+        call_lane: &CallLane,
     ) -> Result<(Draft, Times), Problem> {
         let model = &reading.model;
         let mut draft = self.draft(caller, reading, given, call_lane.lane).await?;
         metrics::stage(&model.name, RequestStage::Tokenize, caller.received.elapsed());
         metrics::prompt_cache(&model.base, model.encoder.cache_hits_and_misses());
+
+        // earlier rows may be waiting for the limits of the key, which does not count against a default timeout
+        let tokenized = Instant::now();
+        call_lane.wait_for_turn(caller.limits_deadline).await;
+        let caller = &Caller { deadline: caller.deadline_after(tokenized.elapsed()), ..caller.clone() };
+
         let mut times = Times { before: caller.received.elapsed(), ..Times::default() };
         while !draft.work.is_empty() {
             let (new, joined) =
@@ -164,6 +166,7 @@ impl ScoringService {
                     Err(problem) => return Err(problem),
                 }
             }
+            call_lane.release_turn();
             draft.join(caller, model, joined).await;
         }
         Ok((draft, times))
@@ -228,7 +231,7 @@ impl ScoringService {
         caller: &Caller,
         reading: &CallOptions,
         work: Vec<Item>,
-        call_lane: CallLane,
+        call_lane: &CallLane,
     ) -> Result<(Duration, Charge, Vec<ScoringOutcome>), Problem> {
         let CallOptions { model, generation, .. } = reading;
         let (reserves, waits) = (Instant::now(), call_lane.waits.then_some(caller.limits_deadline));
@@ -240,6 +243,8 @@ impl ScoringService {
             tenant: caller.tenant.clone(),
             weight: caller.weight,
             lane: call_lane.lane,
+            is_row: call_lane.is_row(),
+            received: runner.time(caller.received),
             deadline: runner.time(deadline),
             // the current span where spans are exported, otherwise the caller's
             traceparent: trace::current().map_or_else(|| caller.traceparent.clone(), Arc::from),
@@ -247,18 +252,26 @@ impl ScoringService {
             generation: *generation,
             items: work,
         };
+        let submit = |request: ScoringRequest| {
+            let outcomes = runner.score(request);
+            call_lane.release_turn();
+            outcomes
+        };
+
         if !call_lane.waits {
-            return Ok((caller.received.elapsed(), charge, runner.score(request).await?));
+            return Ok((caller.received.elapsed(), charge, submit(request).await?));
         }
         loop {
             let before = caller.received.elapsed();
-            match runner.score(ScoringRequest { id: runner.new_id(), ..request.clone() }).await {
+            match submit(ScoringRequest { id: runner.new_id(), ..request.clone() }).await {
                 Err(RequestError::Refused(AdmissionError::Full { retry_after, .. })) => {
+                    call_lane.hold_turn();
                     let again = Instant::now() + retry_after;
                     sleep_until(again.min(deadline)).await;
                     if again >= deadline {
                         return Err(Problem::deadline());
                     }
+                    call_lane.wait_for_turn(deadline).await;
                 }
                 outcomes => return Ok((before, charge, outcomes?)),
             }

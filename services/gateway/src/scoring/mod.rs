@@ -2,7 +2,7 @@
 //! and assembles the answers. `grpc` and `http` are thin layers over it. No type of either is used here.
 //!
 //! ```text
-//! edge --Caller, Reading, Given--> token ids --runner--> outcomes --Answer--> edge
+//! edge --Caller, CallOptions, ScoreInput--> token ids --runner--> outcomes --Answer--> edge
 //! ```
 
 mod call;
@@ -10,17 +10,19 @@ mod caller;
 mod draft;
 mod given;
 mod kept;
+mod lane;
 mod output;
 mod samples;
+mod sequence;
 mod shorten;
 mod tokenize;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dispatch::{LaneId, Serving, Version};
+use dispatch::{Serving, Version};
 use prompt::{Encoder, Normalization, Steps};
 use proto::v1::ProblemCode;
 use schemars::JsonSchema;
@@ -28,12 +30,14 @@ use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::call::{Answer, Answered, CallLane, Times};
+pub(crate) use self::call::{Answer, Answered, Times};
 pub(crate) use self::caller::Caller;
 pub(crate) use self::given::ScoreInput;
 pub(crate) use self::kept::ScoreCache;
+pub(crate) use self::lane::{CallLane, StreamLane};
 pub(crate) use self::output::Output;
 pub(crate) use self::samples::{Sampler, ServedScore, TrafficSample, TrafficSamples};
+use self::sequence::Sequences;
 pub(crate) use self::tokenize::Shown;
 use crate::metrics;
 use crate::problem::Problem;
@@ -86,6 +90,7 @@ pub(crate) struct ScoringService {
     /// Maximum size in bytes of a client's message.
     pub(crate) largest: usize,
     pub(crate) lanes: AtomicU64,
+    pub(crate) sequences: Mutex<Sequences>,
     /// Cancelled when the gateway stops accepting calls.
     pub(crate) ending: CancellationToken,
     /// Cancelled when the gateway gives up accepted calls.
@@ -171,11 +176,6 @@ impl ScoringService {
         let is_alias = |model: &&Arc<Model>| model.aliases.iter().any(|alias| alias == name);
         self.models.get(name).or_else(|| self.models.values().find(is_alias))
     }
-
-    /// Returns the lane of a new call or stream. If `waits` is true, its items wait when the queue is full.
-    pub(crate) fn call_lane(&self, waits: bool) -> CallLane {
-        CallLane { lane: LaneId(self.lanes.fetch_add(1, Ordering::Relaxed)), waits }
-    }
 }
 
 // === impl Model ===
@@ -231,12 +231,17 @@ impl Model {
         Ok(version)
     }
 
+    /// Returns true if the served weights have this generation or a later one.
+    fn has_generation(&self, least: u64) -> bool {
+        least == 0 || self.runner.serving().version.is_some_and(|version| version.generation >= least)
+    }
+
     /// Waits until the served weights have this generation or a later one.
     async fn until_generation(&self, least: u64, deadline: Instant) -> Result<(), Problem> {
         let mut serving = self.runner.watcher().changes();
         let is_there = |serving: &Serving| serving.version.as_ref().is_some_and(|it| it.generation >= least);
         // the task of the model ends with the gateway
-        if least == 0 || timeout_at(deadline, serving.wait_for(is_there)).await.is_ok_and(|found| found.is_ok()) {
+        if timeout_at(deadline, serving.wait_for(is_there)).await.is_ok_and(|found| found.is_ok()) {
             return Ok(());
         }
         let served = self.runner.serving().version.map_or(0, |version| version.generation);

@@ -186,6 +186,8 @@ impl LiveComparison {
             tenant: TenantId::new(TENANT),
             weight: NonZeroU32::MIN,
             lane: LaneId(u64::MAX),
+            is_row: false,
+            received: runner.time(Instant::now()),
             deadline: runner.time(Instant::now() + TIMEOUT),
             traceparent: Arc::default(),
             adapter: Arc::default(),

@@ -219,7 +219,7 @@ async fn score(mut call: DialectRequest) -> Result<Response, Problem> {
     let (answers, times) = match given.is_empty() {
         true => (Vec::new(), Times::default()),
         false => {
-            let scored = scoring.score(&caller, &reading, given.into(), scoring.call_lane(false)).await?;
+            let scored = scoring.score(&caller, &reading, given.into(), &scoring.call_lane(false)).await?;
             (scored.answers, scored.times)
         }
     };

@@ -1,0 +1,86 @@
+//! The lane in which a call waits, and its place there.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+
+use dispatch::LaneId;
+use tokio::time::Instant;
+
+use super::sequence::{Sequence, Turn};
+use super::{Caller, ScoringService};
+
+/// The lane of a call or of a stream's item, and its behaviour when the queue is full.
+pub(crate) struct CallLane {
+    pub(super) lane: LaneId,
+    /// Wait for room in the queue instead of failing.
+    pub(super) waits: bool,
+    /// The turn of a row; None for a call that has its lane to itself.
+    turn: Option<Turn>,
+}
+
+/// The lane of a stream.
+pub(crate) struct StreamLane {
+    sequence: Arc<Sequence>,
+    items: u64,
+}
+
+// === impl ScoringService ===
+
+impl ScoringService {
+    /// Returns a new lane for a call. If `waits` is true, the call waits when the queue is full.
+    pub(crate) fn call_lane(&self, waits: bool) -> CallLane {
+        CallLane { lane: self.new_lane(), waits, turn: None }
+    }
+
+    /// Returns the lane of a call that has this number in a sequence of the caller's tenant.
+    pub(crate) fn sequence_lane(&self, caller: &Caller, id: u64, number: u64) -> CallLane {
+        let mut sequences = self.sequences.lock().unwrap_or_else(PoisonError::into_inner);
+        let sequence = sequences.get(&caller.tenant, id, || self.new_lane());
+        CallLane { lane: sequence.lane, waits: false, turn: Some(sequence.arrive(number, caller.deadline)) }
+    }
+
+    /// Returns a new lane for a stream.
+    pub(crate) fn stream_lane(&self) -> StreamLane {
+        StreamLane { sequence: Sequence::new(self.new_lane()), items: 0 }
+    }
+
+    fn new_lane(&self) -> LaneId {
+        LaneId(self.lanes.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+// === impl StreamLane ===
+
+impl StreamLane {
+    /// Returns the lane of the stream's next item.
+    pub(crate) fn next_item(&mut self, caller: &Caller) -> CallLane {
+        let turn = self.sequence.arrive(self.items, caller.deadline);
+        self.items += 1;
+        CallLane { lane: self.sequence.lane, waits: true, turn: Some(turn) }
+    }
+}
+
+// === impl CallLane ===
+
+impl CallLane {
+    pub(super) fn is_row(&self) -> bool {
+        self.turn.is_some()
+    }
+
+    /// Waits for the earlier rows of the lane, at most until the deadline.
+    pub(super) async fn wait_for_turn(&self, deadline: Instant) {
+        if let Some(turn) = &self.turn {
+            turn.wait(deadline).await;
+        }
+    }
+
+    /// Lets the later rows of the lane pass.
+    pub(super) fn release_turn(&self) {
+        self.turn.iter().for_each(Turn::release);
+    }
+
+    /// Makes the later rows of the lane wait again.
+    pub(super) fn hold_turn(&self) {
+        self.turn.iter().for_each(Turn::hold);
+    }
+}

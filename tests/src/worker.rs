@@ -178,7 +178,7 @@ pub(crate) fn piece(number: u64, tails: &[&[u32]]) -> ToReplica {
     let tail = |(conversation, ids): (usize, &&[u32])| wire::Tail {
         conversation: conversation as u32,
         ids: ids.to_vec(),
-        reads: Vec::new(),
+        ..wire::Tail::default()
     };
     ToReplica::Piece(wire::Piece {
         piece: number,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use protocol::{Demand, Disagreement, Fingerprints, Outputs, Piece, ReplicaAnswer, Stamp, Tag};
+use protocol::{Demand, Disagreement, Fingerprints, Outputs, Piece, ReadoutKind, ReplicaAnswer, Stamp, Tag};
 
 use crate::{
     AdmissionError, LinkId, NoLink, RankHolder, RegistryChange, ReplicaId, RequestId, ScoringRequest, Serving,
@@ -135,8 +135,10 @@ pub struct ComputedScore {
     pub outputs: Outputs,
     /// The names of the outputs, the score first. Empty if there is one, or if they are features.
     pub output_names: Arc<[String]>,
-    /// The scores at the other read positions of the conversation, in order. All are finite.
-    pub reads: Box<[f32]>,
+    /// The kinds of readout that the replica offers. The values are of the requested kind only if it is one of them.
+    pub offered_kinds: Arc<[ReadoutKind]>,
+    /// The outputs at the positions of the conversation's readout, in order. All are finite.
+    pub reads: Box<[Outputs]>,
     /// The generation, epoch and step that computed it.
     pub stamp: Stamp,
     /// Fingerprint of everything that determines the bits of the score.
@@ -152,9 +154,9 @@ pub struct ComputedScore {
 // === impl ComputedScore ===
 
 impl ComputedScore {
-    /// Returns the outputs without names: the score, or the features.
-    pub fn unnamed_outputs(&self) -> Vec<f32> {
-        self.outputs.iter().take(if self.output_names.is_empty() { usize::MAX } else { 1 }).collect()
+    /// Returns the score at each position of the readout.
+    pub fn step_scores(&self) -> Vec<f32> {
+        self.reads.iter().map(|outputs| outputs.score).collect()
     }
 
     /// Returns the outputs besides the score by name, if the model has several.

@@ -4,6 +4,7 @@
 //! requests for one model does not hold up the others.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::{Disagreement, Expected, Partials, PieceId, ReplicaAnswer, Reply, add_up};
@@ -380,8 +381,8 @@ impl Core {
                 self.discarded += 1;
                 continue;
             }
-            let wanted = (self.ledger.adapter(tag.piece), self.ledger.reads(tag.piece, conversation));
-            match add_up_reply(&from, wanted, reply) {
+            let positions = self.ledger.read_positions(tag.piece, conversation);
+            match add_up_reply(&from, self.ledger.adapter(tag.piece), positions, reply) {
                 Ok(score) => {
                     scored = true;
                     // this replica can compute it, so the one without a finite score is to blame
@@ -474,27 +475,36 @@ impl Core {
 /// number of other positions.
 fn add_up_reply(
     from: &Announcement,
-    (adapter, wanted): (&str, usize),
+    adapter: &str,
+    positions: usize,
     reply: Reply,
 ) -> Result<ComputedScore, ScoringFailure> {
     let (steps, partials, tokens, reads) = match reply {
-        Reply::Computed { reads, .. } if reads.len() != wanted => {
-            let problem = format!("it returned {} of {wanted} step scores: older replicas return none", reads.len());
+        Reply::Computed { reads, .. } if reads.len() != positions => {
+            let problem = format!("it returned {} of {positions} step scores: older replicas return none", reads.len());
             return Err(ScoringFailure::Replica(problem));
         }
         Reply::Computed { ranks, partials, tokens, reads } => (ranks, partials, tokens, reads),
         Reply::Failed(problem) => return Err(ScoringFailure::Replica(problem)),
         Reply::Declined => return Err(ScoringFailure::Unavailable),
     };
-    let Announcement { replica, epoch, ref version, ranks, outputs, ref output_names, ref fingerprints, .. } = *from;
+    let Announcement { replica, epoch, ref version, ranks, outputs, ref fingerprints, .. } = *from;
     let expected = Expected { ranks, outputs, generation: version.generation, epoch };
     let fingerprint = fingerprints.of(adapter).unwrap_or(&version.fingerprint).clone();
     let sum = |partials: &Partials| add_up(expected, steps.iter().copied().zip(partials.iter()));
     let (outputs, stamp) = sum(&partials)?;
-    let reads = reads.iter().map(|partials| Ok(sum(partials)?.0.score)).collect::<Result<_, Disagreement>>()?;
-    let output_names = output_names.clone();
-    let fingerprints = fingerprints.clone();
-    Ok(ComputedScore { outputs, output_names, reads, stamp, fingerprint, fingerprints, tokens, replica })
+    let reads = reads.iter().map(|partials| Ok(sum(partials)?.0)).collect::<Result<_, Disagreement>>()?;
+    Ok(ComputedScore {
+        outputs,
+        output_names: Arc::clone(&from.output_names),
+        offered_kinds: Arc::clone(&from.offered_kinds),
+        reads,
+        stamp,
+        fingerprint,
+        fingerprints: Arc::clone(fingerprints),
+        tokens,
+        replica,
+    })
 }
 
 #[cfg(test)]

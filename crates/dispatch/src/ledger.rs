@@ -283,8 +283,8 @@ impl Ledger {
     }
 
     /// Returns the number of positions at which a conversation is read besides its end.
-    pub(crate) fn reads(&self, id: PieceId, conversation: usize) -> usize {
-        self.pieces.get(&id).and_then(|piece| piece.get(conversation)).map_or(0, |it| it.tail.reads.len())
+    pub(crate) fn read_positions(&self, id: PieceId, conversation: usize) -> usize {
+        self.pieces.get(&id).and_then(|piece| piece.get(conversation)).map_or(0, |it| it.tail.readout.positions.len())
     }
 
     /// Answers an open conversation and returns what that releases.

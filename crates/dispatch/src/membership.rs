@@ -355,8 +355,7 @@ impl Membership {
         };
         let known = match ready.first() {
             Some(first) => Serving {
-                outputs: first.outputs,
-                output_names: Arc::clone(&first.output_names),
+                offered_kinds: Arc::clone(&first.offered_kinds),
                 fingerprints: Some(Arc::clone(&first.fingerprints)),
                 ..known
             },

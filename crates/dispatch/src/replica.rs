@@ -5,7 +5,7 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use protocol::{Fingerprints, Versions};
+use protocol::{Fingerprints, ReadoutKind, Versions};
 
 /// The id of a replica. It stays the same over all epochs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -123,6 +123,8 @@ pub struct Welcome {
     pub outputs: u32,
     /// The names of the outputs, the score first. Empty if there is one, or if they are features.
     pub output_names: Arc<[String]>,
+    /// The kinds of readout that it offers.
+    pub offered_kinds: Arc<[ReadoutKind]>,
     /// Maximum number of tokens in a step.
     pub step_tokens: u64,
     /// Size of the vocabulary. Token ids are below this.
@@ -142,6 +144,8 @@ pub(crate) struct Announcement {
     pub(crate) outputs: usize,
     /// The names of the outputs, the score first. Empty if there is one, or if they are features.
     pub(crate) output_names: Arc<[String]>,
+    /// The kinds of readout that it offers.
+    pub(crate) offered_kinds: Arc<[ReadoutKind]>,
     /// Maximum number of tokens in a step.
     pub(crate) step_tokens: u64,
     /// The fingerprints of the scores of its model and adapters.
@@ -189,10 +193,8 @@ pub struct Serving {
     pub ready: usize,
     /// Number of replicas that would accept work but have another version.
     pub standby: usize,
-    /// The number of outputs of the head; 0 until a replica has reported it.
-    pub outputs: usize,
-    /// The names of the outputs, the score first. Empty if there is one, or if they are features.
-    pub output_names: Arc<[String]>,
+    /// The kinds of readout that its replicas offer; empty until a replica has reported them.
+    pub offered_kinds: Arc<[ReadoutKind]>,
     /// The fingerprints of the scores of the model and its adapters; None until a replica has reported them.
     pub fingerprints: Option<Arc<Fingerprints>>,
 }
@@ -296,6 +298,10 @@ impl Welcome {
             return Err(NoLink::Protocol("the welcome has no ranks, too many ranks or outputs, or no fingerprint"));
         }
         let (ranks, outputs) = (ranks as usize, outputs.max(1) as usize);
+        let offered_kinds = self.offered_kinds;
+        if offered_kinds.is_empty() {
+            return unsuited("it offers no kind of output that this gateway knows".to_owned());
+        }
         if !output_names.is_empty() && output_names.len() != outputs {
             return Err(NoLink::Protocol("the welcome has the wrong number of output names"));
         }
@@ -303,7 +309,17 @@ impl Welcome {
             fingerprints.model = Arc::clone(&version.fingerprint);
         }
         let fingerprints = fingerprints.into();
-        Ok(Announcement { replica, epoch, version, ranks, outputs, output_names, step_tokens, fingerprints })
+        Ok(Announcement {
+            replica,
+            epoch,
+            version,
+            ranks,
+            outputs,
+            output_names,
+            offered_kinds,
+            step_tokens,
+            fingerprints,
+        })
     }
 }
 

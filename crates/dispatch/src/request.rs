@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::Arc;
 
-use protocol::{SHORTEST_SHARE, Tail, shared_prefix};
+use protocol::{Readout, SHORTEST_SHARE, Tail, shared_prefix};
 
 use crate::admission::AdmissionError;
 use crate::{QueueKey, Time};
@@ -101,7 +101,7 @@ impl Item {
         };
         let tail = |(conversation, ids): (u32, &S)| {
             let ids = ids.as_ref().get(shared..).unwrap_or_default().into();
-            Tail { conversation, ids, reads: Arc::default() }
+            Tail { conversation, ids, readout: Readout::default() }
         };
         let tails = (0..).zip(conversations).map(tail).collect();
         // Arc::from allocates even for an empty slice
@@ -109,10 +109,10 @@ impl Item {
         Self { prefix, tails }
     }
 
-    /// Sets the read positions of each conversation, as numbers of tokens.
+    /// Sets the readout of each conversation.
     #[must_use]
-    pub fn with_reads(mut self, reads: Vec<Arc<[u32]>>) -> Self {
-        self.tails.iter_mut().zip(reads).for_each(|(tail, reads)| tail.reads = reads);
+    pub fn with_readouts(mut self, readouts: Vec<Readout>) -> Self {
+        self.tails.iter_mut().zip(readouts).for_each(|(tail, readout)| tail.readout = readout);
         self
     }
 

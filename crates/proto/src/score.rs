@@ -1,9 +1,11 @@
-//! Conversions between the types of the crate `score` and the messages of the inner protocol.
+//! Conversions between the types of the crate `protocol` and the messages of the inner protocol.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use protocol::{Checksum, Demand, Misshapen, Partials, Piece, PieceId, RankStep, Stamp, Tag, Tail, Versions};
+use protocol::{
+    Checksum, Demand, Misshapen, Partials, Piece, PieceId, RankStep, Readout, ReadoutKind, Stamp, Tag, Tail, Versions,
+};
 
 use crate::shard::v1 as wire;
 
@@ -65,16 +67,51 @@ impl wire::LeaderWelcome {
     }
 }
 
+// === readouts ===
+
+impl From<ReadoutKind> for wire::ReadoutKind {
+    fn from(kind: ReadoutKind) -> Self {
+        match kind {
+            ReadoutKind::Score => Self::Score,
+            ReadoutKind::Features => Self::Features,
+        }
+    }
+}
+
+impl wire::ReadoutKind {
+    fn specified(self) -> Option<ReadoutKind> {
+        match self {
+            Self::Unspecified => None,
+            Self::Score => Some(ReadoutKind::Score),
+            Self::Features => Some(ReadoutKind::Features),
+        }
+    }
+}
+
+impl wire::ReplicaWelcome {
+    /// Returns the kinds that the replica offers, without those that this build does not know.
+    pub fn offered_kinds(&self) -> Arc<[ReadoutKind]> {
+        if !self.readout_kinds.is_empty() {
+            return self.readout_kinds().filter_map(wire::ReadoutKind::specified).collect();
+        }
+
+        // older replicas announce no kind; their outputs are features if there are several without names
+        let has_features = self.outputs > 1 && self.output_names.is_empty();
+        [if has_features { ReadoutKind::Features } else { ReadoutKind::Score }].into()
+    }
+}
+
 // === pieces ===
 
 impl wire::Piece {
     /// Converts a piece that is sent at `now`, on the clock of its deadline.
     pub fn sent(piece: &Piece, now: Duration) -> Self {
         let timeout = piece.deadline.saturating_sub(now);
-        let tail = |Tail { conversation, ids, reads }: &Tail| wire::Tail {
+        let tail = |Tail { conversation, ids, readout }: &Tail| wire::Tail {
             conversation: *conversation,
             ids: ids.to_vec(),
-            reads: reads.to_vec(),
+            reads: readout.positions.to_vec(),
+            readout_kind: wire::ReadoutKind::from(readout.kind).into(),
         };
         Self {
             piece: piece.tag.piece.0,
@@ -88,12 +125,14 @@ impl wire::Piece {
         }
     }
 
-    /// Converts the message back. It was received at `now`, on the receiver's clock.
-    pub fn received(self, now: Duration) -> Piece {
-        let tail = |wire::Tail { conversation, ids, reads }: wire::Tail| Tail {
-            conversation,
-            ids: ids.into(),
-            reads: if reads.is_empty() { Arc::default() } else { reads.into() },
+    /// Converts the message back. It was received at `now`, on the receiver's clock. Conversations that name no kind of
+    /// readout get `default_kind`.
+    pub fn received(self, now: Duration, default_kind: ReadoutKind) -> Piece {
+        let tail = |tail: wire::Tail| {
+            let kind = tail.readout_kind().specified().unwrap_or(default_kind);
+            // Arc::from allocates even for an empty vector
+            let positions = if tail.reads.is_empty() { Arc::default() } else { tail.reads.into() };
+            Tail { conversation: tail.conversation, ids: tail.ids.into(), readout: Readout { positions, kind } }
         };
         Piece {
             tag: tag(self.piece, self.attempt),

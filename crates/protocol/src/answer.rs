@@ -26,7 +26,7 @@ pub enum Reply {
         partials: Partials,
         /// Number of tokens computed for this conversation alone.
         tokens: u32,
-        /// The partial results at each of its other read positions.
+        /// The partial results at each position of its readout.
         reads: Vec<Partials>,
     },
     /// The conversation could not be computed.

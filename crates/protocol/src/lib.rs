@@ -6,6 +6,7 @@
 //! | `promise` | the checks that partial logits must pass before they are added up to a score |
 //! | `partials` | partial logits and checksums of ranks |
 //! | `names` | ids of steps and pieces, and a gateway's demand |
+//! | `readout` | what is read of a conversation, and where |
 //! | `answer` | answers of a replica |
 //! | [`checksum`] | checksums that all ranks must agree on |
 //! | `fingerprints` | fingerprints of a replica's model and adapters |
@@ -21,6 +22,7 @@ mod names;
 mod partials;
 mod prefix;
 mod promise;
+mod readout;
 pub mod registry;
 mod turns;
 mod versions;
@@ -32,5 +34,6 @@ pub use self::names::{Demand, Piece, PieceId, Stamp, Tag, Tail};
 pub use self::partials::{Misshapen, Partial, Partials};
 pub use self::prefix::{SHORTEST_SHARE, common_prefix, shared_prefix};
 pub use self::promise::{Disagreement, Expected, Outputs, RankStep, add_up};
+pub use self::readout::{Readout, ReadoutKind};
 pub use self::turns::{RequestOrder, RequestPosition, Size};
 pub use self::versions::{NoCommonVersion, Versions};

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::Readout;
+
 /// The id of a step. All results of the step carry it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
@@ -53,8 +55,8 @@ pub struct Tail {
     pub conversation: u32,
     /// The token ids after the prefix.
     pub ids: Arc<[u32]>,
-    /// Positions at which scores are read besides the end: numbers of tokens from the start of the conversation.
-    pub reads: Arc<[u32]>,
+    /// The values to return.
+    pub readout: Readout,
 }
 
 /// The demand of a tenant at a gateway, in tokens. It replaces the previous report for the tenant.

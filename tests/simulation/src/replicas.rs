@@ -253,6 +253,7 @@ impl Simulation {
                 ranks,
                 outputs: 1,
                 output_names: [].into(),
+                offered_kinds: [protocol::ReadoutKind::Score].into(),
                 step_tokens,
                 vocab: VOCAB,
                 fingerprints: Fingerprints::default(),

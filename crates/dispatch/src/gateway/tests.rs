@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use super::*;
-use protocol::{Fingerprints, Outputs, Partials, RankStep, Stamp, Tag, Tail, Versions};
+use protocol::{Fingerprints, Outputs, Partials, RankStep, Readout, Stamp, Tag, Tail, Versions};
 
 use crate::{
     Item, LaneId, LinkId, RankHolder, RankPhase, Record, RegistryChange, Scope, ScoringOutcome, Version, Welcome,
@@ -123,6 +123,7 @@ fn join_with(gateway: &mut Core, replica: u64, epoch: u64, version: &Version) ->
             ranks,
             outputs,
             output_names: [].into(),
+            offered_kinds: [protocol::ReadoutKind::Score].into(),
             step_tokens,
             vocab,
             fingerprints,
@@ -196,7 +197,17 @@ fn an_admitted_conversation_is_sent_and_answered_with_a_score() {
     let (reads, replica) = (Box::default(), ReplicaId::of(&name(0)));
     let (output_names, fingerprint) = ([].into(), "f".into());
     let fingerprints = Arc::new(fingerprints("f"));
-    let score = ComputedScore { outputs, output_names, reads, stamp, fingerprint, fingerprints, tokens: 4, replica };
+    let score = ComputedScore {
+        outputs,
+        output_names,
+        offered_kinds: [protocol::ReadoutKind::Score].into(),
+        reads,
+        stamp,
+        fingerprint,
+        fingerprints,
+        tokens: 4,
+        replica,
+    };
     assert_eq!(outcome.result, Ok(score));
     assert_eq!((outcome.queued, outcome.computed), (Duration::ZERO, Duration::from_millis(1)));
     // a second answer is discarded
@@ -214,7 +225,7 @@ fn a_group_is_split_into_pieces_that_wait_for_credits() {
     // credits for two steps: two whole pieces; the third would go if half a step were free
     let pieces: Vec<_> = sent.iter().map(|(_, it)| (it.tokens(), it.prefix.len(), it.tails.len())).collect();
     assert_eq!(pieces, [(100, 40, 3), (100, 40, 3)]);
-    assert_eq!(sent[1].1.tails[0], Tail { conversation: 3, ids: vec![3; 20].into(), reads: Arc::default() });
+    assert_eq!(sent[1].1.tails[0], Tail { conversation: 3, ids: vec![3; 20].into(), readout: Readout::default() });
     assert_eq!((gateway.stats().credits, gateway.stats().sent_tokens), (0, 200));
 }
 
@@ -359,7 +370,7 @@ fn only_the_failed_conversation_of_a_group_is_retried() {
     let mut actions = happens(&mut gateway, at(1), event);
     let (_, piece) = sent(actions.split_off(2)).remove(0);
     assert!(actions.iter().all(|action| matches!(action, CoreAction::Answer(ScoringOutcome { result: Ok(_), .. }))));
-    assert_eq!(piece.tails, [Tail { conversation: 1, ids: vec![1; 5].into(), reads: Arc::default() }]);
+    assert_eq!(piece.tails, [Tail { conversation: 1, ids: vec![1; 5].into(), readout: Readout::default() }]);
     assert_eq!((piece.tokens(), gateway.stats().conversations), (25, 1));
 }
 

@@ -34,6 +34,7 @@ fn welcome(epoch: u64) -> Welcome {
         ranks: 2,
         outputs: 1,
         output_names,
+        offered_kinds: [protocol::ReadoutKind::Score].into(),
         step_tokens: 50,
         vocab: 100,
         fingerprints,
@@ -145,6 +146,10 @@ fn an_incompatible_replica_is_disconnected_and_the_reason_shown() {
     for (welcome, why) in [
         (Welcome { protocol: 1, ..good.clone() }, "is incompatible: it uses protocol version 1"),
         (Welcome { epoch: 6, ..good.clone() }, "is incompatible: it is in epoch 6, not 5"),
+        (
+            Welcome { offered_kinds: [].into(), ..good.clone() },
+            "is incompatible: it offers no kind of output that this gateway knows",
+        ),
         (Welcome { vocab: 7, ..good.clone() }, "is incompatible: its vocabulary has 7 tokens, not 100"),
         (
             Welcome { step_tokens: 49, ..good.clone() },
@@ -193,7 +198,12 @@ fn the_serving_state_is_reported_only_when_it_changes() {
     assert_eq!(members.elect(), None);
     members.ended(at(0), LinkId(1), NoLink::Closed, &mut Vec::new());
     let fingerprints = Some(Arc::new(Fingerprints { model: "e".into(), ..Fingerprints::default() }));
-    let none = Serving { version: Some(new), outputs: 1, fingerprints, ..Serving::default() };
+    let none = Serving {
+        version: Some(new),
+        offered_kinds: [protocol::ReadoutKind::Score].into(),
+        fingerprints,
+        ..Serving::default()
+    };
     assert_eq!(members.elect().cloned(), Some(none));
 }
 

@@ -31,6 +31,7 @@ fn announcement(replica: u64, epoch: u64) -> Announcement {
         ranks: 2,
         outputs: 1,
         output_names: [].into(),
+        offered_kinds: [protocol::ReadoutKind::Score].into(),
         step_tokens: STEP,
         fingerprints: Arc::default(),
     }

@@ -4,10 +4,11 @@ use prompt::{Bos, Input, ItemError, ItemErrorKind, Message, Role, Truncate};
 use proto::v1;
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as Wire;
+use protocol::ReadoutKind;
 use serde_json::{Map, Value};
 
 use crate::problem::Problem;
-use crate::scoring::{Answer, Output, ScoreInput, Shown, Times};
+use crate::scoring::{Answer, ScoreInput, Shown, Times};
 
 /// Converts an item.
 pub(super) fn given(item: v1::Item) -> ScoreInput {
@@ -89,26 +90,26 @@ pub(super) fn options(options: &v1::Options) -> Result<prompt::Options, Problem>
     Ok(prompt::Options { max_length, truncate, strict_special_tokens: options.strict_special_tokens })
 }
 
-/// Returns the requested output of the model.
-pub(super) fn output(options: &v1::Options) -> Result<Output, Problem> {
+/// Returns the requested kind of readout.
+pub(super) fn readout_kind(options: &v1::Options) -> Result<ReadoutKind, Problem> {
     match v1::Output::try_from(options.output) {
-        Ok(v1::Output::Unspecified | v1::Output::Score) => Ok(Output::Score),
-        Ok(v1::Output::Features) => Ok(Output::Features),
+        Ok(v1::Output::Unspecified | v1::Output::Score) => Ok(ReadoutKind::Score),
+        Ok(v1::Output::Features) => Ok(ReadoutKind::Features),
         Err(_) => Err(Problem::bad_request("output", format!("unknown value {}", options.output))),
     }
 }
 
 /// Converts the answers to an item. `at` is its name in messages.
-pub(super) fn result(at: &str, answers: Vec<Answer>) -> v1::ItemResult {
+pub(super) fn result(at: &str, kind: ReadoutKind, answers: Vec<Answer>) -> v1::ItemResult {
     let result = |answer: Answer| {
         let status = answer.status();
         let Answer { result, tokens, truncated_from, cached } = answer;
         let said = v1::Result { status: status.into(), tokens, truncated_from, cached, ..v1::Result::default() };
         match result {
             Ok(computed) => {
-                let (score, outputs) = match &computed.unnamed_outputs()[..] {
-                    [score] => (Some(*score), Vec::new()),
-                    features => (None, features.to_vec()),
+                let (score, outputs) = match kind {
+                    ReadoutKind::Score => (Some(computed.outputs.score), Vec::new()),
+                    ReadoutKind::Features => (None, computed.outputs.iter().collect()),
                 };
                 let named = |(name, value): (&String, f32)| v1::NamedOutput { name: name.clone(), value };
                 v1::Result {
@@ -119,7 +120,7 @@ pub(super) fn result(at: &str, answers: Vec<Answer>) -> v1::ItemResult {
                     computed_tokens: computed.tokens,
                     generation: computed.stamp.generation,
                     fingerprint: computed.fingerprint.to_string(),
-                    steps: computed.reads.into(),
+                    steps: computed.step_scores(),
                     ..said
                 }
             }

@@ -16,6 +16,7 @@ use proto::v1;
 use proto::v1::reward_service_server::{RewardService, RewardServiceServer};
 use proto::v1::status_service_server::StatusServiceServer;
 use proto::v1::version_service_server::VersionServiceServer;
+use protocol::ReadoutKind;
 use runtime::axum::http::HeaderMap;
 use runtime::trace::STAGE;
 use tokio_stream::wrappers::ReceiverStream;
@@ -27,7 +28,7 @@ use self::infer::Infer;
 use self::tei::Tei;
 use crate::http::HttpState;
 use crate::problem::Problem;
-use crate::scoring::{CallLane, CallOptions, Caller, Counted, Listed, Model, Output, ScoreInput, ScoringService};
+use crate::scoring::{CallLane, CallOptions, Caller, Counted, Listed, Model, ScoreInput, ScoringService};
 
 /// The reward service.
 #[derive(Clone)]
@@ -80,10 +81,10 @@ impl RewardHandler {
     fn reading(&self, options: Option<&v1::Options>) -> Result<CallOptions, Problem> {
         let default = v1::Options::default();
         let options = options.unwrap_or(&default);
-        let reading = convert::output(options).and_then(|output| {
+        let reading = convert::readout_kind(options).and_then(|kind| {
             let reading = self.0.reading(&options.model, convert::options(options)?)?;
             let steps = options.step_positions.clone();
-            let reading = reading.with_output(output).with_normalization(options.normalize)?;
+            let reading = reading.with_kind(kind).with_normalization(options.normalize)?;
             let reading = reading.with_steps(&options.step_token, steps)?;
             Ok(reading.with_generations(options.min_generation, options.generation))
         });
@@ -97,7 +98,8 @@ impl RewardHandler {
         let reading = self.reading(options.as_ref())?;
         let given = read(&caller, items)?;
         let scored = self.0.score(&caller, &reading, given.into(), &call_lane).await?;
-        let items = (0..).zip(scored.answers).map(|(number, answers)| convert::result(&item(number), answers));
+        let items =
+            (0..).zip(scored.answers).map(|(number, answers)| convert::result(&item(number), reading.kind(), answers));
         Ok(v1::ScoreResponse { items: items.collect(), timing: Some(scored.times.into()) })
     }
 
@@ -200,10 +202,10 @@ impl RewardService for RewardHandler {
 fn listed(model: &Model) -> v1::Model {
     let Listed { name, generation, fingerprint, max_length, replicas_ready } = model.listed();
     let small = |count| u32::try_from(count).unwrap_or(u32::MAX);
-    let output = match model.output() {
+    let output = match model.offered_kinds().first() {
         None => v1::Output::Unspecified,
-        Some(Output::Score) => v1::Output::Score,
-        Some(Output::Features) => v1::Output::Features,
+        Some(ReadoutKind::Score) => v1::Output::Score,
+        Some(ReadoutKind::Features) => v1::Output::Features,
     };
     let (max_length, replicas_ready, output) = (small(max_length), small(replicas_ready), output.into());
     let base = if model.adapter.is_empty() { String::new() } else { model.base.clone() };

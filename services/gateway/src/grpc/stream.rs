@@ -130,12 +130,15 @@ impl ItemStream {
         Ok(async move {
             let conversations = given.conversations;
             let scored = match reading {
-                Ok(reading) => scoring.score(&caller, &reading, [given].into(), &call_lane).await,
+                Ok(reading) => scoring
+                    .score(&caller, &reading, [given].into(), &call_lane)
+                    .await
+                    .map(|answered| (answered, reading.kind())),
                 Err(problem) => Err(problem),
             };
             let (item, timing) = match scored {
-                Ok(Answered { mut answers, times }) => {
-                    (answers.pop().map(|answers| convert::result("item", answers)), times.into())
+                Ok((Answered { mut answers, times }, kind)) => {
+                    (answers.pop().map(|answers| convert::result("item", kind, answers)), times.into())
                 }
                 // no other item would have room either
                 Err(problem) if problem.is_far() => return Err(problem),

@@ -471,7 +471,7 @@ fn complete(answers: Vec<Answer>, at: impl Fn(usize, &str) -> String) -> Result<
     for (number, Answer { result, tokens, .. }) in answers.into_iter().enumerate() {
         match result {
             Ok(score) => {
-                each.push(ConversationScore { outputs: score.unnamed_outputs(), steps: score.reads.into(), tokens })
+                each.push(ConversationScore { outputs: vec![score.outputs.score], steps: score.step_scores(), tokens });
             }
             Err(problem) if failure.as_ref().is_none_or(|it| passes(it) && !passes(&problem)) => {
                 failure = Some(Problem { path: at(number, &problem.path), ..problem });

@@ -95,6 +95,7 @@ impl Dialer {
 }
 
 fn welcomed(welcome: wire::ReplicaWelcome) -> Welcome {
+    let offered_kinds = welcome.offered_kinds();
     let wire::ReplicaWelcome { protocol, epoch, generation, fingerprint, ranks, step_tokens, vocab, outputs, .. } =
         welcome;
     let version = Version { generation, fingerprint: fingerprint.into() };
@@ -105,7 +106,7 @@ fn welcomed(welcome: wire::ReplicaWelcome) -> Welcome {
         fingerprints.adapters.insert(name.into(), fingerprint);
     }
     let output_names = welcome.output_names.into();
-    Welcome { protocol, epoch, version, ranks, outputs, output_names, step_tokens, vocab, fingerprints }
+    Welcome { protocol, epoch, version, ranks, outputs, output_names, offered_kinds, step_tokens, vocab, fingerprints }
 }
 
 /// Converts a message that follows the welcome, for a head with this number of outputs.

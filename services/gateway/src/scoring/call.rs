@@ -9,6 +9,7 @@ use dispatch::{
 };
 use prompt::{ItemError, ItemErrorKind, Steps};
 use proto::v1;
+use protocol::{Readout, ReadoutKind};
 use rayon::iter::{IntoParallelRefIterator, ParallelIterator};
 use runtime::trace;
 use tokio::time::{Instant, sleep_until};
@@ -16,7 +17,8 @@ use tracing::Instrument;
 
 use super::draft::{AnswerPlace, Draft, UnscoredItem};
 use super::kept::CacheKey;
-use super::{CallLane, CallOptions, Caller, Model, Output, ScoreInput, ScoringService, no_steps_of_features};
+use super::readout::check_offered;
+use super::{CallLane, CallOptions, Caller, Model, ScoreInput, ScoringService, no_steps_of_features};
 use crate::metrics::{self, Owner, RequestStage};
 use crate::problem::Problem;
 use crate::runner::RequestError;
@@ -99,8 +101,8 @@ impl ScoringService {
         let served = model.served(&serving)?;
         let served = served.as_ref().map(|version| (version, serving.fingerprints.as_deref()));
         self.accounts.check(caller.key.as_ref(), &model.name, served)?;
-        reading.output.check(serving.outputs, &serving.output_names)?;
-        if reading.output == Output::Features && given.iter().any(|given| given.steps != Steps::None) {
+        check_offered(reading.kind, &serving.offered_kinds)?;
+        if reading.kind == ReadoutKind::Features && given.iter().any(|given| given.steps != Steps::None) {
             return Err(no_steps_of_features("step_positions"));
         }
         let owner = Owner { model: model.name.clone(), tenant: self.accounts.label(caller.tenant.as_str()) };
@@ -121,8 +123,8 @@ impl ScoringService {
         if let Some(normalization) = &reading.normalization {
             let scores = answers.iter_mut().flatten().filter_map(|answer| answer.result.as_mut().ok());
             scores.for_each(|score| {
-                let all = std::iter::once(&mut score.outputs.score).chain(&mut score.reads);
-                all.for_each(|score| *score = normalization.apply(*score));
+                let all = std::iter::once(&mut score.outputs).chain(&mut score.reads);
+                all.for_each(|outputs| outputs.score = normalization.apply(outputs.score));
             });
         }
         Ok(Answered { answers, times })
@@ -193,7 +195,8 @@ impl ScoringService {
     ) -> Result<Draft, Problem> {
         let load = self.load(caller, lane, &reading.model, &given);
         let memory = load.memory;
-        let (reading, output) = (reading.clone(), reading.output);
+        let kind = reading.kind;
+        let reading = reading.clone();
         // the cache has scores of the version that is served
         let tenant = (self.kept.is_used() && reading.generation.is_none()).then(|| caller.tenant.clone());
         let read = move |given: &ScoreInput, wanted: &(dyn Fn() -> bool + Sync)| {
@@ -216,7 +219,7 @@ impl ScoringService {
             let encoded = self.tokenizers.run(load, caller.deadline, job).await;
             encoded.map_err(|undone| Problem::untokenized(undone, memory))?
         };
-        let mut draft = Draft { output, ..Draft::default() };
+        let mut draft = Draft { kind, ..Draft::default() };
         for (number, (answers, mut work)) in encoded.into_iter().enumerate() {
             work.iter_mut().flat_map(|work| &mut work.places).for_each(|place| place.given = number);
             draft.answers.push(answers);
@@ -307,7 +310,8 @@ fn encode(
     let mut answers = Vec::with_capacity(given.conversations);
     // allocate exactly: an empty vector would grow to four places, and most items have one conversation
     let mut places = Vec::with_capacity(given.conversations);
-    let (mut ids, mut reads) = (Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut readouts = Vec::new();
     for conversation in 0..given.conversations {
         // an error in the prompt of a group is reported once, for all of its conversations
         let item = batch.items.get(conversation).or(batch.items.last()).map(|item| {
@@ -317,11 +321,12 @@ fn encode(
             Ok((encoded, read, model.encoder.positions(steps, read)?))
         });
         let answer = match item {
-            Some(Ok((encoded, read, steps))) => {
-                let name = tenant.map(|tenant| CacheKey::new(tenant, &model.name, read).with_reads(&steps));
+            Some(Ok((encoded, read, positions))) => {
+                let readout = Readout { positions, kind: reading.kind };
+                let name = tenant.map(|tenant| CacheKey::new(tenant, &model.name, read).with_readout(&readout));
                 places.push(AnswerPlace::new(conversation, name));
                 ids.push(read);
-                reads.push(steps);
+                readouts.push(readout);
                 let truncated_from = small(encoded.truncated_from.unwrap_or_default());
                 Answer { tokens: small(encoded.ids.len()), truncated_from, ..Answer::without() }
             }
@@ -331,7 +336,7 @@ fn encode(
         answers.push(answer);
     }
     let work =
-        (!ids.is_empty()).then(|| UnscoredItem { item: Item::new(&ids, batch.prompt).with_reads(reads), places });
+        (!ids.is_empty()).then(|| UnscoredItem { item: Item::new(&ids, batch.prompt).with_readouts(readouts), places });
     (answers, work)
 }
 

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use dispatch::{ComputedScore, Item, ScoringFailure, ScoringOutcome, Version};
 use proto::v1::ProblemCode as Code;
+use protocol::ReadoutKind;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use super::kept::{CacheKey, CacheLookup, Promise, ScoreCache};
-use super::{Answer, Caller, Model, Output};
+use super::readout::check_offered;
+use super::{Answer, Caller, Model};
 use crate::problem::Problem;
 use crate::tenants::Cost;
 
@@ -18,8 +20,8 @@ use crate::tenants::Cost;
 pub(super) struct Draft {
     pub(super) answers: Vec<Vec<Answer>>,
     pub(super) work: Vec<UnscoredItem>,
-    /// The kind of output that the caller wants.
-    pub(super) output: Output,
+    /// The kind of readout that the caller wants.
+    pub(super) kind: ReadoutKind,
     /// True if another call failed to compute a conversation that this one waited for. It then waits for no others.
     pub(super) left_alone: bool,
 }
@@ -114,12 +116,13 @@ impl Draft {
         mut places: Vec<Vec<AnswerPlace>>,
         why_none: Option<&str>,
     ) -> Cost {
-        let (mut cost, output) = (Cost::default(), self.output);
+        let mut cost = Cost::default();
+        let kind = self.kind;
         for ScoringOutcome { item, conversation, result, tokens, .. } in outcomes {
             let Some(place) = places.get_mut(item).and_then(|places| places.get_mut(conversation)) else { continue };
             let Some(answer) = self.answer(place) else { continue };
             let result = result.map_err(|failure| Problem::of_failure(&failure, why_none));
-            answer.result = result.and_then(|score| if_for(caller, output.only(score)?));
+            answer.result = result.and_then(|score| checked(caller, kind, score));
             if let Ok(score) = &answer.result {
                 cost.conversations += 1;
                 cost.tokens += tokens;
@@ -159,9 +162,9 @@ impl Draft {
 
     /// Fills in a score that was computed for another call.
     fn cached(&mut self, place: &AnswerPlace, caller: &Caller, score: ComputedScore) {
-        let wanted = self.output.only(ComputedScore { tokens: 0, ..score });
+        let result = checked(caller, self.kind, ComputedScore { tokens: 0, ..score });
         if let Some(answer) = self.answer(place) {
-            answer.result = wanted.and_then(|score| if_for(caller, score));
+            answer.result = result;
             answer.cached = answer.result.is_ok();
         }
     }
@@ -171,9 +174,10 @@ impl Draft {
     }
 }
 
-/// Returns the score unless the caller's key is for other weights. The weights may have changed since the call was
-/// checked.
-fn if_for(caller: &Caller, score: ComputedScore) -> Result<ComputedScore, Problem> {
+/// Returns the score unless it is of another kind, or the caller's key is for other weights. The replicas may have changed
+/// since the call was checked.
+fn checked(caller: &Caller, kind: ReadoutKind, score: ComputedScore) -> Result<ComputedScore, Problem> {
+    check_offered(kind, &score.offered_kinds)?;
     if let Some(proven) = &caller.key {
         proven.key.check_weights(score.stamp.generation, &score.fingerprint, Some(&score.fingerprints))?;
     }

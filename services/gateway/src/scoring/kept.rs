@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dispatch::{ComputedScore, TenantId, Version};
+use protocol::Readout;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::oneshot;
 
@@ -75,13 +76,14 @@ impl CacheKey {
         Self(digest.finalize().into())
     }
 
-    /// Extends the key by the positions at which the conversation is read besides its end.
-    pub(crate) fn with_reads(self, reads: &[u32]) -> Self {
-        if reads.is_empty() {
+    /// Extends the key by what is read of the conversation.
+    pub(crate) fn with_readout(self, readout: &Readout) -> Self {
+        if *readout == Readout::default() {
             return self;
         }
         let mut digest = Sha256::new_with_prefix(self.0);
-        reads.iter().for_each(|read| digest.update(read.to_le_bytes()));
+        digest.update([readout.kind as u8]);
+        readout.positions.iter().for_each(|position| digest.update(position.to_le_bytes()));
         Self(digest.finalize().into())
     }
 }
@@ -155,7 +157,8 @@ impl Drop for Promise {
             // ignore callers that have gone
             let _ = tell.send((*score).clone());
         }
-        let bytes = ENTRY_BYTES + size_of_val(&*score.outputs.others) + size_of_val(&*score.reads);
+        let others = size_of_val(&*score.outputs.others) * (1 + score.reads.len());
+        let bytes = ENTRY_BYTES + others + size_of_val(&*score.reads);
         if scores.bytes + bytes > self.kept.room / 2 {
             scores.before = std::mem::take(&mut scores.late);
             scores.bytes = 0;

@@ -11,7 +11,7 @@ mod draft;
 mod given;
 mod kept;
 mod lane;
-mod output;
+mod readout;
 mod samples;
 mod sequence;
 mod shorten;
@@ -25,6 +25,7 @@ use std::time::Duration;
 use dispatch::{Serving, Version};
 use prompt::{Encoder, Normalization, Steps};
 use proto::v1::ProblemCode;
+use protocol::ReadoutKind;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
@@ -35,7 +36,6 @@ pub(crate) use self::caller::Caller;
 pub(crate) use self::given::ScoreInput;
 pub(crate) use self::kept::ScoreCache;
 pub(crate) use self::lane::{CallLane, StreamLane};
-pub(crate) use self::output::Output;
 pub(crate) use self::samples::{Sampler, ServedScore, TrafficSample, TrafficSamples};
 use self::sequence::Sequences;
 pub(crate) use self::tokenize::Shown;
@@ -102,7 +102,7 @@ pub(crate) struct ScoringService {
 pub(crate) struct CallOptions {
     model: Arc<Model>,
     options: prompt::Options,
-    output: Output,
+    kind: ReadoutKind,
     /// The normalization of scores, if the caller wants it.
     normalization: Option<Normalization>,
     /// Positions at which scores are read besides the usual one.
@@ -148,8 +148,15 @@ impl ScoringService {
         }
         let options = prompt::Options { max_length: Some(limit), ..options };
         let steps = model.encoder.pooling().steps();
-        let (output, normalization, min_generation, generation) = (Output::Score, None, 0, None);
-        Ok(CallOptions { model, options, output, normalization, steps, min_generation, generation })
+        Ok(CallOptions {
+            model,
+            options,
+            kind: ReadoutKind::Score,
+            normalization: None,
+            steps,
+            min_generation: 0,
+            generation: None,
+        })
     }
 
     /// Returns the models that are no adapters.
@@ -208,10 +215,9 @@ impl Model {
         self.runner.serving().fingerprints.map(|known| known.earlier_of(fingerprint)).unwrap_or_default()
     }
 
-    /// Returns the kind of output that the model is served for; None until a replica has reported it.
-    pub(crate) fn output(&self) -> Option<Output> {
-        let serving = self.runner.serving();
-        Output::of(serving.outputs, &serving.output_names)
+    /// Returns the kinds of readout that the model is served for; none until a replica has reported them.
+    pub(crate) fn offered_kinds(&self) -> Arc<[ReadoutKind]> {
+        self.runner.serving().offered_kinds
     }
 
     /// Returns the normalization of its scores. The one in the config is for the base's scores, not for an adapter's.
@@ -273,13 +279,18 @@ impl CallOptions {
 
     /// Returns true if the call gets scores of the served weights, without an adapter.
     fn is_plain(&self) -> bool {
-        self.output == Output::Score && self.generation.is_none() && self.model.adapter.is_empty()
+        self.kind == ReadoutKind::Score && self.generation.is_none() && self.model.adapter.is_empty()
     }
 
-    /// Returns the same settings for another kind of output.
-    pub(crate) fn with_output(self, output: Output) -> Self {
-        let steps = if output == Output::Features { Steps::None } else { self.steps };
-        Self { output, steps, ..self }
+    /// Returns the kind of readout.
+    pub(crate) fn kind(&self) -> ReadoutKind {
+        self.kind
+    }
+
+    /// Returns the same settings for another kind of readout.
+    pub(crate) fn with_kind(self, kind: ReadoutKind) -> Self {
+        let steps = if kind == ReadoutKind::Features { Steps::None } else { self.steps };
+        Self { kind, steps, ..self }
     }
 
     /// Returns the same settings with scores after each `token`, or after these numbers of tokens. Without either, only
@@ -287,7 +298,7 @@ impl CallOptions {
     pub(crate) fn with_steps(self, token: &str, positions: Vec<u32>) -> Result<Self, Problem> {
         let steps = match (token, positions.is_empty()) {
             ("", true) => return Ok(self),
-            _ if self.output == Output::Features => {
+            _ if self.kind == ReadoutKind::Features => {
                 return Err(no_steps_of_features("output"));
             }
             ("", false) => Steps::At(positions.into()),
@@ -314,7 +325,7 @@ impl CallOptions {
 
     /// Returns the same settings with normalized scores, if `normalize` is true.
     pub(crate) fn with_normalization(self, normalize: bool) -> Result<Self, Problem> {
-        if normalize && self.output == Output::Features {
+        if normalize && self.kind == ReadoutKind::Features {
             return Err(Problem::bad_request("normalize", "only scores can be normalized, not features"));
         }
         let normalization = self.model.normalization().filter(|_| normalize);

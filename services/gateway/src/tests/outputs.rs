@@ -103,3 +103,19 @@ async fn a_reward_request_queued_before_a_features_replica_joins_is_refused() {
     let answer = waits.await.unwrap();
     assert!(answer.status == 400 && answer.text.contains(REFUSED), "{} {}", answer.status, answer.text);
 }
+
+#[tokio::test]
+async fn the_kind_that_a_replica_announces_counts_and_not_its_number_of_outputs() {
+    let (cluster, _) = TestCluster::start(&[]).await;
+    let mut fake = cluster.fake("a").await;
+    let features = i32::from(proto::shard::v1::ReadoutKind::Features);
+    // one output, and a kind of a later release
+    fake.change(|it| it.welcome.readout_kinds = vec![99, features]);
+    fake.announce().await;
+    cluster.observer.until(true).await;
+
+    let result = results(&cluster, Output::Features).await.unwrap().remove(0);
+    assert_eq!((result.score, result.outputs.len()), (None, 1));
+    assert_eq!(fake.state.pieces.lock().unwrap()[0].tails[0].readout_kind, features);
+    assert!(code(results(&cluster, Output::Score).await).1.contains(REFUSED));
+}

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use dispatch::{AdmissionError, LaneId, ScoringRequest, TenantId};
 use proto::v1::{self, ComparedConversation, ProblemCode as Code};
+use protocol::ReadoutKind;
 use runtime::axum::http::HeaderMap;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -18,7 +19,7 @@ use super::Versions;
 use super::differences::ScoreDifferences;
 use crate::problem::Problem;
 use crate::runner::RequestError;
-use crate::scoring::{Model, Output, ScoringService, ServedScore, TrafficSample, TrafficSamples};
+use crate::scoring::{Model, ScoringService, ServedScore, TrafficSample, TrafficSamples};
 use crate::tenants::Account;
 
 /// A running comparison.
@@ -81,7 +82,8 @@ impl Versions {
         if conversations > MOST_CONVERSATIONS {
             return Err(Problem::bad_request("conversations", format!("expected at most {MOST_CONVERSATIONS}")));
         }
-        if model.output() == Some(Output::Features) {
+        let offered = model.offered_kinds();
+        if !offered.is_empty() && !offered.contains(&ReadoutKind::Score) {
             return Err(Problem::new(
                 Code::OtherOutput,
                 "the model is served for its features, which cannot be ranked",

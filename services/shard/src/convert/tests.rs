@@ -61,7 +61,7 @@ fn partial_logits_come_from_the_ranks_that_the_worker_owns() {
 /// Decodes bytes as each kind of message from gateways, workers and leaders.
 fn message(bytes: &[u8]) {
     if let Ok(wire::AttachRequest { message: Some(FromGateway::Piece(piece)) }) = wire::AttachRequest::decode(bytes) {
-        piece.received(Duration::ZERO);
+        piece.received(Duration::ZERO, protocol::ReadoutKind::Score);
     }
     if let Ok(wire::JoinRequest { message: Some(FromWorker::Partials(sent)) }) = wire::JoinRequest::decode(bytes) {
         drop(of_ranks(sent, &(0..4), 1));
@@ -73,7 +73,7 @@ fn message(bytes: &[u8]) {
 
 #[test]
 fn fuzz_the_inner_protocol() {
-    let tails = vec![wire::Tail { conversation: 1, ids: vec![7, 300], reads: vec![] }];
+    let tails = vec![wire::Tail { conversation: 1, ids: vec![7, 300], ..wire::Tail::default() }];
     let piece = wire::Piece { piece: 9, attempt: 1, prefix: vec![1, 2, 70_000], tails, ..wire::Piece::default() };
     let stamp = Stamp { generation: 3, epoch: 8, step: 21 };
     let partials = partials(RankStep { rank: 1, stamp }, Partials::new(1, vec![1.5, -2.0], vec![3, 4]).unwrap());
@@ -101,4 +101,14 @@ fn results_of_many_outputs_go_in_several_messages() {
         other => panic!("{other:?}"),
     });
     assert_eq!(counts.collect::<Vec<_>>(), [(2, 2), (2, 2), (2, 2), (2, 2), (2, 1)]);
+}
+
+#[test]
+fn a_conversation_of_an_older_gateway_gets_the_kind_that_the_replica_offers() {
+    use protocol::ReadoutKind::{Features, Score};
+
+    let tail = |kind: wire::ReadoutKind| wire::Tail { readout_kind: kind.into(), ..wire::Tail::default() };
+    let tails = vec![tail(wire::ReadoutKind::Unspecified), tail(wire::ReadoutKind::Score)];
+    let piece = wire::Piece { tails, ..wire::Piece::default() }.received(Duration::ZERO, Features);
+    assert_eq!([piece.tails[0].readout.kind, piece.tails[1].readout.kind], [Features, Score]);
 }

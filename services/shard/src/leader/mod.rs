@@ -345,14 +345,14 @@ impl Leader {
         self.came = now;
         let (prefix, mut rejections) = (std::mem::take(&mut piece.prefix), Vec::new());
         let adapter = self.adapter(&piece.adapter);
-        let whole = |Tail { conversation, ids, reads }: Tail| {
+        let whole = |Tail { conversation, ids, readout }: Tail| {
             let tokens = || prefix.iter().chain(&*ids).copied();
             let checked = adapter.clone().and_then(|adapter| {
                 self.check(tokens())?;
-                check_reads(&reads, tokens().count()).map(|()| adapter)
+                check_reads(&readout.positions, tokens().count()).map(|()| adapter)
             });
             match checked {
-                Ok(adapter) => Some(Tail { conversation, ids: adapter.into_iter().chain(tokens()).collect(), reads }),
+                Ok(adapter) => Some(Tail { conversation, ids: adapter.into_iter().chain(tokens()).collect(), readout }),
                 Err(reply) => {
                     rejections.push(ReplicaAnswer { tag, conversation: conversation as usize, reply });
                     None
@@ -472,7 +472,7 @@ fn check_reads(reads: &[u32], tokens: usize) -> Result<(), Reply> {
 fn reads(items: &[Item]) -> [Vec<(usize, usize)>; 2] {
     let (mut reads, mut places) = (Vec::new(), Vec::new());
     let sequences = tails(items).count();
-    for Tail { reads: own, .. } in tails(items) {
+    for own in tails(items).map(|tail| &tail.readout.positions) {
         let first = if own.is_empty() { 0 } else { sequences + reads.len() };
         reads.extend(own.iter().map(|read| (places.len(), *read as usize)));
         places.push((first, own.len()));

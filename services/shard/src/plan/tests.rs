@@ -24,7 +24,11 @@ fn tag(piece: u64) -> Tag {
 
 /// Creates a piece of these sequences.
 fn item(gateway: u64, number: u64, sequences: impl IntoIterator<Item = Vec<u32>>) -> Item {
-    let tail = |(conversation, ids): (u32, Vec<u32>)| Tail { conversation, ids: ids.into(), reads: Arc::default() };
+    let tail = |(conversation, ids): (u32, Vec<u32>)| Tail {
+        conversation,
+        ids: ids.into(),
+        readout: protocol::Readout::default(),
+    };
     let piece = Piece {
         tag: tag(number),
         prefix: Arc::default(),

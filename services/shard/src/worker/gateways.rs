@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use proto::shard::v1 as wire;
+use protocol::ReadoutKind;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -18,6 +19,7 @@ use crate::plan::{GatewayId, Manner};
 /// The connected gateways. Dropping this closes their streams.
 pub(super) struct Gateways {
     started: Instant,
+    default_kind: ReadoutKind,
     attached: BTreeMap<GatewayId, Attached>,
     readers: JoinSet<()>,
     next: u64,
@@ -31,9 +33,10 @@ struct Attached {
 // === impl Gateways ===
 
 impl Gateways {
-    /// Creates an empty set. Times are measured from `started`.
-    pub(super) fn new(started: Instant) -> Self {
-        Self { started, attached: BTreeMap::new(), readers: JoinSet::new(), next: 0 }
+    /// Creates an empty set. Times are measured from `started`. Conversations that name no kind of readout get
+    /// `default_kind`.
+    pub(super) fn new(started: Instant, default_kind: ReadoutKind) -> Self {
+        Self { started, default_kind, attached: BTreeMap::new(), readers: JoinSet::new(), next: 0 }
     }
 
     /// Adds a gateway. Its messages are sent to `events`, and at the end [`LeaderEvent::Detached`].
@@ -49,10 +52,13 @@ impl Gateways {
         let manner = if hello.demands { Manner::Asks } else { Manner::Takes };
         self.attached.insert(id, Attached { name: hello.gateway, outbox });
         let started = self.started;
+        let default_kind = self.default_kind;
         self.readers.spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
                 let event = match request.message {
-                    Some(FromGateway::Piece(piece)) => LeaderEvent::Arrived(id, piece.received(started.elapsed())),
+                    Some(FromGateway::Piece(piece)) => {
+                        LeaderEvent::Arrived(id, piece.received(started.elapsed(), default_kind))
+                    }
                     Some(FromGateway::Demand(demand)) => LeaderEvent::Wanted(id, demand.into()),
                     Some(FromGateway::Withdrawal(withdrawal)) => LeaderEvent::Withdrawn(id, withdrawal.tag()),
                     // the message is of a newer protocol version

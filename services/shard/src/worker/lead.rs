@@ -240,7 +240,7 @@ impl<'a, 'b> Serving<'a, 'b> {
             allowance: options.patience.allowance(),
         };
         let (sender, events) = mpsc::channel(INBOX);
-        let gateways = Gateways::new(epoch.started);
+        let gateways = Gateways::new(epoch.started, epoch.context.lobby.readout_kind);
         let adapters = options.fingerprints.adapters.keys().cloned().collect();
         let leader = Leader::new(settings, Some(probe)).with_adapters(adapters);
         let devices = DevicePlace::new(&epoch.context.devices);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use discovery::Incarnation;
 use proto::shard::v1 as wire;
-use protocol::{Fingerprints, Versions};
+use protocol::{Fingerprints, ReadoutKind, Versions};
 use runtime::net::Listener;
 use runtime::server::{BodyLimits, Server};
 use tokio::sync::{mpsc, watch};
@@ -53,6 +53,8 @@ pub(super) struct Lobby {
     vocab: u32,
     outputs: u32,
     output_names: Vec<String>,
+    /// The kind of readout that the replica offers.
+    pub(super) readout_kind: ReadoutKind,
     protocol: Versions,
     /// The incarnation that holds the claim of rank 0 if this worker leads.
     incarnation: Incarnation,
@@ -184,6 +186,10 @@ impl Lobby {
             vocab: options.ranks.config.vocab as u32,
             outputs: options.ranks.config.outputs() as u32,
             output_names: options.ranks.config.output_names(),
+            readout_kind: match options.ranks.config.output {
+                model::Output::Score => ReadoutKind::Score,
+                model::Output::Features => ReadoutKind::Features,
+            },
             protocol: options.protocol,
             incarnation,
             roster,
@@ -224,6 +230,7 @@ impl Lobby {
             model_fingerprint: self.fingerprints.model.to_string(),
             adapters: self.fingerprints.adapters.keys().map(|name| self.adapter(name)).collect(),
             output_names: self.output_names.clone(),
+            readout_kinds: vec![wire::ReadoutKind::from(self.readout_kind).into()],
             earlier_fingerprints: self.fingerprints.earlier_of(&self.fingerprints.model),
         }))
     }

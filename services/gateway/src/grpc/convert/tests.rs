@@ -21,7 +21,7 @@ fn group(prompt: Option<Prompt>, responses: &[&str]) -> v1::Item {
 fn fails(given: v1::Item, conversations: usize, code: Code, path: &str, said: &str) {
     let read = super::given(given);
     let answer = Answer::failed(read.input.as_ref().unwrap_err().into());
-    let result = result("items[3]", vec![answer]).results.remove(0);
+    let result = result("items[3]", ReadoutKind::Score, vec![answer]).results.remove(0);
     let problem = result.problem.unwrap();
     assert_eq!((read.conversations, problem.code(), &*problem.path), (conversations, code, path));
     let between = if path.is_empty() { "" } else { "." };
@@ -72,7 +72,7 @@ fn tool_calls_and_extra_fields_of_a_message_reach_the_template() {
 #[test]
 fn a_deadline_error_has_no_item_path() {
     let answer = Answer { tokens: 7, ..Answer::failed(Problem::deadline()) };
-    let result = result("items[3]", vec![answer]).results.remove(0);
+    let result = result("items[3]", ReadoutKind::Score, vec![answer]).results.remove(0);
     assert_eq!((result.status(), &*result.error), (v1::Status::DeadlineExceeded, "the deadline has passed"));
     assert_eq!((result.tokens, result.score), (7, None));
 }

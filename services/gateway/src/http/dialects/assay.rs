@@ -338,10 +338,9 @@ impl From<(usize, Answer)> for ConversationResult {
                 computed_tokens: Some(score.tokens),
                 generation: Some(score.stamp.generation),
                 fingerprint: Some(score.fingerprint.to_string()),
-                outputs: Some(score.unnamed_outputs()).filter(|outputs| outputs.len() > 1).unwrap_or_default(),
                 score_name: score.output_names.first().cloned(),
                 named_outputs: score.named_outputs().map(|(name, value)| (name.clone(), value)).collect(),
-                steps: score.reads.into(),
+                steps: score.step_scores(),
                 ..said
             },
             Err(problem) => Self { problem: Some(ErrorBody::of(problem, number)), ..said },

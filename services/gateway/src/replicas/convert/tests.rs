@@ -71,7 +71,8 @@ fn a_rejection_is_a_failure_with_a_reason_and_a_decline_without() {
 #[test]
 fn a_piece_travels_with_its_tag_and_the_time_that_is_left() {
     let tag = Tag { piece: PieceId(1), attempt: 2 };
-    let tails = vec![Tail { conversation: 4, ids: [3].into(), reads: [2].into() }];
+    let readout = protocol::Readout { positions: [2].into(), kind: protocol::ReadoutKind::Features };
+    let tails = vec![Tail { conversation: 4, ids: [3].into(), readout }];
     let (prefix, adapter, deadline, traceparent) = ([1, 2].into(), "a".into(), Duration::ZERO, "t".into());
     let piece = protocol::Piece { tag, prefix, tails, urgent: true, adapter, deadline, traceparent };
     assert_eq!(piece.tokens(), 3);
@@ -79,7 +80,12 @@ fn a_piece_travels_with_its_tag_and_the_time_that_is_left() {
         piece: 1,
         attempt: 2,
         prefix: vec![1, 2],
-        tails: vec![wire::Tail { conversation: 4, ids: vec![3], reads: vec![2] }],
+        tails: vec![wire::Tail {
+            conversation: 4,
+            ids: vec![3],
+            reads: vec![2],
+            readout_kind: wire::ReadoutKind::Features.into(),
+        }],
         timeout_micros: 0,
         traceparent: "t".to_owned(),
         urgent: true,

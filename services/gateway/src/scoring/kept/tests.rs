@@ -17,7 +17,17 @@ fn score(value: f32) -> ComputedScore {
     let (outputs, stamp) = (Outputs { score: value, ..Outputs::default() }, Stamp { generation: 1, epoch: 1, step: 1 });
     let (output_names, reads, fingerprint) = ([].into(), Box::default(), "f".into());
     let (fingerprints, replica) = (Arc::default(), ReplicaId(0));
-    ComputedScore { outputs, output_names, reads, stamp, fingerprint, fingerprints, tokens: 2, replica }
+    ComputedScore {
+        outputs,
+        output_names,
+        offered_kinds: [protocol::ReadoutKind::Score].into(),
+        reads,
+        stamp,
+        fingerprint,
+        fingerprints,
+        tokens: 2,
+        replica,
+    }
 }
 
 /// Looks up an entry that is not cached, and caches this score.

@@ -29,7 +29,7 @@ pub(super) fn tokens(number: u32, len: usize) -> Vec<u32> {
 pub(super) fn piece(number: u64, prefix: Vec<u32>, tails: Vec<(u32, Vec<u32>)>) -> Piece {
     let tails = tails
         .into_iter()
-        .map(|(conversation, ids)| Tail { conversation, ids: ids.into(), reads: Arc::default() })
+        .map(|(conversation, ids)| Tail { conversation, ids: ids.into(), readout: protocol::Readout::default() })
         .collect();
     Piece {
         tag: tag(number),

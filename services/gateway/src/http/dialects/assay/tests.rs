@@ -12,6 +12,7 @@ fn scores_are_serialized_with_f32_digits() {
     let score = ComputedScore {
         outputs,
         output_names: [].into(),
+        offered_kinds: [protocol::ReadoutKind::Score].into(),
         reads: Box::default(),
         stamp,
         fingerprint: "f".into(),

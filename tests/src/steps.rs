@@ -109,6 +109,53 @@ fn rows_select_their_own_positions() {
     assert!(answer["items"][1]["results"][0].get("steps").is_none(), "{answer}");
 }
 
+/// `llama-eos-pad` pads with the token that ends a turn, so its score is read before the last one.
+#[test]
+fn steps_behind_the_pooled_token_have_scores_and_the_score_stays() {
+    let model = golden("llama-eos-pad");
+    let turns = [("user", "What is 2 + 2?"), ("assistant", "It is four."), ("user", "Sure?"), ("assistant", "Yes.")];
+    let row = json!({ "messages": turns.map(|(role, content)| json!({ "role": role, "content": content })) });
+    // the head's output at each <|eot_id|>, from transformers in float64
+    let right = json!([-19.747_394, -19.459_62, -21.152_51, -21.737_283, -21.268_951]);
+
+    let plain = score(&model, &[], jsonl([row.clone()])).lines.remove(0);
+    let read = score(&model, &["--step-token", "<|eot_id|>"], jsonl([row.clone()])).lines.remove(0);
+    is_near(&numbers(&read["steps"][0]), &right);
+    assert_eq!((&read["scores"], &read["tokens"]), (&plain["scores"], &plain["tokens"]));
+
+    let own = numbers(&plain["scores"])[0];
+    let last = numbers(&read["steps"][0])[4];
+    let tokens = plain["tokens"][0].as_u64().unwrap();
+    let cases = [
+        (json!({ "step_token": "<|eot_id|>" }), numbers(&read["steps"][0])),
+        (json!({ "step_positions": [tokens] }), vec![last]),
+        (json!({ "step_positions": [tokens, tokens - 1] }), vec![last, own]),
+        (json!({ "step_positions": [tokens - 1] }), vec![own]),
+    ];
+    let up = UpServer::start(&model, &[]);
+    for is_cached in [false, true] {
+        for (options, steps) in &cases {
+            let (_, answer) = post(&up.endpoint, "/assay/v1/score", &json!({ "items": [row], "options": options }));
+            let result = &answer["items"][0]["results"][0];
+            assert_eq!(result["score"].as_f64().unwrap() as f32, own, "{options}");
+            assert_eq!((&numbers(&result["steps"]), result["cached"] == true), (steps, is_cached), "{options}");
+        }
+    }
+}
+
+#[test]
+fn a_process_reward_model_can_be_read_behind_its_last_step() {
+    let folder = heads::with_head("process", false);
+    let row = heads::rows("process").remove(0);
+    let ids = [ids(&row), vec![5, 6]].concat();
+    let rows = [json!({ "input_ids": ids }), json!({ "input_ids": ids, "step_positions": [ids.len()] })];
+
+    let lines = score(folder.path(), &[], jsonl(rows)).lines;
+    assert_eq!(lines[1]["scores"], lines[0]["scores"]);
+    let behind = numbers(&lines[1]["steps"][0]);
+    assert!(behind.len() == 1 && behind != numbers(&lines[0]["scores"]), "{lines:?}");
+}
+
 #[test]
 fn servers_return_steps() {
     let (folder, rows) = (heads::with_head("process", false), heads::rows("process"));

@@ -9,7 +9,7 @@ use dispatch::{
 };
 use prompt::{ItemError, ItemErrorKind, Steps};
 use proto::v1;
-use protocol::{Readout, ReadoutKind};
+use protocol::ReadoutKind;
 use rayon::iter::{IntoParallelRefIterator, ParallelIterator};
 use runtime::trace;
 use tokio::time::{Instant, sleep_until};
@@ -17,7 +17,7 @@ use tracing::Instrument;
 
 use super::draft::{AnswerPlace, Draft, UnscoredItem};
 use super::kept::CacheKey;
-use super::readout::check_offered;
+use super::readout::{ReadPlan, check_offered};
 use super::{CallLane, CallOptions, Caller, Model, ScoreInput, ScoringService, no_steps_of_features};
 use crate::metrics::{self, Owner, RequestStage};
 use crate::problem::Problem;
@@ -316,17 +316,14 @@ fn encode(
         // an error in the prompt of a group is reported once, for all of its conversations
         let item = batch.items.get(conversation).or(batch.items.last()).map(|item| {
             let encoded = item.as_ref().map_err(Clone::clone)?;
-            // replicas read a score at the last token that they are given
-            let read = model.encoder.pooling().read(&encoded.ids);
-            Ok((encoded, read, model.encoder.positions(steps, read)?))
+            Ok((encoded, ReadPlan::new(&model.encoder, &encoded.ids, steps, reading.kind)?))
         });
         let answer = match item {
-            Some(Ok((encoded, read, positions))) => {
-                let readout = Readout { positions, kind: reading.kind };
-                let name = tenant.map(|tenant| CacheKey::new(tenant, &model.name, read).with_readout(&readout));
-                places.push(AnswerPlace::new(conversation, name));
-                ids.push(read);
-                readouts.push(readout);
+            Some(Ok((encoded, plan))) => {
+                let key = |tenant| CacheKey::new(tenant, &model.name, plan.ids).with_readout(&plan.readout);
+                places.push(AnswerPlace::new(conversation, tenant.map(key), plan.score_place));
+                ids.push(plan.ids);
+                readouts.push(plan.readout);
                 let truncated_from = small(encoded.truncated_from.unwrap_or_default());
                 Answer { tokens: small(encoded.ids.len()), truncated_from, ..Answer::without() }
             }

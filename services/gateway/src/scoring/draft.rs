@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use super::kept::{CacheKey, CacheLookup, Promise, ScoreCache};
-use super::readout::check_offered;
+use super::readout::{ScorePlace, check_offered};
 use super::{Answer, Caller, Model};
 use crate::problem::Problem;
 use crate::tenants::Cost;
@@ -38,6 +38,7 @@ pub(super) struct AnswerPlace {
     pub(super) conversation: usize,
     /// The key of the conversation in the score cache; None if the cache is disabled.
     pub(super) name: Option<CacheKey>,
+    pub(super) score_place: ScorePlace,
     /// The duty to compute the conversation for other calls as well.
     promise: Option<Promise>,
 }
@@ -52,8 +53,8 @@ pub(super) struct AwaitedScore {
 // === impl AnswerPlace ===
 
 impl AnswerPlace {
-    pub(super) fn new(conversation: usize, name: Option<CacheKey>) -> Self {
-        Self { given: 0, conversation, name, promise: None }
+    pub(super) fn new(conversation: usize, name: Option<CacheKey>, score_place: ScorePlace) -> Self {
+        Self { given: 0, conversation, name, score_place, promise: None }
     }
 }
 
@@ -122,12 +123,14 @@ impl Draft {
             let Some(place) = places.get_mut(item).and_then(|places| places.get_mut(conversation)) else { continue };
             let Some(answer) = self.answer(place) else { continue };
             let result = result.map_err(|failure| Problem::of_failure(&failure, why_none));
-            answer.result = result.and_then(|score| checked(caller, kind, score));
-            if let Ok(score) = &answer.result {
+            let result = result.and_then(|score| checked(caller, kind, score));
+            if let Ok(score) = &result {
                 cost.conversations += 1;
                 cost.tokens += tokens;
+                // the cache has the replica's values, which depend only on what the key covers
                 place.promise.iter_mut().for_each(|promise| promise.keep(score));
             }
+            answer.result = result.map(|score| place.score_place.resolve(score));
         }
         cost
     }
@@ -164,7 +167,7 @@ impl Draft {
     fn cached(&mut self, place: &AnswerPlace, caller: &Caller, score: ComputedScore) {
         let result = checked(caller, self.kind, ComputedScore { tokens: 0, ..score });
         if let Some(answer) = self.answer(place) {
-            answer.result = result;
+            answer.result = result.map(|score| place.score_place.resolve(score));
             answer.cached = answer.result.is_ok();
         }
     }

@@ -1,12 +1,64 @@
 //! The readout that a caller wants from a model.
 //!
+//! A replica reads a conversation at its last token, so it gets the tokens up to the one at which the score is read. If
+//! steps lie behind that token, it gets those too, and the score becomes one more position of the readout.
+//!
 //! A model that is served for its features must not answer calls for scores, because the first feature would be taken
 //! for a score.
 
+use dispatch::ComputedScore;
+use prompt::{Encoder, ItemError, Steps};
 use proto::v1::ProblemCode;
-use protocol::ReadoutKind;
+use protocol::{Readout, ReadoutKind};
 
 use crate::problem::Problem;
+
+/// A conversation as a replica gets it.
+pub(super) struct ReadPlan<'a> {
+    pub(super) ids: &'a [u32],
+    pub(super) readout: Readout,
+    pub(super) score_place: ScorePlace,
+}
+
+/// The place of a conversation's own score among the values that a replica returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ScorePlace {
+    /// The values at the last token.
+    End,
+    /// The values at the last position of the readout.
+    LastRead,
+}
+
+// === impl ReadPlan ===
+
+impl<'a> ReadPlan<'a> {
+    /// Plans the readout of a conversation with these ids. Fails if a step has no score.
+    pub(super) fn new(encoder: &Encoder, ids: &'a [u32], steps: &Steps, kind: ReadoutKind) -> Result<Self, ItemError> {
+        let pooled = encoder.pooling().read(ids);
+        let positions = encoder.positions(steps, ids)?;
+        let last_step = positions.iter().max().map_or(0, |last| *last as usize);
+        if last_step <= pooled.len() {
+            return Ok(Self { ids: pooled, readout: Readout { positions, kind }, score_place: ScorePlace::End });
+        }
+
+        let positions = positions.iter().copied().chain([pooled.len() as u32]).collect();
+        Ok(Self { ids: &ids[..last_step], readout: Readout { positions, kind }, score_place: ScorePlace::LastRead })
+    }
+}
+
+// === impl ScorePlace ===
+
+impl ScorePlace {
+    /// Converts the values of a replica to those of the caller: the conversation's own outputs, and only its steps.
+    pub(crate) fn resolve(self, computed: ComputedScore) -> ComputedScore {
+        if self == Self::End {
+            return computed;
+        }
+        let mut reads = computed.reads.into_vec();
+        let outputs = reads.pop().unwrap_or(computed.outputs);
+        ComputedScore { outputs, reads: reads.into(), ..computed }
+    }
+}
 
 /// Returns an error unless replicas offer the wanted kind. An empty offer is one that is not known yet.
 pub(super) fn check_offered(wanted: ReadoutKind, offered: &[ReadoutKind]) -> Result<(), Problem> {

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::Caller;
 use super::draft::AnswerPlace;
+use super::readout::ScorePlace;
 
 /// The place where a model's calls leave samples while a comparison runs.
 #[derive(Default)]
@@ -52,6 +53,7 @@ pub(crate) struct ServedScore {
     pub(crate) place: (usize, usize),
     pub(crate) tokens: u64,
     pub(crate) score: f32,
+    pub(crate) score_place: ScorePlace,
     pub(crate) generation: u64,
 }
 
@@ -121,7 +123,8 @@ impl ChosenItems {
                     number: outcome.conversation,
                     place: (place.given, place.conversation),
                     tokens: outcome.tokens,
-                    score: score.outputs.score,
+                    score: place.score_place.resolve(score.clone()).outputs.score,
+                    score_place: place.score_place,
                     generation: score.stamp.generation,
                 });
             }

@@ -197,7 +197,10 @@ impl LiveComparison {
             items: vec![sample.item.only(&[served.number])],
         };
         match runner.score_uncounted(request).await {
-            Ok(outcomes) => Ok(outcomes.into_iter().find_map(|outcome| Some(outcome.result.ok()?.outputs.score))),
+            Ok(outcomes) => {
+                let computed = outcomes.into_iter().find_map(|outcome| outcome.result.ok());
+                Ok(computed.map(|computed| served.score_place.resolve(computed).outputs.score))
+            }
             Err(RequestError::Refused(AdmissionError::NotLoaded(generation))) => {
                 Err(format!("no replica is ready with generation {generation}"))
             }

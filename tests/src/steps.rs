@@ -175,6 +175,16 @@ fn servers_return_steps() {
     is_near(&labels.iter().map(|both| both[1]).collect::<Vec<_>>(), &rows[0]["steps"]);
     let (_, answer) = pooling("classify");
     assert_eq!(answer["data"][0]["data"].as_array().unwrap().len(), 1, "{answer}");
+    let logits = [
+        ("/vllm/pooling", json!({ "messages": rows[0]["messages"], "use_activation": false })),
+        ("/vllm/classify", json!({ "messages": rows[0]["messages"], "use_activation": false })),
+        ("/score", json!({ "text_1": "a", "text_2": "b<extra_0>", "use_activation": false })),
+        ("/tei/predict", json!({ "inputs": "a<extra_0>", "raw_scores": true })),
+    ];
+    for (path, body) in logits {
+        let (status, answer) = ask(path, body);
+        assert!(status == 400 && answer.to_string().contains("probabilities, not logits"), "{path}: {answer}");
+    }
 
     let up = UpServer::start(&golden(MODEL), &[]);
     let row = &expected(MODEL)[0];
@@ -188,7 +198,8 @@ fn servers_return_steps() {
     assert_eq!(ask(json!([5, last + 1]))["problem"]["code"], "bad_request");
     let (status, answer) =
         post(&up.endpoint, "/vllm/pooling", &json!({ "messages": row["messages"], "task": "token_classify" }));
-    assert!(status == 400 && answer.to_string().contains("needs a process reward model"), "{answer}");
+    assert_eq!(status, 200, "{answer}");
+    assert_eq!(numbers(&answer["data"][0]["data"][0]), [read["score"].as_f64().unwrap() as f32]);
 }
 
 #[test]

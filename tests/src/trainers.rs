@@ -62,3 +62,12 @@ fn trainers_get_the_golden_scores() {
         assert!((scores[0] - golden).abs() < TOLERANCE, "{} {golden}", scores[0]);
     }
 }
+
+#[test]
+fn sleep_and_wake_up_return_the_bodies_of_vllm() {
+    let up = UpServer::start(&golden("qwen3"), &[]);
+    let call = |path: &str| post(&up.endpoint, path, &json!({}));
+    assert_eq!(call("/sleep"), (200, json!({ "status": "sleeping", "level": 1 })));
+    assert_eq!(call("/wake_up"), (200, json!({ "status": "awake", "tags": null })));
+    assert_eq!(call("/sleep?level=2"), (200, json!({ "status": "sleeping", "level": 2 })));
+}

@@ -115,7 +115,18 @@ impl Gateway {
             let encoder = Arc::new(served.encoder.with_cache(cache));
             let (name, base, adapter) = (called.clone(), called, Arc::default());
             let (runner, sampler) = (handle, Arc::default());
-            let model = Model { name, aliases, base, adapter, encoder, architecture, max_length, runner, sampler };
+            let model = Model {
+                name,
+                aliases,
+                base,
+                adapter,
+                encoder,
+                architecture,
+                pools_tokens: served.pools_tokens,
+                max_length,
+                runner,
+                sampler,
+            };
             for model in model.with_adapters(served.adapters) {
                 if let Some(same) = models.insert(model.name.clone(), Arc::new(model)) {
                     return Err(StartError::SameName(same.name.clone()));

@@ -105,6 +105,8 @@ pub struct ServedModel {
     pub encoder: Encoder,
     /// The name of its architecture in transformers, such as `Gemma2ForSequenceClassification`.
     pub architecture: String,
+    /// True if vLLM serves its class only with the task `token_classify`. `/pooling` then returns rows by default.
+    pub pools_tokens: bool,
     /// Maximum number of tokens in a conversation.
     pub max_length: usize,
     /// Size of the vocabulary. Token ids are below this.

@@ -278,7 +278,17 @@ impl ServedSettings {
         let (aliases, encoder) = (self.aliases(&name), opened.encoder);
         let adapters = self.adapters.iter().flat_map(|adapters| adapters.0.keys().cloned()).collect();
         let architecture = opened.config.blueprint.name.to_owned();
-        Ok(ServedModel { name, aliases, adapters, encoder, architecture, max_length, vocab, text_digest })
+        Ok(ServedModel {
+            name,
+            aliases,
+            adapters,
+            encoder,
+            architecture,
+            pools_tokens: false,
+            max_length,
+            vocab,
+            text_digest,
+        })
     }
 
     /// Returns the aliases in the settings. If the model is a symbolic link without a name in the settings, its target

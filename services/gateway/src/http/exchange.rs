@@ -94,11 +94,19 @@ pub(crate) struct ScoringRequest {
     /// Maximum number of tokens of a question and of each of its answers, if these are truncated separately. 0 is no
     /// limit.
     pub(crate) longest_parts: (usize, usize),
-    /// True to return probabilities instead of logits.
-    pub(crate) activation: bool,
-    /// True if the response has the scores of steps. Only models that score steps accept it.
-    pub(crate) steps: bool,
+    pub(crate) activation: Activation,
     pub(crate) inputs: Inputs,
+}
+
+/// The form of scores that a request asks for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Activation {
+    /// The model's own: logits, or the probabilities of a process reward model.
+    #[default]
+    Unspecified,
+    Probabilities,
+    /// Logits, as the field with this name says.
+    Logits(&'static str),
 }
 
 /// The scores of a request.
@@ -106,6 +114,8 @@ pub(crate) struct ScoringResult {
     /// Id of the request.
     pub(crate) id: String,
     pub(crate) model: String,
+    /// True if vLLM returns a row for each token of this model.
+    pub(crate) pools_tokens: bool,
     /// Seconds since 1970.
     pub(crate) created: u64,
     /// One score for each conversation, in order.
@@ -333,11 +343,6 @@ impl DialectRequest {
         };
         let named = address.model.map_or_else(|| self.named(), |model| Ok(Some(model)))?;
         let reading = self.state.scoring.reading(named.as_ref().unwrap_or(model), *options)?;
-        if request.steps && !reading.scores_steps() {
-            let message =
-                "token_classify needs a process reward model, but this model scores conversations: use classify";
-            return Err(Problem::bad_request("task", message));
-        }
         let template = address.template.unwrap_or_else(|| self.template());
         if template == Template::Own {
             for (number, input) in list.iter_mut().enumerate() {
@@ -385,19 +390,32 @@ impl DialectRequest {
     pub(crate) async fn scores(&self, mut request: ScoringRequest) -> Result<ScoringResult, Problem> {
         let (caller, reading, template) = self.prepare(&mut request).await?;
         let ScoringRequest { activation, inputs: Inputs { list, field, is_list }, .. } = request;
+        if let (Activation::Logits(field), true) = (activation, reading.scores_steps()) {
+            let message = "a process reward model returns probabilities, not logits: omit this field";
+            return Err(Problem::bad_request(field, message));
+        }
+
         let at = |number: usize, path: &str| place(field, is_list.then_some(number), path);
         let (mut each, mut headers) = match list.is_empty() {
             true => (Vec::new(), score_headers([].iter(), Times::default())),
             false => self.computed(&caller, &reading, list, at).await?,
         };
         let mut done = if reading.scores_steps() { "softmax" } else { "none" };
-        if activation && !reading.scores_steps() {
+        if activation == Activation::Probabilities && !reading.scores_steps() {
             each.iter_mut().for_each(|scored| done = scored.activate());
         }
         headers.insert(ACTIVATION, HeaderValue::from_static(done));
         headers.insert(TEMPLATE, HeaderValue::from_static(template.name()));
         let id = self.headers.get(REQUEST_ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
-        Ok(ScoringResult { id, model: reading.model().name.clone(), created: now(), each, headers })
+        let model = reading.model();
+        Ok(ScoringResult {
+            id,
+            model: model.name.clone(),
+            pools_tokens: model.pools_tokens,
+            created: now(),
+            each,
+            headers,
+        })
     }
 
     /// Returns scores, and the headers that describe them. For clients that take a rejection for a permanent failure,
@@ -428,6 +446,19 @@ impl DialectRequest {
                 }
                 scored => return scored,
             }
+        }
+    }
+}
+
+// === impl Activation ===
+
+impl Activation {
+    /// Converts a field that is true for probabilities and false for logits.
+    pub(super) fn of(field: &'static str, wants_probabilities: Option<bool>) -> Self {
+        match wants_probabilities {
+            None => Self::Unspecified,
+            Some(true) => Self::Probabilities,
+            Some(false) => Self::Logits(field),
         }
     }
 }

@@ -58,6 +58,8 @@ pub(crate) struct Model {
     pub(crate) encoder: Arc<Encoder>,
     /// Such as `Gemma2ForSequenceClassification`.
     pub(crate) architecture: String,
+    /// True if vLLM returns a row for each token of this model.
+    pub(crate) pools_tokens: bool,
     pub(crate) max_length: usize,
     pub(crate) runner: runner::Handle,
     /// The samples of its traffic, without that of its adapters.

@@ -55,6 +55,7 @@ pub(super) fn model(name: &str) -> ServedModel {
         adapters: Vec::new(),
         encoder: encoder(),
         architecture,
+        pools_tokens: false,
         max_length,
         vocab: VOCAB,
         text_digest,

@@ -290,6 +290,20 @@ async fn unsupported_and_invalid_dialect_fields_are_refused_by_name() {
 }
 
 #[tokio::test]
+async fn pooling_returns_rows_for_the_task_token_classify_and_for_models_that_have_no_other() {
+    for pools_tokens in [false, true] {
+        let models = vec![crate::ServedModel { pools_tokens, ..model("m") }];
+        let (cluster, _fakes) = TestCluster::with(ServiceOptions { models, ..options() }, &["a"]).await;
+        let score = expected(&cluster, text("a")).await;
+        for (task, has_rows) in [(None, pools_tokens), (Some("token_classify"), true), (Some("classify"), false)] {
+            let answer = post(&cluster, "/pooling", &json!({ "input": "a", "task": task }).to_string()).await;
+            let data = if has_rows { json!([[score]]) } else { json!([score]) };
+            assert_eq!(answer.json()["data"][0]["data"], data, "{task:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn probabilities_are_returned_only_on_request() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let score = f64::from(expected(&cluster, text("a")).await);

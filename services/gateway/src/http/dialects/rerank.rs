@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::exchange::{Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
+use super::exchange::{Activation, Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
 use super::fields::{Document, Documents, Inputs, List, Others, TokenUsage, Truncation};
 use crate::problem::Problem;
 
@@ -112,7 +112,8 @@ impl ScoreBody for PairsRequest {
             }
             Err(_) => return Err(Problem::bad_request("text_1", "expected one text, or as many as in text_2")),
         };
-        let (model, activation) = (self.model.take().unwrap_or_default(), self.use_activation.unwrap_or_default());
+        let model = self.model.take().unwrap_or_default();
+        let activation = Activation::of("use_activation", self.use_activation);
         let longest_parts = longest_parts(self.max_tokens_per_query, self.max_tokens_per_doc);
         let request =
             ScoringRequest { model, longest_parts, activation, inputs: inputs.some()?, ..ScoringRequest::default() };
@@ -129,7 +130,8 @@ impl ScoreBody for Ranking {
 
     fn request(&mut self) -> Result<ScoringRequest, Problem> {
         let inputs = Inputs::answers("documents", self.query.clone().into(), self.documents.clone().into()).some()?;
-        let (model, activation) = (self.model.take().unwrap_or_default(), self.use_activation.unwrap_or_default());
+        let model = self.model.take().unwrap_or_default();
+        let activation = Activation::of("use_activation", self.use_activation);
         let longest_parts = longest_parts(self.max_tokens_per_query, self.max_tokens_per_doc);
         let request = ScoringRequest { model, longest_parts, activation, inputs, ..ScoringRequest::default() };
         request.cut(self.truncate_prompt_tokens, self.truncation_side)

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::exchange::{
-    Clients, ConversationScore, DialectRequest, Route, ScoreBody, ScoringRequest, ScoringResult, score,
+    Activation, Clients, ConversationScore, DialectRequest, Route, ScoreBody, ScoringRequest, ScoringResult, score,
 };
 use super::fields::{Inputs, Others, Strings, Truncation};
 use crate::problem::Problem;
@@ -122,7 +122,8 @@ impl PredictOptions {
         let truncate = self.truncation_direction.filter(|_| cuts).map_or(Truncate::None, Into::into);
         let lacks_side = (cuts && self.truncation_direction.is_none()).then_some(("truncate", "truncation_direction"));
         let options = prompt::Options { truncate, ..prompt::Options::default() };
-        let (model, activation) = (self.model.unwrap_or_default(), self.raw_scores == Some(false));
+        let model = self.model.unwrap_or_default();
+        let activation = Activation::of("raw_scores", self.raw_scores.map(|raw| !raw));
         Ok(ScoringRequest { model, options, lacks_side, activation, inputs, ..ScoringRequest::default() })
     }
 }

@@ -1,5 +1,5 @@
-//! Lists and changes the versions of a model. vLLM's routes for sleeping do the same for all models: trainers such as verl
-//! call them between their steps, to use the devices themselves.
+//! Lists and changes the versions of a model. vLLM's routes for sleeping do the same for all models, so that a
+//! trainer can use the devices itself between its steps.
 //!
 //! | route | effect |
 //! |---|---|
@@ -35,18 +35,28 @@ pub(in crate::http) const ROUTES: &[Route] = &[
 ];
 
 pub(in crate::http) const SLEEP: &[Route] = &[
-    Route::post("/sleep", &CLIENTS, |call| Box::pin(sleep(call, true))).without_conversations(),
-    Route::post("/wake_up", &CLIENTS, |call| Box::pin(sleep(call, false))).without_conversations(),
+    Route::post("/sleep", &CLIENTS, |call| Box::pin(sleep(call))).without_conversations(),
+    Route::post("/wake_up", &CLIENTS, |call| Box::pin(wake_up(call))).without_conversations(),
     Route::get("/is_sleeping", &CLIENTS, |call| Box::pin(is_sleeping(call))),
 ];
 
 const CLIENTS: Clients = Clients { patience: None, error: openai_error };
+
+/// vLLM's default level of sleep.
+const DEFAULT_SLEEP_LEVEL: u32 = 1;
 
 /// The model whose versions are listed.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ListedModel {
     model: String,
+}
+
+/// The parameters of `/sleep`.
+#[derive(Deserialize)]
+struct SleepParameters {
+    /// Only repeated in the response: replicas free all weights at any level.
+    level: Option<u32>,
 }
 
 /// A change. Which fields it needs depends on the action.
@@ -94,9 +104,18 @@ async fn compare(call: DialectRequest) -> Result<Response, Problem> {
     Ok(Json(comparison).into_response())
 }
 
-async fn sleep(call: DialectRequest, asleep: bool) -> Result<Response, Problem> {
-    call.state.versions.sleep(&call.headers, asleep).await?;
-    Ok(().into_response())
+async fn sleep(call: DialectRequest) -> Result<Response, Problem> {
+    let query = Query::<SleepParameters>::try_from_uri(&call.uri);
+    let Query(SleepParameters { level }) = query.map_err(|error| Problem::bad_request("level", error.to_string()))?;
+
+    call.state.versions.sleep(&call.headers, true).await?;
+    Ok(Json(json!({ "status": "sleeping", "level": level.unwrap_or(DEFAULT_SLEEP_LEVEL) })).into_response())
+}
+
+/// Wakes the replicas. The response has no tags, because they always load everything.
+async fn wake_up(call: DialectRequest) -> Result<Response, Problem> {
+    call.state.versions.sleep(&call.headers, false).await?;
+    Ok(Json(json!({ "status": "awake", "tags": null })).into_response())
 }
 
 async fn is_sleeping(call: DialectRequest) -> Result<Response, Problem> {

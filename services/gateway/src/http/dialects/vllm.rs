@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::exchange::{Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
+use super::exchange::{Activation, Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
 use super::fields::{Inputs, List, Others, TextInput, Truncation, openai_error};
 use crate::problem::Problem;
 
@@ -58,7 +58,8 @@ enum Encoding {
 enum Task {
     /// One row for each conversation.
     Classify,
-    /// One row for each step of a conversation: the probabilities that it is wrong, and that it is right.
+    /// One row for each token, of which only the last is returned. A process reward model has one for each step: the
+    /// probabilities that it is wrong, and that it is right.
     #[serde(rename = "token_classify")]
     TokenClassify,
 }
@@ -120,9 +121,9 @@ impl Body {
             (None, Some(messages)) => Inputs::messages("messages", messages),
             _ => Err(Problem::bad_request("input", "give either input or messages")),
         };
-        let (model, activation) = (self.model.take().unwrap_or_default(), self.use_activation.unwrap_or_default());
-        let steps = self.task == Some(Task::TokenClassify);
-        let request = ScoringRequest { model, activation, steps, inputs: inputs?, ..ScoringRequest::default() };
+        let model = self.model.take().unwrap_or_default();
+        let activation = Activation::of("use_activation", self.use_activation);
+        let request = ScoringRequest { model, activation, inputs: inputs?, ..ScoringRequest::default() };
         request.cut(self.truncate_prompt_tokens, self.truncation_side)
     }
 
@@ -185,9 +186,15 @@ impl ScoreBody for Pooling {
     }
 
     fn answer(self, scores: ScoringResult) -> List<Pooled> {
+        let wants_rows = self.0.task.map_or(scores.pools_tokens, |task| task == Task::TokenClassify);
         let numbers = self.0.numbers();
+        let last_token = |outputs| match numbers(outputs) {
+            Numbers::Plain(outputs) if wants_rows => Numbers::Row([outputs]),
+            other => other,
+        };
+
         List::new("pool", scores, |index, it| {
-            let data = self.0.steps(&it.steps).unwrap_or_else(|| numbers(it.outputs));
+            let data = self.0.steps(&it.steps).unwrap_or_else(|| last_token(it.outputs));
             Pooled { index, object: "pooling", data }
         })
     }

@@ -7,6 +7,7 @@ mod cluster;
 mod dialects;
 mod drain;
 mod fake;
+mod fields;
 mod fuzz;
 mod keys;
 mod messages;

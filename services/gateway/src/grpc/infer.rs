@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use proto::inference as wire;
 use proto::inference::grpc_inference_service_server::GrpcInferenceService;
+use proto::inference::infer_parameter::ParameterChoice;
 use proto::inference::model_infer_request::{InferInputTensor, InferRequestedOutputTensor};
 use proto::inference::model_infer_response::InferOutputTensor;
 use proto::inference::model_metadata_response::TensorMetadata;
+use serde_json::Value;
 use tonic::{Request, Response, Status};
 
 use super::response;
@@ -100,10 +102,20 @@ const OF_HTTP: [&str; 3] = ["binary_data", "binary_data_output", "binary_data_si
 
 /// Rejects parameters that could change a score.
 fn check_parameters(at: &str, given: &HashMap<String, wire::InferParameter>) -> Result<(), Problem> {
-    match given.keys().find(|name| !Others::has_no_effect(name) && !OF_HTTP.contains(&name.as_str())) {
-        Some(name) => Err(Problem::bad_request(at, format!("unknown parameter {name:?}"))),
-        None => Ok(()),
+    for (name, parameter) in given.iter().filter(|(name, _)| !OF_HTTP.contains(&name.as_str())) {
+        if !Others::knows(name) {
+            return Err(Problem::bad_request(at, format!("unknown parameter {name:?}")));
+        }
+        let value = match &parameter.parameter_choice {
+            Some(ParameterChoice::BoolParam(value)) => Value::from(*value),
+            Some(ParameterChoice::Int64Param(value)) => Value::from(*value),
+            Some(ParameterChoice::StringParam(value)) => Value::from(value.as_str()),
+            // a type that is not decoded, such as a double; it is no default value
+            None => Value::Bool(true),
+        };
+        Others::check(name, &value).map_err(|message| Problem::bad_request(at, message))?;
     }
+    Ok(())
 }
 
 #[tonic::async_trait]

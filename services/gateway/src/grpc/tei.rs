@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::response;
 use crate::http::dialects::tei::{LabelScore, Predict, PredictInputs, Predicted, RankedText, Rerank};
-use crate::http::{DialectRequest, HttpState, Others, ScoreBody, Strings, Truncation};
+use crate::http::{DialectRequest, Document, Documents, HttpState, Others, ScoreBody, Strings, Truncation};
 use crate::problem::Problem;
 
 /// The services of text-embeddings-inference.
@@ -161,8 +161,18 @@ impl rerank_server::Rerank for Tei {
         let (call, message) = call(self, request);
         let wire::RerankRequest { query, texts, truncate, raw_scores, return_text, truncation_direction } = message;
         let (truncate, truncation_direction) = (Some(truncate), direction(truncation_direction)?);
-        let (model, others) = (None, Others);
-        let body = Rerank { model, query, texts, return_text, truncate, truncation_direction, raw_scores, others };
+        let texts = Some(Documents::Many(texts.into_iter().map(Document::Text).collect()));
+        let body = Rerank {
+            model: None,
+            query,
+            texts,
+            documents: None,
+            return_text: Some(return_text),
+            truncate,
+            truncation_direction,
+            raw_scores,
+            others: Others,
+        };
         let (ranked, metadata, headers) = self.answer("tei.v1/Rerank", call, body).await?;
         let rank = |RankedText { index, text, score }| {
             let index = u32::try_from(index).unwrap_or(u32::MAX);

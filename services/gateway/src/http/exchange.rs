@@ -37,6 +37,8 @@ pub(super) struct Route {
     pub(super) path: &'static str,
     /// Fields that identify a body of this dialect if others have the same path. One of them is enough.
     pub(super) identified_by: &'static [&'static str],
+    /// Fields that identify a body of another dialect, even if it has one of those too.
+    pub(super) unless: &'static [&'static str],
     /// True if the body has conversations, so that there is a route that explains it.
     pub(super) has_conversations: bool,
     pub(super) clients: &'static Clients,
@@ -184,7 +186,7 @@ impl Route {
         answer: fn(DialectRequest) -> DialectResponse,
     ) -> Self {
         let method = MethodFilter::POST.or(MethodFilter::PUT);
-        Self { method, path, identified_by: &[], has_conversations: true, clients, answer }
+        Self { method, path, identified_by: &[], unless: &[], has_conversations: true, clients, answer }
     }
 
     pub(super) const fn get(
@@ -192,12 +194,25 @@ impl Route {
         clients: &'static Clients,
         answer: fn(DialectRequest) -> DialectResponse,
     ) -> Self {
-        Self { method: MethodFilter::GET, path, identified_by: &[], has_conversations: false, clients, answer }
+        Self {
+            method: MethodFilter::GET,
+            path,
+            identified_by: &[],
+            unless: &[],
+            has_conversations: false,
+            clients,
+            answer,
+        }
     }
 
     /// Sets the fields that identify a body, for a path that other dialects have as well.
     pub(super) const fn identified_by(self, fields: &'static [&'static str]) -> Self {
         Self { identified_by: fields, ..self }
+    }
+
+    /// Sets the fields that leave a body to another dialect.
+    pub(super) const fn unless(self, fields: &'static [&'static str]) -> Self {
+        Self { unless: fields, ..self }
     }
 
     /// Marks a route whose body has no conversations.

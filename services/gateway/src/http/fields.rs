@@ -75,7 +75,7 @@ pub(super) enum TextInput {
 /// A text, or an object with a field `text`. Other fields of the object, such as an id or a title, are ignored.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(untagged, expecting = "expected a text, or an object with a text")]
-pub(super) enum Document {
+pub(crate) enum Document {
     Text(String),
     Object {
         text: String,
@@ -88,7 +88,7 @@ pub(super) enum Document {
 /// A document, or a list of documents.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(untagged, expecting = "expected a text, or an object with a text, or a list of these")]
-pub(super) enum Documents {
+pub(crate) enum Documents {
     One(Document),
     Many(Vec<Document>),
 }
@@ -158,6 +158,16 @@ pub(super) fn without_nan(body: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(written)
 }
 
+/// Returns the texts of a ranking. Clients that work with several servers send them twice, as `texts` and as `documents`.
+pub(super) fn ranked_texts(texts: Option<Documents>, documents: Option<Documents>) -> Result<Vec<String>, Problem> {
+    match (texts.map(Vec::<String>::from), documents.map(Vec::<String>::from)) {
+        (Some(texts), Some(documents)) if texts != documents => {
+            Err(Problem::bad_request("documents", "differs from texts: give only one of the two fields"))
+        }
+        (texts, documents) => texts.or(documents).ok_or_else(|| Problem::bad_request("texts", "is missing")),
+    }
+}
+
 // === impl Unread ===
 
 impl Unread {
@@ -174,6 +184,8 @@ impl Unread {
             "sequence_end" | "sequence_id" | "sequence_start" => Self::Anything,
             // columns of the data set
             "label" | "labels" | "prompts" => Self::Anything,
+            // the form of a ranking; text-embeddings-inference ignores those of other servers
+            "is_truncated" | "return_documents" | "return_text" | "top_n" => Self::Anything,
             // options for generating text
             "best_of" | "frequency_penalty" | "length_penalty" | "logit_bias" | "logprobs" | "min_p" => Self::Anything,
             "max_completion_tokens" | "max_tokens" | "n" | "num_beams" | "presence_penalty" => Self::Anything,
@@ -181,12 +193,12 @@ impl Unread {
             "temperature" | "top_k" | "top_logprobs" | "top_p" => Self::Anything,
             "add_generation_prompt" | "continue_final_message" | "stream" => Self::False,
             "is_cross_encoder_request" | "return_pooled_hidden_states" | "return_prompt_token_ids" => Self::False,
-            "return_token_logprobs" | "return_token_strs" => Self::False,
+            "return_token_logprobs" | "return_token_strs" | "truncate" => Self::False,
             "max_tokens_per_doc" | "max_tokens_per_query" => Self::Zero,
             "embed_dtype" => Self::Word(&["float32"]),
             "endianness" => Self::Word(&["native", "little"]),
             "chat_template" | "chat_template_kwargs" | "instruct" | "instruction" | "prompt_name" => Self::Nothing,
-            "tool_choice" | "tools" => Self::Nothing,
+            "documents" | "tool_choice" | "tools" => Self::Nothing,
             "truncate_prompt_tokens" | "truncation_side" => Self::Nothing,
             "dimensions" | "normalize" => Self::Nothing,
             "max_chunks_per_doc" | "rank_fields" | "relevant_spans" => Self::Nothing,
@@ -224,22 +236,25 @@ impl Unread {
 // === impl Others ===
 
 impl Others {
-    /// Returns true if a field accepts any value, as it cannot change a score.
-    pub(crate) fn has_no_effect(field: &str) -> bool {
-        matches!(Unread::named(field), Some(Unread::Anything))
+    /// Checks a field that is not read against the table. The error is a message that names the field.
+    pub(crate) fn check(name: &str, value: &Value) -> Result<(), String> {
+        let Some(unread) = Unread::named(name) else {
+            let name: String = name.chars().take(LONGEST_NAME).collect();
+            return Err(format!("unknown field `{name}`"));
+        };
+        unread.refuses(value).map_or(Ok(()), |problem| Err(format!("{name}: {problem}")))
+    }
+
+    /// Returns true if the table has a field.
+    pub(crate) fn knows(name: &str) -> bool {
+        Unread::named(name).is_some()
     }
 }
 
 impl<'de> Deserialize<'de> for Others {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
         for (name, value) in Map::<String, Value>::deserialize(source)? {
-            let unread = Unread::named(&name).ok_or_else(|| {
-                let name: String = name.chars().take(LONGEST_NAME).collect();
-                de::Error::custom(format_args!("unknown field `{name}`"))
-            })?;
-            if let Some(problem) = unread.refuses(&value) {
-                return Err(de::Error::custom(format_args!("{name}: {problem}")));
-            }
+            Self::check(&name, &value).map_err(de::Error::custom)?;
         }
         Ok(Self)
     }

@@ -25,7 +25,7 @@ use runtime::axum::{Json, Router};
 use tonic::Status;
 
 pub(crate) use self::exchange::{ConversationScore, DialectRequest, ScoreBody, ScoringRequest};
-pub(crate) use self::fields::{Others, Strings, Truncation};
+pub(crate) use self::fields::{Document, Documents, Others, Strings, Truncation};
 pub(crate) use self::hosts::Hosts;
 pub use self::paths::endpoints;
 pub(crate) use self::paths::{check, described};

@@ -18,7 +18,7 @@ use runtime::server::Refused;
 use serde::de::IgnoredAny;
 
 use super::HttpState;
-use super::dialects::{DIALECTS, assay};
+use super::dialects::{self, DIALECTS, assay};
 use super::exchange::{DialectRequest, Route, Show};
 use super::fields::without_nan;
 use super::origins::is_origin;
@@ -116,7 +116,7 @@ pub(crate) fn described(dialects: &Dialects) -> Vec<String> {
 
 /// Checks the names of dialects and the origins in the settings.
 pub(crate) fn check(Dialects { preferred, own_template, origins }: &Dialects) -> Result<(), Unusable> {
-    let are_known = |names: &[String]| names.iter().all(|name| DIALECTS.iter().any(|dialect| dialect.name == name));
+    let are_known = |names: &[String]| names.iter().all(|name| dialects::names().any(|known| known == name));
     let expected = "dialect names as listed in docs/trainers.md";
     ensure(are_known(preferred), "dialects.preferred", expected)?;
     ensure(are_known(own_template), "dialects.own_template", expected)?;
@@ -152,7 +152,8 @@ fn select_dialect<'m>(dialect_routes: &'m [DialectRoute], body: &[u8]) -> &'m Di
         [_] => HashMap::new(),
         _ => serde_json::from_slice(&without_nan(body)).unwrap_or_default(),
     };
-    let is_told = |(_, route): &&DialectRoute| route.identified_by.iter().any(|field| fields.contains_key(*field));
+    let has_any = |names: &[&str]| names.iter().any(|name| fields.contains_key(*name));
+    let is_told = |(_, route): &&DialectRoute| has_any(route.identified_by) && !has_any(route.unless);
     dialect_routes.iter().find(is_told).unwrap_or(&dialect_routes[0])
 }
 

@@ -48,3 +48,8 @@ pub(super) const DIALECTS: &[Dialect] = &[
     Dialect { name: "nemo-gym", bare: &[nemo_gym::ROUTES], prefixed: &[] },
     Dialect { name: "kserve", bare: &[infer::ROUTES], prefixed: &[] },
 ];
+
+/// Returns the names of all dialects.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    DIALECTS.iter().map(|dialect| dialect.name)
+}

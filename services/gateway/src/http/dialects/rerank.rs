@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::exchange::{Activation, Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
-use super::fields::{Document, Documents, Inputs, List, Others, TokenUsage, Truncation};
+use super::fields::{Document, Documents, Inputs, List, Others, TokenUsage, Truncation, ranked_texts};
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/score", &CLIENTS, score::<PairsRequest>),
     Route::post("/v1/score", &CLIENTS, score::<PairsRequest>).identified_by(&["text_1", "queries", "data_1"]),
-    Route::post("/rerank", &CLIENTS, score::<Ranking>).identified_by(&["documents"]),
+    Route::post("/rerank", &CLIENTS, score::<Ranking>).identified_by(&["documents"]).unless(&["texts"]),
     Route::post("/v1/rerank", &CLIENTS, score::<Ranking>),
     Route::post("/v2/rerank", &CLIENTS, score::<Ranking>),
 ];
@@ -49,6 +49,7 @@ struct Ranking {
     model: Option<String>,
     query: Document,
     documents: Documents,
+    texts: Option<Documents>,
     /// `None` and 0 return all.
     top_n: Option<usize>,
     #[serde(alias = "activation")]
@@ -129,7 +130,8 @@ impl ScoreBody for Ranking {
     type Answer = RankedDocuments;
 
     fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        let inputs = Inputs::answers("documents", self.query.clone().into(), self.documents.clone().into()).some()?;
+        let texts = ranked_texts(self.texts.take(), Some(self.documents.clone()))?;
+        let inputs = Inputs::answers("documents", self.query.clone().into(), texts).some()?;
         let model = self.model.take().unwrap_or_default();
         let activation = Activation::of("use_activation", self.use_activation);
         let longest_parts = longest_parts(self.max_tokens_per_query, self.max_tokens_per_doc);

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::exchange::{
     Activation, Clients, ConversationScore, DialectRequest, Route, ScoreBody, ScoringRequest, ScoringResult, score,
 };
-use super::fields::{Inputs, Others, Strings, Truncation};
+use super::fields::{Documents, Inputs, Others, Strings, Truncation, ranked_texts};
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
@@ -67,9 +67,9 @@ pub(crate) enum PredictInputs {
 pub(crate) struct Rerank {
     pub(crate) model: Option<String>,
     pub(crate) query: String,
-    pub(crate) texts: Vec<String>,
-    #[serde(default)]
-    pub(crate) return_text: bool,
+    pub(crate) texts: Option<Documents>,
+    pub(crate) documents: Option<Documents>,
+    pub(crate) return_text: Option<bool>,
     pub(crate) truncate: Option<bool>,
     pub(crate) truncation_direction: Option<Truncation>,
     pub(crate) raw_scores: Option<bool>,
@@ -174,19 +174,21 @@ impl ScoreBody for Rerank {
     type Answer = Vec<RankedText>;
 
     fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        let inputs = Inputs::answers("texts", std::mem::take(&mut self.query), self.texts.clone()).some()?;
+        let texts = ranked_texts(self.texts.clone(), self.documents.clone())?;
+        let inputs = Inputs::answers("texts", std::mem::take(&mut self.query), texts).some()?;
         let Self { truncate, truncation_direction, raw_scores, others: Others, .. } = *self;
         PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores }.request(inputs)
     }
 
     fn answer(self, scores: ScoringResult) -> Vec<RankedText> {
-        let returned = self.return_text;
+        let returned = self.return_text.unwrap_or_default();
+        let texts = self.texts.or(self.documents).map_or_else(Vec::new, Vec::<String>::from);
         let ranked = |(index, (scored, text)): (usize, (ConversationScore, String))| RankedText {
             index,
             text: returned.then_some(text),
             score: scored.score(),
         };
-        let mut all: Vec<_> = scores.each.into_iter().zip(self.texts).enumerate().map(ranked).collect();
+        let mut all: Vec<_> = scores.each.into_iter().zip(texts).enumerate().map(ranked).collect();
         all.sort_by(|a, b| b.score.total_cmp(&a.score));
         all
     }

@@ -20,6 +20,8 @@ fn the_dialect_of_a_shared_path_is_chosen_by_the_body_then_the_settings() {
     assert_eq!(means(&["lmdeploy"], "/pooling", r#"{"input": ["x"]}"#), "lmdeploy");
     assert_eq!(means(&["lmdeploy"], "/pooling", r#"{"messages": []}"#), "vllm");
     assert_eq!(means(&[], "/rerank", r#"{"texts": []}"#), "tei");
+    assert_eq!(means(&[], "/rerank", r#"{"texts": [], "documents": []}"#), "tei");
+    assert_eq!(means(&["tei"], "/rerank", r#"{"documents": []}"#), "vllm");
     assert_eq!(means(&[], "/rerank", "what is no JSON"), "vllm");
 }
 

@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use checkpoint::hub_server::HubServer;
 use serde_json::{Value, json};
 use tests::golden;
 
@@ -223,4 +224,30 @@ fn processbench_finds_the_first_wrong_step() {
     fs::remove_dir_all(&output).unwrap();
     let other = call(&golden("qwen2"));
     assert!(other.status == Some(2) && other.stderr.contains("choose a process reward model"), "{}", other.stderr);
+}
+
+#[test]
+fn processbench_takes_all_files_of_its_data_set_unless_one_is_named() {
+    let subsets = ["gsm8k", "math", "olympiadbench", "omnimath"];
+    let file = |subset: &str| {
+        let row = json!({ "id": format!("{subset}-0"), "problem": "2 + 2?", "steps": ["4"], "label": -1 });
+        (format!("{subset}.json"), json!([row]).to_string())
+    };
+    let files = subsets.map(file);
+    let mut published: Vec<_> = files.iter().map(|(name, rows)| (name.as_str(), rows.as_bytes())).collect();
+    published.push(("README.md", b"about"));
+    let server = HubServer::start();
+    server.publish("datasets/Qwen/ProcessBench", "main", &published);
+
+    let model = heads::with_head("process", false);
+    for (name, expected) in [("Qwen/ProcessBench", &subsets[..]), ("Qwen/ProcessBench/gsm8k.json", &subsets[..1])] {
+        let folder = tempfile::tempdir().unwrap();
+        let [cache, output] = ["cache", "output"].map(|name| folder.path().join(name).display().to_string());
+        let command = ["eval", "processbench", name, "--model", model.path().to_str().unwrap(), "--output", &output];
+        let call = assay(&[&command[..], &["--hub-endpoint", &server.url, "--cache-dir", &cache]].concat(), b"");
+        assert_eq!(call.status, Some(0), "{}", call.stderr);
+
+        let found: Vec<_> = subsets.into_iter().filter(|subset| call.stdout.contains(subset)).collect();
+        assert_eq!(found, expected, "{}", call.stdout);
+    }
 }

@@ -1,8 +1,10 @@
 //! ProcessBench: solutions of mathematical problems in steps, some of which are wrong. A model finds the first wrong step.
 //!
-//! The rules are those of `run_eval_prm_*.py` in the authors' repository. A step is wrong if the probability that it is
-//! right is below one half. The score of a subset is the harmonic mean of two accuracies: over the solutions with a wrong
-//! step, and over those without. The overall score is the mean of the subsets.
+//! The score is computed as in the authors' repository. That of a subset is the harmonic mean of two accuracies: over the
+//! solutions with a wrong step, and over those without. The overall score is the mean of the subsets.
+//!
+//! The prompt and the probability of a step are those of the model card of Qwen2.5-Math-PRM-7B. A step is wrong if that
+//! is the more likely of the two labels: if the probability that it is right is below one half.
 
 use std::collections::BTreeMap;
 

@@ -8,8 +8,13 @@ use records::Rows;
 
 /// Returns the files for each name, in order: a file, a folder, a pattern, or `owner/name` for a dataset of the hub.
 pub(crate) fn files(names: &[PathBuf], hub: &HubOptions) -> Result<Vec<PathBuf>> {
+    files_or(names, hub, "")
+}
+
+/// Does the same. Of a dataset of the hub whose name selects no files, it takes those that match `default_pattern`.
+pub(crate) fn files_or(names: &[PathBuf], hub: &HubOptions, default_pattern: &str) -> Result<Vec<PathBuf>> {
     let files = names.iter().map(|name| match on_hub(name) {
-        Some(data_set) => fetched(data_set, hub),
+        Some(data_set) => fetched(data_set, hub, default_pattern),
         None => records::files(name).map_err(|error| match error {
             records::Error::File { .. } => anyhow!("cannot open {error}"),
             other => Error::new(other),
@@ -44,16 +49,17 @@ fn on_hub(name: &Path) -> Option<&str> {
 
 /// Downloads files of a dataset: `owner/name`, optionally with `@revision`, and with a file, folder or pattern after
 /// it.
-fn fetched(name: &str, hub: &HubOptions) -> Result<Vec<PathBuf>> {
+fn fetched(name: &str, hub: &HubOptions, default_pattern: &str) -> Result<Vec<PathBuf>> {
     let end = name.match_indices('/').nth(1).map_or(name.len(), |(end, _)| end);
     let (repository, files) = name.split_at(end);
     let (repository, revision) = match repository.split_once('@') {
         Some((repository, revision)) => (repository, Some(revision.to_owned())),
         None => (repository, None),
     };
+    let files = Some(files.trim_matches('/')).filter(|files| !files.is_empty()).unwrap_or(default_pattern);
     // --revision applies to the model, not to datasets
     let hub = HubOptions { revision, ..hub.clone() };
-    Ok(checkpoint::data_set(repository, &hub, |names| records::choose(names, files.trim_matches('/')))?)
+    Ok(checkpoint::data_set(repository, &hub, |names| records::choose(names, files))?)
 }
 
 #[cfg(test)]

@@ -13,11 +13,14 @@ use super::{output, print, warn};
 use crate::args::Score;
 use crate::{score, sources};
 
+/// The benchmark has a file for each subset, and consists of all of them.
+const ALL_SUBSETS: &str = "**/*";
+
 /// Runs the evaluation. An interrupted run continues with the next call.
 pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     let folder =
         args.output.as_deref().context("--output is required: it names the folder for the scores and the result")?;
-    let files = sources::files(&args.files, &args.scorer.choice().hub)?;
+    let files = sources::files_or(&args.files, &args.scorer.choice().hub, ALL_SUBSETS)?;
     output::make(folder)?;
     let (rows, steps) = (folder.join("solutions.jsonl"), folder.join("steps.jsonl"));
     let bad = write_conversations(&files, &rows)?;

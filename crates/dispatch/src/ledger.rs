@@ -45,7 +45,7 @@ struct LedgerEntry {
     tokens: u64,
     left: u64,
     is_begun: bool,
-    has_answers: bool,
+    has_scores: bool,
 }
 
 /// Properties of the request that a piece belongs to.
@@ -182,7 +182,7 @@ impl Ledger {
             tokens,
             left: tokens,
             is_begun: false,
-            has_answers: false,
+            has_scores: false,
         };
         self.requests.insert(request.id, entry);
         named
@@ -234,9 +234,9 @@ impl Ledger {
         self.pieces.get(&id).is_some_and(|piece| piece.sent.is_some())
     }
 
-    /// Returns true if the request cannot begin again with another version: it was requested for one, or has answers.
+    /// Returns true if the request cannot begin again with another version: it was requested for one, or has scores.
     pub(crate) fn is_bound(&self, request: RequestId) -> bool {
-        self.requests.get(&request).is_some_and(|entry| entry.is_pinned || entry.has_answers)
+        self.requests.get(&request).is_some_and(|entry| entry.is_pinned || entry.has_scores)
     }
 
     /// Lets a request begin again with any version.
@@ -296,10 +296,11 @@ impl Ledger {
     ) -> Option<Freed> {
         let piece = self.pieces.get_mut(&id)?;
         let entry = self.requests.get_mut(&piece.request)?;
+        let is_scored = result.is_ok();
         let outcome = piece.outcome(now, entry.admitted, conversation, result);
         let tokens = piece.answered(conversation)?;
         entry.left -= tokens;
-        entry.has_answers = true;
+        entry.has_scores |= is_scored;
         let tag = Tag { piece: id, attempt: piece.attempt };
         let size = Size { tokens, conversations: 1 };
         Some(Freed { sent: None, tag, share: entry.share.clone(), size, outcomes: vec![outcome] })

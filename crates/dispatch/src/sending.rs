@@ -3,7 +3,7 @@
 //! A request stays with the version that it began with, so that its scores can be compared. When another version is
 //! served, the waiting pieces of such requests move to a queue of their own, and only replicas of their version get
 //! them. Requests for a generation that is not served wait there as well. If no replica of that version is left, a
-//! request without answers begins again with the version that is served.
+//! request without scores begins again with the version that is served.
 
 use std::time::Duration;
 
@@ -183,7 +183,7 @@ impl Core {
         self.ledger.version(id).is_some_and(|version| !self.membership.has(version))
     }
 
-    /// Lets a request begin again with the version that is served, if it has no answers yet and was not requested for a
+    /// Lets a request begin again with the version that is served, if it has no scores yet and was not requested for a
     /// generation. Otherwise its other conversations fail, because their scores could not be compared.
     fn begin_again(&mut self, now: Time, id: PieceId, actions: &mut Vec<CoreAction>) {
         let Some(RequestProgress { request, .. }) = self.ledger.call(id) else { return };

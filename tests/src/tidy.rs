@@ -53,7 +53,7 @@ const LINKS: &[(&str, &[&str])] = &[
     ("tokio", &["discovery", "runtime", "client", "gateway", "shard", "assay"]),
     ("tonic", &["proto", "runtime", "client", "gateway", "shard", "assay"]),
     ("tonic-health", &["runtime"]),
-    ("prost", &["proto"]),
+    ("prost", &["prompt", "proto"]),
     ("etcd-client", &["discovery"]),
     ("candle-core", &["train"]),
     ("candle-nn", &["train"]),

@@ -73,6 +73,8 @@ pub(crate) struct Config {
     /// Tokens that strict mode treats like special tokens; `None` takes them from the template.
     pub(crate) control: Option<Vec<String>>,
     pub(crate) add_bos_token: Option<bool>,
+    /// True if texts end with the EOS token. It counts only for a SentencePiece model, which has no post-processor.
+    pub(crate) add_eos_token: bool,
     /// True if the text of special tokens is plain text everywhere, including the template.
     pub(crate) split_special_tokens: bool,
     /// True if special tokens inside messages are always plain text.
@@ -151,6 +153,7 @@ impl Config {
         config.control =
             fields.take("chat_control_tokens").map(|list| texts("chat_control_tokens", &list)).transpose()?;
         config.add_bos_token = fields.flag("add_bos_token")?;
+        config.add_eos_token = fields.take("add_eos_token").is_some_and(|flag| flag == true);
         config.split_special_tokens = fields.flag("split_special_tokens")?.unwrap_or(false);
         config.sanitize_control_tokens = fields.flag("sanitize_control_tokens")?.unwrap_or(false);
         config.settings =

@@ -43,6 +43,12 @@ pub enum Error {
          tokenizer.json alone gives the same ids, set tokenizer_class to PreTrainedTokenizerFast"
     )]
     TokenizerClass(String),
+    /// A SentencePiece model needs something that is not implemented.
+    #[error(
+        "tokenizer.model: {0} is not implemented: load and save the tokenizer with transformers, which writes a \
+         tokenizer.json"
+    )]
+    SentencePiece(String),
     /// The tokenizer drops merges at random, which would make its scores random too.
     #[error("tokenizer.json: a dropout of {0} makes tokenization random")]
     Dropout(String),

@@ -14,6 +14,7 @@ use crate::polar;
 /// - `end`: the post-processor appends a token to a text.
 /// - `strict`: tokenizer_config.json sets `sanitize_control_tokens`.
 /// - `polar`: long texts are shortened as by the client of POLAR.
+/// - `tokenizer class`: the type of the model selects another class than the tokenizer's files alone.
 ///
 /// # Errors
 /// If a file cannot be read. [`Encoder::new`](crate::Encoder::new) fails for the same files.
@@ -25,6 +26,7 @@ pub fn later_rules(sources: &Sources) -> Result<String, Error> {
         (!endings.behind.is_empty(), " end"),
         (endings.config.sanitize_control_tokens, " strict"),
         (polar::is_used(&endings.config), " polar"),
+        (endings.config.names.is_corrected(endings.file.is_byte_level()), " tokenizer class"),
     ];
     Ok(rules.into_iter().filter(|(applies, _)| *applies).map(|(_, rule)| rule).collect())
 }

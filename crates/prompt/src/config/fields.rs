@@ -8,16 +8,18 @@ use serde_json::{Map, Value};
 
 use super::{CONFIG, bad};
 use crate::Error;
+use crate::tokenizer::class::is_internlm2;
 
 /// The fields without an effect on token ids: those for decoding, training, image processors and slow tokenizers, those
 /// for padding and truncation (which do not follow the file), and bookkeeping. transformers also ignores
-/// `add_eos_token` and the vocabulary's files if there is a tokenizer.json.
+/// the vocabulary's files if there is a tokenizer.json, and `pretokenize_regex`, because Qwen's
+/// classes have their own pattern.
 pub(super) const WITHOUT_EFFECT: &[&str] = &[
     "_commit_hash",
-    "add_eos_token",
     "backend",
     "clean_up_tokenization_spaces",
     "clean_up_tokenization_spaces_for_bpe_even_though_it_will_corrupt_output",
+    "decode_with_prefix_space",
     "device_map",
     "do_lower_case",
     "errors",
@@ -36,6 +38,7 @@ pub(super) const WITHOUT_EFFECT: &[&str] = &[
     "pad_token_type_id",
     "padding",
     "padding_side",
+    "pretokenize_regex",
     "processor_class",
     "remove_space",
     "response_schema",
@@ -126,7 +129,7 @@ impl ConfigFields {
                 save the tokenizer with transformers, and remove the field";
             return Err(bad(CONFIG, message.to_owned()));
         }
-        if self.take("auto_map").is_some_and(|map| map.get("AutoTokenizer").is_none_or(|class| !class.is_null())) {
+        if self.take("auto_map").is_some_and(|map| names_unknown_code(&map)) {
             let message = "auto_map names a tokenizer with custom code, which is not run: if tokenizer.json alone \
                 gives the same ids, remove the field";
             return Err(bad(CONFIG, message.to_owned()));
@@ -139,5 +142,16 @@ impl ConfigFields {
         let unknown = |(name, value): &(&String, &Value)| !WITHOUT_EFFECT.contains(&name.as_str()) && !value.is_null();
         let unknown = self.left.iter().filter(unknown);
         unknown.map(|(name, _)| format!("{CONFIG}: unknown field {name} is ignored")).collect()
+    }
+}
+
+/// True if an `auto_map` names a tokenizer class that is not implemented. Older files have the list of classes alone.
+fn names_unknown_code(auto_map: &Value) -> bool {
+    let classes = if auto_map.is_object() { &auto_map["AutoTokenizer"] } else { auto_map };
+    let is_known = |class: &Value| class.is_null() || class.as_str().is_some_and(is_internlm2);
+
+    match classes {
+        Value::Array(classes) => !classes.iter().all(is_known),
+        class => !is_known(class),
     }
 }

@@ -1,7 +1,7 @@
 //! Tests every field of tokenizer_config.json and special_tokens_map.json that transformers 5.27 reads for the
 //! supported architectures, each with a value and its expected effect. The fields are those of `from_pretrained` and
 //! `__init__` in tokenization_utils_base.py, tokenization_utils_tokenizers.py and
-//! models/{gemma,gpt2,llama,qwen2}/tokenization_*.py.
+//! models/{gemma,gpt2,llama,qwen2,qwen3_5}/tokenization_*.py.
 
 use serde_json::{Value, json};
 
@@ -64,6 +64,12 @@ fn table() -> Vec<(&'static str, Value, Value, Does)> {
         ("fix_mistral_regex", json!(true), none(), Refuses),
         ("fix_mistral_regex", json!(false), none(), Nothing),
         ("auto_map", json!({"AutoTokenizer": ["tokenizer.Own", null]}), none(), Refuses),
+        ("auto_map", json!(["tokenizer.Own", null]), none(), Refuses),
+        ("auto_map", json!({"AutoTokenizer": ["a.InternLM2Tokenizer", "b.InternLM2TokenizerFast"]}), none(), Nothing),
+        ("auto_map", json!({"AutoTokenizer": ["a.InternLM2Tokenizer", "tokenizer.Own"]}), none(), Refuses),
+        ("auto_map", json!({"AutoProcessor": "processor.Own"}), none(), Nothing),
+        ("decode_with_prefix_space", json!(true), none(), Nothing),
+        ("pretokenize_regex", json!("."), qwen(), Nothing),
         ("clean_up_tokenization_spaces", json!(true), none(), Nothing),
         ("model_max_length", json!(8), none(), Nothing),
         ("max_length", json!(8), none(), Nothing),

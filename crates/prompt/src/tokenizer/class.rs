@@ -3,7 +3,7 @@
 //! themselves.
 //!
 //! Follows `AutoTokenizer.from_pretrained` of transformers 5.27 (models/auto/tokenization_auto.py) for the supported
-//! architectures, and the `__init__` of the classes (models/{gemma,llama,qwen2,gpt2}/tokenization_*.py).
+//! architectures, and the `__init__` of the classes (models/{gemma,llama,qwen2,qwen3_5,gpt2}/tokenization_*.py).
 
 use std::fmt;
 
@@ -26,6 +26,8 @@ pub(crate) enum TokenizerClass {
     Llama,
     /// Qwen2Tokenizer.
     Qwen2,
+    /// Qwen3_5Tokenizer, whose words include combining marks.
+    Qwen3_5,
     /// GPT2Tokenizer.
     Gpt2,
 }
@@ -54,13 +56,17 @@ const NOT_IMPLEMENTED: &[&str] = &[
     "CamembertTokenizer", "CLIPTokenizer", "CodeGenTokenizer", "CodeLlamaTokenizer", "CohereTokenizer",
     "DebertaTokenizer", "DebertaV2Tokenizer", "DistilBertTokenizer", "ElectraTokenizer", "FunnelTokenizer",
     "GPTNeoXTokenizer", "HerbertTokenizer", "MBart50Tokenizer", "MBartTokenizer", "MPNetTokenizer", "NllbTokenizer",
-    "OpenAIGPTTokenizer", "PegasusTokenizer", "Qwen3_5Tokenizer", "ReformerTokenizer", "RemBertTokenizer",
-    "RobertaTokenizer", "SeamlessM4TTokenizer", "Siglip2Tokenizer", "SplinterTokenizer", "T5Tokenizer",
-    "WhisperTokenizer", "XGLMTokenizer", "XLMRobertaTokenizer", "XLNetTokenizer",
+    "OpenAIGPTTokenizer", "PegasusTokenizer", "ReformerTokenizer", "RemBertTokenizer", "RobertaTokenizer",
+    "SeamlessM4TTokenizer", "Siglip2Tokenizer", "SplinterTokenizer", "T5Tokenizer", "WhisperTokenizer",
+    "XGLMTokenizer", "XLMRobertaTokenizer", "XLNetTokenizer",
 ];
 /// The pattern with which Qwen 2 and 3 split a text into words.
 pub(super) const QWEN2_PATTERN: &str =
     r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
+/// The pattern with which Qwen 3.5 splits a text into words.
+pub(super) const QWEN3_5_PATTERN: &str = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?[\p{L}\p{M}]+|\p{N}| ?[^\s\p{L}\p{M}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
+/// Model types that have had no effect on the class in the first fingerprints.
+const LATER_MODEL_TYPES: [&str; 4] = ["gemma3_text", "internlm2", "qwen3_5", "qwen3_5_text"];
 
 /// The steps before the model: normalizer and pre-tokenizer.
 pub(crate) type Pipeline = (Option<NormalizerWrapper>, Option<PreTokenizerWrapper>);
@@ -70,30 +76,36 @@ pub(crate) type Pipeline = (Option<NormalizerWrapper>, Option<PreTokenizerWrappe
 impl ClassNames {
     /// Returns the class. `byte_level` is true if tokenizer.json has a byte-level pre-tokenizer or decoder.
     pub(crate) fn class(&self, byte_level: bool) -> Result<TokenizerClass, Error> {
-        let plain =
-            |name: &Option<String>| name.as_deref().map(|name| name.strip_suffix("Fast").unwrap_or(name).to_owned());
-        let (own, config) = (plain(&self.tokenizer_class), plain(&self.config_class));
-        let named = own.as_ref().or(config.as_ref());
-        let registered = match self.model_type.as_deref() {
-            Some("gemma2") => Some("GemmaTokenizer"),
-            Some("qwen2" | "qwen3") => Some("Qwen2Tokenizer"),
-            Some("mistral") => Some("TokenizersBackend"),
-            _ => None,
+        let named = self.tokenizer_class.as_deref().or(self.config_class.as_deref());
+        let named = named.map(|name| name.strip_suffix("Fast").unwrap_or(name));
+        let usual = match self.model_type.as_deref() {
+            // transformers ignores the names in the files of these types
+            Some("internlm2" | "mistral") => return Ok(TokenizerClass::File),
+            Some("qwen2") => return Ok(TokenizerClass::Qwen2),
+            Some("qwen3_5") => return Ok(TokenizerClass::Qwen3_5),
+            Some("gemma2" | "gemma3" | "gemma3_text") => TokenizerClass::Gemma,
+            Some("qwen3") => TokenizerClass::Qwen2,
+            Some("qwen3_5_text") => TokenizerClass::Qwen3_5,
+            _ => TokenizerClass::File,
         };
-        match (named, registered) {
-            (Some(named), _)
-                if named == "LlamaTokenizer" && byte_level && self.model_type.as_deref() != Some("qwen2") =>
-            {
-                Ok(TokenizerClass::File)
-            }
-            (Some(named), Some(registered)) if named != registered => match (registered, self.model_type.as_deref()) {
-                ("TokenizersBackend", _) => Ok(TokenizerClass::File),
-                (_, Some("qwen2")) => TokenizerClass::by_name(registered),
-                _ => TokenizerClass::by_name(named),
-            },
-            (Some(named), _) => TokenizerClass::by_name(named),
-            (None, Some(registered)) => TokenizerClass::by_name(registered),
-            (None, None) => Ok(TokenizerClass::File),
+
+        match named {
+            Some("LlamaTokenizer") if byte_level => Ok(TokenizerClass::File),
+            Some(name) => TokenizerClass::by_name(name),
+            None => Ok(usual),
+        }
+    }
+
+    /// True if the model had another class in the first fingerprints. Models that were refused then had none.
+    pub(crate) fn is_corrected(&self, byte_level: bool) -> bool {
+        if !self.model_type.as_deref().is_some_and(|name| LATER_MODEL_TYPES.contains(&name)) {
+            return false;
+        }
+
+        let without_type = Self { model_type: None, ..self.clone() };
+        match without_type.class(byte_level) {
+            Err(_) | Ok(TokenizerClass::Qwen3_5) => false,
+            earlier => earlier != self.class(byte_level),
         }
     }
 }
@@ -107,16 +119,26 @@ impl fmt::Display for TokenizerClass {
             Self::Gemma => "GemmaTokenizer",
             Self::Llama => "LlamaTokenizer",
             Self::Qwen2 => "Qwen2Tokenizer",
+            Self::Qwen3_5 => "Qwen3_5Tokenizer",
             Self::Gpt2 => "GPT2Tokenizer",
         })
     }
 }
 
 impl TokenizerClass {
-    /// True if the class replaces the normalizer or the pre-tokenizer of the file with a different one.
+    /// True if the class splits texts differently than transformers 4, which used the normalizer and the pre-tokenizer of
+    /// the file.
     pub(crate) fn replaces(self, file: &File<'_>, settings: Settings) -> bool {
         let Ok(Some((normalizer, pre_tokenizer))) = self.pipeline(settings) else { return false };
-        part(&normalizer) != part(&file.normalizer) || part(&pre_tokenizer) != part(&file.pre_tokenizer)
+        let has_other_normalizer = part(&normalizer) != part(&file.normalizer);
+
+        match self {
+            // transformers 4 has no Qwen 3.5
+            Self::Qwen3_5 => false,
+            // the class splits at spaces, of which its normalizer leaves none
+            Self::Gemma if file.pre_tokenizer.is_none() => has_other_normalizer,
+            _ => has_other_normalizer || part(&pre_tokenizer) != part(&file.pre_tokenizer),
+        }
     }
 
     /// Returns the warning for a model that was saved with the file's own pipeline.
@@ -133,6 +155,7 @@ impl TokenizerClass {
             "GemmaTokenizer" => Ok(Self::Gemma),
             "LlamaTokenizer" => Ok(Self::Llama),
             "Qwen2Tokenizer" => Ok(Self::Qwen2),
+            "Qwen3_5Tokenizer" => Ok(Self::Qwen3_5),
             "GPT2Tokenizer" => Ok(Self::Gpt2),
             other if NOT_IMPLEMENTED.contains(&other) => Err(Error::TokenizerClass(other.to_owned())),
             // transformers uses tokenizer.json as it is for unknown classes
@@ -153,7 +176,7 @@ impl TokenizerClass {
                 ("mask_token", "<mask>"),
             ],
             Self::Llama => &[("bos_token", "<s>"), ("eos_token", "</s>"), ("unk_token", "<unk>")],
-            Self::Qwen2 => &[("eos_token", END), ("unk_token", END), ("pad_token", END)],
+            Self::Qwen2 | Self::Qwen3_5 => &[("eos_token", END), ("unk_token", END), ("pad_token", END)],
             Self::Gpt2 => &[("bos_token", END), ("eos_token", END), ("unk_token", END)],
         }
     }
@@ -202,14 +225,21 @@ impl TokenizerClass {
                     json!({"type": "Metaspace", "replacement": "▁", "prepend_scheme": scheme, "split": false}),
                 )
             }
-            Self::Qwen2 => {
-                let split = json!({"type": "Split", "pattern": {"Regex": QWEN2_PATTERN}, "behavior": "Isolated", "invert": false});
+            Self::Qwen2 | Self::Qwen3_5 => {
+                let pattern = if self == Self::Qwen2 { QWEN2_PATTERN } else { QWEN3_5_PATTERN };
+                let split =
+                    json!({"type": "Split", "pattern": {"Regex": pattern}, "behavior": "Isolated", "invert": false});
                 (json!({"type": "NFC"}), json!({"type": "Sequence", "pretokenizers": [split, byte_level(false)]}))
             }
             Self::Gpt2 => (Value::Null, byte_level(true)),
         };
         Ok(Some((serde_json::from_value(normalizer)?, serde_json::from_value(pre_tokenizer)?)))
     }
+}
+
+/// True for the tokenizer classes in the code that InternLM2's checkpoints bring. A module may precede the name.
+pub(crate) fn is_internlm2(class: &str) -> bool {
+    matches!(class.rsplit('.').next(), Some("InternLM2Tokenizer" | "InternLM2TokenizerFast"))
 }
 
 /// Converts a part of a pipeline to JSON, without the fields that only affect offsets.

@@ -5,10 +5,10 @@
 //! Two kinds of tokenizers are supported. Texts of all others are not split.
 //!
 //! - **Words**: a pattern splits a text into words, and each word is tokenized separately. All supported patterns end a
-//!   match after a letter that is followed by something else, look at most one character beyond a match of whitespace,
-//!   and never look back. So a text can be split between a letter and a space or punctuation mark, and both parts match
-//!   as before. NFC joins nothing across such a place.
-//! - **Pairs**: the whole text is merged at once (BPE as in Gemma), with spaces replaced.
+//!   match after a letter that is followed by a space or punctuation mark, look at most one character beyond a match of
+//!   whitespace, and never look back. So a text can be split there, and both parts match as before. NFC joins nothing
+//!   across such a place.
+//! - **Pairs**: the whole text is merged at once (BPE as in Gemma and InternLM2), with spaces replaced.
 //!   Every token is an entry of the vocabulary, and every merge produces one. If no entry contains two characters side
 //!   by side, no merge crosses the place between them. If both characters are entries themselves, neither is merged with
 //!   a neighbour as unknown.
@@ -21,7 +21,7 @@ use std::sync::OnceLock;
 use serde_json::{Value, json};
 use tokenizers::{AddedToken, Model as _, ModelWrapper};
 
-use super::class::{QWEN2_PATTERN, has_affixes};
+use super::class::{QWEN2_PATTERN, QWEN3_5_PATTERN, has_affixes};
 
 /// Finds the places where texts of a tokenizer can be split.
 pub(super) struct Slices {
@@ -53,10 +53,11 @@ pub(super) const SLICE: usize = 16 << 10;
 /// Maximum factor by which NFC can shrink a text. The decomposition of a character has at most three times its bytes, and
 /// each character of a decomposition has other forms of at most three times its own bytes.
 const NFC: usize = 9;
-/// The word patterns of Llama 3, of Qwen 2 and 3, and of GPT-2.
-const WORDS: [&str; 3] = [
+/// The word patterns of Llama 3, of Qwen 2 and 3, of Qwen 3.5, and of GPT-2.
+const WORDS: [&str; 4] = [
     r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}{1,3}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+",
     QWEN2_PATTERN,
+    QWEN3_5_PATTERN,
     r"'s|'t|'re|'ve|'m|'ll|'d| ?\p{L}+| ?\p{N}+| ?[^\s\p{L}\p{N}]+|\s+(?!\S)|\s+",
 ];
 /// The character that replaces spaces in Gemma's texts.
@@ -72,7 +73,10 @@ impl Slices {
         if has_affixes(bpe) || !added.iter().all(plain) {
             return None;
         }
-        let normalizer = serde_json::to_value(inner.get_normalizer()).ok()?;
+        let mut normalizer = serde_json::to_value(inner.get_normalizer()).ok()?;
+        if let Some([only]) = normalizer["normalizers"].as_array().map(Vec::as_slice) {
+            normalizer = only.clone();
+        }
         let pre_tokenizer = serde_json::to_value(inner.get_pre_tokenizer()).ok()?;
         let splits_into_words = splits_into_words(&pre_tokenizer);
         let has = |token: &str| bpe.token_to_id(token).is_some();

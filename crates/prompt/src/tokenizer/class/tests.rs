@@ -1,12 +1,15 @@
 //! Tests the selection of the class. The encoder's tests compare the resulting tokenizers with transformers.
 
 use super::*;
+use crate::{Encoder, Input, Options, Sources, later_rules};
+
+fn names(tokenizer_class: &str, model_type: &str) -> ClassNames {
+    let named = |name: &str| (!name.is_empty()).then(|| name.to_owned());
+    ClassNames { tokenizer_class: named(tokenizer_class), config_class: None, model_type: named(model_type) }
+}
 
 fn class(tokenizer_class: &str, model_type: &str, byte_level: bool) -> Result<TokenizerClass, Error> {
-    let named = |name: &str| (!name.is_empty()).then(|| name.to_owned());
-    let names =
-        ClassNames { tokenizer_class: named(tokenizer_class), config_class: None, model_type: named(model_type) };
-    names.class(byte_level)
+    names(tokenizer_class, model_type).class(byte_level)
 }
 
 #[test]
@@ -25,8 +28,92 @@ fn the_tokenizer_class_is_chosen_as_in_transformers() {
         ("GPT2Tokenizer", "llama", true, TokenizerClass::Gpt2),
         ("LlamaTokenizer", "qwen2", true, TokenizerClass::Qwen2),
         ("Unheard", "qwen3", true, TokenizerClass::File),
+        ("", "gemma3", false, TokenizerClass::Gemma),
+        ("", "gemma3_text", false, TokenizerClass::Gemma),
+        ("TokenizersBackend", "gemma3_text", false, TokenizerClass::File),
+        ("Qwen2Tokenizer", "qwen3_5", true, TokenizerClass::Qwen3_5),
+        ("TokenizersBackend", "qwen3_5", true, TokenizerClass::Qwen3_5),
+        ("LlamaTokenizer", "qwen3_5", true, TokenizerClass::Qwen3_5),
+        ("", "qwen3_5_text", true, TokenizerClass::Qwen3_5),
+        ("Qwen3_5Tokenizer", "qwen3_5_text", true, TokenizerClass::Qwen3_5),
+        ("Qwen2Tokenizer", "qwen3_5_text", true, TokenizerClass::Qwen2),
+        ("TokenizersBackend", "qwen3_5_text", true, TokenizerClass::File),
+        ("InternLM2Tokenizer", "internlm2", false, TokenizerClass::File),
+        ("LlamaTokenizer", "internlm2", false, TokenizerClass::File),
     ] {
         assert_eq!(class(tokenizer_class, model_type, byte_level), Ok(expected), "{tokenizer_class} {model_type}");
     }
     assert_eq!(class("CohereTokenizerFast", "llama", true), Err(Error::TokenizerClass("CohereTokenizer".to_owned())));
+}
+
+#[test]
+fn only_models_that_had_another_class_are_corrected() {
+    for (tokenizer_class, model_type, expected) in [
+        ("Qwen2Tokenizer", "qwen3_5", true),
+        ("TokenizersBackend", "qwen3_5", true),
+        ("", "qwen3_5_text", true),
+        ("", "gemma3_text", true),
+        ("LlamaTokenizer", "internlm2", true),
+        // the same class
+        ("Qwen2Tokenizer", "qwen3_5_text", false),
+        ("GemmaTokenizer", "gemma3_text", false),
+        ("InternLM2Tokenizer", "internlm2", false),
+        ("", "gemma2", false),
+        ("TokenizersBackend", "qwen2", false),
+        ("LlamaTokenizer", "mistral", false),
+        // these were refused
+        ("Qwen3_5Tokenizer", "qwen3_5", false),
+        ("Qwen3_5Tokenizer", "internlm2", false),
+        ("BertTokenizer", "qwen3_5", false),
+        ("", "gemma3", false),
+    ] {
+        assert_eq!(names(tokenizer_class, model_type).is_corrected(false), expected, "{tokenizer_class} {model_type}");
+    }
+}
+
+/// Returns the files of a model that transformers 4 has saved.
+fn older_sources(tokenizer: &Value, tokenizer_class: &str, model_type: &str) -> Sources {
+    let model_config = json!({"model_type": model_type, "transformers_version": "4.57.0"});
+    Sources {
+        tokenizer: tokenizer.to_string().into_bytes(),
+        tokenizer_config: Some(json!({"tokenizer_class": tokenizer_class}).to_string().into_bytes()),
+        model_config: Some(model_config.to_string().into_bytes()),
+        ..Sources::default()
+    }
+}
+
+#[test]
+fn qwen3_5_as_published_has_a_new_fingerprint_and_no_warning() {
+    let tokenizer = serde_json::from_str(include_str!("../../../tests-data/qwen.json")).unwrap();
+    let sources = older_sources(&tokenizer, "Qwen2Tokenizer", "qwen3_5");
+
+    assert_eq!(later_rules(&sources).unwrap(), " tokenizer class");
+    assert_eq!(Encoder::new(&sources).unwrap().warnings(), [""; 0]);
+}
+
+#[test]
+fn words_of_qwen3_5_include_combining_marks() {
+    // the mark U+0331 has the bytes Ì and ±
+    let model = json!({"type": "BPE", "vocab": {"q": 0, "Ì": 1, "±": 2, "qÌ": 3}, "merges": [["q", "Ì"]]});
+    let ids = |model_type: &str| {
+        let encoder = Encoder::new(&older_sources(&json!({"model": model}), "Qwen2Tokenizer", model_type)).unwrap();
+        encoder.encode(&Input::Text("q\u{331}".to_owned()), &Options::default()).items.remove(0).unwrap().ids
+    };
+
+    assert_eq!(ids("qwen3_5"), [3, 2]);
+    assert_eq!(ids("qwen3"), [0, 1, 2]);
+}
+
+#[test]
+fn gemma_has_a_warning_only_if_its_class_changes_ids() {
+    let mut tokenizer: Value = serde_json::from_str(include_str!("../../../tests-data/gemma.json")).unwrap();
+    let warnings = |tokenizer: &Value| {
+        Encoder::new(&older_sources(tokenizer, "GemmaTokenizer", "gemma2")).unwrap().warnings().to_vec()
+    };
+
+    tokenizer["pre_tokenizer"] = Value::Null;
+    assert_eq!(warnings(&tokenizer), [""; 0]);
+
+    tokenizer["pre_tokenizer"] = json!({"type": "Whitespace"});
+    assert_eq!(warnings(&tokenizer), [TokenizerClass::Gemma.warning()]);
 }

@@ -6,9 +6,13 @@ use super::*;
 use crate::config::{Config, Sources};
 
 fn tokenizer(file: &[u8]) -> Tokenizer {
+    tokenizer_of_class(file, TokenizerClass::File)
+}
+
+fn tokenizer_of_class(file: &[u8], class: TokenizerClass) -> Tokenizer {
     let sources = Sources { tokenizer: file.to_vec(), ..Sources::default() };
     let file = super::super::File::read(file).unwrap();
-    Tokenizer::new(file, TokenizerClass::File, &Config::new(&sources).unwrap()).unwrap()
+    Tokenizer::new(file, class, &Config::new(&sources).unwrap()).unwrap()
 }
 
 /// A deterministic random number generator.
@@ -110,6 +114,13 @@ fn slices_have_the_ids_of_the_whole() {
 }
 
 #[test]
+fn slices_have_the_ids_of_the_whole_if_words_include_marks() {
+    let file = format!("{}/../../tests/golden/qwen3_5/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
+    let tokenizer = tokenizer_of_class(&std::fs::read(file).unwrap(), TokenizerClass::Qwen3_5);
+    slices_have_the_ids_of_the_whole_with("qwen3_5", &tokenizer, 20_000);
+}
+
+#[test]
 fn texts_are_not_sliced_for_unknown_tokenizer_pipelines() {
     let golden = format!("{}/../../tests/golden/qwen3/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
     let file: Value = serde_json::from_slice(&std::fs::read(golden).unwrap()).unwrap();
@@ -119,6 +130,9 @@ fn texts_are_not_sliced_for_unknown_tokenizer_pipelines() {
         tokenizer(file.to_string().as_bytes())
     };
     assert!(changed("/normalizer", json!({ "type": "NFC" })).can_split_texts());
+    assert!(
+        changed("/normalizer", json!({ "type": "Sequence", "normalizers": [{ "type": "NFC" }] })).can_split_texts()
+    );
     assert!(changed("/model/continuing_subword_prefix", json!("")).can_split_texts());
     for (path, value) in [
         ("/normalizer", json!({ "type": "NFKC" })),

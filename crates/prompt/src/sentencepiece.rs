@@ -1,0 +1,318 @@
+//! Converts a SentencePiece model (tokenizer.model) to the tokenizer.json that gives the same ids. Only the kind of
+//! InternLM2 is implemented: BPE with bytes as a fallback, and no normalization except that a space becomes `▁`.
+//!
+//! SentencePiece repeatedly joins the two neighbors that form the piece with the highest score. So every way to split a
+//! piece in two pieces is a merge, and merges rank by that score. A user-defined piece is matched first and never joined.
+//!
+//! Sources: sentencepiece_model.proto and bpe_model.cc of SentencePiece, and tokenization_internlm2_fast.py of InternLM2.
+
+use std::collections::HashMap;
+
+use prost::Message;
+use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
+use tokenizers::AddedToken;
+
+use crate::Error;
+use crate::config::{Config, Decoder, Sources};
+use crate::tokenizer::class::is_internlm2;
+
+/// The fields of tokenizer.model that affect ids.
+#[derive(Clone, Message)]
+struct ModelProto {
+    #[prost(message, repeated, tag = "1")]
+    pieces: Vec<Piece>,
+    #[prost(message, required, tag = "2")]
+    trainer: TrainerSpec,
+    #[prost(message, required, tag = "3")]
+    normalizer: NormalizerSpec,
+}
+
+/// An entry of the vocabulary. Its index is its id.
+#[derive(Clone, Message)]
+struct Piece {
+    #[prost(string, tag = "1")]
+    text: String,
+    #[prost(float, tag = "2")]
+    score: f32,
+    #[prost(int32, optional, tag = "3", default = "1")]
+    kind: Option<i32>,
+}
+
+#[derive(Clone, Message)]
+struct TrainerSpec {
+    #[prost(int32, tag = "3")]
+    model_type: i32,
+    #[prost(bool, tag = "24")]
+    treat_whitespace_as_suffix: bool,
+    #[prost(bool, tag = "35")]
+    byte_fallback: bool,
+}
+
+#[derive(Clone, Message)]
+struct NormalizerSpec {
+    #[prost(bytes = "vec", tag = "2")]
+    precompiled_charsmap: Vec<u8>,
+    #[prost(bool, optional, tag = "3", default = "true")]
+    add_dummy_prefix: Option<bool>,
+    #[prost(bool, optional, tag = "4", default = "true")]
+    remove_extra_whitespaces: Option<bool>,
+    #[prost(bool, optional, tag = "5", default = "true")]
+    escape_whitespaces: Option<bool>,
+}
+
+/// The contents of tokenizer.json.
+#[derive(Serialize)]
+struct TokenizerJson<'a> {
+    version: &'static str,
+    added_tokens: Vec<ListedToken>,
+    normalizer: Value,
+    pre_tokenizer: Value,
+    post_processor: Value,
+    decoder: Value,
+    model: Bpe<'a>,
+}
+
+#[derive(Serialize)]
+struct ListedToken {
+    id: usize,
+    #[serde(flatten)]
+    token: AddedToken,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename = "BPE")]
+struct Bpe<'a> {
+    byte_fallback: bool,
+    ignore_merges: bool,
+    #[serde(serialize_with = "serialize_vocabulary")]
+    vocab: &'a [Piece],
+    merges: Vec<(&'a str, &'a str)>,
+}
+
+/// The id of each piece, by its text.
+type Ids<'a> = HashMap<&'a str, usize>;
+
+const FILE: &str = "tokenizer.model";
+/// The `model_type` of BPE.
+const BPE: i32 = 2;
+// the kinds of pieces
+const NORMAL: i32 = 1;
+const UNKNOWN: i32 = 2;
+const CONTROL: i32 = 3;
+const USER_DEFINED: i32 = 4;
+const BYTE: i32 = 6;
+/// Maximum length of a piece. The search for merges takes time in the square of it. SentencePiece trains pieces of at
+/// most 512 characters.
+const MAX_PIECE_BYTES: usize = 2048;
+
+/// Returns the contents of the tokenizer.json that is equivalent to a tokenizer.model with its tokenizer_config.json.
+///
+/// # Errors
+/// If a file is invalid, or if the model or its `tokenizer_class` is not implemented.
+pub fn tokenizer_from_sentencepiece(model: &[u8], tokenizer_config: Option<&[u8]>) -> Result<Vec<u8>, Error> {
+    let config =
+        Config::new(&Sources { tokenizer_config: tokenizer_config.map(<[u8]>::to_vec), ..Sources::default() })?;
+    match config.names.tokenizer_class.as_deref() {
+        Some(class) if is_internlm2(class) => {}
+        Some(class) => return Err(Error::SentencePiece(format!("tokenizer_class {class}"))),
+        None => return Err(Error::SentencePiece("a model without a tokenizer_class".to_owned())),
+    }
+
+    let mut model =
+        ModelProto::decode(model).map_err(|error| invalid(format!("not a SentencePiece model: {error}")))?;
+    model.check_settings()?;
+    let (Decoder::Whole(added) | Decoder::Older(added)) = &config.decoder;
+    added.iter().try_for_each(|(id, token)| model.name_piece(*id as usize, &token.content))?;
+    let ids = model.ids()?;
+    model.check_pieces(&ids)?;
+
+    let has_prefix = model.normalizer.add_dummy_prefix();
+    let pre_tokenizer = if has_prefix { model.split_at_user_pieces() } else { Value::Null };
+    let tokenizer = TokenizerJson {
+        version: "1.0",
+        added_tokens: model.added_tokens(added),
+        normalizer: normalizer(has_prefix),
+        post_processor: post_processor(&config, &ids)?,
+        decoder: decoder(has_prefix),
+        model: Bpe {
+            byte_fallback: true,
+            // no merge leads to a user-defined piece
+            ignore_merges: !pre_tokenizer.is_null(),
+            vocab: &model.pieces,
+            merges: model.merges(&ids),
+        },
+        pre_tokenizer,
+    };
+    serde_json::to_vec(&tokenizer).map_err(|error| invalid(error.to_string()))
+}
+
+// === impl ModelProto ===
+
+impl ModelProto {
+    fn check_settings(&self) -> Result<(), Error> {
+        if self.pieces.is_empty() {
+            return Err(invalid("the model has no pieces".to_owned()));
+        }
+
+        let Self { trainer, normalizer, .. } = self;
+        let unimplemented = [
+            (trainer.model_type != BPE, "a model_type other than BPE, such as unigram,"),
+            (!trainer.byte_fallback, "BPE without byte_fallback"),
+            (trainer.treat_whitespace_as_suffix, "treat_whitespace_as_suffix"),
+            (!normalizer.precompiled_charsmap.is_empty(), "a normalizer other than identity"),
+            (normalizer.remove_extra_whitespaces(), "remove_extra_whitespaces"),
+            (!normalizer.escape_whitespaces(), "a normalizer without escape_whitespaces"),
+        ];
+        match unimplemented.into_iter().find(|(is_used, _)| *is_used) {
+            Some((_, setting)) => Err(Error::SentencePiece(setting.to_owned())),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives a piece the text of the added token with its id. The id after the last one adds a piece.
+    fn name_piece(&mut self, id: usize, text: &str) -> Result<(), Error> {
+        if id == self.pieces.len() {
+            self.pieces.push(Piece { kind: Some(CONTROL), ..Piece::default() });
+        }
+
+        match self.pieces.get_mut(id) {
+            None => Err(Error::SentencePiece(format!("a gap in the ids before the added token {id}"))),
+            Some(piece) if piece.text != text && [NORMAL, BYTE].contains(&piece.kind()) => {
+                Err(Error::SentencePiece(format!("an added token in place of the ordinary piece {id}")))
+            }
+            Some(piece) => {
+                text.clone_into(&mut piece.text);
+                Ok(())
+            }
+        }
+    }
+
+    fn ids(&self) -> Result<Ids<'_>, Error> {
+        let mut ids = Ids::with_capacity(self.pieces.len());
+        for (id, piece) in self.pieces.iter().enumerate() {
+            if !(1..=MAX_PIECE_BYTES).contains(&piece.text.len()) {
+                return Err(invalid(format!("piece {id} is empty or longer than {MAX_PIECE_BYTES} bytes")));
+            }
+            if let Some(earlier) = ids.insert(&piece.text, id) {
+                return Err(invalid(format!("pieces {earlier} and {id} have the same text {:?}", piece.text)));
+            }
+        }
+        Ok(ids)
+    }
+
+    /// Refuses pieces that merges cannot express, and models that lack a byte.
+    fn check_pieces(&self, ids: &Ids<'_>) -> Result<(), Error> {
+        let is_piece = |character: char| ids.contains_key(&*character.encode_utf8(&mut [0; 4]));
+        for (id, piece) in self.pieces.iter().enumerate() {
+            let problem = match piece.kind() {
+                NORMAL if !piece.text.chars().all(is_piece) => "a piece with a character that is no piece",
+                USER_DEFINED if piece.text.contains(' ') => "a user-defined piece with a space",
+                NORMAL | UNKNOWN | CONTROL | USER_DEFINED | BYTE => continue,
+                _ => "a piece of the type UNUSED or of an unknown type",
+            };
+            return Err(Error::SentencePiece(format!("{problem} (id {id})")));
+        }
+
+        match (0..=u8::MAX).map(|byte| format!("<0x{byte:02X}>")).find(|byte| !ids.contains_key(byte.as_str())) {
+            Some(byte) => Err(invalid(format!("the piece {byte} is missing"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the merges, those of the highest score first.
+    fn merges(&self, ids: &Ids<'_>) -> Vec<(&str, &str)> {
+        let is_normal = |text: &str| ids.get(text).is_some_and(|id| self.pieces[*id].kind() == NORMAL);
+        let mut pieces: Vec<&Piece> = self.pieces.iter().filter(|piece| piece.kind() == NORMAL).collect();
+        pieces.sort_by(|one, other| other.score.total_cmp(&one.score));
+
+        let splits = pieces.into_iter().flat_map(|piece| {
+            let places = piece.text.char_indices().skip(1);
+            places.map(|(place, _)| piece.text.split_at(place))
+        });
+        splits.filter(|(left, right)| is_normal(left) && is_normal(right)).collect()
+    }
+
+    /// Returns the tokens of tokenizer_config.json, sorted by id, and the other pieces that are matched before BPE.
+    fn added_tokens(&self, configured: &[(u32, AddedToken)]) -> Vec<ListedToken> {
+        let listed = |(id, piece): (usize, &Piece)| {
+            let index = configured.binary_search_by_key(&id, |(id, _)| *id as usize);
+            let token = match (index, piece.kind()) {
+                (Ok(index), _) => configured[index].1.clone(),
+                (_, UNKNOWN | CONTROL) => AddedToken::from(piece.text.as_str(), true),
+                (_, USER_DEFINED) if !self.normalizer.add_dummy_prefix() => {
+                    AddedToken::from(piece.text.as_str(), false)
+                }
+                _ => return None,
+            };
+            Some(ListedToken { id, token })
+        };
+        self.pieces.iter().enumerate().filter_map(listed).collect()
+    }
+
+    /// Returns a pre-tokenizer that isolates the user-defined pieces; null if there are none. With a dummy prefix they
+    /// cannot be added tokens, because the prefix would be repeated after each of them.
+    fn split_at_user_pieces(&self) -> Value {
+        let user_defined = self.pieces.iter().filter(|piece| piece.kind() == USER_DEFINED);
+        let mut texts: Vec<&str> = user_defined.map(|piece| piece.text.as_str()).collect();
+        if texts.is_empty() {
+            return Value::Null;
+        }
+
+        texts.sort_by_key(|text| std::cmp::Reverse(text.len()));
+        let escaped = |text: &str| text.chars().map(|c| format!("\\x{{{:X}}}", u32::from(c))).collect::<String>();
+        let pattern = texts.into_iter().map(escaped).collect::<Vec<_>>().join("|");
+        json!({"type": "Split", "pattern": {"Regex": pattern}, "behavior": "Isolated", "invert": false})
+    }
+}
+
+/// Returns the normalizer. The dummy prefix precedes the text and follows each special token.
+fn normalizer(has_prefix: bool) -> Value {
+    let replace = json!({"type": "Replace", "pattern": {"String": " "}, "content": "▁"});
+    match has_prefix {
+        true => json!({"type": "Sequence", "normalizers": [{"type": "Prepend", "prepend": "▁"}, replace]}),
+        false => replace,
+    }
+}
+
+/// Returns the decoder. Scoring needs none, but other programs read the file from a trained checkpoint.
+fn decoder(has_prefix: bool) -> Value {
+    json!({"type": "Sequence", "decoders": [
+        {"type": "Replace", "pattern": {"String": "▁"}, "content": " "},
+        {"type": "ByteFallback"},
+        {"type": "Fuse"},
+        {"type": "Strip", "content": " ", "start": u8::from(has_prefix), "stop": 0},
+    ]})
+}
+
+/// Returns the post-processor for `add_bos_token` and `add_eos_token`, with the defaults of InternLM2's class.
+fn post_processor(config: &Config, ids: &Ids<'_>) -> Result<Value, Error> {
+    let bos = config.add_bos_token.unwrap_or(true).then(|| config.named("bos_token").unwrap_or("<s>"));
+    let eos = config.add_eos_token.then(|| config.named("eos_token").unwrap_or("</s>"));
+
+    let mut special_tokens = json!({});
+    for token in bos.into_iter().chain(eos) {
+        let id =
+            ids.get(token).ok_or_else(|| invalid(format!("the token {token}, which is added to texts, is missing")))?;
+        special_tokens[token] = json!({"id": token, "ids": [id], "tokens": [token]});
+    }
+
+    let around = |name: &str, type_id: u32| -> Vec<Value> {
+        let special = |token: &str| json!({"SpecialToken": {"id": token, "type_id": type_id}});
+        let text = json!({"Sequence": {"id": name, "type_id": type_id}});
+        bos.map(special).into_iter().chain([text]).chain(eos.map(special)).collect()
+    };
+    let pair = [around("A", 0), around("B", 1)].concat();
+    Ok(json!({"type": "TemplateProcessing", "single": around("A", 0), "pair": pair, "special_tokens": special_tokens}))
+}
+
+fn serialize_vocabulary<S: Serializer>(pieces: &[Piece], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(pieces.iter().enumerate().map(|(id, piece)| (&piece.text, id)))
+}
+
+fn invalid(message: String) -> Error {
+    Error::File { file: FILE, message }
+}
+
+#[cfg(test)]
+mod tests;

@@ -37,6 +37,7 @@ mod memory;
 mod models;
 mod normalization;
 mod page;
+mod read_positions;
 mod replica;
 mod rows;
 mod score;

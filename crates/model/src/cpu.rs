@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::forward::{Forward, Pending};
 use crate::layers::{Block, Embedding, Loader, ScoreHeads, StepBuffers};
 use crate::ops::{self, DeltaRulePool, KvPool, Norm, PackedRows, RopeTable};
-use crate::plan::{self, RowBlock, StepPlan};
+use crate::plan::{RowBlock, StepPlan};
 
 /// One rank of a model on the CPU.
 pub(crate) struct CpuModel {
@@ -67,7 +67,7 @@ impl CpuModel {
                 .iter()
                 .map(|all| RopeTable::new(all, plan.positions, self.head_dim))
                 .collect(),
-            pool: KvPool::new(batch.tokens.len(), self.kv_heads, self.head_dim, plan::runs(batch)),
+            pool: KvPool::new(batch.tokens.len(), self.kv_heads, self.head_dim, plan.segments.clone()),
             states: self.delta_rule.map_or_else(DeltaRulePool::default, |sizes| DeltaRulePool::new(sizes, batch)),
             x: Activations::default(),
             y: Activations::default(),

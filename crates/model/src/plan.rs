@@ -1,5 +1,8 @@
 //! The plan of a step: derives blocks of rows, positions and the keys of each query from the prefix tree of a batch. A
 //! CPU computes a step in several blocks, a device in one.
+//!
+//! Each read position ends a segment of the batch. Both forward passes join these segments again, so the size of a plan
+//! and the cost of attention do not grow with the square of their number.
 
 use std::ops::Range;
 
@@ -15,13 +18,15 @@ pub(crate) struct KeyRun {
     pub(crate) len: usize,
 }
 
-/// Consecutive query rows of one segment. They attend to mostly the same keys.
+/// Query rows of one joined segment, ordered by position. They attend to mostly the same keys. Only pooled rows have gaps
+/// between their positions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Tile {
     /// Range of rows in the block.
     pub(crate) rows: Range<usize>,
     /// Position of the first row.
     pub(crate) position: usize,
+    /// Index among the joined segments.
     pub(crate) segment: usize,
 }
 
@@ -65,6 +70,8 @@ impl RowBlock {
 /// The plan of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StepPlan {
+    /// The [`joined`] segments of the batch.
+    pub(crate) segments: Vec<Segment>,
     /// All tokens, in order.
     pub(crate) blocks: Vec<RowBlock>,
     /// The pooled rows: the last token of each segment in which a sequence ends. The last layer computes only these.
@@ -78,14 +85,47 @@ pub(crate) struct StepPlan {
 impl StepPlan {
     /// Plans a batch with at most `block_rows` rows in a block and `tile_rows` rows in a tile.
     pub(crate) fn new(batch: &PackedBatch, block_rows: usize, tile_rows: usize) -> Self {
-        let (pooled, pooled_row) = pooled(batch, block_rows);
+        let segments = joined(&batch.segments);
+        let (pooled, pooled_row) = pooled(batch, &segments, block_rows, tile_rows);
+
         Self {
-            blocks: blocks(&batch.segments, block_rows, tile_rows),
+            blocks: blocks(&segments, block_rows, tile_rows),
             pooled,
             pooled_row,
-            positions: batch.segments.iter().map(|segment| segment.position + segment.rows.len()).max().unwrap_or(0),
+            positions: segments.iter().map(|segment| segment.position + segment.rows.len()).max().unwrap_or(0),
+            segments,
         }
     }
+}
+
+/// Joins each segment with its parent if their tokens are contiguous. The other children of that parent then branch off
+/// inside the joined segment, at their own position.
+pub(crate) fn joined(segments: &[Segment]) -> Vec<Segment> {
+    joined_if(segments, |_| true)
+}
+
+/// Like [`joined`], but keeps the forks: every child follows the end of its parent. A gated delta rule needs this, because
+/// it has a state only there.
+pub(crate) fn joined_between_forks(segments: &[Segment]) -> Vec<Segment> {
+    let mut children = vec![0usize; segments.len()];
+    segments.iter().filter_map(|segment| segment.parent).for_each(|parent| children[parent] += 1);
+    joined_if(segments, |parent| children[parent] == 1)
+}
+
+fn joined_if(segments: &[Segment], may_extend: impl Fn(usize) -> bool) -> Vec<Segment> {
+    let mut joined: Vec<Segment> = Vec::new();
+    let mut joined_index: Vec<usize> = Vec::with_capacity(segments.len());
+
+    for segment in segments {
+        match segment.parent {
+            Some(parent) if segments[parent].rows.end == segment.rows.start && may_extend(parent) => {
+                joined[joined_index[parent]].rows.end = segment.rows.end;
+            }
+            parent => joined.push(Segment { parent: parent.map(|parent| joined_index[parent]), ..segment.clone() }),
+        }
+        joined_index.push(joined.len() - 1);
+    }
+    joined
 }
 
 /// Splits all tokens of the segments into blocks, in order.
@@ -94,11 +134,19 @@ fn blocks(segments: &[Segment], block_rows: usize, tile_rows: usize) -> Vec<RowB
     even_blocks(rows, block_rows).map(|rows| block(segments, rows, tile_rows)).collect()
 }
 
-/// Returns the blocks of pooled rows, and the index of each sequence's pooled row.
-pub(crate) fn pooled(batch: &PackedBatch, block_rows: usize) -> (Vec<RowBlock>, Vec<usize>) {
-    let ending = batch.pooled();
-    let pooled = even_blocks(0..ending.len(), block_rows).map(|part| pooled_block(batch, &ending[part])).collect();
-    (pooled, batch.ends.iter().map(|end| ending.binary_search(end).unwrap_or_default()).collect())
+/// Returns the blocks of pooled rows, and the index of each sequence's pooled row. `segments` are the joined ones.
+pub(crate) fn pooled(
+    batch: &PackedBatch,
+    segments: &[Segment],
+    block_rows: usize,
+    tile_rows: usize,
+) -> (Vec<RowBlock>, Vec<usize>) {
+    let rows = batch.pooled_rows();
+    let parts = even_blocks(0..rows.len(), block_rows);
+    let blocks = parts.map(|part| pooled_block(segments, &rows[part], tile_rows)).collect();
+
+    let index = |&end: &usize| rows.binary_search(&(batch.segments[end].rows.end - 1)).unwrap_or_default();
+    (blocks, batch.ends.iter().map(index).collect())
 }
 
 /// Splits a range into as few parts of at most `most` items as possible. Their lengths differ by at most one.
@@ -128,30 +176,32 @@ pub(crate) fn block(segments: &[Segment], rows: Range<usize>, tile_rows: usize) 
     block
 }
 
-fn pooled_block(batch: &PackedBatch, ending: &[usize]) -> RowBlock {
+/// Creates a block from sorted rows, in tiles of at most `tile_rows`.
+fn pooled_block(segments: &[Segment], rows: &[usize], tile_rows: usize) -> RowBlock {
+    let segment_of = |row: &usize| segments.partition_point(|segment| segment.rows.end <= *row);
+    let of_segments = rows.chunk_by(|one, next| segment_of(one) == segment_of(next));
+
     let mut block = RowBlock::default();
-    for (row, number) in ending.iter().enumerate() {
-        let segment = &batch.segments[*number];
-        let position = segment.position + segment.rows.len() - 1;
-        block.sources.push((segment.rows.end - 1) as u32);
-        block.positions.push(position as u32);
-        block.push(Tile { rows: row..row + 1, position, segment: *number }, &batch.segments);
+    for sources in of_segments.flat_map(|rows| rows.chunks(tile_rows)) {
+        let segment = segment_of(&sources[0]);
+        let position = |row: usize| segments[segment].position + row - segments[segment].rows.start;
+        let rows = block.sources.len()..block.sources.len() + sources.len();
+
+        block.sources.extend(sources.iter().map(|&row| row as u32));
+        block.positions.extend(sources.iter().map(|&row| position(row) as u32));
+        block.push(Tile { rows, position: position(sources[0]), segment }, segments);
     }
     block
 }
 
-/// Returns the runs of keys for each segment: those of its ancestors and its own, ordered by position.
-pub(crate) fn runs(batch: &PackedBatch) -> Vec<Vec<KeyRun>> {
-    (0..batch.segments.len()).map(|segment| runs_to(&batch.segments, segment)).collect()
-}
-
-fn runs_to(segments: &[Segment], segment: usize) -> Vec<KeyRun> {
-    let path = std::iter::successors(Some(segment), |&segment| segments[segment].parent);
-    let run = |segment: usize| {
-        let Segment { rows, position, .. } = &segments[segment];
-        KeyRun { position: *position, row: rows.start, len: rows.len() }
-    };
-    let mut runs: Vec<_> = path.map(run).collect();
+/// Returns the runs of keys of a segment: those of its ancestors and its own, ordered by position.
+pub(crate) fn key_runs(segments: &[Segment], segment: usize) -> Vec<KeyRun> {
+    let mut runs: Vec<KeyRun> = Vec::new();
+    for number in std::iter::successors(Some(segment), |&number| segments[number].parent) {
+        let Segment { rows, position, .. } = &segments[number];
+        let len = runs.last().map_or(rows.len(), |child| child.position - position);
+        runs.push(KeyRun { position: *position, row: rows.start, len });
+    }
     runs.reverse();
     runs
 }

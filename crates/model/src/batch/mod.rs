@@ -61,6 +61,11 @@ impl PackedBatch {
         pooled
     }
 
+    /// Returns the rows at which sequences end, sorted and without duplicates.
+    pub(crate) fn pooled_rows(&self) -> Vec<usize> {
+        self.pooled().into_iter().map(|end| self.segments[end].rows.end - 1).collect()
+    }
+
     /// Returns the batch with all sequences computed by the adapter with this number.
     pub(crate) fn with_adapter(&self, adapter: usize) -> Self {
         let mut batch = self.clone();

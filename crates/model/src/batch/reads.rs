@@ -8,12 +8,22 @@ impl PackedBatch {
     /// its tokens, at least 1. `ends` gets an element for each of them, in order.
     #[must_use]
     pub fn with_reads(self, reads: &[(usize, usize)]) -> Self {
-        if reads.is_empty() {
+        let rows: Vec<usize> = reads.iter().map(|&(sequence, tokens)| self.row(sequence, tokens)).collect();
+        self.with_read_rows(&rows)
+    }
+
+    /// Like [`with_reads`](Self::with_reads), for the positions after these rows.
+    pub(crate) fn with_read_rows(self, rows: &[usize]) -> Self {
+        if rows.is_empty() {
             return self;
         }
+
         // each position as a segment and a number of its tokens
-        let places: Vec<(usize, usize)> =
-            reads.iter().map(|&(sequence, tokens)| self.place(sequence, tokens)).collect();
+        let place = |&row: &usize| {
+            let number = self.segments.partition_point(|segment| segment.rows.end <= row);
+            (number, row + 1 - self.segments[number].rows.start)
+        };
+        let places: Vec<(usize, usize)> = rows.iter().map(place).collect();
         let mut cuts = places.clone();
         cuts.extend(self.segments.iter().enumerate().map(|(number, segment)| (number, segment.rows.len())));
         cuts.sort_unstable();
@@ -35,23 +45,34 @@ impl PackedBatch {
         Self { tokens: self.tokens, segments, ends }
     }
 
-    /// Returns the tokens of the sequence that ends with a segment.
-    pub(crate) fn path(&self, end: usize) -> Vec<u32> {
-        let mut segments = vec![end];
-        while let Some(parent) = segments.last().and_then(|last| self.segments[*last].parent) {
-            segments.push(parent);
+    /// Returns, for each sequence, the row at which the last occurrence of `pattern` in it starts.
+    pub(crate) fn last_occurrences(&self, pattern: &[u32]) -> Vec<Option<usize>> {
+        // for each row: the row before it, and the last occurrence up to it
+        let mut previous: Vec<Option<usize>> = Vec::with_capacity(self.tokens.len());
+        let mut found: Vec<Option<usize>> = Vec::with_capacity(self.tokens.len());
+
+        for segment in &self.segments {
+            let mut before = segment.parent.map(|parent| self.segments[parent].rows.end - 1);
+            for row in segment.rows.clone() {
+                previous.push(before);
+                let mut backwards = std::iter::successors(Some(row), |&row| previous[row]);
+                let matching = |_, token: &u32| backwards.next().filter(|&row| self.tokens[row] == *token);
+                let start = pattern.iter().rev().try_fold(row, matching);
+                found.push(start.or(before.and_then(|before| found[before])));
+                before = Some(row);
+            }
         }
-        segments.iter().rev().flat_map(|segment| &self.tokens[self.segments[*segment].rows.clone()]).copied().collect()
+        self.ends.iter().map(|&end| found[self.segments[end].rows.end - 1]).collect()
     }
 
-    /// Returns the segment that contains the last of the first `tokens` tokens of a sequence, and their number in it.
-    fn place(&self, sequence: usize, tokens: usize) -> (usize, usize) {
+    /// Returns the row of the last of the first `tokens` tokens of a sequence.
+    fn row(&self, sequence: usize, tokens: usize) -> usize {
         let mut number = self.ends[sequence];
         while let (true, Some(parent)) = (self.segments[number].position >= tokens, self.segments[number].parent) {
             number = parent;
         }
         let segment = &self.segments[number];
-        (number, tokens.saturating_sub(segment.position).clamp(1, segment.rows.len()))
+        segment.rows.start + tokens.saturating_sub(segment.position).clamp(1, segment.rows.len()) - 1
     }
 }
 
@@ -59,7 +80,36 @@ impl PackedBatch {
 mod tests {
     use std::sync::Arc;
 
-    use crate::Packer;
+    use crate::{PackedBatch, Packer};
+
+    /// Returns the rows of the sequence that ends with a segment.
+    fn rows(batch: &PackedBatch, end: usize) -> Vec<usize> {
+        let segments: Vec<usize> = std::iter::successors(Some(end), |&number| batch.segments[number].parent).collect();
+        segments.iter().rev().flat_map(|&number| batch.segments[number].rows.clone()).collect()
+    }
+
+    fn path(batch: &PackedBatch, end: usize) -> Vec<u32> {
+        rows(batch, end).into_iter().map(|row| batch.tokens[row]).collect()
+    }
+
+    #[test]
+    fn the_last_occurrence_is_found_across_segments() {
+        let mut packer = Packer::default();
+        let prompt: Vec<u32> = (10..40).chain([1, 1, 2, 9, 1]).collect();
+        for response in [&[1, 2, 5][..], &[1, 3], &[2, 1, 1, 1, 2]] {
+            packer.push([&prompt[..], response].concat().into());
+        }
+        packer.push(Arc::from([1, 2]));
+        let reads: Vec<_> = (25..=40).map(|tokens| (2, tokens)).collect();
+
+        for batch in [packer.pack(), packer.pack().with_reads(&reads)] {
+            let expected = |&end: &usize| {
+                let start = path(&batch, end).windows(3).rposition(|tokens| tokens == [1, 1, 2]);
+                start.map(|start| rows(&batch, end)[start])
+            };
+            assert_eq!(batch.last_occurrences(&[1, 1, 2]), batch.ends.iter().map(expected).collect::<Vec<_>>());
+        }
+    }
 
     #[test]
     fn each_read_position_ends_a_segment() {
@@ -72,13 +122,13 @@ mod tests {
         let read = batch.clone().with_reads(&reads);
         assert_eq!(read.tokens, batch.tokens);
         for (sequence, end) in sequences.iter().zip(&read.ends) {
-            assert_eq!(read.path(*end), *sequence);
+            assert_eq!(path(&read, *end), *sequence);
         }
         for ((sequence, tokens), end) in reads.iter().zip(&read.ends[sequences.len()..]) {
-            assert_eq!(read.path(*end), sequences[*sequence][..*tokens], "{sequence}, {tokens}");
+            assert_eq!(path(&read, *end), sequences[*sequence][..*tokens], "{sequence}, {tokens}");
         }
         for segment in &read.segments {
-            assert_eq!(segment.position, segment.parent.map_or(0, |parent| read.path(parent).len()));
+            assert_eq!(segment.position, segment.parent.map_or(0, |parent| path(&read, parent).len()));
         }
         let rows: Vec<_> = read.segments.iter().flat_map(|segment| segment.rows.clone()).collect();
         assert_eq!(rows, (0..batch.tokens.len()).collect::<Vec<_>>(), "in order, each row once");

@@ -378,7 +378,7 @@ impl DeviceModel {
         let adapted = (at.pooled_adapter_tiles, plan.pooled_adapter_tiles);
         layer.updates.queries.add(self.kernels(), adapted, room.partial, queries)?;
         self.apply_rope(&attention.queries, queries, &(room.pooled_table, attention.rope, 0..plan.pooled))?;
-        self.attention(attention, at, (queries, keys), (at.pooled_tiles, plan.pooled, SHORT_TILE))?;
+        self.attention(attention, at, (queries, keys), (at.pooled_tiles, plan.pooled_tiles, SHORT_TILE))?;
         if !attention.is_gated {
             return Ok(());
         }

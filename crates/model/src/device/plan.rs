@@ -45,6 +45,8 @@ pub(crate) struct DevicePlan {
     starts: PlanLists<usize>,
     pub(crate) rows: usize,
     pub(crate) pooled: usize,
+    /// Number of tiles of the pooled rows.
+    pub(crate) pooled_tiles: usize,
     /// The parts of the step, which cover all rows in order.
     pub(crate) parts: Vec<Part>,
     /// Maximum number of query rows in a tile.
@@ -97,12 +99,12 @@ impl PlanAddresses {
 
 impl DevicePlan {
     pub(crate) fn new(batch: &PackedBatch, checksum: Checksum, cut: SplitLimits) -> Self {
-        let (runs, run_of) = joined(&batch.segments);
+        let runs = plan::joined(&batch.segments);
         let tile_rows = tile_rows(&runs, cut.tile_rows);
         let (all, adapted, parts) = parts(&runs, SplitLimits { tile_rows, ..cut });
-        let (pooled, pooled_row) = plan::pooled(batch, usize::MAX);
-        let mut last = pooled.into_iter().next().unwrap_or_default();
-        last.tiles.iter_mut().for_each(|tile| tile.segment = run_of[tile.segment]);
+        let (pooled, pooled_row) = plan::pooled(batch, &runs, usize::MAX, SHORT_TILE);
+        let last = pooled.into_iter().next().unwrap_or_default();
+        let pooled_tiles = tiles_without_gaps(&last);
         let (rows, pooled) = (all.positions.len(), last.positions.len());
         let record = |(number, segment): (usize, &Segment)| -> [u32; RECORD] {
             let parent = segment.parent.unwrap_or(number);
@@ -112,7 +114,7 @@ impl DevicePlan {
         let mut words = Vec::new();
         let starts = PlanLists {
             tiles: append(&mut words, all.tiles.iter().flat_map(tile)),
-            pooled_tiles: append(&mut words, last.tiles.iter().flat_map(tile)),
+            pooled_tiles: append(&mut words, pooled_tiles.iter().flat_map(tile)),
             segments: append(&mut words, runs.iter().enumerate().flat_map(record)),
             tokens: append(&mut words, batch.tokens.iter().copied()),
             positions: append(&mut words, all.positions),
@@ -127,6 +129,7 @@ impl DevicePlan {
             starts,
             rows,
             pooled,
+            pooled_tiles: pooled_tiles.len(),
             parts,
             tile_rows,
             pooled_row,
@@ -141,7 +144,7 @@ impl DevicePlan {
 
     /// Adds the walks of gated delta rules.
     pub(crate) fn with_walks(mut self) -> Self {
-        let Walks { previous, visits, starts } = Walks::new(&self.segments);
+        let Walks { previous, visits, starts } = Walks::new(&plan::joined_between_forks(&self.segments));
         self.walks = starts.len() - 1;
         self.starts.previous = append(&mut self.words, previous);
         self.starts.visits = append(&mut self.words, visits.into_iter().flatten());
@@ -209,25 +212,21 @@ fn append(words: &mut Vec<u32>, list: impl IntoIterator<Item = u32>) -> usize {
     start
 }
 
-/// Merges each segment with its parent if their tokens are contiguous. Returns the merged segments, and for each
-/// original segment the index of its merged one.
-///
-/// This keeps tiles full and avoids walks through many segments, even if every prefix of a conversation is scored.
-fn joined(segments: &[Segment]) -> (Vec<Segment>, Vec<usize>) {
-    let (mut runs, mut run_of): (Vec<Segment>, Vec<usize>) = (Vec::new(), Vec::new());
-    for segment in segments {
-        match segment.parent {
-            Some(parent) if segments[parent].rows.end == segment.rows.start => {
-                runs[run_of[parent]].rows.end = segment.rows.end;
-                run_of.push(run_of[parent]);
-            }
-            parent => {
-                run_of.push(runs.len());
-                runs.push(Segment { parent: parent.map(|parent| run_of[parent]), ..segment.clone() });
-            }
+/// Returns the tiles of a block, split so that each has consecutive positions, as the kernel requires.
+fn tiles_without_gaps(block: &RowBlock) -> Vec<Tile> {
+    let mut tiles = Vec::new();
+    for tile in &block.tiles {
+        let mut row = tile.rows.start;
+        for positions in block.positions[tile.rows.clone()].chunk_by(|one, next| one + 1 == *next) {
+            tiles.push(Tile {
+                rows: row..row + positions.len(),
+                position: positions[0] as usize,
+                segment: tile.segment,
+            });
+            row += positions.len();
         }
     }
-    (runs, run_of)
+    tiles
 }
 
 /// Selects the length of tiles. Long tiles reuse loaded keys, but would be half empty where most conversations are

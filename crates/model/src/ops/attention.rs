@@ -17,7 +17,7 @@ use super::pool::PAGE;
 use super::product::{PADDING, Product};
 use super::tile::{VECTORS, copy};
 use super::{KvPool, dispatch};
-use crate::plan::{RowBlock, Tile};
+use crate::plan::{KeyRun, RowBlock, key_runs};
 
 /// Number of keys in a block. Blocks begin at multiples of it.
 const BLOCK: usize = 64;
@@ -51,14 +51,20 @@ pub(crate) fn attention(spec: &Attention, queries: &Activations, pool: &KvPool, 
     }
     tasks.into_par_iter().with_max_len(1).for_each(|(tile, kv_head, output)| {
         let queries = &queries.values()[tile.rows.start * width..tile.rows.end * width];
-        SCRATCH.with_borrow_mut(|scratch| dispatch(TileTask { spec, tile, kv_head, queries, pool, output, scratch }));
+        let positions = &rows.positions[tile.rows.clone()];
+        let runs = &key_runs(&pool.segments, tile.segment);
+        SCRATCH.with_borrow_mut(|scratch| {
+            dispatch(TileTask { spec, positions, runs, kv_head, queries, pool, output, scratch });
+        });
     });
 }
 
 /// Attention of one tile of queries for the query heads that share a key/value head.
 struct TileTask<'a> {
     spec: &'a Attention,
-    tile: &'a Tile,
+    /// Position of each row, in ascending order.
+    positions: &'a [u32],
+    runs: &'a [KeyRun],
     kv_head: usize,
     /// `[rows, heads x head_dim]`.
     queries: &'a [f32],
@@ -118,9 +124,10 @@ impl WithSimd for TileTask<'_> {
 
     #[inline(always)]
     fn with_simd<S: Simd>(mut self, simd: S) {
+        let (Some(&first), Some(&last)) = (self.positions.first(), self.positions.last()) else { return };
+
         self.begin();
-        let last = self.tile.position + self.tile.rows.len() - 1;
-        for block in self.lowest_key(self.tile.position) / BLOCK..=last / BLOCK {
+        for block in self.lowest_key(first as usize) / BLOCK..=last as usize / BLOCK {
             self.take_block(simd, block * BLOCK);
         }
         self.finish();
@@ -143,7 +150,7 @@ impl TileTask<'_> {
     fn begin(&mut self) {
         let Attention { heads, head_dim, .. } = *self.spec;
         let group = self.group();
-        self.scratch.begin(self.tile.rows.len() * group, head_dim);
+        self.scratch.begin(self.positions.len() * group, head_dim);
         let start = self.kv_head * group * head_dim;
         let rows = self.queries.chunks_exact(heads * head_dim);
         for (to, row) in self.scratch.queries.values_mut().chunks_exact_mut(group * head_dim).zip(rows) {
@@ -156,13 +163,16 @@ impl TileTask<'_> {
     fn take_block<S: Simd>(&mut self, simd: S, start: usize) {
         let Attention { head_dim, window, .. } = *self.spec;
         let padded = head_dim.next_multiple_of(PADDING);
-        let first = self.tile.position;
-        let end = (start + BLOCK).min(first + self.tile.rows.len());
-        self.gather::<S>(start..end);
+        let positions = self.positions;
+
         // the rows that attend to a key of this block: not before its start, and not after the window has passed its
         // end
-        let rows_end = window.map_or(usize::MAX, |window| (start + BLOCK - 1 + window).saturating_sub(first));
-        let rows = start.saturating_sub(first)..rows_end.min(self.tile.rows.len());
+        let first_row = positions.partition_point(|&position| (position as usize) < start);
+        let rows = first_row..positions.partition_point(|&position| self.lowest_key(position as usize) < start + BLOCK);
+        let Some(&last) = positions[rows.clone()].last() else { return };
+        let end = (start + BLOCK).min(last as usize + 1);
+        self.gather::<S>(start..end);
+
         let group = self.group();
         let vectors = rows.start * group..rows.end * group;
         let Scratch { queries, keys, values, scores, sums, softmax } = &mut *self.scratch;
@@ -177,7 +187,7 @@ impl TileTask<'_> {
         }
         .set(simd, &mut scores[vectors.start * BLOCK..vectors.end * BLOCK]);
         for vector in vectors.clone() {
-            let position = first + vector / group;
+            let position = positions[vector / group] as usize;
             let lowest = window.map_or(0, |window| (position + 1).saturating_sub(window));
             let visible = lowest.saturating_sub(start)..(position + 1 - start).min(BLOCK);
             let scores = &mut scores[vector * BLOCK..(vector + 1) * BLOCK];
@@ -200,7 +210,7 @@ impl TileTask<'_> {
     fn gather<S: Simd>(&mut self, positions: Range<usize>) {
         let strip = VECTORS * S::F32_LANES;
         let (head_dim, Scratch { keys, values, .. }) = (self.spec.head_dim, &mut *self.scratch);
-        for part in self.pool.read(self.tile.segment, self.kv_head, positions.clone()) {
+        for part in self.pool.read(self.runs, self.kv_head, positions.clone()) {
             let own = part.positions.start - positions.start..part.positions.end - positions.start;
             for (to, start) in keys.values_mut().chunks_exact_mut(head_dim * strip).zip((0..BLOCK).step_by(strip)) {
                 let columns = own.start.max(start)..own.end.min(start + strip);

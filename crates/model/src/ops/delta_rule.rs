@@ -26,6 +26,7 @@ use rayon::prelude::*;
 use self::chunk::{ChunkBuffers, HeadState};
 use super::Norm;
 use crate::batch::{PackedBatch, Segment};
+use crate::plan::joined_between_forks;
 
 /// Number of tokens in a chunk.
 const CHUNK: usize = 64;
@@ -48,8 +49,8 @@ pub(crate) struct DeltaRulePool {
     /// `[key head][token][record]`. See [`RecordPart`] for the parts of a record.
     records: Vec<f32>,
     segments: Vec<Segment>,
-    /// True for the segments in which sequences end.
-    is_read: Vec<bool>,
+    /// The rows at which sequences end, sorted.
+    pooled_rows: Vec<usize>,
 }
 
 /// The parts of a record: the columns that belong to a key head.
@@ -116,13 +117,12 @@ impl DeltaHeads {
 
     /// Computes the outputs of all tokens of a step, or of those at which sequences end.
     pub(crate) fn run(&self, pool: &mut DeltaRulePool, only_ends: bool) {
-        let DeltaRulePool { sizes, records, segments, is_read } = pool;
+        let DeltaRulePool { sizes, records, segments, pooled_rows } = pool;
         let len = records.len() / sizes.key_heads;
         records.par_chunks_mut(len.max(1)).enumerate().for_each(|(head, records)| {
-            let roots = subtrees(records, segments, |segment| match (only_ends, is_read[segment]) {
-                (false, _) => 0,
-                (true, true) => segments[segment].rows.len() - 1,
-                (true, false) => segments[segment].rows.len(),
+            let roots = subtrees(records, segments, |rows| match only_ends {
+                true => pooled_span(pooled_rows, rows),
+                false => 0..rows.len(),
             });
             let start = || ChunkBuffers::new(self, head);
             roots.into_par_iter().for_each_init(start, |buffers, root| follow(buffers, root, HeadState::new(*sizes)));
@@ -130,9 +130,22 @@ impl DeltaHeads {
     }
 }
 
-/// Splits the records of a key head into the prefix tree of its segments. `first` returns the first token of a segment
-/// whose output is computed.
-fn subtrees<'a>(records: &'a mut [f32], segments: &[Segment], first: impl Fn(usize) -> usize) -> Vec<Subtree<'a>> {
+/// Returns the tokens of a segment with these `rows` from its first pooled row to its last one.
+fn pooled_span(pooled_rows: &[usize], rows: &Range<usize>) -> Range<usize> {
+    let [first, end] = [rows.start, rows.end].map(|limit| pooled_rows.partition_point(|&row| row < limit));
+    if first == end {
+        return 0..0;
+    }
+    pooled_rows[first] - rows.start..pooled_rows[end - 1] + 1 - rows.start
+}
+
+/// Splits the records of a key head into the prefix tree of its segments. For the rows of a segment, `outputs` returns
+/// the tokens whose outputs are computed.
+fn subtrees<'a>(
+    records: &'a mut [f32],
+    segments: &[Segment],
+    outputs: impl Fn(&Range<usize>) -> Range<usize>,
+) -> Vec<Subtree<'a>> {
     let width = records.len() / segments.last().map_or(1, |last| last.rows.end);
     let mut roots = Vec::new();
     let mut next: Vec<Vec<Subtree<'a>>> = segments.iter().map(|_| Vec::new()).collect();
@@ -143,7 +156,7 @@ fn subtrees<'a>(records: &'a mut [f32], segments: &[Segment], first: impl Fn(usi
         rest = before;
         let next_ones = std::mem::take(&mut next[number]);
         let tokens = segment.rows.len() + next_ones.iter().map(|one| one.tokens).sum::<usize>();
-        let subtree = Subtree { records, outputs: first(number)..segment.rows.len(), tokens, next: next_ones };
+        let subtree = Subtree { records, outputs: outputs(&segment.rows), tokens, next: next_ones };
         match segment.parent {
             Some(parent) => next[parent].push(subtree),
             None => roots.push(subtree),
@@ -169,11 +182,9 @@ fn follow(buffers: &mut ChunkBuffers<'_>, mut tree: Subtree<'_>, mut state: Head
 impl DeltaRulePool {
     /// Creates a pool for the tokens of a batch.
     pub(crate) fn new(sizes: DeltaRuleSizes, batch: &PackedBatch) -> Self {
-        let mut is_read = vec![false; batch.segments.len()];
-        batch.ends.iter().for_each(|&end| is_read[end] = true);
         let width = RecordPart::Decays.range(&sizes).end;
         let records = vec![0.0; sizes.key_heads * batch.tokens.len() * width];
-        Self { sizes, records, segments: batch.segments.clone(), is_read }
+        Self { sizes, records, segments: joined_between_forks(&batch.segments), pooled_rows: batch.pooled_rows() }
     }
 
     /// Returns the number of tokens, and the width of a record.

@@ -8,6 +8,7 @@ use std::ops::Range;
 use collective::Activations;
 use rayon::prelude::*;
 
+use crate::batch::Segment;
 use crate::plan::KeyRun;
 
 /// Number of tokens in a page.
@@ -21,8 +22,8 @@ pub(crate) struct KvPool {
     values: Activations,
     kv_heads: usize,
     head_dim: usize,
-    /// Runs of keys that each segment attends to.
-    pub(super) runs: Vec<Vec<KeyRun>>,
+    /// The prefix tree of the tokens, with the segments that tiles name.
+    pub(super) segments: Vec<Segment>,
 }
 
 /// Consecutive keys and values of one head in one page.
@@ -38,14 +39,14 @@ pub(super) struct PagePart<'a> {
 // === impl KvPool ===
 
 impl KvPool {
-    /// Creates a pool for a number of tokens. `runs` holds the runs of keys for each segment.
-    pub(crate) fn new(tokens: usize, kv_heads: usize, head_dim: usize, runs: Vec<Vec<KeyRun>>) -> Self {
+    /// Creates a pool for a number of tokens.
+    pub(crate) fn new(tokens: usize, kv_heads: usize, head_dim: usize, segments: Vec<Segment>) -> Self {
         let [keys, values] = [(); 2].map(|()| {
             let mut pages = Activations::default();
             pages.reshape(tokens.div_ceil(PAGE) * kv_heads, PAGE * head_dim);
             pages
         });
-        Self { keys, values, kv_heads, head_dim, runs }
+        Self { keys, values, kv_heads, head_dim, segments }
     }
 
     /// Writes the keys `[rows, kv_heads x head_dim]` of the tokens from row `first` on.
@@ -62,14 +63,14 @@ impl KvPool {
         });
     }
 
-    /// Iterates over a head's keys and values at a range of positions in the conversation of a segment.
-    pub(super) fn read(
-        &self,
-        segment: usize,
+    /// Iterates over a head's keys and values at a range of positions in the conversation with these runs of keys.
+    pub(super) fn read<'a>(
+        &'a self,
+        runs: &'a [KeyRun],
         kv_head: usize,
         mut positions: Range<usize>,
-    ) -> impl Iterator<Item = PagePart<'_>> {
-        let (runs, head_dim) = (&self.runs[segment], self.head_dim);
+    ) -> impl Iterator<Item = PagePart<'a>> {
+        let head_dim = self.head_dim;
         std::iter::from_fn(move || {
             let position = positions.clone().next()?;
             let run = runs.get(runs.partition_point(|run| run.position + run.len <= position))?;

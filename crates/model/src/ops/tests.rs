@@ -13,7 +13,7 @@ use super::activation::activate;
 use super::math::{exp, sigmoid, tanh, tanh_all};
 use super::*;
 use crate::batch::{PackedBatch, Packer};
-use crate::plan::{KeyRun, RowBlock, StepPlan, runs};
+use crate::plan::{KeyRun, RowBlock, StepPlan, key_runs};
 
 /// Mixes a number into a hash (SplitMix64).
 fn mix(state: u64, number: u64) -> u64 {
@@ -428,17 +428,17 @@ fn the_pool_returns_the_keys_and_values_of_any_positions() {
     for (rows, kv_heads, head_dim, first) in [(1, 1, 1, 0), (5, 1, 3, 2), (64, 2, 8, 64), (200, 3, 10, 30)] {
         // the second half of the rows comes first in the conversation
         let (half, width) = (rows / 2, kv_heads * head_dim);
-        let runs = vec![
+        let runs = [
             KeyRun { position: 0, row: first + half, len: rows - half },
             KeyRun { position: rows - half, row: first, len: half },
         ];
-        let mut pool = KvPool::new(first + rows, kv_heads, head_dim, vec![runs]);
+        let mut pool = KvPool::new(first + rows, kv_heads, head_dim, Vec::new());
         let (keys, values) = (noise(1, rows, width, 1.0), noise(2, rows, width, 1.0));
         pool.write_keys(first, &keys);
         pool.write_values(first, &values);
         for (kv_head, positions) in (0..kv_heads).flat_map(|head| [(head, 0..rows), (head, rows / 3..rows * 2 / 3)]) {
             let mut read = [Vec::<f32>::new(), Vec::new()];
-            for part in pool.read(0, kv_head, positions.clone()) {
+            for part in pool.read(&runs, kv_head, positions.clone()) {
                 let key = |token: usize| part.keys[token..].iter().step_by(pool::PAGE);
                 read[0].extend((0..part.positions.len()).flat_map(key));
                 read[1].extend(part.values);
@@ -485,7 +485,6 @@ struct Attended {
     rows: Vec<Vec<f32>>,
     pooled: Vec<Vec<f32>>,
     plan: StepPlan,
-    pool: KvPool,
 }
 
 /// Runs attention as the layers do, block by block: first all keys and values, then all queries.
@@ -493,7 +492,7 @@ fn attend(spec: &Attention, batch: &PackedBatch, block_rows: usize, size: f32) -
     let plan = StepPlan::new(batch, block_rows, 32);
     let hashes = hashes(batch);
     let (width, key_width) = (spec.heads * spec.head_dim, spec.kv_heads * spec.head_dim);
-    let mut pool = KvPool::new(batch.tokens.len(), spec.kv_heads, spec.head_dim, runs(batch));
+    let mut pool = KvPool::new(batch.tokens.len(), spec.kv_heads, spec.head_dim, plan.segments.clone());
     let hashes_of = |rows: &RowBlock| rows.sources.iter().map(|&row| hashes[row as usize]).collect::<Vec<_>>();
     for rows in &plan.blocks {
         let own = hashes_of(rows);
@@ -508,13 +507,13 @@ fn attend(spec: &Attention, batch: &PackedBatch, block_rows: usize, size: f32) -
     };
     let rows = plan.blocks.iter().flat_map(block).collect();
     let pooled = plan.pooled.iter().flat_map(block).collect();
-    Attended { rows, pooled, plan, pool }
+    Attended { rows, pooled, plan }
 }
 
 impl Attended {
     /// Returns the rows of a sequence, ordered by position.
-    fn of(&self, end: usize) -> Vec<Vec<f32>> {
-        self.pool.runs[end].iter().flat_map(|run| self.rows[run.row..run.row + run.len].to_vec()).collect()
+    fn of(&self, batch: &PackedBatch, end: usize) -> Vec<Vec<f32>> {
+        key_runs(&batch.segments, end).iter().flat_map(|run| self.rows[run.row..run.row + run.len].to_vec()).collect()
     }
 }
 
@@ -588,12 +587,30 @@ fn check_attention(spec: &Attention, sequences: &[Arc<[u32]>], (block_rows, step
     let attended = attend(spec, &batch, block_rows, SIZE);
     let hashes = hashes(&batch);
     for &end in &batch.ends {
-        let rows = attended.of(end);
-        let own: Vec<u64> =
-            attended.pool.runs[end].iter().flat_map(|run| &hashes[run.row..run.row + run.len]).copied().collect();
+        let rows = attended.of(&batch, end);
+        let own: Vec<u64> = key_runs(&batch.segments, end)
+            .iter()
+            .flat_map(|run| &hashes[run.row..run.row + run.len])
+            .copied()
+            .collect();
         for position in (0..rows.len()).rev().step_by(step) {
             let want = naive_attention(spec, &own, position, SIZE);
             check_close(&format!("{spec:?}, position {position} of {}", rows.len()), &rows[position], &want, tolerance);
+        }
+    }
+}
+
+#[test]
+fn pooled_rows_with_gaps_have_the_bits_of_all_rows() {
+    let whole = pack(&[(0..400).collect()]);
+    for spec in [GEMMA, Attention { window: None, ..GEMMA }, Attention { window: Some(70), ..GEMMA }] {
+        let all = attend(&spec, &whole, 512, SIZE).rows;
+        for distance in [1, 3, 64, 190] {
+            let reads: Vec<_> = (1..400).step_by(distance).map(|tokens| (0, tokens)).collect();
+            let batch = whole.clone().with_reads(&reads);
+
+            let expected: Vec<_> = batch.pooled_rows().into_iter().map(|row| all[row].clone()).collect();
+            assert!(bits(&attend(&spec, &batch, 100, SIZE).pooled) == bits(&expected), "{spec:?}, {distance}");
         }
     }
 }
@@ -604,7 +621,7 @@ fn check_company(spec: &Attention, sequences: &[Arc<[u32]>], block_rows: usize) 
     let together = attend(spec, &batch, block_rows, SIZE);
     for (number, sequence) in sequences.iter().enumerate() {
         let alone = attend(spec, &pack(std::slice::from_ref(sequence)), 512, SIZE);
-        let rows = together.of(batch.ends[number]);
+        let rows = together.of(&batch, batch.ends[number]);
         assert!(bits(&rows) == bits(&alone.rows), "{spec:?}: sequence {number} differs in blocks of {block_rows}");
         let pooled = &together.pooled[together.plan.pooled_row[number]];
         assert!(bits(&alone.pooled)[0] == bits(&alone.rows)[sequence.len() - 1], "{spec:?}: a pooled row differs");

@@ -30,16 +30,18 @@ fn positions(batch: &PackedBatch) -> Vec<u32> {
 
 /// Checks that the tiles of a block are contiguous, that each lies in one segment, and that their positions are
 /// correct.
-fn check_tiles(batch: &PackedBatch, block: &RowBlock) {
+fn check_tiles(plan: &StepPlan, block: &RowBlock) {
     assert_eq!(block.sources.len(), block.positions.len());
     let mut row = 0;
     for tile in &block.tiles {
         assert_eq!(tile.rows.start, row);
         assert!((1..=TILE_ROWS).contains(&tile.rows.len()), "a tile of {} rows", tile.rows.len());
-        let segment = &batch.segments[tile.segment];
+        let segment = &plan.segments[tile.segment];
+        assert_eq!(block.positions[row] as usize, tile.position);
         for row in tile.rows.clone() {
-            assert!(segment.rows.contains(&(block.sources[row] as usize)));
-            assert_eq!(block.positions[row] as usize, tile.position + row - tile.rows.start);
+            let source = block.sources[row] as usize;
+            assert!(segment.rows.contains(&source));
+            assert_eq!(block.positions[row] as usize, segment.position + source - segment.rows.start);
         }
         row = tile.rows.end;
     }
@@ -54,7 +56,7 @@ fn check_blocks(batch: &PackedBatch, plan: &StepPlan, most: usize) {
     assert_eq!(plan.positions, positions(batch).into_iter().max().unwrap() as usize + 1);
     for block in &plan.blocks {
         assert!((1..=most).contains(&block.positions.len()));
-        check_tiles(batch, block);
+        check_tiles(plan, block);
         // a tile is full, or ends with its segment or block
         for (tile, next) in block.tiles.iter().zip(block.tiles.iter().skip(1)) {
             assert!(tile.rows.len() == TILE_ROWS || tile.segment != next.segment);
@@ -75,32 +77,24 @@ fn check_pooled(batch: &PackedBatch, plan: &StepPlan, most: usize) {
     let positions = positions(batch);
     for block in &plan.pooled {
         assert!((1..=most).contains(&block.sources.len()));
-        check_tiles(batch, block);
+        check_tiles(plan, block);
         for (&source, &position) in block.sources.iter().zip(&block.positions) {
             assert_eq!(position, positions[source as usize]);
         }
     }
 }
 
-fn check_runs(batch: &PackedBatch) {
-    let all = runs(batch);
-    assert_eq!(all.len(), batch.segments.len());
+/// Checks that each of the joined `segments` has the keys that its last token has in the batch.
+fn check_runs(batch: &PackedBatch, segments: &[Segment]) {
     let positions = positions(batch);
-    for (runs, segment) in all.iter().zip(&batch.segments) {
-        let mut next = 0;
-        for run in runs {
-            assert_eq!(run.position, next);
-            next += run.len;
-            let rows = &positions[run.row..run.row + run.len];
-            assert_eq!(rows, (run.position as u32..next as u32).collect::<Vec<_>>());
-        }
-        assert_eq!(next, segment.position + segment.rows.len());
-        assert_eq!(runs.last().map(|run| run.row..run.row + run.len), Some(segment.rows.clone()));
-    }
-    for (number, segment) in batch.segments.iter().enumerate() {
-        let (own, before) = all[number].split_last().unwrap();
-        assert_eq!(own.position, segment.position);
-        assert_eq!(before, segment.parent.map_or(&[][..], |parent| &all[parent]));
+    for (number, segment) in segments.iter().enumerate() {
+        let last = batch.segments.iter().find(|last| last.rows.end == segment.rows.end);
+        let path: Vec<&Segment> = std::iter::successors(last, |one| Some(&batch.segments[one.parent?])).collect();
+        let expected: Vec<usize> = path.iter().rev().flat_map(|one| one.rows.clone()).collect();
+
+        let runs = key_runs(segments, number);
+        assert_eq!(runs.iter().flat_map(|run| run.row..run.row + run.len).collect::<Vec<_>>(), expected);
+        assert!(runs.iter().all(|run| positions[run.row] as usize == run.position));
     }
 }
 
@@ -110,7 +104,8 @@ proptest! {
         let plan = StepPlan::new(&batch, most, TILE_ROWS);
         check_blocks(&batch, &plan, most);
         check_pooled(&batch, &plan, most);
-        check_runs(&batch);
+        check_runs(&batch, &plan.segments);
+        check_runs(&batch, &joined_between_forks(&batch.segments));
     }
 
     #[test]
@@ -139,12 +134,9 @@ fn the_plan_of_a_small_group_matches_a_hand_computed_one() {
     // segments are numbered in the order of the stack, which returns the last response first
     assert_eq!(batch.ends, [2, 1, 2]);
     assert_eq!(plan.blocks.len(), 1);
-    assert_eq!(
-        plan.blocks[0].tiles,
-        [tile(0..32, 0, 0), tile(32..40, 32, 0), tile(40..41, 40, 1), tile(41..43, 40, 2)]
-    );
+    assert_eq!(plan.blocks[0].tiles, [tile(0..32, 0, 0), tile(32..41, 32, 0), tile(41..43, 40, 1)]);
     let run = |position, row, len| KeyRun { position, row, len };
-    assert_eq!(runs(&batch)[2], [run(0, 0, 40), run(40, 41, 2)]);
+    assert_eq!(key_runs(&plan.segments, 1), [run(0, 0, 40), run(40, 41, 2)]);
     assert_eq!(plan.pooled_row, [1, 0, 1]);
     assert_eq!(plan.pooled[0].sources, [40, 42]);
     assert_eq!(plan.pooled[0].positions, [40, 41]);
@@ -155,5 +147,38 @@ fn the_plan_of_a_small_group_matches_a_hand_computed_one() {
 fn an_empty_batch_has_an_empty_plan() {
     let plan = StepPlan::new(&Packer::default().pack(), 64, TILE_ROWS);
     let (blocks, pooled) = (Vec::new(), Vec::new());
-    assert_eq!(plan, StepPlan { blocks, pooled, pooled_row: Vec::new(), positions: 0 });
+    assert_eq!(plan, StepPlan { segments: Vec::new(), blocks, pooled, pooled_row: Vec::new(), positions: 0 });
+}
+
+#[test]
+fn a_segment_is_joined_only_with_its_adjacent_parent() {
+    let segment = |rows, position, parent| Segment { rows, position, parent, adapter: 0 };
+
+    // a root with two children; the second child comes first and has a child of its own
+    let tree =
+        [segment(0..4, 0, None), segment(4..6, 4, Some(0)), segment(6..9, 6, Some(1)), segment(9..12, 4, Some(0))];
+    assert_eq!(joined(&tree), [segment(0..9, 0, None), segment(9..12, 4, Some(0))]);
+    assert_eq!(joined_between_forks(&tree), [tree[0].clone(), segment(4..9, 4, Some(0)), tree[3].clone()]);
+
+    // another conversation after the last row of the first one is not joined with it
+    let apart = [segment(0..4, 0, None), segment(4..8, 0, None)];
+    assert_eq!(joined(&apart), apart);
+}
+
+#[test]
+fn read_positions_add_only_pooled_rows_to_a_plan() {
+    let mut packer = Packer::default();
+    packer.push((0..4096).collect());
+    let batch = packer.pack();
+    let plain = StepPlan::new(&batch, 512, TILE_ROWS);
+
+    for distance in [1, 2, 16] {
+        let reads: Vec<_> = (distance..=4096).step_by(distance).map(|tokens| (0, tokens)).collect();
+        let batch = batch.clone().with_reads(&reads);
+        let plan = StepPlan::new(&batch, 512, TILE_ROWS);
+
+        assert_eq!((&plan.segments, &plan.blocks), (&plain.segments, &plain.blocks));
+        assert_eq!(joined_between_forks(&batch.segments), plain.segments);
+        assert_eq!(plan.pooled.iter().map(|block| block.tiles.len()).sum::<usize>(), reads.len() / TILE_ROWS);
+    }
 }

@@ -11,10 +11,6 @@ fn batch(sequences: &[&[u32]]) -> PackedBatch {
     packer.pack()
 }
 
-fn run(rows: std::ops::Range<usize>, position: usize, parent: Option<usize>) -> Segment {
-    Segment { rows, position, parent, adapter: 0 }
-}
-
 #[test]
 fn scoring_every_prefix_plans_the_same_tiles_as_scoring_once() {
     let tokens: Vec<u32> = (0..200).collect();
@@ -28,7 +24,7 @@ fn scoring_every_prefix_plans_the_same_tiles_as_scoring_once() {
     assert_eq!(every.words[..4 * RECORD], once.words[..4 * RECORD]);
     assert_eq!(every.words[every.starts.segments..every.starts.tokens], [0; RECORD]);
     let pooled = every.words[every.starts.pooled_tiles..every.starts.segments].as_chunks::<RECORD>().0;
-    assert_eq!(pooled[..2], [[0, 1, 69, 0], [1, 1, 70, 0]]);
+    assert_eq!(pooled, [[0, 64, 69, 0], [64, 64, 133, 0], [128, 3, 197, 0]]);
 }
 
 /// Returns conversations of these lengths that share no prefix.
@@ -69,15 +65,14 @@ fn long_conversations_get_long_tiles() {
 }
 
 #[test]
-fn a_segment_is_merged_only_with_its_adjacent_parent() {
-    // a root with two children; the second child comes first and has a child of its own
-    let segments = [run(0..4, 0, None), run(4..6, 4, Some(0)), run(6..9, 6, Some(1)), run(9..12, 4, Some(0))];
-    let (runs, run_of) = joined(&segments);
-    assert_eq!(runs, [run(0..9, 0, None), run(9..12, 4, Some(0))]);
-    assert_eq!(run_of, [0, 0, 0, 1]);
-    // another conversation after the last row of the first one is not merged with it
-    let segments = [run(0..4, 0, None), run(4..8, 0, None)];
-    assert_eq!(joined(&segments), (segments.to_vec(), vec![0, 1]));
+fn pooled_tiles_end_at_gaps_and_read_positions_add_no_visits() {
+    let batch = apart(&[200]).with_reads(&[(0, 10), (0, 11), (0, 12), (0, 14), (0, 199)]);
+    let plan = DevicePlan::new(&batch, Checksum::Path, SplitLimits { parts: 1, tile_rows: SHORT_TILE }).with_walks();
+
+    let pooled = plan.words[plan.starts.pooled_tiles..plan.starts.segments].as_chunks::<RECORD>().0;
+    assert_eq!(pooled, [[0, 3, 9, 0], [3, 1, 13, 0], [4, 2, 198, 0]]);
+    assert_eq!(plan.pooled_tiles, 3);
+    assert_eq!(plan.starts.walks - plan.starts.visits, RECORD);
 }
 
 #[test]

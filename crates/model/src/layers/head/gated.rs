@@ -110,14 +110,13 @@ impl WholeHead for Gated {
 impl Gates {
     /// Adds the prompt's row of each sequence to the read positions of a batch.
     pub(crate) fn of(batch: &PackedBatch, response_start: &[u32], objectives: usize) -> (Self, PackedBatch) {
-        let (mut reads, mut prompts) = (Vec::new(), Vec::with_capacity(batch.ends.len()));
-        for (sequence, &end) in batch.ends.iter().enumerate() {
-            let tokens = batch.path(end);
-            let start = tokens.windows(response_start.len()).rposition(|tokens| tokens == response_start);
-            prompts.push(start.map(|_| batch.ends.len() + reads.len()));
-            reads.extend(start.map(|start| (sequence, start + 1)));
+        let mut rows = Vec::new();
+        let mut prompts = Vec::with_capacity(batch.ends.len());
+        for start in batch.last_occurrences(response_start) {
+            prompts.push(start.map(|_| batch.ends.len() + rows.len()));
+            rows.extend(start);
         }
-        (Self { prompts, objectives }, batch.clone().with_reads(&reads))
+        (Self { prompts, objectives }, batch.clone().with_read_rows(&rows))
     }
 
     /// Returns the score and the objectives of each sequence, from the results of all rows that were read. A sequence

@@ -151,6 +151,13 @@ fn a_conversation_has_the_same_bits_wherever_it_is_split() {
     for place in 60..=130 {
         let batch = whole.clone().with_reads(&[(0, place), (0, 7)]);
         assert_eq!(bits(&outputs(sizes, &batch, false)), expected, "{place}");
+
+        let pooled = |rows: Vec<Vec<f32>>| bits(&[6, place - 1, 199].map(|row| rows[row].clone()));
+        assert_eq!(pooled(outputs(sizes, &batch, true)), pooled(outputs(sizes, &whole, false)), "{place}");
+
+        // segments are joined unless they fork
+        let forked = packed(&[tokens.clone(), [&tokens[..place], &[100]].concat()]);
+        assert_eq!(bits(&along(&forked, &outputs(sizes, &forked, false), forked.ends[0])), expected, "{place}");
     }
     // into segments of one token
     let all: Vec<_> = (1..tokens.len()).map(|place| (0, place)).collect();

@@ -54,3 +54,4 @@ mod trainers;
 mod trial;
 mod up;
 mod worker;
+mod yarn;

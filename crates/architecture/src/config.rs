@@ -16,7 +16,7 @@ use crate::head::{Gate, Head, HeadFormula};
 use crate::heads::{self, BY_CLASS, BY_FIELD};
 use crate::layers::{Layer, layers};
 use crate::output::Output;
-use crate::rope::{Rope, RopeScaling, ropes};
+use crate::rope::{self, Rope, ropes};
 
 /// The settings of a model's forward pass. Sizes are those of the whole model, not of a rank.
 #[derive(Debug, Clone, PartialEq)]
@@ -155,7 +155,8 @@ impl Config {
             AttentionScale::HeadDim => head_dim as f64,
             AttentionScale::Field { name, usual } => fields.or_usual(name, usual)?,
         };
-        let max_positions = fields.required("max_position_embeddings")?;
+        let positions = fields.required("max_position_embeddings")?;
+        let ropes = ropes(blueprint, fields, positions)?;
         let prefix: Option<String> = fields.optional("value_head_prefix")?; // written by OpenRLHF
         Ok(Self {
             blueprint,
@@ -167,9 +168,9 @@ impl Config {
             kv_heads: fields.or_default("num_key_value_heads", blueprint.default_kv_heads)?.unwrap_or(heads),
             head_dim,
             vocab: fields.required("vocab_size")?,
-            max_positions,
+            max_positions: rope::context_length(&ropes, positions),
             norm_eps: fields.or_usual("rms_norm_eps", 1e-6)?,
-            ropes: ropes(blueprint, fields, max_positions)?,
+            ropes,
             attention_scale: divisor.powf(-0.5),
             soft_cap: match blueprint.soft_cap {
                 SoftCap::None => None,
@@ -248,21 +249,8 @@ impl Config {
                 "num_attention_heads {heads} x head_dim {head_dim} is too wide, expected at most {LARGEST_SIZE}"
             )));
         }
+        self.ropes.iter().try_for_each(|rope| rope::check(rope, fields))?;
         let positive = |value: f64| value.is_finite() && value > 0.0;
-        let is_sound = |rope: &Rope| match &rope.scaling {
-            RopeScaling::None => positive(rope.theta),
-            RopeScaling::Linear(factor) => positive(rope.theta) && positive(*factor),
-            RopeScaling::Llama3(s) => {
-                let all = [s.factor, s.low_freq_factor, s.high_freq_factor, s.original_max_position_embeddings];
-                positive(rope.theta) && all.into_iter().all(positive) && s.high_freq_factor > s.low_freq_factor
-            }
-        };
-        if !self.ropes.iter().all(is_sound) {
-            return Err(fields.error(
-                "rope_theta, factor, low_freq_factor, high_freq_factor and original_max_position_embeddings \
-                 must be positive numbers, low_freq_factor below high_freq_factor",
-            ));
-        }
         if ![f64::from(self.norm_eps), self.attention_scale, self.soft_cap.unwrap_or(1.0)].into_iter().all(positive) {
             return Err(
                 fields.error("rms_norm_eps, query_pre_attn_scalar and attn_logit_softcapping must be positive numbers")

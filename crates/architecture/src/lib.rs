@@ -34,6 +34,6 @@ pub use self::head::{Gate, GatedTensors, Head, HeadFormula};
 pub use self::heads::{BY_CLASS as HEADS_BY_CLASS, BY_FIELD as HEADS_BY_FIELD, BY_TENSORS as HEADS_BY_TENSORS};
 pub use self::layers::{Layer, LayerKind};
 pub use self::output::Output;
-pub use self::rope::{Llama3Scaling, Rope, RopeScaling};
+pub use self::rope::{Llama3Scaling, Rope, RopeScaling, YarnScaling};
 pub use self::shard::{DeltaRuleTensors, LayerTensors, ModelShard};
 pub use self::slice::{MatrixSlice, Rows, VectorSlice};

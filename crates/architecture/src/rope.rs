@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::blueprint::{Blueprint, Ropes};
 use crate::error::Result;
-use crate::fields::ConfigFields;
+use crate::fields::{ConfigFields, LARGEST_SIZE};
 
 /// The parameters of the rotary embedding.
 #[derive(Debug, Clone, PartialEq)]
@@ -29,6 +29,8 @@ pub enum RopeScaling {
     Linear(f64),
     /// Llama-3.1's scaling.
     Llama3(Llama3Scaling),
+    /// YaRN.
+    Yarn(YarnScaling),
 }
 
 // === impl Rope ===
@@ -37,6 +39,14 @@ impl Rope {
     /// Returns the number of elements that are rotated in a head of this width.
     pub fn width(&self, head_dim: usize) -> usize {
         (head_dim as f64 * self.part) as usize
+    }
+
+    /// Returns the factor of the cosines and sines. It scales the rotated elements of queries and keys.
+    pub fn attention_factor(&self) -> f64 {
+        match &self.scaling {
+            RopeScaling::Yarn(yarn) => yarn.attention_factor,
+            RopeScaling::None | RopeScaling::Linear(_) | RopeScaling::Llama3(_) => 1.0,
+        }
     }
 }
 
@@ -49,6 +59,7 @@ impl RopeScaling {
             Self::None => None,
             Self::Linear(_) => Some("linear"),
             Self::Llama3(_) => Some("llama3"),
+            Self::Yarn(_) => Some("yarn"),
         }
     }
 }
@@ -66,6 +77,25 @@ pub struct Llama3Scaling {
     pub original_max_position_embeddings: f64,
 }
 
+/// The parameters of YaRN (Peng et al. 2023; transformers, modeling_rope_utils.py, `_compute_yarn_parameters`).
+#[derive(Debug, Clone, PartialEq)]
+pub struct YarnScaling {
+    /// Divisor of low frequencies, and factor of the context length.
+    pub factor: f64,
+    /// Context length before the extension.
+    pub original_max_position_embeddings: f64,
+    /// Pairs that turn more often than this in the original context are not scaled.
+    pub beta_fast: f64,
+    /// Pairs that turn less often than this in the original context are scaled fully.
+    pub beta_slow: f64,
+    /// True if the range between these two is widened to whole pairs.
+    pub truncate: bool,
+    /// Factor of the cosines and sines.
+    pub attention_factor: f64,
+}
+
+const DEFAULT_BETA_FAST: f64 = 32.0;
+const DEFAULT_BETA_SLOW: f64 = 1.0;
 const DEFAULT_THETA: f64 = 1e4;
 /// Fraction of each head that is rotated.
 const PARTIAL_FACTOR: &str = "partial_rotary_factor";
@@ -77,6 +107,8 @@ const COMMON: [&str; 6] = ["rope_type", "type", "rope_theta", PARTIAL_FACTOR, "m
 /// Parameters of the types "linear" and "dynamic".
 const FACTOR: [&str; 1] = ["factor"];
 const LLAMA3_PARAMETERS: [&str; 4] = ["factor", "low_freq_factor", "high_freq_factor", ORIGINAL];
+const YARN_PARAMETERS: [&str; 8] =
+    ["factor", "attention_factor", "mscale", "mscale_all_dim", "beta_fast", "beta_slow", "truncate", ORIGINAL];
 
 /// The fields of config.json that apply to all rotary embeddings of a model.
 struct Common {
@@ -86,6 +118,8 @@ struct Common {
     part: f64,
     /// True if the architecture rotates whole heads only.
     is_whole: bool,
+    /// True if each type of layer has its own parameters.
+    is_by_layer: bool,
     /// `original_max_position_embeddings`.
     original: Option<Value>,
 }
@@ -103,6 +137,7 @@ pub(super) fn ropes(blueprint: &Blueprint, fields: &mut ConfigFields, positions:
         positions,
         part: fields.optional(PARTIAL_FACTOR)?.unwrap_or(usual_part),
         is_whole: usual_part == 1.0,
+        is_by_layer: matches!(rule, Ropes::ByWindow { .. }),
         original: fields.take(ORIGINAL),
     };
     let scaling: Option<Map<String, Value>> = fields.optional("rope_scaling")?;
@@ -127,6 +162,17 @@ pub(super) fn ropes(blueprint: &Blueprint, fields: &mut ConfigFields, positions:
     Ok(vec![rope(fields, full, theta, &common)?, rope(fields, sliding, sliding_theta, &common)?])
 }
 
+/// Returns the maximum number of tokens of a conversation. YaRN extends `max_position_embeddings`, which Qwen's
+/// instructions for long texts leave unchanged.
+pub(super) fn context_length(ropes: &[Rope], max_position_embeddings: usize) -> usize {
+    let extended = |rope: &Rope| match &rope.scaling {
+        RopeScaling::Yarn(yarn) => (yarn.factor * yarn.original_max_position_embeddings) as usize,
+        RopeScaling::None | RopeScaling::Linear(_) | RopeScaling::Llama3(_) => 0,
+    };
+    let shortest = ropes.iter().map(extended).min().unwrap_or(0);
+    max_position_embeddings.max(shortest.min(LARGEST_SIZE))
+}
+
 /// Reads the parameters of one rotary embedding. `theta` is the base if they do not name one.
 fn rope(
     fields: &ConfigFields,
@@ -146,9 +192,10 @@ fn rope(
         "default" => &[],
         "linear" | "dynamic" => &FACTOR,
         "llama3" => &LLAMA3_PARAMETERS,
+        "yarn" => &YARN_PARAMETERS,
         other => {
             return Err(fields.error(format!(
-                "rope_type is {other:?} in rope_scaling or rope_parameters; implemented: default, linear, dynamic, llama3"
+                "rope_type is {other:?} in rope_scaling or rope_parameters; implemented: default, linear, dynamic, llama3, yarn"
             )));
         }
     };
@@ -171,10 +218,84 @@ fn rope(
                 llama3.map_err(|error| fields.error(format!("invalid llama3 RoPE parameters: {error}")))?,
             )
         }
+        "yarn" => RopeScaling::Yarn(yarn(fields, &parameters, common)?),
         // "dynamic" changes the base beyond the context length only, and longer conversations are refused
         _ => RopeScaling::None,
     };
     Ok(Rope { theta, scaling, part })
+}
+
+/// Reads the parameters of YaRN. Those that transformers would ignore are refused.
+fn yarn(fields: &ConfigFields, parameters: &Map<String, Value>, common: &Common) -> Result<YarnScaling> {
+    let number = |name: &str| member::<f64>(fields, parameters, name);
+
+    // null is false for transformers
+    let truncate = member(fields, parameters, "truncate")?.unwrap_or(!parameters.contains_key("truncate"));
+    if common.is_by_layer && (!truncate || common.original.is_some()) {
+        return Err(fields.error(format!(
+            "transformers ignores truncate, and {ORIGINAL} outside the RoPE parameters, for yarn in this architecture: \
+             remove them"
+        )));
+    }
+
+    let original = match &common.original {
+        Some(value) => {
+            value.as_f64().ok_or_else(|| fields.error(format!("{ORIGINAL} is {value}, expected a number")))?
+        }
+        None => number(ORIGINAL)?.unwrap_or(common.positions as f64),
+    };
+    let factor = match number("factor")? {
+        Some(factor) => factor,
+        None if parameters.contains_key("factor") => common.positions as f64 / original,
+        None => return Err(fields.error("the yarn RoPE parameters have no factor")),
+    };
+
+    // 0 stands for the default
+    let nonzero = |name: &str| number(name).map(|value| value.filter(|value| *value != 0.0));
+    let magnitude = |mscale: f64| 0.1 * mscale * factor.ln() + 1.0;
+    let attention_factor = match (number("attention_factor")?, nonzero("mscale")?, nonzero("mscale_all_dim")?) {
+        (Some(attention_factor), None, None) => attention_factor,
+        (None, Some(mscale), Some(all_dim)) => magnitude(mscale) / magnitude(all_dim),
+        (None, None, None) => magnitude(1.0),
+        _ => return Err(fields.error("yarn takes either attention_factor, or both mscale and mscale_all_dim")),
+    };
+
+    Ok(YarnScaling {
+        factor,
+        original_max_position_embeddings: original,
+        beta_fast: nonzero("beta_fast")?.unwrap_or(DEFAULT_BETA_FAST),
+        beta_slow: nonzero("beta_slow")?.unwrap_or(DEFAULT_BETA_SLOW),
+        truncate,
+        attention_factor,
+    })
+}
+
+/// Checks the ranges of a rotary embedding's parameters.
+pub(super) fn check(rope: &Rope, fields: &ConfigFields) -> Result<()> {
+    let are_positive = |values: &[f64]| values.iter().all(|value| value.is_finite() && *value > 0.0);
+    if !are_positive(&[rope.theta]) {
+        return Err(fields.error("rope_theta must be a positive number"));
+    }
+
+    let (is_sound, rule) = match &rope.scaling {
+        RopeScaling::None => return Ok(()),
+        RopeScaling::Linear(factor) => (are_positive(&[*factor]), "factor must be a positive number"),
+        RopeScaling::Llama3(s) => (
+            are_positive(&[s.factor, s.low_freq_factor, s.high_freq_factor, s.original_max_position_embeddings])
+                && s.high_freq_factor > s.low_freq_factor,
+            "factor, low_freq_factor, high_freq_factor and original_max_position_embeddings must be positive numbers, \
+             low_freq_factor below high_freq_factor",
+        ),
+        RopeScaling::Yarn(s) => (
+            are_positive(&[s.factor, s.attention_factor, s.beta_fast, s.beta_slow, s.original_max_position_embeddings])
+                && s.beta_fast >= s.beta_slow
+                && s.factor >= 1.0
+                && rope.theta > 1.0,
+            "attention_factor, beta_fast, beta_slow and original_max_position_embeddings must be positive numbers, \
+             beta_fast at least beta_slow, factor at least 1, and rope_theta above 1",
+        ),
+    };
+    if is_sound { Ok(()) } else { Err(fields.error(format!("invalid RoPE parameters: {rule}"))) }
 }
 
 /// Returns a RoPE parameter. Absent and null are the same.
@@ -186,3 +307,6 @@ fn member<T: DeserializeOwned>(
     let value = parameters.get(name).cloned().unwrap_or_default();
     serde_json::from_value(value).map_err(|error| fields.error(format!("{name}: {error}")))
 }
+
+#[cfg(test)]
+mod tests;

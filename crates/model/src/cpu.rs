@@ -1,7 +1,7 @@
 //! The forward pass on the CPU, in f32. A step passes through the layers in blocks of rows, on the threads of the
 //! calling rayon pool. `submit` returns after the step is computed.
 
-use architecture::DeltaRuleSizes;
+use architecture::{DeltaRuleSizes, Rope};
 use collective::Activations;
 use protocol::checksum::of_embedded;
 use protocol::{Checksum, Partials};
@@ -19,8 +19,7 @@ pub(crate) struct CpuModel {
     layers: Vec<Block>,
     final_norm: Norm,
     heads: ScoreHeads,
-    /// Frequencies of each rotary embedding.
-    inverse_frequencies: Vec<Vec<f32>>,
+    ropes: Vec<Rope>,
     head_dim: usize,
     /// Sizes of this rank's gated delta rules, if it has any.
     delta_rule: Option<DeltaRuleSizes>,
@@ -47,11 +46,7 @@ impl CpuModel {
             layers: (0..config.layers.len()).map(|number| Block::load(loader, number)).collect::<Result<_>>()?,
             final_norm: loader.norm(&share.final_norm())?,
             heads: loader.heads()?,
-            inverse_frequencies: config
-                .ropes
-                .iter()
-                .map(|rope| ops::inverse_frequencies(rope, config.head_dim))
-                .collect(),
+            ropes: config.ropes.clone(),
             head_dim: config.head_dim,
             delta_rule: share.delta_rule,
             kv_heads: share.kv_heads,
@@ -62,11 +57,7 @@ impl CpuModel {
     fn forward(&self, batch: &PackedBatch, checksum: Checksum) -> Result<Partials> {
         let plan = StepPlan::new(batch, self.block_rows, TILE_ROWS);
         let mut step = StepBuffers {
-            ropes: self
-                .inverse_frequencies
-                .iter()
-                .map(|all| RopeTable::new(all, plan.positions, self.head_dim))
-                .collect(),
+            ropes: self.ropes.iter().map(|rope| RopeTable::new(rope, plan.positions, self.head_dim)).collect(),
             pool: KvPool::new(batch.tokens.len(), self.kv_heads, self.head_dim, plan.segments.clone()),
             states: self.delta_rule.map_or_else(DeltaRulePool::default, |sizes| DeltaRulePool::new(sizes, batch)),
             x: Activations::default(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use architecture::{Config, DeltaRuleSizes, Layer, LayerNorms, LayerTensors, ModelShard, QkvMatrices, RopePairs};
+use architecture::{Config, DeltaRuleSizes, Layer, LayerNorms, LayerTensors, ModelShard, QkvMatrices, Rope, RopePairs};
 use candle_core::{Device, Result, Tensor};
 
 use crate::delta_rule::DeltaRuleLayer;
@@ -72,7 +72,8 @@ impl Network {
     /// Prepares a batch.
     pub(crate) fn layout(&self, pairs: &PackedPairs) -> Result<BatchLayout> {
         let index = |values: &[u32]| Tensor::from_slice(values, values.len(), &Device::Cpu);
-        let rotations = self.frequencies.iter().map(|it| self.rotation(it, &pairs.positions)).collect();
+        let ropes = self.config.ropes.iter().zip(&self.frequencies);
+        let rotations = ropes.map(|(rope, frequencies)| self.rotation(rope, frequencies, &pairs.positions)).collect();
         Ok(BatchLayout {
             tokens: index(&pairs.tokens)?,
             pooled: index(&pairs.pooled)?,
@@ -80,13 +81,14 @@ impl Network {
         })
     }
 
-    /// Returns the cosines and sines of the angles at these positions.
-    fn rotation(&self, frequencies: &[f32], positions: &[u32]) -> Rotation {
+    /// Returns the cosines and sines of the angles at these positions, times the attention factor.
+    fn rotation(&self, rope: &Rope, frequencies: &[f32], positions: &[u32]) -> Rotation {
         let RopePairs::Halves = self.config.blueprint.rope_pairs;
         // the products are f32 numbers, as in transformers
         let angles =
             positions.iter().flat_map(|&position| frequencies.iter().map(move |angle| position as f32 * angle));
-        let (cosines, sines) = angles.map(|angle| (angle.cos(), angle.sin())).unzip();
+        let factor = rope.attention_factor() as f32;
+        let (cosines, sines) = angles.map(|angle| (angle.cos() * factor, angle.sin() * factor)).unzip();
         Rotation { pairs: frequencies.len(), cosines, sines }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use architecture::{Config, Output, Rope};
+use architecture::{Config, Output, Rope, RopeScaling, YarnScaling};
 use candle_core::{DType, Device, Tensor, Var};
 use fit::PairObjective;
 use serde_json::{Value, json};
@@ -167,6 +167,20 @@ fn gradients_of_long_conversations_agree_too() {
         config.layers.iter_mut().filter_map(|layer| layer.window.as_mut()).for_each(|window| *window = 39);
         check(name, &config, settings(Method::Full, config.layers.len()), &pairs(130));
     }
+}
+
+#[test]
+fn gradients_include_the_attention_factor_of_yarn() {
+    let mut config = configs().remove("Qwen3_5Text").unwrap();
+    config.ropes[0].scaling = RopeScaling::Yarn(YarnScaling {
+        factor: 4.0,
+        original_max_position_embeddings: 8.0,
+        beta_fast: 32.0,
+        beta_slow: 1.0,
+        truncate: true,
+        attention_factor: 1.5,
+    });
+    check("YaRN", &config, settings(Method::Full, config.layers.len()), &pairs(0));
 }
 
 #[test]

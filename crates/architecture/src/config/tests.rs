@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::architectures;
 use crate::layers::LayerKind;
-use crate::rope::Llama3Scaling;
+use crate::rope::{Llama3Scaling, RopeScaling};
 
 const FILE: &str = "models/some/config.json";
 
@@ -700,9 +700,9 @@ fn rope_scaling_wins_over_rope_parameters_unless_it_is_empty() {
     assert_eq!(parse(&both(Value::Null)).unwrap().ropes[0], parse(&llama_v5()).unwrap().ropes[0]);
     let linear = Rope { scaling: RopeScaling::Linear(4.0), ..plain(3e4) };
     assert_eq!(parse(&both(json!({"type": "linear", "factor": 4.0}))).unwrap().ropes[0], linear);
-    let yarn = json!({"rope_type": "yarn", "factor": 4.0, "original_max_position_embeddings": 32768});
-    let error = parse(&both(yarn)).map(|_| ()).unwrap_err().to_string();
-    assert!(error.contains("yarn") && error.contains("rope_type"), "{error}");
+    let longrope = json!({"rope_type": "longrope", "factor": 4.0, "original_max_position_embeddings": 32768});
+    let error = parse(&both(longrope)).map(|_| ()).unwrap_err().to_string();
+    assert!(error.contains("longrope") && error.contains("rope_type"), "{error}");
 }
 
 #[test]
@@ -718,7 +718,7 @@ fn rope_that_is_not_implemented_is_refused() {
         }
     };
     let changed = |fields| with(llama3(), fields);
-    refused(changed(json!({"rope_type": "yarn"})), "rope_type is \"yarn\"");
+    refused(changed(json!({"rope_type": "longrope"})), "rope_type is \"longrope\"");
     refused(json!({"type": "linear"}), "factor");
     refused(json!({"type": "linear", "factor": 0.0}), "factor");
     refused(json!({"type": "longrope", "factor": 2.0}), "\"longrope\"");
@@ -735,7 +735,7 @@ fn rope_that_is_not_implemented_is_refused() {
     refused(changed(json!({"rope_theta": -1.0})), "rope_theta");
     refused(changed(json!({"rope_theta": "500000"})), "rope_theta");
     refused(changed(json!({"rope_type": 3})), "rope_type");
-    refused(json!({"rope_type": null, "type": "yarn"}), "yarn");
+    refused(json!({"rope_type": null, "type": "longrope"}), "longrope");
     for name in ["factor", "low_freq_factor", "high_freq_factor"] {
         refused(without(llama3(), name), name);
     }

@@ -33,6 +33,8 @@ pub(crate) struct AttentionParameters {
     pub(crate) keys: Heads,
     /// Bias of the values, f32, added by the attention kernel.
     pub(crate) value_bias: DeviceAddress,
+    /// Scale of the query-key products.
+    pub(crate) scale: f64,
     /// Sliding window: the number of keys that a query attends to, itself included. 0: all keys.
     pub(crate) window: usize,
     /// Index of the layer's rotary embedding.

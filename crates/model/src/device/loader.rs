@@ -13,9 +13,7 @@ use super::layers::{AttentionParameters, DeltaRuleParameters, DeviceLayer, Devic
 #[cfg(feature = "trial")]
 use super::source::HASH_WIDTH;
 use super::{Device, DeviceAddress, Matrix, Memory, WeightSource};
-#[cfg(feature = "trial")]
-use crate::error::Error;
-use crate::error::Result;
+use crate::error::{Error, Result};
 #[cfg(feature = "trial")]
 use crate::layers::ScoreHead;
 use crate::layers::ScoreHeads;
@@ -62,7 +60,7 @@ impl<'a> DeviceLoader<'a> {
 
     fn layer(&mut self, number: usize) -> Result<DeviceLayer> {
         let tensors = self.share.layer(number);
-        let norms = tensors.norms.try_map(|part| self.norm(part))?;
+        let norms = self.norms(number, &tensors.norms)?;
         let updates = self.adapters.as_mut().map(|adapters| adapters.layer(&tensors)).transpose()?;
         let mixer = match &tensors.delta_rule {
             Some(rule) => DeviceMixer::DeltaRule(self.delta_rule(rule)?),
@@ -80,6 +78,40 @@ impl<'a> DeviceLoader<'a> {
             updates: updates.unwrap_or_default(),
             norms,
         })
+    }
+
+    /// Loads the norms of a layer.
+    ///
+    /// The kernels have no attention factor of the rotary embedding. For whole heads it is part of the scale of attention.
+    /// If only a part of each head is rotated, it is part of the weights that the norms of queries and keys have there.
+    fn norms(&mut self, layer: usize, norms: &LayerNorms<VectorSlice>) -> Result<LayerNorms<DeviceAddress>> {
+        let config = &self.share.config;
+        let rope = &config.ropes[config.layers[layer].rope];
+        let rotated = rope.width(config.head_dim);
+        let offset = self.share.blueprint().norm_weight.offset();
+        let mut weights = norms.try_map(|part| self.numbers(part, offset, 1.0))?;
+
+        if rotated < config.head_dim {
+            for weights in [&mut weights.queries, &mut weights.keys].into_iter().flatten() {
+                weights[..rotated].iter_mut().for_each(|weight| *weight *= rope.attention_factor() as f32);
+            }
+        }
+        weights.try_map(|weights| self.floats(weights))
+    }
+
+    /// Returns the scale of a layer's query-key products. See [`norms`](Self::norms) for the attention factor.
+    fn attention_scale(&self, layer: usize, norms: &LayerNorms<DeviceAddress>) -> Result<f64> {
+        let config = &self.share.config;
+        let rope = &config.ropes[config.layers[layer].rope];
+        let factor = rope.attention_factor();
+
+        if rope.width(config.head_dim) == config.head_dim {
+            Ok(config.attention_scale * factor * factor)
+        } else if factor == 1.0 || norms.queries.and(norms.keys).is_some() {
+            Ok(config.attention_scale)
+        } else {
+            Err(Error::Device("yarn with partial_rotary_factor needs norms of queries and keys on this device".into()))
+        }
     }
 
     fn attention(
@@ -100,6 +132,7 @@ impl<'a> DeviceLoader<'a> {
             queries: Heads { count: self.share.heads, bias: query_bias, norm: norm(norms.queries) },
             keys: Heads { count: self.share.kv_heads, bias: key_bias, norm: norm(norms.keys) },
             value_bias,
+            scale: self.attention_scale(layer, norms)?,
             window: window.unwrap_or(0),
             rope,
             is_gated: tensors.output_gate.is_some(),

@@ -270,7 +270,7 @@ impl DeviceModel {
             segments: at.segments,
             head_dim: config.head_dim,
             group: share.heads / share.kv_heads,
-            scale: config.attention_scale,
+            scale: attention.scale,
             soft_cap: config.soft_cap.unwrap_or(0.0),
             window: attention.window,
         };

@@ -3,7 +3,7 @@
 //! Element i of the first half is paired with element i of the second half, as in transformers' `rotate_half`. Angles
 //! are products of f32 numbers, as in transformers.
 
-use architecture::{Rope, RopeScaling};
+use architecture::{Rope, RopeScaling, YarnScaling};
 use collective::Activations;
 use rayon::prelude::*;
 
@@ -27,6 +27,10 @@ pub(crate) fn inverse_frequencies(rope: &Rope, head_dim: usize) -> Vec<f32> {
         let scaling = match &rope.scaling {
             RopeScaling::None => return plain,
             RopeScaling::Linear(factor) => return plain / *factor as f32,
+            RopeScaling::Yarn(yarn) => {
+                let kept = 1.0 - yarn_ramp(yarn, rope.theta, width, pair);
+                return 1.0 / (yarn.factor as f32 * power) * (1.0 - kept) + plain * kept;
+            }
             RopeScaling::Llama3(scaling) => scaling,
         };
         let wavelength = 2.0 * std::f64::consts::PI / f64::from(plain);
@@ -45,18 +49,42 @@ pub(crate) fn inverse_frequencies(rope: &Rope, head_dim: usize) -> Vec<f32> {
     (0..width / 2).map(frequency).collect()
 }
 
+/// Returns the degree to which YaRN scales the frequency of a pair, from 0 to 1. `width` elements of a head are rotated.
+fn yarn_ramp(yarn: &YarnScaling, theta: f64, width: usize, pair: usize) -> f32 {
+    /// Length of a ramp whose ends are equal, as in transformers.
+    const MIN_RAMP: f64 = 0.001;
+
+    // the pair that turns this often in the original context
+    let pair_of = |turns: f64| {
+        let wavelength = yarn.original_max_position_embeddings / (turns * std::f64::consts::TAU);
+        width as f64 * wavelength.ln() / (2.0 * theta.ln())
+    };
+    let (low, high) = match yarn.truncate {
+        true => (pair_of(yarn.beta_fast).floor(), pair_of(yarn.beta_slow).ceil()),
+        false => (pair_of(yarn.beta_fast), pair_of(yarn.beta_slow)),
+    };
+    let low = low.max(0.0);
+    let high = high.min(width as f64 - 1.0);
+
+    let length = if high == low { MIN_RAMP } else { high - low };
+    ((pair as f32 - low as f32) / length as f32).clamp(0.0, 1.0)
+}
+
 // === impl RopeTable ===
 
 impl RopeTable {
     /// Creates the table for positions `0 .. positions`. Elements of a head after the last pair are not rotated.
-    pub(crate) fn new(inverse_frequencies: &[f32], positions: usize, head_dim: usize) -> Self {
-        let half = inverse_frequencies.len();
+    pub(crate) fn new(rope: &Rope, positions: usize, head_dim: usize) -> Self {
+        let frequencies = inverse_frequencies(rope, head_dim);
+        let factor = rope.attention_factor() as f32;
+        let half = frequencies.len();
+
         let mut values = vec![0.0; positions * 2 * half];
         values.par_chunks_exact_mut(2 * half).enumerate().for_each(|(position, row)| {
             let (cosines, sines) = row.split_at_mut(half);
-            for ((cosine, sine), frequency) in cosines.iter_mut().zip(sines).zip(inverse_frequencies) {
+            for ((cosine, sine), frequency) in cosines.iter_mut().zip(sines).zip(&frequencies) {
                 let angle = f64::from(position as f32 * frequency);
-                (*cosine, *sine) = (angle.cos() as f32, angle.sin() as f32);
+                (*cosine, *sine) = (angle.cos() as f32 * factor, angle.sin() as f32 * factor);
             }
         });
         Self { values, half, head_dim }

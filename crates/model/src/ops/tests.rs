@@ -370,7 +370,7 @@ fn rope_rotates_rows_by_their_positions() {
     let positions = [0u32, 1, 2, 3, 63, 64, 100, 1000, 4095, 8191, 7, 7];
     for (heads, head_dim) in [(1, 2), (3, 16), (2, 64), (5, 80), (2, 128)] {
         let frequencies = inverse_frequencies(&llama3(), head_dim);
-        let table = RopeTable::new(&frequencies, 8192, head_dim);
+        let table = RopeTable::new(&llama3(), 8192, head_dim);
         let x = noise(1, positions.len(), heads * head_dim, 1.0);
         let all = rows_of(&turned(&table, &x, &positions));
         for ((row, got), position) in rows_of(&x).iter().zip(&all).zip(positions) {
@@ -386,7 +386,7 @@ fn rope_rotates_rows_by_their_positions() {
         assert_eq!(bits(&all[..1]), bits(&rows_of(&x)[..1]), "position 0 turns nothing");
         check_rows("rope", positions.len(), |rows| vec![turned(&table, &part(&x, &rows), &positions[rows])]);
         // the result does not depend on the length of the table
-        let shorter = RopeTable::new(&frequencies, 101, head_dim);
+        let shorter = RopeTable::new(&llama3(), 101, head_dim);
         assert_eq!(bits(&rows_of(&turned(&shorter, &part(&x, &(0..7)), &positions[..7]))), bits(&all[..7]));
     }
 }
@@ -395,9 +395,9 @@ fn rope_rotates_rows_by_their_positions() {
 fn partial_rope_rotates_only_the_start_of_a_head() {
     let rope = Rope { theta: 1e4, scaling: RopeScaling::None, part: 0.25 };
     let frequencies = inverse_frequencies(&rope, 64);
-    assert_eq!(frequencies, inverse_frequencies(&Rope { part: 1.0, ..rope }, 16));
+    assert_eq!(frequencies, inverse_frequencies(&Rope { part: 1.0, ..rope.clone() }, 16));
     let x = noise(2, 3, 2 * 64, 1.0);
-    let turned_all = rows_of(&turned(&RopeTable::new(&frequencies, 9, 64), &x, &[0, 5, 8]));
+    let turned_all = rows_of(&turned(&RopeTable::new(&rope, 9, 64), &x, &[0, 5, 8]));
     for ((row, got), position) in rows_of(&x).iter().zip(turned_all).zip([0, 5, 8]) {
         for (head, got) in row.chunks_exact(64).zip(got.chunks_exact(64)) {
             let want = naive_turn(&head[..16], 16, |pair| f64::from(position as f32 * frequencies[pair]));

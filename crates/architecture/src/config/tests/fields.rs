@@ -87,14 +87,15 @@ fn attention() -> Vec<(&'static str, &'static str, Value, Fate)> {
         (ALL, "layer_types", json!([["full_attention"], []]), Refused),
         (ALL, "rope_theta", json!([5000]), Used),
         (ALL, "rope_theta", json!([null]), Refused),
-        (ALL, "rope_scaling", json!([{"rope_type": "yarn", "factor": 2.0}]), Refused),
+        (ALL, "rope_scaling", json!([{"rope_type": "longrope", "factor": 2.0}]), Refused),
+        (ALL, "rope_scaling", json!([{"rope_type": "yarn", "factor": 2.0}]), Used),
         (ALL, "rope_scaling", json!([{"rope_type": "linear", "factor": 2.0}]), Used),
         // changes scores beyond max_position_embeddings only, and longer conversations are refused
         (ALL, "rope_scaling", json!([{"rope_type": "dynamic", "factor": 2.0}]), NoEffect),
         (ALL, "rope_parameters", json!([null, {}]), NoEffect),
         (ALL, "partial_rotary_factor", json!([1.0, 1, null]), NoEffect),
         (ALL, "partial_rotary_factor", json!([0.5]), Refused),
-        // only llama3 scaling uses it
+        // only llama3 and yarn scaling use it
         (ALL, "original_max_position_embeddings", json!([4096]), NoEffect),
         (ALL, "attention_dropout", json!([0.1]), NoEffect),
         (ALL, "_attn_implementation", json!(["eager"]), NoEffect),

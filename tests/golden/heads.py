@@ -46,7 +46,7 @@ class Recipe:
     shapes: Callable[[int], dict[str, tuple[int, ...]]]
     score: Callable[[Tensors, Example], float | list[float] | dict[str, float]]  # or those of the steps, or named outputs
     appended: tuple[int, ...] = ()  # tokens behind each conversation
-    generation_prompt: bool = False
+    dtype: torch.dtype = torch.float32  # of the stored tensors
     step_token: str = ""  # ends each step; it takes the place of the tokenizer's last token
 
 # === formulas ===
@@ -72,7 +72,7 @@ def two_layers_shapes(first: str, second: str) -> Callable[[int], dict[str, tupl
 
 
 def first_row(module: str) -> Callable[[Tensors, Example], float]:
-    """The logit of token 0, as Nemotron's model card reads it from the first generated token."""
+    """The logit of token 0, as Nemotron's model card reads it from the first generated token, without a generation prompt."""
     return lambda tensors, example: linear(tensors, module, example.hidden[-1])[0].item()
 
 
@@ -122,6 +122,9 @@ OBJECTIVES = [
     "code-instruction-following", "code-readability"]
 REWARD_TOKEN = 700
 STEP_ID = 758  # the last token of the tokenizer of qwen2
+# The token that ends the conversations of a base. It is the pad token of the heads that read the last token whatever it
+# is, so that skipping it shows in the scores.
+LAST_IDS = {"gemma2-v5": 6, "llama-sharded": 4, "qwen3": 201}
 RECIPES = {
     "qwen3-reward": Recipe(
         "qwen3", 51, dict(architectures=["Qwen3ForRewardModel"]), two_layers_shapes("score.0", "score.2"),
@@ -131,10 +134,11 @@ RECIPES = {
         two_layers_shapes("score.0", "score.2"), two_layers("score.0", "score.2")),
     "grm": Recipe(
         "gemma2-v5", 53, dict(
-            architectures=["Gemma2ForCausalLM"], vhead_layer_type="mlp", vhead_num_neurons=INNER, vhead_num_layers=1),
+            architectures=["Gemma2ForCausalLM"], vhead_layer_type="mlp", vhead_num_neurons=INNER, vhead_num_layers=1,
+            pad_token_id=LAST_IDS["gemma2-v5"]),
         two_layers_shapes("v_head.summary.0", "v_head.summary.2"), two_layers("v_head.summary.0", "v_head.summary.2")),
     "value-head": Recipe(
-        "qwen3", 54, dict(architectures=["Qwen3ForCausalLM"]),
+        "qwen3", 54, dict(architectures=["Qwen3ForCausalLM"], pad_token_id=LAST_IDS["qwen3"]),
         lambda hidden: {"v_head.summary.weight": (1, hidden), "v_head.summary.bias": (1,)}, one_layer("v_head.summary")),
     # get_score of modeling_internlm2.py, which comes with the models: the reward token is appended
     "internlm2-reward": Recipe(
@@ -143,8 +147,8 @@ RECIPES = {
                 AutoConfig="configuration_internlm2.InternLM2Config", AutoModel="modeling_internlm2.InternLM2ForRewardModel")),
         lambda hidden: {"v_head.weight": (1, hidden)}, one_layer("v_head"), appended=(REWARD_TOKEN,)),
     "nemotron": Recipe(
-        "llama-sharded", 56, dict(architectures=["LlamaForCausalLM"], reward_head="lm_head"),
-        lambda hidden: {"lm_head.weight": (768, hidden)}, first_row("lm_head"), generation_prompt=True),
+        "llama-sharded", 56, dict(architectures=["LlamaForCausalLM"], reward_head="lm_head", pad_token_id=LAST_IDS["llama-sharded"]),
+        lambda hidden: {"lm_head.weight": (768, hidden)}, first_row("lm_head"), dtype=torch.float16),
     "process": Recipe(
         "qwen2", 57, dict(architectures=["Qwen2ForProcessRewardModel"], auto_map=dict(
             AutoConfig="configuration_qwen2_rm.Qwen2RMConfig", AutoModel="modeling_qwen2_rm.Qwen2ForProcessRewardModel")),
@@ -225,8 +229,6 @@ def examples(recipe: Recipe, own: Path) -> list[Example]:
     tok = AutoTokenizer.from_pretrained(own if recipe.step_token else folder)
     for row in json.loads((folder / "expected.json").read_text())[:CONVERSATIONS]:
         ids = row["input_ids"] + list(recipe.appended)
-        if recipe.generation_prompt:
-            ids = tok.apply_chat_template(row["messages"], tokenize=True, return_dict=False, add_generation_prompt=True)
         if recipe.step_token:
             row["messages"] = in_steps(row["messages"], recipe.step_token)
             ids = token_ids(tok, row["messages"])
@@ -251,8 +253,7 @@ def make(folder: Path, recipe: Recipe) -> None:
         for file in ("tokenizer_config.json", "chat_template.jinja"):
             if (HERE / recipe.base / file).exists():
                 (folder / file).write_text((HERE / recipe.base / file).read_text())
-    if recipe.generation_prompt:  # a whole language head, which f16 keeps small
-        tensors = {name: tensor.half() for name, tensor in tensors.items()}
+    tensors = {name: tensor.to(recipe.dtype) for name, tensor in tensors.items()}
     wide = {name: tensor.double() for name, tensor in tensors.items()}
     rows = []
     for example in examples(recipe, folder):

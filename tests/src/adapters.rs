@@ -6,8 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use checkpoint::HubOptions;
-use model::{ADAPTER, Compute, Config, Device, Dtype};
+use model::{ADAPTER, AdapterMode, Compute, Config, Device, Dtype, WeightFiles};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{golden, repo_root};
@@ -27,6 +26,11 @@ fn rows(name: &str) -> Vec<Value> {
     serde_json::from_slice(&fs::read(adapter(name).join("expected.json")).unwrap()).unwrap()
 }
 
+fn open(folder: &Path) -> engine::OpenModel {
+    let spec = engine::ModelSpec { source: folder.display().to_string(), ..engine::ModelSpec::default() };
+    engine::open(&spec, &checkpoint::HubOptions::default(), engine::Purpose::Compute).unwrap()
+}
+
 /// Returns the settings of a GPU that the CPU emulates.
 fn gpu(dtype: Dtype) -> Compute {
     Compute::new(Device::HostKernels, Some(dtype), 5000).unwrap()
@@ -35,11 +39,10 @@ fn gpu(dtype: Dtype) -> Compute {
 #[test]
 fn adapter_scores_match_peft() {
     for name in ADAPTERS {
-        let found = checkpoint::locate(adapter(name).to_str().unwrap(), &HubOptions::default()).unwrap();
-        let config = Config::parse(&found.config, &fs::read_to_string(&found.config).unwrap()).unwrap();
+        let model = open(&adapter(name));
         let rows = rows(name);
         let sequences: Vec<_> = rows.iter().map(|row| ids(row).into()).collect();
-        check_on_ranks(name, (&config, &found.weights), &sequences, &rows);
+        check_on_ranks(name, (&model.main.config, &model.weights()), &sequences, &rows);
     }
 }
 
@@ -97,7 +100,7 @@ fn unsupported_adapter_settings_are_refused_by_name() {
     refused(json!({"layer_replication": [[0, 2]]}), &["layer_replication"]);
 }
 
-/// Copies an adapter to `folder` with another strength, and returns its weights.
+/// Copies an adapter to `folder` with another strength, and returns that folder.
 fn with_alpha(name: &str, alpha: f64, folder: &Path) -> PathBuf {
     fs::create_dir_all(folder).unwrap();
     let weights = folder.join("adapter_model.safetensors");
@@ -108,7 +111,7 @@ fn with_alpha(name: &str, alpha: f64, folder: &Path) -> PathBuf {
     let base = adapter(name).join(config["base_model_name_or_path"].as_str().unwrap());
     config["base_model_name_or_path"] = json!(base);
     fs::write(folder.join("adapter_config.json"), config.to_string()).unwrap();
-    weights
+    folder.to_owned()
 }
 
 /// Returns a sequence that is computed with an adapter.
@@ -119,7 +122,8 @@ fn marked(adapter: u32, sequence: &Arc<[u32]>) -> Arc<[u32]> {
 /// A base, an adapter for it, and the same adapter with another strength.
 struct Adapted {
     config: Config,
-    base: Vec<PathBuf>,
+    base: WeightFiles,
+    /// The folders of the adapters.
     adapters: [PathBuf; 2],
     _folder: TempDir,
 }
@@ -127,23 +131,25 @@ struct Adapted {
 impl Adapted {
     fn find(name: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let found = checkpoint::locate(adapter(name).to_str().unwrap(), &HubOptions::default()).unwrap();
-        let config = Config::parse(&found.config, &fs::read_to_string(&found.config).unwrap()).unwrap();
-        let (own, base) = found.weights.split_last().unwrap();
-        let adapters = [own.clone(), with_alpha(name, 11.0, &folder.path().join("stronger"))];
-        Self { config, base: base.to_vec(), adapters, _folder: folder }
+        let model = open(&adapter(name));
+        let adapters = [adapter(name), with_alpha(name, 11.0, &folder.path().join("stronger"))];
+        Self { base: model.weights().base.into(), config: model.main.config, adapters, _folder: folder }
     }
 
     /// Loads the base with one of the adapters merged, or with none.
     fn merged(&self, adapter: Option<&PathBuf>, computes: &[Compute]) -> LocalReplica {
-        let weights = self.base.iter().chain(adapter).cloned().collect();
+        let weights =
+            adapter.into_iter().fold(self.base.clone(), |base, folder| base.with_adapter(folder, AdapterMode::Merged));
         replica::load_from(self.config.clone(), weights, computes.len(), computes.to_vec())
     }
 
     /// Loads the base with both adapters beside it.
     fn beside(&self, computes: &[Compute]) -> LocalReplica {
-        let weights = (self.base.clone(), self.adapters.to_vec());
-        replica::load_with_adapters(self.config.clone(), weights, computes.len(), computes.to_vec())
+        let add = |base: WeightFiles, folder: &PathBuf| {
+            base.with_adapter(folder, AdapterMode::Named(folder.display().to_string()))
+        };
+        let weights = self.adapters.iter().fold(self.base.clone(), add);
+        replica::load_from(self.config.clone(), weights, computes.len(), computes.to_vec())
     }
 }
 
@@ -257,7 +263,7 @@ fn the_memory_of_adapters_is_shown_for_any_device() {
 fn an_adapter_beside_its_base_is_served_like_a_model() {
     let folder = tempfile::tempdir().unwrap();
     let stronger = with_alpha("qwen3-lora", 11.0, &folder.path().join("stronger"));
-    let stronger = stronger.parent().unwrap().to_str().unwrap();
+    let stronger = stronger.to_str().unwrap();
     let (own, input) = (adapter("qwen3-lora"), messages(&rows("qwen3-lora")));
     let adapters = format!("helpful={},harmless={stronger}", own.display());
     let server = UpServer::start(&golden("qwen3"), &["--adapters", &adapters]);

@@ -135,7 +135,9 @@ pub(crate) fn score(model: &Path, flags: &[&str], input: impl AsRef<[u8]>) -> Sc
     arguments.extend_from_slice(flags);
     let call = assay(&arguments, b"");
     let lines = call.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let stats = std::fs::read(stats).map_or(Value::Null, |text| serde_json::from_slice(&text).unwrap());
+    // the file is empty if the model could not be loaded
+    let stats = std::fs::read(stats).ok().filter(|text| !text.is_empty());
+    let stats = stats.map_or(Value::Null, |text| serde_json::from_slice(&text).unwrap());
     ScoreOutput { call, lines, stats, input: file }
 }
 

@@ -48,9 +48,7 @@ fn ranks(name: &str, compute: &Compute, second: Option<PathBuf>) -> Vec<Model> {
     let config = Config::parse(&file, &std::fs::read_to_string(&file).unwrap()).unwrap();
     let weights = [folder.join("model.safetensors"), second.unwrap_or_else(|| folder.join("model.safetensors"))];
     let load = |(end, weights): (_, &PathBuf)| {
-        Model::load(&config, (std::slice::from_ref(weights), &[]), Arc::new(end) as Arc<dyn Collective>, compute)
-            .unwrap()
-            .0
+        Model::load(&config, &vec![weights.clone()].into(), Arc::new(end) as Arc<dyn Collective>, compute).unwrap().0
     };
     threads(2).into_iter().zip(&weights).map(load).collect()
 }

@@ -251,10 +251,11 @@ fn a_line_has_a_deadline_of_its_own() {
     check_numbers(&score(&[&fake], &["--timeout", "20s"], &numbers(10)), 10);
     assert_eq!(fake.notes().streams.len(), 0);
     assert!(fake.notes().timeouts.iter().all(|timeout| timeout == "20000000u"), "{:?}", fake.notes().timeouts);
+    // the three calls that found no room come again with new numbers
     let mut places = fake.notes().places.clone();
-    places.sort();
+    places.sort_by_key(|place| (place.len(), place.clone()));
     let (sequence, _) = places[0].split_once('-').unwrap();
-    assert_eq!(places, (0..10).map(|number| format!("{sequence}-{number}")).collect::<Vec<_>>());
+    assert_eq!(places, (0..13).map(|number| format!("{sequence}-{number}")).collect::<Vec<_>>());
     let slow = FakeGateway::start(Behaviour { takes: Duration::from_secs(60), ..Behaviour::default() });
     let call = score(&[&slow], &["--timeout", "300ms"], &jsonl([json!({ "prompt": "q", "responses": ["1", "2"] })]));
     assert_eq!(call.status, Some(1), "{}", call.stderr);

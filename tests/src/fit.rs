@@ -11,6 +11,7 @@ use tests::{golden, repo_root};
 
 use crate::assay::{CommandOutput, assay, jsonl, score};
 use crate::features::{head, language_model, product};
+use crate::folder::{ModelFolder, check_score};
 use crate::tools::packages;
 
 /// Creates a folder with this number of pairs, in which the right sum is chosen.
@@ -32,6 +33,32 @@ fn fit(model: &Path, folder: &TempDir, flags: &[&str]) -> CommandOutput {
 
 fn report(folder: &TempDir) -> Value {
     serde_json::from_slice(&fs::read(folder.path().join("out/fit.json")).unwrap()).unwrap()
+}
+
+#[test]
+fn a_fitted_model_keeps_no_head_and_no_rule_of_its_backbone() {
+    let openrlhf = json!({"architectures": ["RewardModel"], "value_head_prefix": "score", "normalize_reward": false});
+    for fields in [openrlhf, json!({"reward_head": "lm_head"})] {
+        let (backbone, folder) = (ModelFolder::of(tests::EOS_PAD).set("config.json", &fields), pairs(20));
+        let call = fit(backbone.path(), &folder, &[]);
+        assert_eq!(call.status, Some(0), "{}", call.stderr);
+
+        let made = folder.path().join("out");
+        let scored = score(&made, &[], fs::read_to_string(folder.path().join("pairs.jsonl")).unwrap());
+        let features = fs::read_to_string(made.join("features.jsonl")).unwrap();
+        let features: Value = serde_json::from_str(features.lines().next().unwrap()).unwrap();
+        check_score(scored.all_scores()[0], product(&features["features"][0], &head(&made)));
+    }
+}
+
+#[test]
+fn the_pad_token_of_a_model_that_reads_images_is_written_to_its_text_config() {
+    let backbone = ModelFolder::of("qwen3_5-images")
+        .edit("config.json", |config| config["text_config"]["pad_token_id"] = Value::Null);
+    let folder = pairs(20);
+    assert_eq!(fit(backbone.path(), &folder, &[]).status, Some(0));
+    let config: Value = serde_json::from_slice(&fs::read(folder.path().join("out/config.json")).unwrap()).unwrap();
+    assert_eq!(config["text_config"]["pad_token_id"], 0);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use model::{Compute, Config, Device, Dtype};
+use model::{Compute, Config, Device, Dtype, WeightFiles};
 use serde_json::{Value, json};
 use tests::{EOS_PAD, GOLDEN, golden, repo_root};
 
@@ -41,12 +41,12 @@ pub(crate) fn check_scores(name: &str, found: &[f32], rows: &[Value]) {
 /// Checks the scores of a checkpoint on 1, 2 and 4 ranks, which have the same bits, and with the GPU's kernels on the CPU.
 pub(crate) fn check_on_ranks(
     name: &str,
-    (config, weights): (&Config, &[PathBuf]),
+    (config, weights): (&Config, &WeightFiles),
     sequences: &[Arc<[u32]>],
     rows: &[Value],
 ) {
     let scores = |ranks: usize, compute: Compute| {
-        let replica = replica::load_from(config.clone(), weights.to_vec(), ranks, vec![compute; ranks]);
+        let replica = replica::load_from(config.clone(), weights.clone(), ranks, vec![compute; ranks]);
         let scores = replica::scores(&replica, sequences);
         check_scores(name, &scores, rows);
         scores

@@ -64,7 +64,7 @@ fn rank(name: &str, collective: Arc<dyn Collective>, compute: &Compute) -> Resul
     let mut weights: Vec<PathBuf> = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     weights.retain(|path| path.extension().is_some_and(|extension| extension == "safetensors"));
     weights.sort();
-    Model::load(&config, (&weights, &[]), collective, compute).map(|(model, _)| model)
+    Model::load(&config, &weights.to_vec().into(), collective, compute).map(|(model, _)| model)
 }
 
 /// Returns the error of loading a rank of a golden checkpoint.

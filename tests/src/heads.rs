@@ -103,7 +103,7 @@ fn scores_are_those_of_the_published_formulas() {
         let path = folder.path().join("config.json");
         let config = Config::parse(&path, &fs::read_to_string(&path).unwrap()).unwrap();
         let sequences: Vec<_> = rows.iter().map(|row| read_part(row).into()).collect();
-        check_on_ranks(name, (&config, &[folder.path().join(WEIGHTS)]), &sequences, &rows);
+        check_on_ranks(name, (&config, &vec![folder.path().join(WEIGHTS)].into()), &sequences, &rows);
     }
 }
 

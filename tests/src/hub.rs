@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{golden, repo_root};
 
-use crate::assay::{ScoreOutput, expected, messages, score, until};
+use crate::assay::{ScoreOutput, assay, expected, messages, score, until};
 use crate::authority::CertificateAuthority;
 use crate::features::{FEATURES, product};
+use crate::folder::{ADAPTER_WEIGHTS, ModelFolder};
 use crate::tools::{has_python, packages, report};
 
 const REPO: &str = "owner/name";
@@ -31,19 +32,36 @@ impl HubAndCache {
 
     /// Publishes a golden checkpoint and returns the commit.
     fn publish(&self, name: &str, revision: &str) -> String {
+        self.publish_folder(&golden(name), REPO, revision)
+    }
+
+    fn publish_folder(&self, folder: &Path, repository: &str, revision: &str) -> String {
         let read = |entry: std::io::Result<std::fs::DirEntry>| {
             let path = entry.unwrap().path();
             (path.file_name().unwrap().to_str().unwrap().to_owned(), std::fs::read(path).unwrap())
         };
-        let files: Vec<(String, Vec<u8>)> = std::fs::read_dir(golden(name)).unwrap().map(read).collect();
+        let files: Vec<(String, Vec<u8>)> = std::fs::read_dir(folder).unwrap().map(read).collect();
         let files: Vec<(&str, &[u8])> = files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
-        self.server.publish(REPO, revision, &files)
+        self.server.publish(repository, revision, &files)
     }
 
     fn score(&self, flags: &[&str]) -> ScoreOutput {
         let cache = self.cache.path().to_str().unwrap();
         let flags = [&["--hub-endpoint", &self.server.url, "--cache-dir", cache], flags].concat();
         score(Path::new(REPO), &flags, input())
+    }
+
+    fn inspect(&self) -> Value {
+        let cache = self.cache.path().to_str().unwrap();
+        let call = assay(
+            &["inspect", "--json", "--model", REPO, "--hub-endpoint", &self.server.url, "--cache-dir", cache],
+            b"",
+        );
+        serde_json::from_str(&call.stdout).unwrap_or_else(|_| panic!("{}", call.stderr))
+    }
+
+    fn has_sent_weights(&self) -> bool {
+        self.server.requests().iter().any(|request| request.path.ends_with(".safetensors"))
     }
 
     /// Returns the number of requests to the hub.
@@ -73,6 +91,57 @@ fn a_model_of_the_hub_scores_as_its_copy_on_disk() {
         let unread = |path: &str| path.contains("expected.json");
         assert!(!scene.server.requests().iter().any(|request| unread(&request.path)));
     }
+}
+
+#[test]
+fn inspect_downloads_no_weights() {
+    let scene = HubAndCache::new();
+    scene.publish("qwen3", "main");
+    let said = scene.inspect();
+    assert_eq!((&said["head"], &said["fingerprint"]), (&json!("linear: score.weight"), &Value::Null));
+    assert!(!scene.has_sent_weights());
+
+    assert_eq!(scene.score(&[]).stats["fingerprint"], scene.inspect()["fingerprint"]);
+}
+
+#[test]
+fn a_model_that_cannot_be_served_is_refused_before_its_weights_are_downloaded() {
+    let headless = |index: &mut Value| drop(index["weight_map"].as_object_mut().unwrap().remove("score.weight"));
+    for (folder, word) in [
+        (ModelFolder::of("qwen3").set("config.json", &json!({"model_type": "qwen3_moe"})), "qwen3_moe"),
+        (
+            ModelFolder::of("qwen3").set("tokenizer_config.json", &json!({"tokenizer_class": "T5Tokenizer"})),
+            "T5Tokenizer",
+        ),
+        (ModelFolder::of("llama-sharded").edit("model.safetensors.index.json", headless), "--reward-head lm_head"),
+    ] {
+        let scene = HubAndCache::new();
+        scene.publish_folder(folder.path(), REPO, "main");
+        let call = scene.score(&[]).call;
+        assert!(call.status == Some(2) && call.stderr.contains(word), "{}", call.stderr);
+        assert!(!scene.has_sent_weights(), "{word}");
+    }
+}
+
+#[test]
+fn an_adapter_on_the_hub_brings_its_config_and_its_value_head() {
+    let head = golden("heads/value-head/head.safetensors");
+    let adapter = |base: &Path| {
+        let adapter = ModelFolder::adapter("qwen3-lora", base).copy(&golden("qwen3"), &["config.json"]);
+        let adapter = adapter.edit_tensors(ADAPTER_WEIGHTS, |tensors| tensors.retain(|name, _| name.contains("lora_")));
+        adapter.write("value_head.safetensors", std::fs::read(&head).unwrap())
+    };
+    let scene = HubAndCache::new();
+    scene.publish_folder(&golden("qwen3"), "owner/base", "main");
+    scene.publish_folder(adapter(Path::new("owner/base")).path(), REPO, "main");
+    assert_eq!(scene.inspect()["reward_head"], "llama_factory");
+    assert!(!scene.has_sent_weights());
+
+    let on_disk = score(adapter(&golden("qwen3")).path(), &[], input()).all_scores();
+    assert_eq!(scene.score(&[]).all_scores(), on_disk);
+    assert_eq!(scene.score(&["--offline"]).all_scores(), on_disk);
+    scene.server.fault("/revision/main", HubFault::Status(503), 9);
+    assert_eq!(scene.score(&[]).all_scores(), on_disk, "the cached copies are used");
 }
 
 #[test]

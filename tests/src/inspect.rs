@@ -123,8 +123,8 @@ fn a_model_is_described() {
 
 #[test]
 fn fingerprints_stay_as_they_are() {
-    // internlm2 is padded with its end of text, so a later rule applies to it
-    for name in GOLDEN.into_iter().filter(|name| *name != "internlm2") {
+    // later rules apply to these: one is padded with its end of text, and one names another tokenizer class than it has
+    for name in GOLDEN.into_iter().filter(|name| !["internlm2", "qwen3_5-images"].contains(name)) {
         let checkpoint = checkpoint::locate(golden(name).to_str().unwrap(), &HubOptions::default()).unwrap();
         let said: Value = serde_json::from_str(&inspect(name, &["--json"], "").stdout).unwrap();
         let plain = checkpoint::fingerprint(&checkpoint.digest().unwrap(), said["numerics"].as_str().unwrap());

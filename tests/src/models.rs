@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use architecture::{ARCHITECTURES, HEADS_BY_CLASS, HEADS_BY_FIELD, HEADS_BY_TENSORS};
+use architecture::{ADAPTER_FIELDS_WITHOUT_EFFECT, ARCHITECTURES, heads};
 use tests::repo_root;
 
 #[test]
-fn every_refused_setting_of_adapters_is_in_the_docs() {
+fn every_ignored_setting_of_adapters_is_in_the_docs() {
     let text = fs::read_to_string(repo_root().join("docs/models.md")).unwrap();
-    let refused = model::ADAPTER_MUST_BE_OFF.map(|name| format!("`{name}`")).join(", ");
-    assert!(text.contains(&format!("| {refused} | refused, unless they are off |")), "{refused}");
+    let ignored: Vec<_> = ADAPTER_FIELDS_WITHOUT_EFFECT.split_whitespace().map(|name| format!("`{name}`")).collect();
+    assert!(text.contains(&format!("| {} | no effect", ignored.join(", "))), "{}", ignored.join(", "));
 }
 
 /// Returns the first cell of each row of the first table in a section.
@@ -27,8 +27,7 @@ fn every_architecture_and_head_is_in_the_docs() {
     architectures.sort_unstable();
     assert_eq!(first_column(&text, "Architectures"), architectures);
     let mut documented = first_column(&text, "Reward heads");
-    let mut heads: Vec<_> = HEADS_BY_TENSORS.iter().map(|head| head.name).chain(["linear"]).collect();
-    heads.extend(HEADS_BY_FIELD.iter().chain(&HEADS_BY_CLASS).map(|(_, head)| head.name));
+    let mut heads = heads::ALL.map(|head| head.id);
     documented.sort_unstable();
     heads.sort_unstable();
     assert_eq!(documented, heads);

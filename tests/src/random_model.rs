@@ -85,7 +85,7 @@ fn write_checkpoint(folder: &Path, config: &Value) -> Result<OnDisk> {
     Ok(OnDisk { folder: folder.to_owned(), config, weights: vec![weights] })
 }
 
-/// Writes a LoRA adapter of this rank for all projections of `base`, with its own head. Returns its weights' file.
+/// Writes a LoRA adapter of this rank for all projections of `base`, with its own head. Returns the folder.
 ///
 /// # Errors
 /// If the folder cannot be written.
@@ -108,7 +108,7 @@ pub fn write_adapter(base: &Config, folder: &Path, seed: u64, rank: usize) -> Re
     }
     let weights = folder.join("adapter_model.safetensors");
     write_tensors(&mut random, tensors, &weights)?;
-    Ok(weights)
+    Ok(folder.to_owned())
 }
 
 /// Writes random tensors of these names and shapes.

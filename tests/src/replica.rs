@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
 use collective::{Collective, Solo, threads};
-use model::{Compute, Config, PackedBatch, Packer};
+use model::{Compute, Config, PackedBatch, Packer, WeightFiles};
 use protocol::{Checksum, Disagreement, Partials};
 use shard::{Error, Ranks, RanksOptions};
 use tests::{add_up, golden};
@@ -45,20 +45,14 @@ pub(crate) fn load_with(name: &str, threads: usize, computes: Vec<Compute>) -> L
 }
 
 /// Loads any checkpoint with one rank for each device.
-pub(crate) fn load_from(config: Config, weights: Vec<PathBuf>, threads: usize, computes: Vec<Compute>) -> LocalReplica {
-    load_with_adapters(config, (weights, Vec::new()), threads, computes)
-}
-
-/// Loads a checkpoint, and adapters to be computed beside it.
-pub(crate) fn load_with_adapters(
+pub(crate) fn load_from(
     config: Config,
-    (weights, adapters): (Vec<PathBuf>, Vec<PathBuf>),
+    weights: impl Into<WeightFiles>,
     threads: usize,
     computes: Vec<Compute>,
 ) -> LocalReplica {
     let world_size = computes.len();
-    let (ranks, is_adapted) = (0..world_size, false);
-    let options = RanksOptions { config, weights, adapters, is_adapted, ranks, world_size, threads, computes };
+    let options = RanksOptions { config, weights: weights.into(), ranks: 0..world_size, world_size, threads, computes };
     let ranks = Ranks::load(&options).unwrap();
     assert_eq!(ranks.warnings(), Vec::<String>::new());
     ranks.take_seats(ends(world_size));

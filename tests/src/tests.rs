@@ -8,6 +8,7 @@
     reason = "a test panics on the first failure and prints it"
 )]
 
+mod adapter_folders;
 mod adapters;
 mod assay;
 mod authority;
@@ -24,6 +25,7 @@ mod eval;
 mod exactness;
 mod features;
 mod fit;
+mod folder;
 mod golden;
 #[cfg(all(feature = "cuda", target_os = "linux"))]
 mod gpu;
@@ -37,7 +39,9 @@ mod memory;
 mod models;
 mod normalization;
 mod page;
+mod published_files;
 mod read_positions;
+mod read_rules;
 mod replica;
 mod rows;
 mod score;

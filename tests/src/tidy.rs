@@ -22,7 +22,7 @@ const MAP: &[SourcePlace] = &[
     ("simulation", "tests/simulation", &["dispatch", "model", "protocol", "shard"]),
     ("protocol", "crates/protocol", &[]),
     ("proto", "crates/proto", &["protocol"]),
-    ("prompt", "crates/prompt", &[]),
+    ("prompt", "crates/prompt", &["architecture"]),
     ("architecture", "crates/architecture", &[]),
     ("collective", "crates/collective", &[]),
     ("model", "crates/model", &["architecture", "collective", "protocol"]),
@@ -39,19 +39,27 @@ const MAP: &[SourcePlace] = &[
     ("gateway", "services/gateway", &["dispatch", "proto", "protocol", "prompt", "checkpoint", "discovery", "runtime"]),
     ("shard", "services/shard", &["proto", "protocol", "model", "collective", "checkpoint", "discovery", "runtime"]),
     (
+        "engine",
+        "crates/engine",
+        &[
+            "architecture", "checkpoint", "discovery", "gateway", "model", "prompt", "proto", "protocol", "runtime",
+            "shard",
+        ],
+    ),
+    (
         "assay",
         "services/cli",
         &[
             "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
-            "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train",
+            "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine",
         ],
     ),
 ];
 
 /// Crates of others that only some may link. Dev-dependencies are free; deny.toml guards the ways around this list.
 const LINKS: &[(&str, &[&str])] = &[
-    ("tokio", &["discovery", "runtime", "client", "gateway", "shard", "assay"]),
-    ("tonic", &["proto", "runtime", "client", "gateway", "shard", "assay"]),
+    ("tokio", &["discovery", "runtime", "client", "gateway", "shard", "engine", "assay"]),
+    ("tonic", &["proto", "runtime", "client", "gateway", "shard", "engine", "assay"]),
     ("tonic-health", &["runtime"]),
     ("prost", &["prompt", "proto"]),
     ("etcd-client", &["discovery"]),
@@ -143,12 +151,14 @@ const SLEEP_IS_FOR: &[&str] = &[
     "crates/runtime/src/server/tests.rs",
     "crates/runtime/src/shutdown/tests.rs",
     "crates/runtime/src/telemetry/queue/tests.rs",
+    "services/gateway/src/scoring/sequence/tests.rs",
     "services/gateway/src/tenants/tests.rs",
     "services/gateway/src/tests/cached.rs",
     "services/gateway/src/tests/calls.rs",
     "services/gateway/src/tests/cluster.rs",
     "services/gateway/src/tests/dialects.rs",
     "services/gateway/src/tests/drain.rs",
+    "services/gateway/src/tests/order.rs",
     "services/gateway/src/tests/page.rs",
     "services/gateway/src/tests/replicas.rs",
     "services/gateway/src/tests/streams.rs",
@@ -424,8 +434,7 @@ fn a_forbidden_dependency_is_detected() {
         let (name, folder, version) = (name.to_owned(), folder.to_owned(), VERSION.to_owned());
         off_the_map(&[Package { name, folder, version, published: false, dependencies }])
     };
-    let expected =
-        "prompt -> model: prompt may depend on no other crate of ours (see the table in ARCHITECTURE.md)".to_owned();
+    let expected = "prompt -> model: prompt may depend on architecture (see the table in ARCHITECTURE.md)".to_owned();
     assert_eq!(offences("prompt", "crates/prompt", "model", false), [expected]);
     assert_eq!(offences("model", "crates/model", "collective", false), [""; 0]);
     assert_eq!(offences("model", "crates/model", "prompt", true), [""; 0]);

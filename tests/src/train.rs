@@ -25,7 +25,7 @@ fn three_training_steps_match_pytorch() {
     let found = checkpoint::locate(golden(name).to_str().unwrap(), &HubOptions::default()).unwrap();
     let config = fs::read_to_string(&found.config).unwrap();
     let config = Config::parse_for(Output::Features, &found.config, &config).unwrap();
-    let weights = StoredWeights::open(&config, &found.weights).unwrap();
+    let weights = StoredWeights::open(&config, &found.weights.into()).unwrap();
     let read = |name: &str, shape: &[usize]| weights.tensor(name, shape).map_err(|error| error.to_string());
     let stored = StoredModel { read: &read, frequencies: weights.frequencies() };
     let settings = TrainerSettings {

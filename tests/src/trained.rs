@@ -60,9 +60,6 @@ fn scores_do_not_depend_on_the_class_that_saved_the_model() {
     for classes in [json!(["RewardModel"]), json!(["Qwen3ForCausalLM"]), json!(null)] {
         is_golden("qwen3", &unlabelled(classes), as_they_are);
     }
-    let openrlhf =
-        json!({"architectures": ["RewardModel"], "id2label": null, "value_head_prefix": "value_head", "mean": 0.5});
-    is_golden("qwen3", &openrlhf, |name| name.replace("score.", "value_head."));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! epoch ends when a worker is lost, and a new one starts when it is back. Peers that do not match are refused with a
 //! reason.
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::num::NonZeroUsize;
 use std::ops::Deref;
@@ -55,26 +56,18 @@ pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> Worke
     let folder = golden(MODEL);
     let file = folder.join("config.json");
     let config = Config::parse(&file, &std::fs::read_to_string(&file).unwrap()).unwrap();
-    let weights = vec![folder.join("model.safetensors")];
+    let weights = vec![folder.join("model.safetensors")].into();
     let computes = vec![Compute { step_tokens: STEP_TOKENS, ..Compute::default() }; ranks.len()];
     WorkerOptions {
         connections: ConnectionLimits::default(),
         model: MODEL.to_owned(),
         replica: "a".to_owned(),
-        ranks: RanksOptions {
-            config,
-            weights,
-            adapters: Vec::new(),
-            is_adapted: false,
-            threads: ranks.len(),
-            computes,
-            ranks,
-            world_size,
-        },
+        ranks: RanksOptions { config, weights, threads: ranks.len(), computes, ranks, world_size },
         generation: 1,
         fingerprint: "f".to_owned(),
         fingerprints: Fingerprints::default(),
         text_digest: "t".to_owned(),
+        adapter_rules: BTreeMap::new(),
         step_tokens: STEP_TOKENS,
         linger: Duration::ZERO,
         probe: shard::PROBE,
@@ -157,7 +150,7 @@ pub(crate) fn gateway_hello(leading: &Leading, speaks: Versions, digest: &str) -
         epoch: leading.epoch,
         text_digest: digest.to_owned(),
         leader: leading.holder.number().to_be_bytes().to_vec(),
-        demands: false,
+        ..wire::GatewayHello::default()
     }
 }
 
@@ -249,6 +242,28 @@ async fn ranks_in_one_process_and_in_several_compute_the_same_bits() {
             }
             assert_eq!(registry.list(&Key::new("replicas").unwrap().below()).await.unwrap(), []);
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_adapter_is_offered_only_to_gateways_that_have_its_rules() {
+    let mut options = options(0..1, 1);
+    options.fingerprints.adapters = [("padded".into(), "g".into()), ("plain".into(), "h".into())].into();
+    options.adapter_rules = [("padded".to_owned(), "before the padding".to_owned())].into();
+    let registry = Registry::memory();
+    let _worker = start(&registry, options).await;
+    let leading = serving(&registry, 0).await;
+
+    for (rules, offered) in
+        [(None, &["plain"][..]), (Some("other"), &["plain"]), (Some("before the padding"), &["padded", "plain"])]
+    {
+        let adapter_rules = rules.map(|rules| ("padded".to_owned(), rules.to_owned())).into_iter().collect();
+        let hello = wire::GatewayHello { adapter_rules, ..gateway_hello(&leading, Versions::CURRENT, "t") };
+        let (_line, mut answers) = introduce(&leading, hello).await.unwrap();
+        let FromReplica::Welcome(welcome) = answers.message().await.unwrap().unwrap().message.unwrap() else {
+            panic!()
+        };
+        assert_eq!(welcome.adapters.iter().map(|adapter| &adapter.name).collect::<Vec<_>>(), offered);
     }
 }
 
@@ -467,7 +482,7 @@ async fn a_deleted_claim_is_restored_without_ending_the_epoch() {
 async fn agreements(follower: Versions, weights: PathBuf) -> Vec<bool> {
     let registry = Registry::memory();
     let mut other = WorkerOptions { protocol: follower, ..options(1..2, 2) };
-    other.ranks.weights = vec![weights];
+    other.ranks.weights = vec![weights].into();
     let workers = [start(&registry, options(0..1, 2)).await, start(&registry, other).await];
     let record = serving(&registry, 0).await;
     let (line, mut answers) = attach(&record, "t", record.epoch).await.unwrap();

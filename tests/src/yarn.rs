@@ -50,7 +50,7 @@ impl YarnModel {
 #[test]
 fn yarn_matches_hugging_face_in_both_forward_passes() {
     for YarnModel { name, folder, config, sequences, rows } in YarnModel::all() {
-        check_on_ranks(&name, (&config, &[folder.path().join("model.safetensors")]), &sequences, &rows);
+        check_on_ranks(&name, (&config, &vec![folder.path().join("model.safetensors")].into()), &sequences, &rows);
     }
 }
 
@@ -70,7 +70,7 @@ fn yarn_permits_conversations_beyond_max_position_embeddings() {
 #[test]
 fn yarn_matches_hugging_face_in_training() {
     for YarnModel { name, folder, config, sequences, rows } in YarnModel::all() {
-        let weights = StoredWeights::open(&config, &[folder.path().join("model.safetensors")]).unwrap();
+        let weights = StoredWeights::open(&config, &vec![folder.path().join("model.safetensors")].into()).unwrap();
         let read = |name: &str, shape: &[usize]| weights.tensor(name, shape).map_err(|error| error.to_string());
         let settings = TrainerSettings {
             method: Method::Full,

@@ -6,6 +6,7 @@
 //! until config.json, the CPU and the devices support it.
 
 use crate::dtype::Dtype;
+use crate::head::CLASSIFIER;
 
 /// The description of an architecture.
 #[derive(Debug, PartialEq)]
@@ -16,8 +17,6 @@ pub struct Blueprint {
     pub model_type: &'static str,
     /// Class of models that contain this one and also read images. Their images are not implemented.
     pub multimodal: Option<Multimodal>,
-    /// Head that computes the score.
-    pub head: HeadKind,
     /// Name of the embedding.
     pub embedding: &'static str,
     /// Factor that embeddings are multiplied by.
@@ -76,19 +75,8 @@ pub struct Multimodal {
     pub model_type: &'static str,
     /// Fields of config.json for images. Separated by spaces.
     pub image_fields: &'static str,
-}
-
-/// The head: computes the score from a pooled row. For a head that is not linear, rank 0 contributes the value and the
-/// other ranks contribute zeros.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HeadKind {
-    /// Product with `weight` [outputs, hidden], without bias.
-    Linear {
-        /// Suffix of transformers' class name.
-        class: &'static str,
-        /// Name of the head's tensor.
-        weight: &'static str,
-    },
+    /// Defaults of the sizes that published files leave out of `text_config`.
+    pub text_defaults: &'static [(&'static str, usize)],
 }
 
 /// Factor that embeddings are multiplied by.
@@ -313,14 +301,7 @@ pub struct DeltaRuleSizes {
 impl Blueprint {
     /// Returns the name of the architecture's class in transformers, as in `architectures` of config.json.
     pub fn class(&self) -> String {
-        let HeadKind::Linear { class, .. } = self.head;
-        format!("{}{class}", self.name)
-    }
-
-    /// Returns the names of two tensors: the score head and the language-model head.
-    pub fn heads(&self) -> [&'static str; 2] {
-        let HeadKind::Linear { weight, .. } = self.head;
-        [weight, "lm_head.weight"]
+        format!("{}{CLASSIFIER}", self.name)
     }
 }
 

@@ -59,7 +59,7 @@ pub(super) fn architecture(fields: &mut ConfigFields) -> Result<(&'static Bluepr
         return Err(not_implemented(fields, model_type.as_deref(), class.as_deref()));
     };
     if let Some(whole) = blueprint.multimodal.filter(|whole| model_type.as_deref() == Some(whole.model_type)) {
-        fields.enter_text_config(whole.image_fields, whole.model_type)?;
+        fields.enter_text_config(whole)?;
         fields.must_be("model_type", &[json!(blueprint.model_type)])?;
         fields.must_be("architectures", &[Value::Null])?;
     }
@@ -89,10 +89,10 @@ pub(super) fn check_class(
             fields.error(format!("architectures is [\"{class}\"], whose head scores tokens and not conversations"))
         );
     }
-    if !is_transformers_class(blueprint, class) {
+    if !is_transformers_class(blueprint, class) && !fields.has("reward_head") {
         let own = blueprint.class();
         fields.warn(format!(
-            "architectures is [\"{class}\"], which is read as {own}: set it to [\"{own}\"] if that is correct"
+            "architectures is [\"{class}\"], which is read as {own}: pass --reward-head linear if that is correct"
         ));
     }
     Ok(())
@@ -166,8 +166,8 @@ pub(super) fn labels(
             None => Err(fields.error(format!("score_label is {score:?}, the labels are {}", names.join(", ")))),
         },
         (Some(names), None) if count > 1 => Err(fields.error(format!(
-            "num_labels is {count} (id2label takes precedence), but a reward model has 1 score: set \"score_label\" to \
-             one of {}",
+            "num_labels is {count} (id2label takes precedence), but a reward model has 1 score: set score_label \
+             (--score-label) to one of {}",
             names.join(", ")
         ))),
         _ => Err(fields.error(format!(

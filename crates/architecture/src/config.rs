@@ -13,10 +13,11 @@ use crate::class;
 use crate::error::{Error, Result};
 use crate::fields::{self, ConfigFields, LARGEST_SIZE};
 use crate::head::{Gate, Head, HeadFormula};
-use crate::heads::{self, BY_CLASS, BY_FIELD};
+use crate::heads;
 use crate::layers::{Layer, layers};
 use crate::output::Output;
 use crate::rope::{self, Rope, ropes};
+use crate::selection::HeadClues;
 
 /// The settings of a model's forward pass. Sizes are those of the whole model, not of a rank.
 #[derive(Debug, Clone, PartialEq)]
@@ -108,9 +109,9 @@ impl Config {
         let mut fields = ConfigFields::parse(file, text)?;
         let (blueprint, class) = class::architecture(&mut fields)?;
         class::check_class(output, blueprint, class.as_deref(), &mut fields)?;
-        let mut config = Self { output, ..Self::read(blueprint, &mut fields)? };
-        let of_class = BY_CLASS.iter().find(|(end, _)| class.as_deref().is_some_and(|class| class.ends_with(end)));
-        config.head = config.head.or(of_class.map(|(_, head)| *head));
+        let head = named_head(class.as_deref(), &mut fields)?;
+        let mut config = Self { output, head, ..Self::read(blueprint, &mut fields)? };
+        check_not_quantized(&mut fields)?;
         match (output, config.head.map(|head| head.formula)) {
             (Output::Features, _) => fields.without_effect(fields::OF_OUTPUTS),
             (Output::Score, Some(HeadFormula::Gated(_))) => {
@@ -132,6 +133,22 @@ impl Config {
         config.check(&fields)?;
         config.warnings = fields.into_warnings(blueprint.name);
         Ok(config)
+    }
+
+    /// Returns true if both models compute the same hidden states from the same weights. Their heads may differ.
+    pub fn has_same_backbone(&self, other: &Self) -> bool {
+        let without_head = |config: &Self| Self {
+            output: Output::Features,
+            head: None,
+            gate: None,
+            labels: Vec::new(),
+            score: 0,
+            other_head: None,
+            vocab: 0,
+            warnings: Vec::new(),
+            ..config.clone()
+        };
+        without_head(self) == without_head(other)
     }
 
     /// Returns the warnings for the user who loads the model: fields without effect, and a class that is read as
@@ -179,7 +196,7 @@ impl Config {
             layers: layers(blueprint, fields, count)?,
             delta_rule: blueprint.delta_rule.map(|rule| delta_rule_sizes(rule.usual, fields)).transpose()?,
             tied: fields.or_default("tie_word_embeddings", Some(blueprint.tied_by_default))?.unwrap_or(false),
-            head: selected_head(fields)?,
+            head: None,
             gate: None,
             labels: Vec::new(),
             score: 0,
@@ -288,12 +305,26 @@ fn check_delta_rule(rule: &DeltaRuleSizes, fields: &ConfigFields) -> Result<()> 
     Ok(())
 }
 
-/// Returns the head that the field `reward_head` selects.
-fn selected_head(fields: &mut ConfigFields) -> Result<Option<&'static Head>> {
-    let Some(value) = fields.optional::<String>("reward_head")? else { return Ok(None) };
-    let found = BY_FIELD.iter().find(|(name, _)| *name == value).map(|(_, head)| *head);
-    let implemented = BY_FIELD.map(|(name, _)| name).join(", ");
-    found.map(Some).ok_or_else(|| fields.error(format!("reward_head is {value:?}; implemented: {implemented}")))
+/// Returns the head that the field `reward_head` or the class names.
+fn named_head(class: Option<&str>, fields: &mut ConfigFields) -> Result<Option<&'static Head>> {
+    let mut clues = HeadClues::default();
+    clues.config.insert("architectures".to_owned(), json!([class]));
+    clues.config.insert("reward_head".to_owned(), json!(fields.optional::<String>("reward_head")?));
+    let named = clues.named().map_err(|problem| fields.error(problem))?;
+    Ok(named.map(|selected| selected.head))
+}
+
+/// Refuses quantized weights, with the name of the method.
+fn check_not_quantized(fields: &mut ConfigFields) -> Result<()> {
+    if !fields.has("quantization_config") {
+        return Ok(());
+    }
+    let settings = fields.take("quantization_config").unwrap_or_default();
+    let method = settings["quant_method"].as_str().map_or_else(|| settings.to_string(), str::to_owned);
+    Err(fields.error(format!(
+        "quantization_config is {method}, which is not implemented: use the unquantized model, whose scores differ \
+         from those that were computed with this one in training"
+    )))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use crate::blueprint::Multimodal;
 use crate::error::{Error, Result};
 
 /// Names of fields that do not affect the scores of any implemented architecture: training, generation, bookkeeping,
@@ -46,9 +47,19 @@ pub(super) const OF_OUTPUTS: &str = "
 ";
 /// Names of fields that select the head and the code of a model.
 const OF_MODEL: &str = "auto_map reward_head value_head_prefix";
+/// Names of the other fields that belong to one head.
+const OF_HEAD: &str = "
+    label2id mean normalize_reward problem_type reward_head reward_token_id std value_head_prefix vhead_layer_type
+    vhead_num_layers vhead_num_neurons
+";
 
 /// Upper bound of all sizes, beyond those of any language model. It keeps the number of parameters from overflowing.
 pub(super) const LARGEST_SIZE: usize = 1 << 24;
+
+/// Iterates over the names of all fields that select or describe a head. They do not hold for another head.
+pub fn head_fields() -> impl Iterator<Item = &'static str> {
+    [OF_OUTPUTS, OF_HEAD].into_iter().flat_map(str::split_whitespace)
+}
 
 /// The remaining fields of a config.json, and the warnings about it.
 pub(super) struct ConfigFields {
@@ -78,6 +89,16 @@ impl ConfigFields {
     /// Adds a warning for the user who loads the model.
     pub(super) fn warn(&mut self, text: impl Display) {
         self.warnings.push(format!("{}: {text}", self.file.display()));
+    }
+
+    /// Returns true if a field is there and not off.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.left.get(name).is_some_and(is_set)
+    }
+
+    /// Iterates over the fields that have not been taken, except those that are off.
+    pub(super) fn unread(&self) -> impl Iterator<Item = (&String, &Value)> {
+        self.left.iter().filter(|(_, value)| is_set(value))
     }
 
     /// Takes a field without parsing it.
@@ -119,9 +140,13 @@ impl ConfigFields {
     }
 
     /// Replaces the fields by those of the text model in `text_config`. Fields that belong to the whole model stay: those
-    /// of its head, and those that must be off. `images` are the fields for images, which are not read.
-    pub(super) fn enter_text_config(&mut self, images: &str, model: &str) -> Result<()> {
-        let text: Map<String, Value> = self.required("text_config")?;
+    /// of its head, and those that must be off.
+    pub(super) fn enter_text_config(&mut self, model: Multimodal) -> Result<()> {
+        let mut text: Map<String, Value> = self.required("text_config")?;
+        for (name, default) in model.text_defaults {
+            text.entry(*name).or_insert(Value::from(*default));
+        }
+
         let mut whole =
             Self { file: self.file.clone(), left: std::mem::replace(&mut self.left, text), warnings: Vec::new() };
         for name in [OF_OUTPUTS, OF_MODEL].into_iter().flat_map(str::split_whitespace) {
@@ -132,10 +157,10 @@ impl ConfigFields {
                 self.left.insert(name.to_owned(), value);
             }
         }
-        for names in [images, "tie_word_embeddings", WITHOUT_EFFECT, FROM_OTHER_PROGRAMS] {
+        for names in [model.image_fields, "tie_word_embeddings", WITHOUT_EFFECT, FROM_OTHER_PROGRAMS] {
             whole.without_effect(names);
         }
-        self.warnings.extend(whole.into_warnings(model));
+        self.warnings.extend(whole.into_warnings(model.model_type));
         Ok(())
     }
 
@@ -159,8 +184,7 @@ impl ConfigFields {
     /// Returns the warnings, including one for the fields that are left over: transformers keeps them, but its class
     /// never reads them.
     pub(super) fn into_warnings(mut self, model: &str) -> Vec<String> {
-        let unread = self.left.iter().filter(|(_, value)| is_set(value));
-        let unread: Vec<_> = unread.map(|(name, _)| name.as_str()).collect();
+        let unread: Vec<_> = self.unread().map(|(name, _)| name.as_str()).collect();
         if !unread.is_empty() {
             let text = format!("ignored fields, which transformers' {model} does not read: {}", unread.join(", "));
             self.warn(text);

@@ -1,12 +1,49 @@
 //! The description of a reward head as data. `heads/` holds one constant for each head.
 
-/// The description of a reward head.
+use crate::read_rule::ReadRule;
+
+/// The tensor of a linear head in transformers' classifier.
+pub const SCORE_WEIGHT: &str = "score.weight";
+/// The tensor of a language model's head.
+pub const LANGUAGE_HEAD: &str = "lm_head.weight";
+/// The end of the name of transformers' classifier, for every architecture.
+pub(crate) const CLASSIFIER: &str = "ForSequenceClassification";
+
+/// The description of a reward head, as one trainer or model class uses it.
 #[derive(Debug, PartialEq)]
 pub struct Head {
-    /// Name of the head in messages and docs.
+    /// The value of `reward_head` that selects it.
+    pub id: &'static str,
+    /// Name of the formula in messages.
     pub name: &'static str,
+    /// The trainer or class whose rule it has.
+    pub source: &'static str,
+    /// The signs by which files select it. One is enough.
+    pub signs: &'static [Sign],
     /// The formula, and the names of its tensors.
     pub formula: HeadFormula,
+    /// The end of a conversation, and the token at which it is read.
+    pub rule: ReadRule,
+}
+
+/// A sign of a head in the files of a checkpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sign {
+    /// The class in config.json ends with this text, and no other head has such a class.
+    OwnClass(&'static str),
+    /// The class in config.json ends with this text.
+    Class(&'static str),
+    /// config.json has this field.
+    Field(&'static str),
+    /// A file lies beside the weights, and contains all of these words.
+    File {
+        /// Name of the file.
+        name: &'static str,
+        /// Words in its content.
+        words: &'static [&'static str],
+    },
+    /// The weights have its tensors, and nothing speaks for another head with the same ones.
+    Tensors,
 }
 
 /// The settings of a gate, which weights the objectives of a head by what the prompt asks for.
@@ -69,7 +106,12 @@ pub enum HeadFormula {
 // === impl Head ===
 
 impl Head {
-    /// Returns the names of the tensors. Only this head has the first one.
+    /// Returns the name of the tensor by which the formula is recognized.
+    pub fn first_tensor(&self) -> String {
+        self.tensors().swap_remove(0)
+    }
+
+    /// Returns the names of the tensors.
     pub fn tensors(&self) -> Vec<String> {
         let layer = |module: &str| [format!("{module}.weight"), format!("{module}.bias")];
         match self.formula {

@@ -2,10 +2,13 @@
 //! each rank holds. This crate does no arithmetic on weights and reads no files.
 //!
 //! - [`Blueprint`] describes an architecture. `architectures/` has one file for each.
-//! - [`Head`] describes a reward head. `heads/` has one file for each.
+//! - [`Head`] describes a reward head and the [`ReadRule`] of its trainer. `heads/` has one file for each.
+//! - [`SelectedHead`] is the head that the files of a checkpoint select.
+//! - [`AdapterConfig`] holds the settings of a LoRA adapter.
 //! - [`Config`] holds the settings of a model, parsed from the text of its config.json.
 //! - [`ModelShard`] lists the slices of the stored tensors that a rank needs.
 
+mod adapter;
 mod architectures;
 mod blueprint;
 mod class;
@@ -14,26 +17,31 @@ mod dtype;
 mod error;
 mod fields;
 mod head;
-mod heads;
+pub mod heads;
 mod layers;
 mod output;
+mod read_rule;
 mod rope;
+mod selection;
 mod shard;
 mod slice;
 mod sum_tree;
 
+pub use self::adapter::{ADAPTER_FIELDS_WITHOUT_EFFECT, AdapterConfig, MERGE_ADVICE};
 pub use self::architectures::ALL as ARCHITECTURES;
 pub use self::blueprint::{
-    Activation, AttentionScale, Blueprint, DeltaRule, DeltaRuleSizes, EmbeddingScale, HeadKind, LayerNorms, Multimodal,
+    Activation, AttentionScale, Blueprint, DeltaRule, DeltaRuleSizes, EmbeddingScale, LayerNorms, Multimodal,
     NormWeight, Projections, QkvMatrices, RopePairs, Ropes, SoftCap, Windows,
 };
 pub use self::config::Config;
 pub use self::dtype::Dtype;
 pub use self::error::{Error, Result};
-pub use self::head::{Gate, GatedTensors, Head, HeadFormula};
-pub use self::heads::{BY_CLASS as HEADS_BY_CLASS, BY_FIELD as HEADS_BY_FIELD, BY_TENSORS as HEADS_BY_TENSORS};
+pub use self::fields::head_fields;
+pub use self::head::{Gate, GatedTensors, Head, HeadFormula, LANGUAGE_HEAD, SCORE_WEIGHT, Sign};
 pub use self::layers::{Layer, LayerKind};
 pub use self::output::Output;
+pub use self::read_rule::{Ending, Position, ReadRule, Start, TrainerTemplate};
 pub use self::rope::{Llama3Scaling, Rope, RopeScaling, YarnScaling};
+pub use self::selection::{HeadClues, SelectedHead};
 pub use self::shard::{DeltaRuleTensors, LayerTensors, ModelShard};
 pub use self::slice::{MatrixSlice, Rows, VectorSlice};

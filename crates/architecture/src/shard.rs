@@ -9,8 +9,9 @@
 
 use std::ops::Range;
 
-use crate::blueprint::{Blueprint, DeltaRule, DeltaRuleSizes, HeadKind, LayerNorms, QkvMatrices};
+use crate::blueprint::{Blueprint, DeltaRule, DeltaRuleSizes, LayerNorms, QkvMatrices};
 use crate::config::Config;
+use crate::head::SCORE_WEIGHT;
 use crate::layers::LayerKind;
 use crate::output::Output;
 use crate::slice::{MatrixSlice, Rows, VectorSlice};
@@ -132,10 +133,9 @@ impl ModelShard {
 
     /// Returns this rank's columns of the score head. None if the output is features.
     pub fn head(&self) -> Option<MatrixSlice> {
-        let HeadKind::Linear { weight, .. } = self.blueprint().head;
         let (outputs, hidden) = (self.config.outputs(), self.config.hidden);
         let slice = MatrixSlice {
-            name: weight.to_owned(),
+            name: SCORE_WEIGHT.to_owned(),
             shape: [outputs, hidden],
             rows: (0..outputs).into(),
             columns: self.own(hidden),

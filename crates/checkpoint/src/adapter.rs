@@ -1,105 +1,122 @@
-//! LoRA adapters as PEFT saves them: a folder or a repository with a config and the weights that differ from the base.
+//! The files of a LoRA adapter as PEFT and trainers save it: a folder or a repository with a config and the weights that
+//! differ from the base. Trainers put more beside them, and each such file is used or known to have no effect.
 
 use std::path::{Path, PathBuf};
 
-use serde::Deserialize;
 use serde_json::Value;
 
-use crate::directory::{self, AdapterFiles};
-use crate::weights::{Tensor, Weights};
-use crate::{Checkpoint, Error, HubOptions, hub};
+use crate::directory::{
+    ADDED_TOKENS, CHAT_TEMPLATE, CONFIG, SPECIAL_TOKENS_MAP, TOKENIZER, TOKENIZER_CONFIG, TRAINING_ARGS, VALUE_HEAD,
+    check_value_head, refuse_pointer,
+};
+use crate::{Checkpoint, Error};
 
 /// The config of an adapter.
 pub(crate) const ADAPTER_CONFIG: &str = "adapter_config.json";
 /// The weights of an adapter.
 pub(crate) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
 
-/// The base that an adapter names in its config.
-#[derive(Deserialize)]
-struct Base {
-    base_model_name_or_path: Option<String>,
-    revision: Option<String>,
+/// Extensions of files that may hold weights.
+const WEIGHT_EXTENSIONS: [&str; 5] = ["safetensors", "bin", "pt", "pth", "ckpt"];
+/// Starts of the names of such files that do not change a score: the state of a run, copies in another format, and the
+/// weights of a whole model.
+const WITHOUT_EFFECT: [&str; 12] = [
+    "adapter_model.", "value_head.", "training_args.", "optimizer", "scheduler", "scaler", "rng_state",
+    "random_states", "state.", "model.", "model-", "pytorch_model",
+];
+
+/// The files of an adapter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Adapter {
+    /// The folder with the files.
+    pub folder: PathBuf,
+    /// `adapter_config.json`.
+    pub config: PathBuf,
+    /// `adapter_model.safetensors`, followed by `value_head.safetensors` if there is one.
+    pub weights: Vec<PathBuf>,
+    /// `config.json`, with the settings that the trainer has changed.
+    pub model_config: Option<PathBuf>,
+    /// `training_args.bin`, which tells the trainer.
+    pub training_args: Option<PathBuf>,
+    /// Names of other files that may hold weights. They are not read.
+    pub unknown_weights: Vec<String>,
+    tokenizer: Option<PathBuf>,
+    tokenizer_config: Option<PathBuf>,
+    chat_template: Option<PathBuf>,
+    special_tokens_map: Option<PathBuf>,
+    added_tokens: Option<PathBuf>,
 }
 
-/// Finds an adapter: a folder, or `owner/name` on the hub. Returns its folder.
-pub(crate) fn find(name: &str, options: &HubOptions) -> Result<PathBuf, Error> {
-    let folder = Path::new(name);
-    if folder.is_dir() {
-        return Ok(folder.to_owned());
+// === impl Adapter ===
+
+impl Adapter {
+    /// Finds the files of the adapter in `folder`. `names` lists all of them, also those that are not downloaded.
+    pub(crate) fn open(folder: &Path, names: &[String]) -> Result<Self, Error> {
+        let place = folder.display().to_string();
+        let has = |file: &str| names.iter().any(|name| name == file);
+        let optional = |file: &str| has(file).then(|| folder.join(file));
+        let required = |file: &str, hint| {
+            optional(file).ok_or_else(|| Error::Missing { place: place.clone(), file: file.to_owned(), hint })
+        };
+
+        let config = required(ADAPTER_CONFIG, "pass the folder that PEFT's save_pretrained wrote")?;
+        let mut weights = vec![required(ADAPTER_WEIGHTS, "save the adapter as safetensors, as PEFT does by default")?];
+        check_value_head(&place, has)?;
+        weights.extend(optional(VALUE_HEAD));
+        weights.iter().try_for_each(|file| refuse_pointer(file))?;
+
+        Ok(Self {
+            folder: folder.to_owned(),
+            config,
+            weights,
+            model_config: optional(CONFIG),
+            training_args: optional(TRAINING_ARGS),
+            unknown_weights: names.iter().filter(|name| is_unknown_weights(name)).cloned().collect(),
+            tokenizer: optional(TOKENIZER),
+            tokenizer_config: optional(TOKENIZER_CONFIG),
+            chat_template: optional(CHAT_TEMPLATE),
+            special_tokens_map: optional(SPECIAL_TOKENS_MAP),
+            added_tokens: optional(ADDED_TOKENS),
+        })
     }
-    let repository = name.strip_prefix(crate::HUB_PREFIX).unwrap_or(name);
-    if !hub::is_repo_name(repository) {
-        return Err(Error::NoSuchModel(name.to_owned()));
+
+    /// Returns true if the adapter has the settings of a tokenizer, which name its special tokens.
+    pub fn has_tokenizer(&self) -> bool {
+        self.tokenizer_config.is_some()
     }
-    hub::adapter(repository, options)
+
+    /// Returns true if its tokenizer_config.json has a chat template that differs from the one in `file`.
+    fn overrides_template(&self, file: &Path) -> bool {
+        let config = self.tokenizer_config.as_ref().and_then(|config| std::fs::read(config).ok());
+        let config: Value = config.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        let own = &config["chat_template"];
+        !own.is_null() && own.as_str() != std::fs::read_to_string(file).ok().as_deref()
+    }
 }
 
-/// Finds the base that an adapter names: a path, also one relative to the adapter's folder, or a repository.
-pub(crate) fn base(folder: &Path, options: &HubOptions) -> Result<Checkpoint, Error> {
-    let config = folder.join(ADAPTER_CONFIG);
-    let malformed = |reason: String| Error::Malformed { file: config.clone(), reason };
-    let text = std::fs::read(&config).map_err(Error::io(&config))?;
-    let Base { base_model_name_or_path, revision } =
-        serde_json::from_slice(&text).map_err(|error| malformed(error.to_string()))?;
-    let Some(name) = base_model_name_or_path else {
-        return Err(malformed(
-            "the adapter names no base model: pass the base as the model and this folder as its adapter".to_owned(),
-        ));
-    };
-    let beside = folder.join(&name);
-    if !Path::new(&name).is_dir() && beside.is_dir() {
-        return crate::locate_whole(&beside.display().to_string(), options);
-    }
-    crate::locate_whole(&name, &HubOptions { revision, ..options.clone() })
+/// Returns true for a file at the top of an adapter's folder that may hold weights, and whose purpose is not known.
+fn is_unknown_weights(name: &str) -> bool {
+    let holds_weights = name.rsplit_once('.').is_some_and(|(_, extension)| WEIGHT_EXTENSIONS.contains(&extension));
+    let is_known = name.starts_with('.') || WITHOUT_EFFECT.iter().any(|start| name.starts_with(start));
+    holds_weights && !name.contains('/') && !is_known
 }
+
+// === impl Checkpoint ===
 
 impl Checkpoint {
-    /// Adds a LoRA adapter: a folder, or `owner/name` on the hub.
-    ///
-    /// # Errors
-    /// If it cannot be found, or lacks a file.
-    pub fn adapted(self, adapter: &str, hub: &HubOptions) -> Result<Self, Error> {
-        self.with_adapter(&find(adapter, &HubOptions { revision: None, ..hub.clone() })?)
-    }
-
-    /// Removes the weights of the adapter. Its tokenizer and chat template stay.
+    /// Adds an adapter. The files of its tokenizer and its chat template replace those of the base.
     #[must_use]
-    pub fn without_adapter(mut self) -> Self {
-        if self.adapter.take().is_some() {
-            self.weights.pop();
+    pub fn with_adapter(mut self, adapter: Adapter) -> Self {
+        self.tokenizer = adapter.tokenizer.clone().unwrap_or(self.tokenizer);
+        if adapter.has_tokenizer() {
+            self.tokenizer_config.clone_from(&adapter.tokenizer_config);
+            self.special_tokens_map.clone_from(&adapter.special_tokens_map);
+            self.added_tokens.clone_from(&adapter.added_tokens);
         }
+
+        let of_base = self.chat_template.filter(|file| !adapter.overrides_template(file));
+        self.chat_template = adapter.chat_template.clone().or(of_base);
+        self.adapter = Some(adapter);
         self
-    }
-
-    /// Returns the number of weights of the adapter that was added last.
-    ///
-    /// # Errors
-    /// If its file cannot be read.
-    pub fn adapter_parameters(&self) -> Result<usize, Error> {
-        let Some(file) = self.weights.last().filter(|_| self.adapter.is_some()) else { return Ok(0) };
-        let weights = Weights::open(file)?;
-        let size = |tensor: &Tensor| {
-            let shape = tensor.about["shape"].as_array().into_iter().flatten();
-            shape.filter_map(Value::as_u64).product::<u64>() as usize
-        };
-        Ok(weights.contents(&weights.header()?)?.tensors.iter().map(size).sum())
-    }
-
-    /// Adds an adapter. Its tokenizer and chat template, if it has them, replace those of the base.
-    ///
-    /// # Errors
-    /// If the folder lacks a file of an adapter.
-    pub(crate) fn with_adapter(mut self, folder: &Path) -> Result<Self, Error> {
-        let AdapterFiles { config, weights, text } = directory::adapter(folder)?;
-        if let Some(text) = text {
-            self.tokenizer = text.tokenizer;
-            self.tokenizer_config = text.tokenizer_config;
-            self.chat_template = text.chat_template.or(self.chat_template);
-            self.special_tokens_map = text.special_tokens_map;
-            self.added_tokens = text.added_tokens;
-        }
-        self.adapter = Some(config);
-        self.weights.push(weights);
-        Ok(self)
     }
 }

@@ -34,7 +34,7 @@ const PIECE: u64 = 4 * 1024;
 const PIECES: u64 = 8;
 
 /// The digest of a checkpoint's files. It does not depend on their location.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Digest([u8; 32]);
 
 /// The fingerprint of a model and its numerics. Equal fingerprints promise bit-identical scores.
@@ -49,6 +49,20 @@ pub fn fingerprint(digest: &Digest, numerics: &str) -> Fingerprint {
     let mut short = [0; 16];
     short.copy_from_slice(&hasher.finish()[..16]);
     Fingerprint(short)
+}
+
+impl Digest {
+    /// Returns the digest of the same files together with a text. An empty text changes nothing.
+    #[must_use]
+    pub fn with(self, text: &str) -> Self {
+        if text.is_empty() {
+            return self;
+        }
+        let mut hasher = Hasher::new("assay digest with text 1");
+        hasher.part("digest", &self.0);
+        hasher.part("text", text.as_bytes());
+        Self(hasher.finish())
+    }
 }
 
 impl fmt::Display for Digest {
@@ -91,9 +105,9 @@ impl Checkpoint {
     /// Returns the SHA-256 that identifies the adapter, without its base.
     pub fn adapter_digest(&self) -> Result<Digest, Error> {
         let mut hasher = Hasher::new("assay adapter 1");
-        if let (Some(config), Some(weights)) = (&self.adapter, self.weights.last()) {
-            self.hash_file(config, &mut hasher)?;
-            sample(weights, &mut hasher)?;
+        if let Some(adapter) = &self.adapter {
+            self.hash_file(&adapter.config, &mut hasher)?;
+            adapter.weights.iter().try_for_each(|weights| sample(weights, &mut hasher))?;
         }
         Ok(Digest(hasher.finish()))
     }
@@ -101,10 +115,10 @@ impl Checkpoint {
     fn read_digest(&self) -> Result<Digest, Error> {
         let mut hasher = Hasher::new("assay checkpoint 1");
         self.hash_text_files(&mut hasher)?;
-        for file in self.index.iter().chain(&self.adapter) {
+        for file in self.weight_settings() {
             self.hash_file(file, &mut hasher)?;
         }
-        for path in &self.weights {
+        for path in self.all_weights() {
             hasher.part(&self.name(path), b"");
             sample(path, &mut hasher)?;
         }
@@ -127,8 +141,18 @@ impl Checkpoint {
 
     /// Returns all files of the checkpoint.
     pub(crate) fn files(&self) -> impl Iterator<Item = &Path> {
-        let others = self.index.iter().chain(&self.adapter).map(PathBuf::as_path);
-        self.tokenization_files().chain(others).chain(self.weights.iter().map(PathBuf::as_path))
+        self.tokenization_files().chain(self.weight_settings()).chain(self.all_weights())
+    }
+
+    /// Returns the index of the weights and the config of the adapter.
+    fn weight_settings(&self) -> impl Iterator<Item = &Path> {
+        self.index.iter().chain(self.adapter.iter().map(|adapter| &adapter.config)).map(PathBuf::as_path)
+    }
+
+    /// Returns the weights of the model, followed by those of the adapter.
+    fn all_weights(&self) -> impl Iterator<Item = &Path> {
+        let of_adapter = self.adapter.iter().flat_map(|adapter| &adapter.weights);
+        self.weights.iter().chain(of_adapter).map(PathBuf::as_path)
     }
 
     /// Hashes all files but the weights and their index.
@@ -149,7 +173,7 @@ impl Checkpoint {
             return CHAT_TEMPLATE.to_owned();
         }
         let inside = |file: &Path| path.strip_prefix(file.parent()?).ok().map(Path::to_owned);
-        let own = inside(&self.config).or_else(|| inside(self.adapter.as_deref()?));
+        let own = inside(&self.config).or_else(|| inside(&self.adapter.as_ref()?.config));
         own.as_deref().unwrap_or(path).display().to_string()
     }
 }

@@ -3,7 +3,7 @@
 //! The rules are those of transformers: a single `model.safetensors` takes precedence over an index with shards, and
 //! `chat_template.jinja` is a separate file. Snapshots in the hub's cache are such directories too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Component, Path, PathBuf};
@@ -15,16 +15,19 @@ use crate::{Checkpoint, CheckpointSource, Error};
 
 pub(crate) const CONFIG: &str = "config.json";
 pub(crate) const TOKENIZER: &str = "tokenizer.json";
+pub(crate) const SENTENCEPIECE: &str = "tokenizer.model";
 pub(crate) const WEIGHTS: &str = "model.safetensors";
 pub(crate) const INDEX: &str = "model.safetensors.index.json";
 
 pub(crate) const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 pub(crate) const CHAT_TEMPLATE: &str = "chat_template.jinja";
-const SPECIAL_TOKENS_MAP: &str = "special_tokens_map.json";
-const ADDED_TOKENS: &str = "added_tokens.json";
+pub(crate) const SPECIAL_TOKENS_MAP: &str = "special_tokens_map.json";
+pub(crate) const ADDED_TOKENS: &str = "added_tokens.json";
+pub(crate) const TRAINING_ARGS: &str = "training_args.bin";
 
 /// Optional files of a checkpoint.
-pub(crate) const OPTIONAL: [&str; 4] = [TOKENIZER_CONFIG, CHAT_TEMPLATE, SPECIAL_TOKENS_MAP, ADDED_TOKENS];
+pub(crate) const OPTIONAL: [&str; 5] =
+    [TOKENIZER_CONFIG, CHAT_TEMPLATE, SPECIAL_TOKENS_MAP, ADDED_TOKENS, TRAINING_ARGS];
 /// Files of a PEFT adapter. Transformers would apply it to the weights beside it.
 const ADAPTER: [&str; 3] = [ADAPTER_CONFIG, ADAPTER_WEIGHTS, "adapter_model.bin"];
 /// A value head beside the weights, as TRL and LLaMA-Factory write it.
@@ -32,34 +35,23 @@ pub(crate) const VALUE_HEAD: &str = "value_head.safetensors";
 /// The first bytes of a git-LFS pointer, which stands for a file that has not been fetched.
 const POINTER: &[u8] = b"version https://git-lfs.github.com/spec/";
 
-/// The files of an adapter.
-pub(crate) struct AdapterFiles {
-    pub(crate) config: PathBuf,
-    pub(crate) weights: PathBuf,
-    /// Files that determine tokenization, if the adapter has its own.
-    pub(crate) text: Option<TextFiles>,
-}
-
-/// Files that determine tokenization.
-pub(crate) struct TextFiles {
-    pub(crate) tokenizer: PathBuf,
-    pub(crate) tokenizer_config: Option<PathBuf>,
-    pub(crate) chat_template: Option<PathBuf>,
-    pub(crate) special_tokens_map: Option<PathBuf>,
-    pub(crate) added_tokens: Option<PathBuf>,
-}
-
 /// Returns true if a checkpoint is read from files of this name.
 pub(crate) fn is_read(file: &str) -> bool {
-    [CONFIG, TOKENIZER, INDEX].contains(&file) || OPTIONAL.contains(&file) || file.ends_with(".safetensors")
+    [CONFIG, TOKENIZER, SENTENCEPIECE, INDEX].contains(&file)
+        || OPTIONAL.contains(&file)
+        || file.ends_with(".safetensors")
 }
 
-/// Finds the files of the checkpoint in `directory`.
-pub(crate) fn open(directory: &Path, source: CheckpointSource) -> Result<Checkpoint, Error> {
+/// Finds the files of the checkpoint in `directory`. `has` returns true for its files, also for weights that are not
+/// downloaded.
+pub(crate) fn open(
+    directory: &Path,
+    source: CheckpointSource,
+    has: impl Fn(&str) -> bool,
+) -> Result<Checkpoint, Error> {
     let place = directory.display().to_string();
-    let has = |file: &str| directory.join(file).is_file();
     let optional = |file: &str| has(file).then(|| directory.join(file));
-    check(&place, has)?;
+    check(&place, &has)?;
 
     let index = (!has(WEIGHTS)).then(|| directory.join(INDEX));
     let mut weights = match &index {
@@ -73,48 +65,30 @@ pub(crate) fn open(directory: &Path, source: CheckpointSource) -> Result<Checkpo
     let checkpoint = Checkpoint {
         source,
         config: directory.join(CONFIG),
-        tokenizer: directory.join(TOKENIZER),
+        tokenizer: directory.join(tokenizer(&has)),
         tokenizer_config: optional(TOKENIZER_CONFIG),
         chat_template: optional(CHAT_TEMPLATE),
         special_tokens_map: optional(SPECIAL_TOKENS_MAP),
         added_tokens: optional(ADDED_TOKENS),
         index,
         weights,
+        training_args: optional(TRAINING_ARGS),
         adapter: None,
     };
     checkpoint.files().try_for_each(refuse_pointer)?;
     Ok(checkpoint)
 }
 
-/// Returns true if a folder has an adapter and no model of its own.
-pub(crate) fn is_adapter(folder: &Path) -> bool {
-    folder.join(ADAPTER_CONFIG).is_file() && !folder.join(CONFIG).is_file()
+/// Returns the name of the tokenizer's file.
+pub(crate) fn tokenizer(has: impl Fn(&str) -> bool) -> &'static str {
+    if has(TOKENIZER) { TOKENIZER } else { SENTENCEPIECE }
 }
 
-/// Finds the files of the adapter in `folder`.
-pub(crate) fn adapter(folder: &Path) -> Result<AdapterFiles, Error> {
-    let optional = |file: &str| Some(folder.join(file)).filter(|path| path.is_file());
-    let required = |file: &str, hint| {
-        let missing = || Error::Missing { place: folder.display().to_string(), file: file.to_owned(), hint };
-        optional(file).ok_or_else(missing)
-    };
-    let files = AdapterFiles {
-        config: required(ADAPTER_CONFIG, "pass the folder that PEFT's save_pretrained wrote")?,
-        weights: required(ADAPTER_WEIGHTS, "save the adapter as safetensors, which PEFT does by default")?,
-        text: optional(TOKENIZER).map(|tokenizer| TextFiles {
-            tokenizer,
-            tokenizer_config: optional(TOKENIZER_CONFIG),
-            chat_template: optional(CHAT_TEMPLATE),
-            special_tokens_map: optional(SPECIAL_TOKENS_MAP),
-            added_tokens: optional(ADDED_TOKENS),
-        }),
-    };
-    refuse_pointer(&files.weights)?;
-    Ok(files)
-}
-
-/// Refuses a git-LFS pointer.
-fn refuse_pointer(path: &Path) -> Result<(), Error> {
+/// Refuses a git-LFS pointer. A file that is not downloaded is none.
+pub(crate) fn refuse_pointer(path: &Path) -> Result<(), Error> {
+    if !path.exists() {
+        return Ok(());
+    }
     let mut start = [0; POINTER.len()];
     let mut file = File::open(path).map_err(Error::io(path))?;
     match file.read_exact(&mut start) {
@@ -131,31 +105,28 @@ fn refuse_pointer(path: &Path) -> Result<(), Error> {
 /// supported. `has` returns true for the files in it.
 pub(crate) fn check(place: &str, has: impl Fn(&str) -> bool) -> Result<(), Error> {
     let missing = |file: &str, hint| Err(Error::Missing { place: place.to_owned(), file: file.to_owned(), hint });
-    let unread = |file: &str, hint| Err(Error::Unread { place: place.to_owned(), file: file.to_owned(), hint });
-    let merge = "merge it into its base with peft's merge_and_unload() and save that with save_pretrained(..)";
+    let has_weights = has(WEIGHTS) || has(INDEX);
     match ADAPTER.into_iter().find(|file| has(file)) {
-        Some(_) if !has(CONFIG) => {
-            return missing(
-                CONFIG,
-                "it is an adapter without its base: merge them with peft's merge_and_unload() and save that",
-            );
+        Some(_) if !has_weights => return Err(Error::IsAdapter(place.to_owned())),
+        Some(file) => {
+            let hint = "the folder has the weights of a model too: to apply the adapter, pass its base as --model and \
+                this folder as --adapter; if the weights are the result of merge_and_unload(), remove the adapter's files";
+            return Err(Error::Unread { place: place.to_owned(), file: file.to_owned(), hint });
         }
-        Some(file) => return unread(file, merge),
         None => {}
     }
-    if has("value_head.bin") && !has(VALUE_HEAD) {
-        return unread("value_head.bin", "save the value head as value_head.safetensors");
-    }
+    check_value_head(place, &has)?;
+
     if !has(CONFIG) {
         return missing(CONFIG, "pass the directory that save_pretrained wrote, not one above or below it");
     }
-    if !has(TOKENIZER) {
+    if !has(tokenizer(&has)) {
         return missing(
             TOKENIZER,
             "save the fast tokenizer next to the weights, with AutoTokenizer.from_pretrained(..).save_pretrained(..)",
         );
     }
-    if has(WEIGHTS) || has(INDEX) {
+    if has_weights {
         return Ok(());
     }
     if has("pytorch_model.bin") || has("pytorch_model.bin.index.json") {
@@ -168,18 +139,33 @@ pub(crate) fn check(place: &str, has: impl Fn(&str) -> bool) -> Result<(), Error
     missing("model.safetensors or model.safetensors.index.json", "the weights are missing; copy or download them")
 }
 
+/// Refuses a value head that is only there as a pickle.
+pub(crate) fn check_value_head(place: &str, has: impl Fn(&str) -> bool) -> Result<(), Error> {
+    const PICKLE: &str = "value_head.bin";
+    if has(PICKLE) && !has(VALUE_HEAD) {
+        let hint = "save the value head as value_head.safetensors";
+        return Err(Error::Unread { place: place.to_owned(), file: PICKLE.to_owned(), hint });
+    }
+    Ok(())
+}
+
+/// Returns the shard of each tensor, as an index names them.
+pub(crate) fn weight_map(index: &Path) -> Result<BTreeMap<String, String>, Error> {
+    #[derive(Deserialize)]
+    struct Index {
+        weight_map: BTreeMap<String, String>,
+    }
+    let text = std::fs::read(index).map_err(Error::io(index))?;
+    let malformed =
+        |error| Error::Malformed { file: index.to_owned(), reason: format!("not an index of weights: {error}") };
+    Ok(serde_json::from_slice::<Index>(&text).map_err(malformed)?.weight_map)
+}
+
 /// Returns the shards that an index names, sorted and without duplicates. Refuses paths outside of the index's
 /// directory.
 pub(crate) fn shards(index: &Path) -> Result<Vec<String>, Error> {
-    #[derive(Deserialize)]
-    struct Index {
-        weight_map: std::collections::BTreeMap<String, String>,
-    }
     let malformed = |reason: String| Error::Malformed { file: index.to_owned(), reason };
-    let text = std::fs::read(index).map_err(Error::io(index))?;
-    let parsed: Index =
-        serde_json::from_slice(&text).map_err(|error| malformed(format!("not an index of weights: {error}")))?;
-    let shards: BTreeSet<String> = parsed.weight_map.into_values().collect();
+    let shards: BTreeSet<String> = weight_map(index)?.into_values().collect();
     if shards.is_empty() {
         return Err(malformed("weight_map names no shard".to_owned()));
     }
@@ -187,6 +173,17 @@ pub(crate) fn shards(index: &Path) -> Result<Vec<String>, Error> {
         return Err(malformed(format!("shard {shard:?} is not inside the checkpoint's directory")));
     }
     Ok(shards.into_iter().collect())
+}
+
+/// Returns the names of the files in a directory, without those below it.
+pub(crate) fn file_names(directory: &Path) -> Result<Vec<String>, Error> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(directory).map_err(Error::io(directory))? {
+        let entry = entry.map_err(Error::io(directory))?;
+        found.extend(entry.file_name().into_string().ok().filter(|_| entry.path().is_file()));
+    }
+    found.sort_unstable();
+    Ok(found)
 }
 
 /// Returns the names of all files in a directory and below, relative to it, as a repository lists them.
@@ -216,6 +213,33 @@ pub(crate) fn missing_shard(place: &str, shard: &str) -> Error {
         place: place.to_owned(),
         file: shard.to_owned(),
         hint: "model.safetensors.index.json lists it; copy or download it, or save the checkpoint again",
+    }
+}
+
+// === impl Checkpoint ===
+
+impl Checkpoint {
+    /// Returns true if all weights are on disk.
+    pub fn is_complete(&self) -> bool {
+        self.files().all(Path::exists)
+    }
+
+    /// Returns the names of the tensors in the index; None if the weights are not sharded.
+    ///
+    /// # Errors
+    /// If the index cannot be read.
+    pub fn indexed_tensors(&self) -> Result<Option<Vec<String>>, Error> {
+        self.index.as_deref().map(|index| Ok(weight_map(index)?.into_keys().collect())).transpose()
+    }
+
+    /// Returns the file with a value head, if one lies beside the weights.
+    pub fn value_head(&self) -> Option<&Path> {
+        self.weights.last().map(PathBuf::as_path).filter(|file| file.ends_with(VALUE_HEAD))
+    }
+
+    /// Returns true if the tokenizer is a model of SentencePiece.
+    pub fn has_sentencepiece(&self) -> bool {
+        self.tokenizer.ends_with(SENTENCEPIECE)
     }
 }
 

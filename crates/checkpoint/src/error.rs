@@ -3,8 +3,6 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use crate::directory::CONFIG;
-
 /// An error of finding, fetching or reading a model's files.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -28,6 +26,10 @@ pub enum Error {
     /// The path is a file; a directory is expected.
     #[error("{} is a file: pass the directory that holds the checkpoint", .0.display())]
     NotADirectory(PathBuf),
+
+    /// The directory or repository has an adapter, and no model.
+    #[error("{0} is an adapter and not a whole model: pass its base as the model")]
+    IsAdapter(String),
 
     /// A required file is missing.
     #[error("{place} has no {file}: {hint}")]
@@ -233,11 +235,6 @@ impl Error {
             }
             _ => None,
         }
-    }
-
-    /// Returns true if the model may be an adapter, which has no config.json.
-    pub(crate) fn may_be_adapter(&self) -> bool {
-        matches!(self, Self::Missing { file, .. } if file == CONFIG) || matches!(self, Self::NotCached { .. })
     }
 
     /// Converts an I/O error, for `map_err`; `path` is the file or directory that it is about.

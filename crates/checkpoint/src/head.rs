@@ -13,16 +13,14 @@ use crate::{Checkpoint, Error};
 /// A linear head with one output.
 #[derive(Debug, Clone, Copy)]
 pub struct LinearHead<'a> {
-    /// The class in transformers of a model with this head.
-    pub class: &'a str,
+    /// The settings of a model with this head.
+    pub settings: ClassifierSettings<'a>,
     /// The name of its tensor.
     pub tensor: &'a str,
     /// The weight of each feature.
     pub weight: &'a [f32],
     /// Tensors of other heads, which are removed.
-    pub instead_of: &'a [&'a str],
-    /// The padding token, for a model without one. Transformers refuses batches without it.
-    pub padding: Option<Padding<'a>>,
+    pub instead_of: &'a [String],
 }
 
 /// A padding token.
@@ -34,9 +32,16 @@ pub struct Padding<'a> {
     pub new: Option<&'a str>,
 }
 
-/// Fields of `config.json` that belong to other heads.
-const HEAD_CONFIG_FIELDS: [&str; 7] =
-    ["id2label", "label2id", "problem_type", "value_head_prefix", "mean", "std", "normalize_reward"];
+/// The settings of a new reward model that differ from those of its backbone.
+#[derive(Debug, Clone, Copy)]
+pub struct ClassifierSettings<'a> {
+    /// The class in transformers.
+    pub class: &'a str,
+    /// Fields of `config.json` that belong to other heads, and are removed.
+    pub other_fields: &'a [&'a str],
+    /// The padding token, for a model without one. Transformers refuses batches without it.
+    pub padding: Option<Padding<'a>>,
+}
 
 impl Checkpoint {
     /// Creates a folder for this checkpoint with another head. An existing folder is accepted if it has no model, or if
@@ -48,7 +53,7 @@ impl Checkpoint {
     pub fn make_folder(&self, folder: &Path, is_ours: bool) -> Result<(), Error> {
         if let Some(adapter) = &self.adapter {
             let reason = "cannot replace the head of an adapter: merge it into its base first".to_owned();
-            return Err(Error::Malformed { file: adapter.clone(), reason });
+            return Err(Error::Malformed { file: adapter.config.clone(), reason });
         }
         fs::create_dir_all(folder).map_err(Error::io(folder))?;
         let own = self.config.parent().and_then(|own| own.canonicalize().ok());
@@ -69,7 +74,7 @@ impl Checkpoint {
         self.make_folder(folder, true)?;
         // remove files that this checkpoint does not have: they would be read with it
         checkpoint_files(folder)?.iter().try_for_each(|file| remove(file))?;
-        self.write_tokenizer(head.padding, folder)?;
+        self.write_tokenizer(head.settings.padding, folder)?;
         let (files, mut index) = (self.weights.len() + 1, Map::new());
         let name = |number: usize| format!("model-{number:05}-of-{files:05}.safetensors");
         let mut size = size_of_val(head.weight) as u64;
@@ -83,17 +88,16 @@ impl Checkpoint {
         let index = json!({"metadata": {"total_size": size}, "weight_map": index});
         write(&folder.join("model.safetensors.index.json"), index.to_string().as_bytes())?;
         // written last: it makes the folder a checkpoint
-        write(&folder.join(CONFIG), format!("{:#}\n", self.config_with(head.class, head.padding)?).as_bytes())
+        write(&folder.join(CONFIG), format!("{:#}\n", self.config_with(&head.settings)?).as_bytes())
     }
 
-    /// Writes the files of this checkpoint besides its weights, for a model of the class `class` that has one linear
-    /// head and weights in f32.
+    /// Writes the files of this checkpoint besides its weights, for a model with one linear head and weights in f32.
     ///
     /// # Errors
     /// If a file cannot be read or written.
-    pub fn write_settings(&self, class: &str, padding: Option<Padding<'_>>, folder: &Path) -> Result<(), Error> {
-        self.write_tokenizer(padding, folder)?;
-        let mut config = self.config_with(class, padding)?;
+    pub fn write_settings(&self, settings: &ClassifierSettings<'_>, folder: &Path) -> Result<(), Error> {
+        self.write_tokenizer(settings.padding, folder)?;
+        let mut config = self.config_with(settings)?;
         // the names in transformers 4 and 5
         for name in ["torch_dtype", "dtype"] {
             config.get_mut(name).into_iter().for_each(|dtype| *dtype = "float32".into());
@@ -114,12 +118,20 @@ impl Checkpoint {
         Ok(())
     }
 
-    fn config_with(&self, class: &str, padding: Option<Padding<'_>>) -> Result<Value, Error> {
+    fn config_with(&self, settings: &ClassifierSettings<'_>) -> Result<Value, Error> {
         let mut config = object(&self.config)?;
-        config.retain(|field, _| !HEAD_CONFIG_FIELDS.contains(&field.as_str()));
-        config.insert("architectures".to_owned(), json!([class]));
+        config.retain(|field, _| !settings.other_fields.contains(&field.as_str()));
+        config.insert("architectures".to_owned(), json!([settings.class]));
         config.insert("num_labels".to_owned(), 1.into());
-        config.extend(padding.map(|padding| ("pad_token_id".to_owned(), padding.id.into())));
+
+        if let Some(padding) = settings.padding {
+            // transformers reads it in the settings of the text model, if there are any
+            let text_model = match config.get_mut("text_config") {
+                Some(Value::Object(text_config)) => text_config,
+                _ => &mut config,
+            };
+            text_model.insert("pad_token_id".to_owned(), padding.id.into());
+        }
         Ok(config.into())
     }
 }

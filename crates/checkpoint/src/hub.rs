@@ -12,8 +12,9 @@ mod download;
 mod failure;
 mod link;
 
+use std::cell::RefCell;
 use std::collections::HashSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use hf_hub::{Repo, RepoType};
@@ -23,7 +24,7 @@ use self::download::CommitFiles;
 use self::link::HubClient;
 use crate::adapter::{ADAPTER_CONFIG, ADAPTER_WEIGHTS};
 use crate::directory::{self, CONFIG, INDEX, OPTIONAL, TOKENIZER, VALUE_HEAD, WEIGHTS};
-use crate::{Checkpoint, CheckpointSource, Error};
+use crate::{Adapter, Checkpoint, CheckpointSource, Error};
 
 /// Options for reaching the hub. There is no `Debug`, because they contain a token. Of the environment, only the proxy
 /// and the certificate authorities (`SSL_CERT_FILE`, `SSL_CERT_DIR`) are read.
@@ -39,6 +40,8 @@ pub struct HubOptions {
     pub revision: Option<String>,
     /// Never use the network.
     pub offline: bool,
+    /// Download the weights too. If false, they are only listed, and the other files are downloaded.
+    pub fetch_weights: bool,
     /// Show a progress bar on standard error, if that is a terminal.
     pub progress: bool,
     /// Read timeout: the time without data after which a connection counts as lost.
@@ -58,6 +61,7 @@ impl Default for HubOptions {
             token: None,
             revision: None,
             offline: false,
+            fetch_weights: true,
             progress: false,
             timeout: Duration::from_secs(30),
             answer_timeout: None,
@@ -94,21 +98,34 @@ pub(crate) fn locate(name: &str, options: &HubOptions) -> Result<Checkpoint, Err
     {
         return cached;
     }
-    let commit = repository.fetch(options, cached.is_ok());
-    commit.and_then(|commit| repository.open(&commit)).or_else(|error| repository.or_cached(error, cached))
+    match (repository.fetch(options, cached.is_ok()), cached) {
+        // an adapter has a fallback of its own
+        (Err(error), Err(adapter @ Error::IsAdapter(_))) if error.fallback_reason().is_some() => Err(adapter),
+        (fetched, cached) => fetched.or_else(|error| repository.or_cached(error, cached)),
+    }
 }
 
-/// Fetches the files of an adapter into the cache and returns their folder.
-pub(crate) fn adapter(name: &str, options: &HubOptions) -> Result<PathBuf, Error> {
-    let is_read = |file: &&String| {
-        [ADAPTER_CONFIG, ADAPTER_WEIGHTS, TOKENIZER].contains(&file.as_str()) || OPTIONAL.contains(&file.as_str())
+/// Finds the files of an adapter, in the cache or on the hub.
+pub(crate) fn adapter(name: &str, options: &HubOptions) -> Result<Adapter, Error> {
+    let is_fetched = |file: &&String| {
+        let file = file.as_str();
+        let is_weights = [ADAPTER_WEIGHTS, VALUE_HEAD].contains(&file);
+        [ADAPTER_CONFIG, CONFIG, TOKENIZER].contains(&file)
+            || OPTIONAL.contains(&file)
+            || is_weights && options.fetch_weights
     };
-    let found = files(name, RepoType::Model, options, |held| match held.iter().any(|file| file == ADAPTER_CONFIG) {
-        true => Ok(held.iter().filter(is_read).cloned().collect()),
-        false => Err(format!("it has no {ADAPTER_CONFIG}: it is not an adapter")),
-    })?;
-    let folder = found.first().and_then(|file| file.parent());
-    folder.map(Path::to_owned).ok_or_else(|| Error::NoSuchModel(name.to_owned()))
+    let all_names = RefCell::default();
+    let choose = |held: &[String]| {
+        if !held.iter().any(|file| file == ADAPTER_CONFIG) {
+            return Err(format!("it has no {ADAPTER_CONFIG}: it is not an adapter"));
+        }
+        all_names.replace(held.to_vec());
+        Ok(held.iter().filter(is_fetched).cloned().collect())
+    };
+
+    let found = files(name, RepoType::Model, options, choose)?;
+    let folder = found.first().and_then(|file| file.parent()).ok_or_else(|| Error::NoSuchModel(name.to_owned()))?;
+    Adapter::open(folder, &all_names.into_inner())
 }
 
 /// Finds files of a data set, in the cache or on the hub. `choose` selects from the names of all files, or returns the
@@ -142,6 +159,8 @@ fn files(
 pub(crate) struct Repository {
     /// The repository as hf-hub names it, for URLs and the cache.
     repo: Repo,
+    /// Its kind, for messages.
+    noun: &'static str,
     name: String,
     revision: String,
     cache: PathBuf,
@@ -157,9 +176,10 @@ impl Repository {
             return Err(Error::Revision(revision));
         }
         let cache = options.cache_dir.clone().ok_or(Error::NoCacheDirectory)?;
+        let noun = if matches!(kind, RepoType::Dataset) { "the data set" } else { "the model" };
         let repo = Repo::with_revision(name.to_owned(), kind, revision.clone());
         let folder = Folder::new(&cache, &repo);
-        Ok(Self { repo, name: name.to_owned(), revision, cache, folder })
+        Ok(Self { repo, noun, name: name.to_owned(), revision, cache, folder })
     }
 
     /// Returns the commit that is recorded for the revision; the revision itself if there is none.
@@ -167,22 +187,23 @@ impl Repository {
         self.folder.recorded(&self.revision).unwrap_or_else(|| self.revision.clone())
     }
 
-    fn open(&self, commit: &str) -> Result<Checkpoint, Error> {
+    fn open(&self, commit: &str, has: impl Fn(&str) -> bool) -> Result<Checkpoint, Error> {
         let source = CheckpointSource::Hub {
             repo: self.name.clone(),
             revision: self.revision.clone(),
             commit: commit.to_owned(),
         };
-        directory::open(&self.folder.snapshot(commit), source)
+        directory::open(&self.folder.snapshot(commit), source, has)
     }
 
     /// Opens the cached checkpoint without using the network.
     fn cached(&self) -> Result<Checkpoint, Error> {
         let commit = self.recorded_commit();
-        if !self.folder.snapshot(&commit).is_dir() {
-            return Err(self.not_cached("the model".to_owned()));
+        let snapshot = self.folder.snapshot(&commit);
+        if !snapshot.is_dir() {
+            return Err(self.not_cached(self.noun.to_owned()));
         }
-        self.open(&commit).map_err(|error| match error {
+        self.open(&commit, |file| snapshot.join(file).is_file()).map_err(|error| match error {
             Error::Missing { file, .. } => self.not_cached(file),
             other => other,
         })
@@ -208,7 +229,7 @@ impl Repository {
         let commit = self.recorded_commit();
         let snapshot = self.folder.snapshot(&commit);
         if !snapshot.is_dir() {
-            return Err(self.not_cached("the data set".to_owned()));
+            return Err(self.not_cached(self.noun.to_owned()));
         }
         let names = self.folder.names(&commit).map_or_else(|| directory::names(&snapshot), Ok)?;
         let files = choose(&names)?;
@@ -228,9 +249,9 @@ impl Repository {
         Ok(copy)
     }
 
-    /// Completes the snapshot of the revision's current commit, and returns that commit. `has_fallback` is true if there is
+    /// Completes the snapshot of the revision's current commit, and opens it. `has_fallback` is true if there is
     /// a cached copy to fall back to.
-    fn fetch(&self, options: &HubOptions, has_fallback: bool) -> Result<String, Error> {
+    fn fetch(&self, options: &HubOptions, has_fallback: bool) -> Result<Checkpoint, Error> {
         let link = HubClient::new(self, options, has_fallback)?;
         let revision = link.revision()?;
         let names = revision.names();
@@ -240,7 +261,7 @@ impl Repository {
 
         let commit = CommitFiles::new(&link, &revision.sha)?;
         let sharded = !held.contains(WEIGHTS);
-        let mut documents = vec![CONFIG, TOKENIZER];
+        let mut documents = vec![CONFIG, directory::tokenizer(|file| held.contains(file))];
         documents.extend(OPTIONAL.into_iter().filter(|file| held.contains(file)));
         documents.extend(sharded.then_some(INDEX));
         commit.fetch(&documents)?;
@@ -253,9 +274,15 @@ impl Repository {
         if let Some(shard) = weights.iter().find(|shard| !held.contains(shard.as_str())) {
             return Err(directory::missing_shard(&place, shard));
         }
-        commit.fetch(&weights.iter().map(String::as_str).collect::<Vec<_>>())?;
-        self.folder.record(&self.revision, &revision.sha);
-        Ok(revision.sha)
+        if options.fetch_weights {
+            commit.fetch(&weights.iter().map(String::as_str).collect::<Vec<_>>())?;
+        }
+
+        let checkpoint = self.open(&revision.sha, |file| held.contains(file))?;
+        if checkpoint.is_complete() {
+            self.folder.record(&self.revision, &revision.sha);
+        }
+        Ok(checkpoint)
     }
 
     /// Fetches files of the data set at the revision's current commit.

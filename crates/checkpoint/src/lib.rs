@@ -2,7 +2,7 @@
 //! content.
 //!
 //! - [`locate`] turns a directory or `owner/name` on the hub into a [`Checkpoint`]: the paths of the files that scoring
-//!   needs, all of them on disk.
+//!   needs. [`locate_adapter`] does the same for an [`Adapter`], and [`find`] for either.
 //! - [`Checkpoint::digest`] identifies the model, and [`fingerprint`] combines the digest with the numerics.
 //! - [`data_set`] finds files of a data set on the hub.
 //! - [`Checkpoint::with_head`] turns a backbone into a reward model.
@@ -23,19 +23,20 @@ mod weights;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+pub use adapter::Adapter;
 pub use digest::{Digest, Fingerprint, fingerprint};
 pub use error::Error;
-pub use head::{LinearHead, Padding};
+pub use head::{ClassifierSettings, LinearHead, Padding};
 pub use hub::HubOptions;
 
-/// The files of one model, all of them on disk.
+/// The files of one model. They are on disk, except weights that [`HubOptions::fetch_weights`] has left on the hub.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The origin of the files.
     pub source: CheckpointSource,
     /// `config.json`.
     pub config: PathBuf,
-    /// `tokenizer.json`.
+    /// `tokenizer.json`, or else SentencePiece's `tokenizer.model`.
     pub tokenizer: PathBuf,
     /// `tokenizer_config.json`, if there is one.
     pub tokenizer_config: Option<PathBuf>,
@@ -47,10 +48,21 @@ pub struct Checkpoint {
     pub added_tokens: Option<PathBuf>,
     /// `model.safetensors.index.json`, if the weights are sharded.
     pub index: Option<PathBuf>,
-    /// The safetensors files, sorted by name and without duplicates; never empty. The weights of an adapter come last.
+    /// The safetensors files, sorted by name and without duplicates; never empty. A value head comes last.
     pub weights: Vec<PathBuf>,
-    /// `adapter_config.json`, if an adapter is applied to the weights.
-    pub adapter: Option<PathBuf>,
+    /// `training_args.bin`, which tells the trainer.
+    pub training_args: Option<PathBuf>,
+    /// The adapter that is applied to the weights.
+    pub adapter: Option<Adapter>,
+}
+
+/// The content of a folder or a repository.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Found {
+    /// A model with its weights.
+    Model(Box<Checkpoint>),
+    /// An adapter without its base.
+    Adapter(Box<Adapter>),
 }
 
 /// The origin of a [`Checkpoint`]'s files.
@@ -82,6 +94,35 @@ impl fmt::Display for CheckpointSource {
 /// The prefix that selects the hub, even if there is a local folder with the owner's name.
 const HUB_PREFIX: &str = "hf://";
 
+/// Finds the files of a model or of an adapter, whichever `name` has. [`locate`] has the rules for names.
+///
+/// # Errors
+/// Returns an [`Error`] whose message says what to do.
+pub fn find(name: &str, hub: &HubOptions) -> Result<Found, Error> {
+    let adapter = || locate_adapter(name, hub).map(|adapter| Found::Adapter(adapter.into()));
+    match locate(name, hub) {
+        Ok(model) => Ok(Found::Model(model.into())),
+        Err(Error::IsAdapter(_)) => adapter(),
+        Err(error @ Error::NotCached { .. }) => adapter().map_err(|_| error),
+        Err(error) => Err(error),
+    }
+}
+
+/// Finds the files of an adapter, in a folder or in `owner/name` on the hub.
+///
+/// # Errors
+/// Returns an [`Error`] whose message says what to do.
+pub fn locate_adapter(name: &str, hub: &HubOptions) -> Result<Adapter, Error> {
+    let folder = Path::new(name);
+    if folder.is_dir() {
+        return Adapter::open(folder, &directory::file_names(folder)?);
+    }
+    match repository(name) {
+        Err(typo @ Error::NotInFolder { .. }) => hub::adapter(name, hub).map_err(|_| typo),
+        repository => hub::adapter(repository?, hub),
+    }
+}
+
 /// Finds a model's files and fetches missing ones into the cache.
 ///
 /// - If `model` is an existing directory, it is read from there.
@@ -89,51 +130,30 @@ const HUB_PREFIX: &str = "hf://";
 /// - If there is a local folder `owner`, the name is taken for a typing error and the hub is not asked. The prefix
 ///   `hf://` disables this rule.
 ///
-/// If the model is a LoRA adapter, its base is the one that its config names.
-///
 /// # Errors
 /// Returns an [`Error`] whose message says what to do.
 pub fn locate(model: &str, hub: &HubOptions) -> Result<Checkpoint, Error> {
-    if directory::is_adapter(Path::new(model)) {
-        return adapter::base(Path::new(model), hub)?.with_adapter(Path::new(model));
-    }
-    match locate_whole(model, hub) {
-        Err(error) if error.may_be_adapter() && !Path::new(model).exists() => {
-            let Ok(folder) = adapter::find(model, hub) else { return Err(error) };
-            adapter::base(&folder, hub)?.with_adapter(&folder)
-        }
-        found => found,
-    }
-}
-
-/// Finds a model and a LoRA adapter for it. `adapter` is a folder or `owner/name` on the hub, too.
-///
-/// # Errors
-/// Returns an [`Error`] whose message says what to do.
-pub fn locate_adapted(model: &str, adapter: &str, hub: &HubOptions) -> Result<Checkpoint, Error> {
-    locate_whole(model, hub)?.adapted(adapter, hub)
-}
-
-/// Finds a model that is not an adapter.
-fn locate_whole(model: &str, hub: &HubOptions) -> Result<Checkpoint, Error> {
-    if let Some(name) = model.strip_prefix(HUB_PREFIX) {
-        let known = hub::is_repo_name(name);
-        return if known { hub::locate(name, hub) } else { Err(Error::NoSuchModel(model.to_owned())) };
-    }
     let path = Path::new(model);
     if path.is_dir() {
-        return directory::open(path, CheckpointSource::Directory(path.to_owned()));
+        return directory::open(path, CheckpointSource::Directory(path.to_owned()), |file| path.join(file).is_file());
     }
+    hub::locate(repository(model)?, hub)
+}
+
+/// Returns the repository on the hub for a name that is no folder.
+fn repository(name: &str) -> Result<&str, Error> {
+    let path = Path::new(name);
+    let explicit = name.strip_prefix(HUB_PREFIX);
     if path.exists() {
         return Err(Error::NotADirectory(path.to_owned()));
     }
-    if !hub::is_repo_name(model) {
-        return Err(Error::NoSuchModel(model.to_owned()));
+    if !hub::is_repo_name(explicit.unwrap_or(name)) {
+        return Err(Error::NoSuchModel(name.to_owned()));
     }
-    if let Some(parent) = path.parent().filter(|parent| parent.is_dir()) {
-        return Err(Error::NotInFolder { model: model.to_owned(), folder: parent.to_owned() });
+    match (explicit, path.parent().filter(|parent| parent.is_dir())) {
+        (None, Some(parent)) => Err(Error::NotInFolder { model: name.to_owned(), folder: parent.to_owned() }),
+        _ => Ok(explicit.unwrap_or(name)),
     }
-    hub::locate(model, hub)
 }
 
 /// Finds files of a data set on the hub, `owner/name`, and fetches missing ones into the cache. `choose` receives the

@@ -30,10 +30,9 @@ mod stored_head;
 mod stored_weights;
 #[cfg(feature = "trial")]
 pub mod trial;
+mod weight_files;
 mod weights;
 
-use std::path::PathBuf;
-use std::slice;
 use std::sync::Arc;
 
 use architecture::ModelShard;
@@ -52,8 +51,9 @@ use self::layers::{Gates, Loader};
 pub use self::numerics::{earlier_numerics, numerics};
 pub use self::stored_head::head;
 pub use self::stored_weights::StoredWeights;
+pub use self::weight_files::{AdapterFiles, AdapterMode, WeightFiles};
 use self::weights::Weights;
-pub use self::weights::{ADAPTER_MUST_BE_OFF, AdapterRanks, bytes_to_load, weight_bytes};
+pub use self::weights::{AdapterRanks, NO_HEAD, TensorShapes, adapter_bytes, bytes_to_load, weight_bytes};
 
 /// One rank of a reward model.
 pub struct Model {
@@ -62,16 +62,18 @@ pub struct Model {
     step_tokens: usize,
     /// Number of adapters beside the model.
     adapters: usize,
-    /// True if all sequences are computed with adapter 1.
-    is_adapted: bool,
+    /// True if the first of them computes the sequences that name none.
+    has_default_adapter: bool,
     /// Size of the weights in bytes, without those of adapters beside the model.
     weight_bytes: usize,
     forward: Box<dyn Forward>,
 }
 
 impl Model {
-    /// Loads the shard of `collective`'s rank from a checkpoint's safetensors files. A LoRA adapter among the files is
-    /// merged. Each of `adapters` is computed beside the model, for the sequences that name it (see [`ADAPTER`]).
+    /// Loads the shard of `collective`'s rank from a checkpoint's files. Named adapters have the numbers 1, 2, ... in
+    /// the order of `files` (see [`ADAPTER`]).
+    ///
+    /// The base of adapters needs no head. The scores of such a base are zeros, so callers must not ask for them.
     ///
     /// Tensors are read and converted on the threads of the calling rayon pool. Also returns warnings: the names of
     /// tensors that were not used.
@@ -81,17 +83,26 @@ impl Model {
     /// invalid.
     pub fn load(
         config: &Config,
-        (files, adapters): (&[PathBuf], &[PathBuf]),
+        files: &WeightFiles,
         collective: Arc<dyn Collective>,
         compute: &Compute,
     ) -> Result<(Self, Vec<String>)> {
         config.check_world_size(collective.world_size())?;
         compute.check(config)?;
         compute.check_available()?;
+
         let share = ModelShard::new(config, collective.rank(), collective.world_size());
-        let weights = Weights::of_model(&share, files)?;
-        let adapted = |adapter: &PathBuf| Weights::of_model(&share, &[files, slice::from_ref(adapter)].concat());
-        let adapted = adapters.iter().map(adapted).collect::<Result<Vec<_>>>()?;
+        let mut weights = Weights::of_model(&share, &files.base, files.merged())?;
+        let adapted = files.unmerged().map(|adapter| Weights::of_model(&share, &files.base, Some(adapter)));
+        let adapted = adapted.collect::<Result<Vec<_>>>()?;
+
+        // the heads come first, so that a checkpoint without one fails before the other weights are read
+        weights.is_only_a_base = !adapted.is_empty() && weights.head().is_none();
+        let base = Some(&weights).filter(|base| !base.is_only_a_base);
+        if let Some(head) = share.head() {
+            base.into_iter().chain(&adapted).try_for_each(|weights| weights.check_head(&head))?;
+        }
+
         let loader = Loader { weights: &weights, adapted: &adapted, collective, share };
         let forward: Box<dyn Forward> = match compute.device {
             Device::Cpu => Box::new(CpuModel::load(&loader)?),
@@ -101,17 +112,15 @@ impl Model {
             Device::Cuda(_) => return Err(Error::without_cuda()),
         };
         let unused = weights.unused().into_iter().map(|name| format!("tensor {name} is not used by this model"));
-        let (step_tokens, adapters) = (compute.step_tokens, adapters.len());
-        let weight_bytes = weights.bytes(&loader.share, compute)?;
-        let is_adapted = false;
-        let model = Self { config: config.clone(), step_tokens, adapters, is_adapted, weight_bytes, forward };
+        let model = Self {
+            config: config.clone(),
+            step_tokens: compute.step_tokens,
+            adapters: adapted.len(),
+            has_default_adapter: files.has_default(),
+            weight_bytes: weights.bytes(&loader.share, compute)?,
+            forward,
+        };
         Ok((model, unused.collect()))
-    }
-
-    /// Computes all sequences with the first adapter beside the model. Without one, steps are refused.
-    #[must_use]
-    pub fn adapted(self) -> Self {
-        Self { is_adapted: true, ..self }
     }
 
     /// Returns the settings of the model.
@@ -133,8 +142,8 @@ impl Model {
     /// # Errors
     /// If the batch exceeds the maximum size of a step, a token is outside the vocabulary, or another rank has left.
     pub fn submit(&self, batch: &PackedBatch, checksum: Checksum) -> Result<Pending> {
-        let batch = match self.is_adapted {
-            true => &batch.with_adapter(1),
+        let batch = match self.has_default_adapter {
+            true => &batch.with_default_adapter(),
             false => batch,
         };
         self.check(batch)?;

@@ -1,14 +1,13 @@
 //! Reads whole tensors of a model in f32. Training needs them, and changes them.
 
-use std::path::PathBuf;
-
-use architecture::{Config, HeadKind, ModelShard, Output};
+use architecture::{Config, ModelShard, Output, SCORE_WEIGHT};
 
 use crate::error::{Error, Result};
 use crate::ops::inverse_frequencies;
+use crate::weight_files::WeightFiles;
 use crate::weights::Weights;
 
-/// The weights of a model in its files. An adapter among the files is merged while they are read.
+/// The weights of a model in its files. A merged adapter is added while they are read.
 pub struct StoredWeights {
     config: Config,
     weights: Weights,
@@ -19,10 +18,13 @@ impl StoredWeights {
     ///
     /// # Errors
     /// If a file cannot be read.
-    pub fn open(config: &Config, files: &[PathBuf]) -> Result<Self> {
+    pub fn open(config: &Config, files: &WeightFiles) -> Result<Self> {
         let mut config = config.clone();
         config.output = Output::Features;
-        Ok(Self { weights: Weights::of_model(&ModelShard::new(&config, 0, 1), files)?, config })
+        // the tensors say which head there is, whichever one is to be trained
+        config.head = None;
+        let weights = Weights::of_model(&ModelShard::new(&config, 0, 1), &files.base, files.merged())?;
+        Ok(Self { config, weights })
     }
 
     /// Reads a tensor.
@@ -41,14 +43,15 @@ impl StoredWeights {
     /// # Errors
     /// If it is not the head of transformers' `...ForSequenceClassification`.
     pub fn head(&self) -> Result<Option<Vec<f32>>> {
-        let HeadKind::Linear { weight, .. } = self.config.blueprint.head;
-        if let Some(other) = self.weights.head() {
-            let problem = format!("the reward head ({}) cannot be trained, only {weight} can", other.name);
-            return Err(Error::Sequence(problem));
-        }
-        match self.weights.rows(weight) {
-            0 => Ok(None),
-            _ => self.weights.matrix(weight, [1, self.config.hidden]).map(Some),
+        match self.weights.head() {
+            None => Ok(None),
+            Some(head) if head.first_tensor() == SCORE_WEIGHT => {
+                self.weights.matrix(SCORE_WEIGHT, [1, self.config.hidden]).map(Some)
+            }
+            Some(other) => Err(Error::Sequence(format!(
+                "the reward head ({}) cannot be trained, only {SCORE_WEIGHT} can",
+                other.name
+            ))),
         }
     }
 

@@ -8,6 +8,7 @@ mod model;
 use std::collections::HashSet;
 use std::fmt;
 
+use architecture::{ReadRule, TrainerTemplate};
 use serde_json::{Map, Value};
 use tokenizers::AddedToken;
 
@@ -23,11 +24,13 @@ const TEMPLATE: &str = "chat_template.jinja";
 const SPECIAL: &str = "special_tokens_map.json";
 const ADDED: &str = "added_tokens.json";
 const MODEL: &str = "config.json";
+/// The origin of a template that is in no file.
+const TRAINER: &str = "the trainer's own";
 /// The special tokens that have a name in every tokenizer. Templates can read them.
 const NAMED: [&str; 7] = ["bos_token", "eos_token", "unk_token", "sep_token", "pad_token", "cls_token", "mask_token"];
 
 /// The contents of a model's files, from which an encoder is created.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sources {
     /// tokenizer.json.
     pub tokenizer: Vec<u8>,
@@ -42,6 +45,13 @@ pub struct Sources {
     /// config.json, if it exists. It provides the names of the architecture and of the tokenizer's class, and the
     /// padding token.
     pub model_config: Option<Vec<u8>>,
+    /// The rule of the trainer that made the model.
+    pub rule: ReadRule,
+    /// True if the tokenizer's pad token takes precedence over that of config.json. It does for an adapter that brings a
+    /// tokenizer, because config.json is that of its base.
+    pub pads_by_tokenizer: bool,
+    /// The tokens that start a response, if the reward head also reads the prompt; otherwise empty.
+    pub response_start: Vec<u32>,
     /// Number of rows of the model's embedding. Higher ids are refused. `None` allows every id.
     pub vocab_size: Option<u32>,
     /// The date that templates get as today's date.
@@ -51,7 +61,7 @@ pub struct Sources {
 /// The origin of the chat template.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TemplateSource {
-    /// Name of the file, without a folder.
+    /// Name of the file, without a folder, or a description of another origin.
     pub file: &'static str,
     /// Name of the template, if the file has several.
     pub name: Option<String>,
@@ -79,6 +89,8 @@ pub(crate) struct Config {
     pub(crate) split_special_tokens: bool,
     /// True if special tokens inside messages are always plain text.
     pub(crate) sanitize_control_tokens: bool,
+    pub(crate) rule: ReadRule,
+    pads_by_tokenizer: bool,
     pub(crate) names: ClassNames,
     pub(crate) model: ModelFields,
     pub(crate) settings: Settings,
@@ -104,6 +116,13 @@ impl Default for Decoder {
 
 // === impl TemplateSource ===
 
+impl TemplateSource {
+    /// Returns true if the template is part of the model's trainer, and not of its files.
+    pub fn is_of_trainer(&self) -> bool {
+        self.file == TRAINER
+    }
+}
+
 impl fmt::Display for TemplateSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.name {
@@ -113,13 +132,12 @@ impl fmt::Display for TemplateSource {
     }
 }
 
-/// Returns true if both models have the same chat template, or the second has none.
+/// Returns the text of a model's chat template; None if it has none.
 ///
 /// # Errors
 /// If a file cannot be read.
-pub fn same_template(one: &Sources, other: &Sources) -> Result<bool, Error> {
-    let [one, other] = [Config::new(one)?.template, Config::new(other)?.template];
-    Ok(other.is_none_or(|(other, _)| one.is_some_and(|(one, _)| one == other)))
+pub fn chat_template(sources: &Sources) -> Result<Option<String>, Error> {
+    Ok(Config::new(sources)?.template.map(|(text, _)| text))
 }
 
 // === impl Config ===
@@ -144,7 +162,8 @@ impl Config {
             extra = merged(extra, older.shift_remove("extra_special_tokens").or(more));
             fields.extend(older);
         }
-        let mut config = Self { names, model, ..Self::default() };
+        let mut config =
+            Self { names, model, rule: sources.rule, pads_by_tokenizer: sources.pads_by_tokenizer, ..Self::default() };
         config.take_tokens(&mut fields, extra.unwrap_or_default())?;
         config.decoder = match decoder {
             Some(decoder) => Decoder::Whole(decoder),
@@ -158,9 +177,26 @@ impl Config {
         config.sanitize_control_tokens = fields.flag("sanitize_control_tokens")?.unwrap_or(false);
         config.settings =
             Settings { add_prefix_space: fields.flag("add_prefix_space")?, legacy: fields.flag("legacy")? };
-        config.template = template(sources.chat_template.as_deref(), fields.take("chat_template"))?;
+        let saved = template(sources.chat_template.as_deref(), fields.take("chat_template"))?;
+        config.template = config.trainer_template().or(saved);
         config.warnings = fields.warnings();
         Ok(config)
+    }
+
+    /// Returns the trainer's own template, if the special tokens show which one it has used.
+    fn trainer_template(&self) -> Option<(String, TemplateSource)> {
+        let was_used = |template: &&TrainerTemplate| {
+            let has = |word| self.extra.iter().any(|token| token.content == word);
+            self.named("eos_token") == Some(template.eos) && template.stop_word.is_none_or(has)
+        };
+        let template = self.rule.templates.iter().find(was_used)?;
+        let source = TemplateSource { file: TRAINER, name: Some(template.name.to_owned()) };
+        Some((template.text.to_owned(), source))
+    }
+
+    /// Returns the pad token of an adapter's tokenizer, which takes precedence over that of config.json.
+    pub(crate) fn adapter_pad_token(&self) -> Option<&str> {
+        self.named("pad_token").filter(|_| self.pads_by_tokenizer)
     }
 
     /// Takes the special tokens out of the fields, with and without a name.

@@ -8,14 +8,16 @@ use aho_corasick::AhoCorasick;
 use serde_json::Value;
 
 use crate::cache::Cache;
-use crate::config::{Config, Sources, TemplateSource};
+use crate::config::{Sources, TemplateSource};
+use crate::ending::FinalToken;
+use crate::files::ModelFiles;
 use crate::input::{Input, Message, Role};
 use crate::normalization::Normalization;
 use crate::pooling::Pooling;
 use crate::steps::Steps;
 use crate::template::{self, Template};
 use crate::tokenizer::class::TokenizerClass;
-use crate::tokenizer::{self, BosRule, EncodeLimits, EndRule, LONGEST_PART, Tokenizer};
+use crate::tokenizer::{BosRule, EncodeLimits, EndRule, LONGEST_PART, Tokenizer};
 use crate::{Error, ItemError, ItemErrorKind, polar, strict};
 
 /// Options of one call.
@@ -112,15 +114,18 @@ const LONG_TEXT: usize = 64 << 10;
 /// Minimum length in bytes of a prompt that is cached.
 const SHORTEST_PROMPT: usize = 128;
 
-/// Converts conversations to token ids for one model. Threads can share it by reference.
+/// Converts conversations to token ids for one model. Threads can share it by reference. A clone shares the
+/// vocabulary and the cache.
+#[derive(Clone)]
 pub struct Encoder {
-    tokenizer: Tokenizer,
+    tokenizer: Arc<Tokenizer>,
     class: TokenizerClass,
-    template: Option<Template>,
+    template: Option<Arc<Template>>,
     source: Option<TemplateSource>,
     control: Option<AhoCorasick>,
     /// True if the model's files ask for strict special tokens.
     is_strict: bool,
+    final_token: Option<FinalToken>,
     pooling: Pooling,
     /// The tokens that start a response, if the reward head also reads the prompt; otherwise empty.
     response_start: Vec<u32>,
@@ -128,7 +133,7 @@ pub struct Encoder {
     is_polar: bool,
     normalization: Option<Normalization>,
     vocab_size: Option<u32>,
-    cache: Option<Cache>,
+    cache: Option<Arc<Cache>>,
     warnings: Vec<String>,
 }
 
@@ -150,16 +155,14 @@ impl Bos {
 impl Encoder {
     /// Creates an encoder from the contents of a model's files.
     pub fn new(sources: &Sources) -> Result<Self, Error> {
-        let mut config = Config::new(sources)?;
-        let file = tokenizer::File::read(&sources.tokenizer)?;
-        let class = config.names.class(file.is_byte_level())?;
-        config.name_by_default(class.named_by_default());
+        let ModelFiles { config, file, class, template, .. } = ModelFiles::read(sources)?;
         let replaced = class.replaces(&file, config.settings);
         let tokenizer = Tokenizer::new(file, class, &config)?;
-        let template = Template::new(&config, sources.date)?;
+
         let literals = template.as_ref().map(Template::literals).unwrap_or_default();
         let control = strict::control_tokens(&tokenizer, config.control.as_deref(), literals);
-        let pooling = Pooling::of(&config.model, &tokenizer)?;
+        let final_token = FinalToken::of(&config, &tokenizer)?;
+        let pooling = Pooling::of(&config, &tokenizer)?;
         let is_polar = polar::is_used(&config);
         let is_strict = config.sanitize_control_tokens;
         let mut warnings = config.warnings;
@@ -171,14 +174,15 @@ impl Encoder {
         }
         let source = config.template.map(|(_, source)| source);
         Ok(Self {
-            tokenizer,
+            tokenizer: tokenizer.into(),
             class,
-            template,
+            template: template.map(Arc::new),
             source,
             control,
             is_strict,
+            final_token,
             pooling,
-            response_start: config.model.response_start,
+            response_start: sources.response_start.clone(),
             is_polar,
             normalization: config.model.normalization,
             vocab_size: sources.vocab_size,
@@ -190,12 +194,12 @@ impl Encoder {
     /// Adds a cache of this many bytes for the ids of prompts; 0 disables it. The cache does not change any ids.
     #[must_use]
     pub fn with_cache(self, bytes: usize) -> Self {
-        Self { cache: (bytes > 0).then(|| Cache::new(bytes)), ..self }
+        Self { cache: (bytes > 0).then(|| Cache::new(bytes).into()), ..self }
     }
 
     /// Returns the number of cache hits and of cache misses.
     pub fn cache_hits_and_misses(&self) -> (u64, u64) {
-        self.cache.as_ref().map_or((0, 0), Cache::hits_and_misses)
+        self.cache.as_deref().map_or((0, 0), Cache::hits_and_misses)
     }
 
     /// Returns the name of the transformers class that reads the tokenizer's files.
@@ -211,6 +215,11 @@ impl Encoder {
     /// Returns the rule for the tokens at the end of a plain text.
     pub fn end_rule(&self) -> &EndRule {
         self.tokenizer.end_rule()
+    }
+
+    /// Returns the token with which the model's trainer ends every conversation, if it does.
+    pub fn final_token(&self) -> Option<&FinalToken> {
+        self.final_token.as_ref()
     }
 
     /// Returns the rule for the token at which a score is read.
@@ -235,12 +244,6 @@ impl Encoder {
             Steps::At(_) if !positions.iter().all(has_score) => Err(ItemErrorKind::NoResponse.at("step_positions")),
             _ => Ok(positions.iter().copied().filter(has_score).collect()),
         }
-    }
-
-    /// Removes the normalization. For a model with an adapter, the one in config.json is for the scores of its base.
-    #[must_use]
-    pub fn without_normalization(self) -> Self {
-        Self { normalization: None, ..self }
     }
 
     /// Returns the normalization of the model's scores, if config.json has one.
@@ -288,7 +291,8 @@ impl Encoder {
         input: &Input,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Vec<Result<String, ItemError>> {
-        self.texts(input, false, keep_going).into_iter().map(|text| text.map(Cow::into_owned)).collect()
+        let texts = self.texts(input, false, keep_going).into_iter();
+        texts.map(|text| text.map(|text| self.ended(text).into_owned())).collect()
     }
 
     /// Returns the memory in bytes that the tokenizer needs, besides texts and ids, if the longest text has `longest`
@@ -312,7 +316,7 @@ impl Encoder {
         }
     }
 
-    /// Encodes the conversations of an input for POLAR, if one of them has to be shortened.
+    /// Encodes the conversations of an input for POLAR, if its client would change one of them.
     fn encode_for_polar(
         &self,
         input: &Input,
@@ -329,7 +333,7 @@ impl Encoder {
             Input::Text(_) | Input::TokenIds(_) => return None,
         };
         let most = options.max_length.unwrap_or(usize::MAX);
-        let shortened = |messages: &Vec<Message>| polar::shortened(&self.tokenizer, messages, most);
+        let shortened = |messages: &Vec<Message>| polar::prepared(&self.tokenizer, messages, most);
         let shortened: Vec<_> = conversations.iter().map(shortened).collect();
         if shortened.iter().all(|it| matches!(it, Ok(None))) {
             return None;
@@ -365,11 +369,15 @@ impl Encoder {
             Input::Text(text) if !text.is_empty() => vec![Ok(self.tokenizer.strip_end_tokens(text).into())],
             _ => self.texts(input, strict, keep_going),
         };
+        let texts = texts.into_iter().map(|text| text.map(|text| self.ended(text))).collect();
         let Tokenized { ids, bytes, head } = self.tokenize(texts, options, strict, keep_going);
+
+        let final_id = self.final_token.as_ref().map(|token| token.id);
         let finish = |ids| {
-            let (ids, bos) = self.apply_bos(ids);
-            let appended = self.pooling.appended(end.last().or(ids.last()));
-            self.finish(ids, &[end, appended.as_slice()].concat(), bos, options)
+            let (mut ids, bos) = self.apply_bos(ids);
+            // the final token is appended again, so that truncation keeps it
+            ids.pop_if(|last| Some(*last) == final_id);
+            self.finish(ids, &[end, final_id.as_slice()].concat(), bos, options)
         };
         let items = ids.into_iter().map(|ids| ids.and_then(finish)).enumerate();
         let items: Vec<_> = items.map(|(number, item)| in_group(input, number, item)).collect();
@@ -378,6 +386,14 @@ impl Encoder {
             _ => 0,
         };
         Batch { items, tokenized_bytes: bytes, prompt }
+    }
+
+    /// Returns a rendered text as the model's trainer ends it.
+    fn ended<'t>(&self, text: Cow<'t, str>) -> Cow<'t, str> {
+        match &self.final_token {
+            Some(token) => token.end(text),
+            None => text,
+        }
     }
 
     fn texts<'a>(

@@ -56,8 +56,14 @@ pub enum Error {
     #[error("config.json: the model scores steps that end with {0}, but the tokenizer has no such token")]
     NoStepToken(&'static str),
     /// `add_bos_token` is set, but no BOS token is defined.
-    #[error("tokenizer_config.json: add_bos_token is set, but the tokenizer has no bos_token")]
+    #[error("tokenizer_config.json: add_bos_token or --bos one is set, but the tokenizer has no bos_token")]
     NoBosToken,
+    /// The trainer ends conversations with EOS, and no EOS token is defined.
+    #[error(
+        "tokenizer_config.json: the model's trainer ends conversations with eos_token, but the tokenizer has none: \
+         choose another rule with --reward-head"
+    )]
+    NoEosToken,
 }
 
 /// The reason why one conversation cannot be encoded, and the place. Other conversations of its group are not affected.

@@ -25,8 +25,8 @@
 //! - **Special tokens inside content** (`<end_of_turn>` in a user's text) become the special token, as in Hugging Face.
 //!   [`Options::strict_special_tokens`] encodes them as plain text; its documentation defines the details.
 //!   `sanitize_control_tokens` in tokenizer_config.json does the same for every call.
-//! - **Pooling.** The score is read at the last token that is not the `pad_token_id` of config.json, or at an appended
-//!   reward token, or after the last step ([`Pooling`]). [`Steps`] selects other positions.
+//! - **The trainer's rule** ([`Sources::rule`]) may switch the BOS rule on or off, and end conversations with a token
+//!   ([`FinalToken`]). It selects the token at which the score is read ([`Pooling`]). [`Steps`] selects other positions.
 //! - **Groups.** The tokens of a shared prompt are computed once and joined to each response if this provably gives the
 //!   same ids, which is the case after an added token; see [`Batch::tokenized_bytes`]. An encoder [with a
 //!   cache](Encoder::with_cache) does the same for conversations that share a prompt and arrive one by one.
@@ -36,7 +36,9 @@ mod comparison;
 mod config;
 mod conversations;
 mod encoder;
+mod ending;
 mod error;
+mod files;
 #[cfg(test)]
 mod fuzz;
 mod input;
@@ -55,16 +57,17 @@ mod template;
 mod tokenizer;
 
 pub use comparison::{Columns, Comparison};
-pub use config::{Sources, TemplateSource, same_template};
+pub use config::{Sources, TemplateSource, chat_template};
 pub use conversations::{ColumnNames, Conversations, NAMES};
 pub use encoder::{Batch, Bos, Encoded, Encoder, Options, Truncate};
+pub use ending::FinalToken;
 pub use error::{Error, ItemError, ItemErrorKind};
 pub use input::{Input, Message, NOT_UTF8, Role};
 pub use normalization::Normalization;
 pub use padding::Padding;
 pub use pooling::Pooling;
 pub use rendered::{is_rendered, parse_rendered};
-pub use revision::later_rules;
+pub use revision::{Baseline, LastToken, TokenRules};
 pub use row::{JsonRow, Record, columns, elements};
 pub use sentencepiece::tokenizer_from_sentencepiece;
 pub use steps::Steps;

@@ -1,17 +1,14 @@
-//! Selects the token at which a score is read.
+//! Selects the token at which a score is read ([`architecture::Position`]).
 //!
-//! Most models follow `GenericForSequenceClassification.forward` of transformers: the last token that is not the
-//! `pad_token_id` of config.json. If a conversation ends with that token, its score is read at the token before. This
-//! happens with Llama 3 if the trainer padded with `<|eot_id|>`.
-//!
-//! `InternLM2ForRewardModel.get_score` appends a reward token to conversations that do not end with it, and reads the
-//! score there. `Qwen2ForProcessRewardModel` scores each step of a solution, at the token that ends it. The score of the
-//! conversation is that of the last step.
+//! Transformers' classifier reads the last token that is not padding. If a conversation ends with that token, its score
+//! is read at the token before. This happens with Llama 3 if the trainer padded with `<|eot_id|>`.
 
 use std::fmt;
 
+use architecture::{Ending, Position};
+
 use crate::Error;
-use crate::config::ModelFields;
+use crate::config::Config;
 use crate::steps::Steps;
 use crate::tokenizer::Tokenizer;
 
@@ -21,10 +18,15 @@ pub enum Pooling {
     /// The last token.
     #[default]
     Last,
-    /// The last token that is not the padding token, which has this id and text.
-    BeforePadding(u32, String),
-    /// The reward token, which has this id and text. It is appended to rendered conversations.
-    RewardToken(u32, String),
+    /// The last token that is not the padding token.
+    BeforePadding {
+        /// Id of the padding token.
+        id: u32,
+        /// Its text.
+        token: String,
+        /// The field and the file that name it.
+        origin: &'static str,
+    },
     /// The last token that ends a step, which has this id and text.
     LastStep(u32, String),
 }
@@ -33,17 +35,25 @@ pub enum Pooling {
 
 impl Pooling {
     /// Creates the rule of a model.
-    pub(crate) fn of(model: &ModelFields, tokenizer: &Tokenizer) -> Result<Self, Error> {
-        let text = |id| tokenizer.token(id).unwrap_or_default();
-        Ok(match *model {
-            ModelFields { step_token: Some(token), .. } => {
-                let id = tokenizer.id(token).ok_or(Error::NoStepToken(token))?;
-                Self::LastStep(id, token.to_owned())
+    pub(crate) fn of(config: &Config, tokenizer: &Tokenizer) -> Result<Self, Error> {
+        Ok(match config.rule.position {
+            Position::LastStep(token) => {
+                Self::LastStep(tokenizer.id(token).ok_or(Error::NoStepToken(token))?, token.to_owned())
             }
-            ModelFields { reward_token_id: Some(id), .. } => Self::RewardToken(id, text(id)),
-            ModelFields { pad_token_id: Some(id), reads_next_turn: false, .. } => Self::BeforePadding(id, text(id)),
-            _ => Self::Last,
+            // a reward token is never padding
+            Position::BeforePadding if config.rule.ending != Ending::RewardToken => {
+                Self::before_padding(config, tokenizer)
+            }
+            Position::BeforePadding | Position::Last => Self::Last,
         })
+    }
+
+    fn before_padding(config: &Config, tokenizer: &Tokenizer) -> Self {
+        let (id, origin) = match config.adapter_pad_token() {
+            Some(token) => (tokenizer.id(token), "the pad_token of the adapter's tokenizer_config.json"),
+            None => (config.model.pad_token_id, "the pad_token_id of config.json"),
+        };
+        id.map_or(Self::Last, |id| Self::BeforePadding { id, token: tokenizer.token(id).unwrap_or_default(), origin })
     }
 
     /// Returns the positions that are read without being asked for.
@@ -58,19 +68,13 @@ impl Pooling {
     /// the score. If all ids are padding, returns the first.
     pub fn read<'a>(&self, ids: &'a [u32]) -> &'a [u32] {
         let last = match self {
-            Self::Last | Self::RewardToken(..) => None,
-            Self::BeforePadding(padding, _) => Some(ids.iter().rposition(|id| id != padding).unwrap_or_default()),
+            Self::Last => None,
+            Self::BeforePadding { id: padding, .. } => {
+                Some(ids.iter().rposition(|id| id != padding).unwrap_or_default())
+            }
             Self::LastStep(token, _) => ids.iter().rposition(|id| id == token),
         };
         last.and_then(|last| ids.get(..=last)).unwrap_or(ids)
-    }
-
-    /// Returns the token to append to a rendered conversation that ends with `last`.
-    pub(crate) fn appended(&self, last: Option<&u32>) -> Option<u32> {
-        match self {
-            Self::RewardToken(token, _) if last != Some(token) => Some(*token),
-            _ => None,
-        }
     }
 }
 
@@ -78,13 +82,10 @@ impl fmt::Display for Pooling {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Last => f.write_str("at the last token"),
-            Self::BeforePadding(id, token) => {
-                write!(f, "at the last token that is not {token} ({id}), the pad_token_id of config.json")
+            Self::BeforePadding { id, token, origin } => {
+                write!(f, "at the last token that is not {token} ({id}), {origin}")
             }
             Self::LastStep(id, token) => write!(f, "at each {token} ({id}), which ends a step"),
-            Self::RewardToken(id, token) => {
-                write!(f, "at {token} ({id}), the reward_token_id of config.json, which is appended to conversations")
-            }
         }
     }
 }

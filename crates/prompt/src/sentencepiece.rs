@@ -21,7 +21,7 @@ use crate::tokenizer::class::is_internlm2;
 #[derive(Clone, Message)]
 struct ModelProto {
     #[prost(message, repeated, tag = "1")]
-    pieces: Vec<Piece>,
+    pieces: Vec<VocabularyPiece>,
     #[prost(message, required, tag = "2")]
     trainer: TrainerSpec,
     #[prost(message, required, tag = "3")]
@@ -30,7 +30,7 @@ struct ModelProto {
 
 /// An entry of the vocabulary. Its index is its id.
 #[derive(Clone, Message)]
-struct Piece {
+struct VocabularyPiece {
     #[prost(string, tag = "1")]
     text: String,
     #[prost(float, tag = "2")]
@@ -86,7 +86,7 @@ struct Bpe<'a> {
     byte_fallback: bool,
     ignore_merges: bool,
     #[serde(serialize_with = "serialize_vocabulary")]
-    vocab: &'a [Piece],
+    vocab: &'a [VocabularyPiece],
     merges: Vec<(&'a str, &'a str)>,
 }
 
@@ -173,7 +173,7 @@ impl ModelProto {
     /// Gives a piece the text of the added token with its id. The id after the last one adds a piece.
     fn name_piece(&mut self, id: usize, text: &str) -> Result<(), Error> {
         if id == self.pieces.len() {
-            self.pieces.push(Piece { kind: Some(CONTROL), ..Piece::default() });
+            self.pieces.push(VocabularyPiece { kind: Some(CONTROL), ..VocabularyPiece::default() });
         }
 
         match self.pieces.get_mut(id) {
@@ -223,7 +223,7 @@ impl ModelProto {
     /// Returns the merges, those of the highest score first.
     fn merges(&self, ids: &Ids<'_>) -> Vec<(&str, &str)> {
         let is_normal = |text: &str| ids.get(text).is_some_and(|id| self.pieces[*id].kind() == NORMAL);
-        let mut pieces: Vec<&Piece> = self.pieces.iter().filter(|piece| piece.kind() == NORMAL).collect();
+        let mut pieces: Vec<&VocabularyPiece> = self.pieces.iter().filter(|piece| piece.kind() == NORMAL).collect();
         pieces.sort_by(|one, other| other.score.total_cmp(&one.score));
 
         let splits = pieces.into_iter().flat_map(|piece| {
@@ -235,7 +235,7 @@ impl ModelProto {
 
     /// Returns the tokens of tokenizer_config.json, sorted by id, and the other pieces that are matched before BPE.
     fn added_tokens(&self, configured: &[(u32, AddedToken)]) -> Vec<ListedToken> {
-        let listed = |(id, piece): (usize, &Piece)| {
+        let listed = |(id, piece): (usize, &VocabularyPiece)| {
             let index = configured.binary_search_by_key(&id, |(id, _)| *id as usize);
             let token = match (index, piece.kind()) {
                 (Ok(index), _) => configured[index].1.clone(),
@@ -306,7 +306,7 @@ fn post_processor(config: &Config, ids: &Ids<'_>) -> Result<Value, Error> {
     Ok(json!({"type": "TemplateProcessing", "single": around("A", 0), "pair": pair, "special_tokens": special_tokens}))
 }
 
-fn serialize_vocabulary<S: Serializer>(pieces: &[Piece], serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_vocabulary<S: Serializer>(pieces: &[VocabularyPiece], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(pieces.iter().enumerate().map(|(id, piece)| (&piece.text, id)))
 }
 

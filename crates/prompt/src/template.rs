@@ -108,8 +108,7 @@ impl Template {
             return Err(wrong(format!("{} bytes exceed the limit of {MAX_TEMPLATE}", text.len())));
         }
         let named = config.named.iter().map(|(name, token)| (name.clone(), Value::from(token.content.as_str())));
-        let prompts = Value::from(config.model.reads_next_turn);
-        let given = [("add_generation_prompt", prompts), ("tools", ().into()), ("documents", ().into())];
+        let given = [("add_generation_prompt", Value::from(false)), ("tools", ().into()), ("documents", ().into())];
         let variables: Vec<_> = given.map(|(name, value)| (name.to_owned(), value)).into_iter().chain(named).collect();
         let names: Vec<_> = variables.iter().map(|(name, _)| name.clone()).chain(["messages".to_owned()]).collect();
         let text = source::normalized(text).map_err(wrong)?;

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 
 use aho_corasick::{AhoCorasick, MatchKind};
+use architecture::{Ending, Start};
 use tokenizers::tokenizer::pre_tokenizer::PreTokenizedString;
 use tokenizers::{AddedToken, Model, ModelWrapper, NormalizedString, Normalizer, PreTokenizer};
 
@@ -44,6 +45,8 @@ pub enum BosReason {
     PostProcessor,
     /// `add_bos_token` in tokenizer_config.json is true.
     AddBosToken,
+    /// The setting `bos` asks for it.
+    Setting,
 }
 
 /// The tokens that end a plain text, exactly once. Messages get none, because their template writes its own end.
@@ -98,7 +101,8 @@ impl fmt::Display for BosRule {
             Self::One { id, token, reason: BosReason::AddBosToken } => {
                 write!(f, "exactly one {token} ({id}): add_bos_token is set")
             }
-            Self::None => f.write_str("none: the tokenizer adds no token by itself"),
+            Self::One { id, token, reason: BosReason::Setting } => write!(f, "exactly one {token} ({id}): --bos one"),
+            Self::None => f.write_str("none is added or removed"),
         }
     }
 }
@@ -132,8 +136,8 @@ impl Tokenizer {
         let failed = |error: tokenizers::Error| wrong(error.to_string());
         let added = added_tokens(&file, class, config);
         let [front, behind] = file.ends()?;
-        // models with a reward token encode texts without special tokens
-        let behind = if config.model.reward_token_id.is_some() { Vec::new() } else { behind };
+        // a trainer that ends conversations itself does not use the tokenizer's end
+        let behind = if config.rule.ending == Ending::AsRendered { behind } else { Vec::new() };
         let model = class.adapt(file.model()?, config.named("unk_token")).map_err(wrong)?;
         if let ModelWrapper::BPE(bpe) = &model
             && let Some(dropout) = bpe.dropout.filter(|dropout| *dropout > 0.0)
@@ -185,6 +189,12 @@ impl Tokenizer {
     fn added_token(&self, text: &str) -> Option<&AddedToken> {
         let is_found = !self.inner.get_encode_special_tokens();
         self.added.iter().find(|token| token.content == text && is_found && !text.is_empty())
+    }
+
+    /// Removes the special tokens from a text, as decoding with `skip_special_tokens` does.
+    pub(crate) fn without_special_tokens(&self, text: &str) -> String {
+        let special = self.added.iter().filter(|token| token.special && text.contains(&token.content));
+        special.fold(text.to_owned(), |text, token| text.replace(&token.content, ""))
     }
 
     pub(crate) fn added(&self) -> &[AddedToken] {
@@ -429,6 +439,9 @@ fn strip_token<'t>(text: &'t str, token: &AddedToken) -> Option<&'t str> {
 /// Returns the rule for the tokens in `front`, which the post-processor prepends, or for the BOS token that the
 /// configuration asks for.
 fn bos_rule(inner: &tokenizers::Tokenizer, front: Vec<(u32, String)>, config: &Config) -> Result<BosRule, Error> {
+    if config.rule.start == Start::AsWritten {
+        return Ok(BosRule::None);
+    }
     if front.len() > 1 {
         return Err(Error::Prefix { count: front.len() });
     }
@@ -440,12 +453,14 @@ fn bos_rule(inner: &tokenizers::Tokenizer, front: Vec<(u32, String)>, config: &C
         }
         return Ok(BosRule::One { id, token, reason: BosReason::PostProcessor });
     }
-    if config.add_bos_token != Some(true) {
-        return Ok(BosRule::None);
-    }
+    let reason = match config.add_bos_token {
+        Some(true) => BosReason::AddBosToken,
+        _ if config.rule.start == Start::One => BosReason::Setting,
+        _ => return Ok(BosRule::None),
+    };
     let token = config.named("bos_token").ok_or(Error::NoBosToken)?;
     let id = inner.token_to_id(token).ok_or(Error::NoBosToken)?;
-    Ok(BosRule::One { id, token: token.to_owned(), reason: BosReason::AddBosToken })
+    Ok(BosRule::One { id, token: token.to_owned(), reason })
 }
 
 /// Builds the search for the places where the tokenizer splits a text; `None` if splitting there is not safe. It is

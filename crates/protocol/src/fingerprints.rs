@@ -9,6 +9,8 @@ use std::sync::Arc;
 pub struct Fingerprints {
     /// The fingerprint of the model without an adapter.
     pub model: Arc<str>,
+    /// True if the model has no reward head, and only its adapters have scores.
+    pub is_only_a_base: bool,
     /// The fingerprint of each adapter, by name.
     pub adapters: BTreeMap<Arc<str>, Arc<str>>,
     /// For each of these fingerprints, those that the previous version of the kernels gave to the same weights.

@@ -1,6 +1,6 @@
 //! Training steps. A step divides its pairs into batches, which run on all cores, and adds up their gradients in order.
 
-use architecture::{Config, HeadKind};
+use architecture::{Config, SCORE_WEIGHT};
 use candle_core::{DType, Device, Tensor};
 use fit::PairObjective;
 use rayon::prelude::*;
@@ -105,8 +105,7 @@ impl Trainer {
         let mut reader = Reader { stored, method: &settings.method, dtype, random, all, trained };
         let lowest = layers - settings.layers;
         let network = Network::read(config, lowest, &mut reader)?;
-        let HeadKind::Linear { weight, .. } = config.blueprint.head;
-        let head = reader.variable(weight.to_owned(), vec![0.0; config.hidden], &[1, config.hidden])?;
+        let head = reader.variable(SCORE_WEIGHT.to_owned(), vec![0.0; config.hidden], &[1, config.hidden])?;
         let model = TrainedModel { network, head, layers, lowest, trained: reader.trained };
         let moments = model.trained.iter().map(|tensor| Moments::zeros(&tensor.variable));
         let moments = moments.collect::<candle_core::Result<_>>()?;

@@ -6,23 +6,23 @@ mod hub;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Parser, Subcommand, ValueEnum};
-use model::{Compute, Output};
+use engine::{ModelSpec, ReadoutSpec};
+use model::{Compute, Config, Output};
 use prompt::{NAMES, Truncate};
 
 pub(crate) use self::commands::commands;
 pub(crate) use self::hub::HubArgs;
 use crate::check;
 use crate::keys;
-use crate::opened::ModelChoice;
 use crate::plan;
 use crate::remote;
 #[cfg(feature = "research")]
 use crate::research;
 use crate::serve;
-use crate::settings::{Adapters, Devices, DtypeName, OutputKind};
+use crate::settings::{Adapters, BosName, Devices, DtypeName, OutputKind, adapter_specs, head_names};
 
 /// Scores conversations with reward models. Scores are raw logits, equal to Hugging Face's, with the same bits in any
 /// batch.
@@ -164,11 +164,14 @@ pub(crate) struct ScorerArgs {
     adapter: Option<String>,
 
     #[command(flatten)]
-    hub: HubArgs,
+    pub(crate) hub: HubArgs,
 
     /// Chat template to use instead of the model's own; it changes the fingerprint
     #[arg(long, value_name = "FILE", conflicts_with = "endpoint")]
     chat_template: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) readout: ReadoutArgs,
 
     /// Number of ranks to split the model over; each is a thread of this process
     #[arg(long, default_value = "1", value_name = "N")]
@@ -229,9 +232,9 @@ pub(crate) fn threads(text: &str) -> Result<NonZeroUsize, String> {
 
 /// Show a model's properties, or the tokens that it reads
 ///
-/// Without --input: architecture, parameters, limits, BOS rule, chat template and fingerprint. With --input: the
-/// rendered text and the token ids of each conversation, whether a BOS was added or removed, and how many tokens were
-/// cut.
+/// Without --input: architecture, parameters, limits, reward head, the rule of its trainer, chat template and
+/// fingerprint. With --input: the rendered text and the token ids of each conversation, whether a BOS was added or
+/// removed, and how many tokens were cut. No weights are downloaded.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Inspect {
     #[command(flatten)]
@@ -295,11 +298,31 @@ pub(crate) struct ModelArgs {
     adapters: Option<Adapters>,
 
     #[command(flatten)]
-    hub: HubArgs,
+    pub(crate) hub: HubArgs,
 
     /// Chat template to use instead of the model's own; it changes the fingerprint
     #[arg(long, value_name = "FILE")]
     chat_template: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) readout: ReadoutArgs,
+}
+
+/// The choices that a model's files may leave open.
+#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
+pub(crate) struct ReadoutArgs {
+    /// Reward head, with the rule of the trainer that made it: how a conversation ends, and at which token it is read
+    /// [default: the model's files decide; `assay inspect` shows how]
+    #[arg(long, value_name = "HEAD", value_parser = head_names())]
+    pub(crate) reward_head: Option<String>,
+
+    /// Label that is the score, for a reward head with several [default: score_label of config.json]
+    #[arg(long, value_name = "LABEL")]
+    score_label: Option<String>,
+
+    /// Rule for the BOS token [default: one if the tokenizer adds one, unless the model's trainer has not]
+    #[arg(long, value_enum, value_name = "RULE")]
+    bos: Option<BosName>,
 }
 
 /// Handling of long conversations and of special tokens.
@@ -368,25 +391,56 @@ impl LimitArgs {
         }
     }
 
+    /// Returns the maximum number of tokens in a conversation, for steps of `step_tokens`.
+    pub(crate) fn max_length_for(&self, config: &Config, step_tokens: usize) -> Result<usize> {
+        let limit = config.max_positions;
+        let max_length = self.max_length.map_or(limit.min(step_tokens), usize::from);
+        ensure!(max_length <= limit, "--max-length {max_length} exceeds the model's limit of {limit} tokens");
+        ensure!(
+            max_length <= step_tokens,
+            "--max-length {max_length} needs --max-batch-tokens {max_length} or more, but it is {step_tokens}"
+        );
+        Ok(max_length)
+    }
+
+    /// Returns the options for encoding conversations outside of a gateway.
+    pub(crate) fn options(&self, config: &Config) -> Result<prompt::Options> {
+        Ok(prompt::Options {
+            max_length: Some(self.max_length_for(config, usize::MAX)?),
+            truncate: self.truncate(),
+            strict_special_tokens: self.strict_special_tokens,
+        })
+    }
+
     /// Returns the side in lower case, as files store it.
     pub(crate) fn truncation(&self) -> String {
         format!("{:?}", self.truncate()).to_lowercase()
     }
 }
 
+// === impl ReadoutArgs ===
+
+impl ReadoutArgs {
+    fn spec(&self) -> ReadoutSpec {
+        ReadoutSpec {
+            output: Output::Score,
+            head: self.reward_head.clone(),
+            score_label: self.score_label.clone(),
+            bos: self.bos.map(Into::into),
+        }
+    }
+}
+
 // === impl ScorerArgs ===
 
 impl ScorerArgs {
-    /// Returns the model to load, and its origin.
-    pub(crate) fn choice(&self) -> ModelChoice {
-        let (model, chat_template) = (self.model.clone().unwrap_or_default(), self.chat_template.clone());
-        ModelChoice {
-            model,
-            adapter: self.adapter.clone(),
-            adapters: Adapters::default(),
-            hub: self.hub.options(),
-            chat_template,
-            output: Output::Score,
+    /// Returns the model to load.
+    pub(crate) fn spec(&self) -> ModelSpec {
+        ModelSpec {
+            source: self.model.clone().unwrap_or_default(),
+            adapters: adapter_specs(self.adapter.as_ref(), None),
+            chat_template: self.chat_template.clone(),
+            readout: self.readout.spec(),
         }
     }
 }
@@ -394,16 +448,13 @@ impl ScorerArgs {
 // === impl ModelArgs ===
 
 impl ModelArgs {
-    /// Returns the model to read, and its origin.
-    pub(crate) fn choice(&self) -> ModelChoice {
-        let (model, chat_template) = (self.model.clone(), self.chat_template.clone());
-        ModelChoice {
-            model,
-            adapter: self.adapter.clone(),
-            adapters: self.adapters.clone().unwrap_or_default(),
-            hub: self.hub.options(),
-            chat_template,
-            output: Output::Score,
+    /// Returns the model to read.
+    pub(crate) fn spec(&self) -> ModelSpec {
+        ModelSpec {
+            source: self.model.clone(),
+            adapters: adapter_specs(self.adapter.as_ref(), self.adapters.as_ref()),
+            chat_template: self.chat_template.clone(),
+            readout: self.readout.spec(),
         }
     }
 }

@@ -6,7 +6,6 @@ mod args;
 mod check;
 mod inspect;
 mod keys;
-mod opened;
 mod plan;
 mod remote;
 #[cfg(feature = "research")]

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use discovery::Registry;
-use dispatch::{Core, QueueLimits, Settings, Terms};
+use dispatch::{Core, QueueLimits, Routing, Settings, Terms};
 use runtime::axum::Router;
 use runtime::axum::middleware::from_fn_with_state;
 use runtime::config::{self, Unusable};
@@ -28,6 +28,19 @@ use crate::scoring::{Model, ScoreCache, ScoringService};
 use crate::tenants::{Accounts, guard};
 use crate::tokenizers::Tokenizers;
 use crate::versions::Versions;
+
+/// The parts of a gateway that the tasks of all its models share.
+struct ModelStarter<'a> {
+    gateway: &'a Arc<str>,
+    limits: ServiceLimits,
+    routing: Routing,
+    protocol: protocol::Versions,
+    /// Size of each model's cache of prompts, in bytes.
+    prompt_cache: usize,
+    accounts: &'a Arc<Accounts>,
+    network: &'a Network,
+    stop: &'a CancellationToken,
+}
 
 /// A running gateway that follows its replicas. Dropping it closes the links to them.
 pub struct Gateway {
@@ -77,6 +90,50 @@ pub enum ServeError {
 /// Time for connections to close after all of their requests were answered or cancelled.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+// === impl ModelStarter ===
+
+impl ModelStarter<'_> {
+    /// Starts the task of a model. Returns the model and its adapters, as clients name them.
+    fn start(&self, served: ServedModel) -> Result<impl Iterator<Item = Model>, StartError> {
+        if served.name.is_empty() || served.max_length == 0 {
+            return Err(StartError::Model(served.name));
+        }
+
+        let Self { gateway, limits, routing, protocol, .. } = *self;
+        let name = Arc::<str>::from(served.name.as_str());
+        let longest = served.max_length as u64;
+        let limits = QueueLimits { tokens: limits.queue_tokens, conversations: limits.queue_conversations, longest };
+        let terms =
+            Terms { gateway: Arc::clone(gateway), model: Arc::clone(&name), vocab: served.vocab, longest, protocol };
+        let core = Core::new(Settings { limits, routing, step_tokens: STEP_TOKENS }, terms);
+
+        let dialer = Dialer {
+            gateway: Arc::clone(gateway),
+            protocol,
+            adapter_rules: served.adapter_rules(),
+            text_digest: served.text_digest,
+            network: self.network.clone(),
+        };
+        let (runner, handle) = Runner::new(name, core, Arc::clone(self.accounts), dialer);
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(runner.run()));
+
+        let model = Model {
+            base: served.name.clone(),
+            name: served.name,
+            aliases: served.aliases,
+            adapter: Arc::default(),
+            normalization: served.encoder.normalization(),
+            encoder: Arc::new(served.encoder.with_cache(self.prompt_cache)),
+            architecture: served.architecture,
+            pools_tokens: served.pools_tokens,
+            max_length: served.max_length,
+            runner: handle,
+            sampler: Arc::default(),
+        };
+        Ok(model.with_adapters(served.adapters))
+    }
+}
+
 // === impl Gateway ===
 
 impl Gateway {
@@ -97,37 +154,18 @@ impl Gateway {
         let accounts = Arc::new(Accounts::start(&options.keys, options.tenants, &registry, &stop)?);
         let tokenizers = Tokenizers::new(limits.tokenizer_threads.get())?;
         let mut models = BTreeMap::new();
-        let cache = limits.prompt_cache / options.models.len().max(1);
+        let starter = ModelStarter {
+            gateway: &name,
+            limits,
+            routing,
+            protocol: options.protocol,
+            prompt_cache: limits.prompt_cache / options.models.len().max(1),
+            accounts: &accounts,
+            network: &network,
+            stop: &stop,
+        };
         for served in options.models {
-            let ServedModel { name: called, aliases, architecture, max_length, vocab, text_digest, .. } = served;
-            if called.is_empty() || max_length == 0 {
-                return Err(StartError::Model(called));
-            }
-            let (tokens, conversations, longest) = (limits.queue_tokens, limits.queue_conversations, max_length as u64);
-            let held = QueueLimits { tokens, conversations, longest };
-            let settings = Settings { limits: held, routing, step_tokens: STEP_TOKENS };
-            let (gateway, model, protocol) = (Arc::clone(&name), Arc::<str>::from(called.as_str()), options.protocol);
-            let core = Core::new(settings, Terms { gateway, model: Arc::clone(&model), vocab, longest, protocol });
-            let (gateway, network) = (Arc::clone(&name), network.clone());
-            let dialer = Dialer { gateway, protocol, text_digest, network };
-            let (runner, handle) = Runner::new(model, core, Arc::clone(&accounts), dialer);
-            tokio::spawn(stop.clone().run_until_cancelled_owned(runner.run()));
-            let encoder = Arc::new(served.encoder.with_cache(cache));
-            let (name, base, adapter) = (called.clone(), called, Arc::default());
-            let (runner, sampler) = (handle, Arc::default());
-            let model = Model {
-                name,
-                aliases,
-                base,
-                adapter,
-                encoder,
-                architecture,
-                pools_tokens: served.pools_tokens,
-                max_length,
-                runner,
-                sampler,
-            };
-            for model in model.with_adapters(served.adapters) {
+            for model in starter.start(served)? {
                 if let Some(same) = models.insert(model.name.clone(), Arc::new(model)) {
                     return Err(StartError::SameName(same.name.clone()));
                 }

@@ -34,7 +34,7 @@ pub use self::gateway::{Gateway, ServeError, StartError};
 pub use self::http::endpoints;
 pub use self::metrics::METRICS;
 pub use self::observer::Observer;
-pub use self::options::{Dialects, ServedModel, ServiceLimits, ServiceOptions, TENANT_KEY, Tenants};
+pub use self::options::{Dialects, ServedAdapter, ServedModel, ServiceLimits, ServiceOptions, TENANT_KEY, Tenants};
 pub use self::versions::ScoreDifferences;
 
 #[cfg(test)]

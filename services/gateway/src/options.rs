@@ -1,6 +1,6 @@
 //! The options of a gateway as typed values. The caller builds them from flags and files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
@@ -99,8 +99,8 @@ pub struct ServedModel {
     pub name: String,
     /// Other names that clients may use. Trainers send the path of their own copy.
     pub aliases: Vec<String>,
-    /// The names of LoRA adapters that its replicas compute beside it. Clients use them as names of models.
-    pub adapters: Vec<String>,
+    /// The LoRA adapters that its replicas compute beside it.
+    pub adapters: Vec<ServedAdapter>,
     /// Converts conversations to token ids.
     pub encoder: Encoder,
     /// The name of its architecture in transformers, such as `Gemma2ForSequenceClassification`.
@@ -113,6 +113,16 @@ pub struct ServedModel {
     pub vocab: u32,
     /// A digest of the encoder's files. Replicas with another digest are refused.
     pub text_digest: String,
+}
+
+/// An adapter to serve beside a model.
+pub struct ServedAdapter {
+    /// The name that clients use like that of a model.
+    pub name: String,
+    /// Converts its conversations to token ids. None: the encoder of the model does.
+    pub encoder: Option<Encoder>,
+    /// A digest of the rules in which that encoder differs. Only replicas with the same one offer the adapter.
+    pub rules: Option<String>,
 }
 
 /// The weights of tenants by name, relative to each other. A tenant that is not listed has weight 1.
@@ -136,6 +146,15 @@ impl ServiceOptions {
             dialects: Dialects::default(),
             protocol: Versions::CURRENT,
         }
+    }
+}
+
+// === impl ServedModel ===
+
+impl ServedModel {
+    /// Returns the digest of the rules of each adapter that is not encoded like the model.
+    pub fn adapter_rules(&self) -> HashMap<String, String> {
+        self.adapters.iter().filter_map(|adapter| Some((adapter.name.clone(), adapter.rules.clone()?))).collect()
     }
 }
 

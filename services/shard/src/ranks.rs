@@ -7,14 +7,13 @@
 //! The weights stay loaded when a collective ends: each rank keeps its [`Seat`], which joins the next collective.
 
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::Instant;
 
 use collective::{Collective, Seat};
-use model::{Compute, Config, Model, PackedBatch, Pending};
+use model::{Compute, Config, Model, PackedBatch, Pending, WeightFiles};
 use protocol::{Checksum, Partials};
 use rayon::ThreadPoolBuilder;
 
@@ -25,12 +24,8 @@ use crate::Error;
 pub struct RanksOptions {
     /// The config of the model.
     pub config: Config,
-    /// The safetensors files of the model.
-    pub weights: Vec<PathBuf>,
-    /// The weights of LoRA adapters that are computed beside the model.
-    pub adapters: Vec<PathBuf>,
-    /// True if all conversations are computed with the first of these adapters.
-    pub is_adapted: bool,
+    /// The weights of the model and of its adapters.
+    pub weights: WeightFiles,
     /// The ranks of this process; at least one.
     pub ranks: Range<usize>,
     /// Total number of ranks of the replica.
@@ -179,9 +174,8 @@ impl Submitter {
         let work = move || {
             let collective = Arc::clone(&leaver.0) as Arc<dyn Collective>;
             let started = Instant::now();
-            let load = || Model::load(&options.config, (&options.weights, &options.adapters), collective, &compute);
+            let load = || Model::load(&options.config, &options.weights, collective, &compute);
             let Some(model) = report(pool.install(load), loaded) else { return };
-            let model = if options.is_adapted { model.adapted() } else { model };
             log_load_rate(&model, rank, &compute, started);
             waiter.serve(inbox, |batch, checksum| pool.install(|| model.submit(batch, checksum)));
         };

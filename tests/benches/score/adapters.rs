@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use model::ADAPTER;
+use model::{ADAPTER, AdapterMode, WeightFiles};
 use tests::random_model::{self, OnDisk};
 
 use crate::THREADS;
@@ -20,7 +20,10 @@ pub(crate) fn bench(model: &OnDisk, workload: &Workload, folder: &Path) {
         |number: u32| random_model::write_adapter(&model.config, &folder.join(number.to_string()), number.into(), RANK);
     let adapters: Vec<PathBuf> = (1..=ADAPTERS).map(write).collect::<Result<_, _>>().expect("a writable folder");
     let pool = rayon::ThreadPoolBuilder::new().num_threads(THREADS).build().expect("threads");
-    let forward = load(&pool, &model.config, (&model.weights, &adapters));
+    let add = |files: WeightFiles, folder: &PathBuf| {
+        files.with_adapter(folder, AdapterMode::Named(folder.display().to_string()))
+    };
+    let forward = load(&pool, &model.config, &adapters.iter().fold(model.weights.clone().into(), add));
     let marked = |(number, sequence): (usize, &Arc<[u32]>)| {
         let adapter = ADAPTER + 1 + number as u32 % ADAPTERS;
         [adapter].into_iter().chain(sequence.iter().copied()).collect()

@@ -18,8 +18,8 @@ pub(crate) fn bench(model: &OnDisk, folder: &Path) {
     std::fs::create_dir_all(folder).expect("a writable folder");
     let [bf16_file, f16_file] = [Dtype::BF16, Dtype::F16].map(|dtype| converted(&model.weights[0], folder, dtype));
     let pool = rayon::ThreadPoolBuilder::new().num_threads(1).build().expect("a thread");
-    let models = [&model.weights[0], &bf16_file, &f16_file]
-        .map(|file| load(&pool, &model.config, (std::slice::from_ref(file), &[])));
+    let models =
+        [&model.weights[0], &bf16_file, &f16_file].map(|file| load(&pool, &model.config, &vec![file.clone()].into()));
     println!("\n{:<44}{:>7}{:>7}", "speed with weights of 16 bits, f32 = 1", "bf16", "f16");
     for (tokens, steps) in STEPS {
         let mut random = TokenRng::new(1);

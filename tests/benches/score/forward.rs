@@ -1,13 +1,12 @@
 //! Measures the forward pass as a share of the processor's peak, in one process.
 
 use std::hint::black_box;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
 use architecture::Config;
 use collective::Solo;
-use model::{Compute, Model, PackedBatch, Packer};
+use model::{Compute, Model, PackedBatch, Packer, WeightFiles};
 use pulp::{Simd, WithSimd};
 use rayon::{ThreadPool, ThreadPoolBuilder};
 use tests::random_model::{HEAD_DIM, HEADS, HIDDEN, INTERMEDIATE, KV_HEADS, LAYERS, OnDisk};
@@ -30,7 +29,7 @@ pub(crate) struct Measurement {
 /// Measures all workloads and prints the results.
 pub(crate) fn bench(model: &OnDisk, workloads: &[Workload]) {
     let pool = ThreadPoolBuilder::new().num_threads(THREADS).build().expect("threads");
-    let forward = load(&pool, &model.config, (&model.weights, &[]));
+    let forward = load(&pool, &model.config, &model.weights.clone().into());
     let mut peak_before = pool.install(peak);
     let mut runs: Vec<Vec<Measurement>> = workloads.iter().map(|_| Vec::new()).collect();
     for round in 1..=ROUNDS {
@@ -46,7 +45,7 @@ pub(crate) fn bench(model: &OnDisk, workloads: &[Workload]) {
 }
 
 /// Loads the files of weights and of adapters, to be computed by the pool.
-pub(crate) fn load(pool: &ThreadPool, config: &Config, files: (&[PathBuf], &[PathBuf])) -> Model {
+pub(crate) fn load(pool: &ThreadPool, config: &Config, files: &WeightFiles) -> Model {
     pool.install(|| Model::load(config, files, Arc::new(Solo), &Compute::default())).expect("the checkpoint loads").0
 }
 

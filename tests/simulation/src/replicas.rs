@@ -6,7 +6,7 @@ use std::time::Duration;
 use dispatch::{RankPhase, ReplicaId, Version, Welcome};
 use model::Packer;
 use protocol::{Fingerprints, Partials, Piece, RankStep, Stamp, Tag};
-use shard::leader::{ComputeStep, Ending, Leader, LeaderAction, LeaderEvent, Settings};
+use shard::leader::{ComputeStep, EpochEnd, Leader, LeaderAction, LeaderEvent, Settings};
 use shard::plan::{self, Allowance, GatewayId, Manner};
 
 use super::gateways::{name, record};
@@ -321,12 +321,12 @@ impl Simulation {
                 LeaderAction::Detach(gateway, problem) => panic!("{gateway:?} does not keep to the rules: {problem}"),
                 LeaderAction::End(ending) => {
                     let epoch = self.replicas[replica].epoch.as_ref().unwrap();
-                    let known = if ending == Ending::Drained { epoch.draining } else { epoch.hurt };
+                    let known = if ending == EpochEnd::Drained { epoch.draining } else { epoch.hurt };
                     assert!(known, "replica {replica} ends its epoch for no reason: {ending}");
                     self.client_records.saw(match ending {
-                        Ending::Drained => "drained",
-                        Ending::Overdue(_) => "overdue",
-                        Ending::OutOfStep { .. } | Ending::Rows { .. } => "out of step",
+                        EpochEnd::Drained => "drained",
+                        EpochEnd::Overdue(_) => "overdue",
+                        EpochEnd::OutOfStep { .. } | EpochEnd::Rows { .. } => "out of step",
                     });
                     return self.end(replica, Death::Orderly);
                 }

@@ -8,7 +8,6 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     name: "Gemma2",
     model_type: "gemma2",
     multimodal: None,
-    head: HeadKind::Linear { class: "ForSequenceClassification", weight: "score.weight" },
     embedding: "model.embed_tokens",
     embedding_scale: EmbeddingScale::RootOfHidden,
     layers: "model.layers",

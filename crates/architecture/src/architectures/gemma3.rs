@@ -7,8 +7,19 @@ use crate::dtype::Dtype;
 pub(super) const BLUEPRINT: Blueprint = Blueprint {
     name: "Gemma3Text",
     model_type: "gemma3_text",
-    multimodal: None,
-    head: HeadKind::Linear { class: "ForSequenceClassification", weight: "score.weight" },
+    multimodal: Some(Multimodal {
+        model_type: "gemma3",
+        image_fields: "boi_token_id boi_token_index eoi_token_id eoi_token_index image_token_id image_token_index \
+            mm_tokens_per_image vision_config",
+        text_defaults: &[
+            ("vocab_size", 262_208),
+            ("hidden_size", 2304),
+            ("intermediate_size", 9216),
+            ("num_hidden_layers", 26),
+            ("num_attention_heads", 8),
+            ("max_position_embeddings", 131_072),
+        ],
+    }),
     embedding: "model.embed_tokens",
     embedding_scale: EmbeddingScale::RootOfHidden,
     layers: "model.layers",
@@ -32,7 +43,8 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     soft_cap: SoftCap::None,
     windows: Windows::AllButEvery { usual: 4096, usual_period: 6 },
     delta_rule: None,
-    ignored_tensors: &[],
+    // the parts that read images
+    ignored_tensors: &["vision_tower.", "multi_modal_projector."],
     tied_by_default: true,
     default_kv_heads: Some(4),
     default_head_dim: Some(256),

@@ -7,7 +7,6 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     name: "InternLM2",
     model_type: "internlm2",
     multimodal: None,
-    head: HeadKind::Linear { class: "ForSequenceClassification", weight: "score.weight" },
     embedding: "model.tok_embeddings",
     embedding_scale: EmbeddingScale::One,
     layers: "model.layers",

@@ -6,7 +6,6 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     name: "Qwen3",
     model_type: "qwen3",
     multimodal: None,
-    head: HeadKind::Linear { class: "ForSequenceClassification", weight: "score.weight" },
     embedding: "model.embed_tokens",
     embedding_scale: EmbeddingScale::One,
     layers: "model.layers",

@@ -9,8 +9,8 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     multimodal: Some(Multimodal {
         model_type: "qwen3_5",
         image_fields: "image_token_id video_token_id vision_config vision_end_token_id vision_start_token_id",
+        text_defaults: &[],
     }),
-    head: HeadKind::Linear { class: "ForSequenceClassification", weight: "score.weight" },
     embedding: "model.embed_tokens",
     embedding_scale: EmbeddingScale::One,
     layers: "model.layers",

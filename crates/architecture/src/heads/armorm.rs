@@ -5,16 +5,21 @@ use serde_json::json;
 
 use crate::error::Result;
 use crate::fields::{ConfigFields, LARGEST_SIZE};
-use crate::head::{Gate, GatedTensors, Head, HeadFormula};
+use crate::head::{Gate, GatedTensors, Head, HeadFormula, Sign};
+use crate::read_rule::ReadRule;
 
 pub(super) const HEAD: Head = Head {
+    id: "armorm",
     name: "ArmoRM",
+    source: "ArmoRM",
+    signs: &[Sign::OwnClass("ForRewardModelWithGating")],
     formula: HeadFormula::Gated(GatedTensors {
         objectives: "regression_layer.weight",
         transform: "reward_transform_matrix",
         scale: "gating.logit_scale",
         layers: ["gating.layers.0", "gating.layers.1", "gating.layers.2", "gating.layers.3"],
     }),
+    rule: ReadRule::CLASSIFIER,
 };
 
 /// The objectives that the model card lists. config.json does not name them.

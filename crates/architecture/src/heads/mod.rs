@@ -1,21 +1,45 @@
-//! The reward heads that trainers save, besides that of transformers' `...ForSequenceClassification`. Each one has a file
-//! with its description, an entry in one of the lists, and a row in docs/models.md.
+//! The reward heads that trainers save. Each one has a file with its description, a line in [`ALL`], and a row in
+//! docs/models.md.
 
 mod armorm;
 mod grm;
 mod internlm2;
 mod language_head;
+mod last_token;
+mod linear;
+mod llama_factory;
+mod openrlhf;
 mod process;
+mod trl;
 mod two_layers;
 mod value_head;
 
 pub(crate) use self::armorm::gate;
+pub use self::linear::HEAD as LINEAR;
 use crate::head::Head;
 
-/// All heads that the tensors of a checkpoint tell.
-pub const BY_TENSORS: [&Head; 4] = [&two_layers::HEAD, &grm::HEAD, &value_head::HEAD, &internlm2::HEAD];
-/// All heads that the class in config.json tells, each with the end of its name.
-pub const BY_CLASS: [(&str, &Head); 2] =
-    [("ForProcessRewardModel", &process::HEAD), ("ForRewardModelWithGating", &armorm::HEAD)];
-/// All heads that the field `reward_head` of config.json tells, each with its value.
-pub const BY_FIELD: [(&str, &Head); 1] = [("lm_head", &language_head::HEAD)];
+/// All heads. If the files show signs of several, the first one is taken.
+pub const ALL: [&Head; 12] = [
+    &process::HEAD,
+    &armorm::HEAD,
+    &internlm2::HEAD,
+    &two_layers::HEAD,
+    &trl::HEAD,
+    &linear::HEAD,
+    &openrlhf::HEAD,
+    &llama_factory::HEAD,
+    &grm::HEAD,
+    &value_head::HEAD,
+    &last_token::HEAD,
+    &language_head::HEAD,
+];
+
+/// Returns the head with this value of `reward_head`.
+pub fn by_id(id: &str) -> Option<&'static Head> {
+    ALL.into_iter().find(|head| head.id == id)
+}
+
+/// Returns all values of `reward_head`, for messages.
+pub fn ids() -> String {
+    ALL.map(|head| head.id).join(", ")
+}

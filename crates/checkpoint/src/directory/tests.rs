@@ -73,15 +73,32 @@ fn missing_files_are_named() {
 }
 
 #[test]
-fn adapter_files_without_a_base_and_pickled_value_heads_are_refused() {
+fn an_adapter_beside_weights_and_a_pickled_value_head_are_refused() {
     let weights = ("model.safetensors", "");
-    let merge = ["adapter_config.json", "merge_and_unload"];
-    refused(&with(&[weights, ("adapter_config.json", "{}"), ("adapter_model.safetensors", "")]), &merge);
-    refused(
-        &[("adapter_config.json", "{}"), ("tokenizer.json", "{}")],
-        &["adapter_config.json", "names no base", "as its adapter"],
-    );
+    let advice = ["adapter_config.json", "--adapter", "merge_and_unload"];
+    refused(&with(&[weights, ("adapter_config.json", "{}"), ("adapter_model.safetensors", "")]), &advice);
     refused(&with(&[weights, ("value_head.bin", "")]), &["value_head.bin", "value_head.safetensors"]);
+}
+
+#[test]
+fn a_folder_with_an_adapter_and_no_other_weights_is_an_adapter() {
+    let directory = tempfile::tempdir().unwrap();
+    let names = ["adapter_config.json", "adapter_model.safetensors", "config.json", "value_head.safetensors"];
+    let others = ["optimizer.pt", "rng_state_3.pth", "README.md", "head.pt", "checkpoint-5/other.safetensors"];
+    write(directory.path(), &names.iter().chain(&others).map(|name| (*name, "")).collect::<Vec<_>>());
+
+    let found = crate::find(directory.path().to_str().unwrap(), &HubOptions::default()).unwrap();
+    let crate::Found::Adapter(adapter) = found else { panic!("{found:?}") };
+    assert_eq!(adapter.weights, [names[1], names[3]].map(|name| directory.path().join(name)));
+    assert_eq!(adapter.model_config, Some(directory.path().join("config.json")));
+    assert_eq!(adapter.unknown_weights, ["head.pt"]);
+}
+
+#[test]
+fn a_model_of_sentencepiece_is_the_tokenizer_if_there_is_no_other() {
+    let files = [("config.json", "{}"), ("tokenizer.model", ""), ("model.safetensors", "")];
+    assert!(found(&files).unwrap().has_sentencepiece());
+    assert!(!found(&with(&files[1..])).unwrap().has_sentencepiece());
 }
 
 #[test]

@@ -39,8 +39,9 @@ fn replacing_the_head_keeps_the_rest_of_the_checkpoint() {
     write("model.safetensors.index.json", json!({"weight_map": map}).to_string().as_bytes());
     let checkpoint = locate(from.path().to_str().unwrap(), &HubOptions::default()).unwrap();
     let padding = Some(Padding { id: 7, new: Some("<pad>") });
-    let (class, tensor, instead_of) = ("Headed", "score.weight", &["lm_head.weight"][..]);
-    let head = LinearHead { class, tensor, weight: &[0.5, -1.0], instead_of, padding };
+    let settings = ClassifierSettings { class: "Headed", other_fields: &["id2label"], padding };
+    let instead_of = ["lm_head.weight".to_owned()];
+    let head = LinearHead { settings, tensor: "score.weight", weight: &[0.5, -1.0], instead_of: &instead_of };
     // files of another model in this folder would be read with the new one
     checkpoint.make_folder(to.path(), false).unwrap();
     fs::write(to.path().join("added_tokens.json"), b"{}").unwrap();

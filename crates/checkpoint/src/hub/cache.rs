@@ -40,6 +40,12 @@ impl Folder {
         self.0.join("blobs").join(etag)
     }
 
+    /// Returns the file that Python's huggingface_hub locks while it downloads a blob.
+    pub(super) fn lock(&self, etag: &str) -> PathBuf {
+        let repository = self.0.file_name().unwrap_or_default();
+        self.0.with_file_name(".locks").join(repository).join(format!("{etag}.lock"))
+    }
+
     /// Returns the commit that is recorded for a revision.
     pub(super) fn recorded(&self, revision: &str) -> Option<String> {
         let commit = std::fs::read_to_string(self.0.join("refs").join(revision)).ok()?.trim().to_owned();

@@ -1,7 +1,7 @@
 //! Downloads the files of one commit into the cache. A download that was interrupted is resumed.
 //!
-//! The `.part` and `.lock` files have the names and the meaning that they have in the crate hf-hub, so both can run
-//! side by side.
+//! A download holds two locks: that of Python's huggingface_hub, and that of the crate hf-hub, whose `.part` files it
+//! shares. So it can run beside both.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Write};
@@ -100,10 +100,13 @@ impl<'a> CommitFiles<'a> {
     fn fetch_one(&self, remote: &Remote, arrived: &dyn Fn(u64)) -> Result<(), Error> {
         let blob = self.link.repository.folder.blob(&remote.etag);
         let pointer = self.snapshot.join(&remote.file);
-        for path in [&blob, &pointer] {
+        let python_lock = self.link.repository.folder.lock(&remote.etag);
+        for path in [&blob, &pointer, &python_lock] {
             let folder = path.parent().unwrap_or(path);
             std::fs::create_dir_all(folder).map_err(Error::io(folder))?;
         }
+
+        let _held_for_python = lock_file(&python_lock, &remote.file)?;
         let _held = lock_file(&blob.with_extension("lock"), &remote.file)?;
         if pointer.exists() {
             return Ok(());

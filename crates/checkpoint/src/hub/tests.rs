@@ -105,6 +105,26 @@ fn only_needed_files_are_downloaded() {
 }
 
 #[test]
+fn weights_can_be_left_on_the_hub() {
+    let scene = HubFixture::new();
+    let listed = locate(REPO, &HubOptions { fetch_weights: false, ..scene.options() }).unwrap();
+    assert!(!listed.is_complete());
+    assert_eq!(listed.indexed_tensors().unwrap().unwrap(), ["a", "b"]);
+    assert!(!scene.server.requests().iter().any(|request| request.path.ends_with(".safetensors")));
+
+    assert_eq!(locate(REPO, &scene.options()).unwrap(), listed);
+    assert!(listed.is_complete());
+}
+
+#[test]
+fn a_download_takes_the_lock_of_python() {
+    let scene = HubFixture::new();
+    let checkpoint = locate(REPO, &scene.options()).unwrap();
+    let etag = std::fs::read_link(&checkpoint.weights[0]).unwrap().file_name().unwrap().to_owned();
+    assert!(scene.home.path().join("hub/.locks/models--owner--name").join(etag).with_extension("lock").exists());
+}
+
+#[test]
 fn a_second_call_resumes_an_interrupted_download() {
     let scene = HubFixture::new();
     scene.server.fault(TWO, HubFault::Cut(MIB), 1);

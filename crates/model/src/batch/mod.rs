@@ -66,10 +66,10 @@ impl PackedBatch {
         self.pooled().into_iter().map(|end| self.segments[end].rows.end - 1).collect()
     }
 
-    /// Returns the batch with all sequences computed by the adapter with this number.
-    pub(crate) fn with_adapter(&self, adapter: usize) -> Self {
+    /// Returns the batch for a model whose first adapter computes the sequences that name none. The others follow it.
+    pub(crate) fn with_default_adapter(&self) -> Self {
         let mut batch = self.clone();
-        batch.segments.iter_mut().for_each(|segment| segment.adapter = adapter);
+        batch.segments.iter_mut().for_each(|segment| segment.adapter += 1);
         batch
     }
 

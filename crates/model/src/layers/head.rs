@@ -10,7 +10,7 @@ mod two_layers;
 
 use std::ops::Range;
 
-use architecture::{HeadFormula, MatrixSlice, ModelShard};
+use architecture::{HeadFormula, MatrixSlice, ModelShard, heads};
 use collective::Activations;
 use protocol::{Partial, Partials};
 
@@ -38,7 +38,7 @@ enum Kind {
     Linear(Vec<f32>, f32),
     /// A head that rank 0 computes alone.
     Whole(Box<dyn WholeHead>),
-    /// Zeros: rank 0 computes the whole score.
+    /// Zeros: rank 0 computes the whole score, or there is none.
     Elsewhere,
 }
 
@@ -54,15 +54,14 @@ impl ScoreHead {
     /// Loads the head of a rank, which computes these columns of it.
     pub(crate) fn load(shard: &ModelShard, columns: Range<usize>, weights: &Weights) -> Result<Self> {
         let hidden = shard.config.hidden;
-        let Some(MatrixSlice { name, shape, .. }) = shard.head() else {
+        let Some(MatrixSlice { shape, .. }) = shard.head() else {
             return Ok(Self::features(hidden, columns));
         };
         let score = shard.config.score;
-        let linear = |name| {
-            let head = Self::linear(&weights.matrix(name, shape)?, shape[0], columns.clone());
-            Ok(Self { score, ..head })
-        };
-        let Some(head) = weights.head() else { return linear(&name) };
+        if weights.is_only_a_base {
+            return Ok(Self { kind: Kind::Elsewhere, outputs: shape[0], score, columns });
+        }
+        let head = weights.head().unwrap_or(&heads::LINEAR);
         // some tensors are for rank 0 only
         head.tensors().iter().for_each(|tensor| weights.ignore(tensor));
         let outputs = match head.formula {
@@ -72,7 +71,7 @@ impl ScoreHead {
         };
         let whole: Box<dyn WholeHead> = match head.formula {
             HeadFormula::Linear { weight, bias } => {
-                let mut head = linear(weight)?;
+                let mut head = Self { score, ..Self::linear(&weights.matrix(weight, shape)?, shape[0], columns) };
                 if let (Kind::Linear(_, own), Some(bias), 0) = (&mut head.kind, bias, shard.rank) {
                     *own = weights.tensor(bias, &[1])?[0];
                 }

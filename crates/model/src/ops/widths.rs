@@ -79,8 +79,10 @@ fn scores_have_the_same_bits_at_every_width() {
     ] {
         let file = golden.join(name).join("config.json");
         let config = Config::parse(&file, &std::fs::read_to_string(&file).unwrap()).unwrap();
-        let files = weights(&golden.join(name));
-        let adapters = adapter.map_or_else(Vec::new, |adapter| weights(&golden.join("adapters").join(adapter)));
+        let mut files = crate::WeightFiles::from(weights(&golden.join(name)));
+        if let Some(name) = adapter {
+            files = files.with_adapter(&golden.join("adapters").join(name), crate::AdapterMode::Named(name.to_owned()));
+        }
         let mut packer = Packer::default();
         for response in 0..3 {
             packer.push(prompt.iter().copied().chain([60 + response; 5]).collect::<Arc<[u32]>>());
@@ -91,7 +93,7 @@ fn scores_have_the_same_bits_at_every_width() {
         let batch = packer.pack();
         check_widths(name, || {
             let compute = Compute { step_tokens: 1000, ..Compute::default() };
-            let (model, _) = Model::load(&config, (&files, &adapters), Arc::new(Solo), &compute).unwrap();
+            let (model, _) = Model::load(&config, &files, Arc::new(Solo), &compute).unwrap();
             let (scores, checksums) = model.forward(&batch).unwrap().into_parts();
             (scores.into_iter().map(f32::to_bits).collect::<Vec<_>>(), checksums)
         });

@@ -1,171 +1,229 @@
-//! LoRA adapters, as PEFT saves them. The update of a matrix is scale x B x A. For a model with one adapter it is added
-//! while the matrix is read, so the model is as fast as its base. For adapters that share a base it is computed beside
-//! the matrix.
-//!
-//! Source of the formulas: PEFT, tuners/lora (`scaling`, `get_delta_weight`) and utils/other.py (`get_pattern_key`).
+//! Applies a LoRA adapter to the tensors of its base. An adapter has pairs of matrices that update a matrix, and whole
+//! tensors that replace one: a reward head, or an embedding with more tokens.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::path::Path;
 
-use architecture::MatrixSlice;
-use rayon::prelude::*;
-use regex::Regex;
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer};
-use serde_json::{Map, Value};
+use architecture::{AdapterConfig, LANGUAGE_HEAD, MERGE_ADVICE, ModelShard, SCORE_WEIGHT, heads};
 
+use super::file::{Stored, WeightFile};
+use super::low_rank::LowRank;
+use super::names::{TensorNames, plain};
+use super::{Weights, read_rows};
 use crate::error::{Error, Result};
-use crate::ops::LowRankWeights;
+use crate::weight_files::{AdapterFiles, AdapterMode};
 
-/// Name of the file with an adapter's weights.
-pub(super) const WEIGHTS: &str = "adapter_model.safetensors";
-/// Name of the file with an adapter's settings, beside the weights.
-const CONFIG: &str = "adapter_config.json";
 /// Prefix that PEFT adds to the names of tensors.
 const PREFIX: &str = "base_model.model.";
-/// Settings of an adapter that change the result in a way that is not implemented, unless they are off.
-pub const ADAPTER_MUST_BE_OFF: [&str; 7] = [
-    "use_dora",
-    "lora_bias",
-    "target_parameters",
-    "layer_replication",
-    "trainable_token_indices",
-    "alora_invocation_tokens",
-    "use_qalora",
-];
+/// Parts of names that PEFT adds to a module that it wraps. Adapters that it has not saved itself keep them.
+const WRAPPERS: [&str; 3] = [".modules_to_save.default", ".modules_to_save", ".base_layer"];
+/// Part of the name of a copy that PEFT keeps of a module that it has replaced.
+const REPLACED: &str = ".original_module.";
+/// Number of values of two tensors that are compared at a time.
+const COMPARED_VALUES: usize = 1 << 20;
 
-/// The settings of an adapter that its weights do not show.
-#[derive(Deserialize)]
-pub(super) struct AdapterConfig {
-    peft_type: Option<String>,
-    #[serde(default)]
-    lora_alpha: f64,
-    #[serde(default)]
-    use_rslora: bool,
-    bias: Option<String>,
-    /// Alpha of the modules whose names match a pattern. The first match counts.
-    #[serde(default, deserialize_with = "patterns")]
-    alpha_pattern: Vec<(Regex, f64)>,
-    #[serde(flatten)]
-    others: Map<String, Value>,
+/// The tensors of an adapter, by the names of the base's tensors without the prefix of the backbone.
+pub(super) struct AdapterTensors {
+    files: Vec<WeightFile>,
+    /// The tensors that replace those of the base.
+    pub(super) whole: BTreeMap<String, AdapterTensor>,
+    /// The matrices that update those of the base.
+    pub(super) pairs: BTreeMap<String, Pair>,
 }
 
-/// The role of a tensor in an adapter's file. The text is the name of the module.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Part {
-    /// The matrix A, [rank, in].
-    A(String),
-    /// The matrix B, [out, rank].
-    B(String),
-    /// A whole tensor that replaces the one of the base.
-    Whole(String),
+/// A tensor in the files of an adapter.
+pub(super) struct AdapterTensor {
+    /// The name in the file.
+    name: String,
+    /// The index of the file.
+    file: usize,
+    pub(super) stored: Stored,
 }
 
-/// The update of one matrix.
-pub(super) struct LowRank {
+/// The matrices of one update.
+pub(super) struct Pair {
+    /// The module as the trainer has named it.
+    module: String,
     /// A, [rank, in].
-    pub(super) a: Vec<f32>,
-    /// B times the scale, [out, rank].
-    pub(super) b: Vec<f64>,
-    pub(super) rank: usize,
+    pub(super) a: AdapterTensor,
+    /// B, [out, rank].
+    b: AdapterTensor,
 }
 
-// === impl AdapterConfig ===
-
-impl AdapterConfig {
-    /// Reads the settings beside an adapter's weights. Refuses those that would change the result.
-    pub(super) fn read(weights: &Path) -> Result<Self> {
-        let file = weights.with_file_name(CONFIG);
-        let error = |problem: String| Error::File { file: file.clone(), problem };
-        let text = std::fs::read(&file).map_err(|problem| error(problem.to_string()))?;
-        let config: Self = serde_json::from_slice(&text).map_err(|problem| error(problem.to_string()))?;
-        if config.peft_type.as_deref() != Some("LORA") {
-            return Err(error(format!("peft_type is {:?}, expected \"LORA\"", config.peft_type.unwrap_or_default())));
-        }
-        let merge = "merge the adapter into its base with PEFT's merge_and_unload()";
-        if let Some(bias) = config.bias.as_deref().filter(|bias| *bias != "none") {
-            return Err(error(format!("bias is {bias:?}; implemented: \"none\"; {merge}")));
-        }
-        let is_off = |value: &Value| match value {
-            Value::Null | Value::Bool(false) => true,
-            Value::Array(values) => values.is_empty(),
-            Value::Object(values) => values.is_empty(),
-            _ => false,
-        };
-        match config.others.iter().find(|(name, value)| ADAPTER_MUST_BE_OFF.contains(&name.as_str()) && !is_off(value))
-        {
-            Some((name, value)) => Err(error(format!("{name} is {value}, which is not implemented; {merge}"))),
-            None => Ok(config),
-        }
-    }
-
-    /// Returns the scale of a module's update: alpha / rank, or alpha / sqrt(rank) for rank-stabilized LoRA.
-    pub(super) fn scale(&self, module: &str, rank: usize) -> f64 {
-        let pattern = self.alpha_pattern.iter().find(|(pattern, _)| pattern.is_match(module));
-        let alpha = pattern.map_or(self.lora_alpha, |(_, alpha)| *alpha);
-        if self.use_rslora { alpha / (rank as f64).sqrt() } else { alpha / rank as f64 }
-    }
+/// The role of a tensor in an adapter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Role {
+    A,
+    B,
+    Whole,
 }
 
-/// Reads patterns in the order of the file.
-fn patterns<'a, D: Deserializer<'a>>(from: D) -> std::result::Result<Vec<(Regex, f64)>, D::Error> {
-    let stored = Option::<Map<String, Value>>::deserialize(from)?.unwrap_or_default();
-    let pattern = |(text, alpha): (String, Value)| match (pattern(&text), alpha.as_f64()) {
-        (Ok(pattern), Some(alpha)) => Ok((pattern, alpha)),
-        (Ok(_), None) => Err(D::Error::custom(format!("alpha_pattern: {text:?} is {alpha}, expected a number"))),
-        (Err(problem), _) => Err(D::Error::custom(format!("alpha_pattern: {problem}"))),
-    };
-    stored.into_iter().map(pattern).collect()
-}
+// === impl AdapterTensors ===
 
-/// Returns the expression for a pattern. It matches a module's whole name, or the end of it after a dot.
-fn pattern(text: &str) -> std::result::Result<Regex, regex::Error> {
-    Regex::new(&format!(r"^(?:.*\.)?(?:{text})$"))
-}
-
-// === impl Part ===
-
-impl Part {
-    /// Returns the role of the tensor with this name. `None` if it is not implemented.
-    pub(super) fn of(name: &str) -> Option<Self> {
-        let name = name.strip_prefix(PREFIX).unwrap_or(name);
-        // adapters that were not saved by PEFT itself keep the adapter's name
-        let name = name.replace(".modules_to_save.default", "").replace(".default.weight", ".weight");
-        let module = |end: &str| name.strip_suffix(end).map(str::to_owned);
-        if let Some(module) = module(".lora_A.weight") {
-            Some(Self::A(module))
-        } else if let Some(module) = module(".lora_B.weight") {
-            Some(Self::B(module))
-        } else {
-            (!name.contains("lora_")).then_some(Self::Whole(name))
-        }
-    }
-}
-
-// === impl LowRank ===
-
-impl LowRank {
-    /// Returns the part of the update for a slice of the matrix, to be computed beside it.
-    pub(super) fn part(&self, slice: &MatrixSlice) -> LowRankWeights {
-        let (rank, inputs) = (self.rank, self.a.len() / self.rank);
-        let a = slice.columns.clone().flat_map(|k| (0..rank).map(move |r| self.a[r * inputs + k]));
-        let rows: Vec<usize> = slice.rows.pieces(usize::MAX).flat_map(|(rows, _)| rows).collect();
-        let b = (0..rank).flat_map(|r| rows.iter().map(move |row| self.b[row * rank + r] as f32));
-        LowRankWeights::new(&a.collect::<Vec<_>>(), b.collect(), rank)
-    }
-
-    /// Adds the update to `values`, which are these rows and columns of the matrix. It is summed up in f64 and rounded
-    /// once.
-    pub(super) fn add(&self, rows: &Range<usize>, columns: &Range<usize>, values: &mut [f32]) {
-        let inputs = self.a.len() / self.rank;
-        values.par_chunks_exact_mut(columns.len()).zip(rows.clone()).for_each(|(row, number)| {
-            let factors = &self.b[number * self.rank..][..self.rank];
-            let mut sums: Vec<f64> = row.iter().map(|value| f64::from(*value)).collect();
-            for (factor, a) in factors.iter().zip(self.a.chunks_exact(inputs)) {
-                sums.iter_mut().zip(&a[columns.clone()]).for_each(|(sum, a)| *sum += factor * f64::from(*a));
+impl AdapterTensors {
+    /// Reads the headers of an adapter's files. Its names are mapped by the same rule as those of a whole model.
+    pub(super) fn open(adapter: &AdapterFiles) -> Result<Self> {
+        let mut files = Vec::new();
+        let mut by_target = BTreeMap::<String, BTreeMap<Role, AdapterTensor>>::new();
+        for path in &adapter.weights {
+            let (file, tensors) = WeightFile::open(path)?;
+            for (name, stored) in tensors.into_iter().filter(|(name, _)| !name.contains(REPLACED)) {
+                let not_implemented =
+                    || file.tensor_error(&name, format!("is not implemented for adapters: {MERGE_ADVICE}"));
+                let (target, role) = target(&name).ok_or_else(not_implemented)?;
+                by_target.entry(target).or_default().insert(role, AdapterTensor { name, file: files.len(), stored });
             }
-            row.iter_mut().zip(sums).for_each(|(value, sum)| *value = sum as f32);
-        });
+            files.push(file);
+        }
+        if by_target.is_empty() {
+            return Err(Error::File {
+                file: adapter.config.clone(),
+                problem: "the adapter has no tensors: save it again".to_owned(),
+            });
+        }
+
+        let names = TensorNames::of(by_target.keys());
+        let mut tensors = Self { files, whole: BTreeMap::new(), pairs: BTreeMap::new() };
+        for (target, mut roles) in by_target {
+            let name = names.plain_name(&target);
+            tensors.whole.extend(roles.remove(&Role::Whole).map(|tensor| (name.clone(), tensor)));
+            match (roles.remove(&Role::A), roles.remove(&Role::B)) {
+                (None, None) => {}
+                (Some(a), Some(b)) => {
+                    let module = target.trim_end_matches(".weight").to_owned();
+                    tensors.pairs.insert(name, Pair { module, a, b });
+                }
+                (Some(one), None) | (None, Some(one)) => {
+                    return Err(tensors.error(&one, "has only one of lora_A and lora_B"));
+                }
+            }
+        }
+        Ok(tensors)
+    }
+
+    fn read(&self, tensor: &AdapterTensor) -> Result<Vec<f32>> {
+        read_range(&self.files[tensor.file], &tensor.name, &tensor.stored, &(0..tensor.stored.shape.iter().product()))
+    }
+
+    fn error(&self, tensor: &AdapterTensor, problem: impl Into<String>) -> Error {
+        self.files[tensor.file].tensor_error(&tensor.name, problem)
+    }
+}
+
+/// Reads a range of a tensor's values.
+fn read_range(file: &WeightFile, name: &str, stored: &Stored, range: &Range<usize>) -> Result<Vec<f32>> {
+    let start = stored.start + (range.start * stored.dtype.bitsize() / 8) as u64;
+    let mut values = vec![0.0; range.len()];
+    read_rows(file, name, &Stored { start, ..stored.clone() }, &mut values)?;
+    Ok(values)
+}
+
+/// Returns the name of the base's tensor that a tensor of an adapter belongs to, and its role. None if it is of a kind
+/// that is not implemented.
+fn target(name: &str) -> Option<(String, Role)> {
+    let name = name.strip_prefix(PREFIX).unwrap_or(name).to_owned();
+    let name = WRAPPERS.iter().fold(name, |name, wrapper| name.replace(wrapper, ""));
+    let name = name.replace(".default.weight", ".weight");
+
+    for (end, role) in [(".lora_A.weight", Role::A), (".lora_B.weight", Role::B)] {
+        if let Some(module) = name.strip_suffix(end) {
+            return Some((format!("{module}.weight"), role));
+        }
+    }
+    (!name.contains("lora_")).then_some((name, Role::Whole))
+}
+
+// === impl Weights ===
+
+impl Weights {
+    /// Applies an adapter: replaces whole tensors, and records the updates of matrices.
+    pub(super) fn adapt(&mut self, shard: &ModelShard, adapter: &AdapterFiles) -> Result<()> {
+        let file_error =
+            |problem: std::io::Error| Error::File { file: adapter.config.clone(), problem: problem.to_string() };
+        let config =
+            AdapterConfig::parse(&adapter.config, &std::fs::read_to_string(&adapter.config).map_err(file_error)?)?;
+        let mut tensors = AdapterTensors::open(adapter)?;
+
+        let reads_language_head = self.head.is_some_and(|head| head.first_tensor() == LANGUAGE_HEAD);
+        let has_effect = |name: &str| {
+            let is_ignored = shard.blueprint().ignored_tensors.iter().any(|prefix| name.starts_with(prefix));
+            !is_ignored && (reads_language_head || name != LANGUAGE_HEAD)
+        };
+        tensors.whole.retain(|name, _| has_effect(name));
+        tensors.pairs.retain(|name, _| has_effect(name));
+        if let Some(head) = shard.config.other_head.as_ref().and_then(|name| tensors.whole.remove(name)) {
+            tensors.whole.insert(SCORE_WEIGHT.to_owned(), head);
+        }
+
+        let head_tensors: BTreeSet<String> = heads::ALL.iter().flat_map(|head| head.tensors()).collect();
+        if tensors.whole.keys().any(|name| head_tensors.contains(name)) {
+            // a head of the base is no longer read, whatever its tensors are
+            self.ignore_heads();
+        }
+        for (name, tensor) in &tensors.whole {
+            match (head_tensors.contains(name), &adapter.mode) {
+                (true, _) => self.replace(name, tensor),
+                (false, _) if self.names.stored(name).is_empty() => {
+                    return Err(
+                        tensors.error(tensor, "is neither a tensor of the base nor a reward head that is implemented")
+                    );
+                }
+                (false, AdapterMode::Merged) => self.replace(name, tensor),
+                (false, AdapterMode::Default | AdapterMode::Named(_)) => {
+                    self.check_unchanged(name, &tensors, tensor)?
+                }
+            }
+        }
+
+        for (name, pair) in &tensors.pairs {
+            let update = self.update(name, &tensors, pair, &config)?;
+            self.updates.insert(name.clone(), update);
+        }
+        self.files.append(&mut tensors.files);
+        Ok(())
+    }
+
+    /// Uses a tensor of an adapter, whose files are appended next, in place of that of the base.
+    fn replace(&mut self, name: &str, tensor: &AdapterTensor) {
+        for old in self.names.replace(name, &tensor.name) {
+            self.tensors.remove(&old);
+        }
+        self.used().remove(&tensor.name);
+        self.tensors.insert(tensor.name.clone(), (self.files.len() + tensor.file, tensor.stored.clone()));
+    }
+
+    /// Refuses a whole tensor of an adapter beside its base, unless it begins with the tensor of the base. PEFT saves such
+    /// an embedding if a token was added.
+    fn check_unchanged(&self, name: &str, tensors: &AdapterTensors, tensor: &AdapterTensor) -> Result<()> {
+        let (base_file, base) = self.find(name, self.shape(name).unwrap_or_default())?;
+        let count = |stored: &Stored| stored.shape.iter().product::<usize>();
+        let common = count(base).min(count(&tensor.stored));
+
+        let mut is_same = base.shape.get(1..) == tensor.stored.shape.get(1..);
+        for first in (0..common).step_by(COMPARED_VALUES) {
+            let range = first..common.min(first + COMPARED_VALUES);
+            let own = read_range(&tensors.files[tensor.file], &tensor.name, &tensor.stored, &range)?;
+            is_same = is_same && own == read_range(base_file, name, base, &range)?;
+        }
+        let problem = "differs from that of the base, which other adapters share: serve it alone with --adapter";
+        if is_same { Ok(()) } else { Err(tensors.error(tensor, problem)) }
+    }
+
+    /// Reads the update of the matrix `name`. Refuses one that does not fit the base.
+    fn update(&self, name: &str, tensors: &AdapterTensors, pair: &Pair, config: &AdapterConfig) -> Result<LowRank> {
+        let shape = self.shape(name).ok_or_else(|| self.missing(plain(name)))?;
+        let (&[rank, inputs], &[outputs, other]) = (&pair.a.stored.shape[..], &pair.b.stored.shape[..]) else {
+            return Err(tensors.error(&pair.a, "is not a matrix"));
+        };
+        if rank == 0 || rank != other || shape != [outputs, inputs] {
+            let problem =
+                format!("has a shape that does not fit {name}, which is {shape:?}: the adapter has another base");
+            return Err(tensors.error(&pair.b, problem));
+        }
+
+        let scale = config.scale(&pair.module, rank);
+        let b = tensors.read(&pair.b)?.into_iter().map(|value| f64::from(value) * scale).collect();
+        Ok(LowRank { a: tensors.read(&pair.a)?, b, rank })
     }
 }
 
@@ -174,60 +232,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_name_a_module_or_the_end_of_its_name() {
-        let fits = |text: &str, module: &str| pattern(text).unwrap().is_match(module);
-        let module = "model.layers.10.self_attn.q_proj";
-        for pattern in [
-            module,
-            "q_proj",
-            "self_attn.q_proj",
-            "^model.layers.10.self_attn.q_proj$",
-            r"layers\.10\.self_attn\.q_proj",
-            r"layers\.(9|1\d)\..*",
-            "[qk]_proj",
-        ] {
-            assert!(fits(pattern, module), "{pattern}");
-        }
-        for pattern in ["proj", "0.self_attn.q_proj", "k_proj", "model"] {
-            assert!(!fits(pattern, module), "{pattern}");
-        }
-    }
-
-    #[test]
-    fn the_first_pattern_that_fits_decides() {
-        let config = |patterns: &str| {
-            let text = format!(r#"{{"lora_alpha": 8, "alpha_pattern": {patterns}}}"#);
-            serde_json::from_str::<AdapterConfig>(&text).map_err(|problem| problem.to_string())
-        };
-        let both = config(r#"{"q_proj": 12, ".*_proj": 4}"#).unwrap();
-        assert_eq!((both.scale("q_proj", 2), both.scale("k_proj", 2), both.scale("score", 2)), (6.0, 2.0, 4.0));
-        assert_eq!(config(r#"{".*_proj": 4, "q_proj": 12}"#).unwrap().scale("q_proj", 2), 2.0);
-        assert_eq!(config("null").unwrap().scale("q_proj", 2), 4.0);
-        for (patterns, problem) in [(r#"{"(q": 1}"#, "unclosed group"), (r#"{"q": "1"}"#, "expected a number")] {
-            let error = config(patterns).err().unwrap();
-            assert!(error.contains("alpha_pattern: ") && error.contains(problem), "{error}");
-        }
-    }
-
-    #[test]
     fn tensors_are_known_by_their_names() {
-        let part = |name: &str| Part::of(name);
-        let module = || "model.layers.0.mlp.up_proj".to_owned();
-        assert_eq!(part("base_model.model.model.layers.0.mlp.up_proj.lora_A.weight"), Some(Part::A(module())));
-        assert_eq!(part("base_model.model.model.layers.0.mlp.up_proj.lora_B.default.weight"), Some(Part::B(module())));
-        let head = Some(Part::Whole("score.weight".to_owned()));
-        assert_eq!(part("base_model.model.score.weight"), head);
-        assert_eq!(part("base_model.model.score.modules_to_save.default.weight"), head);
-        assert_eq!(part("base_model.model.model.embed_tokens.lora_embedding_A"), None);
-        assert_eq!(part("base_model.model.model.layers.0.mlp.up_proj.lora_magnitude_vector"), None);
-    }
-
-    #[test]
-    fn an_update_is_added_to_a_part_of_a_matrix() {
-        let update =
-            LowRank { a: vec![1.0, 2.0, 3.0, 10.0, 20.0, 30.0], b: vec![0.0, 0.0, 1.0, 0.5, 2.0, 1.0], rank: 2 };
-        let mut values = [100.0; 4];
-        update.add(&(1..3), &(1..3), &mut values);
-        assert_eq!(values, [112.0, 118.0, 124.0, 136.0]);
+        let matrix = "model.layers.0.mlp.up_proj.weight";
+        for (name, expected) in [
+            ("model.layers.0.mlp.up_proj.lora_A.weight", Some((matrix, Role::A))),
+            ("model.layers.0.mlp.up_proj.lora_B.default.weight", Some((matrix, Role::B))),
+            ("model.layers.0.mlp.up_proj.base_layer.weight", Some((matrix, Role::Whole))),
+            ("score.weight", Some(("score.weight", Role::Whole))),
+            ("score.modules_to_save.default.weight", Some(("score.weight", Role::Whole))),
+            ("model.embed_tokens.lora_embedding_A", None),
+            ("model.layers.0.mlp.up_proj.lora_magnitude_vector", None),
+        ] {
+            assert_eq!(target(&format!("{PREFIX}{name}")), expected.map(|(name, role)| (name.to_owned(), role)));
+        }
     }
 }

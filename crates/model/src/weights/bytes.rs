@@ -1,38 +1,33 @@
 //! The memory of a rank's weights, from the headers of the files.
 
 use std::ops::Range;
-use std::path::PathBuf;
 
-use architecture::{Config, MatrixSlice, ModelShard, Output};
+use architecture::{Config, MatrixSlice, ModelShard};
 
 use super::Weights;
 use crate::compute::{Compute, Device};
 use crate::error::Result;
+use crate::weight_files::{AdapterFiles, WeightFiles};
 
 /// Returns the number of bytes that the weights of each of `world_size` ranks take.
 ///
 /// # Errors
 /// If a file cannot be read, or a matrix is missing.
-pub fn weight_bytes(config: &Config, files: &[PathBuf], compute: &Compute, world_size: usize) -> Result<usize> {
+pub fn weight_bytes(config: &Config, files: &WeightFiles, compute: &Compute, world_size: usize) -> Result<usize> {
     let shard = ModelShard::new(config, 0, world_size);
-    without_head(&shard, files)?.bytes(&shard, compute)
+    Weights::of_model(&shard, &files.base, files.merged())?.bytes(&shard, compute)
 }
 
-/// Returns the number of bytes that a process allocates to load `ranks` of a model on CPUs, with `adapters` beside it.
+/// Returns the number of bytes that a process allocates to load `ranks` of a model on CPUs, with its adapters.
 /// Matrices that the process has in memory already count as nothing.
 ///
 /// # Errors
 /// If a file cannot be read, or a matrix is missing.
-pub fn bytes_to_load(
-    config: &Config,
-    (files, adapters): (&[PathBuf], &[PathBuf]),
-    ranks: Range<usize>,
-    world_size: usize,
-) -> Result<usize> {
+pub fn bytes_to_load(config: &Config, files: &WeightFiles, ranks: Range<usize>, world_size: usize) -> Result<usize> {
     let mut bytes = 0;
     for rank in ranks.clone() {
         let shard = ModelShard::new(config, rank, world_size);
-        let weights = without_head(&shard, files)?;
+        let weights = Weights::of_model(&shard, &files.base, files.merged())?;
         bytes += weights.bytes(&shard, &Compute::default())?;
         for slice in matrices(&shard) {
             // all ranks of a process share the embedding
@@ -42,19 +37,17 @@ pub fn bytes_to_load(
             }
         }
     }
-    for adapter in adapters {
-        let adapter = Weights::open(std::slice::from_ref(adapter))?;
-        let elements = adapter.tensors.values().map(|(_, stored)| stored.shape.iter().product::<usize>());
-        bytes += 4 * elements.sum::<usize>();
-    }
-    Ok(bytes)
+    Ok(bytes + files.unmerged().map(adapter_bytes).sum::<Result<usize>>()?)
 }
 
-/// Opens the files of a model. The head is small, and a model may lack one.
-fn without_head(shard: &ModelShard, files: &[PathBuf]) -> Result<Weights> {
-    let mut headless = shard.clone();
-    headless.config.output = Output::Features;
-    Weights::of_model(&headless, files)
+/// Returns the number of bytes that an adapter beside its base takes on CPUs.
+///
+/// # Errors
+/// If a file cannot be read.
+pub fn adapter_bytes(adapter: &AdapterFiles) -> Result<usize> {
+    let weights = Weights::open(&adapter.weights)?;
+    let elements = weights.tensors.values().map(|(_, stored)| stored.shape.iter().product::<usize>());
+    Ok(size_of::<f32>() * elements.sum::<usize>())
 }
 
 /// Returns the large matrices of a rank.

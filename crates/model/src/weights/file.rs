@@ -27,6 +27,7 @@ pub(super) struct FileStamp {
 }
 
 /// The dtype, shape and position of a tensor in its file.
+#[derive(Clone)]
 pub(super) struct Stored {
     pub(super) dtype: Dtype,
     pub(super) shape: Vec<usize>,

@@ -1,4 +1,6 @@
-//! Describes the reward head of a checkpoint, from the headers of its files.
+//! Finds and describes the reward head of a checkpoint, from the headers of its files.
+
+use architecture::{Head, HeadClues, HeadFormula, MatrixSlice, SelectedHead, heads};
 
 use super::Weights;
 use crate::error::Result;
@@ -6,17 +8,49 @@ use crate::error::Result;
 // === impl Weights ===
 
 impl Weights {
-    /// Returns the name of the reward head, followed by its tensors. `usual` is the tensor of a linear head.
-    pub(crate) fn describe_head(&self, usual: &str) -> Result<String> {
-        let (name, tensors) = match self.head() {
-            Some(head) => (head.name, head.tensors()),
-            None => ("linear", self.names.stored(usual).to_vec()),
+    /// Returns the reward head; None for a language model.
+    pub(crate) fn head(&self) -> Option<&'static Head> {
+        self.head
+    }
+
+    /// Returns the head that the tensors alone speak for.
+    pub(super) fn head_by_tensors(&self) -> Option<&'static Head> {
+        let clues = HeadClues { tensors: Some(self.names.plain_names().cloned().collect()), ..HeadClues::default() };
+        Some(SelectedHead::select(&clues).ok()??.head)
+    }
+
+    /// Marks the tensors of all heads as used.
+    pub(super) fn ignore_heads(&self) {
+        heads::ALL.iter().flat_map(|head| head.tensors()).for_each(|tensor| self.ignore(&tensor));
+    }
+
+    /// Refuses a checkpoint without a head, or with a linear head for another number of labels than `slice` has.
+    pub(crate) fn check_head(&self, slice: &MatrixSlice) -> Result<()> {
+        let name = match self.head.map(|head| head.formula) {
+            None => &slice.name,
+            Some(HeadFormula::Linear { weight, .. }) => weight,
+            Some(_) => return Ok(()),
         };
-        for tensor in &tensors {
-            if self.names.stored(tensor).is_empty() {
-                return Err(self.missing(tensor));
-            }
+
+        let [labels, hidden] = slice.shape;
+        let stored = self.names.stored(name).first().and_then(|name| Some((name, self.tensors.get(name)?)));
+        if let Some((name, (file, stored))) = stored
+            && let [rows, columns] = stored.shape[..]
+            && (rows != labels && columns == hidden)
+        {
+            let problem = format!(
+                "shape is [{rows}, {columns}], for {rows} labels: a reward model has {labels}; choose the label of the \
+                 score with --score-label, such as LABEL_1"
+            );
+            return Err(self.error(*file, name, problem));
         }
-        Ok(format!("{name}: {}", tensors.join(", ")))
+        self.find(name, &slice.shape).map(drop)
+    }
+
+    /// Returns the name of a head's formula, followed by its tensors as they are stored.
+    pub(crate) fn describe_head(&self, head: &Head) -> Result<String> {
+        let stored = |name: &String| self.names.stored(name).first().cloned().ok_or_else(|| self.missing(name));
+        let tensors = head.tensors().iter().map(stored).collect::<Result<Vec<_>>>()?;
+        Ok(format!("{}: {}", head.name, tensors.join(", ")))
     }
 }

@@ -10,8 +10,10 @@ mod bytes;
 mod convert;
 mod file;
 mod head;
+mod low_rank;
 mod names;
 mod ranks;
+mod shapes;
 mod shared;
 #[cfg(any(feature = "cuda", feature = "host-kernels"))]
 pub(crate) mod stored;
@@ -22,29 +24,33 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use architecture::{HEADS_BY_TENSORS, Head, MatrixSlice, ModelShard, VectorSlice};
+use architecture::{Head, LANGUAGE_HEAD, MatrixSlice, ModelShard, SCORE_WEIGHT, VectorSlice};
 use rayon::prelude::*;
 use safetensors::Dtype;
 
-pub use self::adapter::ADAPTER_MUST_BE_OFF;
-use self::adapter::{AdapterConfig, LowRank, Part};
-pub use self::bytes::{bytes_to_load, weight_bytes};
+pub use self::bytes::{adapter_bytes, bytes_to_load, weight_bytes};
 use self::convert::{WeightNumber, convert};
 use self::file::{Stored, WeightFile};
+use self::low_rank::LowRank;
 use self::names::{TensorNames, plain};
 pub use self::ranks::AdapterRanks;
+pub use self::shapes::TensorShapes;
 use crate::error::{Error, Result};
 use crate::ops::{LowRankWeights, PackedWeights, Strip, Strips, WeightValues};
+use crate::weight_files::AdapterFiles;
 
 /// The tensors of one checkpoint, in one or several files.
+#[derive(Default)]
 pub(crate) struct Weights {
     files: Vec<WeightFile>,
     tensors: BTreeMap<String, (usize, Stored)>,
     names: TensorNames,
     /// Updates of matrices by an adapter.
     updates: BTreeMap<String, LowRank>,
-    /// The reward head, if it is not the usual one.
+    /// The reward head; None for a language model.
     head: Option<&'static Head>,
+    /// True for a language model whose adapters bring the heads. Its own scores are zeros.
+    pub(crate) is_only_a_base: bool,
     used: Mutex<BTreeSet<String>>,
 }
 
@@ -62,14 +68,16 @@ const INDEX: &str = "model.safetensors.index.json";
 /// Advice for a checkpoint with an adapter.
 const MERGE: &str =
     "; there are tensors of an adapter: merge it into its base with peft's merge_and_unload() and save that";
+/// Advice for a language model where a reward model is needed.
+pub const NO_HEAD: &str = "; this is a language model without a reward head: make one with `assay fit`, or choose a reward \
+    model; if row 0 of lm_head is a reward head, as in Nemotron's reward models, pass --reward-head lm_head";
 /// Side of the square that is transposed at a time: one cache line of f32.
 const TILE: usize = 16;
 
 impl Weights {
     /// Opens the files and reads their headers.
     pub(crate) fn open(paths: &[PathBuf]) -> Result<Self> {
-        let (tensors, names, updates, head, used) = Default::default();
-        let mut weights = Self { files: Vec::new(), tensors, names, updates, head, used };
+        let mut weights = Self::default();
         for path in paths {
             let (file, tensors) = WeightFile::open(path)?;
             for (name, stored) in tensors {
@@ -97,100 +105,31 @@ impl Weights {
         Ok(weights)
     }
 
-    /// Opens the files of a model, and of an adapter if there is one among them. Checks the head first, so that a
-    /// checkpoint without one fails before the other weights are read.
-    pub(crate) fn of_model(shard: &ModelShard, files: &[PathBuf]) -> Result<Self> {
-        let (adapters, files): (Vec<_>, Vec<_>) =
-            files.iter().cloned().partition(|file| file.ends_with(adapter::WEIGHTS));
-        let mut weights = Self::open(&files)?;
+    /// Opens the files of a base, and applies an adapter.
+    pub(crate) fn of_model(shard: &ModelShard, base: &[PathBuf], adapter: Option<&AdapterFiles>) -> Result<Self> {
+        let mut weights = Self::open(base)?;
         weights.check_merged()?;
-        let [head, language_head] = shard.blueprint().heads();
-        adapters.iter().try_for_each(|adapter| weights.adapt(adapter, head))?;
-        if let (Some(own), Some(other), false) =
-            (shard.config.head, weights.names.stored(head).first(), adapters.is_empty())
-        {
-            let problem = format!("is the reward head of an adapter, but config.json selects the head {}", own.name);
-            return Err(weights.error(weights.files.len() - 1, other, problem));
-        }
         if let Some(other) = &shard.config.other_head {
-            weights.add_fallback(head, other);
+            weights.add_fallback(SCORE_WEIGHT, other);
         }
         if shard.config.tied {
-            weights.add_fallback(&shard.embedding().name, language_head);
+            weights.add_fallback(&shard.embedding().name, LANGUAGE_HEAD);
         }
-        weights.ignore(language_head);
+        weights.ignore(LANGUAGE_HEAD);
         for prefix in shard.blueprint().ignored_tensors {
             weights.used().extend(weights.names.starting(prefix).cloned());
         }
-        weights.head = shard.config.head;
-        if weights.head.is_none() && weights.names.stored(head).is_empty() {
-            let is_there =
-                |head: &&Head| head.tensors().first().is_some_and(|first| !weights.names.stored(first).is_empty());
-            weights.head = HEADS_BY_TENSORS.into_iter().find(is_there);
+
+        weights.head = adapter.and_then(|adapter| adapter.head).or(shard.config.head);
+        if let Some(adapter) = adapter {
+            weights.adapt(shard, adapter)?;
         }
-        match shard.head() {
-            Some(head) if weights.head.is_none() => weights.check_head(&head)?,
-            Some(_) => {}
-            None => {
-                let others = weights.head.map(Head::tensors).unwrap_or_default();
-                others.iter().map(String::as_str).chain([head]).for_each(|tensor| weights.ignore(tensor));
-            }
+        weights.head = weights.head.or_else(|| weights.head_by_tensors());
+
+        if shard.head().is_none() {
+            weights.ignore_heads();
         }
         Ok(weights)
-    }
-
-    /// Applies an adapter: records the updates of matrices, and replaces the reward head `head` if the adapter has one.
-    fn adapt(&mut self, path: &Path, head: &str) -> Result<()> {
-        let config = AdapterConfig::read(path)?;
-        let (file, tensors) = WeightFile::open(path)?;
-        let mut pairs = BTreeMap::<String, [Option<(String, Stored)>; 2]>::new();
-        for (name, stored) in tensors {
-            match Part::of(&name) {
-                Some(Part::A(module)) => pairs.entry(module).or_default()[0] = Some((name, stored)),
-                Some(Part::B(module)) => pairs.entry(module).or_default()[1] = Some((name, stored)),
-                Some(Part::Whole(whole)) if whole == head => {
-                    self.names.replace(head, &name).iter().for_each(|old| drop(self.tensors.remove(old)));
-                    self.tensors.insert(name, (self.files.len(), stored));
-                }
-                _ => return Err(file.tensor_error(&name, format!("is not implemented for adapters{MERGE}"))),
-            }
-        }
-        for (module, pair) in pairs {
-            let [Some(a), Some(b)] = pair else {
-                return Err(file.tensor_error(&module, "has only one of lora_A and lora_B"));
-            };
-            let update = self.update(&file, &config, &module, [&a, &b])?;
-            self.updates.insert(plain(&module).to_owned() + ".weight", update);
-        }
-        self.files.push(file);
-        Ok(())
-    }
-
-    /// Reads the update of a module's matrix. Refuses one that does not fit the base.
-    fn update(
-        &self,
-        file: &WeightFile,
-        config: &AdapterConfig,
-        module: &str,
-        [(a, in_a), (b, in_b)]: [&(String, Stored); 2],
-    ) -> Result<LowRank> {
-        let matrix = format!("{module}.weight");
-        let name = self.names.stored(&matrix).first().ok_or_else(|| self.missing(&matrix))?;
-        let shape = self.tensors.get(name).map(|(_, stored)| &stored.shape[..]);
-        let (&[rank, inputs], &[outputs, other]) = (&in_a.shape[..], &in_b.shape[..]) else {
-            return Err(file.tensor_error(a, "is not a matrix"));
-        };
-        if rank == 0 || rank != other || shape != Some(&[outputs, inputs][..]) {
-            let problem = format!("has a shape that does not fit {name}, which is {:?}", shape.unwrap_or_default());
-            return Err(file.tensor_error(b, problem));
-        }
-        let read = |name: &str, stored: &Stored| {
-            let mut values = vec![0.0; stored.shape.iter().product()];
-            read_rows(file, name, stored, &mut values).map(|()| values)
-        };
-        let scale = config.scale(module, rank);
-        let b = read(b, in_b)?.into_iter().map(|value| f64::from(value) * scale).collect();
-        Ok(LowRank { a: read(a, in_a)?, b, rank })
     }
 
     /// Uses the tensor `other` in place of `name` if `name` is missing.
@@ -214,29 +153,15 @@ impl Weights {
         }
     }
 
-    /// Refuses a checkpoint without the score head, or with a head for another number of labels.
-    pub(crate) fn check_head(&self, head: &MatrixSlice) -> Result<()> {
-        let [labels, hidden] = head.shape;
-        let stored = self.names.stored(&head.name).first().and_then(|name| Some((name, self.tensors.get(name)?)));
-        if let Some((name, (file, stored))) = stored
-            && let [rows, columns] = stored.shape[..]
-            && (rows != labels && columns == hidden)
-        {
-            let problem = format!("shape is [{rows}, {columns}], for {rows} labels: a reward model has {labels}");
-            return Err(self.error(*file, name, problem));
-        }
-        self.find(&head.name, &head.shape).map(drop)
-    }
-
-    /// Returns the reward head, if it is not the usual one.
-    pub(crate) fn head(&self) -> Option<&'static Head> {
-        self.head
+    /// Returns the shape of a tensor, if there is one of this name.
+    pub(crate) fn shape(&self, name: &str) -> Option<&[usize]> {
+        let (_, stored) = self.tensors.get(self.names.stored(name).first()?)?;
+        Some(&stored.shape)
     }
 
     /// Returns the number of rows of a stored matrix; 0 if there is none.
     pub(crate) fn rows(&self, name: &str) -> usize {
-        let stored = self.names.stored(name).first().and_then(|name| self.tensors.get(name));
-        stored.and_then(|(_, stored)| stored.shape.first().copied()).unwrap_or_default()
+        self.shape(name).and_then(<[usize]>::first).copied().unwrap_or_default()
     }
 
     /// Returns the names of the tensors that have not been read.
@@ -279,8 +204,7 @@ impl Weights {
         } else if has(&["v_head.", "value_head.", "summary."]) {
             "; there is a value head: save the model as ...ForSequenceClassification with its head as score.weight"
         } else if self.names.lack_any_head(name) {
-            "; this is a language model without a reward head: make one with `assay fit`, or choose a reward model; if row 0 of \
-             lm_head is a reward head, as in Nemotron's reward models, set reward_head to lm_head in config.json"
+            NO_HEAD
         } else {
             ""
         }

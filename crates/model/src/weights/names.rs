@@ -9,64 +9,80 @@ const WRAPPERS: [&str; 5] =
     ["_orig_mod", "_fsdp_wrapped_module", "_checkpoint_wrapped_module", "_forward_module", "module"];
 /// Prefix of all tensors except the head in transformers' classes. A tensor is found with and without it.
 const BACKBONE: &str = "model.";
-/// Prefix of a head that predicts several tokens. It has layers of its own.
-const SEVERAL_TOKENS: &str = "mtp.";
-/// The part of a tensor's name that directly follows the prefix of the backbone.
-const FIRST_LAYER: &str = "layers.0.";
+/// Modules beside the backbone that have layers of their own: a head that predicts several tokens, vision towers, and
+/// the gate of ArmoRM.
+const OTHER_STACKS: [&str; 4] = ["mtp", "visual", "vision_tower", "gating"];
+/// The part of a layer's name that directly follows the prefix of the backbone.
+const LAYERS: &str = "layers.";
 
 /// Stored names by plain names. More than one stored name for a plain name is an error.
 #[derive(Default)]
-pub(super) struct TensorNames(BTreeMap<String, Vec<String>>);
+pub(super) struct TensorNames {
+    /// The prefix of the backbone in the stored names.
+    backbone: String,
+    by_plain_name: BTreeMap<String, Vec<String>>,
+}
 
 // === impl TensorNames ===
 
 impl TensorNames {
     /// Maps the names of all tensors of a checkpoint.
     pub(super) fn of<'a>(stored: impl Iterator<Item = &'a String> + Clone) -> Self {
-        let of_model = stored.clone().filter(|name| !name.starts_with(SEVERAL_TOKENS));
-        let backbones: BTreeSet<String> = of_model.filter_map(|name| backbone(&unwrapped(name))).collect();
-        let backbone = match backbones.first() {
-            Some(one) if backbones.len() == 1 => one,
-            _ => BACKBONE,
-        };
-        let mut names = BTreeMap::<_, Vec<_>>::new();
+        let is_of_backbone = |name: &&String| !name.split('.').any(|part| OTHER_STACKS.contains(&part));
+        let backbones = stored.clone().filter(is_of_backbone).filter_map(|name| backbone(&unwrapped(name)));
+        let mut backbones: BTreeSet<String> = backbones.collect();
+        let backbone = backbones.pop_first().filter(|_| backbones.is_empty()).unwrap_or_else(|| BACKBONE.to_owned());
+
+        let mut names = Self { backbone, by_plain_name: BTreeMap::new() };
         for name in stored {
-            names.entry(within(backbone, &unwrapped(name))).or_default().push(name.clone());
+            names.by_plain_name.entry(names.plain_name(name)).or_default().push(name.clone());
         }
-        Self(names)
+        names
+    }
+
+    /// Returns the name in transformers of a stored tensor, without the prefix of the backbone.
+    pub(super) fn plain_name(&self, stored: &str) -> String {
+        within(&self.backbone, &unwrapped(stored))
+    }
+
+    /// Iterates over these names of all tensors.
+    pub(super) fn plain_names(&self) -> impl Iterator<Item = &String> {
+        self.by_plain_name.keys()
     }
 
     /// Returns the stored names that match a name of transformers.
     pub(super) fn stored(&self, name: &str) -> &[String] {
-        self.0.get(plain(name)).map_or(&[], Vec::as_slice)
+        self.by_plain_name.get(plain(name)).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the stored names that begin with a prefix, without the prefix of the backbone.
     pub(super) fn starting(&self, prefix: &str) -> impl Iterator<Item = &String> {
-        self.0.iter().filter(move |(name, _)| name.starts_with(prefix)).flat_map(|(_, stored)| stored)
+        self.by_plain_name.iter().filter(move |(name, _)| name.starts_with(prefix)).flat_map(|(_, stored)| stored)
     }
 
     /// Uses the stored tensor `other` for `name`, whatever is stored under that name.
     pub(super) fn replace(&mut self, name: &str, other: &str) -> Vec<String> {
-        self.0.insert(plain(name).to_owned(), vec![other.to_owned()]).unwrap_or_default()
+        self.by_plain_name.insert(plain(name).to_owned(), vec![other.to_owned()]).unwrap_or_default()
     }
 
     /// Uses the tensor `other` in place of `name` if `name` is missing.
     pub(super) fn add_fallback(&mut self, name: &str, other: &str) {
         if self.stored(name).is_empty()
-            && let Some(stored) = self.0.remove(plain(other))
+            && let Some(stored) = self.by_plain_name.remove(plain(other))
         {
-            self.0.insert(plain(name).to_owned(), stored);
+            self.by_plain_name.insert(plain(name).to_owned(), stored);
         }
     }
 
     /// Returns true if `name` belongs to a reward head, and the checkpoint holds only a language model.
     pub(super) fn lack_any_head(&self, name: &str) -> bool {
         let of_language = |name: &str| {
-            let parts = ["embed_tokens.", "layers.", "norm.", "rotary_emb.", "lm_head.", "visual.", SEVERAL_TOKENS];
-            parts.iter().any(|part| name.starts_with(part))
+            let modules = ["embed_tokens", "layers", "norm", "rotary_emb", "lm_head", "multi_modal_projector"];
+            name.split_once('.').is_some_and(|(module, _)| modules.contains(&module) || OTHER_STACKS.contains(&module))
         };
-        !of_language(plain(name)) && !self.0.is_empty() && self.0.keys().all(|name| of_language(name))
+        !of_language(plain(name))
+            && !self.by_plain_name.is_empty()
+            && self.by_plain_name.keys().all(|name| of_language(name))
     }
 }
 
@@ -79,9 +95,9 @@ fn unwrapped(name: &str) -> String {
     name.split('.').filter(|part| !WRAPPERS.contains(part)).collect::<Vec<_>>().join(".")
 }
 
-/// Returns the prefix of the backbone, if `name` is a tensor of its first layer.
+/// Returns the prefix of the backbone, if `name` is a tensor of one of its layers.
 fn backbone(name: &str) -> Option<String> {
-    let mut places = name.match_indices(FIRST_LAYER).map(|(place, _)| &name[..place]);
+    let mut places = name.match_indices(LAYERS).map(|(place, _)| &name[..place]);
     places.find(|before| before.is_empty() || before.ends_with('.')).map(str::to_owned)
 }
 

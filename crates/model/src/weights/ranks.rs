@@ -1,14 +1,13 @@
 //! The ranks of an adapter's updates, from the header of its file. They determine its memory.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use architecture::MatrixSlice;
 
-use super::adapter::Part;
-use super::file::{Stored, WeightFile};
+use super::adapter::AdapterTensors;
 use super::names::plain;
 use crate::error::Result;
+use crate::weight_files::AdapterFiles;
 
 /// The ranks of the updates of a LoRA adapter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,17 +19,13 @@ pub enum AdapterRanks {
 }
 
 impl AdapterRanks {
-    /// Reads the ranks of the adapter in a safetensors file.
+    /// Reads the ranks of an adapter.
     ///
     /// # Errors
     /// If the header cannot be read.
-    pub fn read(file: &Path) -> Result<Self> {
-        let (_, tensors) = WeightFile::open(file)?;
-        let rank = |(name, stored): (String, Stored)| match Part::of(&name) {
-            Some(Part::A(module)) => Some((plain(&module).to_owned() + ".weight", stored.shape.first().copied()?)),
-            _ => None,
-        };
-        Ok(Self::Each(tensors.into_iter().filter_map(rank).collect()))
+    pub fn read(adapter: &AdapterFiles) -> Result<Self> {
+        let pairs = AdapterTensors::open(adapter)?.pairs.into_iter();
+        Ok(Self::Each(pairs.filter_map(|(name, pair)| Some((name, *pair.a.stored.shape.first()?))).collect()))
     }
 
     /// Returns the highest rank.

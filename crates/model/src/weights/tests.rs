@@ -535,10 +535,13 @@ fn an_adapter_may_update_the_reward_head() {
         (&a, Dtype::F32, &[2, 3], data(&[1.0, 0.0, 1.0, 0.0, 1.0, 1.0])),
         (&b, Dtype::F32, &[1, 2], data(&[1.0, 4.0])),
     ];
-    let adapter = write(&folder.path().join(adapter::WEIGHTS), &tensors);
+    write(&folder.path().join("adapter_model.safetensors"), &tensors);
     let config = r#"{"peft_type": "LORA", "lora_alpha": 4}"#;
     std::fs::write(folder.path().join("adapter_config.json"), config).unwrap();
-    weights.adapt(&adapter, "score.weight").unwrap();
+    let files = crate::WeightFiles::default().with_adapter(folder.path(), crate::AdapterMode::Merged);
+    let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/qwen3/config.json");
+    let config = crate::Config::parse(&config, &std::fs::read_to_string(&config).unwrap()).unwrap();
+    weights.adapt(&ModelShard::new(&config, 0, 1), &files.adapters[0]).unwrap();
     // the scale is 4 / 2
     assert_eq!(weights.matrix("score.weight", [1, 3]).unwrap(), [3.0, 10.0, 13.0]);
     // a sum may need more than 16 bits

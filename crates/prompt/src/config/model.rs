@@ -14,14 +14,8 @@ pub(crate) struct ModelFields {
     pub(crate) model_type: Option<String>,
     /// The padding token, which is skipped when a score is read.
     pub(crate) pad_token_id: Option<u32>,
-    /// The token at which a reward model of InternLM2 reads the score. It is appended to conversations.
+    /// The token at which a reward model of InternLM2 reads the score, if its rule has one.
     pub(crate) reward_token_id: Option<u32>,
-    /// The tokens that start the assistant's response, for models whose head also reads the prompt; empty for others.
-    pub(crate) response_start: Vec<u32>,
-    /// The token that ends each step, for models that score steps.
-    pub(crate) step_token: Option<&'static str>,
-    /// True if the score is read where the response to a conversation would begin, as in Nemotron's reward models.
-    pub(crate) reads_next_turn: bool,
     /// The normalization of scores that OpenRLHF has measured.
     pub(crate) normalization: Option<Normalization>,
     /// The end-of-sequence tokens.
@@ -32,11 +26,6 @@ pub(crate) struct ModelFields {
 
 /// Fields of a text model in `text_config`.
 const TEXT_FIELDS: [&str; 2] = ["eos_token_id", "pad_token_id"];
-/// The token that ends a step for `Qwen2ForProcessRewardModel`.
-const STEP_TOKEN: &str = "<extra_0>";
-/// Default of `gating_tokens` for `LlamaForRewardModelWithGating`: `<|eot_id|><|start_header_id|>assistant<|end_header_id|>`
-/// and two line ends. The crate `architecture` has the same.
-pub(crate) const RESPONSE_START: [u32; 5] = [128_009, 128_006, 78_191, 128_007, 271];
 /// Default of `reward_token_id` in the configuration of InternLM2's reward models.
 const INTERNLM2_REWARD_TOKEN: u32 = 92_527;
 
@@ -53,22 +42,15 @@ impl ModelFields {
             fields.extend(text_config.into_iter().filter(|(name, _)| TEXT_FIELDS.contains(&name.as_str())).collect());
         }
         // the configuration's class sets a default for a missing field, but not for null
-        let usual = (!fields.has("pad_token_id") && matches!(model_type.as_deref(), Some("gemma2" | "gemma3_text")))
-            .then_some(0);
+        let is_gemma = matches!(model_type.as_deref(), Some("gemma2" | "gemma3" | "gemma3_text"));
+        let usual = (is_gemma && !fields.has("pad_token_id")).then_some(0);
         let pad_token_id = match fields.take("pad_token_id") {
             None => usual,
             // some models use -1, which is no token
             Some(id) if id.is_i64() || id.is_u64() => token_id(&id),
             Some(_) => return Err(bad(MODEL, "pad_token_id is neither null nor a token id".to_owned())),
         };
-        let class = fields.take("architectures").and_then(|classes| Some(classes.get(0)?.as_str()?.to_owned()));
-        let class = class.unwrap_or_default();
-        let reward_token_id = reward_token_id(&mut fields, model_type.as_deref(), &class)?;
-        let response_start = match (class.ends_with("ForRewardModelWithGating"), fields.take("gating_tokens")) {
-            (false, _) => Vec::new(),
-            (true, Some(Value::Array(ids))) => ids.iter().filter_map(token_id).collect(),
-            (true, _) => RESPONSE_START.to_vec(),
-        };
+        let reward_token_id = reward_token_id(&mut fields, model_type.as_deref())?;
         let mut number = |name| fields.take(name).and_then(|value| value.as_f64());
         let normalization = number("mean").zip(number("std")).and_then(|(mean, std)| Normalization::new(mean, std));
         let eos_token_ids = match fields.take("eos_token_id") {
@@ -82,9 +64,6 @@ impl ModelFields {
             model_type,
             pad_token_id,
             reward_token_id,
-            response_start,
-            step_token: class.ends_with("ForProcessRewardModel").then_some(STEP_TOKEN),
-            reads_next_turn: fields.take("reward_head").is_some_and(|head| head == "lm_head"),
             normalization,
             eos_token_ids,
             is_older: major.is_some_and(|major| major < 5),
@@ -92,11 +71,9 @@ impl ModelFields {
     }
 }
 
-/// Takes the reward token. Only the class `InternLM2ForRewardModel`, which XTuner saves for other architectures as well,
-/// has one.
-fn reward_token_id(fields: &mut ConfigFields, model_type: Option<&str>, class: &str) -> Result<Option<u32>, Error> {
+/// Takes the reward token. Only InternLM2 has a default.
+fn reward_token_id(fields: &mut ConfigFields, model_type: Option<&str>) -> Result<Option<u32>, Error> {
     match fields.take("reward_token_id") {
-        _ if !class.ends_with("ForRewardModel") => Ok(None),
         None => Ok((model_type == Some("internlm2")).then_some(INTERNLM2_REWARD_TOKEN)),
         Some(id) => {
             let wrong = || bad(MODEL, format!("reward_token_id is {id}, which is not a token id"));

@@ -1,6 +1,6 @@
 //! Tests which models have a new fingerprint, with the files that trainers write for the most popular base models.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::*;
 
@@ -50,7 +50,7 @@ fn a_model_whose_conversations_end_with_padding_has_another_fingerprint() {
     ] {
         let model = json!({"model_type": "llama", "eos_token_id": eos, "pad_token_id": pad});
         let config = json!({"bos_token": tokens[0], "eos_token": eos_token});
-        assert_eq!(later_rules(&sources(tokens, template, &model, config)).as_deref(), Ok(rules), "{name}");
+        assert_eq!(Baseline::of(sources(tokens, template, &model, config)).unwrap().named, rules, "{name}");
     }
 }
 
@@ -62,7 +62,7 @@ fn end_tokens_and_strict_special_tokens_change_the_fingerprint() {
         let mut tokenizer: Value = serde_json::from_slice(&sources.tokenizer).unwrap();
         change(&mut tokenizer);
         sources.tokenizer = tokenizer.to_string().into_bytes();
-        later_rules(&sources).unwrap()
+        Baseline::of(sources).unwrap().named
     };
     let template = |pieces: &[&str]| {
         let piece = |piece: &&str| match *piece {
@@ -78,4 +78,28 @@ fn end_tokens_and_strict_special_tokens_change_the_fingerprint() {
     assert_eq!(rules(&|it| it["post_processor"] = template(&["<s>", "A", "</s>"]), json!({})), " end");
     assert_eq!(rules(&|_| (), json!({"sanitize_control_tokens": true})), " strict");
     assert_eq!(rules(&|_| (), json!({"sanitize_control_tokens": false})), "");
+}
+
+#[test]
+fn a_trainers_rule_changes_the_fingerprint_only_where_it_changes_the_tokens() {
+    let tokens = ["<|begin_of_text|>", "<|end_of_text|>", "<|eot_id|>", "[PAD]"];
+    let changed = |head: &str, pad: u32, adapter_pad: Option<&str>| {
+        let model = json!({"model_type": "llama", "eos_token_id": 2, "pad_token_id": pad});
+        let config = json!({"bos_token": tokens[0], "eos_token": tokens[2], "pad_token": adapter_pad});
+        let sources = Sources {
+            rule: architecture::heads::by_id(head).unwrap().rule,
+            pads_by_tokenizer: adapter_pad.is_some(),
+            ..sources(&tokens, LLAMA, &model, config)
+        };
+        TokenRules::of(&sources).unwrap().names_unlike(&Baseline::of(sources).unwrap().rules)
+    };
+
+    for head in ["linear", "trl", "value_head", "llama_factory", "grm", "two_layers"] {
+        assert_eq!(changed(head, 3, None), [""; 0], "{head}");
+    }
+    assert_eq!(changed("trl", 2, Some("<|eot_id|>")), [""; 0]);
+    assert_eq!(changed("trl", 3, Some("<|eot_id|>")), ["position"]);
+    assert_eq!(changed("trl", 2, Some("[PAD]")), ["position"]);
+    assert_eq!(changed("llama_factory", 2, None), ["position"]);
+    assert_eq!(changed("openrlhf", 2, None), ["position", "ending"]);
 }

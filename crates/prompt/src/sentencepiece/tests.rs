@@ -6,8 +6,8 @@ use ::fuzz::{Kind, run};
 use super::*;
 use crate::{Encoder, Input, Options};
 
-fn piece(text: &str, score: f32, kind: i32) -> Piece {
-    Piece { text: text.to_owned(), score, kind: Some(kind) }
+fn piece(text: &str, score: f32, kind: i32) -> VocabularyPiece {
+    VocabularyPiece { text: text.to_owned(), score, kind: Some(kind) }
 }
 
 /// Returns a model with 276 pieces. The order of its ids is not that of its scores.

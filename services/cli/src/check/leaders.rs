@@ -12,7 +12,6 @@ use tokio_stream::StreamExt as _;
 use super::RESPONSE_TIMEOUT;
 use super::finding::Finding;
 use super::site::{CheckedService, Rank, Site};
-use crate::opened::Located;
 use crate::settings::{STEP_TOKENS, protocol};
 
 pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
@@ -23,10 +22,10 @@ pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
     let health = site.health().await;
     let answers = |rank: &&Rank| health.get(&rank.record.address).is_some_and(Result::is_ok);
     let mut findings = Vec::new();
-    for ((name, choice), served) in role.models().into_iter().zip(&settings.models) {
-        let Ok(located) = Located::find(&choice) else { continue }; // the model check reports it
-        let Ok(digest) = located.checkpoint.text_digest() else { continue };
-        let limit = located.config.max_positions.min(STEP_TOKENS.get());
+    for ((name, model), served) in role.models().zip(&settings.models) {
+        let Ok(model) = model else { continue }; // the model check reports it
+        let Ok(digest) = model.text_digest() else { continue };
+        let limit = model.main.config.max_positions.min(STEP_TOKENS.get());
         let longest = served.max_length.map_or(limit, usize::from) as u64;
         let serves = |rank: &&Rank| rank.number == 0 && rank.record.state() == RankState::Serving;
         for leader in ranks.iter().filter(serves).filter(answers).filter(|rank| rank.record.model == name) {
@@ -34,7 +33,8 @@ pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
                 protocol: Some(protocol(settings.refuse_protocol_1).into()),
                 gateway: format!("{} (assay check)", settings.name),
                 epoch: leader.record.epoch,
-                text_digest: digest.to_string(),
+                text_digest: digest.clone(),
+                adapter_rules: model.adapter_rules().into_iter().collect(),
                 demands: true,
                 leader: leader.holder.number().to_be_bytes().to_vec(),
             };

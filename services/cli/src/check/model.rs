@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result};
+use engine::{OpenModel, Variant};
 
 use super::finding::Finding;
 use super::site::{CheckedService, Site};
-use crate::opened::{Located, ModelChoice, Opened};
 
 /// Bytes of one read, the same as in a load.
 const READ_SIZE: usize = 8 << 20;
@@ -31,26 +31,28 @@ struct ReadSpeed {
 
 pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
     let Some(role) = site.role() else { return Vec::new() };
-    let inspect = |(name, choice): (String, ModelChoice)| match role {
-        CheckedService::Gateway(..) => vec![texts(&name, &choice).unwrap_or_else(|error| unusable(&name, &error))],
-        CheckedService::Shard(settings, _) => {
-            let (ranks, world_size) = (settings.ranks().len(), settings.tensor_parallel.get());
-            weights(&name, &choice, ranks, world_size).unwrap_or_else(|error| vec![unusable(&name, &error)])
-        }
+    let inspect = |(name, model): (String, engine::Result<OpenModel>)| {
+        let findings = model.map_err(Error::from).and_then(|model| match role {
+            CheckedService::Gateway(..) => texts(&name, &model),
+            CheckedService::Shard(settings, _) => {
+                weights(&name, &model, settings.ranks().len(), settings.tensor_parallel.get())
+            }
+        });
+        findings.unwrap_or_else(|error| vec![unusable(&name, &error)])
     };
-    role.models().into_iter().flat_map(inspect).collect()
+    role.models().flat_map(inspect).collect()
 }
 
 /// Reads the files that a gateway needs of a model.
-fn texts(name: &str, choice: &ModelChoice) -> Result<Finding> {
-    let opened = Opened::open(choice)?;
-    Ok(Finding::ok(format!("{name}: {}, with config and tokenizer", opened.checkpoint.source)))
+fn texts(name: &str, model: &OpenModel) -> Result<Vec<Finding>> {
+    model.main.encoder()?;
+    Ok(vec![Finding::ok(format!("{name}: {}, with config and tokenizer", model.main.checkpoint.source))])
 }
 
 /// Checks the files that a worker needs, and samples the weights. The worker has `ranks` of the replica's `world_size`
 /// ranks.
-fn weights(name: &str, choice: &ModelChoice, ranks: usize, world_size: usize) -> Result<Vec<Finding>> {
-    let Located { checkpoint, config, .. } = Located::find(choice)?;
+fn weights(name: &str, model: &OpenModel, ranks: usize, world_size: usize) -> Result<Vec<Finding>> {
+    let Variant { checkpoint, config, .. } = &model.main;
     config.check_world_size(world_size)?;
     // reads the header of each file, and samples each tensor up to its end
     checkpoint.digest()?;
@@ -61,14 +63,22 @@ fn weights(name: &str, choice: &ModelChoice, ranks: usize, world_size: usize) ->
 
 fn unusable(name: &str, error: &Error) -> Finding {
     match error.downcast_ref() {
-        Some(checkpoint::Error::Missing { place, file, hint }) => {
+        Some(engine::Error::Checkpoint(checkpoint::Error::Missing { place, file, hint })) => {
             Finding::wrong(format!("{name}: {place} has no {file}"), *hint)
         }
-        Some(checkpoint::Error::NotCached { .. }) => Finding::warning(
+        Some(error) if is_not_cached(error) => Finding::warning(
             format!("{name}: is not on this machine, and will be downloaded at startup"),
             "to download it once for all processes, see docs/kubernetes.md#2-a-model",
         ),
         _ => Finding::wrong(format!("{name}: {error:#}"), "`assay inspect --model ...` shows how a model is read"),
+    }
+}
+
+/// Returns true if the model, an adapter, or the base of an adapter is not in the cache.
+fn is_not_cached(error: &engine::Error) -> bool {
+    match error {
+        engine::Error::Base { cause, .. } | engine::Error::Adapter { cause, .. } => is_not_cached(cause),
+        other => matches!(other, engine::Error::Checkpoint(checkpoint::Error::NotCached { .. })),
     }
 }
 

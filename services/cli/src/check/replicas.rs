@@ -7,7 +7,6 @@ use runtime::net::is_loopback;
 
 use super::finding::Finding;
 use super::site::{CheckedService, Rank, Site};
-use crate::opened::Located;
 use crate::screen::short_fingerprint;
 use crate::settings::ShardSettings;
 
@@ -24,8 +23,8 @@ pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
     findings.extend(versions(ranks));
     findings.extend(addresses(ranks));
     match role {
-        CheckedService::Gateway(..) => {
-            findings.extend(role.models().iter().filter_map(|(name, _)| served(name, ranks)))
+        CheckedService::Gateway(settings, _) => {
+            findings.extend(settings.models.iter().filter_map(|model| served(&model.name(), ranks)));
         }
         CheckedService::Shard(settings, _) => {
             for model in settings.each() {
@@ -41,9 +40,8 @@ pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
 
 /// Returns the fingerprint that a worker with these settings will have, if it can be computed beforehand.
 fn fingerprint(role: &CheckedService, settings: &ShardSettings) -> Option<String> {
-    let (_, choice) = role.models().into_iter().find(|(name, _)| *name == settings.name())?;
-    let (located, computes) = (Located::find(&choice).ok()?, settings.computes().ok()?);
-    Some(located.fingerprints(&computes, settings.tensor_parallel.get()).ok()?.0)
+    let (_, model) = role.models().find(|(name, _)| *name == settings.name())?;
+    Some(model.ok()?.identity(&settings.computes().ok()?, settings.tensor_parallel.get()).ok()?.replica)
 }
 
 /// Returns a finding for each replica.

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use anyhow::Result;
+use checkpoint::HubOptions;
 use client::Endpoint;
 use discovery::{EtcdOptions, Incarnation, Key, Member, Registry};
+use engine::{OpenModel, Purpose};
 use proto::Message as _;
 use proto::shard::v1::RankRecord;
 use protocol::registry::{REPLICAS, ReplicaKey, read};
@@ -21,7 +23,6 @@ use super::args::{Check, ServiceArgs};
 use super::finding::Finding;
 use super::peer::{Unreachable, clock, request_health};
 use crate::args::HubArgs;
-use crate::opened::ModelChoice;
 use crate::remote::endpoints;
 use crate::serve;
 use crate::settings::{GatewaySettings, RegistrySettings, Settings as _, ShardSettings};
@@ -172,17 +173,17 @@ impl CheckedService {
         }
     }
 
-    /// Returns the models, by the names that clients use. They are offline, so that a check never downloads one.
-    pub(super) fn models(&self) -> Vec<(String, ModelChoice)> {
-        let mut models: Vec<_> = match self {
+    /// Opens the models, by the names that clients use. They are offline, so that a check never downloads one.
+    pub(super) fn models(&self) -> impl Iterator<Item = (String, engine::Result<OpenModel>)> {
+        let (specs, hub, purpose): (Vec<_>, _, _) = match self {
             Self::Gateway(settings, hub) => {
-                settings.models.iter().map(|served| (served.name(), served.choice(hub))).collect()
+                (settings.models.iter().map(|served| (served.name(), served.spec())).collect(), hub, Purpose::Encode)
             }
             Self::Shard(settings, hub) => {
-                settings.each().iter().map(|model| (model.name(), model.choice(hub))).collect()
+                (settings.each().iter().map(|model| (model.name(), model.spec())).collect(), hub, Purpose::Compute)
             }
         };
-        models.iter_mut().for_each(|(_, choice)| choice.hub.offline = true);
-        models
+        let hub = HubOptions { offline: true, ..hub.options() };
+        specs.into_iter().map(move |(name, spec)| (name, engine::open(&spec, &hub, purpose)))
     }
 }

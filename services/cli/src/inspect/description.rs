@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::Result;
-use checkpoint::Checkpoint;
-use model::{AdapterRanks, Compute, Config, Device, Dtype};
+use engine::{OpenModel, Variant};
+use model::{AdapterRanks, Compute, Device};
+use prompt::Encoder;
+use protocol::Fingerprints;
 use serde::Serialize;
 
-use crate::opened::{ModelIdentity, Opened, numerics};
+use super::readout::{NOT_DOWNLOADED, ReadoutDescription};
 
 /// The properties of a model.
 #[derive(Debug, Serialize)]
@@ -22,9 +24,8 @@ pub(super) struct Description {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     adapters: BTreeMap<String, AdapterDescription>,
     architecture: &'static str,
-    /// The reward head and its tensors, or the reason why it cannot be used. None for features.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    head: Option<String>,
+    #[serde(flatten)]
+    readout: ReadoutDescription,
     /// Names of the outputs of a head with several, the score first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     outputs: Vec<String>,
@@ -54,15 +55,6 @@ pub(super) struct Description {
     limit: usize,
     /// The numbers of ranks that the model can be split over.
     tensor_parallel: Vec<usize>,
-    /// The tokenizer class of transformers.
-    tokenizer_class: String,
-    bos: String,
-    /// The rule for tokens appended to a plain text.
-    end_of_text: String,
-    /// The rule for the token at which the score is read.
-    pooling: String,
-    /// The source of the chat template.
-    chat_template: Option<String>,
     numerics: Option<String>,
     fingerprint: Option<String>,
     /// The reason why `numerics` and `fingerprint` are not known on this machine.
@@ -73,8 +65,37 @@ pub(super) struct Description {
 #[derive(Debug, Serialize)]
 struct AdapterDescription {
     /// Bytes of weights. On a CPU, a rank holds at most these.
-    bytes: usize,
+    bytes: Option<usize>,
     fingerprint: Option<String>,
+    #[serde(flatten)]
+    readout: ReadoutDescription,
+}
+
+/// The numerics and the fingerprints of a model, as far as they are known here.
+#[derive(Default)]
+struct KnownIdentity {
+    numerics: Option<String>,
+    fingerprints: Option<Fingerprints>,
+    /// The reason why one of them is not known.
+    unknown: Option<String>,
+}
+
+// === impl KnownIdentity ===
+
+impl KnownIdentity {
+    fn of(model: &OpenModel, computes: &[Compute]) -> Result<Self> {
+        let numerics = match engine::numerics(&model.main.config, computes, computes.len()) {
+            Ok(numerics) => Some(numerics),
+            Err(error) if computes.iter().any(|compute| compute.device != Device::Cpu) => {
+                return Ok(Self { unknown: Some(error.to_string()), ..Self::default() });
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if !model.is_downloaded() {
+            return Ok(Self { numerics, fingerprints: None, unknown: Some(NOT_DOWNLOADED.to_owned()) });
+        }
+        Ok(Self { numerics, fingerprints: Some(model.identity(computes, computes.len())?.fingerprints), unknown: None })
+    }
 }
 
 // === impl Description ===
@@ -82,38 +103,32 @@ struct AdapterDescription {
 impl Description {
     /// Describes a model for these ranks. If their GPUs are not in this machine, only `numerics` and `fingerprint` are
     /// missing.
-    pub(super) fn of(opened: &Opened, computes: &[Compute]) -> Result<Self> {
-        let (config, ranks) = (&opened.config, computes.len());
-        let (numerics, identity, unknown) = match numerics(config, computes, ranks) {
-            Ok(numerics) => {
-                let identity = ModelIdentity::of(&opened.checkpoint, &numerics)?;
-                (Some(numerics), Some(identity), None)
-            }
-            Err(error) if computes.iter().any(|compute| compute.device != Device::Cpu) => {
-                (None, None, Some(error.to_string()))
-            }
-            Err(error) => return Err(error),
+    pub(super) fn of(model: &OpenModel, encoder: &Encoder, computes: &[Compute]) -> Result<Self> {
+        let Variant { checkpoint, config, .. } = &model.main;
+        let ranks = computes.len();
+        let KnownIdentity { numerics, fingerprints, unknown } = KnownIdentity::of(model, computes)?;
+        let fingerprint = |adapter: &str| fingerprints.as_ref()?.of(adapter).map(ToString::to_string);
+
+        let adapter = |(name, variant): (&str, &Variant)| {
+            let readout = ReadoutDescription::of(model, variant, &variant.encoder()?)?;
+            let bytes = model.is_downloaded().then(|| adapter_bytes(variant, computes)).transpose()?;
+            Ok((name.to_owned(), AdapterDescription { bytes, fingerprint: fingerprint(name), readout }))
         };
-        let adapter = |(name, adapted): (&String, &Checkpoint)| {
-            let fingerprint = identity.as_ref().map(|identity| identity.beside(adapted)).transpose()?;
-            let (bytes, fingerprint) =
-                (adapter_bytes(adapted, config, computes)?, fingerprint.map(|it| it.to_string()));
-            Ok((name.clone(), AdapterDescription { bytes, fingerprint }))
-        };
-        let adapters = opened.adapters.iter().map(adapter).collect::<Result<_>>()?;
+        let adapters = model.named().map(adapter).collect::<Result<_>>()?;
+
         let dtype = computes.first().map(|compute| compute.dtype);
         // without readable weights, all of them count as f32
         let bytes = |compute: &Compute| {
-            let bytes = model::weight_bytes(config, &opened.checkpoint.weights, compute, ranks);
+            let bytes = model::weight_bytes(config, &model.weights(), compute, ranks);
             bytes.unwrap_or_else(|_| config.parameters_of_rank(ranks) * compute.dtype.size())
         };
         let (rope, sliding) = (&config.ropes[0], config.ropes.get(1));
         Ok(Self {
-            model: opened.checkpoint.source.to_string(),
-            adapter: opened.checkpoint.adapter.as_deref().map(|path| path.display().to_string()),
+            model: checkpoint.source.to_string(),
+            adapter: checkpoint.adapter.as_ref().map(|adapter| adapter.config.display().to_string()),
             adapters,
             architecture: config.blueprint.name,
-            head: model::head(config, &opened.checkpoint.weights).unwrap_or_else(|error| Some(error.to_string())),
+            readout: ReadoutDescription::of(model, &model.main, encoder)?,
             outputs: config.output_names(),
             layers: config.layers.len(),
             hidden: config.hidden,
@@ -134,13 +149,8 @@ impl Description {
             vocabulary: config.vocab,
             limit: config.max_positions,
             tensor_parallel: (1..=config.kv_heads).filter(|&ranks| config.check_world_size(ranks).is_ok()).collect(),
-            tokenizer_class: opened.encoder.tokenizer_class(),
-            bos: opened.encoder.bos_rule().to_string(),
-            end_of_text: opened.encoder.end_rule().to_string(),
-            pooling: opened.encoder.pooling().to_string(),
-            chat_template: opened.encoder.template_source().map(ToString::to_string),
             numerics,
-            fingerprint: identity.map(|identity| identity.fingerprint("").to_string()),
+            fingerprint: fingerprint(""),
             unknown,
         })
     }
@@ -188,7 +198,7 @@ impl fmt::Display for Description {
             ("model", self.model.clone()),
             ("adapter", self.adapter.clone().unwrap_or_else(none)),
             ("architecture", self.architecture()),
-            ("head", self.head.clone().unwrap_or_else(none)),
+            ("head", self.readout.head.clone().unwrap_or_else(none)),
             ("outputs", self.outputs.join(", ")),
             ("attention", self.attention()),
             ("soft-cap", self.soft_cap.map_or_else(none, |cap| cap.to_string())),
@@ -199,29 +209,29 @@ impl fmt::Display for Description {
             ("vocabulary", self.vocabulary.to_string()),
             ("limit", format!("{} tokens", self.limit)),
             ("tensor-parallel", self.tensor_parallel.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
-            ("tokenizer class", self.tokenizer_class.clone()),
-            ("bos", self.bos.clone()),
-            ("end of text", self.end_of_text.clone()),
-            ("score read", self.pooling.clone()),
-            ("chat template", self.chat_template.clone().unwrap_or_else(none)),
-            ("numerics", self.known(self.numerics.as_ref())),
-            ("fingerprint", self.known(self.fingerprint.as_ref())),
         ];
-        let mut rows = rows.iter().filter(|(_, value)| !value.is_empty());
-        rows.try_for_each(|(name, value)| writeln!(f, "{name:<16} {value}"))?;
-        self.adapters.iter().try_for_each(|(name, AdapterDescription { bytes, fingerprint })| {
-            let (bytes, fingerprint) = (readable(*bytes as f64), self.known(fingerprint.as_ref()));
-            writeln!(f, "beside it        {name}: {bytes} bytes of weights, fingerprint {fingerprint}")
-        })
+        let identity =
+            [("numerics", self.known(self.numerics.as_ref())), ("fingerprint", self.known(self.fingerprint.as_ref()))];
+        let rows = rows.into_iter().chain(self.readout.rows()).chain(identity);
+        rows.filter(|(_, value)| !value.is_empty()).try_for_each(|(name, value)| writeln!(f, "{name:<16} {value}"))?;
+
+        for (name, AdapterDescription { bytes, fingerprint, readout }) in &self.adapters {
+            let bytes = bytes.map(|bytes| format!("{} bytes of weights, ", readable(bytes as f64))).unwrap_or_default();
+            writeln!(f, "beside it        {name}: {bytes}fingerprint {}", self.known(fingerprint.as_ref()))?;
+            let head = ("head", readout.head.clone().unwrap_or_else(none));
+            let others = readout.rows().into_iter().filter(|row| !self.readout.rows().contains(row));
+            std::iter::once(head).chain(others).try_for_each(|(name, value)| writeln!(f, "  {name:<14} {value}"))?;
+        }
+        Ok(())
     }
 }
 
 /// Returns the size of an adapter's weights beside the model.
-fn adapter_bytes(adapted: &Checkpoint, config: &Config, computes: &[Compute]) -> Result<usize> {
-    let on_gpu = computes.first().filter(|compute| compute.device != Device::Cpu);
-    match (on_gpu, adapted.weights.last()) {
-        (Some(compute), Some(file)) => Ok(AdapterRanks::read(file)?.gpu_bytes(config, computes.len(), compute.dtype)),
-        _ => Ok(Dtype::F32.size() * adapted.adapter_parameters()?),
+fn adapter_bytes(variant: &Variant, computes: &[Compute]) -> Result<usize> {
+    let Some(adapter) = &variant.adapter else { return Ok(0) };
+    match computes.first().filter(|compute| compute.device != Device::Cpu) {
+        Some(gpu) => Ok(AdapterRanks::read(adapter)?.gpu_bytes(&variant.config, computes.len(), gpu.dtype)),
+        None => Ok(model::adapter_bytes(adapter)?),
     }
 }
 

@@ -2,34 +2,38 @@
 
 mod description;
 mod reading;
+mod readout;
 
 use std::fmt::Display;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use engine::Purpose;
 use prompt::ColumnNames;
 use serde::Serialize;
 
 use self::description::Description;
 use crate::args::Inspect;
-use crate::opened::Opened;
 use crate::screen;
 
 /// Runs the command.
 pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
-    let opened = Opened::open(&args.model.choice())?;
-    let options = opened.options(&args.limits, usize::MAX)?;
+    let model = engine::open(&args.model.spec(), &args.model.hub.options(), Purpose::Describe)?;
+    let config = &model.main.config;
+    let encoder = model.main.encoder()?;
+    let options = args.limits.options(config)?;
+
     let Some(path) = &args.input else {
         let computes = args.compute.computes(args.tensor_parallel, usize::MAX)?;
-        opened.config.check_world_size(computes.len())?;
-        computes.iter().try_for_each(|compute| compute.check(&opened.config))?;
-        let description = Description::of(&opened, &computes)?;
-        screen::print(&shown(&description, args.json)?)?;
+        config.check_world_size(computes.len())?;
+        computes.iter().try_for_each(|compute| compute.check(config))?;
+        screen::print(&shown(&Description::of(&model, &encoder, &computes)?, args.json)?)?;
         return Ok(ExitCode::SUCCESS);
     };
+
     let mut sound = true;
     let names = ColumnNames(args.columns.clone());
-    for read in reading::of(&opened, &options, &names, path)? {
+    for read in reading::of(&encoder, &options, &names, path)? {
         sound &= read.is_sound();
         if !screen::print(&shown(&read, args.json)?)? {
             break;

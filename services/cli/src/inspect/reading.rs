@@ -6,11 +6,9 @@ use std::iter;
 use std::path::Path;
 
 use anyhow::Result;
-use prompt::{Bos, ColumnNames, Conversations, Encoded, ItemError, Options};
+use prompt::{Bos, ColumnNames, Conversations, Encoded, Encoder, ItemError, Options};
 use records::{Rows, Unparsed};
 use serde::Serialize;
-
-use crate::opened::Opened;
 
 /// The tokens of one conversation, or the reason why a row or a conversation cannot be read.
 #[derive(Debug, Default, Serialize)]
@@ -37,7 +35,7 @@ pub(super) struct ConversationTokens {
 
 /// Reads each conversation of a file; `-` is standard input.
 pub(super) fn of<'a>(
-    opened: &'a Opened,
+    encoder: &'a Encoder,
     options: &'a Options,
     names: &'a ColumnNames,
     path: &Path,
@@ -49,11 +47,11 @@ pub(super) fn of<'a>(
     Ok(Rows::chain_files(iter::once(Ok(rows.with_blank_lines()))).flat_map(|row| {
         let place = row.place().clone();
         let placed = move |reading| ConversationTokens { file: place.file.to_string(), line: place.number, ..reading };
-        of_row(opened, options, names, row).into_iter().map(placed)
+        of_row(encoder, options, names, row).into_iter().map(placed)
     }))
 }
 
-fn of_row(opened: &Opened, options: &Options, names: &ColumnNames, row: Unparsed) -> Vec<ConversationTokens> {
+fn of_row(encoder: &Encoder, options: &Options, names: &ColumnNames, row: Unparsed) -> Vec<ConversationTokens> {
     let Conversations { failures, inputs, .. } = match row.parse() {
         Ok(row) => Conversations::of(&row, names),
         Err(bad) => return vec![ConversationTokens { error: Some(bad.problem), ..ConversationTokens::default() }],
@@ -62,8 +60,8 @@ fn of_row(opened: &Opened, options: &Options, names: &ColumnNames, row: Unparsed
         return vec![ConversationTokens { error: Some(error.to_string()), ..ConversationTokens::default() }];
     }
     let read = inputs.iter().flat_map(|input| {
-        let texts = opened.encoder.render(input).into_iter().map(Result::ok).chain(iter::repeat(None));
-        texts.zip(opened.encoder.encode(input, options).items).map(|(text, item)| reading(opened, text, item))
+        let texts = encoder.render(input).into_iter().map(Result::ok).chain(iter::repeat(None));
+        texts.zip(encoder.encode(input, options).items).map(|(text, item)| reading(encoder, text, item))
     });
     let mut read = read.collect::<Vec<_>>().into_iter();
     let each = failures.into_iter().zip(1..).filter_map(|(failure, number)| {
@@ -77,14 +75,14 @@ fn of_row(opened: &Opened, options: &Options, names: &ColumnNames, row: Unparsed
 }
 
 /// Describes one encoded conversation.
-fn reading(opened: &Opened, text: Option<String>, item: Result<Encoded, ItemError>) -> ConversationTokens {
+fn reading(encoder: &Encoder, text: Option<String>, item: Result<Encoded, ItemError>) -> ConversationTokens {
     let said = ConversationTokens { text, ..ConversationTokens::default() };
     match item {
         Ok(encoded) => ConversationTokens {
             bos: Some(bos(encoded.bos)),
             truncated_from: encoded.truncated_from,
-            scored_at: Some(opened.encoder.pooling().read(&encoded.ids).len()),
-            tokens: encoded.ids.iter().map(|&id| opened.encoder.token(id).unwrap_or_default()).collect(),
+            scored_at: Some(encoder.pooling().read(&encoded.ids).len()),
+            tokens: encoded.ids.iter().map(|&id| encoder.token(id).unwrap_or_default()).collect(),
             input_ids: encoded.ids,
             ..said
         },

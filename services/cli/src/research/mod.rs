@@ -16,14 +16,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
-use checkpoint::Checkpoint;
+use checkpoint::{Checkpoint, ClassifierSettings};
 use clap::Subcommand;
+use engine::text_files;
 use model::Config;
 use prompt::{Padding, Sources};
 use records::{BadRows, Comparison};
 use serde::{Deserialize, Serialize};
-
-use crate::opened::text_files;
 
 /// The research commands.
 #[derive(Debug, Subcommand)]
@@ -87,16 +86,21 @@ fn prompt_hash(pair: &Comparison) -> u64 {
     hash.finish()
 }
 
-/// Returns the padding token that the config of a new reward model must name; `None` if the backbone's config names one.
-/// Scores are computed without padding, so no conversation may end with this token.
-fn padding(backbone: &Checkpoint, config: &Config) -> Result<Option<Padding>> {
+/// Calls `write` with the settings that make a backbone a reward model of transformers.
+fn as_classifier(
+    backbone: &Checkpoint,
+    config: &Config,
+    write: impl FnOnce(ClassifierSettings<'_>) -> Result<(), checkpoint::Error>,
+) -> Result<()> {
+    // scores are computed without padding, so no conversation may end with this token
     let vocab_size = u32::try_from(config.vocab).ok();
-    Ok(Padding::missing(&Sources { vocab_size, ..text_files(backbone)? })?)
-}
+    let padding = Padding::missing(&Sources { vocab_size, ..text_files(backbone)? })?;
+    let padding = padding
+        .as_ref()
+        .map(|padding| checkpoint::Padding { id: padding.id, new: padding.is_new.then_some(&padding.token) });
 
-/// Returns a padding token as `config.json` and the tokenizer's files name it.
-fn written_padding(padding: &Padding) -> checkpoint::Padding<'_> {
-    checkpoint::Padding { id: padding.id, new: padding.is_new.then_some(&padding.token) }
+    let other_fields: Vec<_> = architecture::head_fields().collect();
+    Ok(write(ClassifierSettings { class: &config.blueprint.class(), other_fields: &other_fields, padding })?)
 }
 
 /// Formats a share as a percentage.

@@ -8,14 +8,12 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use client::Endpoint;
 use dispatch::Routing;
+use engine::{HostedModel, InProcess, Purpose, ReplicaSpec};
 use gateway::{ServedModel, ServiceLimits, ServiceOptions};
 use model::Output;
-use proto::shard::v1::WeightsSource;
 use shard::{Computed, Patience, WorkerOptions};
 
 use crate::args::ScorerArgs;
-use crate::opened::{Located, ModelChoice, check_available};
-use crate::serve::InProcess;
 use crate::settings::{GatewaySettings, ServedSettings, ShardSettings};
 
 /// The hint for a conversation that is too long.
@@ -43,7 +41,7 @@ const ADDRESS: &str = "gateway";
 
 /// The options of the gateway and the replica. The model's small files have been read, but not its weights.
 pub(super) struct ScorerPlan {
-    worker: WorkerOptions,
+    worker: HostedModel,
     gateway: ServiceOptions,
     longer: &'static str,
 }
@@ -62,14 +60,21 @@ impl ScorerPlan {
     /// Reads the model's small files and checks the flags.
     pub(super) fn new(args: &ScorerArgs, output: Output) -> Result<Self> {
         let budget = args.max_batch_tokens.get();
-        check_available(&args.compute.computes(args.tensor_parallel, budget)?)?;
-        let located = Located::find(&ModelChoice { output, ..args.choice() })?;
-        let max_length = located.max_length(&args.limits, budget)?;
-        let longer = if max_length < located.config.max_positions { TOO_LONG_HINT } else { MODEL_LIMIT_HINT };
-        let worker = worker(args, &located)?;
-        let max_length = NonZeroUsize::new(max_length);
-        let served = ServedSettings { model: args.choice().model, max_length, ..ServedSettings::default() };
-        Ok(Self { worker, gateway: gateway(served.served(located.open()?, budget)?, budget), longer })
+        let replica = replica(args)?;
+        let (spec, hub) = (args.spec().with_output(output), args.hub.options());
+        let model = engine::open(&spec, &hub, Purpose::Compute)?;
+
+        let max_length = args.limits.max_length_for(&model.main.config, budget)?;
+        let longer = if max_length < model.main.config.max_positions { TOO_LONG_HINT } else { MODEL_LIMIT_HINT };
+        let served = ServedSettings {
+            model: spec.source,
+            max_length: NonZeroUsize::new(max_length),
+            ..ServedSettings::default()
+        };
+
+        let (options, versions) = model.host(&replica, &hub)?;
+        let worker = (WorkerOptions { linger: LINGER, probe: 1, ..options }, versions);
+        Ok(Self { worker, gateway: gateway(model.serve(served.served(budget))?, budget), longer })
     }
 
     /// Adapts the client's options to a gateway without other clients.
@@ -82,28 +87,23 @@ impl ScorerPlan {
 
     /// Returns the number format of weights and activations.
     pub(super) fn dtype(&self) -> Option<String> {
-        self.worker.ranks.computes.first().map(|compute| compute.dtype.to_string())
+        let (options, _) = &self.worker;
+        options.ranks.computes.first().map(|compute| compute.dtype.to_string())
     }
 
     /// Loads the weights and returns the gateway's endpoint.
     pub(super) async fn start(self) -> Result<(LocalCluster, Endpoint)> {
-        let (mut cluster, computed) =
-            InProcess::start(vec![vec![(self.worker, Arc::new(only_this))]], self.gateway).await?;
+        let (mut cluster, computed) = InProcess::start(vec![vec![self.worker]], self.gateway).await?;
         cluster.ready().await?;
         let network = cluster.listen(ADDRESS).await?;
         Ok((LocalCluster { cluster, computed, longer: self.longer }, Endpoint::new("this process", network, ADDRESS)))
     }
 }
 
-/// Refuses to open other versions. No client can request one.
-fn only_this(_: &WeightsSource) -> Result<WorkerOptions, String> {
-    Err("this command cannot load another version".to_owned())
-}
-
-/// Returns the options of the replica.
-fn worker(args: &ScorerArgs, located: &Located) -> Result<WorkerOptions> {
+/// Returns the replica, which never gives up.
+fn replica(args: &ScorerArgs) -> Result<ReplicaSpec> {
     let settings = ShardSettings {
-        model: args.choice().model,
+        model: args.spec().source,
         tensor_parallel: args.tensor_parallel,
         device: args.compute.device.clone().unwrap_or_default(),
         dtype: args.compute.dtype,
@@ -112,9 +112,8 @@ fn worker(args: &ScorerArgs, located: &Located) -> Result<WorkerOptions> {
         refuse_protocol_1: true,
         ..ShardSettings::default()
     };
-    let options = settings.options_for(located)?;
-    let patience = Patience { step: NEVER, meeting: NEVER, quiesce: NEVER, ..options.patience };
-    Ok(WorkerOptions { linger: LINGER, probe: 1, patience, ..options })
+    let patience = Patience { step: NEVER, meeting: NEVER, quiesce: NEVER, ..settings.patience };
+    Ok(ReplicaSpec { patience, ..settings.replica_spec()? })
 }
 
 /// Returns the options of the gateway. Its queue holds enough items for the current and the next step, even if
@@ -142,7 +141,7 @@ fn gateway(served: ServedModel, budget: usize) -> ServiceOptions {
 impl LocalCluster {
     /// Waits until the replica has failed, and returns the error.
     pub(super) async fn failed(&mut self) -> Error {
-        self.cluster.failed().await
+        self.cluster.failed().await.into()
     }
 
     /// Returns the number of steps so far, and of the tokens that they computed.

@@ -2,13 +2,13 @@
 
 use std::future::pending;
 
-use anyhow::{Error, Result};
+use anyhow::{Error, Result, ensure};
 use client::{Client, Endpoint};
 use model::Output;
 
 use super::local_cluster::{self, LocalCluster};
 use super::{convert, explained};
-use crate::args::ScorerArgs;
+use crate::args::{ReadoutArgs, ScorerArgs};
 use crate::remote;
 
 /// A checked choice of the source. Nothing has been loaded or connected yet.
@@ -40,6 +40,10 @@ impl ScorerPlan {
             ..client::Options::default()
         };
         if args.remote.is_wanted() {
+            ensure!(
+                args.readout == ReadoutArgs::default(),
+                "--reward-head, --score-label and --bos cannot be used with --endpoint: set them where the model is served"
+            );
             let scorer = Planned::Gateways(remote::endpoints(&args.remote.gateways())?);
             return Ok(Self { options, scorer });
         }

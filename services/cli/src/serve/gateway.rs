@@ -19,7 +19,7 @@ pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
     let settings = settings(args, log)?;
     let process = ServiceProcess::start("assay-gateway", &settings.telemetry)?;
     process.run(async |process| {
-        let options = settings.options(&args.hub)?;
+        let options = settings.options(&args.hub.options())?;
         let (public, shards) = (settings.public()?, settings.inner()?);
         super::warn_of(settings.registry.exposure().into_iter().chain(settings.exposure()));
         let registry = settings.registry.registry().await?;

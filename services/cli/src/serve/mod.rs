@@ -4,11 +4,8 @@
 pub(crate) mod args;
 mod config;
 mod gateway;
-mod in_process;
-mod memory;
 mod shard;
 mod up;
-mod versions;
 
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
@@ -24,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::config::run as config;
 pub(crate) use self::gateway::{run as gateway, settings as gateway_settings};
-pub(crate) use self::in_process::InProcess;
 pub(crate) use self::shard::{run as shard, settings as shard_settings};
 pub(crate) use self::up::run as up;
 use crate::SOME_FAILED;

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
+use engine::memory;
 use proto::shard::v1::RankState;
 use runtime::Health;
 use runtime::axum::Router;
@@ -11,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
-use super::{ServiceProcess, args, memory, versions};
+use super::{ServiceProcess, args};
 use crate::settings::{Settings as _, ShardSettings};
 
 /// Runs the command.
@@ -19,9 +20,8 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
     let settings = settings(args, log)?;
     let process = ServiceProcess::start("assay-shard", &settings.telemetry)?;
     process.run(async |process| {
-        let models = settings.each();
-        let open = |model: &ShardSettings| Ok((model.options(&args.hub)?, versions::opener(model, &args.hub)));
-        let models = models.iter().map(open).collect::<Result<Vec<_>>>()?;
+        let hub = args.hub.options();
+        let models = settings.each().iter().map(|model| model.open(&hub)).collect::<Result<Vec<_>>>()?;
         memory::plan(models.iter().map(|(options, _)| options))?;
         let network = settings.tls.network()?;
         super::warn_of(settings.registry.exposure().into_iter().chain(settings.exposure()));

@@ -4,15 +4,13 @@ use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, Result, ensure};
+use engine::{HostedModel, InProcess, OpenModel, Purpose, check_available, memory};
 use gateway::ServedModel;
 use runtime::{Ended, Health, http};
-use shard::{OpenVersion, WorkerOptions};
 
+use super::ServiceProcess;
 use super::args::Up;
 use super::gateway::serve;
-use super::versions::opener;
-use super::{InProcess, ServiceProcess, memory};
-use crate::opened::{Located, ModelChoice, check_available};
 use crate::settings::{
     Devices, GatewaySettings, RegistrySettings, ServedSettings, Settings as _, ShardConnections, ShardSettings,
     cores_or,
@@ -45,7 +43,7 @@ pub(crate) fn run(args: &Up, log: Option<&str>) -> Result<ExitCode> {
         let (gateway, server) = (cluster.gateway(), public.server(settings.connections));
         let ended = tokio::select! {
             served = serve(&gateway, server, listener, (health, process.shutdown.clone())) => served?,
-            error = cluster.failed() => return Err(error),
+            error = cluster.failed() => return Err(error.into()),
         };
         // the gateway has finished the accepted requests or given them up
         Ok(ended.and(cluster.leave().await?))
@@ -71,30 +69,30 @@ fn settings(args: &Up, log: Option<&str>) -> Result<GatewaySettings> {
 }
 
 /// The replicas of each part of the devices, and the models as the gateway serves them.
-type UpModels = (Vec<Vec<(WorkerOptions, OpenVersion)>>, Vec<ServedModel>);
+type UpModels = (Vec<Vec<HostedModel>>, Vec<ServedModel>);
 
 /// Locates the models, and reads their small files.
 fn models(args: &Up, served: &[ServedSettings]) -> Result<UpModels> {
     let replicas = replicas(args, served)?;
-    let locate = |model: &ServedSettings| {
-        let (output, adapters) = (args.output_kind.into(), model.adapters.clone().unwrap_or_default());
-        Located::find(&ModelChoice { output, adapters, ..model.choice(&args.hub) })
+    let hub = args.hub.options();
+    let open = |model: &ServedSettings| {
+        engine::open(&model.spec().with_output(args.output_kind.into()), &hub, Purpose::Compute)
     };
-    let located = served.iter().map(locate).collect::<Result<Vec<_>>>()?;
-    let worker = |(settings, located): (&ShardSettings, &Located)| {
-        Ok((settings.options_for(located)?, opener(settings, &args.hub)))
-    };
-    let workers = |replica: &ShardSettings| replica.each().iter().zip(&located).map(worker).collect();
+    let models = served.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+
+    let host = |(settings, model): (&ShardSettings, &OpenModel)| Ok(model.host(&settings.replica_spec()?, &hub)?);
+    let workers = |replica: &ShardSettings| replica.each().iter().zip(&models).map(host).collect();
     let workers = replicas.iter().map(workers).collect::<Result<Vec<Vec<_>>>>()?;
     workers.iter().try_for_each(|models| memory::plan(models.iter().map(|(options, _)| options)))?;
+
     let step = args.max_batch_tokens.get();
-    let open = |(model, located): (&ServedSettings, Located)| {
-        let served = model.served(located.open()?, step)?;
+    let serve = |(settings, model): (&ServedSettings, &OpenModel)| {
+        let served = model.serve(settings.served(step))?;
         let longest = served.max_length;
         ensure!(longest <= step, "--max-length {longest} needs --max-batch-tokens {longest} or more, but it is {step}");
         Ok(served)
     };
-    Ok((workers, served.iter().zip(located).map(open).collect::<Result<_>>()?))
+    Ok((workers, served.iter().zip(&models).map(serve).collect::<Result<_>>()?))
 }
 
 /// Returns the settings of each part of the devices. All of them serve all models.

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use engine::AdapterSpec;
+use model::AdapterMode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -25,4 +27,12 @@ impl FromStr for Adapters {
         }
         Ok(Self(adapters))
     }
+}
+
+/// Returns the adapters of the settings `adapter` and `adapters`.
+pub(crate) fn adapter_specs(merged: Option<&String>, named: Option<&Adapters>) -> Vec<AdapterSpec> {
+    let merged = merged.map(|source| (source, AdapterMode::Merged));
+    let named = named.into_iter().flat_map(|adapters| &adapters.0);
+    let named = named.map(|(name, source)| (source, AdapterMode::Named(name.clone())));
+    merged.into_iter().chain(named).map(|(source, mode)| AdapterSpec { source: source.clone(), mode }).collect()
 }

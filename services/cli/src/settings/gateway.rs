@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use checkpoint::HubOptions;
 use dispatch::Routing;
+use engine::{ModelSpec, Purpose, ReadoutSpec, ServedSpec};
 use gateway::tenants::{KeyFile, KeyOptions};
 use gateway::{Dialects, ServedModel, ServiceLimits, ServiceOptions, Tenants};
 use model::Output;
@@ -19,9 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::shard::protocol;
-use super::{Adapters, OutputKind, RegistrySettings, STEP_TOKENS, Settings, ShardModel, ports};
-use crate::args::HubArgs;
-use crate::opened::{ModelChoice, Opened};
+use super::{Adapters, BosName, OutputKind, RegistrySettings, STEP_TOKENS, Settings, ShardModel, adapter_specs, ports};
 
 /// The timing of pings to clients. A busy client may need seconds to respond.
 const CLIENT_PINGS: Pings = Pings { interval: Duration::from_secs(10), timeout: Duration::from_secs(20) };
@@ -104,7 +104,7 @@ pub(crate) struct ServedSettings {
     #[schemars(example = "/models/helpful-v3")]
     pub(crate) adapter: Option<String>,
     /// LoRA adapters that the replicas compute beside the model, by name. Clients use such a name like that of a model.
-    /// A gateway reads only the names; the shards need the same ones.
+    /// The shards need the same ones. A gateway reads their tokenizers; without the files it uses that of the model.
     #[arg(long, value_name = "NAME=DIR,...", requires = "model")]
     #[schemars(example = json!({ "helpful-v3": "/models/helpful-v3" }))]
     pub(crate) adapters: Option<Adapters>,
@@ -125,6 +125,18 @@ pub(crate) struct ServedSettings {
     #[arg(long, value_name = "FILE", requires = "model")]
     #[schemars(example = "/models/27b.jinja")]
     pub(crate) chat_template: Option<PathBuf>,
+    /// Reward head, with the rule of the trainer that made it; by default the files decide. The shards need the same one.
+    #[arg(long, value_name = "HEAD", value_parser = super::head_names(), requires = "model")]
+    #[schemars(example = &"lm_head")]
+    pub(crate) reward_head: Option<String>,
+    /// Label that is the score, for a reward head with several; by default score_label of config.json.
+    #[arg(long, value_name = "LABEL", requires = "model")]
+    #[schemars(example = &"helpful")]
+    pub(crate) score_label: Option<String>,
+    /// Rule for the BOS token: one, or as-written; by default the files decide. The shards need the same one.
+    #[arg(long, value_enum, value_name = "RULE", requires = "model")]
+    #[schemars(with = "Option<String>", example = &"as-written")]
+    pub(crate) bos: Option<BosName>,
 }
 
 // === impl GatewaySettings ===
@@ -171,6 +183,7 @@ impl Settings for GatewaySettings {
         let mut names = BTreeSet::new();
         for (number, served) in self.models.iter().enumerate() {
             ensure!(!served.model.is_empty(), "models[{number}]: model is missing");
+            served.spec().readout.named_head()?;
             let adapters = served.adapters.iter().flat_map(|adapters| adapters.0.keys());
             for name in [&served.name()].into_iter().chain(&served.aliases).chain(adapters) {
                 ensure!(
@@ -207,7 +220,7 @@ impl GatewaySettings {
     }
 
     /// Returns the gateway's options. Reads the tokenizers of its models.
-    pub(crate) fn options(&self, hub: &HubArgs) -> Result<ServiceOptions> {
+    pub(crate) fn options(&self, hub: &HubOptions) -> Result<ServiceOptions> {
         let served = self.models.iter().map(|served| served.open(hub)).collect::<Result<Vec<_>>>()?;
         Ok(self.options_for(served))
     }
@@ -231,22 +244,24 @@ impl GatewaySettings {
 // === impl ServedSettings ===
 
 impl ServedSettings {
-    fn open(&self, hub: &HubArgs) -> Result<ServedModel> {
-        let opened = Opened::open(&self.choice(hub)).with_context(|| self.model.clone())?;
-        self.served(opened, STEP_TOKENS.get())
+    fn open(&self, hub: &HubOptions) -> Result<ServedModel> {
+        let open = || engine::open(&self.spec(), hub, Purpose::Encode)?.serve(self.served(STEP_TOKENS.get()));
+        open().with_context(|| self.model.clone())
     }
 
-    /// Returns the model and its origin. A gateway does not need the reward head: the shards decide what the model
+    /// Returns the model. A gateway does not need the formula of the reward head: the shards decide what the model
     /// outputs.
-    pub(crate) fn choice(&self, hub: &HubArgs) -> ModelChoice {
-        let (model, chat_template) = (self.model.clone(), self.chat_template.clone());
-        ModelChoice {
-            model,
-            adapter: self.adapter.clone(),
-            adapters: Adapters::default(),
-            hub: hub.options(),
-            chat_template,
-            output: Output::Features,
+    pub(crate) fn spec(&self) -> ModelSpec {
+        ModelSpec {
+            source: self.model.clone(),
+            adapters: adapter_specs(self.adapter.as_ref(), self.adapters.as_ref()),
+            chat_template: self.chat_template.clone(),
+            readout: ReadoutSpec {
+                output: Output::Features,
+                head: self.reward_head.clone(),
+                score_label: self.score_label.clone(),
+                bos: self.bos.map(Into::into),
+            },
         }
     }
 
@@ -258,6 +273,9 @@ impl ServedSettings {
             adapters: self.adapters.clone(),
             name: self.name.clone(),
             chat_template: self.chat_template.clone(),
+            reward_head: self.reward_head.clone(),
+            score_label: self.score_label.clone(),
+            bos: self.bos,
             output_kind,
             ..ShardModel::default()
         }
@@ -268,27 +286,10 @@ impl ServedSettings {
         self.name.clone().unwrap_or_else(|| default_name(&self.model))
     }
 
-    /// Returns the model as the gateway serves it, to replicas with steps of `step` tokens.
-    pub(crate) fn served(&self, opened: Opened, step: usize) -> Result<ServedModel> {
-        let (name, limit) = (self.name(), opened.config.max_positions);
-        let max_length = self.max_length.map_or_else(|| limit.min(step), usize::from);
-        ensure!(max_length <= limit, "{name}: max_length {max_length} exceeds the model's limit of {limit} tokens");
-        let text_digest = opened.checkpoint.text_digest()?.to_string();
-        let vocab = u32::try_from(opened.config.vocab).context("the vocabulary")?;
-        let (aliases, encoder) = (self.aliases(&name), opened.encoder);
-        let adapters = self.adapters.iter().flat_map(|adapters| adapters.0.keys().cloned()).collect();
-        let architecture = opened.config.blueprint.name.to_owned();
-        Ok(ServedModel {
-            name,
-            aliases,
-            adapters,
-            encoder,
-            architecture,
-            pools_tokens: false,
-            max_length,
-            vocab,
-            text_digest,
-        })
+    /// Returns the names and the limit of the model, for replicas with steps of `step_tokens`.
+    pub(crate) fn served(&self, step_tokens: usize) -> ServedSpec {
+        let name = self.name();
+        ServedSpec { aliases: self.aliases(&name), name, max_length: self.max_length.map(usize::from), step_tokens }
     }
 
     /// Returns the aliases in the settings. If the model is a symbolic link without a name in the settings, its target

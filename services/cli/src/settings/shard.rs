@@ -3,9 +3,10 @@
 use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use checkpoint::HubOptions;
+use engine::{HostedModel, ModelSpec, Purpose, ReadoutSpec, ReplicaSpec, check_available};
 use model::Compute;
 use protocol::Versions;
 use runtime::server::ConnectionLimits;
@@ -13,15 +14,15 @@ use runtime::telemetry::Telemetry;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
-use shard::{Patience, RanksOptions, WorkerOptions};
+use shard::Patience;
 
 use super::gateway::default_name;
 use super::identity::Identity;
 use super::{
-    Adapters, Devices, DtypeName, InnerTls, OutputKind, RegistrySettings, Settings, ShardModel, check_nccl, ports,
+    Adapters, BosName, Devices, DtypeName, InnerTls, OutputKind, RegistrySettings, Settings, ShardModel, adapter_specs,
+    check_nccl, ports,
 };
-use crate::args::{HubArgs, MOST_THREADS};
-use crate::opened::{Located, ModelChoice, check_available};
+use crate::args::MOST_THREADS;
 
 /// The settings of a shard worker.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema, clap::Args)]
@@ -48,6 +49,18 @@ pub(crate) struct ShardSettings {
     #[arg(long, value_name = "FILE")]
     #[schemars(example = "/models/27b.jinja")]
     pub(crate) chat_template: Option<PathBuf>,
+    /// Reward head, with the rule of the trainer that made it; by default the files decide. Gateways need the same one.
+    #[arg(long, value_name = "HEAD", value_parser = super::head_names())]
+    #[schemars(example = &"lm_head")]
+    pub(crate) reward_head: Option<String>,
+    /// Label that is the score, for a reward head with several; by default score_label of config.json.
+    #[arg(long, value_name = "LABEL")]
+    #[schemars(example = &"helpful")]
+    pub(crate) score_label: Option<String>,
+    /// Rule for the BOS token: one, or as-written; by default the files decide. Gateways need the same one.
+    #[arg(long, value_enum, value_name = "RULE")]
+    #[schemars(with = "Option<String>", example = &"as-written")]
+    pub(crate) bos: Option<BosName>,
     /// Name of the replica, unique in the cluster; by default replica-0.
     #[arg(long, value_name = "NAME")]
     pub(crate) replica: String,
@@ -173,6 +186,9 @@ impl Default for ShardSettings {
             adapters: None,
             name: None,
             chat_template: None,
+            reward_head: None,
+            score_label: None,
+            bos: None,
             replica: "replica-0".to_owned(),
             identity: Identity::Settings,
             workers: NonZeroUsize::MIN,
@@ -215,6 +231,7 @@ impl Settings for ShardSettings {
         let has_model = !self.model.is_empty() || !self.models.is_empty();
         ensure!(has_model, "no model is served: give --model, or model or [[models]] in the file");
         self.check_models()?;
+        self.each().iter().try_for_each(|model| model.spec().readout.named_head().map(drop))?;
         let (Range { start, end }, world_size) = (self.ranks(), self.tensor_parallel);
         ensure!(end <= world_size.get(), "ranks {start}..{end} are out of range for a replica of {world_size} ranks");
         let few = self.threads.is_none_or(|threads| threads.get() <= MOST_THREADS);
@@ -241,22 +258,24 @@ impl ShardSettings {
         self.device.computes(self.dtype, self.ranks().len(), self.max_batch_tokens.get())
     }
 
-    /// Locates the model and returns the worker's options, without reading the weights.
-    pub(crate) fn options(&self, hub: &HubArgs) -> Result<WorkerOptions> {
-        check_available(&self.computes()?)?;
-        self.options_for(&Located::find(&self.choice(hub))?)
+    /// Opens the model for a worker, without reading the weights.
+    pub(crate) fn open(&self, hub: &HubOptions) -> Result<HostedModel> {
+        let replica = self.replica_spec()?;
+        Ok(engine::open(&self.spec(), hub, Purpose::Compute)?.host(&replica, hub)?)
     }
 
-    /// Returns the model and its origin.
-    pub(crate) fn choice(&self, hub: &HubArgs) -> ModelChoice {
-        let (model, chat_template) = (self.model.clone(), self.chat_template.clone());
-        ModelChoice {
-            model,
-            adapter: self.adapter.clone(),
-            adapters: self.adapters.clone().unwrap_or_default(),
-            hub: hub.options(),
-            chat_template,
-            output: self.output_kind.into(),
+    /// Returns the model.
+    pub(crate) fn spec(&self) -> ModelSpec {
+        ModelSpec {
+            source: self.model.clone(),
+            adapters: adapter_specs(self.adapter.as_ref(), self.adapters.as_ref()),
+            chat_template: self.chat_template.clone(),
+            readout: ReadoutSpec {
+                output: self.output_kind.into(),
+                head: self.reward_head.clone(),
+                score_label: self.score_label.clone(),
+                bos: self.bos.map(Into::into),
+            },
         }
     }
 
@@ -265,32 +284,22 @@ impl ShardSettings {
         self.name.clone().unwrap_or_else(|| default_name(&self.model))
     }
 
-    /// Returns the options of a worker for a located model.
-    pub(crate) fn options_for(&self, located: &Located) -> Result<WorkerOptions> {
-        let (world_size, computes) = (self.tensor_parallel.get(), self.computes()?);
-        located.config.check_world_size(world_size)?;
+    /// Returns the part of the replica that runs in this process. Checks that this machine has its devices.
+    pub(crate) fn replica_spec(&self) -> Result<ReplicaSpec> {
+        let world_size = self.tensor_parallel.get();
+        let computes = self.computes()?;
+        check_available(&computes)?;
         check_nccl(&computes, world_size)?;
-        let (fingerprint, fingerprints) = located.fingerprints(&computes, world_size)?;
-        Ok(WorkerOptions {
+
+        Ok(ReplicaSpec {
             model: self.name(),
-            replica: self.replica.clone(),
-            ranks: RanksOptions {
-                config: located.config.clone(),
-                weights: located.checkpoint.weights.clone(),
-                adapters: located.adapters.values().filter_map(|adapted| adapted.weights.last().cloned()).collect(),
-                is_adapted: false,
-                ranks: self.ranks(),
-                world_size,
-                threads: cores_or(self.threads),
-                computes,
-            },
+            name: self.replica.clone(),
             generation: self.generation,
-            fingerprint,
-            fingerprints,
-            text_digest: located.checkpoint.text_digest()?.to_string(),
+            ranks: self.ranks(),
+            world_size,
+            computes,
+            threads: cores_or(self.threads),
             step_tokens: self.max_batch_tokens.get(),
-            linger: Duration::ZERO,
-            probe: shard::PROBE,
             advertise: self.advertise.clone(),
             protocol: protocol(self.refuse_protocol_1),
             connections: self.connections,

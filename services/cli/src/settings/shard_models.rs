@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
+use engine::ModelSpec;
+use model::Output;
 use protocol::registry::replica_of_model;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::gateway::default_name;
-use super::{Adapters, OutputKind, ShardSettings};
+use super::{Adapters, BosName, OutputKind, ShardSettings};
 
 /// An additional model of a shard.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
@@ -31,6 +33,15 @@ pub(crate) struct ShardModel {
     /// File with a chat template to use instead of the model's own. Gateways need the same one.
     #[schemars(example = "/models/27b.jinja")]
     pub(crate) chat_template: Option<PathBuf>,
+    /// Reward head, with the rule of the trainer that made it; by default the files decide. Gateways need the same one.
+    #[schemars(example = &"lm_head")]
+    pub(crate) reward_head: Option<String>,
+    /// Label that is the score, for a reward head with several; by default score_label of config.json.
+    #[schemars(example = &"helpful")]
+    pub(crate) score_label: Option<String>,
+    /// Rule for the BOS token: one, or as-written; by default the files decide. Gateways need the same one.
+    #[schemars(with = "Option<String>", example = &"as-written")]
+    pub(crate) bos: Option<BosName>,
     /// Output of the model: score or features; by default score.
     #[schemars(with = "String", example = &"score")]
     pub(crate) output_kind: OutputKind,
@@ -49,6 +60,9 @@ impl Default for ShardModel {
             adapters: None,
             name: None,
             chat_template: None,
+            reward_head: None,
+            score_label: None,
+            bos: None,
             output_kind: OutputKind::Score,
             generation: 1,
         }
@@ -75,6 +89,9 @@ impl ShardSettings {
             adapters: model.adapters.clone(),
             name: model.name.clone(),
             chat_template: model.chat_template.clone(),
+            reward_head: model.reward_head.clone(),
+            score_label: model.score_label.clone(),
+            bos: model.bos,
             output_kind: model.output_kind,
             generation: model.generation,
             replica: match is_one {
@@ -89,13 +106,13 @@ impl ShardSettings {
 
     /// Checks that each model has a name of its own.
     pub(super) fn check_models(&self) -> Result<()> {
-        let Self { model, adapter, adapters, name, chat_template, .. } = self;
-        let has_options =
-            [adapter.is_some(), adapters.is_some(), name.is_some(), chat_template.is_some()] != [false; 4];
+        let model = &self.model;
+        let without_options = ModelSpec { source: model.clone(), ..ModelSpec::default() };
+        let has_options = self.name.is_some() || self.spec().with_output(Output::default()) != without_options;
         ensure!(
             !model.is_empty() || self.models.is_empty() || !has_options,
-            "adapter, adapters, name and chat_template belong to `model`, which is missing: for [[models]], set them \
-             in each entry"
+            "adapter, adapters, name, chat_template, reward_head, score_label and bos belong to `model`, which is \
+             missing: for [[models]], set them in each entry"
         );
         let mut names: BTreeSet<_> = (!model.is_empty()).then(|| self.name()).into_iter().collect();
         for (number, model) in self.models.iter().enumerate() {

@@ -209,7 +209,7 @@ fn listed(model: &Model) -> v1::Model {
     };
     let (max_length, replicas_ready, output) = (small(max_length), small(replicas_ready), output.into());
     let base = if model.adapter.is_empty() { String::new() } else { model.base.clone() };
-    let has_normalization = model.normalization().is_some();
+    let has_normalization = model.normalization.is_some();
     let earlier_fingerprints = model.earlier_fingerprints(&fingerprint);
     v1::Model {
         name,

@@ -1,5 +1,6 @@
 //! A link to the leader of a replica for one epoch: dials, sends a hello, and passes on messages in both directions.
 
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,8 @@ pub(crate) struct Dialer {
     pub(crate) gateway: Arc<str>,
     pub(crate) protocol: Versions,
     pub(crate) text_digest: String,
+    /// A digest of the rules of each adapter that is not encoded like the model.
+    pub(crate) adapter_rules: HashMap<String, String>,
     pub(crate) network: Network,
 }
 
@@ -81,6 +84,7 @@ impl Dialer {
             gateway: self.gateway.to_string(),
             epoch: leader.epoch,
             text_digest: self.text_digest.clone(),
+            adapter_rules: self.adapter_rules.clone(),
             demands: true,
             leader: leader.incarnation.to_be_bytes().to_vec(),
         });
@@ -99,7 +103,7 @@ fn welcomed(welcome: wire::ReplicaWelcome) -> Welcome {
     let wire::ReplicaWelcome { protocol, epoch, generation, fingerprint, ranks, step_tokens, vocab, outputs, .. } =
         welcome;
     let version = Version { generation, fingerprint: fingerprint.into() };
-    let mut fingerprints = Fingerprints::default();
+    let mut fingerprints = Fingerprints { is_only_a_base: welcome.is_only_a_base, ..Fingerprints::default() };
     fingerprints.model = fingerprints.add(welcome.model_fingerprint, welcome.earlier_fingerprints);
     for wire::Adapter { name, fingerprint, earlier_fingerprints } in welcome.adapters {
         let fingerprint = fingerprints.add(fingerprint, earlier_fingerprints);

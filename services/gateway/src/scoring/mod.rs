@@ -40,6 +40,7 @@ pub(crate) use self::samples::{Sampler, ServedScore, TrafficSample, TrafficSampl
 use self::sequence::Sequences;
 pub(crate) use self::tokenize::Shown;
 use crate::metrics;
+use crate::options::ServedAdapter;
 use crate::problem::Problem;
 use crate::runner;
 use crate::tenants::Accounts;
@@ -56,6 +57,8 @@ pub(crate) struct Model {
     /// The name of the adapter among those of the base; empty if it is none.
     pub(crate) adapter: Arc<str>,
     pub(crate) encoder: Arc<Encoder>,
+    /// The mean and the deviation of its scores. Those of a base do not hold for an adapter.
+    pub(crate) normalization: Option<Normalization>,
     /// Such as `Gemma2ForSequenceClassification`.
     pub(crate) architecture: String,
     /// True if vLLM returns a row for each token of this model.
@@ -191,11 +194,13 @@ impl ScoringService {
 
 impl Model {
     /// Returns the model, and each of its adapters as a model of its own. An adapter is also known as `model:adapter`.
-    pub(crate) fn with_adapters(self, adapters: Vec<String>) -> impl Iterator<Item = Self> {
-        let adapted = |name: String| {
+    pub(crate) fn with_adapters(self, adapters: Vec<ServedAdapter>) -> impl Iterator<Item = Self> {
+        let adapted = |ServedAdapter { name, encoder, .. }| {
             let names = std::iter::once(&self.name).chain(&self.aliases);
             let aliases = names.map(|base| format!("{base}:{name}")).collect();
-            Self { aliases, adapter: name.as_str().into(), name, ..self.clone() }
+            let normalization = encoder.as_ref().and_then(Encoder::normalization);
+            let encoder = encoder.map_or_else(|| Arc::clone(&self.encoder), Arc::new);
+            Self { aliases, adapter: name.as_str().into(), name, encoder, normalization, ..self.clone() }
         };
         let adapted: Vec<_> = adapters.into_iter().map(adapted).collect();
         std::iter::once(self).chain(adapted)
@@ -222,18 +227,22 @@ impl Model {
         self.runner.serving().offered_kinds
     }
 
-    /// Returns the normalization of its scores. The one in the config is for the base's scores, not for an adapter's.
-    pub(crate) fn normalization(&self) -> Option<Normalization> {
-        self.encoder.normalization().filter(|_| self.adapter.is_empty())
-    }
-
-    /// Returns the version that is served, or an error if the replicas do not have this adapter.
+    /// Returns the version that is served, or an error if the replicas have no scores of this model or adapter.
     fn served(&self, serving: &Serving) -> Result<Option<Version>, Problem> {
+        let of_base = serving.fingerprints.as_deref().filter(|_| self.adapter.is_empty());
+        if let Some(replicas) = of_base.filter(|replicas| replicas.is_only_a_base) {
+            let adapters = replicas.adapters.keys().cloned().collect::<Vec<_>>().join(", ");
+            let message = format!("{:?} has no reward head: name one of its adapters: {adapters}", self.base);
+            return Err(Problem::bad_request("model", message));
+        }
+
         let version = serving.version_of(&self.adapter);
         if serving.ready > 0 && version.is_none() {
             let (base, adapter) = (&self.base, &self.adapter);
-            let message =
-                format!("the replicas of {base:?} do not have the adapter {adapter:?}: add it to their settings");
+            let message = format!(
+                "the replicas of {base:?} do not have the adapter {adapter:?}: add it to their settings, with the same \
+                 files as in those of the gateway"
+            );
             return Err(Problem::new(ProblemCode::Unavailable, message));
         }
         Ok(version)
@@ -330,7 +339,7 @@ impl CallOptions {
         if normalize && self.kind == ReadoutKind::Features {
             return Err(Problem::bad_request("normalize", "only scores can be normalized, not features"));
         }
-        let normalization = self.model.normalization().filter(|_| normalize);
+        let normalization = self.model.normalization.filter(|_| normalize);
         if normalize && normalization.is_none() {
             let message = "the model's config.json has no mean and std: omit this option to get raw scores";
             return Err(Problem::bad_request("normalize", message));

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 /// Rows that are queued in the order of their numbers, which count from 0.
 pub(crate) struct Sequence {
     pub(super) lane: LaneId,
-    rows: Mutex<Rows>,
+    rows: Mutex<SequenceState>,
 }
 
 /// The place of a row in its sequence. Dropping it lets later rows pass.
@@ -34,7 +34,7 @@ pub(crate) struct Sequences {
 }
 
 #[derive(Default)]
-struct Rows {
+struct SequenceState {
     /// The rows that later ones wait for.
     holding: BTreeMap<RowKey, Arc<Notify>>,
     /// The lowest number that has not arrived and is still expected.
@@ -79,7 +79,7 @@ impl Sequence {
         Turn { sequence: Arc::clone(self), key, wake, gap_deadline: now + gap_wait }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Rows> {
+    fn lock(&self) -> MutexGuard<'_, SequenceState> {
         self.rows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -136,9 +136,9 @@ impl Drop for Turn {
     }
 }
 
-// === impl Rows ===
+// === impl SequenceState ===
 
-impl Rows {
+impl SequenceState {
     fn arrive(&mut self, number: u64, wake: Arc<Notify>) -> RowKey {
         let key = RowKey { number, arrival: self.arrivals };
         self.arrivals += 1;

@@ -64,7 +64,7 @@ pub enum LeaderAction {
     /// Close the connection of a gateway that violated the protocol, for this reason.
     Detach(GatewayId, String),
     /// End the epoch.
-    End(Ending),
+    End(EpochEnd),
 }
 
 /// A step to be computed by the ranks.
@@ -80,7 +80,7 @@ pub struct ComputeStep {
 
 /// The reason why an epoch has ended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Ending {
+pub enum EpochEnd {
     /// All accepted work is done.
     #[error("drained")]
     Drained,
@@ -132,6 +132,8 @@ pub struct Leader {
     settings: Settings,
     /// The names of the adapters that the ranks compute beside the model, in the order of their numbers.
     adapters: Vec<Arc<str>>,
+    /// True if only these adapters have a reward head.
+    is_only_a_base: bool,
     /// The id of the last step.
     stamp: Stamp,
     planner: Planner,
@@ -186,6 +188,7 @@ impl Leader {
         Self {
             settings,
             adapters: Vec::new(),
+            is_only_a_base: false,
             stamp: settings.stamp,
             planner: Planner::new(settings.plan),
             credits: Credits::new(settings.plan.budget as u64),
@@ -204,6 +207,12 @@ impl Leader {
     /// Sets the names of the adapters that the ranks compute beside the model, in the order of their numbers.
     pub fn with_adapters(self, adapters: Vec<Arc<str>>) -> Self {
         Self { adapters, ..self }
+    }
+
+    /// Refuses conversations without an adapter if `is_only_a_base` is true.
+    #[must_use]
+    pub fn only_a_base(self, is_only_a_base: bool) -> Self {
+        Self { is_only_a_base, ..self }
     }
 
     /// Handles an event. `now` must never decrease. Call [`advance`](Self::advance) after the last event that has
@@ -264,9 +273,9 @@ impl Leader {
             actions.extend(self.credits.grant(self.planner.tokens()).into_iter().map(LeaderAction::Credit));
         }
         if let Some(step) = self.watchdog.overdue(now) {
-            actions.push(LeaderAction::End(Ending::Overdue(step)));
+            actions.push(LeaderAction::End(EpochEnd::Overdue(step)));
         } else if self.draining && self.in_flight.is_empty() && self.planner.is_empty() {
-            actions.push(LeaderAction::End(Ending::Drained));
+            actions.push(LeaderAction::End(EpochEnd::Drained));
         }
     }
 
@@ -369,6 +378,9 @@ impl Leader {
     /// Returns the id that precedes the sequences of an adapter; None for the model itself.
     fn adapter(&self, name: &str) -> Result<Option<u32>, Reply> {
         match self.adapters.iter().position(|other| **other == *name) {
+            _ if name.is_empty() && self.is_only_a_base => {
+                Err(Reply::Failed(format!("the model has no reward head: name one of {}", self.adapters.join(", "))))
+            }
             _ if name.is_empty() => Ok(None),
             Some(position) => Ok(Some(ADAPTER + 1 + position as u32)),
             None => Err(Reply::Failed(format!("the replica does not have the adapter {name:?}"))),
@@ -407,13 +419,13 @@ impl Leader {
             Some(in_flight) if in_flight.stamp.step == found => in_flight,
             other => {
                 let expected = other.map(|in_flight| in_flight.stamp.step);
-                actions.push(LeaderAction::End(Ending::OutOfStep { rank, found, expected }));
+                actions.push(LeaderAction::End(EpochEnd::OutOfStep { rank, found, expected }));
                 return;
             }
         };
         let expected = in_flight.batch.ends.len();
         if partials.len() != expected {
-            actions.push(LeaderAction::End(Ending::Rows { rank, found: partials.len(), expected }));
+            actions.push(LeaderAction::End(EpochEnd::Rows { rank, found: partials.len(), expected }));
             return;
         }
         in_flight.ranks[rank] = Some((of, partials));

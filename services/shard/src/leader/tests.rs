@@ -284,12 +284,12 @@ fn a_rank_that_leaves_a_sequence_out_ends_the_epoch() {
     bench.compute(LeaderEvent::Arrived(A, piece(1, vec![], vec![(0, tokens(1, 10)), (1, tokens(2, 10))])));
     let step = RankStep { rank: 1, stamp: Stamp { step: 1, ..STAMP } };
     let actions = bench.happens(LeaderEvent::Computed(step, bench::partials(1, 1, 1)));
-    assert_eq!(actions, [LeaderAction::End(Ending::Rows { rank: 1, found: 1, expected: 2 })]);
+    assert_eq!(actions, [LeaderAction::End(EpochEnd::Rows { rank: 1, found: 1, expected: 2 })]);
 }
 
 #[test]
 fn a_rank_that_answers_out_of_order_ends_the_epoch() {
-    let ending = |rank, found, expected| LeaderAction::End(Ending::OutOfStep { rank, found, expected });
+    let ending = |rank, found, expected| LeaderAction::End(EpochEnd::OutOfStep { rank, found, expected });
     let two_steps = || {
         let mut bench = LeaderBench::with_gateways(1);
         bench.compute(LeaderEvent::Arrived(A, piece(1, vec![], vec![(0, tokens(1, 10))])));
@@ -314,7 +314,7 @@ fn a_step_that_takes_too_long_ends_the_epoch() {
     let overdue = bench.leader.watchdog.overdue_at().unwrap();
     bench.idle();
     assert_eq!(bench.now, overdue, "it wakes in time to notice");
-    assert_eq!(bench.advance(), [LeaderAction::End(Ending::Overdue(1))]);
+    assert_eq!(bench.advance(), [LeaderAction::End(EpochEnd::Overdue(1))]);
 }
 
 #[test]
@@ -333,21 +333,21 @@ fn a_draining_leader_finishes_what_it_accepted_and_takes_nothing_more() {
     assert_eq!(bench.finish_step(1).len(), 1);
     bench.computed(0, 2);
     let last = bench.computed(1, 2);
-    assert!(matches!(&last[..], [LeaderAction::Answer(B, ..), LeaderAction::End(Ending::Drained)]), "{last:?}");
+    assert!(matches!(&last[..], [LeaderAction::Answer(B, ..), LeaderAction::End(EpochEnd::Drained)]), "{last:?}");
     bench.nothing_is_left();
 }
 
 #[test]
 fn a_drain_ends_as_soon_as_no_work_is_left() {
     let mut bench = LeaderBench::with_gateways(1);
-    assert_eq!(bench.happens(LeaderEvent::Drain), [LeaderAction::Draining(A), LeaderAction::End(Ending::Drained)]);
+    assert_eq!(bench.happens(LeaderEvent::Drain), [LeaderAction::Draining(A), LeaderAction::End(EpochEnd::Drained)]);
     let mut bench = LeaderBench::with_gateways(1);
     bench.compute(LeaderEvent::Arrived(A, piece(1, vec![], vec![(0, tokens(1, 10))])));
     bench.arrives(A, piece(2, vec![], vec![(0, tokens(2, 10))]));
     bench.happens(LeaderEvent::Drain);
     bench.happens(LeaderEvent::Detached(A));
     bench.computed(0, 1);
-    assert_eq!(bench.computed(1, 1), [LeaderAction::End(Ending::Drained)]);
+    assert_eq!(bench.computed(1, 1), [LeaderAction::End(EpochEnd::Drained)]);
     bench.nothing_is_left();
 }
 

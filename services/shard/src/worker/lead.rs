@@ -20,7 +20,7 @@ use super::devices::DevicePlace;
 use super::gateways::Gateways;
 use super::server::{Arrival, OpenEpoch};
 use super::{Context, EpochOutcome, LocalRanks, Reason, WorkerOptions};
-use crate::leader::{ComputeStep, Ending, Leader, LeaderAction, LeaderEvent, Settings};
+use crate::leader::{ComputeStep, EpochEnd, Leader, LeaderAction, LeaderEvent, Settings};
 use crate::plan;
 use crate::{RanksOptions, metrics};
 
@@ -243,6 +243,7 @@ impl<'a, 'b> Serving<'a, 'b> {
         let gateways = Gateways::new(epoch.started, epoch.context.lobby.readout_kind);
         let adapters = options.fingerprints.adapters.keys().cloned().collect();
         let leader = Leader::new(settings, Some(probe)).with_adapters(adapters);
+        let leader = leader.only_a_base(options.fingerprints.is_only_a_base);
         let devices = DevicePlace::new(&epoch.context.devices);
         Self { epoch, leader, devices, gateways, events, sender, drained_by: None }
     }
@@ -273,7 +274,7 @@ impl<'a, 'b> Serving<'a, 'b> {
             self.devices.advance(&mut self.leader, self.epoch.started.elapsed(), &mut actions);
             if let Some(ending) = self.carry_out(actions)? {
                 return match ending {
-                    Ending::Drained if stop.is_cancelled() => Ok(()),
+                    EpochEnd::Drained if stop.is_cancelled() => Ok(()),
                     ending => Err(ending.to_string()),
                 };
             }
@@ -342,7 +343,7 @@ impl<'a, 'b> Serving<'a, 'b> {
     }
 
     /// Carries out the leader's actions. Returns the reason if the epoch has ended.
-    fn carry_out(&mut self, actions: Vec<LeaderAction>) -> Result<Option<Ending>, Reason> {
+    fn carry_out(&mut self, actions: Vec<LeaderAction>) -> Result<Option<EpochEnd>, Reason> {
         for action in actions {
             match action {
                 LeaderAction::Compute(work) => {

@@ -22,6 +22,7 @@ pub(crate) mod membership;
 mod roster;
 mod server;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -71,6 +72,9 @@ pub struct WorkerOptions {
     pub fingerprints: Fingerprints,
     /// A digest of config, tokenizer and chat template. Gateways must have the same one.
     pub text_digest: String,
+    /// For each adapter that is not encoded like the model, a digest of its rules. Gateways must have the same one to
+    /// use it.
+    pub adapter_rules: BTreeMap<String, String>,
     /// Maximum number of tokens in a step.
     pub step_tokens: usize,
     /// Time that a partial step waits for more pieces after the last arrival.

@@ -4,6 +4,7 @@
 //!
 //! A client that has not proved that it can read the registry learns neither the epoch nor a fingerprint.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -48,6 +49,7 @@ pub(super) struct Lobby {
     fingerprint: String,
     fingerprints: Fingerprints,
     text_digest: String,
+    adapter_rules: BTreeMap<String, String>,
     ranks: u32,
     step_tokens: u64,
     vocab: u32,
@@ -181,6 +183,7 @@ impl Lobby {
             fingerprint: options.fingerprint.clone(),
             fingerprints: options.fingerprints.clone(),
             text_digest: options.text_digest.clone(),
+            adapter_rules: options.adapter_rules.clone(),
             ranks: options.ranks.world_size as u32,
             step_tokens: options.step_tokens as u64,
             vocab: options.ranks.config.vocab as u32,
@@ -217,10 +220,11 @@ impl Lobby {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn welcome(&self, version: u32, epoch: u64) -> wire::AttachResponse {
+    fn welcome(&self, version: u32, hello: &wire::GatewayHello) -> wire::AttachResponse {
+        let adapters = self.fingerprints.adapters.keys().filter(|name| self.is_encoded_alike(name, hello));
         to_gateway(wire::attach_response::Message::Welcome(wire::ReplicaWelcome {
             protocol: version,
-            epoch,
+            epoch: hello.epoch,
             generation: self.generation,
             fingerprint: self.fingerprint.clone(),
             ranks: self.ranks,
@@ -228,11 +232,22 @@ impl Lobby {
             vocab: self.vocab,
             outputs: self.outputs,
             model_fingerprint: self.fingerprints.model.to_string(),
-            adapters: self.fingerprints.adapters.keys().map(|name| self.adapter(name)).collect(),
+            is_only_a_base: self.fingerprints.is_only_a_base,
+            adapters: adapters.map(|name| self.adapter(name)).collect(),
             output_names: self.output_names.clone(),
             readout_kinds: vec![wire::ReadoutKind::from(self.readout_kind).into()],
             earlier_fingerprints: self.fingerprints.earlier_of(&self.fingerprints.model),
         }))
+    }
+
+    /// Returns true if a gateway turns the conversations of an adapter into the tokens that it was trained with.
+    fn is_encoded_alike(&self, adapter: &str, hello: &wire::GatewayHello) -> bool {
+        let is_alike = self.adapter_rules.get(adapter) == hello.adapter_rules.get(adapter);
+        if !is_alike {
+            let gateway = &hello.gateway;
+            tracing::warn!(adapter, gateway, "adapter not offered: the gateway lacks its files, or has other ones");
+        }
+        is_alike
     }
 
     fn adapter(&self, name: &str) -> wire::Adapter {
@@ -312,7 +327,7 @@ impl Lobby {
             )));
         }
         let (epoch, (outbox, outgoing)) = (hello.epoch, mpsc::channel(OUTGOING));
-        let _ = outbox.try_send(Ok(self.welcome(version, epoch)));
+        let _ = outbox.try_send(Ok(self.welcome(version, &hello)));
         self.admit(epoch, Arrival::Gateway(AcceptedStream { hello, version, requests, outbox })).await?;
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }

@@ -1,7 +1,7 @@
 //! Tests the selection of the class. The encoder's tests compare the resulting tokenizers with transformers.
 
 use super::*;
-use crate::{Encoder, Input, Options, Sources, later_rules};
+use crate::{Baseline, Encoder, Input, Options, Sources, TokenRules};
 
 fn names(tokenizer_class: &str, model_type: &str) -> ClassNames {
     let named = |name: &str| (!name.is_empty()).then(|| name.to_owned());
@@ -87,7 +87,8 @@ fn qwen3_5_as_published_has_a_new_fingerprint_and_no_warning() {
     let tokenizer = serde_json::from_str(include_str!("../../../tests-data/qwen.json")).unwrap();
     let sources = older_sources(&tokenizer, "Qwen2Tokenizer", "qwen3_5");
 
-    assert_eq!(later_rules(&sources).unwrap(), " tokenizer class");
+    let baseline = Baseline::of(sources.clone()).unwrap();
+    assert_eq!(TokenRules::of(&sources).unwrap().names_unlike(&baseline.rules), ["tokenizer class of the model type"]);
     assert_eq!(Encoder::new(&sources).unwrap().warnings(), [""; 0]);
 }
 

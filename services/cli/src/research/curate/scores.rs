@@ -5,13 +5,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
+use engine::Purpose;
 use model::Output;
 use proto::v1::{Model, Status};
 use records::{BadRow, Row, Rows, Writer};
 use serde_json::Value;
 
 use crate::args::{Score, ScorerArgs};
-use crate::opened::Located;
 use crate::remote;
 use crate::resume::renew;
 use crate::score::ScorerPlan;
@@ -111,9 +111,10 @@ fn fingerprints(scorer: &ScorerArgs) -> Result<(String, Vec<String>)> {
     }
     let (ranks, budget) = (scorer.tensor_parallel, scorer.max_batch_tokens.get());
     let computes = scorer.compute.computes(ranks, budget)?;
-    let (own, known) = Located::find(&scorer.choice())?.fingerprints(&computes, ranks.get())?;
-    let earlier = known.earlier_of(&own);
-    Ok((own, earlier))
+    let identity =
+        engine::open(&scorer.spec(), &scorer.hub.options(), Purpose::Compute)?.identity(&computes, ranks.get())?;
+    let earlier = identity.fingerprints.earlier_of(&identity.replica);
+    Ok((identity.replica, earlier))
 }
 
 /// Calls `visit` for each final score of a file. Skips temporary failures.

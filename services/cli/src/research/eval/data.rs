@@ -41,7 +41,7 @@ impl Data {
             "{} has fixed column names: column flags apply only to `assay eval pairs`",
             benchmark.title
         );
-        let files = sources::files(&args.files, &args.scorer.choice().hub)?;
+        let files = sources::files(&args.files, &args.scorer.hub.options())?;
         if let Some(pipe) = files.iter().find(|file| !file.is_file()) {
             bail!("{} is not a regular file: a benchmark must be read several times", pipe.display());
         }

@@ -20,7 +20,7 @@ const ALL_SUBSETS: &str = "**/*";
 pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     let folder =
         args.output.as_deref().context("--output is required: it names the folder for the scores and the result")?;
-    let files = sources::files_or(&args.files, &args.scorer.choice().hub, ALL_SUBSETS)?;
+    let files = sources::files_or(&args.files, &args.scorer.hub.options(), ALL_SUBSETS)?;
     output::make(folder)?;
     let (rows, steps) = (folder.join("solutions.jsonl"), folder.join("steps.jsonl"));
     let bad = write_conversations(&files, &rows)?;

@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
+use architecture::{LANGUAGE_HEAD, SCORE_WEIGHT, heads};
 use checkpoint::LinearHead;
+use engine::{ModelSpec, OpenModel, Purpose, ReadoutSpec, Variant};
 use fit::{PreferencePair, PreferencePairs};
 use model::Output;
 use prompt::Message;
@@ -21,9 +23,8 @@ use serde_json::Value;
 
 use self::args::Fit as Args;
 use self::report::FitReport;
-use super::{InputFile, check_pairs, padding, prompt_hash, stream, warn_of, written_padding};
-use crate::args::Score;
-use crate::opened::{Located, ModelChoice, later_rules};
+use super::{InputFile, as_classifier, check_pairs, prompt_hash, stream, warn_of};
+use crate::args::{ReadoutArgs, Score};
 use crate::settings::{OutputKind, ServedSettings};
 use crate::{score, screen, sources};
 
@@ -51,11 +52,10 @@ struct Features {
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let objective = args.objective()?;
     ensure!(args.scorer.model.is_some(), "--model must name the backbone, even if a gateway computes its features");
-    let choice = ModelChoice { output: Output::Features, ..args.scorer.choice() };
-    let backbone = Located::find(&choice)?;
-    let files = sources::files(&args.pairs, &choice.hub)?;
+    let backbone = open_backbone(args)?;
+    let files = sources::files(&args.pairs, &args.scorer.hub.options())?;
     let features = Features::new(&args.output);
-    backbone.checkpoint.make_folder(&args.output, features.note.exists())?;
+    backbone.main.checkpoint.make_folder(&args.output, features.note.exists())?;
     stream::check(files.iter(), &args.output)?;
     let origin = Origin::new(args, &files, &backbone)?;
     features.complete(args, &origin)?;
@@ -63,15 +63,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let judgement = fit::judge(&pairs, &objective, args.folds)?;
     let head = fit::fit(&pairs, &objective)?;
     let weight: Vec<f32> = head.weight.iter().map(|weight| *weight as f32).collect();
-    let blueprint = backbone.config.blueprint;
-    let [tensor, others @ ..] = blueprint.heads();
-    let class = blueprint.class();
-    let padding = padding(&backbone.checkpoint, &backbone.config)?;
-    let padding = padding.as_ref().map(written_padding);
-    // if embeddings are tied, the language model's head may be their only copy
-    let instead_of: &[&str] = if backbone.config.tied { &[] } else { &others };
-    let new = LinearHead { class: &class, tensor, weight: &weight, instead_of, padding };
-    backbone.checkpoint.with_head(&new, &args.output)?;
+    write_model(&backbone.main, &weight, &args.output)?;
     let report = FitReport {
         objective,
         margin: args.margin(),
@@ -89,15 +81,45 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     Ok(ExitCode::from(if bad.count() == 0 { 0 } else { crate::SOME_FAILED }))
 }
 
+/// Opens the backbone as transformers' classifier will read it.
+fn open_backbone(args: &Args) -> Result<OpenModel> {
+    let scorer = &args.scorer;
+    ensure!(
+        scorer.readout == ReadoutArgs::default(),
+        "--reward-head, --score-label and --bos cannot be used here: the new model is read as transformers' classifier"
+    );
+    let open = |spec: &ModelSpec| engine::open(spec, &scorer.hub.options(), Purpose::Compute);
+    let backbone = open(&ModelSpec { readout: ReadoutSpec::of_backbone(), ..scorer.spec() })?;
+
+    ensure!(
+        !scorer.remote.is_wanted() || open(&scorer.spec().with_output(Output::Features))?.rules() == backbone.rules(),
+        "a gateway reads this backbone by the rule of its trainer, and the new model would be read at another token: \
+         compute the features here, without --endpoint"
+    );
+    Ok(backbone)
+}
+
+/// Writes the backbone with a linear head in place of any other.
+fn write_model(backbone: &Variant, weight: &[f32], folder: &Path) -> Result<()> {
+    let mut instead_of: Vec<String> = heads::ALL.iter().flat_map(|head| head.tensors()).collect();
+    // if embeddings are tied, the language model's head may be their only copy
+    instead_of.retain(|tensor| !backbone.config.tied || tensor != LANGUAGE_HEAD);
+
+    as_classifier(&backbone.checkpoint, &backbone.config, |settings| {
+        let head = LinearHead { settings, tensor: SCORE_WEIGHT, weight, instead_of: &instead_of };
+        backbone.checkpoint.with_head(&head, folder)
+    })
+}
+
 // === impl Origin ===
 
 impl Origin {
-    fn new(args: &Args, files: &[PathBuf], backbone: &Located) -> Result<Self> {
+    fn new(args: &Args, files: &[PathBuf], backbone: &OpenModel) -> Result<Self> {
         let (limits, compute) = (&args.scorer.limits, &args.scorer.compute);
         Ok(Self {
             pairs: InputFile::of(files)?,
-            backbone: backbone.checkpoint.digest()?.to_string(),
-            reading: format!("{limits:?}, {compute:?}{}", later_rules(&backbone.checkpoint)?),
+            backbone: backbone.main.checkpoint.digest()?.to_string(),
+            reading: format!("{limits:?}, {compute:?}{}", backbone.rules()),
         })
     }
 }
@@ -125,6 +147,8 @@ impl Features {
         if scorer.remote.is_wanted() {
             let model = scorer.model.take().unwrap_or_default();
             scorer.model = Some(ServedSettings { model, ..ServedSettings::default() }.name());
+        } else {
+            scorer.readout.reward_head = ReadoutSpec::of_backbone().head;
         }
         let plain = Score::of_files(args.pairs.clone(), self.file.clone(), self.stats.clone(), scorer);
         score::run(&Score { output_kind: OutputKind::Features, ..plain })?;

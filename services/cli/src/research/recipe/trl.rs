@@ -4,12 +4,12 @@ use std::path::Path;
 
 use anyhow::Result;
 use checkpoint::HubOptions;
+use engine::text_files;
 use fit::PairObjective;
 use prompt::Padding;
 use serde_json::Value;
 
 use super::{BRADLEY_TERRY, Export, LOSS, TrainerFiles, quoted, script};
-use crate::opened::text_files;
 use crate::research::flags::DecayName;
 
 /// The path of the settings with which accelerate divides a model among GPUs. `trl reward` finds it by its name.

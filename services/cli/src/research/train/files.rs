@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use train::{Method, NamedTensor, Trainer, TrainerSettings};
 
 use super::run::Progress;
-use crate::research::{padding, written_padding};
+use crate::research::as_classifier;
 
 /// The file with the state of a run.
 pub(super) const STATE: &str = "state.safetensors";
@@ -54,9 +54,9 @@ impl TrainedFiles<'_> {
             }
             _ => {
                 write_tensors(&self.folder.join("model.safetensors"), "", &trainer.merged()?, about)?;
-                let padding = padding(self.checkpoint, self.config)?;
-                let padding = padding.as_ref().map(written_padding);
-                Ok(self.checkpoint.write_settings(&self.config.blueprint.class(), padding, self.folder)?)
+                as_classifier(self.checkpoint, self.config, |settings| {
+                    self.checkpoint.write_settings(&settings, self.folder)
+                })
             }
         }
     }

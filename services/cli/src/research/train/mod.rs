@@ -12,7 +12,8 @@ mod threads;
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
-use model::{Output, StoredWeights};
+use engine::{ModelSpec, Purpose, ReadoutSpec, Variant};
+use model::StoredWeights;
 use serde::Serialize;
 use serde_json::Value;
 use train::TrainerSettings;
@@ -23,7 +24,6 @@ use self::pairs::Examples;
 use self::report::TrainReport;
 use self::run::Run;
 use super::{InputFile, stream, warn_of};
-use crate::opened::{Located, ModelChoice, later_rules};
 use crate::{resume, screen, sources};
 
 /// Everything that determines the bits of a run.
@@ -50,22 +50,22 @@ struct Origin<'a> {
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     args.check()?;
     threads::set_up();
-    let (model, hub) = (args.model.clone(), args.hub.options());
-    let (adapter, adapters, chat_template) = Default::default();
-    let choice = ModelChoice { model, hub, adapter, adapters, chat_template, output: Output::Features };
-    let base = Located::find(&choice)?;
-    let files = sources::files(&args.pairs, &choice.hub)?;
-    base.checkpoint.make_folder(&args.output, args.output.join(STATE).exists())?;
+    let hub = args.hub.options();
+    let spec = ModelSpec { source: args.model.clone(), readout: ReadoutSpec::of_backbone(), ..ModelSpec::default() };
+    let base = engine::open(&spec, &hub, Purpose::Compute)?;
+    let Variant { checkpoint, config, .. } = &base.main;
+
+    let files = sources::files(&args.pairs, &hub)?;
+    checkpoint.make_folder(&args.output, args.output.join(STATE).exists())?;
     stream::check(files.iter(), &args.output)?;
-    let (digest, rules) = (base.checkpoint.digest()?.to_string(), later_rules(&base.checkpoint)?);
-    let opened = base.open()?;
-    let examples = Examples::read(args, &files, &opened)?;
+    let examples = Examples::read(args, &files, &base.main)?;
+
     let plan = args.plan(examples.training.len());
-    let settings = args.settings(opened.config.layers.len(), plan.all)?;
+    let settings = args.settings(config.layers.len(), plan.all)?;
     let origin = Origin {
         pairs: InputFile::of(&files)?,
-        model: digest,
-        reading: format!("{:?}{rules}", args.limits),
+        model: checkpoint.digest()?.to_string(),
+        reading: format!("{:?}{}", args.limits, base.rules()),
         held_out: args.held_out,
         batch_size: plan.batch,
         evaluate_every: plan.evaluation,
@@ -77,14 +77,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     if let Some(before) = &before {
         check_origin(&origin, &before.origin)?;
     }
-    let weights = StoredWeights::open(&opened.config, &opened.checkpoint.weights)?;
-    let output = TrainedFiles {
-        folder: &args.output,
-        checkpoint: &opened.checkpoint,
-        config: &opened.config,
-        settings: &settings,
-        is_merged: args.merge,
-    };
+    let weights = StoredWeights::open(config, &base.weights())?;
+    let output = TrainedFiles { folder: &args.output, checkpoint, config, settings: &settings, is_merged: args.merge };
     let run =
         Run { examples: &examples, plan, output: &output, origin: &origin, seed: args.seed, room: args.disk_space };
     let progress = run.finish(&weights, before)?;

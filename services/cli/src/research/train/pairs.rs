@@ -5,12 +5,12 @@ use std::collections::HashSet;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use prompt::{Encoded, Message, Options};
+use engine::Variant;
+use prompt::{Encoded, Encoder, Message, Options};
 use records::{BadRow, BadRows, Comparison, Row};
 use train::TokenPair;
 
 use super::args::Train;
-use crate::opened::Opened;
 use crate::research::{check_pairs, prompt_hash, stream};
 
 /// A pair with everything that the reports need.
@@ -40,12 +40,13 @@ pub(super) struct Examples {
 
 impl Examples {
     /// Reads the pairs of all files.
-    pub(super) fn read(args: &Train, files: &[PathBuf], opened: &Opened) -> Result<Self> {
-        let options = opened.options(&args.limits, usize::MAX)?;
+    pub(super) fn read(args: &Train, files: &[PathBuf], base: &Variant) -> Result<Self> {
+        let encoder = base.encoder()?;
+        let options = args.limits.options(&base.config)?;
         let (mut all, mut bad) = (Vec::<Example>::new(), BadRows::default());
         for file in files {
             let work = |(): &mut (), row: records::Unparsed| {
-                row.parse().and_then(|row| Example::of(&row, opened, &options, args.objective.margin()))
+                row.parse().and_then(|row| Example::of(&row, &encoder, &options, args.objective.margin()))
             };
             stream::each(
                 file,
@@ -86,11 +87,11 @@ fn held_out(examples: &[Example], args: &Train) -> Result<HashSet<u64>> {
 // === impl Example ===
 
 impl Example {
-    fn of(row: &Row, opened: &Opened, options: &Options, margin: f64) -> Result<Self, BadRow> {
+    fn of(row: &Row, encoder: &Encoder, options: &Options, margin: f64) -> Result<Self, BadRow> {
         let pair = Comparison::pair(row)?;
-        let encoded = pair.inputs().into_iter().flat_map(|input| opened.encoder.encode(&input, options).items);
+        let encoded = pair.inputs().into_iter().flat_map(|input| encoder.encode(&input, options).items);
         let encoded: Vec<Encoded> = encoded.collect::<Result<_, _>>().map_err(|error| row.bad(error.to_string()))?;
-        let pooled = |encoded: &Encoded| opened.encoder.pooling().read(&encoded.ids).to_vec();
+        let pooled = |encoded: &Encoded| encoder.pooling().read(&encoded.ids).to_vec();
         let ([chosen, rejected], [first, second]) = (&encoded[..], &pair.responses[..]) else {
             return Err(row.bad("it does not have exactly two responses"));
         };

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fs::read_to_string;
 use std::path::Path;
 
-use anyhow::{Result, ensure};
 use model::{AdapterRanks, Compute, Device, Footprint};
 use shard::{RanksOptions, WorkerOptions};
+
+use crate::error::{Error, Result};
 
 /// The limits of a container.
 const CGROUP: &str = "/sys/fs/cgroup";
@@ -19,7 +20,7 @@ type MemoryNeed = (String, Option<u64>, u64);
 ///
 /// # Errors
 /// If there is too little, with the need of each model.
-pub(super) fn plan<'a>(models: impl IntoIterator<Item = &'a WorkerOptions>) -> Result<()> {
+pub fn plan<'a>(models: impl IntoIterator<Item = &'a WorkerOptions>) -> Result<()> {
     let models: Vec<_> = models.into_iter().collect();
     let mut places = BTreeMap::<String, (Option<u64>, Vec<(&str, u64)>)>::new();
     for WorkerOptions { model, ranks, .. } in models.iter().filter(|_| models.len() > 1) {
@@ -35,21 +36,22 @@ pub(super) fn plan<'a>(models: impl IntoIterator<Item = &'a WorkerOptions>) -> R
 fn fits(place: &str, free: Option<u64>, models: &[(&str, u64)]) -> Result<()> {
     let needed: u64 = models.iter().map(|(_, bytes)| bytes).sum();
     let each: Vec<_> = models.iter().map(|(model, bytes)| format!("{model} {:.1}", *bytes as f64 / 1e9)).collect();
-    ensure!(
-        free.is_none_or(|free| needed <= free),
-        "the models need {:.1} GB of {place}, but {:.1} GB are free: {}; serve fewer models here, or use more ranks",
-        needed as f64 / 1e9,
-        free.unwrap_or_default() as f64 / 1e9,
-        each.join(", ")
-    );
-    Ok(())
+    match free.filter(|free| needed > *free) {
+        Some(free) => Err(Error::Settings(format!(
+            "the models need {:.1} GB of {place}, but {:.1} GB are free: {}; serve fewer models here, or use more ranks",
+            needed as f64 / 1e9,
+            free as f64 / 1e9,
+            each.join(", ")
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn needs_of(ranks: &RanksOptions) -> Result<Vec<MemoryNeed>> {
     if ranks.computes.iter().all(|compute| compute.device == Device::Cpu) {
         return Ok(vec![("memory".to_owned(), available(), bytes_to_load(ranks)?)]);
     }
-    let adapters = ranks.adapters.iter().map(|file| AdapterRanks::read(file)).collect::<Result<Vec<_>, _>>()?;
+    let adapters = ranks.weights.unmerged().map(AdapterRanks::read).collect::<Result<Vec<_>, _>>()?;
     let need = |compute: &Compute| {
         let footprint = Footprint::new(&ranks.config, ranks.world_size, compute.dtype, compute.step_tokens, &adapters);
         let free = compute.free_memory()?.map(|free| free as u64);
@@ -59,27 +61,26 @@ fn needs_of(ranks: &RanksOptions) -> Result<Vec<MemoryNeed>> {
 }
 
 fn bytes_to_load(ranks: &RanksOptions) -> Result<u64> {
-    let files = (&ranks.weights[..], &ranks.adapters[..]);
-    Ok(model::bytes_to_load(&ranks.config, files, ranks.ranks.clone(), ranks.world_size)? as u64)
+    Ok(model::bytes_to_load(&ranks.config, &ranks.weights, ranks.ranks.clone(), ranks.world_size)? as u64)
 }
 
 /// Checks that there is memory for the weights of ranks on CPUs. GPUs check their own memory when they load.
 ///
 /// # Errors
 /// If there is too little, with both numbers.
-pub(super) fn check(ranks: &RanksOptions) -> Result<()> {
+pub(crate) fn check(ranks: &RanksOptions) -> Result<()> {
     if ranks.computes.iter().any(|compute| compute.device != Device::Cpu) {
         return Ok(());
     }
     let needed = bytes_to_load(ranks)?;
-    let Some(free) = available() else { return Ok(()) };
-    ensure!(
-        needed <= free,
-        "the weights need {:.1} GB of memory, but {:.1} GB are free: unload another version first",
-        needed as f64 / 1e9,
-        free as f64 / 1e9
-    );
-    Ok(())
+    match available().filter(|free| needed > *free) {
+        Some(free) => Err(Error::Settings(format!(
+            "the weights need {:.1} GB of memory, but {:.1} GB are free: unload another version first",
+            needed as f64 / 1e9,
+            free as f64 / 1e9
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the free memory in bytes; None where the system does not tell.

@@ -1,0 +1,137 @@
+//! The fingerprints of a model's scores, and the digests by which gateways and shards check that they read text alike.
+
+use std::collections::BTreeMap;
+
+use checkpoint::{Checkpoint, Digest};
+use model::{Compute, Config, Output};
+use protocol::Fingerprints;
+
+use crate::error::{Error, Result};
+use crate::open::OpenModel;
+use crate::variant::Variant;
+
+/// The fingerprints of a replica.
+pub struct ReplicaIdentity {
+    /// The fingerprint of all of its scores together.
+    pub replica: String,
+    /// Those of the model and of each named adapter.
+    pub fingerprints: Fingerprints,
+}
+
+/// The common part of the fingerprints of a replica's variants.
+struct Fingerprinter<'a> {
+    model: &'a OpenModel,
+    digest: Digest,
+    numerics: String,
+    /// The numerics that the previous kernels had for the same weights.
+    earlier_numerics: Vec<String>,
+}
+
+/// Returns everything besides the checkpoint that determines the bits of the scores.
+///
+/// # Errors
+/// If a device is not available, or the ranks differ.
+pub fn numerics(config: &Config, computes: &[Compute], world_size: usize) -> Result<String> {
+    let mut lines = Vec::new();
+    for compute in computes {
+        compute.check(config)?;
+        lines.push((compute.device, model::numerics(config, compute, world_size)?));
+    }
+
+    let (first, line) = lines.first().ok_or_else(|| Error::Settings("a replica needs at least one rank".to_owned()))?;
+    match lines.iter().find(|(_, other)| other != line) {
+        Some((device, other)) => Err(Error::Settings(format!(
+            "{first} and {device} would compute different bits, {line:?} and {other:?}: choose devices of one kind"
+        ))),
+        None => Ok(line.clone()),
+    }
+}
+
+// === impl OpenModel ===
+
+impl OpenModel {
+    /// Computes the fingerprints of a replica of `world_size` ranks. `computes` are the ranks in this process.
+    ///
+    /// # Errors
+    /// If the weights cannot be read, or a device is not available.
+    pub fn identity(&self, computes: &[Compute], world_size: usize) -> Result<ReplicaIdentity> {
+        let config = &self.main.config;
+        let fingerprinter = Fingerprinter {
+            model: self,
+            numerics: numerics(config, computes, world_size)?,
+            digest: self.main.checkpoint.digest()?,
+            earlier_numerics: computes
+                .first()
+                .map(|compute| model::earlier_numerics(config, compute))
+                .unwrap_or_default(),
+        };
+
+        let is_only_a_base = config.output == Output::Score && self.lacks_head();
+        let mut fingerprints = Fingerprints { is_only_a_base, ..Fingerprints::default() };
+        let unnamed = self.unnamed();
+        fingerprints.model = fingerprints.add(fingerprinter.of(unnamed, "")?, fingerprinter.earlier(unnamed)?);
+        for (name, variant) in self.named() {
+            let fingerprint = fingerprints.add(fingerprinter.of(variant, "")?, fingerprinter.earlier(variant)?);
+            fingerprints.adapters.insert(name.into(), fingerprint);
+        }
+
+        let named: String = fingerprints.adapters.iter().map(|(name, own)| format!(" {name}={own}")).collect();
+        Ok(ReplicaIdentity { replica: fingerprinter.of(unnamed, &named)?, fingerprints })
+    }
+
+    /// Returns the rules that decide the model's tokens and that the digest of its files does not cover.
+    pub fn rules(&self) -> String {
+        self.baseline.named.clone() + &self.main.rules.unlike(&self.baseline.rules)
+    }
+
+    /// Returns the digest of everything that turns a conversation without an adapter's name into tokens.
+    ///
+    /// # Errors
+    /// If a file cannot be read.
+    pub fn text_digest(&self) -> Result<String> {
+        let rules = self.unnamed().rules.unlike(&self.baseline.rules);
+        Ok(self.main.checkpoint.text_digest()?.with(&rules).to_string())
+    }
+
+    /// Returns a digest of the rules of each named adapter whose conversations become other tokens than those of the base.
+    pub fn adapter_rules(&self) -> BTreeMap<String, String> {
+        let rules = self.named().map(|(name, variant)| (name, variant.rules.unlike(&self.main.rules)));
+        let own = rules.filter(|(_, rules)| !rules.is_empty());
+        own.map(|(name, rules)| (name.to_owned(), Digest::default().with(&rules).to_string())).collect()
+    }
+}
+
+// === impl Fingerprinter ===
+
+impl Fingerprinter<'_> {
+    /// Computes the fingerprint of a variant, and of `more` that its replicas have.
+    fn of(&self, variant: &Variant, more: &str) -> Result<String> {
+        // the bits of an adapter beside its base differ from those of a merged one
+        let beside = match variant.is_unmerged() {
+            true => format!(" beside it: {}", variant.checkpoint.adapter_digest()?),
+            false => String::new(),
+        };
+        let text = format!("{}{}{beside}{more}{}", self.numerics, self.model.baseline.named, self.changes(variant));
+        Ok(checkpoint::fingerprint(&self.digest, &text).to_string())
+    }
+
+    /// Computes the fingerprints that the previous kernels gave to the same scores.
+    fn earlier(&self, variant: &Variant) -> Result<Vec<String>> {
+        if self.earlier_numerics.is_empty() || !self.changes(variant).is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let files = Checkpoint { adapter: variant.checkpoint.adapter.clone(), ..self.model.main.checkpoint.clone() };
+        let digest = files.digest()?;
+        let beside = if variant.is_unmerged() { " adapter beside its base" } else { "" };
+        let named = &self.model.baseline.named;
+        let fingerprint =
+            |numerics| checkpoint::fingerprint(&digest, &format!("{numerics}{beside}{named}")).to_string();
+        Ok(self.earlier_numerics.iter().map(fingerprint).collect())
+    }
+
+    /// Returns everything in which a variant's scores differ from those of the baseline.
+    fn changes(&self, variant: &Variant) -> String {
+        variant.rules.unlike(&self.model.baseline.rules) + &variant.choices
+    }
+}

@@ -1,0 +1,34 @@
+//! Opens a model, and prepares it for the services.
+//!
+//! ```text
+//! flags, settings file, record in the registry --> ModelSpec --open--> OpenModel --> encoder, fingerprints, worker
+//! ```
+//!
+//! - A [`ModelSpec`] names a model, its adapters, and the choices that its files leave open.
+//! - [`open`] finds the files, and decides how the model and each adapter are read: each is a [`Variant`].
+//! - [`OpenModel::host`] and [`OpenModel::serve`] return what a shard and a gateway need.
+//! - [`InProcess`] runs both in this process.
+
+mod error;
+mod identity;
+mod in_process;
+mod locate;
+pub mod memory;
+mod open;
+mod padding;
+mod replica;
+mod scoring_head;
+mod served;
+mod spec;
+mod text;
+mod variant;
+
+pub use self::error::{Error, Result};
+pub use self::identity::{ReplicaIdentity, numerics};
+pub use self::in_process::InProcess;
+pub use self::open::{OpenModel, Purpose, open};
+pub use self::replica::{HostedModel, ReplicaSpec, check_available};
+pub use self::served::ServedSpec;
+pub use self::spec::{AdapterSpec, ModelSpec, ReadoutSpec};
+pub use self::text::text_files;
+pub use self::variant::Variant;

@@ -1,0 +1,107 @@
+//! Finds the files of a model and of its adapters, and reads the names of their tensors.
+
+use std::path::Path;
+
+use architecture::{AdapterConfig, Config, Output};
+use checkpoint::{Adapter, Checkpoint, Found, HubOptions};
+use model::{AdapterFiles, AdapterMode, TensorShapes};
+
+use crate::error::{Error, Result};
+use crate::spec::{AdapterSpec, ModelSpec};
+use crate::text::read_to_string;
+
+/// A model without an adapter.
+pub(crate) struct LocatedBase {
+    pub(crate) checkpoint: Checkpoint,
+    /// None if the weights are not downloaded, or damaged. Loading them reports the damage.
+    pub(crate) tensors: Option<TensorShapes>,
+}
+
+/// An adapter with its settings.
+pub(crate) struct LocatedAdapter {
+    pub(crate) files: Adapter,
+    pub(crate) config: AdapterConfig,
+    pub(crate) mode: AdapterMode,
+}
+
+// === impl LocatedBase ===
+
+impl LocatedBase {
+    /// Finds the base of a model. If the model's source is an adapter, also returns that.
+    pub(crate) fn find(spec: &ModelSpec, hub: &HubOptions) -> Result<(Self, Option<LocatedAdapter>)> {
+        let (checkpoint, adapter) = match checkpoint::find(&spec.source, hub)? {
+            Found::Model(checkpoint) => (*checkpoint, None),
+            Found::Adapter(files) => {
+                let adapter = LocatedAdapter::read(*files, AdapterMode::Merged)?;
+                (adapter.base(&spec.source, hub)?, Some(adapter))
+            }
+        };
+
+        let tensors = match checkpoint.is_complete() {
+            true => TensorShapes::of_model(&checkpoint.weights).ok(),
+            false => indexed_tensors(&checkpoint)?,
+        };
+        Ok((Self { checkpoint, tensors }, adapter))
+    }
+}
+
+/// Returns the tensors that the index names, if it covers all files of weights.
+fn indexed_tensors(checkpoint: &Checkpoint) -> Result<Option<TensorShapes>> {
+    let names = checkpoint.indexed_tensors()?.filter(|_| checkpoint.value_head().is_none());
+    Ok(names.map(|names| TensorShapes::of_index(&names)))
+}
+
+// === impl LocatedAdapter ===
+
+impl LocatedAdapter {
+    /// Finds an adapter. The revision of `hub` is that of the model, and does not apply.
+    pub(crate) fn find(spec: &AdapterSpec, hub: &HubOptions) -> Result<Self> {
+        let files = checkpoint::locate_adapter(&spec.source, &HubOptions { revision: None, ..hub.clone() })?;
+        Self::read(files, spec.mode.clone())
+    }
+
+    fn read(files: Adapter, mode: AdapterMode) -> Result<Self> {
+        let config = AdapterConfig::parse(&files.config, &read_to_string(&files.config)?)?;
+        Ok(Self { files, config, mode })
+    }
+
+    /// Returns the files as the model reads them.
+    pub(crate) fn weights(&self) -> AdapterFiles {
+        AdapterFiles {
+            mode: self.mode.clone(),
+            config: self.files.config.clone(),
+            weights: self.files.weights.clone(),
+            head: None,
+        }
+    }
+
+    /// Returns the tensors that replace those of the base; None if the weights are not downloaded.
+    pub(crate) fn whole_tensors(&self) -> Result<Option<TensorShapes>> {
+        let is_downloaded = self.files.weights.iter().all(|file| file.exists());
+        Ok(is_downloaded.then(|| TensorShapes::of_adapter(&self.weights())).transpose()?)
+    }
+
+    /// Finds the base that the adapter names: a path, also one relative to its folder, or a repository. `source` is the
+    /// user's name for the adapter.
+    fn base(&self, source: &str, hub: &HubOptions) -> Result<Checkpoint> {
+        let Some(name) = self.config.base.as_ref().filter(|name| !name.is_empty()) else {
+            let problem = format!("the adapter names no base model: pass --model BASE --adapter {source}");
+            return Err(Error::in_file(&self.files.config, problem));
+        };
+
+        let beside = self.files.folder.join(name);
+        let is_beside = !Path::new(name).is_dir() && beside.is_dir();
+        let place = if is_beside { beside.display().to_string() } else { name.clone() };
+        let open = || {
+            let base =
+                checkpoint::locate(&place, &HubOptions { revision: self.config.revision.clone(), ..hub.clone() })?;
+            Config::parse_for(Output::Features, &base.config, &read_to_string(&base.config)?)?;
+            Ok(base)
+        };
+        open().map_err(|cause: Error| Error::Base {
+            adapter: source.to_owned(),
+            base: name.clone(),
+            cause: cause.into(),
+        })
+    }
+}

@@ -1,0 +1,173 @@
+//! Opens the model of a [`ModelSpec`]. Everything that can be checked without the weights is checked before they are
+//! downloaded.
+
+use architecture::Output;
+use checkpoint::{Checkpoint, HubOptions};
+use model::{AdapterMode, NO_HEAD, WeightFiles};
+use prompt::Baseline;
+
+use crate::error::{Error, Result};
+use crate::locate::{LocatedAdapter, LocatedBase};
+use crate::spec::{AdapterSpec, ModelSpec};
+use crate::text::text_files;
+use crate::variant::Variant;
+
+/// The use of a model, which decides the files that it needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// Its weights are loaded. All files are needed.
+    Compute,
+    /// A gateway encodes conversations for it. A named adapter whose files are elsewhere is left out.
+    Encode,
+    /// It is only described. No weights are downloaded.
+    Describe,
+}
+
+/// A model whose files are found and whose settings are checked. Its weights are not loaded.
+pub struct OpenModel {
+    /// The base, with the merged adapter if there is one.
+    pub main: Variant,
+    /// The base with each adapter that is computed beside it: the default one first, then the named ones by name.
+    pub unmerged: Vec<Variant>,
+    pub(crate) spec: ModelSpec,
+    /// The files of the base, without those of any adapter.
+    pub(crate) base: Checkpoint,
+    /// The rules that fingerprints do not name.
+    pub(crate) baseline: Baseline,
+    /// True if the names of the base's tensors are known.
+    knows_tensors: bool,
+}
+
+/// Opens a model.
+///
+/// # Errors
+/// Returns an [`Error`] whose message names the file and says what to do.
+pub fn open(spec: &ModelSpec, hub: &HubOptions, purpose: Purpose) -> Result<OpenModel> {
+    let model = OpenModel::read(spec, &HubOptions { fetch_weights: false, ..hub.clone() }, purpose)?;
+    if purpose == Purpose::Describe || model.is_downloaded() {
+        return Ok(model);
+    }
+
+    model.check_before_download()?;
+    OpenModel::read(spec, hub, purpose)
+}
+
+// === impl OpenModel ===
+
+impl OpenModel {
+    fn read(spec: &ModelSpec, hub: &HubOptions, purpose: Purpose) -> Result<Self> {
+        let (base, as_model) = LocatedBase::find(spec, hub)?;
+        let main = match merged_adapter(spec, as_model, hub)? {
+            Some(adapter) => Variant::of_adapter(&base, &adapter, spec)?,
+            None => Variant::of_base(&base, spec)?,
+        };
+
+        let mut model = Self {
+            baseline: Baseline::of(text_files(&main.checkpoint)?).unwrap_or_default(),
+            main,
+            unmerged: Vec::new(),
+            spec: spec.clone(),
+            base: base.checkpoint.clone(),
+            knows_tensors: base.tensors.is_some(),
+        };
+        for adapter in spec.adapters.iter().filter(|adapter| adapter.mode != AdapterMode::Merged) {
+            let opened = model.beside(&base, adapter, hub, purpose).map_err(|cause| match &adapter.mode {
+                AdapterMode::Named(name) => Error::Adapter { name: name.clone(), cause: cause.into() },
+                _ => cause,
+            });
+            model.unmerged.extend(opened?);
+        }
+        model.unmerged.sort_by(|one, other| one.name().cmp(&other.name()));
+
+        let Variant { config, checkpoint, .. } = &model.main;
+        if spec.readout.score_label.is_some() && config.output == Output::Score && config.labels.is_empty() {
+            return Err(Error::in_file(&checkpoint.config, "score_label is set, but the reward head has one label"));
+        }
+        Ok(model)
+    }
+
+    /// Opens an adapter that is computed beside the base. Returns None if a gateway does not have its files.
+    fn beside(
+        &self,
+        base: &LocatedBase,
+        adapter: &AdapterSpec,
+        hub: &HubOptions,
+        purpose: Purpose,
+    ) -> Result<Option<Variant>> {
+        let retries = if purpose == Purpose::Encode { 0 } else { hub.retries };
+        let located = match LocatedAdapter::find(adapter, &HubOptions { retries, ..hub.clone() }) {
+            Err(Error::Checkpoint(error)) if purpose == Purpose::Encode => {
+                tracing::warn!("{error}; this gateway serves the adapter only if it is read by the rules of its base");
+                return Ok(None);
+            }
+            located => located?,
+        };
+
+        let variant = Variant::of_adapter(base, &located, &self.spec)?;
+        let (own, of_base) = (&variant.config, &self.main.config);
+        if (&own.labels, own.score, &own.gate) != (&of_base.labels, of_base.score, &of_base.gate) {
+            let problem = "its head has other outputs than that of the base: pass its folder as the model";
+            return Err(Error::in_file(&located.files.folder, problem));
+        }
+        Ok(Some(variant))
+    }
+
+    /// Refuses a model that cannot be served whatever its weights are.
+    fn check_before_download(&self) -> Result<()> {
+        self.variants().try_for_each(|variant| variant.quiet_encoder().map(drop))?;
+
+        let has_no_adapter = self.variants().all(|variant| variant.adapter.is_none());
+        if self.main.config.output == Output::Score && self.lacks_head() && has_no_adapter {
+            let problem = format!("the index of the weights names no reward head{NO_HEAD}");
+            return Err(Error::Files { place: self.base.source.to_string(), problem });
+        }
+        Ok(())
+    }
+
+    /// Returns true if all weights are on disk.
+    pub fn is_downloaded(&self) -> bool {
+        self.variants().all(|variant| variant.checkpoint.is_complete())
+    }
+
+    /// Returns true if the conversations that name no adapter are known to have no reward head.
+    pub fn lacks_head(&self) -> bool {
+        self.knows_tensors && self.unnamed().selected.is_none()
+    }
+
+    /// Returns the variant that scores the conversations that name no adapter.
+    pub fn unnamed(&self) -> &Variant {
+        self.unmerged.first().filter(|variant| variant.name().is_none()).unwrap_or(&self.main)
+    }
+
+    /// Iterates over the named adapters.
+    pub fn named(&self) -> impl Iterator<Item = (&str, &Variant)> {
+        self.unmerged.iter().filter_map(|variant| Some((variant.name()?, variant)))
+    }
+
+    /// Returns the files that ranks load.
+    pub fn weights(&self) -> WeightFiles {
+        let adapters = self.variants().filter_map(|variant| variant.adapter.clone()).collect();
+        WeightFiles { base: self.base.weights.clone(), adapters }
+    }
+
+    fn variants(&self) -> impl Iterator<Item = &Variant> {
+        std::iter::once(&self.main).chain(&self.unmerged)
+    }
+}
+
+/// Returns the adapter that is merged into the base. `as_model` is the adapter that the model's source is, if any.
+fn merged_adapter(
+    spec: &ModelSpec,
+    as_model: Option<LocatedAdapter>,
+    hub: &HubOptions,
+) -> Result<Option<LocatedAdapter>> {
+    let merged = spec.adapters.iter().find(|adapter| adapter.mode == AdapterMode::Merged);
+    let has_default = spec.adapters.iter().any(|adapter| adapter.mode == AdapterMode::Default);
+    // the adapter of a version takes the place of that of the source
+    let as_model = as_model.filter(|_| !has_default);
+
+    if usize::from(as_model.is_some()) + spec.adapters.len() > 1 && (as_model.is_some() || merged.is_some()) {
+        return Err(Error::Settings("the model already has an adapter: pass its base as the model".to_owned()));
+    }
+    Ok(merged.map(|adapter| LocatedAdapter::find(adapter, hub)).transpose()?.or(as_model))
+}

@@ -1,0 +1,160 @@
+//! Prepares a model for a shard: the options of its worker, and a function that opens the versions that are loaded later.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use checkpoint::{Digest, HubOptions};
+use model::{Compute, Device};
+use prompt::TokenRules;
+use proto::shard::v1::WeightsSource;
+use protocol::Versions;
+use runtime::server::ConnectionLimits;
+use serde_json::Value;
+use shard::{OpenVersion, Patience, RanksOptions, WorkerOptions};
+
+use crate::error::{Error, Result};
+use crate::memory;
+use crate::open::{OpenModel, Purpose, open};
+use crate::spec::ModelSpec;
+
+/// Number of tokens in the first step of a version with an adapter. The weights of its base have proven themselves, and
+/// reading them again takes most of the time of a small step.
+const ADAPTER_PROBE_TOKENS: usize = 4;
+
+/// The part of a replica that runs in this process.
+#[derive(Debug, Clone)]
+pub struct ReplicaSpec {
+    /// The name of the model that clients use.
+    pub model: String,
+    /// The name of the replica; unique in the cluster.
+    pub name: String,
+    /// The generation of the weights.
+    pub generation: u64,
+    /// The ranks of this process.
+    pub ranks: Range<usize>,
+    /// Total number of ranks of the replica.
+    pub world_size: usize,
+    /// The device and the number format of each rank of this process.
+    pub computes: Vec<Compute>,
+    /// Total number of CPU threads for these ranks.
+    pub threads: usize,
+    /// Maximum number of tokens in a step.
+    pub step_tokens: usize,
+    /// The address under which others reach the worker; None for the address it listens on.
+    pub advertise: Option<String>,
+    /// The supported versions of the inner protocol.
+    pub protocol: Versions,
+    /// The limits of incoming connections.
+    pub connections: ConnectionLimits,
+    /// Timeouts.
+    pub patience: Patience,
+}
+
+/// The options of a model's worker, and the function that opens its other versions.
+pub type HostedModel = (WorkerOptions, OpenVersion);
+
+/// Opens the versions of a served model.
+struct VersionOpener {
+    spec: ModelSpec,
+    hub: HubOptions,
+    replica: ReplicaSpec,
+    /// The rules by which gateways encode conversations.
+    rules: TokenRules,
+    /// The mean and the standard deviation with which gateways normalize scores.
+    normalization: Option<(Value, Value)>,
+    /// The digest of the text files of the served base.
+    base_digest: Digest,
+    /// The digest that gateways have.
+    text_digest: String,
+}
+
+/// Checks that this build and this machine support the devices, before anything is downloaded or loaded.
+///
+/// # Errors
+/// If one is not available.
+pub fn check_available(computes: &[Compute]) -> Result<()> {
+    Ok(computes.iter().try_for_each(Compute::check_available)?)
+}
+
+// === impl OpenModel ===
+
+impl OpenModel {
+    /// Returns what a shard needs to hold this model and its later versions.
+    ///
+    /// # Errors
+    /// If the model does not fit the ranks or the devices, or its weights cannot be read.
+    pub fn host(&self, replica: &ReplicaSpec, hub: &HubOptions) -> Result<HostedModel> {
+        let options = self.worker_options(replica)?;
+        let opener = VersionOpener {
+            spec: self.spec.clone(),
+            hub: hub.clone(),
+            replica: replica.clone(),
+            rules: self.unnamed().rules.clone(),
+            normalization: self.unnamed().normalization(),
+            base_digest: self.base.text_digest()?,
+            text_digest: options.text_digest.clone(),
+        };
+        Ok((options, Arc::new(move |weights| opener.open(weights).map_err(|error| error.to_string()))))
+    }
+
+    fn worker_options(&self, replica: &ReplicaSpec) -> Result<WorkerOptions> {
+        self.main.config.check_world_size(replica.world_size)?;
+        let identity = self.identity(&replica.computes, replica.world_size)?;
+        Ok(WorkerOptions {
+            model: replica.model.clone(),
+            replica: replica.name.clone(),
+            ranks: RanksOptions {
+                config: self.main.config.clone(),
+                weights: self.weights(),
+                ranks: replica.ranks.clone(),
+                world_size: replica.world_size,
+                threads: replica.threads,
+                computes: replica.computes.clone(),
+            },
+            generation: replica.generation,
+            fingerprint: identity.replica,
+            fingerprints: identity.fingerprints,
+            text_digest: self.text_digest()?,
+            adapter_rules: self.adapter_rules(),
+            step_tokens: replica.step_tokens,
+            linger: Duration::ZERO,
+            probe: if self.unnamed().is_unmerged() { ADAPTER_PROBE_TOKENS } else { shard::PROBE },
+            advertise: replica.advertise.clone(),
+            protocol: replica.protocol,
+            connections: replica.connections,
+            patience: replica.patience,
+        })
+    }
+}
+
+// === impl VersionOpener ===
+
+impl VersionOpener {
+    /// Finds the weights of a version. Checks that gateways can use it, and that there is memory for it.
+    fn open(&self, weights: &WeightsSource) -> Result<WorkerOptions> {
+        check_available(&self.replica.computes)?;
+        // on GPUs each version has its own weights, and merged ones are faster
+        let prefers_merged = self.replica.computes.iter().any(|compute| compute.device != Device::Cpu);
+        let version = open(&self.spec.version(weights, prefers_merged), &self.hub, Purpose::Compute)?;
+        let mut options = version.worker_options(&self.replica)?;
+
+        // trainers save the tokenizer again beside an adapter, so its rules count and not its bytes
+        if version.base.text_digest()? == self.base_digest {
+            let mut others = version.unnamed().rules.names_unlike(&self.rules);
+            let normalizations = version.unnamed().normalization().zip(self.normalization.clone());
+            others.extend(normalizations.filter(|(own, served)| own != served).map(|_| "mean and std"));
+            if !others.is_empty() {
+                return Err(Error::Settings(format!(
+                    "it is read by other rules than the served model ({}), so gateways cannot use it: serve it under \
+                     another name, or start them with an adapter of the same trainer",
+                    others.join(", ")
+                )));
+            }
+            options.text_digest.clone_from(&self.text_digest);
+        }
+
+        memory::check(&options.ranks)?;
+        Ok(options)
+    }
+}

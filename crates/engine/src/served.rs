@@ -1,0 +1,84 @@
+//! Prepares a model for a gateway.
+
+use gateway::{ServedAdapter, ServedModel};
+use model::AdapterMode;
+use prompt::Encoder;
+
+use crate::error::{Error, Result};
+use crate::open::OpenModel;
+use crate::variant::Variant;
+
+/// The end of the names of the classes that vLLM serves with a row for each token.
+const POOLS_TOKENS: &str = "ForRewardModel";
+
+/// The names and the limit under which a gateway serves a model.
+#[derive(Debug, Clone, Default)]
+pub struct ServedSpec {
+    /// The name that clients use.
+    pub name: String,
+    /// Other names that clients may use.
+    pub aliases: Vec<String>,
+    /// Maximum number of tokens in a conversation. By default the model's limit, or `step_tokens` if that is less.
+    pub max_length: Option<usize>,
+    /// Maximum number of tokens in a step of its replicas.
+    pub step_tokens: usize,
+}
+
+// === impl OpenModel ===
+
+impl OpenModel {
+    /// Returns the model as a gateway serves it. Reads the tokenizers.
+    ///
+    /// # Errors
+    /// If a tokenizer cannot be used, or the limit exceeds that of the model.
+    pub fn serve(&self, served: ServedSpec) -> Result<ServedModel> {
+        let ServedSpec { name, aliases, max_length, step_tokens } = served;
+        let config = &self.main.config;
+        let encoder = self.main.encoder()?;
+
+        let limit = config.max_positions;
+        let max_length = max_length.unwrap_or(limit.min(step_tokens));
+        if max_length > limit {
+            let problem = format!("{name}: max_length {max_length} exceeds the model's limit of {limit} tokens");
+            return Err(Error::Settings(problem));
+        }
+
+        Ok(ServedModel {
+            name,
+            aliases,
+            adapters: self.served_adapters()?,
+            encoder,
+            pools_tokens: self.main.class().is_some_and(|class| class.ends_with(POOLS_TOKENS)),
+            architecture: config.blueprint.name.to_owned(),
+            max_length,
+            vocab: u32::try_from(config.vocab).unwrap_or(u32::MAX),
+            text_digest: self.text_digest()?,
+        })
+    }
+
+    /// Returns the named adapters, also those whose files this process does not have. Adapters with the same rules share a
+    /// tokenizer.
+    fn served_adapters(&self) -> Result<Vec<ServedAdapter>> {
+        let mut rules = self.adapter_rules();
+        let mut shared: Vec<(&Variant, Encoder)> = Vec::new();
+        let mut adapters = Vec::new();
+        for adapter in &self.spec.adapters {
+            let AdapterMode::Named(name) = &adapter.mode else { continue };
+            let rules = rules.remove(name);
+            let variant = self.named().find(|(known, _)| known == name).map(|(_, variant)| variant);
+
+            let encoder = match variant {
+                Some(variant) if variant.normalization().is_some() => Some(variant.encoder()?),
+                Some(variant) if rules.is_some() => {
+                    let known = shared.iter().find(|(other, _)| other.rules == variant.rules);
+                    let encoder = known.map_or_else(|| variant.encoder(), |(_, encoder)| Ok(encoder.clone()))?;
+                    shared.push((variant, encoder.clone()));
+                    Some(encoder)
+                }
+                _ => None,
+            };
+            adapters.push(ServedAdapter { name: name.clone(), encoder, rules });
+        }
+        Ok(adapters)
+    }
+}

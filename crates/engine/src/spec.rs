@@ -1,0 +1,112 @@
+//! The description of a model to open. Flags, settings files and the records of the registry all become this value.
+
+use std::path::PathBuf;
+
+use architecture::{Head, Output, Start, heads};
+use model::AdapterMode;
+use proto::shard::v1::WeightsSource;
+
+use crate::error::{Error, Result};
+
+/// A model with its adapters.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ModelSpec {
+    /// A folder, or `owner/name` on the hub. If it is an adapter, that is merged into the base that it names.
+    pub source: String,
+    /// The adapters. At most one is merged or the default.
+    pub adapters: Vec<AdapterSpec>,
+    /// A chat template to use instead of the model's own.
+    pub chat_template: Option<PathBuf>,
+    /// The values to read, and how.
+    pub readout: ReadoutSpec,
+}
+
+/// A LoRA adapter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AdapterSpec {
+    /// A folder, or `owner/name` on the hub.
+    pub source: String,
+    /// The way in which it is computed.
+    pub mode: AdapterMode,
+}
+
+/// The values to read from a model. Whatever is None, the model's files decide.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ReadoutSpec {
+    /// Scores or features.
+    pub output: Output,
+    /// The id of the reward head, which has the rule of a trainer.
+    pub head: Option<String>,
+    /// The label that is the score, for a head with several.
+    pub score_label: Option<String>,
+    /// The rule for the BOS token.
+    pub bos: Option<Start>,
+}
+
+// === impl ModelSpec ===
+
+impl ModelSpec {
+    /// Returns the same model for another output.
+    #[must_use]
+    pub fn with_output(mut self, output: Output) -> Self {
+        self.readout.output = output;
+        self
+    }
+
+    /// Returns the version of this model that a record of the registry names. Named adapters stay. The version's own
+    /// adapter is merged if `prefers_merged` is true and no other adapter shares the base.
+    pub(crate) fn version(&self, weights: &WeightsSource, prefers_merged: bool) -> Self {
+        let mut version = self.clone();
+        if !weights.model.is_empty() {
+            version.source.clone_from(&weights.model);
+        }
+
+        version.adapters.retain(|adapter| matches!(adapter.mode, AdapterMode::Named(_)));
+        if !weights.adapter.is_empty() {
+            let is_merged = prefers_merged && version.adapters.is_empty();
+            let mode = if is_merged { AdapterMode::Merged } else { AdapterMode::Default };
+            version.adapters.insert(0, AdapterSpec { source: weights.adapter.clone(), mode });
+        }
+        version
+    }
+}
+
+// === impl ReadoutSpec ===
+
+impl ReadoutSpec {
+    /// Returns the rule of a backbone for a new reward model: its features are read where transformers' classifier will
+    /// read the score, whatever head the backbone has.
+    pub fn of_backbone() -> Self {
+        Self { output: Output::Features, head: Some(heads::LINEAR.id.to_owned()), ..Self::default() }
+    }
+
+    /// Returns the head that is named.
+    ///
+    /// # Errors
+    /// If there is no head of this name.
+    pub fn named_head(&self) -> Result<Option<&'static Head>> {
+        let unknown = |id| Error::Settings(format!("reward_head is {id:?}; implemented: {}", heads::ids()));
+        self.head.as_ref().map(|id| heads::by_id(id).ok_or_else(|| unknown(id))).transpose()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_replaces_the_unnamed_adapter_and_keeps_the_named_ones() {
+        let adapter = |source: &str, mode| AdapterSpec { source: source.to_owned(), mode };
+        let spec = |adapters| ModelSpec { source: "base".to_owned(), adapters, ..ModelSpec::default() };
+        let named = adapter("helpful", AdapterMode::Named("helpful".to_owned()));
+        let record = WeightsSource { adapter: "v2".to_owned(), ..WeightsSource::default() };
+
+        let merged = spec(vec![adapter("v1", AdapterMode::Merged)]);
+        assert_eq!(merged.version(&record, true), spec(vec![adapter("v2", AdapterMode::Merged)]));
+        assert_eq!(merged.version(&record, false), spec(vec![adapter("v2", AdapterMode::Default)]));
+        assert_eq!(merged.version(&WeightsSource::default(), true), spec(Vec::new()));
+
+        let shared = spec(vec![named.clone()]);
+        assert_eq!(shared.version(&record, true), spec(vec![adapter("v2", AdapterMode::Default), named]));
+    }
+}

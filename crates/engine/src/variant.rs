@@ -1,0 +1,236 @@
+//! One way to score with a model's weights: the base alone, or with one of its adapters. Each has its own head, and its
+//! own rules for turning conversations into tokens.
+
+use architecture::{Config, Head, HeadFormula, Output, ReadRule, SelectedHead};
+use checkpoint::Checkpoint;
+use model::{AdapterFiles, AdapterMode};
+use prompt::{Encoder, Sources, TokenRules};
+use serde_json::Value;
+
+use crate::error::{Error, Result};
+use crate::locate::{LocatedAdapter, LocatedBase};
+use crate::scoring_head::ScoringHead;
+use crate::spec::ModelSpec;
+use crate::text::{self, text_files};
+
+/// A base, alone or with one adapter.
+pub struct Variant {
+    /// The files. The adapter's tokenizer and chat template have replaced those of the base.
+    pub checkpoint: Checkpoint,
+    /// The settings of the forward pass.
+    pub config: Config,
+    /// The head with the rule of its trainer. None for a language model, or if only weights that are not downloaded tell.
+    pub selected: Option<SelectedHead>,
+    /// The weights of the adapter.
+    pub adapter: Option<AdapterFiles>,
+    /// The rules for tokens. Empty if the tokenizer cannot be read, which only those that encode text must report.
+    pub(crate) rules: TokenRules,
+    /// Changes of the formula that the digest of the files does not cover.
+    pub(crate) choices: String,
+    rule: ReadRule,
+    /// The head, and the fields of config.json with those of the adapter.
+    head: ScoringHead,
+    /// The chat template of the base, for an adapter beside it whose tokenizer has none.
+    inherited_template: Option<String>,
+}
+
+// === impl Variant ===
+
+impl Variant {
+    /// Opens a base alone.
+    pub(crate) fn of_base(base: &LocatedBase, spec: &ModelSpec) -> Result<Self> {
+        let head = chosen_head(base, spec)?;
+        Self::new(base.checkpoint.clone(), head, spec)?.with_rules()
+    }
+
+    /// Opens a base with an adapter.
+    pub(crate) fn of_adapter(base: &LocatedBase, adapter: &LocatedAdapter, spec: &ModelSpec) -> Result<Self> {
+        let tensors = adapter.whole_tensors()?;
+        let base_head = ScoringHead::of_base(base)?;
+        let base_config = base_head.config(Output::Features)?;
+
+        let is_named = matches!(adapter.mode, AdapterMode::Named(_));
+        let inherited = if is_named { chosen_head(base, spec)? } else { base_head };
+        let head = inherited.with_adapter(adapter, tensors.as_ref(), spec.readout.output)?;
+        // named adapters may have heads of several kinds, and the user's choice is for those of its kind
+        let is_of_other_kind =
+            is_named && spec.readout.named_head()?.is_some_and(|chosen| !head.has_tensors_of(chosen));
+        let head = if is_of_other_kind { head } else { head.with_choices(&spec.readout)? };
+
+        let mut variant = Self::new(base.checkpoint.clone().with_adapter(adapter.files.clone()), head, spec)?;
+        variant.adapter = Some(AdapterFiles { head: variant.selected.as_ref().map(|it| it.head), ..adapter.weights() });
+
+        let has_same_backbone = variant.config.has_same_backbone(&base_config);
+        variant.config.vocab = base_config.vocab;
+        if adapter.mode == AdapterMode::Merged {
+            let embedding = format!("{}.weight", base_config.blueprint.embedding);
+            variant.config.vocab = tensors.and_then(|tensors| tensors.rows(&embedding)).unwrap_or(base_config.vocab);
+            if !has_same_backbone {
+                variant.choices += &format!(" config={}", Value::Object(variant.head.fields.clone()));
+            }
+        } else if has_same_backbone {
+            variant.inherit_template(&base.checkpoint)?;
+        } else {
+            let problem =
+                "its config.json describes another model than that of the base: serve it alone with --adapter";
+            return Err(Error::in_file(&adapter.files.folder, problem));
+        }
+        variant.with_rules()
+    }
+
+    fn new(mut checkpoint: Checkpoint, head: ScoringHead, spec: &ModelSpec) -> Result<Self> {
+        let config = head.config(spec.readout.output)?;
+        let selected = head.selected()?;
+
+        let mut rule = selected.as_ref().map(|selected| selected.head.rule).unwrap_or_default();
+        rule.start = spec.readout.bos.unwrap_or(rule.start);
+        if let Some(template) = &spec.chat_template {
+            checkpoint.chat_template = Some(template.clone());
+            rule.templates = &[];
+        }
+
+        Ok(Self {
+            checkpoint,
+            selected,
+            adapter: None,
+            rules: TokenRules::default(),
+            // features do not depend on the formula
+            choices: if config.output == Output::Score { head.choices.clone() } else { String::new() },
+            config,
+            rule,
+            head,
+            inherited_template: None,
+        })
+    }
+
+    /// Takes the chat template of the base if the adapter's tokenizer has none.
+    fn inherit_template(&mut self, base: &Checkpoint) -> Result<()> {
+        let template_of = |files| Ok::<_, Error>(prompt::chat_template(&text::template_files(files)?).ok().flatten());
+        if template_of(&self.checkpoint)?.is_none() {
+            self.inherited_template = template_of(base)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the rules for tokens, and checks that the files decide them.
+    fn with_rules(mut self) -> Result<Self> {
+        let sources = self.sources()?;
+        self.rules = TokenRules::of(&sources).unwrap_or_default();
+        let doubt = self.check_padding(sources)?;
+        self.head.warnings.extend(doubt);
+        Ok(self)
+    }
+
+    /// Reads the files and the rules from which an encoder is made.
+    fn sources(&self) -> Result<Sources> {
+        let files = text_files(&self.checkpoint)?;
+        Ok(Sources {
+            chat_template: files.chat_template.clone().or(self.inherited_template.clone().map(String::into_bytes)),
+            model_config: Some(Value::Object(self.head.fields.clone()).to_string().into_bytes()),
+            rule: self.rule,
+            pads_by_tokenizer: self.pads_by_tokenizer()?,
+            response_start: self.response_start()?,
+            vocab_size: u32::try_from(self.config.vocab).ok(),
+            ..files
+        })
+    }
+
+    /// Returns true if only the adapter's tokenizer knows the token that its trainer has padded with.
+    fn pads_by_tokenizer(&self) -> Result<bool> {
+        let Some(adapter) = self.checkpoint.adapter.as_ref().filter(|adapter| adapter.has_tokenizer()) else {
+            return Ok(false);
+        };
+        let config = adapter.model_config.as_deref().map(text::read).transpose()?.unwrap_or_default();
+        let config: Value = serde_json::from_slice(&config).unwrap_or_default();
+        Ok(config["pad_token_id"].is_null() && config["text_config"]["pad_token_id"].is_null())
+    }
+
+    /// Returns the tokens at which the head reads the prompt. A gateway needs them although it opens models for features.
+    fn response_start(&self) -> Result<Vec<u32>> {
+        match self.selected.as_ref().map(|selected| selected.head.formula) {
+            Some(HeadFormula::Gated(_)) => Ok(self.head.config(Output::Score)?.gate.unwrap_or_default().response_start),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// Builds the encoder, and logs the warnings about the files.
+    ///
+    /// # Errors
+    /// If the tokenizer or the chat template cannot be used.
+    pub fn encoder(&self) -> Result<Encoder> {
+        let encoder = self.quiet_encoder()?;
+        for warning in self.config.warnings().iter().chain(encoder.warnings()).chain(&self.head.warnings) {
+            tracing::warn!("{warning}");
+        }
+        if encoder.template_source().is_none() {
+            tracing::warn!("the model has no chat template: only text and input_ids can be scored");
+        }
+        self.warn_of_doubts(&encoder);
+        Ok(encoder)
+    }
+
+    pub(crate) fn quiet_encoder(&self) -> Result<Encoder> {
+        Encoder::new(&self.sources()?).map_err(|error| text::invalid(&self.checkpoint, &error))
+    }
+
+    /// Logs where the trainer may have used another rule than the files show.
+    fn warn_of_doubts(&self, encoder: &Encoder) {
+        let Some(SelectedHead { head, rival, .. }) = &self.selected else { return };
+        let (source, config) = (head.source, self.checkpoint.config.display());
+        if let Some(rival) = rival {
+            tracing::warn!(
+                "{config}: the model is read by the rule of {source}, which has saved it, but has fields of {}: if that \
+                 has trained it, pass --reward-head {}",
+                rival.source,
+                rival.id
+            );
+        }
+
+        let of_adapter = self.checkpoint.adapter.as_ref().map(|adapter| &adapter.training_args);
+        let is_from_trainer = of_adapter.unwrap_or(&self.checkpoint.training_args).is_some();
+        let is_saved_template = encoder.template_source().is_some_and(|template| !template.is_of_trainer());
+        if is_from_trainer && is_saved_template && !self.rule.templates.is_empty() {
+            tracing::warn!(
+                "{source} trains with a template of its own, which no file names: the saved chat template is used; if \
+                 it differs, pass --chat-template (docs/models.md#trainers)"
+            );
+        }
+    }
+
+    /// Returns the class that has saved the base.
+    pub(crate) fn class(&self) -> Option<&str> {
+        self.field("architectures")?.get(0)?.as_str()
+    }
+
+    /// Returns the name of a named adapter.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match &self.adapter.as_ref()?.mode {
+            AdapterMode::Named(name) => Some(name),
+            AdapterMode::Merged | AdapterMode::Default => None,
+        }
+    }
+
+    /// Returns true if it has an adapter that is computed beside the base.
+    pub(crate) fn is_unmerged(&self) -> bool {
+        self.adapter.as_ref().is_some_and(|adapter| adapter.mode != AdapterMode::Merged)
+    }
+
+    /// Returns the mean and the standard deviation of the scores, if they are known.
+    pub(crate) fn normalization(&self) -> Option<(Value, Value)> {
+        self.field("mean").cloned().zip(self.field("std").cloned())
+    }
+
+    /// Returns a field of config.json, unless it is missing or null.
+    pub(crate) fn field(&self, name: &str) -> Option<&Value> {
+        self.head.fields.get(name).filter(|value| !value.is_null())
+    }
+}
+
+/// Returns the head of a base with the user's choices. For a language model with adapters, they are for these alone.
+fn chosen_head(base: &LocatedBase, spec: &ModelSpec) -> Result<ScoringHead> {
+    let head = ScoringHead::of_base(base)?;
+    let tensors = base.tensors.as_ref();
+    let is_in_base = |chosen: &Head| tensors.is_some_and(|tensors| tensors.0.contains_key(&chosen.first_tensor()));
+    let has_no_head = matches!(head.selected(), Ok(None)) && !spec.readout.named_head()?.is_some_and(is_in_base);
+    if has_no_head && !spec.adapters.is_empty() { Ok(head) } else { head.with_choices(&spec.readout) }
+}

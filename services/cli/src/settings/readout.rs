@@ -1,0 +1,31 @@
+//! The choices that a model's files may leave open, in settings and in flags.
+
+use architecture::{Start, heads};
+use clap::ValueEnum;
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The rule for the BOS token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum BosName {
+    /// Exactly one, whatever the chat template or the text has
+    One,
+    /// Those of the chat template or the text: none is added or removed
+    AsWritten,
+}
+
+impl From<BosName> for Start {
+    fn from(name: BosName) -> Self {
+        match name {
+            BosName::One => Self::One,
+            BosName::AsWritten => Self::AsWritten,
+        }
+    }
+}
+
+/// Returns the values of `--reward-head`.
+pub(crate) fn head_names() -> PossibleValuesParser {
+    heads::ALL.map(|head| PossibleValue::new(head.id).help(head.source)).into()
+}

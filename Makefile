@@ -8,11 +8,11 @@ SHELL := bash
 DEMO_MODEL := demo/word-problems
 DEMO_INPUT := docs/model-card.jsonl
 # the last released revision: upgrades start from it
-RELEASED := 2ed0711
+RELEASED := cce486e
 # builds the command where that has to be, and prints its path
 BINARY := scripts/binary.sh --package assay
 
-.PHONY: help demo fit-demo curate-demo demo-model cuda images check test test-clients test-deploy test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
+.PHONY: help demo fit-demo curate-demo demo-model cuda images check test test-clients test-deploy test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -61,6 +61,9 @@ fuzz: deps ## give all parsers and loaders what is damaged at random: millions o
 
 test-clients: deps ## test the Python client against the command and the real TRL (6 GB to fetch), and the SDKs of others
 	@binary=$$(scripts/stage.sh build $(BINARY)); ASSAY_BINARY="$$binary" scripts/test-python.sh sdks trl
+
+test-trainers: deps ## compare scores with TRL, LLaMA-Factory and OpenRLHF (18 GB to install); CASES selects some, TRAIN=no only checks again
+	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-trainers.sh "$$binary" $(CASES)
 
 test-deploy: ## the chart, rules, dashboards and images, with Helm, Prometheus and docker; FLAGS are for pytest
 	@scripts/test-deploy.sh $(FLAGS)

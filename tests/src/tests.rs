@@ -54,6 +54,7 @@ mod tidy;
 mod tools;
 mod train;
 mod trained;
+mod trained_by_others;
 mod trainers;
 mod trial;
 mod up;

@@ -46,7 +46,7 @@ shards:
   sharedMemory: 8Gi
   # Settings of `assay shard`, as TOML.
   config: ""
-  # Additional settings of the model for gateways, as TOML: max_length, chat_template.
+  # Additional settings of the model for gateways, as TOML: max_length, chat_template, reward_head.
   gatewayConfig: ""
   # Additional flags of `assay shard`.
   args: []

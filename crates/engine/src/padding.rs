@@ -1,7 +1,7 @@
 //! Refuses a model, or warns, where its files leave the read position in doubt. transformers' classifier skips padding at
 //! the end, so the pad token of training decides whether the token that ends a conversation is read.
 
-use architecture::heads;
+use architecture::{Output, heads};
 use prompt::{LastToken, Sources, TokenRules};
 
 use crate::error::{Error, Result};
@@ -27,6 +27,8 @@ impl Variant {
             LastToken::Padding if selected.is_guess => {
                 return Err(Error::in_file(&self.checkpoint.config, self.unknown_class()));
             }
+            // the head of a backbone is not used, and a new one gets a pad token
+            _ if self.config.output != Output::Score => None,
             LastToken::MaybePadding if has_lost_tokenizer => return Err(Error::in_file(place, lost_tokenizer())),
             LastToken::MaybePadding => Some(no_pad_token()),
             _ if *selected.head == heads::LINEAR && self.overrules_pad_token(sources) => Some(two_pad_tokens()),

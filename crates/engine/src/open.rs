@@ -104,7 +104,8 @@ impl OpenModel {
         };
 
         let variant = Variant::of_adapter(base, &located, &self.spec)?;
-        let (own, of_base) = (&variant.config, &self.main.config);
+        let own = &variant.config;
+        let of_base = &self.main.config;
         if (&own.labels, own.score, &own.gate) != (&of_base.labels, of_base.score, &of_base.gate) {
             let problem = "its head has other outputs than that of the base: pass its folder as the model";
             return Err(Error::in_file(&located.files.folder, problem));

@@ -176,7 +176,8 @@ impl Variant {
     /// Logs where the trainer may have used another rule than the files show.
     fn warn_of_doubts(&self, encoder: &Encoder) {
         let Some(SelectedHead { head, rival, .. }) = &self.selected else { return };
-        let (source, config) = (head.source, self.checkpoint.config.display());
+        let source = head.source;
+        let config = self.checkpoint.config.display();
         if let Some(rival) = rival {
             tracing::warn!(
                 "{config}: the model is read by the rule of {source}, which has saved it, but has fields of {}: if that \

@@ -149,7 +149,8 @@ fn open_input(args: &Score) -> Result<(RowSource, Vec<Metadata>)> {
         let metadata = file.metadata()?;
         return Ok((RowSource::Pipe(file, "-".to_owned()), vec![metadata]));
     }
-    let (files, mut read) = (sources::files(&args.input, &args.scorer.hub.options())?, Vec::new());
+    let files = sources::files(&args.input, &args.scorer.hub.options())?;
+    let mut read = Vec::new();
     for file in &files {
         let name = file.display();
         // check the permission to read before the run starts

@@ -61,7 +61,8 @@ impl ScorerPlan {
     pub(super) fn new(args: &ScorerArgs, output: Output) -> Result<Self> {
         let budget = args.max_batch_tokens.get();
         let replica = replica(args)?;
-        let (spec, hub) = (args.spec().with_output(output), args.hub.options());
+        let spec = args.spec().with_output(output);
+        let hub = args.hub.options();
         let model = engine::open(&spec, &hub, Purpose::Compute)?;
 
         let max_length = args.limits.max_length_for(&model.main.config, budget)?;

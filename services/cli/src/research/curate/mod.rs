@@ -63,7 +63,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 /// Finds the files that a recipe names, in the data folder or on the hub. Returns them by names that do not depend on
 /// their location.
 fn find(recipe: &mut Recipe, args: &Args) -> Result<BTreeMap<String, PathBuf>> {
-    let (hub, mut all) = (args.scorer.hub.options(), BTreeMap::new());
+    let hub = args.scorer.hub.options();
+    let mut all = BTreeMap::new();
     for files in recipe.files() {
         for name in mem::take(files) {
             let local = args.data.join(&name);

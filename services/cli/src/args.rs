@@ -414,7 +414,12 @@ impl LimitArgs {
 
     /// Returns the side in lower case, as files store it.
     pub(crate) fn truncation(&self) -> String {
-        format!("{:?}", self.truncate()).to_lowercase()
+        let side = match self.truncate() {
+            Truncate::None => "none",
+            Truncate::Left => "left",
+            Truncate::Right => "right",
+        };
+        side.to_owned()
     }
 }
 

@@ -6,6 +6,7 @@ mod decontaminate;
 mod eval;
 mod fit;
 mod flags;
+mod identity;
 mod recipe;
 mod stream;
 #[cfg(feature = "train")]

@@ -23,7 +23,7 @@ use serde_json::Value;
 
 use self::args::Fit as Args;
 use self::report::FitReport;
-use super::{InputFile, as_classifier, check_pairs, prompt_hash, stream, warn_of};
+use super::{InputFile, as_classifier, check_pairs, identity, prompt_hash, stream, warn_of};
 use crate::args::{ReadoutArgs, Score};
 use crate::settings::{OutputKind, ServedSettings};
 use crate::{score, screen, sources};
@@ -115,11 +115,10 @@ fn write_model(backbone: &Variant, weight: &[f32], folder: &Path) -> Result<()> 
 
 impl Origin {
     fn new(args: &Args, files: &[PathBuf], backbone: &OpenModel) -> Result<Self> {
-        let (limits, compute) = (&args.scorer.limits, &args.scorer.compute);
         Ok(Self {
             pairs: InputFile::of(files)?,
             backbone: backbone.main.checkpoint.digest()?.to_string(),
-            reading: format!("{limits:?}, {compute:?}{}", backbone.rules()),
+            reading: identity::fit_reading(&args.scorer.limits, &args.scorer.compute, &backbone.rules()),
         })
     }
 }

@@ -23,7 +23,7 @@ use self::files::{RunState, STATE, TrainedFiles};
 use self::pairs::Examples;
 use self::report::TrainReport;
 use self::run::Run;
-use super::{InputFile, stream, warn_of};
+use super::{InputFile, identity, stream, warn_of};
 use crate::{resume, screen, sources};
 
 /// Everything that determines the bits of a run.
@@ -65,7 +65,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let origin = Origin {
         pairs: InputFile::of(&files)?,
         model: checkpoint.digest()?.to_string(),
-        reading: format!("{:?}{}", args.limits, base.rules()),
+        reading: identity::train_reading(&args.limits, &base.rules()),
         held_out: args.held_out,
         batch_size: plan.batch,
         evaluate_every: plan.evaluation,

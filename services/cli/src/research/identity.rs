@@ -1,0 +1,76 @@
+//! The text that `assay fit` and `assay train` store for the flags that decide how conversations are read.
+//!
+//! A later run compares its own text with the stored one: `fit` to reuse features, and `train` to resume. So the text
+//! is a file format, and must not change by a byte. It looks like Rust's `Debug` output because it began as that.
+
+use std::fmt::Display;
+
+use crate::args::{ComputeArgs, LimitArgs, TruncateArg};
+use crate::settings::{Devices, DtypeName};
+
+/// Returns the `reading` of a run of `assay fit`. `rules` are those of [`engine::OpenModel::rules`].
+pub(super) fn fit_reading(limits: &LimitArgs, compute: &ComputeArgs, rules: &str) -> String {
+    format!("{}, {}{rules}", limits_text(limits), compute_text(compute))
+}
+
+/// Returns the `reading` of a run of `assay train`. `rules` are those of [`engine::OpenModel::rules`].
+#[cfg(feature = "train")]
+pub(super) fn train_reading(limits: &LimitArgs, rules: &str) -> String {
+    format!("{}{rules}", limits_text(limits))
+}
+
+fn limits_text(limits: &LimitArgs) -> String {
+    // without `..`, so that a new flag cannot be forgotten here
+    let LimitArgs { max_length, truncate, strict_special_tokens } = *limits;
+    let max_length = option_text(max_length);
+    let truncate = option_text(truncate.map(truncate_text));
+
+    format!(
+        "LimitArgs {{ max_length: {max_length}, truncate: {truncate}, strict_special_tokens: {strict_special_tokens} }}"
+    )
+}
+
+fn compute_text(compute: &ComputeArgs) -> String {
+    let ComputeArgs { device, dtype } = compute;
+    let device = option_text(device.as_ref().map(devices_text));
+    let dtype = option_text(dtype.map(dtype_text));
+
+    format!("ComputeArgs {{ device: {device}, dtype: {dtype} }}")
+}
+
+fn option_text(value: Option<impl Display>) -> String {
+    match value {
+        Some(value) => format!("Some({value})"),
+        None => "None".to_owned(),
+    }
+}
+
+fn truncate_text(side: TruncateArg) -> &'static str {
+    match side {
+        TruncateArg::None => "None",
+        TruncateArg::Left => "Left",
+        TruncateArg::Right => "Right",
+    }
+}
+
+fn devices_text(devices: &Devices) -> String {
+    match devices {
+        Devices::Cpu => "Cpu".to_owned(),
+        Devices::CudaFrom(first) => format!("CudaFrom({first})"),
+        Devices::Cuda(ordinals) => {
+            let ordinals: Vec<String> = ordinals.iter().map(usize::to_string).collect();
+            format!("Cuda([{}])", ordinals.join(", "))
+        }
+    }
+}
+
+fn dtype_text(dtype: DtypeName) -> &'static str {
+    match dtype {
+        DtypeName::F32 => "F32",
+        DtypeName::Bf16 => "Bf16",
+        DtypeName::F16 => "F16",
+    }
+}
+
+#[cfg(test)]
+mod tests;

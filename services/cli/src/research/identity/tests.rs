@@ -1,0 +1,53 @@
+//! Tests the stored texts against literals. Released versions have written these, so they must never be updated.
+
+use std::num::NonZeroUsize;
+
+use super::*;
+
+const DEFAULT_LIMITS: LimitArgs = LimitArgs { max_length: None, truncate: None, strict_special_tokens: false };
+
+#[test]
+fn fit_stores_limits_then_devices_then_rules() {
+    let compute = ComputeArgs { device: None, dtype: None };
+
+    assert_eq!(
+        fit_reading(&DEFAULT_LIMITS, &compute, " rules"),
+        "LimitArgs { max_length: None, truncate: None, strict_special_tokens: false }, \
+         ComputeArgs { device: None, dtype: None } rules"
+    );
+}
+
+#[cfg(feature = "train")]
+#[test]
+fn train_stores_limits_then_rules() {
+    assert_eq!(
+        train_reading(&DEFAULT_LIMITS, " rules"),
+        "LimitArgs { max_length: None, truncate: None, strict_special_tokens: false } rules"
+    );
+}
+
+#[test]
+fn every_limit_has_its_stored_text() {
+    let text = |side| {
+        let max_length = NonZeroUsize::new(512);
+        limits_text(&LimitArgs { max_length, truncate: Some(side), strict_special_tokens: true })
+    };
+
+    assert_eq!(
+        [TruncateArg::None, TruncateArg::Left, TruncateArg::Right].map(text),
+        [
+            "LimitArgs { max_length: Some(512), truncate: Some(None), strict_special_tokens: true }",
+            "LimitArgs { max_length: Some(512), truncate: Some(Left), strict_special_tokens: true }",
+            "LimitArgs { max_length: Some(512), truncate: Some(Right), strict_special_tokens: true }",
+        ]
+    );
+}
+
+#[test]
+fn every_device_and_dtype_has_its_stored_text() {
+    let text = |device: &str, dtype| compute_text(&ComputeArgs { device: device.parse().ok(), dtype: Some(dtype) });
+
+    assert_eq!(text("cpu", DtypeName::F32), "ComputeArgs { device: Some(Cpu), dtype: Some(F32) }");
+    assert_eq!(text("cuda", DtypeName::Bf16), "ComputeArgs { device: Some(CudaFrom(0)), dtype: Some(Bf16) }");
+    assert_eq!(text("cuda:3,1", DtypeName::F16), "ComputeArgs { device: Some(Cuda([3, 1])), dtype: Some(F16) }");
+}

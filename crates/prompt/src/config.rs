@@ -9,13 +9,13 @@ use std::collections::HashSet;
 use std::fmt;
 
 use architecture::{ReadRule, TrainerTemplate};
+use jinja::Date;
 use serde_json::{Map, Value};
 use tokenizers::AddedToken;
 
 use self::fields::ConfigFields;
 pub(crate) use self::model::ModelFields;
 use crate::Error;
-use crate::template::Date;
 use crate::tokenizer::class::{ClassNames, Settings};
 
 pub(crate) const TOKENIZER: &str = "tokenizer.json";

@@ -15,7 +15,7 @@ use crate::input::{Input, Message, Role};
 use crate::normalization::Normalization;
 use crate::pooling::Pooling;
 use crate::steps::Steps;
-use crate::template::{self, Template};
+use crate::template::{self, ChatTemplate};
 use crate::tokenizer::class::TokenizerClass;
 use crate::tokenizer::{BosRule, EncodeLimits, EndRule, LONGEST_PART, Tokenizer};
 use crate::{Error, ItemError, ItemErrorKind, polar, strict};
@@ -120,7 +120,7 @@ const SHORTEST_PROMPT: usize = 128;
 pub struct Encoder {
     tokenizer: Arc<Tokenizer>,
     class: TokenizerClass,
-    template: Option<Arc<Template>>,
+    template: Option<Arc<ChatTemplate>>,
     source: Option<TemplateSource>,
     control: Option<AhoCorasick>,
     /// True if the model's files ask for strict special tokens.
@@ -159,14 +159,15 @@ impl Encoder {
         let replaced = class.replaces(&file, config.settings);
         let tokenizer = Tokenizer::new(file, class, &config)?;
 
-        let literals = template.as_ref().map(Template::literals).unwrap_or_default();
+        let literals = template.as_ref().map(ChatTemplate::literals).unwrap_or_default();
         let control = strict::control_tokens(&tokenizer, config.control.as_deref(), literals);
         let final_token = FinalToken::of(&config, &tokenizer)?;
         let pooling = Pooling::of(&config, &tokenizer)?;
         let is_polar = polar::is_used(&config);
         let is_strict = config.sanitize_control_tokens;
         let mut warnings = config.warnings;
-        if let (Some(failure), Some((_, file))) = (template.as_ref().and_then(Template::failure), &config.template) {
+        if let (Some(failure), Some((_, file))) = (template.as_ref().and_then(ChatTemplate::failure), &config.template)
+        {
             warnings.push(format!("{file}: {failure}; messages may be refused, but text and token ids still work"));
         }
         if replaced && config.model.is_older {

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::Error;
 use crate::config::{Config, Sources};
-use crate::template::Template;
+use crate::template::ChatTemplate;
 use crate::tokenizer::File;
 use crate::tokenizer::class::TokenizerClass;
 
@@ -16,7 +16,7 @@ pub(crate) struct ModelFiles<'a> {
     pub(crate) config: Config,
     pub(crate) file: File<'a>,
     pub(crate) class: TokenizerClass,
-    pub(crate) template: Option<Template>,
+    pub(crate) template: Option<ChatTemplate>,
     /// The tokens that the post-processor prepends to a text.
     pub(crate) front: Vec<(u32, String)>,
     /// The tokens that the post-processor appends to a text.
@@ -35,7 +35,7 @@ impl<'a> ModelFiles<'a> {
         config.name_by_default(class.named_by_default());
         let [front, behind] = file.ends()?;
 
-        let template = Template::new(&config, sources.date)?;
+        let template = ChatTemplate::new(&config, sources.date)?;
         let turns =
             [json!({"role": "user", "content": "What is 2 + 2?"}), json!({"role": "assistant", "content": "4"})];
         let sample = template.as_ref().and_then(|template| template.render(&turns).ok());
@@ -70,7 +70,7 @@ impl<'a> ModelFiles<'a> {
 
     /// Returns the literal text in the template.
     pub(crate) fn literals(&self) -> &str {
-        self.template.as_ref().map(Template::literals).unwrap_or_default()
+        self.template.as_ref().map(ChatTemplate::literals).unwrap_or_default()
     }
 
     /// Returns the id of the padding token. One that an adapter's tokenizer names is found only if it is an added token.

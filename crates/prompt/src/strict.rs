@@ -10,9 +10,9 @@
 use aho_corasick::{AhoCorasick, MatchKind};
 use serde_json::Value;
 
-use crate::jinja::is_space;
 use crate::tokenizer::Tokenizer;
 use crate::{ItemError, ItemErrorKind};
+use jinja::is_space;
 
 const START: char = '\u{f0000}';
 const END: char = '\u{f0001}';

@@ -1,30 +1,41 @@
-//! Python's semantics for the template engine: values, operators, filters, tests and methods behave as in Jinja on
-//! Python. Operators are implemented as filters and functions whose names start with an underscore;
-//! `template::translate` inserts them.
-
-mod args;
-mod filter;
-mod format;
-mod json;
-mod method;
-mod number;
-mod object;
-mod operator;
-mod strings;
-mod test;
-mod value;
+//! Sets up minijinja so that values, operators, filters, tests and methods behave as in Jinja on Python.
+//!
+//! Operators are filters and functions whose names start with an underscore. [`crate::translate`] inserts them.
 
 use minijinja::value::{Kwargs, Rest};
-use minijinja::{Environment, Error, Output, State, Value};
+use minijinja::{AutoEscape, Environment, Error, Output, State, Value};
 
-use self::args::Args;
-pub(crate) use self::filter::FILTERS;
-pub(crate) use self::method::is_known as is_method;
-pub(crate) use self::strings::is_space;
-pub(crate) use self::test::TESTS;
+use crate::args::Args;
+use crate::date::Date;
+use crate::error::RaisedException;
+use crate::filter::{self, FILTERS};
+use crate::test::{self, TESTS};
+use crate::value::{self, fail};
+use crate::{method, object, operator};
+
+/// Fuel for one render: about a second of work, or 640 MB. This is a thousand times the need of a long conversation.
+const MAX_FUEL: u64 = 10_000_000;
+
+/// Creates the environment that transformers gives to templates. `strftime_now` formats `date`.
+pub(crate) fn new(date: Date) -> Environment<'static> {
+    let mut env = Environment::empty();
+    env.set_fuel(Some(MAX_FUEL));
+    env.set_auto_escape_callback(|_| AutoEscape::None);
+    install(&mut env);
+    env.add_function("raise_exception", raise_exception);
+    env.add_function("strftime_now", move |format: &str| {
+        date.strftime(format).map_err(|error| fail(format!("strftime_now: {error}")))
+    });
+    env
+}
+
+fn raise_exception(message: &Value) -> Result<Value, Error> {
+    let message = message.to_string();
+    Err(fail(message.clone()).with_source(RaisedException(message)))
+}
 
 /// Registers the filters, tests, methods and functions of Jinja, with Python's semantics.
-pub(crate) fn install(env: &mut Environment<'_>) {
+fn install(env: &mut Environment<'_>) {
     env.set_formatter(|out: &mut Output, _: &mut State, value: &Value| {
         out.write_str(&value::text(value)?).map_err(Error::from)
     });

@@ -1,5 +1,5 @@
 //! Translates a Jinja template to a minijinja template with the same output. minijinja parses it. Operators, loops and
-//! scopes that behave differently in minijinja are replaced with the filters of [`crate::jinja`]. Constructs without
+//! scopes that behave differently in minijinja are replaced with the filters of [`crate::environment`]. Constructs without
 //! an equivalent are refused by name.
 
 use std::collections::HashSet;
@@ -11,7 +11,9 @@ use minijinja::machinery::ast::{
     Set, SetBlock, Slice, Spanned, Stmt, UnaryOpKind, WithBlock,
 };
 
-use crate::jinja;
+use crate::filter::FILTERS;
+use crate::method::is_known as is_method;
+use crate::test::TESTS;
 
 /// Filters and tests of Jinja that are not implemented.
 const MISSING: [&str; 7] = ["filesizeformat", "pprint", "random", "striptags", "urlize", "wordwrap", "xmlattr"];
@@ -90,7 +92,7 @@ fn level(expr: &Expr<'_>) -> Level {
         Expr::UnaryOp(op) if matches!(op.op, UnaryOpKind::Not) => Level::Not,
         Expr::Const(value) if value.value.is_number() => Level::Filter,
         Expr::UnaryOp(_) | Expr::Compare(_) | Expr::Filter(_) | Expr::Test(_) | Expr::Slice(_) => Level::Filter,
-        Expr::GetAttr(attr) if jinja::is_method(attr.name) => Level::Filter,
+        Expr::GetAttr(attr) if is_method(attr.name) => Level::Filter,
         Expr::GetItem(item) if !is_plain_key(item) => Level::Filter,
         _ => Level::Primary,
     }
@@ -100,7 +102,7 @@ fn level(expr: &Expr<'_>) -> Level {
 fn is_plain_key(item: &GetItem<'_>) -> bool {
     match &item.subscript_expr {
         Expr::Const(key) => match key.value.as_str() {
-            Some(name) => !jinja::is_method(name),
+            Some(name) => !is_method(name),
             None => key.value.is_integer(),
         },
         _ => false,
@@ -466,7 +468,7 @@ impl Translator {
             Expr::Call(call) => self.call(call),
             Expr::Filter(_) => self.filters(expr),
             Expr::Test(test) => {
-                self.known(test.name, test.span(), &jinja::TESTS)?;
+                self.known(test.name, test.span(), &TESTS)?;
                 self.expr(&test.expr, Level::Filter)?;
                 self.push(" is ");
                 self.push(test.name);
@@ -479,7 +481,7 @@ impl Translator {
         if attr.name.starts_with("__") {
             return refused(attr.span(), attr.name);
         }
-        if jinja::is_method(attr.name) {
+        if is_method(attr.name) {
             self.expr(&attr.expr, Level::Filter)?;
             self.push("|_attribute('");
             self.push(attr.name);
@@ -708,7 +710,7 @@ impl Translator {
     /// Writes a chain of filters and its operand. In a tag that takes filters, there is no operand.
     fn filters(&mut self, expr: &Expr<'_>) -> Result {
         let Expr::Filter(filter) = expr else { return self.expr(expr, Level::Filter) };
-        self.known(filter.name, filter.span(), &jinja::FILTERS)?;
+        self.known(filter.name, filter.span(), &FILTERS)?;
         if let Some(of) = &filter.expr {
             self.filters(of)?;
             self.push("|");

@@ -3,7 +3,7 @@
 
 /// True for whitespace in the sense of `str.isspace` and `str.strip`, which is Unicode's property and four more control
 /// characters.
-pub(crate) fn is_space(c: char) -> bool {
+pub fn is_space(c: char) -> bool {
     c.is_whitespace() || ('\x1c'..='\x1f').contains(&c)
 }
 

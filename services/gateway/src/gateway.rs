@@ -7,10 +7,9 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use discovery::Registry;
-use dispatch::{Core, QueueLimits, Routing, Settings, Terms};
+use dispatch::{Core, Event, QueueLimits, RegistryChange, Routing, Settings, Terms};
 use runtime::axum::Router;
 use runtime::axum::middleware::from_fn_with_state;
-use runtime::config::{self, Unusable};
 use runtime::net::{Listener, is_loopback};
 use runtime::server::{BodyLimits, Server};
 use runtime::{Ended, Network};
@@ -18,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::Routes;
 
+use crate::error::{ServeError, StartError};
 use crate::grpc;
 use crate::http::{self, Hosts, HttpState, origins};
 use crate::observer::{ObservedModel, Observer};
@@ -51,40 +51,6 @@ pub struct Gateway {
     hosts: Vec<String>,
     dialects: Dialects,
     _stop: DropGuard,
-}
-
-/// An error that keeps a gateway from starting.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// An option has an invalid value.
-    #[error(transparent)]
-    Option(#[from] Unusable),
-    /// The keys cannot be read.
-    #[error(transparent)]
-    Keys(#[from] config::Error),
-    /// The audit log cannot be written.
-    #[error("keys.audit: {0}")]
-    Audit(std::io::Error),
-    /// No model is configured.
-    #[error("no model is served")]
-    NoModels,
-    /// Two models have the same name.
-    #[error("two models are called {0:?}")]
-    SameName(String),
-    /// A model has no name, or a maximum length of 0.
-    #[error("the model {0:?} has an empty name or a maximum length of 0")]
-    Model(String),
-    /// The tokenizer threads cannot be started.
-    #[error("cannot start the tokenizer threads")]
-    Threads(#[from] rayon::ThreadPoolBuildError),
-}
-
-/// An error that keeps a gateway from serving.
-#[derive(Debug, thiserror::Error)]
-pub enum ServeError {
-    /// The reflection service rejects its own protocol.
-    #[error(transparent)]
-    Reflection(#[from] tonic_reflection::server::Error),
 }
 
 /// Time for connections to close after all of their requests were answered or cancelled.
@@ -148,7 +114,7 @@ impl Gateway {
         let ServiceOptions { limits, routing, .. } = options;
         limits.check()?;
         routing.check()?;
-        options.dialects.check()?;
+        http::check_dialects(&options.dialects)?;
         let stop = CancellationToken::new();
         let name = Arc::<str>::from(options.name);
         let accounts = Arc::new(Accounts::start(&options.keys, options.tenants, &registry, &stop)?);
@@ -179,10 +145,15 @@ impl Gateway {
             tracing::info!("accepting replicas with protocol 1; set refuse_protocol_1 to reject them");
         }
         let bases = || models.values().filter(|model| model.adapter.is_empty());
-        let followers = bases().map(|model| model.runner.clone()).collect();
+        let runners: Vec<_> = bases().map(|model| model.runner.clone()).collect();
         let aliases = bases().flat_map(|model| model.aliases.iter().map(|alias| (alias.clone(), model.name.clone())));
         let aliases = aliases.filter(|(alias, _)| !models.contains_key(alias)).collect();
-        tokio::spawn(replicas::follow(registry.clone(), followers, aliases, stop.clone()));
+        let publish = move |change: RegistryChange| {
+            for runner in &runners {
+                runner.happened(Event::Registry(change.clone()));
+            }
+        };
+        tokio::spawn(replicas::follow(registry.clone(), publish, aliases, stop.clone()));
         let scoring = ScoringService {
             models,
             tokenizers,

@@ -13,11 +13,15 @@
 //! | `replicas` | watches the registry and connects to the leaders of replicas |
 //! | `versions` | loads, promotes, compares and unloads weights |
 //! | `problem` | errors as values, and the one table that maps them to gRPC and HTTP |
+//! | `headers` | the headers of gRPC that HTTP handlers and middleware read too |
+//! | `options`, `error` | the options of a gateway, and the errors of its start |
 //! | `observer` | the status service of the public protocol |
 //! | `metrics` | the metrics of the gateway |
 
+mod error;
 mod gateway;
 mod grpc;
+mod headers;
 mod http;
 mod metrics;
 mod observer;
@@ -30,11 +34,13 @@ pub mod tenants;
 mod tokenizers;
 mod versions;
 
-pub use self::gateway::{Gateway, ServeError, StartError};
-pub use self::http::endpoints;
+pub use self::error::{ServeError, StartError};
+pub use self::gateway::Gateway;
+pub use self::http::{check_dialects, endpoints};
 pub use self::metrics::METRICS;
 pub use self::observer::Observer;
-pub use self::options::{Dialects, ServedAdapter, ServedModel, ServiceLimits, ServiceOptions, TENANT_KEY, Tenants};
+pub use self::options::{Dialects, ServedAdapter, ServedModel, ServiceLimits, ServiceOptions, TENANT_KEY};
+pub use self::tenants::Tenants;
 pub use self::versions::ScoreDifferences;
 
 #[cfg(test)]

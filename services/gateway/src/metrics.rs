@@ -9,8 +9,6 @@ use proto::v1::{self, TenantStatus};
 use runtime::metrics::Metric;
 use tonic::Code;
 
-use crate::tenants::{Accounts, Limit};
-
 /// All metrics of the gateway.
 pub const METRICS: &[Metric] = &[
     Metric::counter("assay_gateway_requests_total", "Calls that have ended, by name and gRPC status code"),
@@ -180,10 +178,15 @@ pub(crate) fn core(model: &str, stats: &CoreStats) {
 
 /// Sets the queue gauges of each tenant. `before` lists the tenants that had a gauge; those that no longer wait are set
 /// to 0. Returns the tenants that have a gauge now.
-pub(crate) fn waiting(model: &str, accounts: &Accounts, waiting: &[TenantStatus], before: Vec<String>) -> Vec<String> {
+pub(crate) fn waiting(
+    model: &str,
+    label: impl Fn(&str) -> String,
+    waiting: &[TenantStatus],
+    before: Vec<String>,
+) -> Vec<String> {
     let mut now: Vec<TenantStatus> = Vec::new();
     for backlog in waiting {
-        let tenant = accounts.label(&backlog.tenant);
+        let tenant = label(&backlog.tenant);
         match now.iter_mut().find(|known| known.tenant == tenant) {
             Some(known) => {
                 known.tokens += backlog.tokens;
@@ -211,9 +214,9 @@ pub(crate) fn keys(good: usize, broken: usize) {
 }
 
 /// Counts a call that exceeded a limit of its key. `enforced` is false if it was let through.
-pub(crate) fn limited(tenant: &str, limit: Limit, enforced: bool) {
+pub(crate) fn limited(tenant: &str, limit: &str, enforced: bool) {
     let enforced = if enforced { "yes" } else { "no" };
-    let labels = [("tenant", tenant.to_owned()), ("limit", limit.word().to_owned()), ("enforced", enforced.to_owned())];
+    let labels = [("tenant", tenant.to_owned()), ("limit", limit.to_owned()), ("enforced", enforced.to_owned())];
     counter!("assay_gateway_limited_total", &labels).increment(1);
 }
 

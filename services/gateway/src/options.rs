@@ -1,7 +1,7 @@
 //! The options of a gateway as typed values. The caller builds them from flags and files.
 
-use std::collections::{BTreeMap, HashMap};
-use std::num::{NonZeroU32, NonZeroUsize};
+use std::collections::HashMap;
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use dispatch::Routing;
@@ -12,11 +12,8 @@ use runtime::config::{BytesText, DurationText, Unusable, ensure};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::http;
-use crate::tenants::KeyOptions;
+use crate::tenants::{KeyOptions, Tenants};
 
-/// The tenant of a call that names none.
-pub(crate) const DEFAULT_TENANT: &str = "default";
 /// Tokens per step, until a replica has reported its own.
 pub(crate) const STEP_TOKENS: u64 = 8192;
 
@@ -125,11 +122,6 @@ pub struct ServedAdapter {
     pub rules: Option<String>,
 }
 
-/// The weights of tenants by name, relative to each other. A tenant that is not listed has weight 1.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
-#[serde(transparent)]
-pub struct Tenants(pub BTreeMap<String, NonZeroU32>);
-
 // === impl ServiceOptions ===
 
 impl ServiceOptions {
@@ -196,27 +188,3 @@ impl ServiceLimits {
 
 /// Maximum number of tokenizer threads. No machine has more cores.
 const MOST_THREADS: usize = 1024;
-
-// === impl Dialects ===
-
-impl Dialects {
-    /// Checks the names of dialects and the origins.
-    ///
-    /// # Errors
-    /// Returns [`Unusable`] with the name of an invalid setting.
-    pub fn check(&self) -> Result<(), Unusable> {
-        http::check(self)
-    }
-}
-
-// === impl Tenants ===
-
-impl Tenants {
-    /// Returns the weight of a tenant.
-    pub fn weight(&self, tenant: &str) -> NonZeroU32 {
-        self.0.get(tenant).copied().unwrap_or(NonZeroU32::MIN)
-    }
-}
-
-#[cfg(test)]
-mod tests;

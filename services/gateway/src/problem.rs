@@ -51,7 +51,6 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::runner::RequestError;
 use crate::tokenizers::{JobError, MEMORY_LIMIT};
 
 /// The error of a call, an item or a conversation.
@@ -237,12 +236,8 @@ impl From<&Refused> for Problem {
     }
 }
 
-impl From<RequestError> for Problem {
-    fn from(unanswered: RequestError) -> Self {
-        let refusal = match unanswered {
-            RequestError::Refused(refusal) => refusal,
-            RequestError::Ended => return Self::ending(),
-        };
+impl From<AdmissionError> for Problem {
+    fn from(refusal: AdmissionError) -> Self {
         let (code, retry_after) = match refusal {
             AdmissionError::Empty { .. } => (Code::Empty, None),
             AdmissionError::TooLong { .. } => (Code::TooLong, None),

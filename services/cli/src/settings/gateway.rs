@@ -193,7 +193,7 @@ impl Settings for GatewaySettings {
             }
         }
         self.limits.check()?;
-        self.dialects.check()?;
+        gateway::check_dialects(&self.dialects)?;
         self.keys.check()?;
         Ok(self.routing.check()?)
     }

@@ -6,7 +6,6 @@ mod stream;
 mod tei;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use proto::inference::grpc_inference_service_server::GrpcInferenceServiceServer;
 use proto::tei::v1::info_server::InfoServer;
@@ -26,6 +25,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use self::infer::Infer;
 use self::tei::Tei;
+use crate::headers::grpc_timeout;
 use crate::http::HttpState;
 use crate::problem::Problem;
 use crate::scoring::{CallLane, CallOptions, Caller, Counted, Listed, Model, ScoreInput, ScoringService};
@@ -33,9 +33,6 @@ use crate::scoring::{CallLane, CallOptions, Caller, Counted, Listed, Model, Scor
 /// The reward service.
 #[derive(Clone)]
 struct RewardHandler(Arc<ScoringService>);
-
-/// Header with the timeout of the client.
-const TIMEOUT: &str = "grpc-timeout";
 
 /// Adds the gateway's services to `others`.
 ///
@@ -63,7 +60,7 @@ pub(crate) fn routes(state: &Arc<HttpState>, others: Routes) -> Result<Routes, t
 impl RewardHandler {
     fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Problem> {
         let headers = request.metadata().as_ref();
-        self.0.caller(headers, timeout(headers)?)
+        self.0.caller(headers, grpc_timeout(headers)?)
     }
 
     /// Returns the lane of a call: that of its sequence, or one of its own.
@@ -135,30 +132,6 @@ fn response<M>(message: M, headers: HeaderMap) -> Response<M> {
     Response::from_parts(MetadataMap::from_headers(headers), message, Extensions::default())
 }
 
-/// Parses the timeout of a request: up to eight digits and a unit.
-pub(crate) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
-    let Some(value) = headers.get(TIMEOUT) else { return Ok(None) };
-    let parse = || {
-        let (digits, unit) = value.to_str().ok()?.split_at_checked(value.len().checked_sub(1)?)?;
-        if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
-            return None;
-        }
-        let count: u64 = digits.parse().ok()?;
-        match unit {
-            "H" => Some(Duration::from_secs(count * 3600)),
-            "M" => Some(Duration::from_secs(count * 60)),
-            "S" => Some(Duration::from_secs(count)),
-            "m" => Some(Duration::from_millis(count)),
-            "u" => Some(Duration::from_micros(count)),
-            "n" => Some(Duration::from_nanos(count)),
-            _ => None,
-        }
-    };
-    parse()
-        .map(Some)
-        .ok_or_else(|| Problem::bad_request(TIMEOUT, "expected up to 8 digits and a unit (H, M, S, m, u or n)"))
-}
-
 #[tonic::async_trait]
 impl RewardService for RewardHandler {
     type ScoreStreamStream = ReceiverStream<Result<v1::ScoreStreamResponse, Status>>;
@@ -224,6 +197,3 @@ fn listed(model: &Model) -> v1::Model {
         earlier_fingerprints,
     }
 }
-
-#[cfg(test)]
-mod tests;

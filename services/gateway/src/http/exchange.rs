@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::HttpState;
 use super::fields::{Inputs, Truncation, without_nan};
-use crate::grpc;
+use crate::headers::grpc_timeout;
 use crate::problem::Problem;
 use crate::scoring::{Answer, CallOptions, Caller, ScoreInput, Shown, Times};
 
@@ -321,7 +321,7 @@ impl DialectRequest {
         };
         let timeout = match said {
             Some(seconds) => Some(Duration::try_from_secs_f64(seconds).map_err(|_| wrong())?),
-            None => grpc::timeout(&self.headers)?,
+            None => grpc_timeout(&self.headers)?,
         };
         self.state.scoring.caller(&self.headers, timeout.or(self.clients.patience))
     }

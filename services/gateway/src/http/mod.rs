@@ -16,8 +16,7 @@ mod paths;
 use std::sync::Arc;
 
 use runtime::axum::extract::Request;
-use runtime::axum::http::header::CONTENT_TYPE;
-use runtime::axum::http::{HeaderMap, StatusCode};
+use runtime::axum::http::StatusCode;
 use runtime::axum::middleware::from_fn_with_state;
 use runtime::axum::response::{IntoResponse, Response};
 use runtime::axum::routing::get;
@@ -27,8 +26,9 @@ use tonic::Status;
 pub(crate) use self::exchange::{ConversationScore, DialectRequest, ScoreBody, ScoringRequest};
 pub(crate) use self::fields::{Document, Documents, Others, Strings, Truncation};
 pub(crate) use self::hosts::Hosts;
-pub use self::paths::endpoints;
-pub(crate) use self::paths::{check, described};
+pub(crate) use self::paths::described;
+pub use self::paths::{check_dialects, endpoints};
+use crate::headers::speaks_grpc;
 use crate::observer::Observer;
 use crate::options::Dialects;
 use crate::scoring::ScoringService;
@@ -59,9 +59,4 @@ pub(crate) async fn nothing(request: Request) -> Response {
     }
     let error = format!("nothing is served at {}", request.uri().path());
     (StatusCode::NOT_FOUND, Json(serde_json::json!({ "error": error }))).into_response()
-}
-
-/// Returns true if the request uses gRPC.
-pub(crate) fn speaks_grpc(headers: &HeaderMap) -> bool {
-    headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }

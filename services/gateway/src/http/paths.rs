@@ -115,7 +115,11 @@ pub(crate) fn described(dialects: &Dialects) -> Vec<String> {
 }
 
 /// Checks the names of dialects and the origins in the settings.
-pub(crate) fn check(Dialects { preferred, own_template, origins }: &Dialects) -> Result<(), Unusable> {
+///
+/// # Errors
+/// Returns [`Unusable`] with the name of an invalid setting.
+pub fn check_dialects(settings: &Dialects) -> Result<(), Unusable> {
+    let Dialects { preferred, own_template, origins } = settings;
     let are_known = |names: &[String]| names.iter().all(|name| dialects::names().any(|known| known == name));
     let expected = "dialect names as listed in docs/trainers.md";
     ensure(are_known(preferred), "dialects.preferred", expected)?;

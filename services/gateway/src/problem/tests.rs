@@ -4,6 +4,7 @@ use dispatch::Scope;
 use protocol::Disagreement;
 
 use super::*;
+use crate::runner::RequestError;
 
 #[track_caller]
 fn check(

@@ -4,9 +4,18 @@ use std::sync::Arc;
 
 use proto::shard::v1 as wire;
 use proto::shard::v1::attach_request::Message as Request;
-use protocol::{Partials, RankStep, ReplicaAnswer, Reply};
+use protocol::{Demand, Partials, Piece, RankStep, ReplicaAnswer, Reply, Tag};
+use tokio::time::Instant;
 
-use crate::runner::Outgoing;
+/// A message to a replica.
+pub(crate) enum Outgoing {
+    /// Compute a piece. Its deadline counts from this time.
+    Piece(Piece, Instant),
+    /// Cancel a piece.
+    Withdraw(Tag),
+    /// Report demand.
+    Ask(Demand),
+}
 
 /// Converts an outgoing command to a message.
 pub(super) fn request(outgoing: Outgoing) -> wire::AttachRequest {

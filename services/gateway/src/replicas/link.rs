@@ -19,8 +19,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::convert;
-use crate::runner::Outgoing;
+use super::convert::{self, Outgoing};
 
 /// Opens links to the replicas of one model.
 pub(crate) struct Dialer {

@@ -7,11 +7,11 @@ mod record;
 use std::collections::{HashMap, HashSet};
 
 use discovery::{Key, Member, Registry};
-use dispatch::{Event, Record, RegistryChange};
+use dispatch::{Record, RegistryChange};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::convert::Outgoing;
 pub(crate) use self::link::Dialer;
-use crate::runner::Handle;
 
 /// Keys with invalid records that a warning was logged for. After [`COMPLAINTS`] keys the set is cleared, and warnings
 /// repeat.
@@ -23,9 +23,14 @@ const COMPLAINTS: usize = 1024;
 /// Other names of models, each with the name that the model is served by.
 pub(crate) type Aliases = HashMap<String, String>;
 
-/// Sends all changes in the registry to all models until the gateway ends. A replica whose model has an alias as its
+/// Passes all changes in the registry to `publish` until the gateway ends. A replica whose model has an alias as its
 /// name is assigned to the model that the alias stands for.
-pub(crate) async fn follow(registry: Registry, models: Vec<Handle>, aliases: Aliases, stop: CancellationToken) {
+pub(crate) async fn follow(
+    registry: Registry,
+    publish: impl Fn(RegistryChange),
+    aliases: Aliases,
+    stop: CancellationToken,
+) {
     let folder = match Key::new(protocol::registry::REPLICAS) {
         Ok(folder) => folder.below(),
         Err(error) => return tracing::error!(%error, "the registry folder of the replicas is not a valid key"),
@@ -45,9 +50,7 @@ pub(crate) async fn follow(registry: Registry, models: Vec<Handle>, aliases: Ali
                 RegistryChange::Promoted { model, .. } => served(model),
                 RegistryChange::Removed { .. } => {}
             }
-            for model in &models {
-                model.happened(Event::Registry(change.clone()));
-            }
+            publish(change);
         }
     }
 }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use tracing::Span;
 
 use super::{Admit, Command, Observation};
+use crate::problem::Problem;
 
 /// A handle to a model's task. Clones share it. The task ends when the last handle is dropped.
 #[derive(Clone)]
@@ -143,6 +144,17 @@ impl Watcher {
         let (answer, answered) = oneshot::channel();
         self.inbox.upgrade()?.send(Command::Observe(answer)).ok()?;
         answered.await.ok()
+    }
+}
+
+// === impl RequestError ===
+
+impl From<RequestError> for Problem {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Refused(refusal) => refusal.into(),
+            RequestError::Ended => Self::ending(),
+        }
     }
 }
 

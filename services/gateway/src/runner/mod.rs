@@ -15,7 +15,7 @@ use dispatch::{
     ScoringRequest, Serving, Time,
 };
 use proto::v1;
-use protocol::{Demand, Piece, Tag};
+use protocol::Piece;
 use runtime::trace::STAGE;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
@@ -24,7 +24,7 @@ use tracing::Span;
 
 pub(crate) use self::handle::{Handle, RequestError, Watcher};
 use crate::metrics;
-use crate::replicas::Dialer;
+use crate::replicas::{Dialer, Outgoing};
 use crate::tenants::Accounts;
 
 /// A message to the task.
@@ -53,16 +53,6 @@ struct LinkHandle {
     /// Messages to send, in order. Credits limit their number.
     outbox: mpsc::UnboundedSender<Outgoing>,
     _task: AbortOnDropHandle<()>,
-}
-
-/// A message to a replica.
-pub(crate) enum Outgoing {
-    /// Compute a piece. Its deadline counts from this time.
-    Piece(Piece, Instant),
-    /// Cancel a piece.
-    Withdraw(Tag),
-    /// Report demand.
-    Ask(Demand),
 }
 
 /// A snapshot of the task's state.
@@ -300,7 +290,8 @@ impl Runner {
             false => (loading + usize::from(replica.is_loading()), failed),
         });
         metrics::unready_replicas(&self.model, unready);
-        self.gauges = metrics::waiting(&self.model, &self.accounts, &waiting, std::mem::take(&mut self.gauges));
+        let label = |tenant: &str| self.accounts.label(tenant);
+        self.gauges = metrics::waiting(&self.model, label, &waiting, std::mem::take(&mut self.gauges));
     }
 }
 

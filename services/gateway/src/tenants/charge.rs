@@ -102,7 +102,7 @@ impl Meters {
                 Ok(charge())
             }
             _ if self.shadow => {
-                metrics::limited(key.tenant.as_str(), over.limit, false);
+                metrics::limited(key.tenant.as_str(), over.limit.word(), false);
                 Ok(Charge(None))
             }
             _ => Err(refused(key, call.cost, over)),

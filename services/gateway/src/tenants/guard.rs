@@ -12,7 +12,7 @@ use runtime::axum::response::{IntoResponse as _, Response};
 use tonic::Status;
 
 use super::{Account, Accounts};
-use crate::http::speaks_grpc;
+use crate::headers::speaks_grpc;
 use crate::metrics;
 use crate::problem::Problem;
 

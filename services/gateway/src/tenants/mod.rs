@@ -15,6 +15,7 @@
 //! | `audit` | the audit log |
 //! | `source` | loads keys from a file or from the registry |
 //! | `guard` | the middleware that requires a key |
+//! | `weights` | the weights of tenants, from the settings |
 //! | `names` | limits the number of tenants if there are no keys |
 //! | `moment` | calendar time: the expiry of keys, the days and months of budgets |
 
@@ -36,6 +37,7 @@ mod sharing;
 mod source;
 mod stock;
 mod usage;
+mod weights;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -45,6 +47,7 @@ use std::time::Duration;
 
 use discovery::Registry;
 use dispatch::{TenantId, Version};
+use proto::TENANT_KEY;
 use proto::v1::{self, ProblemCode as Code};
 use protocol::Fingerprints;
 use runtime::axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -61,7 +64,7 @@ use self::charge::Meters;
 pub use self::key::{KeyId, NewKey, SecretDigest};
 pub use self::limiter::Budget;
 use self::limiter::Standing;
-pub(crate) use self::limiter::{Cost, Limit};
+pub(crate) use self::limiter::Cost;
 pub use self::moment::{Every, Moment};
 use self::names::TenantNames;
 use self::policy::Policy;
@@ -72,9 +75,10 @@ pub use self::source::REGISTRY_KEYS;
 use self::source::{KeyFileSource, Keys};
 pub(crate) use self::usage::Accounted;
 use self::usage::Usage;
-use crate::gateway::StartError;
+use self::weights::DEFAULT_TENANT;
+pub use self::weights::Tenants;
+use crate::error::StartError;
 use crate::metrics::{self, Owner};
-use crate::options::{DEFAULT_TENANT, TENANT_KEY, Tenants};
 use crate::problem::Problem;
 
 /// Settings of the keys that requests need.
@@ -293,7 +297,7 @@ impl Accounts {
             match again.filter(|again| waits.is_none_or(|until| *again < until)) {
                 Some(again) => sleep_until(again).await,
                 None => {
-                    metrics::limited(key.tenant.as_str(), refused.limit, true);
+                    metrics::limited(key.tenant.as_str(), refused.limit.word(), true);
                     return Err(refused.problem);
                 }
             }

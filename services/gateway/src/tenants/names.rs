@@ -9,7 +9,7 @@ use dispatch::TenantId;
 use tokio::time::Instant;
 
 use super::OTHERS;
-use crate::options::{DEFAULT_TENANT, Tenants};
+use super::weights::{DEFAULT_TENANT, Tenants};
 
 /// The names in use, with the time of the last request.
 #[derive(Default)]

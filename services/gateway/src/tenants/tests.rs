@@ -10,6 +10,7 @@ use runtime::config;
 use tokio::time::sleep;
 
 use super::charge::Refused;
+use super::limiter::Limit;
 use super::stock::Then;
 use super::*;
 

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dispatch::{ReplicaRole, ReplicaView};
+use dispatch::{ReplacementState, ReplicaRole, ReplicaView};
 use proto::shard::v1::{ModelChange, ModelRecord, VersionReplacement, WeightsSource};
 use proto::v1::{self, VersionAction};
-
-use super::replacing;
 
 /// What a gateway knows of the versions that replicas hold.
 #[derive(Debug, Clone, Default)]
@@ -305,8 +303,29 @@ pub(super) fn describe(record: &ModelRecord, observed: &Observed) -> v1::ModelVe
         previous: record.previous,
         asleep: record.asleep,
         changes: record.changes.iter().map(change).collect(),
-        replacement: record.replacement.as_ref().map(|replacement| replacing::progress(replacement, observed)),
+        replacement: record.replacement.as_ref().map(|replacement| progress(replacement, observed)),
     }
+}
+
+/// Returns the state of each replica.
+pub(super) fn states(replacement: &VersionReplacement, observed: &Observed) -> BTreeMap<String, ReplacementState> {
+    let VersionReplacement { generation, replaced, .. } = replacement;
+    let state = |(name, versions): (&String, &BTreeMap<u64, HeldVersion>)| {
+        let is_ready = |generation| versions.get(generation).is_some_and(|held| held.is_ready);
+        let problem = versions.get(generation).and_then(|held| held.problem.clone());
+        (name.clone(), ReplacementState { has_old: is_ready(replaced), has_new: is_ready(generation), problem })
+    };
+    observed.replicas.iter().map(state).collect()
+}
+
+/// Describes a replacement to clients.
+pub(super) fn progress(replacement: &VersionReplacement, observed: &Observed) -> v1::ReplacementProgress {
+    let VersionReplacement { generation, replaced, ref replicas } = *replacement;
+    let states = states(replacement, observed);
+    let (ready, changing) =
+        replicas.iter().cloned().partition(|name| states.get(name).is_some_and(|state| state.has_new));
+    let waiting = states.into_keys().filter(|name| !replicas.contains(name)).collect();
+    v1::ReplacementProgress { generation, replaced, ready, changing, waiting }
 }
 
 #[cfg(test)]

@@ -1,19 +1,18 @@
 //! Carries out replacements of a version, replica by replica. The state is in the record of the model, so that any gateway
 //! can make the next step, and the one that was asked may go away.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use discovery::Event;
-use dispatch::{ReplacementState, ReplacementStep};
+use dispatch::ReplacementStep;
 use proto::Message as _;
 use proto::shard::v1::{ModelChange, ModelRecord, VersionReplacement};
-use proto::v1;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::record::{self, Observed};
+use super::record::{self, Observed, states};
 use super::{Versions, key, observe};
 use crate::problem::Problem;
 use crate::scoring::Model;
@@ -86,27 +85,6 @@ fn advance(record: &mut ModelRecord, observed: &Observed) -> Option<String> {
             Some(format!("unload {generation}, because it cannot be loaded: {why}"))
         }
     }
-}
-
-/// Returns the state of each replica.
-fn states(replacement: &VersionReplacement, observed: &Observed) -> BTreeMap<String, ReplacementState> {
-    let VersionReplacement { generation, replaced, .. } = replacement;
-    let state = |(name, versions): (&String, &BTreeMap<u64, record::HeldVersion>)| {
-        let is_ready = |generation| versions.get(generation).is_some_and(|held| held.is_ready);
-        let problem = versions.get(generation).and_then(|held| held.problem.clone());
-        (name.clone(), ReplacementState { has_old: is_ready(replaced), has_new: is_ready(generation), problem })
-    };
-    observed.replicas.iter().map(state).collect()
-}
-
-/// Describes a replacement to clients.
-pub(super) fn progress(replacement: &VersionReplacement, observed: &Observed) -> v1::ReplacementProgress {
-    let VersionReplacement { generation, replaced, ref replicas } = *replacement;
-    let states = states(replacement, observed);
-    let (ready, changing) =
-        replicas.iter().cloned().partition(|name| states.get(name).is_some_and(|state| state.has_new));
-    let waiting = states.into_keys().filter(|name| !replicas.contains(name)).collect();
-    v1::ReplacementProgress { generation, replaced, ready, changing, waiting }
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ fn dialect_paths_are_described_and_dialect_settings_validated() {
     let line = |name: &str| lines.iter().find(|line| line.starts_with(name)).unwrap();
     assert_eq!(line("openrlhf"), "openrlhf: /get_reward");
     assert!(line("sglang").contains("/classify (with text or input_ids)"), "{}", line("sglang"));
-    assert!(check(&prefer(&["vllm"])).is_ok() && check(&prefer(&["nobody"])).is_err());
+    assert!(check_dialects(&prefer(&["vllm"])).is_ok() && check_dialects(&prefer(&["nobody"])).is_err());
     let origins = |origin: &str| Dialects { origins: vec![origin.to_owned()], ..Dialects::default() };
-    assert!(check(&origins("http://lab:80")).is_ok() && check(&origins("*")).is_err());
+    assert!(check_dialects(&origins("http://lab:80")).is_ok() && check_dialects(&origins("*")).is_err());
 }

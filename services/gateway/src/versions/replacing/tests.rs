@@ -1,9 +1,11 @@
 //! Tests a replacement with the record and what gateways observe.
 
+use std::collections::BTreeMap;
+
 use proto::shard::v1::WeightsSource;
 use proto::v1::VersionAction;
 
-use super::record::{HeldVersion, RecordChange};
+use super::record::{HeldVersion, RecordChange, progress};
 use super::*;
 
 /// Returns what a gateway observes of replicas that hold these generations and are ready.

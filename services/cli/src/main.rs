@@ -4,6 +4,8 @@
 
 mod args;
 mod check;
+mod commands;
+mod connection;
 mod inspect;
 mod keys;
 mod plan;
@@ -21,13 +23,13 @@ use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::Parser as _;
+use clap::{CommandFactory as _, Parser as _};
 use runtime::telemetry::{self, Format, Telemetry};
 
-use self::args::{Args, Command};
+use self::commands::{Args, Command};
 
 fn main() -> ExitCode {
-    let Args { log, command } = Args::try_parse().unwrap_or_else(|error| args::advised(error).exit());
+    let Args { log, command } = Args::try_parse().unwrap_or_else(|error| commands::add_suggestion(error).exit());
     run(command, log.as_deref()).unwrap_or_else(|error| {
         // the log itself may have failed to start
         let _ = writeln!(std::io::stderr(), "error: {error:#}");
@@ -63,12 +65,12 @@ fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
         Command::Models(models) => with_log(log, || remote::models::run(&models)),
         Command::Usage(usage) => with_log(log, || remote::usage::run(&usage)),
         Command::Inspect(inspect) => with_log(log, || inspect::run(&inspect)),
-        Command::Check(check) => with_log(log, || check::run(&check)),
+        Command::Check(check) => with_log(log, || check::run(&check, Args::command())),
         Command::Plan(plan) => with_log(log, || plan::run(&plan)),
         Command::Keys(keys) => with_log(log, || keys::run(&keys)),
         Command::Config(config) => serve::config(&config),
         Command::Commands => {
-            screen::print(&args::commands())?;
+            screen::print(&commands::list_commands())?;
             Ok(ExitCode::SUCCESS)
         }
     }

@@ -3,12 +3,10 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-use anyhow::{Context as _, Result, bail};
-use clap::{Parser as _, Subcommand};
+use anyhow::{Context as _, Result, ensure};
+use clap::{FromArgMatches as _, Subcommand};
 
-use crate::args::{Args, Command};
-use crate::remote::EndpointAddress;
-use crate::remote::args::{EndpointArgs, KeyArgs, TlsArgs};
+use crate::args::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
 use crate::serve;
 
 /// Check a deployment: list what works, what does not, and how to fix it
@@ -62,19 +60,21 @@ pub(super) enum ServiceArgs {
 impl Check {
     /// Reads the flags of a running process. Changes to its working directory, so that relative paths in its flags
     /// hold.
-    pub(super) fn of_process(pid: u32) -> Result<Self> {
-        let read = || std::fs::read(format!("/proc/{pid}/cmdline"));
-        let line = read().with_context(|| format!("there is no process {pid}"))?;
-        let call = ["assay", "check"].map(OsStr::new).into_iter().chain(arguments(&line));
-        let other =
+    pub(super) fn of_process(pid: u32, parser: clap::Command) -> Result<Self> {
+        let command_line =
+            std::fs::read(format!("/proc/{pid}/cmdline")).with_context(|| format!("there is no process {pid}"))?;
+        let not_a_service =
             || format!("process {pid} is not `assay gateway` or `assay shard`; for `assay up` use `assay status`");
-        match Args::try_parse_from(call).with_context(other)?.command {
-            Command::Check(check) if check.service.is_some() => {
-                std::env::set_current_dir(format!("/proc/{pid}/cwd")).with_context(|| format!("process {pid}"))?;
-                Ok(check)
-            }
-            _ => bail!(other()),
-        }
+
+        // `assay gateway ...` is parsed as `assay check gateway ...`.
+        let words = ["assay", "check"].map(OsStr::new).into_iter().chain(arguments(&command_line));
+        let matches = parser.try_get_matches_from(words).with_context(not_a_service)?;
+        let matches = matches.subcommand_matches("check").with_context(not_a_service)?;
+        let check = Self::from_arg_matches(matches).with_context(not_a_service)?;
+        ensure!(check.service.is_some(), not_a_service());
+
+        std::env::set_current_dir(format!("/proc/{pid}/cwd")).with_context(|| format!("process {pid}"))?;
+        Ok(check)
     }
 
     /// Returns the gateways to check from outside.

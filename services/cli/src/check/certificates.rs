@@ -1,16 +1,13 @@
 //! Checks the certificates in the settings: their files are usable, and they do not expire soon.
 
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use runtime::tls::{ClientTls, Expiry, ServerTls, expiries};
 
+use super::expiry::judge_expiry;
 use super::finding::{Finding, Mark};
 use super::site::{CheckedService, Site};
-
-/// Remaining lifetime below which a certificate gets a warning.
-const EXPIRY_WARNING: Duration = Duration::from_secs(14 * DAY);
-const DAY: u64 = 24 * 3600;
 
 pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
     let Some(role) = site.role() else { return Vec::new() };
@@ -20,7 +17,7 @@ pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
         found.sort_by_key(Expiry::end);
         // a chain needs all of its certificates, a list of authorities only one
         let decides = if is_authority { found.last() } else { found.first() };
-        findings.extend(decides.map(|expiry| judge(setting, expiry, SystemTime::now())));
+        findings.extend(decides.map(|expiry| judge_expiry(setting, expiry, SystemTime::now())));
     }
     if let Err(error) = role.check_files()
         && findings.iter().all(|finding| finding.mark != Mark::Wrong)
@@ -62,18 +59,3 @@ fn named(names: [&'static str; 2], paths: [Option<PathBuf>; 2]) -> Vec<(&'static
     let named = names.into_iter().zip(paths).zip([false, true]);
     named.filter_map(|((name, path), is_authority)| Some((name, path?, is_authority))).collect()
 }
-
-/// Returns the finding for a certificate at the time `now`. `whose` is the setting, or the address that presented it.
-pub(super) fn judge(whose: &str, expiry: &Expiry, now: SystemTime) -> Finding {
-    let hint = "replace the file, and restart the processes that read it, one at a time (docs/settings.md#tls)";
-    match expiry.end().duration_since(now) {
-        Err(_) => Finding::wrong(format!("{whose}: has expired: {expiry}"), hint),
-        Ok(left) if left < EXPIRY_WARNING => {
-            Finding::warning(format!("{whose}: expires in {} days: {expiry}", left.as_secs() / DAY), hint)
-        }
-        Ok(_) => Finding::ok(format!("{whose}: {expiry}")),
-    }
-}
-
-#[cfg(test)]
-mod tests;

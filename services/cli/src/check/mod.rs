@@ -7,6 +7,7 @@ pub(crate) mod args;
 mod certificates;
 mod collective;
 mod etcd;
+mod expiry;
 mod finding;
 mod gateways;
 mod leaders;
@@ -28,7 +29,7 @@ use serde::Serialize;
 use self::args::Check;
 use self::finding::{Finding, Mark, Section};
 use self::site::Site;
-use crate::remote::runtime;
+use crate::connection::runtime;
 use crate::screen;
 
 /// A check: inspects one part of the deployment and returns its findings.
@@ -60,10 +61,10 @@ struct CheckReport {
     sections: Vec<Section>,
 }
 
-/// Runs the command.
-pub(crate) fn run(args: &Check) -> Result<ExitCode> {
+/// Runs the command. `parser` is the tree of all commands: it reads the flags of the process of `--pid`.
+pub(crate) fn run(args: &Check, parser: clap::Command) -> Result<ExitCode> {
     ensure!(args.pid.is_none() || args.service.is_none(), "--pid cannot be combined with `gateway` or `shard`");
-    let running = args.pid.map(Check::of_process).transpose()?;
+    let running = args.pid.map(|pid| Check::of_process(pid, parser)).transpose()?;
     let site = Site::new(running.as_ref().unwrap_or(args))?;
     ensure!(
         site.role.is_some() || !site.gateways.is_empty(),

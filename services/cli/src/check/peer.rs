@@ -9,8 +9,9 @@ use runtime::{Network, tls};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::RESPONSE_TIMEOUT;
+use super::expiry::judge_expiry;
 use super::finding::{Finding, Mark};
-use super::{RESPONSE_TIMEOUT, certificates};
 
 /// The reason why an address could not be reached, and a hint.
 pub(super) type Unreachable = (String, &'static str);
@@ -72,7 +73,7 @@ pub(super) async fn speaks_tls(address: &str) -> bool {
 pub(super) async fn shown(address: &str, domain: Option<&str>) -> Option<Finding> {
     let shown = timeout(RESPONSE_TIMEOUT, tls::shown(address, domain)).await.ok()?.ok()?; // `request_health` reports it
     let first = shown.iter().min_by_key(|expiry| expiry.end())?;
-    Some(certificates::judge(address, first, SystemTime::now())).filter(|finding| finding.mark != Mark::Ok)
+    Some(judge_expiry(address, first, SystemTime::now())).filter(|finding| finding.mark != Mark::Ok)
 }
 
 /// Returns a finding if a remote clock that shows `shows` is far from `now`.

@@ -23,7 +23,6 @@ use super::args::{Check, ServiceArgs};
 use super::finding::Finding;
 use super::peer::{Unreachable, clock, request_health};
 use crate::args::HubArgs;
-use crate::remote::endpoints;
 use crate::serve;
 use crate::settings::{GatewaySettings, RegistrySettings, Settings as _, ShardSettings};
 
@@ -65,7 +64,7 @@ impl Site {
                 .map(|settings| CheckedService::Shard(settings.into(), args.hub.clone())),
         });
         let role = role.map(|role| role.map_err(|error| format!("{error:#}")));
-        Ok(Self { gateways: endpoints(&args.gateways())?, role, ranks: OnceCell::new(), health: OnceCell::new() })
+        Ok(Self { gateways: args.gateways().endpoints()?, role, ranks: OnceCell::new(), health: OnceCell::new() })
     }
 
     /// Returns the service on this machine if its settings are valid.

@@ -1,5 +1,6 @@
 //! `assay inspect`: shows a model's properties, or the tokens that it reads, as text or JSON.
 
+pub(crate) mod args;
 mod description;
 mod reading;
 mod readout;
@@ -12,8 +13,8 @@ use engine::Purpose;
 use prompt::ColumnNames;
 use serde::Serialize;
 
+use self::args::Inspect;
 use self::description::Description;
-use crate::args::Inspect;
 use crate::screen;
 
 /// Runs the command.

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, bail};
 use discovery::{Change, Incarnation, Key, Registry};
 use gateway::tenants::{KeyFile, KeyId, KeyPolicy, REGISTRY_KEYS};
 
-use crate::remote::runtime;
+use crate::connection::runtime;
 use crate::settings::RegistrySettings;
 
 /// Maximum number of attempts while others change the same key.

@@ -6,7 +6,7 @@ use clap::Parser as _;
 use serde_json::json;
 
 use super::*;
-use crate::args::{Args, Command};
+use crate::commands::{Args, Command};
 
 #[test]
 fn the_documented_example_matches_the_output() {

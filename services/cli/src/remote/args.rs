@@ -1,4 +1,4 @@
-//! Flags of the commands that connect to a gateway.
+//! Flags of `assay status`, `assay usage` and `assay bench`.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -6,97 +6,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ArgGroup;
-use runtime::config::DurationText;
-use runtime::tls::ClientTls;
 use tonic::metadata::{Ascii, MetadataValue};
 
-use super::endpoints::EndpointAddress;
-
-/// TLS settings for connections to gateways.
-#[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct TlsArgs {
-    /// PEM file with the authorities that sign the gateways' certificates [default: those that the system trusts]
-    #[arg(long, help_heading = "TLS", value_name = "FILE", requires = "endpoint")]
-    pub(crate) ca: Option<PathBuf>,
-
-    /// PEM file with a client certificate, for gateways that require one
-    #[arg(long, help_heading = "TLS", value_name = "FILE", requires = "key", requires = "endpoint")]
-    pub(crate) certificate: Option<PathBuf>,
-
-    /// PEM file with the private key of --certificate
-    #[arg(long, help_heading = "TLS", value_name = "FILE", requires = "certificate")]
-    pub(crate) key: Option<PathBuf>,
-
-    /// Name in the gateways' certificates [default: the host of --endpoint]
-    #[arg(long, help_heading = "TLS", value_name = "NAME", requires = "endpoint")]
-    pub(crate) domain: Option<String>,
-}
-
-/// The credentials of the caller.
-#[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct KeyArgs {
-    /// API key, for gateways that require one; prefer the variable ASSAY_API_KEY, because other users of the machine
-    /// can see flags
-    #[arg(long, env = "ASSAY_API_KEY", value_name = "KEY", hide_env_values = true)]
-    pub(crate) api_key: Option<String>,
-}
-
-/// Flags of `assay score` for scores from a gateway.
-#[derive(Debug, Clone, clap::Args)]
-#[command(
-    next_help_heading = "Scores from a gateway",
-    group(ArgGroup::new("local").multiple(true).conflicts_with("endpoint")
-        .args(["tensor_parallel", "device", "dtype", "threads", "max_batch_tokens", "revision"]))
-)]
-pub(crate) struct Remote {
-    /// Gateways that compute the scores: http://host:port, https://host:port or host:port
-    ///
-    /// If one fails, the next of the list takes over. Example: --endpoint http://gw-0:7600,http://gw-1:7600
-    #[arg(long, value_name = "URL,...", value_delimiter = ',')]
-    endpoint: Vec<EndpointAddress>,
-
-    /// Tenant that the requests are charged to
-    #[arg(long, value_name = "NAME", requires = "endpoint", value_parser = tenant)]
-    pub(crate) tenant: Option<MetadataValue<Ascii>>,
-
-    /// Timeout of each row at the gateway, such as 30s; its conversations then have the status deadline_exceeded
-    /// [default: none]
-    #[arg(long, value_name = "DURATION", requires = "endpoint", value_parser = length)]
-    pub(crate) timeout: Option<Duration>,
-
-    /// Time to keep retrying while no gateway can be reached or none has a replica, such as 10m
-    #[arg(long, value_name = "DURATION", requires = "endpoint", value_parser = length, default_value = "60s")]
-    pub(crate) retry_for: Duration,
-
-    /// Continue if the gateways start to serve another version of the model
-    ///
-    /// Scores of two versions are not comparable: a difference between two conversations may come from the versions. By
-    /// default a run therefore stops with exit status 2 when a second version appears, for example during an upgrade,
-    /// and its output has scores of the first version only. With this flag it continues, and --stats lists all
-    /// fingerprints.
-    #[arg(long, requires = "endpoint")]
-    pub(crate) mixed_versions: bool,
-
-    #[command(flatten)]
-    key: KeyArgs,
-
-    #[command(flatten)]
-    tls: TlsArgs,
-}
-
-/// The gateways, and the access to them.
-#[derive(Debug, Clone, clap::Args)]
-pub(crate) struct EndpointArgs {
-    /// Gateways: http://host:port, https://host:port or host:port, such as http://localhost:7600
-    #[arg(long, value_name = "URL,...", value_delimiter = ',', required = true)]
-    pub(crate) endpoint: Vec<EndpointAddress>,
-
-    #[command(flatten)]
-    pub(crate) key: KeyArgs,
-
-    #[command(flatten)]
-    pub(crate) tls: TlsArgs,
-}
+use crate::args::{EndpointArgs, parse_duration, parse_tenant};
 
 /// Show the state of a gateway, its models and their replicas
 ///
@@ -107,7 +19,7 @@ pub(crate) struct Status {
     pub(crate) gateways: EndpointArgs,
 
     /// Refresh after this many seconds, until Ctrl-C [default without a number: 2]
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2", value_parser = pace)]
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2", value_parser = parse_watch_interval)]
     pub(crate) watch: Option<Duration>,
 
     /// Print one JSON object; with --watch one per line
@@ -157,15 +69,15 @@ pub(crate) struct Bench {
     pub(crate) concurrency: NonZeroUsize,
 
     /// Load in conversations per second, with Poisson arrivals
-    #[arg(long, value_name = "R", value_parser = rate)]
+    #[arg(long, value_name = "R", value_parser = parse_rate)]
     pub(crate) rate: Option<f64>,
 
     /// Duration of the measurement, such as 30s or 5m
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = length)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub(crate) duration: Duration,
 
     /// Duration of the load before the measurement starts
-    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = length_or_none)]
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_duration_or_zero)]
     pub(crate) warmup: Duration,
 
     /// Tokens in a conversation: a number, or a range to draw from, such as 64..512
@@ -197,11 +109,11 @@ pub(crate) struct Bench {
     pub(crate) stream: bool,
 
     /// Tenant that the requests are charged to
-    #[arg(long, value_name = "NAME", value_parser = tenant)]
+    #[arg(long, value_name = "NAME", value_parser = parse_tenant)]
     pub(crate) tenant: Option<MetadataValue<Ascii>>,
 
     /// Timeout of a call
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = length)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
 
     /// Seed of the random conversations and arrivals [default: random]
@@ -242,64 +154,17 @@ impl FromStr for Tokens {
     }
 }
 
-// === impl Remote ===
-
-impl Remote {
-    /// True if a gateway computes the scores.
-    pub(crate) fn is_wanted(&self) -> bool {
-        !self.endpoint.is_empty()
-    }
-
-    /// Returns the gateways.
-    pub(crate) fn gateways(&self) -> EndpointArgs {
-        EndpointArgs { endpoint: self.endpoint.clone(), key: self.key.clone(), tls: self.tls.clone() }
-    }
+fn parse_duration_or_zero(text: &str) -> Result<Duration, String> {
+    if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { parse_duration(text) }
 }
 
-// === impl TlsArgs ===
-
-impl TlsArgs {
-    /// Returns the TLS settings, if any flag is set.
-    pub(super) fn settings(&self) -> Option<ClientTls> {
-        let Self { ca, certificate, key, domain } = self.clone();
-        let settings = ClientTls { ca, certificate, key, domain };
-        (settings != ClientTls::default()).then_some(settings)
-    }
-}
-
-/// Parses a positive duration: a number with a unit, or seconds.
-pub(crate) fn length(text: &str) -> Result<Duration, String> {
-    let length = match text.parse::<f64>() {
-        Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string()),
-        Err(_) => DurationText::parse(text),
-    };
-    match length? {
-        Duration::ZERO => Err("expected a duration above 0".to_owned()),
-        length => Ok(length),
-    }
-}
-
-fn length_or_none(text: &str) -> Result<Duration, String> {
-    if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { length(text) }
-}
-
-fn rate(text: &str) -> Result<f64, String> {
+fn parse_rate(text: &str) -> Result<f64, String> {
     let rate = text.parse::<f64>().ok().filter(|rate| (1e-3..=1e6).contains(rate));
     rate.ok_or_else(|| "expected a number from 0.001 to 1000000".to_owned())
 }
 
 /// Parses the interval of `--watch`, in seconds.
-fn pace(text: &str) -> Result<Duration, String> {
-    let pace = length(text)?;
-    if pace < Duration::from_millis(100) { Err("expected 0.1 or more".to_owned()) } else { Ok(pace) }
+fn parse_watch_interval(text: &str) -> Result<Duration, String> {
+    let interval = parse_duration(text)?;
+    if interval < Duration::from_millis(100) { Err("expected 0.1 or more".to_owned()) } else { Ok(interval) }
 }
-
-/// Parses a tenant's name that fits into gRPC metadata.
-pub(super) fn tenant(text: &str) -> Result<MetadataValue<Ascii>, String> {
-    let sound = (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
-    let name = text.parse().ok().filter(|_| sound);
-    name.ok_or_else(|| "expected 1 to 64 ASCII characters".to_owned())
-}
-
-#[cfg(test)]
-mod tests;

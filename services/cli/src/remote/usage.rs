@@ -8,6 +8,7 @@ use client::{Endpoints, status_text};
 use proto::v1::Usage;
 
 use super::args;
+use crate::connection;
 use crate::screen::{self, shown, table};
 
 /// Usage by tenant and model.
@@ -17,8 +18,8 @@ const HEADER: [&str; 6] = ["TENANT", "MODEL", "SCORES", "FAILED", "TOKENS", "COM
 
 /// Runs the command.
 pub(crate) fn run(args: &args::Usage) -> Result<ExitCode> {
-    let mut endpoints = Endpoints::new(super::endpoints(&args.gateways)?)?;
-    let (sums, failed) = super::runtime()?.block_on(read(&mut endpoints));
+    let mut endpoints = Endpoints::new(args.gateways.endpoints()?)?;
+    let (sums, failed) = connection::runtime()?.block_on(read(&mut endpoints));
     if failed.len() == endpoints.count() {
         bail!("{}", failed.join("; "));
     }

@@ -13,8 +13,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use proto::v1::Model;
 use records::{Rows, Unparsed, Writer};
 
+use super::args::Score;
 use super::output::{Ending, PreviousRun, RunSettings};
-use crate::args::Score;
 use crate::sources;
 
 /// The opened files of a run.

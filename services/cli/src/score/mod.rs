@@ -3,6 +3,7 @@
 //! order of the input.
 
 mod answers;
+pub(crate) mod args;
 pub(crate) mod convert;
 mod files;
 pub(crate) mod lines;
@@ -27,13 +28,13 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use self::answers::ResultWriter;
+use self::args::Score as Args;
 use self::files::{Files, ReadyRun};
 use self::lines::{InputRow, ItemFailure, ParsedRow};
 use self::output::Ending;
 use self::report::{Progress, ReadProgress, ScoreStats};
 pub(crate) use self::scorer::ScorerPlan;
-use crate::args::Score as Args;
-use crate::remote;
+use crate::connection;
 
 /// Number of items to read ahead of the client. It is small, because rows may be large.
 const LINES_AHEAD: usize = 8;
@@ -45,7 +46,7 @@ pub(crate) type RowToken = Option<(InputRow, usize)>;
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
-    let runtime = remote::runtime()?;
+    let runtime = connection::runtime()?;
     let outcome = runtime.block_on(score(args));
     // do not wait for the reader thread, which may block on a pipe
     runtime.shutdown_background();
@@ -268,7 +269,9 @@ pub(crate) fn explained(error: Error) -> anyhow::Error {
     let hint = match &error {
         Error::Model { .. } => "; --model names it".to_owned(),
         Error::Length { .. } => "; lower --max-length".to_owned(),
-        Error::Unreachable { endpoint, .. } => format!(": {} --retry-for tries longer", remote::unanswered(endpoint)),
+        Error::Unreachable { endpoint, .. } => {
+            format!(": {} --retry-for tries longer", connection::unreachable_hint(endpoint))
+        }
         Error::NoReplica { endpoints, .. } => {
             format!(
                 ": run `assay status --endpoint {}` for the cause, or raise --retry-for to wait longer",

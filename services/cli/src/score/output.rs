@@ -11,8 +11,8 @@ use records::{Row, Rows, Writer};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::args::Score;
 use super::report::ScoreStats;
-use crate::args::Score;
 use crate::resume::{difference, renew, whole_lines};
 
 /// The settings of a run that determine its scores.

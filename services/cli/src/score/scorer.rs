@@ -9,7 +9,7 @@ use model::Output;
 use super::local_cluster::{self, LocalCluster};
 use super::{convert, explained};
 use crate::args::{ReadoutArgs, ScorerArgs};
-use crate::remote;
+use crate::connection;
 
 /// A checked choice of the source. Nothing has been loaded or connected yet.
 pub(crate) struct ScorerPlan {
@@ -44,7 +44,7 @@ impl ScorerPlan {
                 args.readout == ReadoutArgs::default(),
                 "--reward-head, --score-label and --bos cannot be used with --endpoint: set them where the model is served"
             );
-            let scorer = Planned::Gateways(remote::endpoints(&args.remote.gateways())?);
+            let scorer = Planned::Gateways(args.remote.gateways().endpoints()?);
             return Ok(Self { options, scorer });
         }
         let plan = local_cluster::ScorerPlan::new(args, output)?;
@@ -90,7 +90,7 @@ impl Scorer {
 
     /// Returns the hint for a conversation that is too long.
     pub(crate) fn longer(&self) -> &'static str {
-        self.0.as_ref().map_or(remote::TOO_LONG_HINT, |local_cluster| local_cluster.longer)
+        self.0.as_ref().map_or(connection::TOO_LONG_HINT, |local_cluster| local_cluster.longer)
     }
 
     /// Waits until the model in this process has failed, and returns the error. The client reports the errors of remote

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Subcommand, ValueEnum};
 
 use crate::args::{ComputeArgs, HubArgs};
-use crate::settings::{Flags, GatewaySettings, OutputKind, STEP_TOKENS, ServedSettings, ShardSettings};
+use crate::settings::{Flags, GatewaySettings, OutputKind, STEP_TOKENS, ServedSettings, ShardSettings, parse_threads};
 
 /// Start a gateway and replicas of one model in a single process
 ///
@@ -39,7 +39,7 @@ pub(crate) struct Up {
     pub(crate) compute: ComputeArgs,
 
     /// Number of compute threads, over all ranks [default: one for each core]
-    #[arg(long, value_name = "N", value_parser = crate::args::threads)]
+    #[arg(long, value_name = "N", value_parser = parse_threads)]
     pub(crate) threads: Option<NonZeroUsize>,
 
     /// Output of the model: score, from the reward head, or features, the input of the head [default: score]

@@ -13,7 +13,7 @@ use super::args::Up;
 use super::gateway::serve;
 use crate::settings::{
     Devices, GatewaySettings, RegistrySettings, ServedSettings, Settings as _, ShardConnections, ShardSettings,
-    cores_or,
+    threads_or_cores,
 };
 
 /// Runs the command.
@@ -98,7 +98,7 @@ fn models(args: &Up, served: &[ServedSettings]) -> Result<UpModels> {
 /// Returns the settings of each part of the devices. All of them serve all models.
 fn replicas(args: &Up, served: &[ServedSettings]) -> Result<Vec<ShardSettings>> {
     let models: Vec<_> = served.iter().map(|model| model.on_shards(args.output_kind)).collect();
-    let threads = cores_or(args.threads) / args.replicas;
+    let threads = threads_or_cores(args.threads) / args.replicas;
     let (ranks, step_tokens) = (args.tensor_parallel.get(), args.max_batch_tokens.get());
     let devices = args.compute.device.clone().unwrap_or_default();
     let devices = devices.of_replicas(args.replicas.get(), ranks)?;

@@ -20,6 +20,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::model_name::default_name;
 use super::shard::protocol;
 use super::{Adapters, BosName, OutputKind, RegistrySettings, STEP_TOKENS, Settings, ShardModel, adapter_specs, ports};
 
@@ -301,13 +302,4 @@ impl ServedSettings {
         aliases.extend(target.filter(|target| target != name && !self.aliases.contains(target)));
         aliases
     }
-}
-
-/// Returns the default name of a model: the last part of its path. A symbolic link keeps its own name, whatever its
-/// target.
-pub(super) fn default_name(model: &str) -> String {
-    let path = std::path::absolute(model).unwrap_or_else(|_| PathBuf::from(model));
-    // a path that ends in `..` has no file name
-    let path = if path.file_name().is_none() { path.canonicalize().unwrap_or(path) } else { path };
-    path.file_name().map_or_else(|| model.to_owned(), |name| name.to_string_lossy().into_owned())
 }

@@ -8,12 +8,12 @@ mod device;
 mod exposure;
 mod flags;
 mod gateway;
-mod identity;
+mod model_name;
 mod nccl;
 mod readout;
 mod shard;
-mod shard_models;
 mod show;
+mod threads;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -35,9 +35,9 @@ pub(crate) use self::flags::Flags;
 pub(crate) use self::gateway::{GatewaySettings, ServedSettings, ShardConnections};
 pub(crate) use self::nccl::check_nccl;
 pub(crate) use self::readout::{BosName, head_names};
-pub(crate) use self::shard::{RankRange, STEP_TOKENS, ShardSettings, cores_or, protocol};
-pub(crate) use self::shard_models::ShardModel;
+pub(crate) use self::shard::{STEP_TOKENS, ShardModel, ShardSettings, protocol};
 pub(crate) use self::show::show;
+pub(crate) use self::threads::{parse_threads, threads_or_cores};
 
 /// Default addresses. The ports are above the system's ports and below Linux's ephemeral ports, which start at 32768. A
 /// shard has no admin port by default; 7611 is reserved for it.

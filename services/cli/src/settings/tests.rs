@@ -60,7 +60,7 @@ fn the_default_model_name_is_that_of_the_symlink_and_not_its_target() {
     let release = folder.path().join("release-7");
     std::fs::create_dir_all(release.join("inner")).unwrap();
     std::os::unix::fs::symlink(&release, folder.path().join("reward")).unwrap();
-    let named = |given: &str| gateway::default_name(&folder.path().join(given).display().to_string());
+    let named = |given: &str| model_name::default_name(&folder.path().join(given).display().to_string());
     for (given, name) in [
         ("reward", "reward"),
         ("reward/", "reward"),
@@ -71,7 +71,7 @@ fn the_default_model_name_is_that_of_the_symlink_and_not_its_target() {
     ] {
         assert_eq!(named(given), name, "{given}");
     }
-    assert_eq!(gateway::default_name("hf://Skywork/Reward"), "Reward");
+    assert_eq!(model_name::default_name("hf://Skywork/Reward"), "Reward");
 
     // the target of the link is an alias, unless the settings name the model
     let served = |given: &str, name: Option<&str>| ServedSettings {

@@ -3,13 +3,12 @@
 use super::*;
 use crate::check::finding::Mark;
 use crate::check::replicas::tests::rank;
-use crate::settings::RankRange;
 
 #[test]
 fn other_workers_of_the_replica_are_found() {
     let settings = ShardSettings {
         replica: "a".to_owned(),
-        ranks: Some(RankRange(0..1)),
+        ranks: Some("0..1".parse().unwrap()),
         advertise: Some("192.0.2.1:7610".to_owned()),
         ..ShardSettings::default()
     };
@@ -19,7 +18,7 @@ fn other_workers_of_the_replica_are_found() {
     // reserved for documentation (RFC 5737), no host has it
     assert_eq!(bind(&settings, "192.0.2.1").unwrap().mark, Mark::Wrong);
     assert_eq!(bind(&settings, "127.0.0.1"), None);
-    let follower = ShardSettings { ranks: Some(RankRange(1..2)), ..settings };
+    let follower = ShardSettings { ranks: Some("1..2".parse().unwrap()), ..settings };
     assert_eq!(bind(&follower, "192.0.2.1"), None);
 }
 

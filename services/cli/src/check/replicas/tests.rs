@@ -4,7 +4,6 @@ use discovery::Incarnation;
 
 use super::*;
 use crate::check::finding::Mark;
-use crate::settings::RankRange;
 
 /// Returns a serving rank of a replica with two, on a worker of its own.
 pub(in crate::check) fn rank(replica: &str, number: u32) -> Rank {
@@ -79,7 +78,7 @@ fn models_without_replicas_and_ranks_claimed_by_others_are_errors() {
     finds(served("n", &[rank("a", 0)]), Mark::Wrong, "n: no replica is registered in etcd, only replicas of m");
     let settings = |address: &str, ranks| ShardSettings {
         replica: "a".to_owned(),
-        ranks: Some(RankRange(ranks)),
+        ranks: Some(format!("{ranks:?}").parse().unwrap()),
         advertise: Some(address.to_owned()),
         ..ShardSettings::default()
     };

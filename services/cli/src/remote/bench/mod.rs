@@ -35,16 +35,17 @@ use self::report::BenchReport;
 use self::tally::{BenchTotals, FinishedCall};
 use self::workload::Workload;
 use super::args::Bench;
+use crate::connection;
 use crate::screen;
 
 /// Runs the command.
 pub(crate) fn run(args: &Bench) -> Result<ExitCode> {
     let create = |path: &PathBuf| File::create(path).with_context(|| format!("cannot write {}", path.display()));
     let file = args.json.as_ref().map(create).transpose()?;
-    let endpoints = Endpoints::new(super::endpoints(&args.gateways)?)?;
+    let endpoints = Endpoints::new(args.gateways.endpoints()?)?;
     let names = endpoints.names().join(", ");
     let shutdown = Shutdown::on_signals().context("signals")?;
-    let (model, tally) = super::runtime()?.block_on(async {
+    let (model, tally) = connection::runtime()?.block_on(async {
         let (model, callers) = tokio::select! {
             callers = callers(endpoints, args) => callers?,
             () = shutdown.begun() => return Err(anyhow!("stopped before the load began")),

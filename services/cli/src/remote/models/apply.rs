@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::args::WeightsArgs;
 use super::{Served, connect, replace};
-use crate::remote::args::EndpointArgs;
+use crate::args::EndpointArgs;
 
 /// The weights to serve, by the name of the model.
 type Wanted = BTreeMap<String, Wish>;

@@ -7,8 +7,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use proto::v1::ChangeVersionsRequest;
 
-use crate::args::column;
-use crate::remote::args::{EndpointArgs, length};
+use crate::args::{EndpointArgs, parse_column, parse_duration};
 
 /// Load, promote and roll back the weights of a model while it serves
 ///
@@ -156,7 +155,7 @@ pub(crate) struct ComparisonLimits {
     pub(crate) conversations: NonZeroU64,
 
     /// Time after which the comparison ends, such as 30s or 10m
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = length)]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     pub(crate) duration: Duration,
 }
 
@@ -171,7 +170,7 @@ pub(crate) struct VerifyArgs {
     pub(crate) tolerance: f64,
 
     /// Column to read instead of the default one, such as prompt=question
-    #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = column)]
+    #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = parse_column)]
     pub(crate) columns: Vec<(String, String)>,
 }
 

@@ -18,7 +18,8 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use self::args::{Models, ModelsCommand, ServedModel, WeightsArgs};
-use super::args::EndpointArgs;
+use crate::args::EndpointArgs;
+use crate::connection;
 use crate::screen;
 
 /// A model at a gateway.
@@ -32,7 +33,7 @@ const POLL: Duration = Duration::from_millis(200);
 
 /// Runs the command.
 pub(crate) fn run(args: &Models) -> Result<ExitCode> {
-    super::runtime()?.block_on(run_command(&args.command))
+    connection::runtime()?.block_on(run_command(&args.command))
 }
 
 async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
@@ -186,7 +187,7 @@ fn is_held(version: &ModelVersion) -> bool {
 
 /// Connects to the first gateway that responds.
 async fn connect(args: &EndpointArgs) -> Result<GatewayConnection> {
-    let mut endpoints = Endpoints::new(super::endpoints(args)?)?;
+    let mut endpoints = Endpoints::new(args.endpoints()?)?;
     let mut reasons = Vec::new();
     for _ in 0..endpoints.count() {
         match endpoints.dial().await {

@@ -16,7 +16,7 @@ use super::args::{ServedModel, VerifyArgs};
 use super::compare;
 use crate::score::lines::{InputRow, ItemFailure, ParsedRow};
 use crate::score::{RowCollector, RowToken, explained, outcomes, read_ahead, work};
-use crate::{remote, screen, sources};
+use crate::{connection, screen, sources};
 
 /// The column with expected scores.
 const EXPECTED: &str = "scores";
@@ -94,7 +94,7 @@ impl RowScores {
     async fn start(at: &ServedModel, generation: u64, files: &[PathBuf], args: &VerifyArgs) -> Result<Self> {
         let reading = v1::Options { model: at.model.clone(), generation, ..v1::Options::default() };
         let options = client::Options { reading, ..client::Options::default() };
-        let client = Client::connect(remote::endpoints(&at.gateways)?, options).await.map_err(explained)?;
+        let client = Client::connect(at.gateways.endpoints()?, options).await.map_err(explained)?;
         let names = ColumnNames(args.columns.clone());
         let work = rows(files).flat_map(move |row| work(ParsedRow::read(row, &names, 0)));
         Ok(Self { scores: client.score(read_ahead(work)?), collector: RowCollector::default() })
@@ -103,7 +103,7 @@ impl RowScores {
     async fn next(&mut self) -> Result<Option<RowOutcomes>> {
         while let Some(answer) = self.scores.next().await {
             if let Some((mut line, results)) = self.collector.add(answer.map_err(explained)?) {
-                let outcomes = outcomes(&mut line, results, remote::TOO_LONG_HINT);
+                let outcomes = outcomes(&mut line, results, connection::TOO_LONG_HINT);
                 return Ok(Some((line, outcomes)));
             }
         }

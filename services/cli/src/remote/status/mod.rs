@@ -16,13 +16,13 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::args;
+use crate::connection;
 use crate::screen;
 
 /// Runs the command.
 pub(crate) fn run(args: &args::Status) -> Result<ExitCode> {
-    let observer =
-        Observer { endpoints: Endpoints::new(super::endpoints(&args.gateways)?)?, gateway: None, last: None };
-    super::runtime()?.block_on(watch(observer, args))
+    let observer = Observer { endpoints: Endpoints::new(args.gateways.endpoints()?)?, gateway: None, last: None };
+    connection::runtime()?.block_on(watch(observer, args))
 }
 
 /// Shows the status once, or repeatedly until Ctrl-C.

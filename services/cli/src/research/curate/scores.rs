@@ -11,10 +11,11 @@ use proto::v1::{Model, Status};
 use records::{BadRow, Row, Rows, Writer};
 use serde_json::Value;
 
-use crate::args::{Score, ScorerArgs};
-use crate::remote;
+use crate::args::ScorerArgs;
+use crate::connection;
 use crate::resume::renew;
 use crate::score::ScorerPlan;
+use crate::score::args::Score;
 
 /// The scores of the chosen and the rejected response; None if the model cannot score them.
 type Both = Option<[f64; 2]>;
@@ -105,7 +106,7 @@ impl Files {
 fn fingerprints(scorer: &ScorerArgs) -> Result<(String, Vec<String>)> {
     if scorer.remote.is_wanted() {
         let plan = ScorerPlan::new(scorer, Output::Score)?;
-        let (client, _) = remote::runtime()?.block_on(plan.connect())?;
+        let (client, _) = connection::runtime()?.block_on(plan.connect())?;
         let Model { fingerprint, earlier_fingerprints, .. } = client.model().clone();
         return Ok((fingerprint, earlier_fingerprints));
     }

@@ -20,7 +20,7 @@ use self::args::Eval;
 use self::data::Data;
 use self::output::Evaluation;
 use self::store::{Results, Store};
-use crate::remote;
+use crate::connection;
 use crate::screen::{self, shown, table};
 
 /// Maximum number of bad rows to log. The output files list more.
@@ -37,7 +37,7 @@ pub(crate) fn run(args: &Eval) -> Result<ExitCode> {
     if args.finds_steps() {
         return process::run(args);
     }
-    let runtime = remote::runtime()?;
+    let runtime = connection::runtime()?;
     let outcome = runtime.block_on(evaluate(args));
     // do not wait for the reader thread, which may block on a pipe
     runtime.shutdown_background();

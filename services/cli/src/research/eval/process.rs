@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::args::Eval;
 use super::{output, print, warn};
-use crate::args::Score;
+use crate::score::args::Score;
 use crate::{score, sources};
 
 /// The benchmark has a file for each subset, and consists of all of them.

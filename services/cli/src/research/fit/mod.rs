@@ -24,7 +24,8 @@ use serde_json::Value;
 use self::args::Fit as Args;
 use self::report::FitReport;
 use super::{InputFile, as_classifier, check_pairs, identity, prompt_hash, stream, warn_of};
-use crate::args::{ReadoutArgs, Score};
+use crate::args::ReadoutArgs;
+use crate::score::args::Score;
 use crate::settings::{OutputKind, ServedSettings};
 use crate::{score, screen, sources};
 

@@ -3,7 +3,7 @@
 use clap::Parser as _;
 
 use super::*;
-use crate::args::{Args, Command};
+use crate::commands::{Args, Command};
 
 fn workload(flags: &str) -> Workload {
     let line = format!("assay bench --endpoint a:1 {flags}");

@@ -7,7 +7,7 @@ use clap::{Arg, Command, CommandFactory as _};
 use super::Args;
 
 /// Returns the lines.
-pub(crate) fn commands() -> String {
+pub(crate) fn list_commands() -> String {
     let mut assay = Args::command();
     assay.build();
     let mut lines = Vec::new();

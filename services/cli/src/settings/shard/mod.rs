@@ -1,5 +1,8 @@
 //! The settings of `assay shard`.
 
+mod identity;
+mod models;
+
 use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -16,13 +19,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
 use shard::Patience;
 
-use super::gateway::default_name;
-use super::identity::Identity;
+use self::identity::Identity;
+pub(crate) use self::models::ShardModel;
+use super::model_name::default_name;
+use super::threads::{MAX_THREADS, parse_threads, threads_or_cores};
 use super::{
-    Adapters, BosName, Devices, DtypeName, InnerTls, OutputKind, RegistrySettings, Settings, ShardModel, adapter_specs,
-    check_nccl, ports,
+    Adapters, BosName, Devices, DtypeName, InnerTls, OutputKind, RegistrySettings, Settings, adapter_specs, check_nccl,
+    ports,
 };
-use crate::args::MOST_THREADS;
 
 /// The settings of a shard worker.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema, clap::Args)]
@@ -108,7 +112,7 @@ pub(crate) struct ShardSettings {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: String,
     /// Number of compute threads, over all ranks of this process; by default one for each core.
-    #[arg(long, value_name = "N", value_parser = crate::args::threads)]
+    #[arg(long, value_name = "N", value_parser = parse_threads)]
     #[schemars(example = 8)]
     pub(crate) threads: Option<NonZeroUsize>,
     /// Maximum tokens in one forward pass; by default 8192.
@@ -234,8 +238,8 @@ impl Settings for ShardSettings {
         self.each().iter().try_for_each(|model| model.spec().readout.named_head().map(drop))?;
         let (Range { start, end }, world_size) = (self.ranks(), self.tensor_parallel);
         ensure!(end <= world_size.get(), "ranks {start}..{end} are out of range for a replica of {world_size} ranks");
-        let few = self.threads.is_none_or(|threads| threads.get() <= MOST_THREADS);
-        ensure!(few, "threads: expected at most {MOST_THREADS}");
+        let few = self.threads.is_none_or(|threads| threads.get() <= MAX_THREADS);
+        ensure!(few, "threads: expected at most {MAX_THREADS}");
         self.computes()?;
         self.patience.check()?;
         self.check_identity()
@@ -298,7 +302,7 @@ impl ShardSettings {
             ranks: self.ranks(),
             world_size,
             computes,
-            threads: cores_or(self.threads),
+            threads: threads_or_cores(self.threads),
             step_tokens: self.max_batch_tokens.get(),
             advertise: self.advertise.clone(),
             protocol: protocol(self.refuse_protocol_1),
@@ -311,9 +315,4 @@ impl ShardSettings {
 /// Returns the supported versions of the inner protocol.
 pub(crate) fn protocol(refuse_1: bool) -> Versions {
     if refuse_1 { Versions::CURRENT.without_1() } else { Versions::CURRENT }
-}
-
-/// Returns the number of threads; by default one for each core.
-pub(crate) fn cores_or(threads: Option<NonZeroUsize>) -> usize {
-    threads.or_else(|| std::thread::available_parallelism().ok()).map_or(1, usize::from)
 }

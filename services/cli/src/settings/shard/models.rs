@@ -11,8 +11,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::gateway::default_name;
-use super::{Adapters, BosName, OutputKind, ShardSettings};
+use super::ShardSettings;
+use crate::settings::model_name::default_name;
+use crate::settings::{Adapters, BosName, OutputKind};
 
 /// An additional model of a shard.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]

@@ -2,7 +2,10 @@
 
 use std::time::UNIX_EPOCH;
 
+use runtime::tls::expiries;
+
 use super::*;
+use crate::check::finding::Mark;
 
 #[test]
 fn expiring_certificates_are_a_warning_and_expired_ones_an_error() {
@@ -15,7 +18,7 @@ fn expiring_certificates_are_a_warning_and_expired_ones_an_error() {
     let end = UNIX_EPOCH + Duration::from_secs(1_893_456_000);
     assert_eq!(expiry.end(), end);
     let day = Duration::from_secs(DAY);
-    let judged = |now| judge("tls.certificate", &expiry, now);
+    let judged = |now| judge_expiry("tls.certificate", &expiry, now);
     assert_eq!(judged(end - 15 * day).mark, Mark::Ok);
     let soon = judged(end - 13 * day);
     assert!(soon.mark == Mark::Warning && soon.text.starts_with("tls.certificate: expires in 13 days: "), "{soon:?}");

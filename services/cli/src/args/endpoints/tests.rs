@@ -1,7 +1,6 @@
 //! Tests the formats of endpoints.
 
 use super::*;
-use crate::remote::args::{KeyArgs, TlsArgs};
 
 fn read(text: &str) -> Option<(Option<bool>, String)> {
     text.parse::<EndpointAddress>().ok().map(|address| (address.secure, address.authority))
@@ -27,19 +26,11 @@ fn http_endpoints_are_refused_with_tls_options() {
     let named = |text: &str, domain: Option<&str>| {
         let tls = TlsArgs { domain: domain.map(str::to_owned), ..TlsArgs::default() };
         let endpoint = text.split(',').map(|it| it.parse().unwrap()).collect();
-        let found = endpoints(&EndpointArgs { endpoint, key: KeyArgs::default(), tls });
+        let found = EndpointArgs { endpoint, key: KeyArgs::default(), tls }.endpoints();
         found.map(|found| found.iter().map(|endpoint| endpoint.name().to_owned()).collect::<Vec<_>>())
     };
     assert_eq!(named("a:1,https://b", None).unwrap(), ["http://a:1", "https://b:443"]);
     assert_eq!(named("a:1", Some("gateway")).unwrap(), ["https://a:1"]);
     let error = named("https://b,http://a:1", Some("gateway")).unwrap_err();
     assert!(error.to_string().contains("http://a:1 does not use TLS"), "{error}");
-}
-
-#[test]
-fn an_old_default_port_is_answered_with_the_new_one() {
-    for port in ["50051", "8080", "50061"] {
-        assert!(unanswered(&format!("http://gateway:{port}")).contains("7600"), "{port}");
-    }
-    assert_eq!(unanswered("http://gateway:7600"), "is it up, and is this the port for gRPC?");
 }

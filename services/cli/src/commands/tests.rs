@@ -1,9 +1,9 @@
-//! Tests which flags of a gateway's clients can be combined.
+//! Tests the values of flags, and which flags can be combined.
 
-use clap::{Parser as _, error::ErrorKind};
+use std::time::Duration;
 
 use super::*;
-use crate::args::{self, Args, Command};
+use crate::args::{ScorerArgs, parse_duration, parse_tenant};
 
 fn refused(arguments: &str) -> ErrorKind {
     Args::try_parse_from(arguments.split(' ')).unwrap_err().kind()
@@ -11,19 +11,19 @@ fn refused(arguments: &str) -> ErrorKind {
 
 #[test]
 fn durations_take_a_unit_or_default_to_seconds() {
-    let ms = |text: &str| length(text).map(|length| length.as_millis());
+    let ms = |text: &str| parse_duration(text).map(|duration| duration.as_millis());
     assert_eq!(["30", "30s", "0.5", "250ms", "2m"].map(ms), [30_000, 30_000, 500, 250, 120_000].map(Ok));
     for wrong in ["", "0", "0s", "-1", "nan", "1e300", "soon", "30 parsecs"] {
-        assert!(length(wrong).is_err(), "{wrong}");
+        assert!(parse_duration(wrong).is_err(), "{wrong}");
     }
-    assert!(pace("0.01").is_err());
+    assert_eq!(refused("assay status --endpoint a:1 --watch 0.01"), ErrorKind::ValueValidation);
 }
 
 #[test]
 fn a_tenant_fits_into_metadata() {
-    assert!(tenant("team-a").is_ok());
+    assert!(parse_tenant("team-a").is_ok());
     for wrong in ["", "é", "a\nb", &"a".repeat(65)] {
-        assert!(tenant(wrong).is_err(), "{wrong}");
+        assert!(parse_tenant(wrong).is_err(), "{wrong}");
     }
 }
 
@@ -42,7 +42,7 @@ fn local_and_remote_scoring_flags_are_mutually_exclusive() {
     assert_eq!(refused("assay status"), missing);
     let parsed = Args::try_parse_from("assay score --endpoint a:1,https://b:2 --max-length 9".split(' ')).unwrap();
     let Command::Score(score) = parsed.command else { panic!("it is score") };
-    let args::ScorerArgs { remote, model, .. } = score.scorer;
+    let ScorerArgs { remote, model, .. } = score.scorer;
     assert_eq!((remote.gateways().endpoint.len(), model), (2, None));
     assert_eq!(remote.retry_for, Duration::from_secs(60));
 }

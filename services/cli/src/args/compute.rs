@@ -1,0 +1,36 @@
+//! Flags that select the device and the number format.
+
+use std::num::NonZeroUsize;
+
+use anyhow::Result;
+use model::Compute;
+
+use crate::settings::{Devices, DtypeName};
+
+/// Device and number format of the ranks.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct ComputeArgs {
+    /// Device to compute on [default: cpu]
+    ///
+    /// - cpu: the cores of this machine
+    /// - cuda: NVIDIA GPUs; the first rank of this process uses GPU 0, the next GPU 1, and so on
+    /// - cuda:N: the same, starting at GPU N
+    /// - cuda:N,M,...: one GPU for each rank of this process; a GPU may be named twice
+    #[arg(long, value_name = "DEVICE", verbatim_doc_comment)]
+    pub(crate) device: Option<Devices>,
+
+    /// Number format of weights and activations [default: f32 on the CPU, bf16 on GPUs]
+    ///
+    /// The CPU computes in f32 only. f16 is refused for Gemma-2, whose activations exceed its range.
+    #[arg(long, value_enum, value_name = "DTYPE")]
+    pub(crate) dtype: Option<DtypeName>,
+}
+
+// === impl ComputeArgs ===
+
+impl ComputeArgs {
+    /// Returns the device and dtype of each of `ranks` ranks of this process.
+    pub(crate) fn computes(&self, ranks: NonZeroUsize, step_tokens: usize) -> Result<Vec<Compute>> {
+        self.device.clone().unwrap_or_default().computes(self.dtype, ranks.get(), step_tokens)
+    }
+}

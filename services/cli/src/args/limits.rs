@@ -1,0 +1,89 @@
+//! Flags that limit the length of conversations.
+
+use std::num::NonZeroUsize;
+
+use anyhow::{Result, ensure};
+use clap::ValueEnum;
+use model::Config;
+use prompt::Truncate;
+
+/// Handling of long conversations and of special tokens.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct LimitArgs {
+    /// Maximum number of tokens in a conversation [default: the model's limit, or --max-batch-tokens if that is less]
+    #[arg(long, value_name = "N")]
+    pub(crate) max_length: Option<NonZeroUsize>,
+
+    /// Side to truncate longer conversations on: left cuts the oldest tokens, right the newest, none refuses them
+    /// [default: none]
+    #[arg(long, value_enum, value_name = "SIDE")]
+    pub(crate) truncate: Option<TruncateArg>,
+
+    /// Read special tokens in the content of messages (a user who writes <end_of_turn>) as plain text
+    #[arg(long)]
+    pub(crate) strict_special_tokens: bool,
+}
+
+/// [`Truncate`] as a flag.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum TruncateArg {
+    None,
+    Left,
+    Right,
+}
+
+// === impl LimitArgs ===
+
+impl LimitArgs {
+    /// Returns the side to truncate on.
+    pub(crate) fn truncate(&self) -> Truncate {
+        match self.truncate {
+            None | Some(TruncateArg::None) => Truncate::None,
+            Some(TruncateArg::Left) => Truncate::Left,
+            Some(TruncateArg::Right) => Truncate::Right,
+        }
+    }
+
+    /// Returns the maximum number of tokens in a conversation, for steps of `step_tokens`.
+    pub(crate) fn max_length_for(&self, config: &Config, step_tokens: usize) -> Result<usize> {
+        let limit = config.max_positions;
+        let max_length = self.max_length.map_or(limit.min(step_tokens), usize::from);
+        ensure!(max_length <= limit, "--max-length {max_length} exceeds the model's limit of {limit} tokens");
+        ensure!(
+            max_length <= step_tokens,
+            "--max-length {max_length} needs --max-batch-tokens {max_length} or more, but it is {step_tokens}"
+        );
+        Ok(max_length)
+    }
+
+    /// Returns the options for encoding conversations outside of a gateway.
+    pub(crate) fn options(&self, config: &Config) -> Result<prompt::Options> {
+        Ok(prompt::Options {
+            max_length: Some(self.max_length_for(config, usize::MAX)?),
+            truncate: self.truncate(),
+            strict_special_tokens: self.strict_special_tokens,
+        })
+    }
+
+    /// Returns the side in lower case, as files store it.
+    pub(crate) fn truncation(&self) -> String {
+        let side = match self.truncate() {
+            Truncate::None => "none",
+            Truncate::Left => "left",
+            Truncate::Right => "right",
+        };
+        side.to_owned()
+    }
+}
+
+// === impl TruncateArg ===
+
+impl From<Truncate> for TruncateArg {
+    fn from(side: Truncate) -> Self {
+        match side {
+            Truncate::None => Self::None,
+            Truncate::Left => Self::Left,
+            Truncate::Right => Self::Right,
+        }
+    }
+}

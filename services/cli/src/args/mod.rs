@@ -1,0 +1,20 @@
+//! Flags that several commands share, and the environment variables that stand in for them. The flags of a single
+//! command are in its own folder, and [`crate::commands`] has the tree of all commands.
+
+mod compute;
+mod endpoints;
+mod hub;
+mod limits;
+mod model;
+mod scorer;
+mod values;
+
+pub(crate) use self::compute::ComputeArgs;
+pub(crate) use self::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
+pub(crate) use self::hub::HubArgs;
+pub(crate) use self::limits::LimitArgs;
+#[cfg(feature = "research")]
+pub(crate) use self::limits::TruncateArg;
+pub(crate) use self::model::{ModelArgs, ReadoutArgs};
+pub(crate) use self::scorer::ScorerArgs;
+pub(crate) use self::values::{parse_column, parse_duration, parse_tenant};

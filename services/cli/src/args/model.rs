@@ -1,0 +1,79 @@
+//! Flags that select a model, its adapters and its reward head.
+
+use std::path::PathBuf;
+
+use engine::{ModelSpec, ReadoutSpec};
+use model::Output;
+
+use super::hub::HubArgs;
+use crate::settings::{Adapters, BosName, adapter_specs, head_names};
+
+/// Selects a model.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ModelArgs {
+    /// Folder with a checkpoint, or owner/name on the Hugging Face hub
+    #[arg(long, value_name = "DIR|OWNER/NAME")]
+    pub(crate) model: String,
+
+    /// LoRA adapter for the model, as PEFT saves it; its reward head replaces the model's
+    #[arg(long, value_name = "DIR|OWNER/NAME")]
+    adapter: Option<String>,
+
+    /// LoRA adapters to compute beside the model, by name
+    #[arg(long, value_name = "NAME=DIR,...")]
+    adapters: Option<Adapters>,
+
+    #[command(flatten)]
+    pub(crate) hub: HubArgs,
+
+    /// Chat template to use instead of the model's own; it changes the fingerprint
+    #[arg(long, value_name = "FILE")]
+    chat_template: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) readout: ReadoutArgs,
+}
+
+/// The choices that a model's files may leave open.
+#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
+pub(crate) struct ReadoutArgs {
+    /// Reward head, with the rule of the trainer that made it: how a conversation ends, and at which token it is read
+    /// [default: the model's files decide; `assay inspect` shows how]
+    #[arg(long, value_name = "HEAD", value_parser = head_names())]
+    pub(crate) reward_head: Option<String>,
+
+    /// Label that is the score, for a reward head with several [default: score_label of config.json]
+    #[arg(long, value_name = "LABEL")]
+    score_label: Option<String>,
+
+    /// Rule for the BOS token [default: one if the tokenizer adds one, unless the model's trainer has not]
+    #[arg(long, value_enum, value_name = "RULE")]
+    bos: Option<BosName>,
+}
+
+// === impl ModelArgs ===
+
+impl ModelArgs {
+    /// Returns the model to read.
+    pub(crate) fn spec(&self) -> ModelSpec {
+        ModelSpec {
+            source: self.model.clone(),
+            adapters: adapter_specs(self.adapter.as_ref(), self.adapters.as_ref()),
+            chat_template: self.chat_template.clone(),
+            readout: self.readout.spec(),
+        }
+    }
+}
+
+// === impl ReadoutArgs ===
+
+impl ReadoutArgs {
+    pub(super) fn spec(&self) -> ReadoutSpec {
+        ReadoutSpec {
+            output: Output::Score,
+            head: self.reward_head.clone(),
+            score_label: self.score_label.clone(),
+            bos: self.bos.map(Into::into),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Flags that select the source of scores: a model in this process, or a gateway.
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::ArgGroup;
+use engine::ModelSpec;
+use tonic::metadata::{Ascii, MetadataValue};
+
+use super::compute::ComputeArgs;
+use super::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
+use super::hub::HubArgs;
+use super::limits::LimitArgs;
+use super::model::ReadoutArgs;
+use super::values::{parse_duration, parse_tenant};
+use crate::settings::{adapter_specs, parse_threads};
+
+/// Selects what computes the scores: a model loaded in this process, or a gateway. Flatten it last, because it ends
+/// with help headings.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct ScorerArgs {
+    /// Folder with a checkpoint, or owner/name on the Hugging Face hub; with --endpoint, the gateway's name of the
+    /// model
+    #[arg(long, value_name = "DIR|OWNER/NAME", required_unless_present = "endpoint")]
+    pub(crate) model: Option<String>,
+
+    /// LoRA adapter for the model, as PEFT saves it; its reward head replaces the model's
+    #[arg(long, value_name = "DIR|OWNER/NAME", conflicts_with = "endpoint")]
+    adapter: Option<String>,
+
+    #[command(flatten)]
+    pub(crate) hub: HubArgs,
+
+    /// Chat template to use instead of the model's own; it changes the fingerprint
+    #[arg(long, value_name = "FILE", conflicts_with = "endpoint")]
+    chat_template: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) readout: ReadoutArgs,
+
+    /// Number of ranks to split the model over; each is a thread of this process
+    #[arg(long, default_value = "1", value_name = "N")]
+    pub(crate) tensor_parallel: NonZeroUsize,
+
+    #[command(flatten)]
+    pub(crate) compute: ComputeArgs,
+
+    /// Number of compute threads, over all ranks [default: one for each core]
+    #[arg(long, value_name = "N", value_parser = parse_threads)]
+    pub(crate) threads: Option<NonZeroUsize>,
+
+    /// Maximum number of tokens in one forward pass; shared prefixes count once. Also the default of --max-length
+    #[arg(long, default_value = "8192", value_name = "N")]
+    pub(crate) max_batch_tokens: NonZeroUsize,
+
+    #[command(flatten)]
+    pub(crate) limits: LimitArgs,
+
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+/// Flags of `assay score` for scores from a gateway.
+#[derive(Debug, Clone, clap::Args)]
+#[command(
+    next_help_heading = "Scores from a gateway",
+    group(ArgGroup::new("local").multiple(true).conflicts_with("endpoint")
+        .args(["tensor_parallel", "device", "dtype", "threads", "max_batch_tokens", "revision"]))
+)]
+pub(crate) struct Remote {
+    /// Gateways that compute the scores: http://host:port, https://host:port or host:port
+    ///
+    /// If one fails, the next of the list takes over. Example: --endpoint http://gw-0:7600,http://gw-1:7600
+    #[arg(long, value_name = "URL,...", value_delimiter = ',')]
+    endpoint: Vec<EndpointAddress>,
+
+    /// Tenant that the requests are charged to
+    #[arg(long, value_name = "NAME", requires = "endpoint", value_parser = parse_tenant)]
+    pub(crate) tenant: Option<MetadataValue<Ascii>>,
+
+    /// Timeout of each row at the gateway, such as 30s; its conversations then have the status deadline_exceeded
+    /// [default: none]
+    #[arg(long, value_name = "DURATION", requires = "endpoint", value_parser = parse_duration)]
+    pub(crate) timeout: Option<Duration>,
+
+    /// Time to keep retrying while no gateway can be reached or none has a replica, such as 10m
+    #[arg(long, value_name = "DURATION", requires = "endpoint", value_parser = parse_duration, default_value = "60s")]
+    pub(crate) retry_for: Duration,
+
+    /// Continue if the gateways start to serve another version of the model
+    ///
+    /// Scores of two versions are not comparable: a difference between two conversations may come from the versions. By
+    /// default a run therefore stops with exit status 2 when a second version appears, for example during an upgrade,
+    /// and its output has scores of the first version only. With this flag it continues, and --stats lists all
+    /// fingerprints.
+    #[arg(long, requires = "endpoint")]
+    pub(crate) mixed_versions: bool,
+
+    #[command(flatten)]
+    key: KeyArgs,
+
+    #[command(flatten)]
+    tls: TlsArgs,
+}
+
+// === impl ScorerArgs ===
+
+impl ScorerArgs {
+    /// Returns the model to load.
+    pub(crate) fn spec(&self) -> ModelSpec {
+        ModelSpec {
+            source: self.model.clone().unwrap_or_default(),
+            adapters: adapter_specs(self.adapter.as_ref(), None),
+            chat_template: self.chat_template.clone(),
+            readout: self.readout.spec(),
+        }
+    }
+}
+
+// === impl Remote ===
+
+impl Remote {
+    /// True if a gateway computes the scores.
+    pub(crate) fn is_wanted(&self) -> bool {
+        !self.endpoint.is_empty()
+    }
+
+    /// Returns the gateways.
+    pub(crate) fn gateways(&self) -> EndpointArgs {
+        EndpointArgs { endpoint: self.endpoint.clone(), key: self.key.clone(), tls: self.tls.clone() }
+    }
+}

@@ -1,0 +1,28 @@
+//! Support for commands that connect to a service: their runtime, and hints for their errors.
+
+use anyhow::{Context as _, Result};
+use tokio::runtime::{Builder, Runtime};
+
+/// The hint for a conversation that is too long for a gateway.
+pub(crate) const TOO_LONG_HINT: &str = "raise --max-length up to the model's limit, or truncate with --truncate";
+
+/// Starts the runtime of a command. Connections have threads of their own, so HTTP/2 pings are answered while the
+/// command waits for a slow output.
+pub(crate) fn runtime() -> Result<Runtime> {
+    Builder::new_multi_thread().worker_threads(2).enable_all().build().context("cannot start the client's threads")
+}
+
+/// Returns a hint for an endpoint that does not respond. Versions before 0.3 had other default ports.
+pub(crate) fn unreachable_hint(endpoint: &str) -> &'static str {
+    match endpoint.rsplit_once(':') {
+        Some((_, "50051")) => "gateways listen on port 7600 by default since 0.3.0;",
+        Some((_, "8080")) => "the status page is on port 7600 by default since 0.3.0, and the admin port is 7601;",
+        Some((_, "50061")) => {
+            "this was the shard port, and shards do not serve clients: use a gateway, on port 7600 by default;"
+        }
+        _ => "is it up, and is this the port for gRPC?",
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,100 @@
+//! Flags of `assay score`.
+
+use std::path::PathBuf;
+
+use crate::args::{ScorerArgs, parse_column};
+use crate::settings::OutputKind;
+
+/// Score conversations from JSON Lines or Parquet
+///
+///     assay score --model Skywork/Skywork-Reward-V2-Qwen3-0.6B --input data.jsonl --output scores.jsonl
+///
+/// Each row of the input has one of these forms:
+///     {"id"?, "messages": [{"role": "user", "content": "..."}, ..., {"role": "assistant", "content": "..."}]}
+///     {"id"?, "prompt": [messages] or "text", "responses": ["...", ...]}
+///     {"id"?, "prompt"?, "chosen": "..." or [messages], "rejected": the same}
+///     {"id"?, "text": "rendered conversation"}
+///     {"id"?, "input_ids": [1, 2, ...]}
+/// The output has one line for each row, in the same order:
+///     {"id"?, "scores": [0.5625], "tokens": [214], "status": ["ok"], "errors"?: [null]}
+///
+/// A conversation without a score has null in its place, and the others are still scored. Status:
+///     ok, truncated      scored
+///     too_long, invalid  refused
+///     internal           the model has no finite score for it that all ranks agree on
+///     unavailable        its replica was lost in every attempt
+///     deadline_exceeded  no score in time (only with --endpoint)
+///
+/// The exit status is 0 if every conversation has a score, 1 if any has none, and 2 for a wrong call
+/// or a model that cannot be used.
+///
+/// With --endpoint a gateway computes the scores. They are the same, and no model is loaded here.
+#[derive(Debug, clap::Args)]
+#[command(verbatim_doc_comment)]
+pub(crate) struct Score {
+    /// Conversations: files, folders, patterns such as 'data/train-*.parquet', or owner/name for a dataset on the
+    /// Hugging Face hub; - is standard input
+    #[arg(long, default_value = "-", value_name = "FILE", num_args = 1..)]
+    pub(crate) input: Vec<PathBuf>,
+
+    /// File for the scores; - is standard output
+    ///
+    /// The extension sets the format: .parquet, or JSON Lines, compressed for .gz and .zst. If a run was interrupted,
+    /// the same command continues it.
+    #[arg(long, default_value = "-", value_name = "FILE")]
+    pub(crate) output: PathBuf,
+
+    /// Values to write for each conversation [default: score]
+    ///
+    /// - score: the output of the reward model's head
+    /// - features: the input of the head, which is the hidden state of the last token after the final norm. Works with
+    ///   any language model. The output has `features`, a list of numbers, instead of `scores`
+    #[arg(long, value_enum, default_value_t, hide_default_value = true, value_name = "KIND", verbatim_doc_comment)]
+    pub(crate) output_kind: OutputKind,
+
+    /// Normalize scores: subtract the mean in the model's config.json, and divide by the standard deviation. OpenRLHF
+    /// writes both [default: raw scores]
+    #[arg(long)]
+    pub(crate) normalize: bool,
+
+    /// Also read scores after each of these tokens, such as the one that ends a turn; the output has them as `steps`.
+    /// Process reward models have a default token
+    #[arg(long, value_name = "TOKEN")]
+    pub(crate) step_token: Option<String>,
+
+    /// Copy the columns of the input to the output, beside the scores
+    #[arg(long)]
+    pub(crate) with_input: bool,
+
+    /// Column to read instead of the default one, such as prompt=question; a dot selects a field of an object,
+    /// as in prompt=data.question. Columns that are not named are then not read
+    #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = parse_column)]
+    pub(crate) columns: Vec<(String, String)>,
+
+    /// Write counts, times and the fingerprint to this file, as JSON
+    #[arg(long, value_name = "FILE")]
+    pub(crate) stats: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) scorer: ScorerArgs,
+}
+
+// === impl Score ===
+
+#[cfg(feature = "research")]
+impl Score {
+    /// Returns the arguments for raw scores of files, without options.
+    pub(crate) fn of_files(input: Vec<PathBuf>, output: PathBuf, stats: PathBuf, scorer: ScorerArgs) -> Self {
+        Self {
+            input,
+            output,
+            output_kind: OutputKind::Score,
+            normalize: false,
+            step_token: None,
+            with_input: false,
+            columns: Vec::new(),
+            stats: Some(stats),
+            scorer,
+        }
+    }
+}

@@ -48,7 +48,7 @@ pub struct Score {
 
 /// The reason why a conversation has no score.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}{message}", lead(path))]
+#[error("{}{message}", path_prefix(path))]
 pub struct ScoreFailure {
     /// Status of the conversation; never OK or TRUNCATED.
     pub status: v1::Status,
@@ -85,57 +85,71 @@ impl ScoreFailure {
     }
 }
 
-fn lead(path: &str) -> String {
+fn path_prefix(path: &str) -> String {
     if path.is_empty() { String::new() } else { format!("{path}: ") }
 }
 
 /// Converts results of the protocol, exactly one for each conversation of the item. A missing result is an internal
 /// error.
-pub(crate) fn results(given: Vec<v1::Result>, item: &v1::Item) -> Vec<Result<Score, ScoreFailure>> {
+pub(crate) fn convert_results(results: Vec<v1::Result>, item: &v1::Item) -> Vec<Result<Score, ScoreFailure>> {
     let missing =
         || Err(ScoreFailure::new(v1::Status::Internal, "the gateway returned no result for this conversation"));
-    let positions = item.step_positions.len();
-    let complete = |given| match result(given) {
-        Ok(score) if positions > 0 && score.steps.len() != positions => {
-            Err(ScoreFailure::new(v1::Status::Invalid, "the gateway is too old to support step_positions: omit them"))
-        }
-        result => result,
-    };
-    given.into_iter().map(complete).chain(std::iter::repeat_with(missing)).take(item.conversations()).collect()
+
+    results
+        .into_iter()
+        .map(|result| check_steps(convert_result(result)?, item))
+        .chain(std::iter::repeat_with(missing))
+        .take(item.conversations())
+        .collect()
 }
 
-fn result(given: v1::Result) -> Result<Score, ScoreFailure> {
-    use v1::Status::{Internal, Ok as Scored, Truncated, Unspecified};
-    match v1::Status::try_from(given.status) {
-        Ok(status @ (Scored | Truncated)) => {
-            let score = given.score.or(given.outputs.first().copied()).filter(|score| score.is_finite());
-            Ok(Score {
-                score: score.ok_or_else(|| {
-                    ScoreFailure::new(Internal, "the gateway returned no finite score for this conversation")
-                })?,
-                outputs: given.outputs,
-                steps: given.steps,
-                score_name: given.score_name,
-                named_outputs: given.named_outputs,
-                tokens: given.tokens,
-                computed_tokens: given.computed_tokens,
-                truncated_from: (status == Truncated).then_some(given.truncated_from),
-                generation: given.generation,
-                fingerprint: given.fingerprint,
-            })
-        }
-        Ok(Unspecified) | Err(_) => {
-            let status = given.status;
-            Err(ScoreFailure::new(Internal, format!("the gateway returned the unknown status {status}")))
-        }
-        Ok(status) => {
-            // older gateways send the message alone, without a problem
-            let value = || v1::Problem { message: given.error, ..v1::Problem::default() };
-            let problem = given.problem.unwrap_or_else(value);
-            let code = problem.code();
-            Err(ScoreFailure { status, code, path: problem.path, message: problem.message, tokens: given.tokens })
-        }
+/// Checks that a score has a step for each position of the item. Older gateways ignore the positions.
+fn check_steps(score: Score, item: &v1::Item) -> Result<Score, ScoreFailure> {
+    let positions = item.step_positions.len();
+    if positions > 0 && score.steps.len() != positions {
+        let message = "the gateway is too old to support step_positions: omit them";
+        return Err(ScoreFailure::new(v1::Status::Invalid, message));
     }
+    Ok(score)
+}
+
+fn convert_result(result: v1::Result) -> Result<Score, ScoreFailure> {
+    match v1::Status::try_from(result.status) {
+        Ok(v1::Status::Ok | v1::Status::Truncated) => convert_score(result),
+        Ok(v1::Status::Unspecified) | Err(_) => {
+            let message = format!("the gateway returned the unknown status {}", result.status);
+            Err(ScoreFailure::new(v1::Status::Internal, message))
+        }
+        Ok(status) => Err(convert_failure(status, result)),
+    }
+}
+
+fn convert_score(result: v1::Result) -> Result<Score, ScoreFailure> {
+    let first_output = result.score.or(result.outputs.first().copied());
+    let Some(score) = first_output.filter(|score| score.is_finite()) else {
+        let message = "the gateway returned no finite score for this conversation";
+        return Err(ScoreFailure::new(v1::Status::Internal, message));
+    };
+
+    let is_truncated = result.status() == v1::Status::Truncated;
+    Ok(Score {
+        score,
+        outputs: result.outputs,
+        steps: result.steps,
+        score_name: result.score_name,
+        named_outputs: result.named_outputs,
+        tokens: result.tokens,
+        computed_tokens: result.computed_tokens,
+        truncated_from: is_truncated.then_some(result.truncated_from),
+        generation: result.generation,
+        fingerprint: result.fingerprint,
+    })
+}
+
+fn convert_failure(status: v1::Status, result: v1::Result) -> ScoreFailure {
+    // older gateways send the message alone, without a problem
+    let problem = result.problem.unwrap_or_else(|| v1::Problem { message: result.error, ..v1::Problem::default() });
+    ScoreFailure { status, code: problem.code(), path: problem.path, message: problem.message, tokens: result.tokens }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use proto::v1::version_service_client::VersionServiceClient;
 use runtime::Network;
 use runtime::health::{Sign, ask};
 use runtime::net::{Pings, in_full, tls_refusal};
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tonic::metadata::errors::InvalidMetadataValue;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -25,13 +26,13 @@ pub struct Endpoint {
     name: String,
     network: Network,
     address: String,
-    key: Signature,
+    key: BearerToken,
 }
 
 /// Gateways that serve the same models. They are tried in turn.
 pub struct Endpoints {
     /// Never empty.
-    list: Vec<Endpoint>,
+    endpoints: Vec<Endpoint>,
     next: usize,
 }
 
@@ -46,7 +47,7 @@ pub struct GatewayConnection {
 
 /// Adds the key to every request, if there is one.
 #[derive(Clone, Default)]
-pub(crate) struct Signature(Option<MetadataValue<Ascii>>);
+pub(crate) struct BearerToken(Option<MetadataValue<Ascii>>);
 
 /// Parameters of a request besides its items.
 #[derive(Debug, Clone, Default)]
@@ -68,18 +69,22 @@ pub(crate) struct SequencePlace {
     pub(crate) number: u64,
 }
 
-pub(crate) type RewardClient = RewardServiceClient<InterceptedService<Channel, Signature>>;
+pub(crate) type RewardClient = RewardServiceClient<InterceptedService<Channel, BearerToken>>;
 
 /// Timeout of the connection setup, and of short requests such as listing the models.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Keepalive pings: a gateway that is silent for 10 s is considered lost.
-const PINGS: Pings = Pings { interval: Duration::from_secs(5), timeout: Duration::from_secs(5) };
+const KEEPALIVE_PINGS: Pings = Pings { interval: Duration::from_secs(5), timeout: Duration::from_secs(5) };
+
 /// Maximum size of the response to a status request. Also the assumed message limit of a gateway that reports none.
-const LARGEST_MESSAGE: usize = 64 << 20;
-/// Bytes of a message that are reserved for everything besides the item: `MESSAGE_RESERVE`, or a 64th of the limit if that is
-/// less.
-const MESSAGE_RESERVE: usize = 64 << 10;
-const MESSAGE_RESERVE_DIVISOR: usize = 64;
+const DEFAULT_MAX_MESSAGE_BYTES: usize = 64 << 20;
+
+/// Bytes of a message that are reserved for everything besides the item.
+const MAX_ENVELOPE_BYTES: usize = 64 << 10;
+/// A small message limit is divided by this to get the reserved bytes.
+const ENVELOPE_DIVISOR: usize = 64;
+
 /// Timeout to send if the caller sets none. Without one, the gateway applies its default, and items may have to wait
 /// longer than that in its queue.
 const NO_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -91,9 +96,9 @@ impl Endpoint {
     pub fn new(name: impl Into<String>, network: Network, address: impl Into<String>) -> Self {
         Self {
             name: name.into(),
-            network: network.with_pings(PINGS),
+            network: network.with_pings(KEEPALIVE_PINGS),
             address: address.into(),
-            key: Signature::default(),
+            key: BearerToken::default(),
         }
     }
 
@@ -103,8 +108,9 @@ impl Endpoint {
     /// If the key has characters that a header cannot hold.
     pub fn with_key(mut self, key: &str) -> Result<Self, InvalidMetadataValue> {
         let mut token = MetadataValue::try_from(format!("Bearer {key}"))?;
+
         token.set_sensitive(true);
-        self.key = Signature(Some(token));
+        self.key = BearerToken(Some(token));
         Ok(self)
     }
 
@@ -121,18 +127,18 @@ impl Endpoints {
     ///
     /// # Errors
     /// If the list is empty.
-    pub fn new(list: Vec<Endpoint>) -> Result<Self, Error> {
-        if list.is_empty() { Err(Error::NoEndpoint) } else { Ok(Self { list, next: 0 }) }
+    pub fn new(endpoints: Vec<Endpoint>) -> Result<Self, Error> {
+        if endpoints.is_empty() { Err(Error::NoEndpoint) } else { Ok(Self { endpoints, next: 0 }) }
     }
 
     /// Returns the number of endpoints.
     pub fn count(&self) -> usize {
-        self.list.len()
+        self.endpoints.len()
     }
 
     /// Returns the names of the endpoints.
     pub fn names(&self) -> Vec<String> {
-        self.list.iter().map(|endpoint| endpoint.name.clone()).collect()
+        self.endpoints.iter().map(|endpoint| endpoint.name.clone()).collect()
     }
 
     /// Connects to the next endpoint.
@@ -140,10 +146,11 @@ impl Endpoints {
     /// # Errors
     /// The name of the endpoint and the reason, if the connection fails.
     pub async fn dial(&mut self) -> Result<GatewayConnection, (String, Status)> {
-        let endpoint = self.list[self.next % self.list.len()].clone();
+        let endpoint = self.endpoints[self.next].clone();
         let name = endpoint.name.clone();
-        self.next = (self.next + 1) % self.list.len();
-        match endpoint.network.dial(&endpoint.address, PATIENCE).await {
+        self.next = (self.next + 1) % self.endpoints.len();
+
+        match endpoint.network.dial(&endpoint.address, SHORT_TIMEOUT).await {
             Ok(channel) => Ok(GatewayConnection { name, endpoint, channel }),
             Err(error) => {
                 let unavailable = || Status::unavailable(in_full(&error));
@@ -171,12 +178,14 @@ impl GatewayConnection {
 
     /// Returns the models that the gateway serves, and the size in bytes of the largest item that it accepts.
     pub(crate) async fn models_and_item_limit(&self) -> Result<(Vec<v1::Model>, usize), Status> {
-        let response = self.short_request(self.rewards().list_models(v1::ListModelsRequest {})).await?;
-        let message = match usize::try_from(response.largest_message) {
-            Ok(0) => LARGEST_MESSAGE,
-            message => message.unwrap_or(usize::MAX),
+        let response = self.short_request(self.reward_client().list_models(v1::ListModelsRequest {})).await?;
+        let max_message_bytes = match usize::try_from(response.largest_message) {
+            Ok(0) => DEFAULT_MAX_MESSAGE_BYTES,
+            bytes => bytes.unwrap_or(usize::MAX),
         };
-        Ok((response.models, message - MESSAGE_RESERVE.min(message / MESSAGE_RESERVE_DIVISOR)))
+
+        let envelope_bytes = MAX_ENVELOPE_BYTES.min(max_message_bytes / ENVELOPE_DIVISOR);
+        Ok((response.models, max_message_bytes - envelope_bytes))
     }
 
     /// Returns the status of the gateway.
@@ -185,7 +194,8 @@ impl GatewayConnection {
     /// The status of the failed request.
     pub async fn status(&self) -> Result<v1::GetStatusResponse, Status> {
         let client = StatusServiceClient::with_interceptor(self.channel.clone(), self.endpoint.key.clone());
-        let mut client = client.max_decoding_message_size(LARGEST_MESSAGE);
+        let mut client = client.max_decoding_message_size(DEFAULT_MAX_MESSAGE_BYTES);
+
         self.short_request(client.get_status(v1::GetStatusRequest {})).await.map_err(|status| match status.code() {
             Code::Unimplemented if status.message().is_empty() => {
                 Status::unimplemented("the server has no status service: it is not a gateway, or it is too old")
@@ -233,8 +243,7 @@ impl GatewayConnection {
     /// # Errors
     /// The status of the failed request.
     pub async fn health(&self) -> Result<Sign, Status> {
-        let late = |_| Err(Status::unavailable("it does not answer"));
-        timeout(PATIENCE, ask(self.channel.clone())).await.unwrap_or_else(late)
+        timeout(SHORT_TIMEOUT, ask(self.channel.clone())).await.map_err(no_answer)?
     }
 
     /// Scores items in one request, without retries.
@@ -243,7 +252,7 @@ impl GatewayConnection {
     /// The status of the failed request.
     pub async fn score(&self, items: Vec<v1::Item>, terms: &Terms) -> Result<v1::ScoreResponse, Status> {
         let request = v1::ScoreRequest { items, options: Some(terms.options.clone()) };
-        Ok(self.rewards().score(terms.request(request)).await?.into_inner())
+        Ok(self.reward_client().score(terms.request(request)).await?.into_inner())
     }
 
     /// Scores items in a request that has a place in a sequence. Older gateways ignore the place.
@@ -254,10 +263,11 @@ impl GatewayConnection {
         place: SequencePlace,
     ) -> Result<v1::ScoreResponse, Status> {
         let mut request = terms.request(v1::ScoreRequest { items, options: Some(terms.options.clone()) });
-        let place = MetadataValue::try_from(format!("{}-{}", place.sequence, place.number));
-        let place = place.map_err(|error| Status::internal(error.to_string()))?;
-        request.metadata_mut().insert(proto::SEQUENCE_KEY, place);
-        Ok(self.rewards().score(request).await?.into_inner())
+        let header = MetadataValue::try_from(format!("{}-{}", place.sequence, place.number))
+            .map_err(|error| Status::internal(error.to_string()))?;
+
+        request.metadata_mut().insert(proto::SEQUENCE_KEY, header);
+        Ok(self.reward_client().score(request).await?.into_inner())
     }
 
     /// Returns what the model reads of items: text, token ids, and what was done about BOS and length.
@@ -266,7 +276,7 @@ impl GatewayConnection {
     /// The status of the failed request.
     pub async fn tokenize(&self, items: Vec<v1::Item>, terms: &Terms) -> Result<v1::TokenizeResponse, Status> {
         let request = v1::TokenizeRequest { items, options: Some(terms.options.clone()) };
-        Ok(self.rewards().tokenize(terms.request(request)).await?.into_inner())
+        Ok(self.reward_client().tokenize(terms.request(request)).await?.into_inner())
     }
 
     /// Selects the requested model among the served ones.
@@ -274,36 +284,30 @@ impl GatewayConnection {
     /// # Errors
     /// If the model is not served, accepts only shorter conversations, or does not support one of the options.
     pub fn choose(&self, served: Vec<v1::Model>, options: &v1::Options) -> Result<v1::Model, Error> {
-        let (endpoint, wanted) = (self.name.clone(), options.max_length);
-        let mut places = served.iter().enumerate();
-        let place = match &*options.model {
-            // adapters have to be named
-            "" => {
-                let mut bases = places.filter(|(_, model)| model.base.is_empty());
-                bases.next().filter(|_| bases.next().is_none())
-            }
-            name => places.find(|(_, model)| model.name == name || is_adapter(name, model)),
-        };
-        let Some(place) = place.map(|(place, _)| place) else {
+        let endpoint = self.name.clone();
+        let Some(model) = find_model(&served, &options.model).cloned() else {
             let served = served.into_iter().map(|model| model.name).collect();
             return Err(Error::Model { endpoint, wanted: options.model.clone(), served });
         };
-        let model = served.into_iter().nth(place).unwrap_or_default();
-        if wanted > model.max_length {
-            return Err(Error::Length { endpoint, wanted, limit: model.max_length });
+
+        if options.max_length > model.max_length {
+            return Err(Error::Length { endpoint, wanted: options.max_length, limit: model.max_length });
         }
+
         let unsupported = |option, reason| Err(Error::Unsupported { endpoint: self.name.clone(), option, reason });
         if options.normalize && !model.has_normalization {
             return unsupported("normalize", "the model's config.json has no mean and std");
         }
+
         let wants_steps = !options.step_token.is_empty() || !options.step_positions.is_empty();
         if wants_steps && !model.has_steps {
             return unsupported("step_token", "the gateway is too old to support this option");
         }
+
         Ok(model)
     }
 
-    pub(crate) fn rewards(&self) -> RewardClient {
+    pub(crate) fn reward_client(&self) -> RewardClient {
         RewardServiceClient::with_interceptor(self.channel.clone(), self.endpoint.key.clone())
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX)
@@ -311,8 +315,7 @@ impl GatewayConnection {
 
     /// Waits for the response to a short request, and explains its failure.
     async fn short_request<T>(&self, request: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
-        let late = |_| Err(Status::unavailable("it does not answer"));
-        match timeout(PATIENCE, request).await.unwrap_or_else(late) {
+        match timeout(SHORT_TIMEOUT, request).await.map_err(no_answer).flatten() {
             Ok(response) => Ok(response.into_inner()),
             Err(status) => Err(self.explain_status(status).await),
         }
@@ -338,7 +341,7 @@ impl GatewayConnection {
 
 // === impl Signature ===
 
-impl Interceptor for Signature {
+impl Interceptor for BearerToken {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(token) = &self.0 {
             request.metadata_mut().insert("authorization", token.clone());
@@ -358,6 +361,22 @@ impl Terms {
         }
         request
     }
+}
+
+/// Converts a timeout to the status of a gateway that is unavailable.
+pub(crate) fn no_answer(_: Elapsed) -> Status {
+    Status::unavailable("it does not answer")
+}
+
+/// Returns the model of this name. The empty name stands for the only model that is not an adapter.
+fn find_model<'a>(served: &'a [v1::Model], name: &str) -> Option<&'a v1::Model> {
+    if !name.is_empty() {
+        return served.iter().find(|model| model.name == name || is_adapter(name, model));
+    }
+
+    let mut bases = served.iter().filter(|model| model.base.is_empty());
+    let first = bases.next()?;
+    bases.next().is_none().then_some(first)
 }
 
 /// Returns true if the name has the form `base:adapter` and means this model.

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::Error;
-use crate::connection::{Endpoints, GatewayConnection, PATIENCE, Terms};
+use crate::connection::{Endpoints, GatewayConnection, SHORT_TIMEOUT, Terms, no_answer};
 use crate::error::{is_final, retry_after, status_text};
 use crate::exchange::Exchange;
 
@@ -17,55 +17,59 @@ use crate::exchange::Exchange;
 pub(crate) struct Connector {
     endpoints: Endpoints,
     terms: Terms,
-    pub(crate) patience: Patience,
+    pub(crate) progress: ProgressTimer,
     backoff: Backoff,
     /// Number of failed attempts since a gateway has last answered.
-    failed: usize,
+    failed_attempts: usize,
 }
 
 /// A connected gateway that serves the model.
 pub(crate) struct ConnectedGateway {
-    pub(crate) gateway: GatewayConnection,
+    pub(crate) connection: GatewayConnection,
     pub(crate) exchange: Exchange,
     pub(crate) model: v1::Model,
     /// Size in bytes of the largest item that the gateway accepts.
-    pub(crate) largest: usize,
+    pub(crate) max_item_bytes: usize,
 }
 
 /// The time since the last progress, with its limit.
-pub(crate) struct Patience {
+pub(crate) struct ProgressTimer {
     pub(crate) limit: Duration,
-    since: Instant,
+    last_progress: Instant,
 }
 
-/// Shortest and longest backoff.
-const FIRST: Duration = Duration::from_millis(200);
-const LONGEST: Duration = Duration::from_secs(6);
+const MIN_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(6);
 
 // === impl Patience ===
 
-impl Patience {
+impl ProgressTimer {
     pub(crate) fn new(limit: Duration) -> Self {
-        Self { limit, since: Instant::now() }
+        Self { limit, last_progress: Instant::now() }
     }
 
     /// Records progress.
-    pub(crate) fn renew(&mut self) {
-        self.since = Instant::now();
+    pub(crate) fn reset(&mut self) {
+        self.last_progress = Instant::now();
     }
 
     /// Returns true if the limit will be exceeded after another `wait`.
-    pub(crate) fn ends_within(&self, wait: Duration) -> bool {
-        self.since.elapsed() + wait > self.limit
+    pub(crate) fn expires_within(&self, wait: Duration) -> bool {
+        self.last_progress.elapsed() + wait > self.limit
     }
 }
 
 // === impl Connector ===
 
 impl Connector {
-    pub(crate) fn new(endpoints: Endpoints, terms: Terms, limit: Duration) -> Self {
-        let backoff = Backoff::new(FIRST, LONGEST);
-        Self { endpoints, terms, patience: Patience::new(limit), backoff, failed: 0 }
+    pub(crate) fn new(endpoints: Endpoints, terms: Terms, progress_timeout: Duration) -> Self {
+        Self {
+            endpoints,
+            terms,
+            progress: ProgressTimer::new(progress_timeout),
+            backoff: Backoff::new(MIN_BACKOFF, MAX_BACKOFF),
+            failed_attempts: 0,
+        }
     }
 
     /// Returns the parameters of each request.
@@ -77,44 +81,47 @@ impl Connector {
     pub(crate) async fn connect(&mut self) -> Result<ConnectedGateway, Error> {
         loop {
             let (name, status) = match self.endpoints.dial().await {
-                Ok(gateway) => match self.begin(&gateway).await {
-                    Ok(found) => return found,
+                Ok(gateway) => match self.open_exchange(&gateway).await {
+                    Ok(connected) => return connected,
                     Err(status) => (gateway.name, status),
                 },
-                Err(failed) => failed,
+                Err(failure) => failure,
             };
-            self.lost(&name, &status).await?;
+            self.handle_loss(&name, &status).await?;
         }
     }
 
     /// Records an answer of a gateway: earlier failures no longer count.
-    pub(crate) fn good(&mut self) {
-        self.patience.renew();
+    pub(crate) fn record_answer(&mut self) {
+        self.progress.reset();
         self.backoff.reset();
-        self.failed = 0;
+        self.failed_attempts = 0;
     }
 
     /// Records the loss of a gateway, and waits until the next one may be tried.
     ///
     /// # Errors
     /// If a retry is of no use, or the time without progress exceeds its limit.
-    pub(crate) async fn lost(&mut self, name: &str, status: &Status) -> Result<(), Error> {
+    pub(crate) async fn handle_loss(&mut self, name: &str, status: &Status) -> Result<(), Error> {
         // a server rejects the client's certificate only after the client has finished its handshake
         let status = tls_refusal(status).map_or_else(|| status.clone(), Status::failed_precondition);
-        let (endpoint, status) = (name.to_owned(), Box::new(status));
+        let endpoint = name.to_owned();
+        let status = Box::new(status);
         if is_final(&status) {
             return Err(Error::Refused { endpoint, status });
         }
-        self.failed += 1;
+
+        self.failed_attempts += 1;
         let wait = match retry_after(&status) {
             Some(delay) => delay,
             // try the other gateways at once
-            None if !self.failed.is_multiple_of(self.endpoints.count()) => Duration::ZERO,
+            None if !self.failed_attempts.is_multiple_of(self.endpoints.count()) => Duration::ZERO,
             None => self.backoff.wait(),
         };
-        if self.patience.ends_within(wait) {
-            return Err(Error::Unreachable { endpoint, status, patience: self.patience.limit });
+        if self.progress.expires_within(wait) {
+            return Err(Error::Unreachable { endpoint, status, patience: self.progress.limit });
         }
+
         tracing::warn!(endpoint, "{}; trying again", status_text(&status));
         sleep(wait).await;
         Ok(())
@@ -128,19 +135,19 @@ impl Connector {
 
     /// Creates the error for a model that had no ready replica for too long.
     pub(crate) fn no_replica(&self, reason: String) -> Error {
-        Error::NoReplica { endpoints: self.endpoints.names(), reason, patience: self.patience.limit }
+        Error::NoReplica { endpoints: self.endpoints.names(), reason, patience: self.progress.limit }
     }
 
     /// Opens an exchange with a gateway. The inner error is final; after the outer one another gateway is tried.
-    async fn begin(&self, gateway: &GatewayConnection) -> Result<Result<ConnectedGateway, Error>, Status> {
-        let (served, largest) = gateway.models_and_item_limit().await?;
+    async fn open_exchange(&self, gateway: &GatewayConnection) -> Result<Result<ConnectedGateway, Error>, Status> {
+        let (served, max_item_bytes) = gateway.models_and_item_limit().await?;
         let model = match gateway.choose(served, &self.terms.options) {
             Ok(model) => model,
             Err(error) => return Ok(Err(error)),
         };
-        let late = |_| Status::unavailable("it does not answer");
-        let exchange = timeout(PATIENCE, Exchange::open(gateway, &self.terms)).await.map_err(late)??;
-        Ok(Ok(ConnectedGateway { gateway: gateway.clone(), exchange, model, largest }))
+
+        let exchange = timeout(SHORT_TIMEOUT, Exchange::open(gateway, &self.terms)).await.map_err(no_answer)??;
+        Ok(Ok(ConnectedGateway { connection: gateway.clone(), exchange, model, max_item_bytes }))
     }
 }
 

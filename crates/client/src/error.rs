@@ -1,4 +1,4 @@
-//! Errors that end all scoring. The error of a single conversation is a [`ScoreFailure`](crate::Failure).
+//! Errors that end all scoring. The error of a single conversation is a [`ScoreFailure`](crate::ScoreFailure).
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub enum Error {
     #[error("no gateway endpoint was given")]
     NoEndpoint,
     /// The gateway does not serve the model, or serves several and none was named.
-    #[error("{endpoint}: {}", no_model(.wanted, .served))]
+    #[error("{endpoint}: {}", describe_missing_model(.wanted, .served))]
     Model {
         /// Endpoint of the gateway.
         endpoint: String,
@@ -94,7 +94,7 @@ pub enum Error {
     },
 }
 
-fn no_model(wanted: &str, served: &[String]) -> String {
+fn describe_missing_model(wanted: &str, served: &[String]) -> String {
     let names = served.join(", ");
     match (wanted, served) {
         (_, []) => "no model is served".to_owned(),
@@ -123,6 +123,7 @@ pub fn retry_after(status: &Status) -> Option<Duration> {
 /// Returns true if a retry is of no use, at this gateway or another one.
 pub(crate) fn is_final(status: &Status) -> bool {
     use Code::{FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unauthenticated, Unimplemented};
+
     match status.code() {
         Code::ResourceExhausted => retry_after(status).is_some_and(|delay| delay > LONGEST_WAIT),
         FailedPrecondition | InvalidArgument | NotFound | PermissionDenied | Unauthenticated | Unimplemented => true,

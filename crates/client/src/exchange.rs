@@ -11,7 +11,7 @@ use proto::v1;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
 use crate::connection::{GatewayConnection, SequencePlace, Terms};
 use crate::error::{is_final, retry_after, status_text};
@@ -37,7 +37,7 @@ pub struct Exchange {
 }
 
 /// Capacity of each of the two channels.
-const BETWEEN: usize = 16;
+const CHANNEL_CAPACITY: usize = 16;
 
 // === impl Exchange ===
 
@@ -47,52 +47,60 @@ impl Exchange {
     /// # Errors
     /// The status of the stream, if the gateway does not accept it.
     pub async fn open(gateway: &GatewayConnection, terms: &Terms) -> Result<Self, Status> {
-        let (requests, outbound) = mpsc::channel(BETWEEN);
-        let (sender, replies) = mpsc::channel(BETWEEN);
+        let (requests, outbound) = mpsc::channel(CHANNEL_CAPACITY);
+        let (reply_sender, replies) = mpsc::channel(CHANNEL_CAPACITY);
         let mut task = JoinSet::new();
+
         if terms.timeout.is_some() {
-            task.spawn(call_each(gateway.clone(), terms.clone(), outbound, sender));
+            task.spawn(send_as_requests(gateway.clone(), terms.clone(), outbound, reply_sender));
             return Ok(Self { requests, replies, _task: task });
         }
+
         // the gateway accepts the stream before it reads any item
         let request = terms.request(ReceiverStream::new(outbound));
-        let mut inbound = gateway.rewards().score_stream(request).await?.into_inner();
-        task.spawn(async move {
-            loop {
-                let reply = match inbound.message().await {
-                    Ok(Some(answer)) => Reply::ItemAnswer(answer),
-                    Ok(None) => Reply::Broken(Status::unavailable("the gateway ended the stream")),
-                    Err(status) => Reply::Broken(status),
-                };
-                let last = matches!(reply, Reply::Broken(_));
-                if sender.send(reply).await.is_err() || last {
-                    return;
-                }
-            }
-        });
+        let inbound = gateway.reward_client().score_stream(request).await?.into_inner();
+        task.spawn(forward_replies(inbound, reply_sender));
         Ok(Self { requests, replies, _task: task })
     }
 }
 
-async fn call_each(
+/// Passes on the answers of a stream, and then the reason for its end.
+async fn forward_replies(mut inbound: Streaming<v1::ScoreStreamResponse>, replies: mpsc::Sender<Reply>) {
+    loop {
+        let reply = match inbound.message().await {
+            Ok(Some(answer)) => Reply::ItemAnswer(answer),
+            Ok(None) => Reply::Broken(Status::unavailable("the gateway ended the stream")),
+            Err(status) => Reply::Broken(status),
+        };
+
+        let is_last = matches!(reply, Reply::Broken(_));
+        if replies.send(reply).await.is_err() || is_last {
+            return;
+        }
+    }
+}
+
+/// Sends each item in a request of its own, and passes on the replies as they arrive.
+async fn send_as_requests(
     gateway: GatewayConnection,
     terms: Terms,
     mut outbound: mpsc::Receiver<v1::ScoreStreamRequest>,
     replies: mpsc::Sender<Reply>,
 ) {
-    let mut calls = JoinSet::new();
+    let mut requests_in_flight = JoinSet::new();
     let mut place = SequencePlace { sequence: RandomState::new().hash_one(0_u8), number: 0 };
+
     loop {
         let reply = tokio::select! {
             request = outbound.recv() => match request {
                 Some(request) => {
-                    calls.spawn(call(gateway.clone(), terms.clone(), request, place));
+                    requests_in_flight.spawn(send_request(gateway.clone(), terms.clone(), request, place));
                     place.number += 1;
                     continue;
                 }
                 None => return,
             },
-            Some(done) = calls.join_next() => done.unwrap_or_else(|error| {
+            Some(joined) = requests_in_flight.join_next() => joined.unwrap_or_else(|error| {
                 Reply::Broken(Status::internal(format!("a call failed: {error}")))
             }),
         };
@@ -102,20 +110,22 @@ async fn call_each(
     }
 }
 
-async fn call(
+/// Scores one item. A failure that concerns only this item becomes the result of each of its conversations.
+async fn send_request(
     gateway: GatewayConnection,
     terms: Terms,
     request: v1::ScoreStreamRequest,
     place: SequencePlace,
 ) -> Reply {
     let v1::ScoreStreamRequest { id, item, .. } = request;
-    let count = item.as_ref().map_or(1, v1::Item::conversations);
+    let conversations = item.as_ref().map_or(1, v1::Item::conversations);
     let status = match gateway.score_in_sequence(item.into_iter().collect(), &terms, place).await {
         Ok(v1::ScoreResponse { mut items, timing }) => {
             return Reply::ItemAnswer(v1::ScoreStreamResponse { id, item: items.pop(), timing });
         }
         Err(status) => status,
     };
+
     let outcome = match (status.code(), retry_after(&status)) {
         (Code::ResourceExhausted, Some(delay)) if !is_final(&status) => return Reply::Full(id, delay),
         (Code::ResourceExhausted, None) => v1::Status::Invalid,
@@ -123,7 +133,8 @@ async fn call(
         (Code::DeadlineExceeded | Code::Cancelled, _) => v1::Status::DeadlineExceeded,
         _ => return Reply::Broken(status),
     };
+
     let result = v1::Result { status: outcome.into(), error: status_text(&status), ..v1::Result::default() };
-    let item = v1::ItemResult { results: vec![result; count] };
+    let item = v1::ItemResult { results: vec![result; conversations] };
     Reply::ItemAnswer(v1::ScoreStreamResponse { id, item: Some(item), timing: None })
 }

@@ -95,13 +95,14 @@ pub enum Order {
 pub struct Client {
     options: Options,
     connector: Connector,
-    found: connector::ConnectedGateway,
+    gateway: connector::ConnectedGateway,
 }
 
 /// Default number of unanswered items: as many as a gateway reads from one stream by default.
-const IN_STREAM: usize = 1024;
+const DEFAULT_MAX_ITEMS: usize = 1024;
+
 /// Maximum number of items if each is a request of its own. The timeout of an item runs while others are computed.
-const IN_CALLS: usize = 256;
+const MAX_ITEMS_WITH_TIMEOUT: usize = 256;
 
 // === impl Options ===
 
@@ -112,7 +113,7 @@ impl Default for Options {
             tenant: None,
             timeout: None,
             patience: Duration::from_secs(60),
-            items: IN_STREAM,
+            items: DEFAULT_MAX_ITEMS,
             bytes: 32 << 20,
             order: Order::AsGiven,
             features: false,
@@ -130,20 +131,23 @@ impl Client {
     /// If the gateways reject the options, or none is found within [`Options::patience`].
     pub async fn connect(endpoints: Vec<Endpoint>, mut options: Options) -> Result<Self, Error> {
         if options.timeout.is_some() {
-            options.items = options.items.min(IN_CALLS);
+            options.items = options.items.min(MAX_ITEMS_WITH_TIMEOUT);
         }
+
         let output = if options.features { Output::Features } else { Output::Score };
         options.reading.set_output(output);
+
         let Options { reading, tenant, timeout, patience, .. } = options.clone();
         let terms = Terms { options: reading, tenant, timeout };
         let mut connector = Connector::new(Endpoints::new(endpoints)?, terms, patience);
-        let found = connector.connect().await?;
-        Ok(Self { options, connector, found })
+        let gateway = connector.connect().await?;
+
+        Ok(Self { options, connector, gateway })
     }
 
     /// Returns the model, as described by the connected gateway.
     pub fn model(&self) -> &proto::v1::Model {
-        &self.found.model
+        &self.gateway.model
     }
 
     /// Returns what the model reads of items: text, token ids, and what was done about BOS and length.
@@ -151,14 +155,15 @@ impl Client {
     /// # Errors
     /// If the gateway rejects the request.
     pub async fn tokenize(&self, items: Vec<proto::v1::Item>) -> Result<Vec<proto::v1::TokenizedItem>, Error> {
-        let gateway = &self.found.gateway;
-        let shown = gateway.tokenize(items, self.connector.terms()).await;
-        let refused = |status| Error::Refused { endpoint: gateway.name.clone(), status: Box::new(status) };
-        Ok(shown.map_err(refused)?.items)
+        let connection = &self.gateway.connection;
+        match connection.tokenize(items, self.connector.terms()).await {
+            Ok(response) => Ok(response.items),
+            Err(status) => Err(Error::Refused { endpoint: connection.name.clone(), status: Box::new(status) }),
+        }
     }
 
     /// Scores items. Reads none of them before [`Scores::next`] is called.
     pub fn score<T>(self, work: impl tokio_stream::Stream<Item = WorkItem<T>> + Send + 'static) -> Scores<T> {
-        Scores::new(self.options, self.connector, self.found, Box::pin(work))
+        Scores::new(self.options, self.connector, self.gateway, Box::pin(work))
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until};
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Code, Status};
 
-use crate::answer::results;
+use crate::answer::convert_results;
 use crate::connector::{ConnectedGateway, Connector};
 use crate::error::retry_after;
 use crate::exchange::Reply;
@@ -24,77 +24,76 @@ pub struct Scores<T> {
     connector: Connector,
     active: Option<ActiveGateway>,
     /// Size in bytes of the largest item that the last connected gateway accepts.
-    largest: usize,
+    max_item_bytes: usize,
     /// The work to read. `None` after its end or an error.
-    work: Option<Pin<Box<dyn Stream<Item = WorkItem<T>> + Send>>>,
+    work: Option<WorkStream<T>>,
     window: Window<T>,
     /// Answers that were not returned yet, by number.
-    answered: BTreeMap<u64, ItemAnswer<T>>,
-    /// Number of features in `answered`.
-    outputs: usize,
+    answers: BTreeMap<u64, ItemAnswer<T>>,
+    /// Number of features in `answers`.
+    buffered_features: usize,
     /// Generation and fingerprint of the first score.
     version: Option<(u64, String)>,
     /// Number of items that were read.
-    taken: u64,
+    items_read: u64,
     /// Number of answers that were returned.
-    given: u64,
+    answers_returned: u64,
     resent: u64,
 }
 
+/// The items to score.
+pub(crate) type WorkStream<T> = Pin<Box<dyn Stream<Item = WorkItem<T>> + Send>>;
+
 /// A connected gateway.
 struct ActiveGateway {
-    found: ConnectedGateway,
+    gateway: ConnectedGateway,
     /// Options to send with the first item.
-    reading: Option<v1::Options>,
+    unsent_options: Option<v1::Options>,
     /// False if the gateway accepts no more requests. The reason then arrives as a reply.
-    open: bool,
-    check_replicas: Interval,
+    is_open: bool,
+    replica_checks: Interval,
     /// Time of the last reply.
-    heard: Instant,
+    last_reply: Instant,
 }
 
 /// The event that has ended a wait.
 enum ScoreEvent<T> {
-    Did(Option<Reply>),
-    Came(Option<WorkItem<T>>),
-    Silence,
-    Sent,
+    /// A reply of the gateway; `None` if the exchange has ended.
+    Reply(Option<Reply>),
+    /// An item of the caller; `None` after the last one.
+    NextItem(Option<WorkItem<T>>),
+    /// The time to ask a silent gateway for ready replicas.
+    ReplicaCheck,
+    /// An item was sent or became due. Nothing else is to be done.
+    Handled,
 }
 
 /// Interval in which a silent gateway is asked for ready replicas.
-const LOOK: Duration = Duration::from_secs(2);
+const REPLICA_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Time without a reply after which a warning is logged.
-const QUIET: Duration = Duration::from_secs(10);
+const SILENCE_BEFORE_WARNING: Duration = Duration::from_secs(10);
+
 /// Maximum number of answers that wait for earlier ones.
-const MOST_ANSWERED: usize = 16 * 1024;
+const MAX_BUFFERED_ANSWERS: usize = 16 * 1024;
 /// Maximum number of features in these answers, four bytes each.
-const MOST_OUTPUTS: usize = 8 << 20;
+const MAX_BUFFERED_FEATURES: usize = 8 << 20;
 
 // === impl Scores ===
 
 impl<T> Scores<T> {
-    pub(crate) fn new(
-        options: Options,
-        connector: Connector,
-        found: ConnectedGateway,
-        work: Pin<Box<dyn Stream<Item = WorkItem<T>> + Send>>,
-    ) -> Self {
-        let largest = found.largest;
-        let (active, window) =
-            (ActiveGateway::new(found, connector.terms().options.clone()), Window::new(options.items, options.bytes));
-        let (active, work, answered, version) = (Some(active), Some(work), BTreeMap::new(), None);
+    pub(crate) fn new(options: Options, connector: Connector, gateway: ConnectedGateway, work: WorkStream<T>) -> Self {
         Self {
+            max_item_bytes: gateway.max_item_bytes,
+            active: Some(ActiveGateway::new(gateway, connector.terms().options.clone())),
+            window: Window::new(options.items, options.bytes),
             options,
             connector,
-            active,
-            largest,
-            work,
-            window,
-            answered,
-            outputs: 0,
-            version,
-            taken: 0,
-            given: 0,
+            work: Some(work),
+            answers: BTreeMap::new(),
+            buffered_features: 0,
+            version: None,
+            items_read: 0,
+            answers_returned: 0,
             resent: 0,
         }
     }
@@ -111,6 +110,7 @@ impl<T> Scores<T> {
             if self.work.is_none() && self.window.is_empty() {
                 return None;
             }
+
             if let Err(error) = self.handle_next_event().await {
                 self.work = None;
                 self.window = Window::new(0, 0);
@@ -121,13 +121,14 @@ impl<T> Scores<T> {
 
     /// Returns the next answer if it has arrived.
     pub fn ready(&mut self) -> Option<ItemAnswer<T>> {
-        let (number, answer) = self.answered.pop_first()?;
-        if self.options.order == Order::AsGiven && number != self.given + 1 {
-            self.answered.insert(number, answer);
+        let (number, answer) = self.answers.pop_first()?;
+        if self.options.order == Order::AsGiven && number != self.answers_returned + 1 {
+            self.answers.insert(number, answer);
             return None;
         }
-        self.given += 1;
-        self.outputs -= outputs(&answer.results);
+
+        self.answers_returned += 1;
+        self.buffered_features -= count_features(&answer.results);
         Some(answer)
     }
 
@@ -139,185 +140,206 @@ impl<T> Scores<T> {
     /// Waits for the next event, and handles it.
     async fn handle_next_event(&mut self) -> Result<(), Error> {
         if self.active.is_none() {
-            let found = self.connector.connect().await?;
-            self.largest = found.largest;
-            self.active = Some(ActiveGateway::new(found, self.connector.terms().options.clone()));
+            let gateway = self.connector.connect().await?;
+            self.max_item_bytes = gateway.max_item_bytes;
+            self.active = Some(ActiveGateway::new(gateway, self.connector.terms().options.clone()));
         }
         let Some(active) = &mut self.active else { return Ok(()) };
-        let is_full = self.answered.len() >= MOST_ANSWERED || self.outputs >= MOST_OUTPUTS;
-        let room = self.window.has_room() && !is_full;
+
+        let is_full = self.answers.len() >= MAX_BUFFERED_ANSWERS || self.buffered_features >= MAX_BUFFERED_FEATURES;
+        let has_room = self.window.has_room() && !is_full;
         let due = self.window.next_due();
         let is_due = due.is_some_and(|due| due <= Instant::now());
+
         let event = tokio::select! {
-            reply = active.found.exchange.replies.recv() => ScoreEvent::Did(reply),
-            permit = active.found.exchange.requests.reserve(), if is_due && active.open => {
+            reply = active.gateway.exchange.replies.recv() => ScoreEvent::Reply(reply),
+            permit = active.gateway.exchange.requests.reserve(), if is_due && active.is_open => {
                 match permit {
-                    Ok(permit) => if let Some(request) = self.window.send() {
-                        permit.send(v1::ScoreStreamRequest { options: active.reading.take(), ..request });
+                    Ok(permit) => if let Some(request) = self.window.take_next() {
+                        permit.send(v1::ScoreStreamRequest { options: active.unsent_options.take(), ..request });
                     },
-                    Err(_) => active.open = false,
+                    Err(_) => active.is_open = false,
                 }
-                ScoreEvent::Sent
+                ScoreEvent::Handled
             }
-            work = next_of(&mut self.work), if room => ScoreEvent::Came(work),
-            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() && !is_due => ScoreEvent::Sent,
-            _ = active.check_replicas.tick(), if !self.window.is_empty() => ScoreEvent::Silence,
+            work = next_item(&mut self.work), if has_room => ScoreEvent::NextItem(work),
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() && !is_due => ScoreEvent::Handled,
+            _ = active.replica_checks.tick(), if !self.window.is_empty() => ScoreEvent::ReplicaCheck,
         };
+
         match event {
-            ScoreEvent::Did(Some(Reply::ItemAnswer(answer))) => self.handle_answer(answer)?,
-            ScoreEvent::Did(Some(Reply::Full(number, delay))) => self.resend(number, Instant::now() + delay),
-            ScoreEvent::Did(Some(Reply::Broken(status))) => self.lost(status).await?,
-            ScoreEvent::Did(None) => self.lost(Status::unavailable("the connection was lost")).await?,
-            ScoreEvent::Came(Some(work)) => self.take(work),
-            ScoreEvent::Came(None) => self.work = None,
-            ScoreEvent::Silence => self.check_replicas().await?,
-            ScoreEvent::Sent => {}
+            ScoreEvent::Reply(Some(Reply::ItemAnswer(answer))) => self.handle_answer(answer)?,
+            ScoreEvent::Reply(Some(Reply::Full(number, delay))) => self.resend(number, Instant::now() + delay),
+            ScoreEvent::Reply(Some(Reply::Broken(status))) => self.handle_loss(status).await?,
+            ScoreEvent::Reply(None) => self.handle_loss(Status::unavailable("the connection was lost")).await?,
+            ScoreEvent::NextItem(Some(work)) => self.add_work(work),
+            ScoreEvent::NextItem(None) => self.work = None,
+            ScoreEvent::ReplicaCheck => self.check_replicas().await?,
+            ScoreEvent::Handled => {}
         }
         Ok(())
     }
 
     /// Adds work to the window.
-    fn take(&mut self, work: WorkItem<T>) {
+    fn add_work(&mut self, work: WorkItem<T>) {
         let WorkItem { token, item } = work;
-        self.taken += 1;
+        self.items_read += 1;
         let Some(item) = item else {
-            self.answered.insert(self.taken, ItemAnswer { token, results: Vec::new() });
+            self.answers.insert(self.items_read, ItemAnswer { token, results: Vec::new() });
             return;
         };
+
         let bytes = item.encoded_len();
-        if bytes > self.largest {
-            let largest = self.largest;
-            let problem =
-                format!("the item has {bytes} bytes, but the gateway accepts at most {largest} (limits.message)");
-            return self.fail(self.taken, token, &item, problem);
+        if bytes > self.max_item_bytes {
+            let limit = self.max_item_bytes;
+            let message =
+                format!("the item has {bytes} bytes, but the gateway accepts at most {limit} (limits.message)");
+            return self.fail(self.items_read, token, &item, message);
         }
+
         if self.window.is_empty() {
             // the window was empty, so no progress was possible
-            self.connector.patience.renew();
-            self.heard();
+            self.connector.progress.reset();
+            self.reset_silence();
         }
-        self.window.admit(self.taken, token, item, Instant::now());
+        self.window.admit(self.items_read, token, item, Instant::now());
     }
 
     /// Stores the answer to an item, or schedules a retry.
     fn handle_answer(&mut self, answer: v1::ScoreStreamResponse) -> Result<(), Error> {
-        self.heard();
-        let given = answer.item.unwrap_or_default().results;
-        if let Some(result) = given.iter().find(|result| result.status() == v1::Status::Unavailable) {
-            let patience = self.connector.patience.limit;
-            if let Some(at) = self.window.unavailable(answer.id, Instant::now(), patience) {
+        self.reset_silence();
+        let wire_results = answer.item.unwrap_or_default().results;
+        if let Some(result) = wire_results.iter().find(|result| result.status() == v1::Status::Unavailable) {
+            let timeout = self.connector.progress.limit;
+            if let Some(at) = self.window.next_retry(answer.id, Instant::now(), timeout) {
                 self.resend(answer.id, at);
                 return Ok(());
             }
-            if self.work.is_some() && self.connector.patience.ends_within(Duration::ZERO) {
+            if self.work.is_some() && self.connector.progress.expires_within(Duration::ZERO) {
                 return Err(self.connector.no_replica(result.error.clone()));
             }
         } else {
-            self.connector.good();
+            self.connector.record_answer();
         }
-        if let Some(Unanswered { item, token, .. }) = self.window.answered(answer.id) {
-            let results = results(given, &item);
-            results.iter().try_for_each(|result| self.check(result))?;
-            self.outputs += outputs(&results);
-            self.answered.insert(answer.id, ItemAnswer { token, results });
+
+        if let Some(Unanswered { item, token, .. }) = self.window.remove(answer.id) {
+            let results = convert_results(wire_results, &item);
+            results.iter().try_for_each(|result| self.check_result(result))?;
+            self.buffered_features += count_features(&results);
+            self.answers.insert(answer.id, ItemAnswer { token, results });
         }
         Ok(())
     }
 
     /// Checks that a result has the requested output, and that its version is that of the first score.
-    fn check(&mut self, result: &Result<Score, ScoreFailure>) -> Result<(), Error> {
-        let endpoint = || self.active.as_ref().map(|active| active.found.gateway.name.clone()).unwrap_or_default();
-        let is_other = match result {
+    fn check_result(&mut self, result: &Result<Score, ScoreFailure>) -> Result<(), Error> {
+        let endpoint = || self.active.as_ref().map(|active| active.gateway.connection.name.clone()).unwrap_or_default();
+        let is_other_output = match result {
             // older gateways ignore the requested output
             Ok(score) => score.outputs.is_empty() == self.options.features,
             Err(failure) => failure.code == ProblemCode::OtherOutput,
         };
-        if is_other {
+        if is_other_output {
             return Err(Error::Output { endpoint: endpoint(), wanted: self.options.features });
         }
+
         let Ok(score) = result else { return Ok(()) };
         let (generation, fingerprint) =
             self.version.get_or_insert_with(|| (score.generation, score.fingerprint.clone()));
         if self.options.mixed_versions || (*generation, &*fingerprint) == (score.generation, &score.fingerprint) {
             return Ok(());
         }
+
         let before = (*generation, fingerprint.clone());
         Err(Error::Version { endpoint: endpoint(), before, now: (score.generation, score.fingerprint.clone()) })
     }
 
     /// Handles the loss of the gateway: its items will be sent to the next one.
-    async fn lost(&mut self, status: Status) -> Result<(), Error> {
+    async fn handle_loss(&mut self, status: Status) -> Result<(), Error> {
         let Some(active) = self.active.take() else { return Ok(()) };
         self.resent += self.window.resend_all(Instant::now());
         if self.window.is_empty() {
             // the gateway had no items, so no progress was possible
-            self.connector.patience.renew();
+            self.connector.progress.reset();
         }
-        let endpoint = &active.found.gateway.name;
+
+        let endpoint = &active.gateway.connection.name;
         let is_too_large = match status.code() {
             Code::OutOfRange => true,
             Code::ResourceExhausted => retry_after(&status).is_none(),
             _ => false,
         };
-        if is_too_large && self.give_up_largest(&status) {
+        if is_too_large && self.fail_largest_item(&status) {
             tracing::warn!(endpoint, "{}", status.message());
             return Ok(());
         }
-        self.connector.lost(endpoint, &status).await
+
+        self.connector.handle_loss(endpoint, &status).await
     }
 
     /// Schedules a retry of an item, unless it is answered.
     fn resend(&mut self, number: u64, at: Instant) {
-        self.heard();
+        self.reset_silence();
         self.resent += u64::from(self.window.resend(number, at));
     }
 
-    fn heard(&mut self) {
+    fn reset_silence(&mut self) {
         if let Some(active) = &mut self.active {
-            active.heard = Instant::now();
+            active.last_reply = Instant::now();
         }
     }
 
     /// Looks for a ready replica if the gateway has been silent.
     async fn check_replicas(&mut self) -> Result<(), Error> {
-        let Some(active) = self.active.as_ref().filter(|active| active.heard.elapsed() >= LOOK) else { return Ok(()) };
-        let (gateway, silence) = (&active.found.gateway, active.heard.elapsed());
+        let Some(active) = self.active.as_ref().filter(|active| active.last_reply.elapsed() >= REPLICA_CHECK_INTERVAL)
+        else {
+            return Ok(());
+        };
+        let gateway = &active.gateway.connection;
+        let silence = active.last_reply.elapsed();
+
         if self.connector.is_ready(gateway).await {
-            self.connector.patience.renew();
+            self.connector.progress.reset();
             // warn once for each silence
-            if gateway.has_key() && (QUIET..QUIET + LOOK).contains(&silence) {
-                let (endpoint, silence) = (&gateway.name, silence.as_secs());
+            if gateway.has_key()
+                && (SILENCE_BEFORE_WARNING..SILENCE_BEFORE_WARNING + REPLICA_CHECK_INTERVAL).contains(&silence)
+            {
+                let endpoint = &gateway.name;
+                let silence = silence.as_secs();
                 tracing::warn!(
                     endpoint,
                     "no answer for {silence} s: replicas are busy, or the key has reached a limit"
                 );
             }
-        } else if self.connector.patience.ends_within(Duration::ZERO) {
+        } else if self.connector.progress.expires_within(Duration::ZERO) {
             return Err(self.connector.no_replica(String::new()));
         }
         Ok(())
     }
 
     /// Fails the largest item after the gateway has rejected a message for its size. Returns false if there is no item.
-    fn give_up_largest(&mut self, status: &Status) -> bool {
+    fn fail_largest_item(&mut self, status: &Status) -> bool {
         let Some(number) = self.window.largest() else { return false };
-        let Some(Unanswered { item, token, .. }) = self.window.answered(number) else { return false };
+        let Some(Unanswered { item, token, .. }) = self.window.remove(number) else { return false };
+
         self.fail(number, token, &item, format!("the item is too large for the gateway: {}", status.message()));
         true
     }
 
-    fn fail(&mut self, number: u64, token: T, item: &v1::Item, problem: String) {
-        let failure = ScoreFailure::new(v1::Status::Invalid, problem);
+    /// Answers an item with the same failure for each of its conversations.
+    fn fail(&mut self, number: u64, token: T, item: &v1::Item, message: String) {
+        let failure = ScoreFailure::new(v1::Status::Invalid, message);
         let results = vec![Err(failure); item.conversations()];
-        self.answered.insert(number, ItemAnswer { token, results });
+        self.answers.insert(number, ItemAnswer { token, results });
     }
 }
 
-fn outputs(results: &[Result<Score, ScoreFailure>]) -> usize {
+fn count_features(results: &[Result<Score, ScoreFailure>]) -> usize {
     results.iter().flatten().map(|score| score.outputs.len()).sum()
 }
 
-async fn next_of<T>(work: &mut Option<Pin<Box<dyn Stream<Item = WorkItem<T>> + Send>>>) -> Option<WorkItem<T>> {
+/// Returns the next item of the stream. Waits for ever if there is no stream.
+async fn next_item<T>(work: &mut Option<WorkStream<T>>) -> Option<WorkItem<T>> {
     match work {
         Some(work) => work.next().await,
         None => std::future::pending().await,
@@ -327,9 +349,10 @@ async fn next_of<T>(work: &mut Option<Pin<Box<dyn Stream<Item = WorkItem<T>> + S
 // === impl ActiveGateway ===
 
 impl ActiveGateway {
-    fn new(found: ConnectedGateway, reading: v1::Options) -> Self {
-        let mut check_replicas = interval(LOOK);
-        check_replicas.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { found, reading: Some(reading), open: true, check_replicas, heard: Instant::now() }
+    fn new(gateway: ConnectedGateway, options: v1::Options) -> Self {
+        let mut replica_checks = interval(REPLICA_CHECK_INTERVAL);
+        replica_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+        Self { gateway, unsent_options: Some(options), is_open: true, replica_checks, last_reply: Instant::now() }
     }
 }

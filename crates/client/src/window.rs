@@ -13,8 +13,8 @@ pub(crate) struct Window<T> {
     /// Items to send, by time.
     due: BTreeSet<(Instant, u64)>,
     bytes: usize,
-    most_items: usize,
-    most_bytes: usize,
+    max_items: usize,
+    max_bytes: usize,
 }
 
 /// An item without an answer.
@@ -30,7 +30,7 @@ pub(crate) struct Unanswered<T> {
 }
 
 /// Backoff of an item that no replica could compute.
-const WAITS: ExponentialBuilder = ExponentialBuilder::new()
+const RETRY_BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_millis(200))
     .with_max_delay(Duration::from_secs(3))
     .without_max_times();
@@ -39,13 +39,13 @@ const WAITS: ExponentialBuilder = ExponentialBuilder::new()
 
 impl<T> Window<T> {
     /// Creates a window for so many items and bytes. The last item may exceed the bytes.
-    pub(crate) fn new(most_items: usize, most_bytes: usize) -> Self {
-        Self { items: BTreeMap::new(), due: BTreeSet::new(), bytes: 0, most_items, most_bytes }
+    pub(crate) fn new(max_items: usize, max_bytes: usize) -> Self {
+        Self { items: BTreeMap::new(), due: BTreeSet::new(), bytes: 0, max_items, max_bytes }
     }
 
     /// Returns true if another item may be added.
     pub(crate) fn has_room(&self) -> bool {
-        self.items.len() < self.most_items && self.bytes < self.most_bytes
+        self.items.len() < self.max_items && self.bytes < self.max_bytes
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -56,6 +56,7 @@ impl<T> Window<T> {
     pub(crate) fn admit(&mut self, id: u64, token: T, item: v1::Item, now: Instant) {
         let bytes = item.encoded_len();
         self.bytes += bytes;
+
         self.due.insert((now, id));
         self.items.insert(id, Unanswered { item, token, bytes, due: Some(now), unavailable: None });
     }
@@ -66,7 +67,7 @@ impl<T> Window<T> {
     }
 
     /// Takes the next item to send. It counts as sent from now on.
-    pub(crate) fn send(&mut self) -> Option<v1::ScoreStreamRequest> {
+    pub(crate) fn take_next(&mut self) -> Option<v1::ScoreStreamRequest> {
         let (_, id) = self.due.pop_first()?;
         let unanswered = self.items.get_mut(&id)?;
         unanswered.due = None;
@@ -74,12 +75,13 @@ impl<T> Window<T> {
     }
 
     /// Removes an answered item. Returns `None` if it was answered before.
-    pub(crate) fn answered(&mut self, id: u64) -> Option<Unanswered<T>> {
+    pub(crate) fn remove(&mut self, id: u64) -> Option<Unanswered<T>> {
         let unanswered = self.items.remove(&id)?;
         self.bytes -= unanswered.bytes;
         if let Some(due) = unanswered.due {
             self.due.remove(&(due, id));
         }
+
         Some(unanswered)
     }
 
@@ -88,6 +90,7 @@ impl<T> Window<T> {
         let Some(unanswered) = self.items.get_mut(&id).filter(|unanswered| unanswered.due.is_none()) else {
             return false;
         };
+
         unanswered.due = Some(at);
         self.due.insert((at, id));
         true
@@ -100,12 +103,13 @@ impl<T> Window<T> {
     }
 
     /// Returns the time at which to retry an item that no replica could compute. Returns `None` if replicas have been
-    /// missing for longer than `patience`, or if the item is answered.
-    pub(crate) fn unavailable(&mut self, id: u64, now: Instant, patience: Duration) -> Option<Instant> {
+    /// missing for longer than `timeout`, or if the item is answered.
+    pub(crate) fn next_retry(&mut self, id: u64, now: Instant, timeout: Duration) -> Option<Instant> {
         let unanswered = self.items.get_mut(&id)?;
-        let (since, waits) = unanswered.unavailable.get_or_insert_with(|| (now, WAITS.build()));
-        let at = now + waits.next()?;
-        (at <= *since + patience).then_some(at)
+        let (since, backoff) = unanswered.unavailable.get_or_insert_with(|| (now, RETRY_BACKOFF.build()));
+
+        let at = now + backoff.next()?;
+        (at <= *since + timeout).then_some(at)
     }
 
     /// Returns the id of the largest item.

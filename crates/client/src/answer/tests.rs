@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn given(status: i32, score: Option<f32>) -> v1::Result {
+fn wire_result(status: i32, score: Option<f32>) -> v1::Result {
     v1::Result { status, score, tokens: 7, truncated_from: 9, error: "why".to_owned(), ..v1::Result::default() }
 }
 
@@ -12,17 +12,18 @@ fn item(conversations: usize) -> v1::Item {
     v1::item::Input::Group(v1::Group { responses, ..v1::Group::default() }).into()
 }
 
-fn read(given: v1::Result) -> Result<Score, ScoreFailure> {
-    results(vec![given], &item(1)).remove(0)
+fn convert(result: v1::Result) -> Result<Score, ScoreFailure> {
+    convert_results(vec![result], &item(1)).remove(0)
 }
 
 #[test]
 fn a_score_must_be_finite_and_reports_truncation() {
-    let score = read(given(v1::Status::Truncated.into(), Some(0.5))).unwrap();
+    let score = convert(wire_result(v1::Status::Truncated.into(), Some(0.5))).unwrap();
     assert_eq!((score.score, score.tokens, score.truncated_from), (0.5, 7, Some(9)));
-    assert_eq!(read(given(v1::Status::Ok.into(), Some(0.5))).unwrap().truncated_from, None);
+    assert_eq!(convert(wire_result(v1::Status::Ok.into(), Some(0.5))).unwrap().truncated_from, None);
+
     for score in [None, Some(f32::NAN), Some(f32::INFINITY)] {
-        assert_eq!(read(given(v1::Status::Ok.into(), score)).unwrap_err().status, v1::Status::Internal);
+        assert_eq!(convert(wire_result(v1::Status::Ok.into(), score)).unwrap_err().status, v1::Status::Internal);
     }
 }
 
@@ -30,34 +31,38 @@ fn a_score_must_be_finite_and_reports_truncation() {
 fn a_failure_keeps_the_status_and_problem_from_the_gateway() {
     use v1::Status::{DeadlineExceeded, Internal, Invalid, TooLong, Unavailable};
     for status in [TooLong, Invalid, DeadlineExceeded, Unavailable, Internal] {
-        let failure = read(given(status.into(), Some(0.5))).unwrap_err();
+        let failure = convert(wire_result(status.into(), Some(0.5))).unwrap_err();
         assert_eq!(failure, ScoreFailure { tokens: 7, ..ScoreFailure::new(status, "why") });
+
         let problem =
             v1::Problem { code: ProblemCode::NotText.into(), path: "a[1]".to_owned(), message: "no".to_owned() };
-        let failure = read(v1::Result { problem: Some(problem), ..given(status.into(), None) }).unwrap_err();
+        let failure = convert(v1::Result { problem: Some(problem), ..wire_result(status.into(), None) }).unwrap_err();
         assert_eq!((failure.code, &*failure.path, &*failure.message), (ProblemCode::NotText, "a[1]", "no"));
         assert_eq!(failure.to_string(), "a[1]: no");
     }
-    let newer = read(given(99, Some(0.5))).unwrap_err();
+
+    let newer = convert(wire_result(99, Some(0.5))).unwrap_err();
     assert!(newer.status == Internal && newer.message.contains("99"), "{newer}");
 }
 
 #[test]
 fn each_conversation_gets_exactly_one_result() {
-    let ok = || given(v1::Status::Ok.into(), Some(1.0));
-    assert_eq!(results(vec![ok(), ok(), ok()], &item(2)).len(), 2);
-    let missing = results(vec![ok()], &item(3));
+    let ok = || wire_result(v1::Status::Ok.into(), Some(1.0));
+    assert_eq!(convert_results(vec![ok(), ok(), ok()], &item(2)).len(), 2);
+
+    let missing = convert_results(vec![ok()], &item(3));
     assert_eq!(missing.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, false]);
     assert_eq!(missing[2].as_ref().unwrap_err().status, v1::Status::Internal);
 }
 
 #[test]
 fn a_score_without_the_wanted_steps_is_a_failure() {
-    let wanted = v1::Item { step_positions: vec![3, 5], ..item(1) };
-    let read = |steps: &[f32]| {
-        let given = v1::Result { steps: steps.to_vec(), ..given(v1::Status::Ok.into(), Some(1.0)) };
-        results(vec![given], &wanted).remove(0)
+    let item_with_steps = v1::Item { step_positions: vec![3, 5], ..item(1) };
+    let convert = |steps: &[f32]| {
+        let result = v1::Result { steps: steps.to_vec(), ..wire_result(v1::Status::Ok.into(), Some(1.0)) };
+        convert_results(vec![result], &item_with_steps).remove(0)
     };
-    assert_eq!(read(&[0.5, 1.0]).unwrap().steps, [0.5, 1.0]);
-    assert!(read(&[]).unwrap_err().message.contains("too old to support step_positions"));
+
+    assert_eq!(convert(&[0.5, 1.0]).unwrap().steps, [0.5, 1.0]);
+    assert!(convert(&[]).unwrap_err().message.contains("too old to support step_positions"));
 }

@@ -16,6 +16,7 @@ async fn choosing_a_model_checks_its_name_and_max_length() {
         let chosen = gateway().choose(names.iter().map(model).collect(), &options);
         chosen.map(|model| model.name).map_err(|error| error.to_string())
     };
+
     assert_eq!(choose(&["a"], "", 0).unwrap(), "a");
     assert_eq!(choose(&["a", "b"], "b", 100).unwrap(), "b");
     assert_eq!(choose(&["a", "b"], "c", 0).unwrap_err(), "gw: the model c is not served: name one of a, b");
@@ -28,12 +29,13 @@ async fn choosing_a_model_checks_its_name_and_max_length() {
 #[tokio::test]
 async fn an_adapter_has_to_be_named() {
     let model =
-        |(name, base): (&str, &str)| v1::Model { name: name.to_owned(), base: base.to_owned(), ..v1::Model::default() };
+        |name: &str, base: &str| v1::Model { name: name.to_owned(), base: base.to_owned(), ..v1::Model::default() };
     let choose = |name: &str| {
-        let served = [("a", "b"), ("b", ""), ("c", "b")].map(model).to_vec();
+        let served = vec![model("a", "b"), model("b", ""), model("c", "b")];
         let chosen = gateway().choose(served, &v1::Options { model: name.to_owned(), ..v1::Options::default() });
         chosen.map(|model| model.name).ok()
     };
+
     let found = ["", "a", "b:a", "c:a", "b:b"].map(choose);
     assert_eq!(found.each_ref().map(Option::as_deref), [Some("b"), Some("a"), Some("a"), None, None]);
 }
@@ -43,12 +45,14 @@ async fn endpoints_are_dialed_round_robin() {
     let network = Network::tcp(None, None);
     let list = ["127.0.0.1:1", "127.0.0.2:1"].map(|address| Endpoint::new(address, network.clone(), address));
     let mut endpoints = Endpoints::new(list.to_vec()).unwrap();
-    let mut seen = Vec::new();
+
+    let mut dialed = Vec::new();
     for _ in 0..3 {
         let Err((name, status)) = endpoints.dial().await else { panic!("nobody listens there") };
         assert!(status_text(&status).contains("refused"), "{status}");
-        seen.push(name);
+        dialed.push(name);
     }
-    assert_eq!(seen, ["127.0.0.1:1", "127.0.0.2:1", "127.0.0.1:1"]);
+
+    assert_eq!(dialed, ["127.0.0.1:1", "127.0.0.2:1", "127.0.0.1:1"]);
     assert!(Endpoints::new(Vec::new()).is_err());
 }

@@ -148,7 +148,7 @@ const SLEEP_IS_FOR: &[&str] = &[
     "crates/discovery/src/tests/faults.rs",
     "crates/runtime/src/http/tests.rs",
     "crates/runtime/src/net/tests.rs",
-    "crates/runtime/src/server/intake/tests.rs",
+    "crates/runtime/src/server/bodies/tests.rs",
     "crates/runtime/src/server/tests.rs",
     "crates/runtime/src/shutdown/tests.rs",
     "crates/runtime/src/telemetry/queue/tests.rs",

@@ -16,11 +16,11 @@ pub struct Activations {
 }
 
 /// Number of elements that are added up at a time. Their partial sums stay in the cache.
-const CHUNK: usize = 1024;
+const SUM_CHUNK_ELEMENTS: usize = 1024;
 /// Size of a cache line in bytes.
 pub const LINE_BYTES: usize = 64;
 /// Number of elements in a cache line.
-const LINE: usize = LINE_BYTES / size_of::<f32>();
+const LINE_ELEMENTS: usize = LINE_BYTES / size_of::<f32>();
 
 // === impl Activations ===
 
@@ -52,44 +52,49 @@ impl Activations {
 
     /// Changes the shape and returns all numbers. Their values are undefined and must be overwritten.
     pub fn reshape(&mut self, rows: usize, columns: usize) -> &mut [f32] {
-        (self.rows, self.columns) = (rows, columns);
+        self.rows = rows;
+        self.columns = columns;
+
         if self.values.len() < self.start + rows * columns {
             // the old values need not be copied
-            self.values = vec![0.0; rows * columns + LINE];
-            self.start = self.values.as_ptr().align_offset(LINE_BYTES).min(LINE);
+            self.values = vec![0.0; rows * columns + LINE_ELEMENTS];
+            self.start = self.values.as_ptr().align_offset(LINE_BYTES).min(LINE_ELEMENTS);
         }
         self.values_mut()
     }
 
-    /// Copies the shape and the numbers of `others`.
-    pub(crate) fn copy(&mut self, others: &Self) {
-        self.reshape(others.rows, others.columns).copy_from_slice(others.values());
+    /// Copies the shape and the numbers of `source`.
+    pub(crate) fn copy_from(&mut self, source: &Self) {
+        self.reshape(source.rows, source.columns).copy_from_slice(source.values());
     }
 
     /// Replaces the shape and the numbers by the sum over all ranks, which are added pairwise: (0 + 1) + (2 + 3), and so
     /// on.
     pub(crate) fn set_sum(&mut self, ranks: &[&Self]) -> Result<(), Error> {
         let shape = |rank: &Self| (rank.rows, rank.columns);
-        let own = ranks.first().map_or((0, 0), |first| shape(first));
-        if let Some(other) = ranks.iter().find(|rank| shape(rank) != own) {
-            return Err(Error::Shape { own, others: shape(other) });
+        let (rows, columns) = ranks.first().map_or((0, 0), |first| shape(first));
+        if let Some(other) = ranks.iter().find(|rank| shape(rank) != (rows, columns)) {
+            return Err(Error::Shape { own: (rows, columns), others: shape(other) });
         }
-        for (number, sum) in self.reshape(own.0, own.1).chunks_mut(CHUNK).enumerate() {
-            add_pairwise(ranks, number * CHUNK, sum);
+
+        for (index, sum) in self.reshape(rows, columns).chunks_mut(SUM_CHUNK_ELEMENTS).enumerate() {
+            add_pairwise(ranks, index * SUM_CHUNK_ELEMENTS, sum);
         }
         Ok(())
     }
 }
 
-/// Sets `sum` to the sum of the ranks' numbers that begin at `start`. It has at most [`CHUNK`] numbers.
+/// Sets `sum` to the sum of the ranks' numbers that begin at `start`. It has at most [`SUM_CHUNK_ELEMENTS`] numbers.
 fn add_pairwise(ranks: &[&Activations], start: usize, sum: &mut [f32]) {
     if let [rank] = ranks {
         return sum.copy_from_slice(&rank.values()[start..start + sum.len()]);
     }
+
     let (first, second) = ranks.split_at(ranks.len().next_power_of_two() / 2);
-    let mut other = [0.0; CHUNK];
-    let other = &mut other[..sum.len()];
+    let mut second_sum = [0.0; SUM_CHUNK_ELEMENTS];
+    let second_sum = &mut second_sum[..sum.len()];
+
     add_pairwise(first, start, sum);
-    add_pairwise(second, start, other);
-    sum.iter_mut().zip(other).for_each(|(sum, other)| *sum += *other);
+    add_pairwise(second, start, second_sum);
+    sum.iter_mut().zip(second_sum).for_each(|(sum, second_sum)| *sum += *second_sum);
 }

@@ -22,7 +22,7 @@ type Address = u64;
 
 // cuda.h
 const SUCCESS: Code = 0;
-const CAPABILITY: [c_int; 2] = [75, 76];
+const COMPUTE_CAPABILITY_ATTRIBUTES: [c_int; 2] = [75, 76];
 const STREAM_NON_BLOCKING: c_uint = 1;
 const MAX_DYNAMIC_SHARED_SIZE_BYTES: c_int = 8;
 
@@ -84,17 +84,17 @@ pub struct CudaContext {
 }
 
 /// An object of the driver, or memory. It is freed when dropped.
-struct Owned {
+struct OwnedHandle {
     address: Address,
     free: unsafe extern "C" fn(Address) -> Code,
     context: Arc<CudaContext>,
 }
 
 /// A queue of operations on a GPU.
-pub struct CudaStream(Owned);
+pub struct CudaStream(OwnedHandle);
 
 /// A point in the work of a stream.
-pub struct CudaEvent(Owned);
+pub struct CudaEvent(OwnedHandle);
 
 /// The properties of an event. The numbers are those of CUevent_flags.
 #[derive(Debug, Clone, Copy)]
@@ -108,16 +108,27 @@ pub enum EventKind {
 }
 
 /// Memory of a GPU.
-pub struct DeviceMemory(Owned);
+pub struct DeviceMemory(OwnedHandle);
 
 /// Host memory that a GPU copies from and to directly.
 pub struct PinnedMemory {
-    memory: Owned,
+    memory: OwnedHandle,
     bytes: usize,
 }
 
 /// Loaded kernels.
-pub struct CudaModule(Owned);
+pub struct CudaModule(OwnedHandle);
+
+/// The size of a kernel's launch.
+#[derive(Debug, Clone, Copy)]
+pub struct LaunchConfig {
+    /// Number of blocks in x and y.
+    pub grid: [u32; 2],
+    /// Number of threads in a block.
+    pub threads: u32,
+    /// Dynamic shared memory of a block, in bytes.
+    pub shared_bytes: u32,
+}
 
 /// A kernel.
 #[derive(Clone)]
@@ -137,11 +148,12 @@ impl fmt::Display for DriverError {
     /// Writes the number, and the driver's name and description of it. The driver has none for an unknown code.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "error {}", self.0)?;
+
         let Ok(CudaDriver(functions)) = CudaDriver::get() else { return Ok(()) };
         for describe in [functions.error_name, functions.error_string] {
             let mut text = null();
-            let known = check(unsafe { describe(self.0, &raw mut text) }).is_ok();
-            if known && !text.is_null() {
+            let is_known = check(unsafe { describe(self.0, &raw mut text) }).is_ok();
+            if is_known && !text.is_null() {
                 // SAFETY: the driver's texts are constant and end with a zero byte
                 write!(out, ": {}", unsafe { CStr::from_ptr(text) }.to_string_lossy())?;
             }
@@ -165,13 +177,15 @@ impl CudaDriver {
     /// Starts the driver and returns the number of GPUs.
     pub fn start(self) -> Result<usize, DriverError> {
         let mut count = 0;
-        check(unsafe { (self.0.init)(0) }).and_then(|()| check(unsafe { (self.0.device_count)(&raw mut count) }))?;
+        check(unsafe { (self.0.init)(0) })?;
+        check(unsafe { (self.0.device_count)(&raw mut count) })?;
         Ok(usize::try_from(count).unwrap_or(0))
     }
 
     /// Opens a GPU.
     pub fn open(self, ordinal: usize) -> Result<CudaContext, DriverError> {
-        let (mut device, mut address) = (0, 0);
+        let mut device = 0;
+        let mut address = 0;
         check(unsafe { (self.0.device)(&raw mut device, ordinal as c_int) })?;
         check(unsafe { (self.0.retain_context)(&raw mut address, device) })?;
         Ok(CudaContext { functions: self.0, ordinal, device, address })
@@ -202,28 +216,31 @@ impl CudaContext {
     }
 
     /// Creates an object. `create` writes its address.
-    fn own(
+    fn create_owned(
         self: &Arc<Self>,
         free: unsafe extern "C" fn(Address) -> Code,
         create: impl FnOnce(&Functions, *mut Address) -> Code,
-    ) -> Result<Owned, DriverError> {
+    ) -> Result<OwnedHandle, DriverError> {
         let mut address = 0;
         self.call(|functions| create(functions, &raw mut address))?;
-        Ok(Owned { address, free, context: Arc::clone(self) })
+        Ok(OwnedHandle { address, free, context: Arc::clone(self) })
     }
 
     /// Returns the name of the GPU.
     pub fn name(&self) -> Result<String, DriverError> {
         let mut name = [0u8; 256];
-        let (text, size) = (name.as_mut_ptr().cast(), name.len() as c_int);
+        let text = name.as_mut_ptr().cast();
+        let size = name.len() as c_int;
         self.call(|functions| unsafe { (functions.device_name)(text, size, self.device) })?;
+
         Ok(String::from_utf8_lossy(name.split(|&byte| byte == 0).next().unwrap_or_default()).into_owned())
     }
 
     /// Returns the major and minor compute capability.
     pub fn compute_capability(&self) -> Result<(i32, i32), DriverError> {
-        let [mut major, mut minor] = [0; 2];
-        for (value, attribute) in [&mut major, &mut minor].into_iter().zip(CAPABILITY) {
+        let mut major = 0;
+        let mut minor = 0;
+        for (value, attribute) in [&mut major, &mut minor].into_iter().zip(COMPUTE_CAPABILITY_ATTRIBUTES) {
             self.call(|functions| unsafe { (functions.device_attribute)(value, attribute, self.device) })?;
         }
         Ok((major, minor))
@@ -231,41 +248,44 @@ impl CudaContext {
 
     /// Returns the free and the total memory in bytes.
     pub fn memory(&self) -> Result<(usize, usize), DriverError> {
-        let [mut free, mut total] = [0; 2];
+        let mut free = 0;
+        let mut total = 0;
         self.call(|functions| unsafe { (functions.memory_info)(&raw mut free, &raw mut total) })?;
         Ok((free, total))
     }
 
     /// Returns the highest priority of a stream. The default is 0.
     pub fn highest_priority(&self) -> Result<i32, DriverError> {
-        let [mut lowest, mut highest] = [0; 2];
+        let mut lowest = 0;
+        let mut highest = 0;
         self.call(|functions| unsafe { (functions.priority_range)(&raw mut lowest, &raw mut highest) })?;
         Ok(highest)
     }
 
     /// Creates a stream.
     pub fn new_stream(self: &Arc<Self>, priority: i32) -> Result<CudaStream, DriverError> {
-        let create =
-            |functions: &Functions, to| unsafe { (functions.create_stream)(to, STREAM_NON_BLOCKING, priority) };
-        self.own(self.functions.destroy_stream, create).map(CudaStream)
+        let create = |functions: &Functions, address| unsafe {
+            (functions.create_stream)(address, STREAM_NON_BLOCKING, priority)
+        };
+        self.create_owned(self.functions.destroy_stream, create).map(CudaStream)
     }
 
     /// Creates an event.
     pub fn new_event(self: &Arc<Self>, kind: EventKind) -> Result<CudaEvent, DriverError> {
-        let create = |functions: &Functions, to| unsafe { (functions.create_event)(to, kind as c_uint) };
-        self.own(self.functions.destroy_event, create).map(CudaEvent)
+        let create = |functions: &Functions, address| unsafe { (functions.create_event)(address, kind as c_uint) };
+        self.create_owned(self.functions.destroy_event, create).map(CudaEvent)
     }
 
     /// Allocates memory of the GPU. Its content is undefined.
     pub fn allocate(self: &Arc<Self>, bytes: usize) -> Result<DeviceMemory, DriverError> {
-        let create = |functions: &Functions, to| unsafe { (functions.allocate)(to, bytes.max(1)) };
-        self.own(self.functions.free, create).map(DeviceMemory)
+        let create = |functions: &Functions, address| unsafe { (functions.allocate)(address, bytes.max(1)) };
+        self.create_owned(self.functions.free, create).map(DeviceMemory)
     }
 
     /// Allocates pinned memory.
     pub fn allocate_pinned(self: &Arc<Self>, bytes: usize) -> Result<PinnedMemory, DriverError> {
-        let create = |functions: &Functions, to| unsafe { (functions.allocate_pinned)(to, bytes.max(1), 0) };
-        let mut memory = PinnedMemory { memory: self.own(self.functions.free_pinned, create)?, bytes };
+        let create = |functions: &Functions, address| unsafe { (functions.allocate_pinned)(address, bytes.max(1), 0) };
+        let mut memory = PinnedMemory { memory: self.create_owned(self.functions.free_pinned, create)?, bytes };
         memory.fill(0);
         Ok(memory)
     }
@@ -275,12 +295,13 @@ impl CudaContext {
     /// # Safety
     /// The image must be complete, and aligned as an allocation.
     pub unsafe fn load_module(self: &Arc<Self>, image: &[u8]) -> Result<CudaModule, DriverError> {
-        let create = |functions: &Functions, to| unsafe { (functions.load_module)(to, image.as_ptr().cast()) };
-        self.own(self.functions.unload_module, create).map(CudaModule)
+        let create =
+            |functions: &Functions, address| unsafe { (functions.load_module)(address, image.as_ptr().cast()) };
+        self.create_owned(self.functions.unload_module, create).map(CudaModule)
     }
 }
 
-impl Drop for Owned {
+impl Drop for OwnedHandle {
     fn drop(&mut self) {
         // an error of the driver while freeing an object cannot be handled
         let _ = self.context.call(|_| unsafe { (self.free)(self.address) });
@@ -316,7 +337,8 @@ impl CudaStream {
     /// `to` must be memory of the GPU with enough space. Until the copy is done, only the stream may use this memory,
     /// and the bytes may not change.
     pub unsafe fn copy_to_device(&self, to: u64, bytes: &[u8]) -> Result<(), DriverError> {
-        let (from, size) = (bytes.as_ptr().cast(), bytes.len());
+        let from = bytes.as_ptr().cast();
+        let size = bytes.len();
         self.context().call(|functions| unsafe { (functions.copy_to_device)(to, from, size, self.0.address) })
     }
 
@@ -325,7 +347,8 @@ impl CudaStream {
     /// # Safety
     /// `from` must be memory of the GPU with enough bytes. The bytes may not be used until the copy is done.
     pub unsafe fn copy_to_host(&self, bytes: &mut [u8], from: u64) -> Result<(), DriverError> {
-        let (to, size) = (bytes.as_mut_ptr().cast(), bytes.len());
+        let to = bytes.as_mut_ptr().cast();
+        let size = bytes.len();
         self.context().call(|functions| unsafe { (functions.copy_to_host)(to, from, size, self.0.address) })
     }
 
@@ -345,15 +368,17 @@ impl CudaStream {
     pub unsafe fn launch(
         &self,
         function: &CudaFunction,
-        [x, y]: [u32; 2],
-        (threads, shared): (u32, u32),
+        config: LaunchConfig,
         words: &[u64],
     ) -> Result<(), DriverError> {
-        let (function, stream) = (function.address, self.0.address);
+        let LaunchConfig { grid: [x, y], threads, shared_bytes } = config;
+        let function = function.address;
+        let stream = self.0.address;
         let mut parameters = [from_ref(words).cast_mut().cast()];
         let parameters = parameters.as_mut_ptr();
+
         self.context().call(|functions| unsafe {
-            (functions.launch)(function, x, y, 1, threads, 1, 1, shared, stream, parameters, null_mut())
+            (functions.launch)(function, x, y, 1, threads, 1, 1, shared_bytes, stream, parameters, null_mut())
         })
     }
 }
@@ -374,7 +399,8 @@ impl CudaEvent {
     /// Returns the time from this event to a later one in milliseconds. Both must have been reached.
     pub fn elapsed_ms(&self, to: &Self) -> Result<f32, DriverError> {
         let mut elapsed = 0.0;
-        let (from, to) = (self.0.address, to.0.address);
+        let from = self.0.address;
+        let to = to.0.address;
         self.0.context.call(|functions| unsafe { (functions.elapsed_time)(&raw mut elapsed, from, to) })?;
         Ok(elapsed)
     }
@@ -412,7 +438,8 @@ impl DerefMut for PinnedMemory {
 impl CudaModule {
     /// Returns the kernel with this name.
     pub fn function(self: &Arc<Self>, name: &CStr) -> Result<CudaFunction, DriverError> {
-        let (mut address, module) = (0, self.0.address);
+        let mut address = 0;
+        let module = self.0.address;
         self.0
             .context
             .call(|functions| unsafe { (functions.find_function)(&raw mut address, module, name.as_ptr()) })?;

@@ -129,7 +129,7 @@ pub trait Collective: Send + Sync {
 
     /// Returns a rank that is known to have left. Does not wait, so it may miss a rank that has just left.
     #[cfg(feature = "cuda")]
-    fn left(&self) -> Option<usize> {
+    fn departed_rank(&self) -> Option<usize> {
         None
     }
 

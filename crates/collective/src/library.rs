@@ -28,7 +28,7 @@ macro_rules! functions {
 
         impl $table {
             $visibility fn load(names: &[&str]) -> Result<Self, String> {
-                $crate::library::first(names, |library| {
+                $crate::library::open_first(names, |library| {
                     Ok(Self {
                         $(
                             $field: {
@@ -46,26 +46,26 @@ macro_rules! functions {
     };
 }
 
-/// Opens the first library of these names for which `table` succeeds.
+/// Opens the first library of these names for which `load_table` succeeds.
 ///
 /// # Errors
 /// The error of the system's loader for each name.
-pub fn first<T>(
+pub fn open_first<T>(
     names: &[&str],
-    table: impl Fn(libloading::Library) -> Result<T, libloading::Error>,
+    load_table: impl Fn(libloading::Library) -> Result<T, libloading::Error>,
 ) -> Result<T, String> {
-    let mut problems = Vec::new();
+    let mut errors = Vec::new();
     for name in names {
         // SAFETY: these libraries have no preconditions for being loaded
-        match unsafe { libloading::Library::new(*name) }.and_then(&table) {
+        match unsafe { libloading::Library::new(*name) }.and_then(&load_table) {
             Ok(table) => return Ok(table),
-            Err(error) => problems.push(with_cause(&error)),
+            Err(error) => errors.push(loader_message(&error)),
         }
     }
-    Err(problems.join("; "))
+    Err(errors.join("; "))
 }
 
 /// Returns the loader's message, which libloading hides behind its own.
-fn with_cause(error: &libloading::Error) -> String {
+fn loader_message(error: &libloading::Error) -> String {
     std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string)
 }

@@ -29,8 +29,9 @@ impl RowSplit {
 
     /// Returns the rows of a rank. The range is empty if there are fewer rows than ranks, or if there is no such rank.
     pub fn range(&self, rank: usize) -> Range<usize> {
-        let (least, longer) = (self.rows / self.world_size, self.rows % self.world_size);
-        let start = |rank: usize| rank.min(self.world_size) * least + rank.min(longer);
+        let min_rows = self.rows / self.world_size;
+        let longer_slices = self.rows % self.world_size;
+        let start = |rank: usize| rank.min(self.world_size) * min_rows + rank.min(longer_slices);
         start(rank)..start(rank + 1)
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 #[cfg(feature = "cuda")]
 use crate::driver::CudaStream;
 #[cfg(feature = "cuda")]
-use crate::nccl::{CONNECT_TIMEOUT, Nccl, Slot};
+use crate::nccl::{CONNECT_TIMEOUT, CommunicatorSlot, Nccl};
 use crate::{Activations, Collective, Error};
 
 /// A place that is taken in one collective after another. It starts without a collective: operations then return
@@ -14,7 +14,7 @@ use crate::{Activations, Collective, Error};
 pub struct Seat {
     rank: usize,
     world_size: usize,
-    taken: Mutex<Option<Arc<SeatedCollective>>>,
+    current: Mutex<Option<Arc<SeatedCollective>>>,
 }
 
 /// A collective and its communicator.
@@ -22,7 +22,7 @@ struct SeatedCollective {
     collective: Arc<dyn Collective>,
     /// The NCCL communicator of the same ranks, formed at first use.
     #[cfg(feature = "cuda")]
-    nccl: Slot,
+    nccl: CommunicatorSlot,
 }
 
 // === impl Seat ===
@@ -30,25 +30,25 @@ struct SeatedCollective {
 impl Seat {
     /// Creates the seat of a rank for collectives of `world_size` ranks.
     pub fn new(rank: usize, world_size: usize) -> Self {
-        Self { rank, world_size, taken: Mutex::new(None) }
+        Self { rank, world_size, current: Mutex::new(None) }
     }
 
     /// Joins a collective and leaves the previous one.
     pub fn take(&self, collective: Arc<dyn Collective>) {
         debug_assert_eq!((self.rank, self.world_size), (collective.rank(), collective.world_size()), "another seat");
-        let before = self.lock().replace(Arc::new(SeatedCollective::new(collective)));
+        let previous = self.lock().replace(Arc::new(SeatedCollective::new(collective)));
         // without holding the lock, because ending a communicator takes time and would block other callers
-        if let Some(before) = before {
-            before.end();
+        if let Some(previous) = previous {
+            previous.end();
         }
     }
 
     /// Leaves the current collective, if any. Does not wait for other ranks, nor for a thread that is forming a
     /// communicator.
     pub fn leave(&self) {
-        let before = self.lock().take();
-        if let Some(before) = before {
-            before.end();
+        let previous = self.lock().take();
+        if let Some(previous) = previous {
+            previous.end();
         }
     }
 
@@ -58,7 +58,7 @@ impl Seat {
 
     /// Locks the current collective. Ignores poisoning, because no code panics while it holds the lock.
     fn lock(&self) -> MutexGuard<'_, Option<Arc<SeatedCollective>>> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -69,7 +69,7 @@ impl SeatedCollective {
         Self {
             collective,
             #[cfg(feature = "cuda")]
-            nccl: Slot::default(),
+            nccl: CommunicatorSlot::default(),
         }
     }
 
@@ -104,13 +104,15 @@ impl Collective for Seat {
     }
 
     #[cfg(feature = "cuda")]
-    fn left(&self) -> Option<usize> {
-        self.current().map_or(Some(self.rank), |seated| seated.collective.left())
+    fn departed_rank(&self) -> Option<usize> {
+        self.current().map_or(Some(self.rank), |seated| seated.collective.departed_rank())
     }
 
     #[cfg(feature = "cuda")]
     fn nccl(&self, stream: &Arc<CudaStream>) -> Result<Arc<Nccl>, Error> {
         let SeatedCollective { collective, nccl } = &*self.current()?;
-        nccl.get_or_form(self.rank, |cancelled| Nccl::form_unless(&**collective, stream, CONNECT_TIMEOUT, cancelled))
+        nccl.get_or_form(self.rank, |cancelled| {
+            Nccl::form_cancellable(&**collective, stream, CONNECT_TIMEOUT, cancelled)
+        })
     }
 }

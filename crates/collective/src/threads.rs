@@ -15,8 +15,13 @@ pub struct Threads {
 /// Creates a collective of `world_size` ranks. Returns one end per rank, in rank order, to be moved to the rank's
 /// thread.
 pub fn threads(world_size: usize) -> Vec<Threads> {
-    let state =
-        State { round: 0, contributions: vec![None; world_size], arrived: 0, result: Arc::from([]), left: None };
+    let state = State {
+        round: 0,
+        contributions: vec![None; world_size],
+        arrived: 0,
+        last_contributions: Arc::from([]),
+        departed_rank: None,
+    };
     let group = Arc::new(ThreadGroup { state: Mutex::new(state), changed: Condvar::new() });
     (0..world_size).map(|rank| Threads { rank, group: Arc::clone(&group) }).collect()
 }
@@ -34,36 +39,38 @@ struct State {
     arrived: usize,
     /// Contributions to the last exchange. They are not replaced before every rank has read them, because each rank
     /// must first join the next exchange.
-    result: Arc<[Option<Activations>]>,
-    left: Option<usize>,
+    last_contributions: Arc<[Option<Activations>]>,
+    departed_rank: Option<usize>,
 }
 
 // === impl Threads ===
 
 impl Threads {
     /// Waits until every rank has contributed, and returns all contributions in rank order.
-    fn exchange(&self, own: Option<Activations>) -> Result<Arc<[Option<Activations>]>, Error> {
+    fn exchange(&self, contribution: Option<Activations>) -> Result<Arc<[Option<Activations>]>, Error> {
         let mut state = self.group.lock();
-        if let Some(rank) = state.left {
+        if let Some(rank) = state.departed_rank {
             return Err(Error::RankLeft { rank });
         }
+
         let round = state.round;
-        state.contributions[self.rank] = own;
+        state.contributions[self.rank] = contribution;
         state.arrived += 1;
         if state.arrived == state.contributions.len() {
             let empty = vec![None; state.contributions.len()];
-            state.result = std::mem::replace(&mut state.contributions, empty).into();
+            state.last_contributions = std::mem::replace(&mut state.contributions, empty).into();
             state.arrived = 0;
             state.round += 1;
             self.group.changed.notify_all();
         }
+
         while state.round == round {
-            if let Some(rank) = state.left {
+            if let Some(rank) = state.departed_rank {
                 return Err(Error::RankLeft { rank });
             }
             state = self.group.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
-        Ok(Arc::clone(&state.result))
+        Ok(Arc::clone(&state.last_contributions))
     }
 }
 
@@ -84,30 +91,31 @@ impl Collective for Threads {
     }
 
     fn all_reduce(&self, activations: &mut Activations) -> Result<(), Error> {
-        let own = Activations::new(activations.values().to_vec(), activations.columns());
-        let contributions = self.exchange(Some(own))?;
+        let contribution = Activations::new(activations.values().to_vec(), activations.columns());
+        let contributions = self.exchange(Some(contribution))?;
         // every rank computes the sum itself, because sharing one sum would need a second exchange
         activations.set_sum(&contributions.iter().flatten().collect::<Vec<_>>())
     }
 
     fn broadcast(&self, numbers: Option<Vec<f32>>, root: usize) -> Result<Vec<f32>, Error> {
-        let own = numbers.filter(|_| root == self.rank).map(|numbers| {
+        let contribution = numbers.filter(|_| root == self.rank).map(|numbers| {
             let columns = numbers.len();
             Activations::new(numbers, columns)
         });
-        let contributions = self.exchange(own)?;
-        let nothing = Error::NothingToBroadcast { root, world_size: contributions.len() };
-        contributions.get(root).and_then(Option::as_ref).map(|numbers| numbers.values().to_vec()).ok_or(nothing)
+
+        let contributions = self.exchange(contribution)?;
+        let missing_root = Error::NothingToBroadcast { root, world_size: contributions.len() };
+        contributions.get(root).and_then(Option::as_ref).map(|numbers| numbers.values().to_vec()).ok_or(missing_root)
     }
 
     fn abort(&self) {
-        self.group.lock().left.get_or_insert(self.rank);
+        self.group.lock().departed_rank.get_or_insert(self.rank);
         self.group.changed.notify_all();
     }
 
     #[cfg(feature = "cuda")]
-    fn left(&self) -> Option<usize> {
-        self.group.lock().left
+    fn departed_rank(&self) -> Option<usize> {
+        self.group.lock().departed_rank
     }
 }
 

@@ -42,7 +42,7 @@ impl Ticket {
     /// Those of [`Self::installed_version`], and errors of NCCL.
     pub fn issue() -> Result<Self, Error> {
         #[cfg(feature = "cuda")]
-        return crate::nccl::issue();
+        return Ok(Self { version: crate::nccl::version()?, id: crate::nccl::unique_id()? });
         #[cfg(not(feature = "cuda"))]
         Err(without_cuda())
     }

@@ -7,28 +7,29 @@ use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
 /// Delays that double each time. Each is shortened by up to half at random, so that clients do not retry all at once.
 pub struct Backoff {
     builder: ExponentialBuilder,
-    waits: ExponentialBackoff,
-    longest: Duration,
+    delays: ExponentialBackoff,
+    max_delay: Duration,
 }
 
 // === impl Backoff ===
 
 impl Backoff {
     /// Creates a backoff with its first and its maximum delay.
-    pub fn new(first: Duration, longest: Duration) -> Self {
+    pub fn new(first_delay: Duration, max_delay: Duration) -> Self {
         // the jitter adds up to the delay itself
-        let builder = ExponentialBuilder::new().with_min_delay(first / 2).with_max_delay(longest / 2);
+        let builder = ExponentialBuilder::new().with_min_delay(first_delay / 2).with_max_delay(max_delay / 2);
         let builder = builder.without_max_times().with_jitter();
-        Self { builder, waits: builder.build(), longest }
+
+        Self { builder, delays: builder.build(), max_delay }
     }
 
     /// Restarts with the first delay.
     pub fn reset(&mut self) {
-        self.waits = self.builder.build();
+        self.delays = self.builder.build();
     }
 
     /// Returns the next delay.
     pub fn wait(&mut self) -> Duration {
-        self.waits.next().unwrap_or(self.longest)
+        self.delays.next().unwrap_or(self.max_delay)
     }
 }

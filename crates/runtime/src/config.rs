@@ -29,7 +29,7 @@ pub enum Error {
         cause: io::Error,
     },
     /// The file does not contain valid settings.
-    #[error("{}:{line}: {}{reason}", path.display(), prefix(key))]
+    #[error("{}:{line}: {}{reason}", path.display(), key_prefix(key))]
     Content {
         /// The file.
         path: PathBuf,
@@ -52,12 +52,12 @@ pub struct Unusable {
     pub expected: &'static str,
 }
 
-/// Returns an error for `setting` unless the condition `holds`.
+/// Returns an error for `setting` unless the condition is true.
 ///
 /// # Errors
 /// [`Unusable`].
-pub fn ensure(holds: bool, setting: &'static str, expected: &'static str) -> Result<(), Unusable> {
-    if holds { Ok(()) } else { Err(Unusable { setting, expected }) }
+pub fn ensure(condition: bool, setting: &'static str, expected: &'static str) -> Result<(), Unusable> {
+    if condition { Ok(()) } else { Err(Unusable { setting, expected }) }
 }
 
 /// Reads settings from a file.
@@ -81,22 +81,23 @@ pub fn read(path: &Path) -> Result<String, Error> {
 /// # Errors
 /// If the text is not valid TOML or does not match `T`.
 pub fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Error> {
-    let wrong = |key: String, error: &toml::de::Error| Error::Content {
+    let content_error = |key: String, error: &toml::de::Error| Error::Content {
         path: path.to_owned(),
         line: line_of(text, error),
         key: if key == "." { String::new() } else { key },
         reason: error.message().to_owned(),
     };
-    let document = toml::Deserializer::parse(text).map_err(|error| wrong(String::new(), &error))?;
-    serde_path_to_error::deserialize(document).map_err(|error| wrong(error.path().to_string(), error.inner()))
+
+    let document = toml::Deserializer::parse(text).map_err(|error| content_error(String::new(), &error))?;
+    serde_path_to_error::deserialize(document).map_err(|error| content_error(error.path().to_string(), error.inner()))
 }
 
 fn line_of(text: &str, error: &toml::de::Error) -> usize {
-    let before = error.span().map_or(0, |span| span.start);
-    1 + text.bytes().take(before).filter(|byte| *byte == b'\n').count()
+    let offset = error.span().map_or(0, |span| span.start);
+    1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }
 
-fn prefix(key: &str) -> String {
+fn key_prefix(key: &str) -> String {
     if key.is_empty() { String::new() } else { format!("{key}: ") }
 }
 
@@ -122,18 +123,21 @@ impl DurationText {
     ///
     /// # Errors
     /// If the value is not a text, or not a duration with a unit.
-    pub fn deserialize<'de, T: From<Duration>, D: Deserializer<'de>>(source: D) -> Result<T, D::Error> {
-        Self::parse(&String::deserialize(source)?).map(T::from).map_err(de::Error::custom)
+    pub fn deserialize<'de, T: From<Duration>, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
+        Self::parse(&String::deserialize(deserializer)?).map(T::from).map_err(de::Error::custom)
     }
 
     /// Serializes a duration.
     ///
     /// # Errors
     /// Those of the serializer.
-    pub fn serialize<T: Copy + Into<Option<Duration>>, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<T: Copy + Into<Option<Duration>>, S: Serializer>(
+        value: &T,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         match (*value).into() {
-            Some(duration) => to.serialize_str(&SpanPrinter::new().unsigned_duration_to_string(&duration)),
-            None => to.serialize_none(),
+            Some(duration) => serializer.serialize_str(&SpanPrinter::new().unsigned_duration_to_string(&duration)),
+            None => serializer.serialize_none(),
         }
     }
 }
@@ -157,13 +161,14 @@ impl BytesText {
     ///
     /// # Errors
     /// If the value is not a text, not a size with a unit, or too large for the type.
-    pub fn deserialize<'de, N: TryFrom<u64>, D: Deserializer<'de>>(source: D) -> Result<N, D::Error> {
-        let text = String::deserialize(source)?;
-        let wrong = || de::Error::custom(format!("{text:?} is not a size such as \"4MiB\" or \"512KiB\""));
+    pub fn deserialize<'de, N: TryFrom<u64>, D: Deserializer<'de>>(deserializer: D) -> Result<N, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let invalid = || de::Error::custom(format!("{text:?} is not a size such as \"4MiB\" or \"512KiB\""));
         if !text.ends_with('B') {
-            return Err(wrong());
+            return Err(invalid());
         }
-        let size = text.parse::<ByteSize>().map_err(|_| wrong())?;
+
+        let size = text.parse::<ByteSize>().map_err(|_| invalid())?;
         N::try_from(size.as_u64()).map_err(|_| de::Error::custom(format!("{text} is too large")))
     }
 
@@ -171,11 +176,12 @@ impl BytesText {
     ///
     /// # Errors
     /// If the number is negative, and those of the serializer.
-    pub fn serialize<N: Copy + TryInto<u64>, S: Serializer>(value: &N, to: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<N: Copy + TryInto<u64>, S: Serializer>(value: &N, serializer: S) -> Result<S::Ok, S::Error> {
         let size: u64 = (*value).try_into().map_err(|_| ser::Error::custom("a size must not be negative"))?;
+
         let divides = |(unit, _): &&(u64, &str)| size > 0 && size.is_multiple_of(*unit);
         let (unit, name) = UNITS.iter().find(divides).unwrap_or(&(1, "B"));
-        to.collect_str(&format_args!("{}{name}", size / unit))
+        serializer.collect_str(&format_args!("{}{name}", size / unit))
     }
 }
 

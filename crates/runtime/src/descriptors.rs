@@ -8,6 +8,7 @@ pub fn raise() -> Option<u64> {
     if current == maximum {
         return current;
     }
+
     match setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
         Ok(()) => maximum,
         Err(error) => {
@@ -21,8 +22,8 @@ pub fn raise() -> Option<u64> {
 mod tests {
     #[test]
     fn the_open_file_limit_is_raised_to_the_hard_limit() {
-        let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
-        assert_eq!(super::raise(), most);
-        assert_eq!(super::raise(), most);
+        let hard_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+        assert_eq!(super::raise(), hard_limit);
+        assert_eq!(super::raise(), hard_limit);
     }
 }

@@ -3,8 +3,8 @@
 //! The gRPC service is `grpc.health.v1`, with three names. `liveness` is served as long as the process answers.
 //! `readiness` and the empty name are served only while it is ready. [`ask`] is the client.
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
 
 use jiff::fmt::rfc2822::DateTimeParser;
 use tokio::sync::Mutex;
@@ -12,7 +12,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 use tonic_health::ServingStatus;
 use tonic_health::pb::HealthCheckRequest;
-use tonic_health::pb::health_check_response::ServingStatus as Served;
+use tonic_health::pb::health_check_response::ServingStatus as ReportedStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
@@ -21,8 +21,8 @@ use tonic_health::server::{HealthReporter, HealthService};
 #[derive(Debug, Clone)]
 pub struct Health {
     reporter: HealthReporter,
-    /// The reason why the process is not ready. Locked while the reporter is updated, so that gRPC and HTTP agree.
-    unready: Arc<Mutex<Option<String>>>,
+    /// The reason why the process is not ready.
+    unready_reason: Arc<Mutex<Option<String>>>,
 }
 
 /// The health that a process reports.
@@ -35,21 +35,21 @@ pub struct Sign {
 }
 
 /// The service names that follow [`Health::set_ready`].
-const READINESS: [&str; 2] = ["", "readiness"];
-const LIVENESS: &str = "liveness";
+const READINESS_SERVICES: [&str; 2] = ["", "readiness"];
+const LIVENESS_SERVICE: &str = "liveness";
 
 /// Queries the health of the process at the other end.
 ///
 /// # Errors
 /// The status of the failed call.
 pub async fn ask(channel: Channel) -> Result<Sign, Status> {
-    let said = HealthClient::new(channel).check(HealthCheckRequest::default()).await?;
-    let clock = said.metadata().get("date").and_then(|date| time(date.to_str().ok()?));
-    Ok(Sign { ready: said.get_ref().status() == Served::Serving, clock })
+    let response = HealthClient::new(channel).check(HealthCheckRequest::default()).await?;
+    let clock = response.metadata().get("date").and_then(|date| parse_http_date(date.to_str().ok()?));
+    Ok(Sign { ready: response.get_ref().status() == ReportedStatus::Serving, clock })
 }
 
 /// Parses an HTTP date.
-fn time(date: &str) -> Option<SystemTime> {
+fn parse_http_date(date: &str) -> Option<SystemTime> {
     let seconds = DateTimeParser::new().parse_timestamp(date).ok()?.as_second();
     Some(UNIX_EPOCH + Duration::from_secs(seconds.try_into().ok()?))
 }
@@ -59,8 +59,8 @@ fn time(date: &str) -> Option<SystemTime> {
 impl Health {
     /// Creates the health of a process that is starting.
     pub async fn new() -> Self {
-        let health = Self { reporter: HealthReporter::new(), unready: Arc::default() };
-        health.reporter.set_service_status(LIVENESS, ServingStatus::Serving).await;
+        let health = Self { reporter: HealthReporter::new(), unready_reason: Arc::default() };
+        health.reporter.set_service_status(LIVENESS_SERVICE, ServingStatus::Serving).await;
         health.set_unready("starting").await;
         health
     }
@@ -82,16 +82,18 @@ impl Health {
 
     /// Returns the reason why the process is not ready; None if it is.
     pub async fn unready(&self) -> Option<String> {
-        self.unready.lock().await.clone()
+        self.unready_reason.lock().await.clone()
     }
 
-    async fn set(&self, unready: Option<String>) {
-        let mut held = self.unready.lock().await;
-        let status = if unready.is_none() { ServingStatus::Serving } else { ServingStatus::NotServing };
-        for name in READINESS {
+    async fn set(&self, unready_reason: Option<String>) {
+        // the lock is held across the updates, so that gRPC and HTTP agree
+        let mut state = self.unready_reason.lock().await;
+
+        let status = if unready_reason.is_none() { ServingStatus::Serving } else { ServingStatus::NotServing };
+        for name in READINESS_SERVICES {
             self.reporter.set_service_status(name, status).await;
         }
-        *held = unready;
+        *state = unready_reason;
     }
 }
 

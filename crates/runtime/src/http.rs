@@ -12,19 +12,21 @@ use axum::routing::get;
 use crate::{Health, Metrics};
 
 /// The content type of Prometheus's text format.
-const METRICS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Redirects `/` to the status page on the public port. `address` is the address of that port once it is open. `secure`
 /// is true if it uses TLS.
 pub fn moved(secure: bool, address: Arc<OnceLock<String>>) -> Router {
     let scheme = if secure { "https" } else { "http" };
     let redirect = move |uri: Uri, headers: HeaderMap| async move {
-        let Some((listens, port)) = address.get().and_then(|address| address.rsplit_once(':')) else {
+        let Some((listen_host, port)) = address.get().and_then(|address| address.rsplit_once(':')) else {
             return (StatusCode::SERVICE_UNAVAILABLE, "the public port is not open yet\n").into_response();
         };
+
         let host = host(&uri, &headers);
-        Redirect::temporary(&format!("{scheme}://{}:{port}/", host.as_deref().unwrap_or(listens))).into_response()
+        Redirect::temporary(&format!("{scheme}://{}:{port}/", host.as_deref().unwrap_or(listen_host))).into_response()
     };
+
     Router::new().route("/", get(redirect))
 }
 
@@ -37,13 +39,14 @@ pub fn host(uri: &Uri, headers: &HeaderMap) -> Option<String> {
 /// Serves `/metrics` for Prometheus, `/livez`, which always succeeds, and `/readyz`, which returns the reason if the
 /// process is not ready.
 pub fn admin(metrics: Metrics, health: Health) -> Router {
-    let scrape = move || async move { ([(CONTENT_TYPE, METRICS_TEXT)], metrics.render()) };
+    let scrape = move || async move { ([(CONTENT_TYPE, METRICS_CONTENT_TYPE)], metrics.render()) };
     let readiness = move || async move {
         match health.unready().await {
             None => (StatusCode::OK, "ready\n".to_owned()),
             Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
         }
     };
+
     Router::new()
         .route("/metrics", get(scrape))
         .route("/livez", get(async || "alive\n"))

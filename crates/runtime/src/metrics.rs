@@ -49,7 +49,7 @@ pub enum Error {
     },
     /// Another recorder is already installed.
     #[error("another metrics recorder is already installed in this process: {0}")]
-    Taken(String),
+    AlreadyInstalled(String),
     /// The maintenance thread could not be started.
     #[error("cannot start the metrics upkeep thread: {0}")]
     Thread(io::Error),
@@ -58,10 +58,10 @@ pub enum Error {
 static INSTALLED: Mutex<Option<Metrics>> = Mutex::new(None);
 
 /// Interval at which measurements are folded into their histograms. This bounds their memory if no one scrapes them.
-const UPKEEP: Duration = Duration::from_secs(5);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Metrics that every process records.
-const OWN: [Metric; 4] = [
+const PROCESS_METRICS: [Metric; 4] = [
     Metric::gauge("assay_build_info", "The version of Assay that runs; always 1"),
     Metric::gauge("assay_connections", "Connections of clients, of all ports"),
     Metric::counter(
@@ -113,13 +113,17 @@ impl Metrics {
         if let Some(metrics) = &*installed {
             return Ok(metrics.clone());
         }
-        let handle = builder(metrics)?.install_recorder().map_err(|error| Error::Taken(error.to_string()))?;
+
+        let handle =
+            builder(metrics)?.install_recorder().map_err(|error| Error::AlreadyInstalled(error.to_string()))?;
         let recorder = Self { handle };
         *installed = Some(recorder.clone());
-        metrics.iter().chain(&OWN).for_each(Metric::describe);
+
+        metrics.iter().chain(&PROCESS_METRICS).for_each(Metric::describe);
         gauge!("assay_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
         Collector::default().describe();
         recorder.clone().start_upkeep()?;
+
         Ok(recorder)
     }
 
@@ -133,7 +137,7 @@ impl Metrics {
     fn start_upkeep(self) -> Result<(), Error> {
         let upkeep = move || {
             loop {
-                thread::sleep(UPKEEP);
+                thread::sleep(UPKEEP_INTERVAL);
                 self.handle.run_upkeep();
             }
         };
@@ -145,12 +149,13 @@ fn builder(metrics: &[Metric]) -> Result<PrometheusBuilder, Error> {
     let mut builder = PrometheusBuilder::new();
     for Metric { name, kind, .. } in metrics {
         let Kind::Histogram(bounds) = kind else { continue };
-        let wrong = |reason: String| Error::Buckets { metric: (*name).to_owned(), reason };
-        if bounds.is_empty() || !bounds.is_sorted_by(|one, next| one < next) {
-            return Err(wrong("expected one or more increasing bounds".to_owned()));
+        let invalid = |reason: String| Error::Buckets { metric: (*name).to_owned(), reason };
+        if bounds.is_empty() || !bounds.is_sorted_by(|bound, next| bound < next) {
+            return Err(invalid("expected one or more increasing bounds".to_owned()));
         }
-        let named = Matcher::Full((*name).to_owned());
-        builder = builder.set_buckets_for_metric(named, bounds).map_err(|error| wrong(error.to_string()))?;
+
+        let matcher = Matcher::Full((*name).to_owned());
+        builder = builder.set_buckets_for_metric(matcher, bounds).map_err(|error| invalid(error.to_string()))?;
     }
     Ok(builder)
 }

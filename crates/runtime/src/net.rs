@@ -21,12 +21,10 @@ use tokio_util::either::Either;
 use tonic::Status;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Uri};
 
-use crate::server::{ConnectionLimits, Server};
-
 /// The network between the processes of a cluster, or between the parts of one process. Clones share it.
 #[derive(Clone)]
 pub struct Network {
-    kind: Kind,
+    kind: NetworkKind,
     pings: Pings,
 }
 
@@ -40,24 +38,24 @@ pub struct Pings {
 }
 
 #[derive(Clone)]
-enum Kind {
-    Tcp(Box<Secured>),
+enum NetworkKind {
+    Tcp(Box<TlsConfigs>),
     Memory(Arc<Mutex<HashMap<String, mpsc::Sender<DuplexStream>>>>),
 }
 
 #[derive(Clone)]
-struct Secured {
+struct TlsConfigs {
     server: Option<Arc<ServerConfig>>,
     client: Option<ClientTlsConfig>,
 }
 
 /// A listener for incoming connections. It listens until it is dropped.
 pub struct Listener {
-    accept: Accept,
+    kind: ListenerKind,
     address: String,
 }
 
-enum Accept {
+enum ListenerKind {
     Tcp(TcpListener),
     Memory(mpsc::Receiver<DuplexStream>),
 }
@@ -66,11 +64,12 @@ enum Accept {
 pub type IncomingConnection = Either<TcpStream, DuplexStream>;
 
 /// Maximum number of connections inside a process that wait to be accepted.
-const BACKLOG: usize = 64;
+const MEMORY_BACKLOG: usize = 64;
 /// Buffer size of a connection inside a process, in bytes.
-const BUFFER: usize = 256 * 1024;
+const MEMORY_BUFFER_BYTES: usize = 256 * 1024;
+
 /// The TLS alerts by which one side refuses the other.
-const ALERTS: [AlertDescription; 12] = [
+const REFUSAL_ALERTS: [AlertDescription; 12] = [
     AlertDescription::AccessDenied,
     AlertDescription::BadCertificate,
     AlertDescription::CertificateExpired,
@@ -84,9 +83,14 @@ const ALERTS: [AlertDescription; 12] = [
     AlertDescription::UnknownCA,
     AlertDescription::UnsupportedCertificate,
 ];
-/// The HTTP/2 preface, and the first bytes of the TLS alert with which a TLS server answers it.
-const HTTP_2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const ALERT: [u8; 2] = [21, 3];
+
+/// The first bytes of an HTTP/2 client.
+pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The first bytes of the TLS alert with which a TLS server answers this preface.
+const TLS_ALERT_START: [u8; 2] = [21, 3];
+/// Time limit for finding out if a server uses TLS.
+const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Flow-control windows of a stream and of a connection, on the client side. The results of a step fit in.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
@@ -104,12 +108,12 @@ impl Default for Pings {
 impl Network {
     /// Creates a TCP network. `server` enables TLS for listeners and `client` for outgoing connections.
     pub fn tcp(server: Option<Arc<ServerConfig>>, client: Option<ClientTlsConfig>) -> Self {
-        Self { kind: Kind::Tcp(Box::new(Secured { server, client })), pings: Pings::default() }
+        Self { kind: NetworkKind::Tcp(Box::new(TlsConfigs { server, client })), pings: Pings::default() }
     }
 
     /// Creates a network inside this process.
     pub fn memory() -> Self {
-        Self { kind: Kind::Memory(Arc::default()), pings: Pings::default() }
+        Self { kind: NetworkKind::Memory(Arc::default()), pings: Pings::default() }
     }
 
     /// Replaces the timing of pings.
@@ -124,91 +128,99 @@ impl Network {
     /// If the address is invalid or in use.
     pub async fn listen(&self, address: &str) -> io::Result<Listener> {
         match &self.kind {
-            Kind::Tcp(_) => {
+            NetworkKind::Tcp(_) => {
                 let listener = TcpListener::bind(address).await?;
                 let address = listener.local_addr()?.to_string();
-                Ok(Listener { accept: Accept::Tcp(listener), address })
+                Ok(Listener { kind: ListenerKind::Tcp(listener), address })
             }
-            Kind::Memory(listeners) => {
-                let (sender, inbox) = mpsc::channel(BACKLOG);
+            NetworkKind::Memory(listeners) => {
+                let (sender, receiver) = mpsc::channel(MEMORY_BACKLOG);
                 let mut listeners = listeners.lock().unwrap_or_else(PoisonError::into_inner);
-                if listeners.get(address).is_some_and(|taken| !taken.is_closed()) {
+                if listeners.get(address).is_some_and(|listener| !listener.is_closed()) {
                     return Err(io::Error::new(io::ErrorKind::AddrInUse, format!("{address} is taken")));
                 }
+
                 listeners.insert(address.to_owned(), sender);
-                Ok(Listener { accept: Accept::Memory(inbox), address: address.to_owned() })
+                Ok(Listener { kind: ListenerKind::Memory(receiver), address: address.to_owned() })
             }
         }
     }
 
     /// Returns true if the server at an address uses TLS but this network has no TLS for outgoing connections.
     pub async fn lacks_tls(&self, address: &str) -> bool {
-        if !matches!(&self.kind, Kind::Tcp(secured) if secured.client.is_none()) {
+        if !matches!(&self.kind, NetworkKind::Tcp(tls_configs) if tls_configs.client.is_none()) {
             return false;
         }
-        let answer = async {
+
+        let probe = async {
             let mut stream = TcpStream::connect(address).await?;
-            stream.write_all(HTTP_2).await?;
-            let mut begins = [0; ALERT.len()];
-            stream.read_exact(&mut begins).await?;
-            io::Result::Ok(begins)
+            stream.write_all(HTTP2_PREFACE).await?;
+
+            let mut first_bytes = [0; TLS_ALERT_START.len()];
+            stream.read_exact(&mut first_bytes).await?;
+            io::Result::Ok(first_bytes)
         };
-        matches!(timeout(Duration::from_secs(1), answer).await, Ok(Ok(ALERT)))
+        matches!(timeout(TLS_PROBE_TIMEOUT, probe).await, Ok(Ok(TLS_ALERT_START)))
     }
 
-    /// Connects to the server at an address, within the time limit `patience`.
+    /// Connects to the server at an address.
     ///
     /// # Errors
     /// If the address is invalid, no server listens there, or the TLS handshake fails.
     pub fn dial<'a>(
         &'a self,
         address: &'a str,
-        patience: Duration,
+        connect_timeout: Duration,
     ) -> BoxFuture<'a, Result<Channel, tonic::transport::Error>> {
         // boxed, because each crate that awaits an `async fn` compiles it again, with all of hyper
-        Box::pin(self.open_channel(address, patience))
+        Box::pin(self.open_channel(address, connect_timeout))
     }
 
-    async fn open_channel(&self, address: &str, patience: Duration) -> Result<Channel, tonic::transport::Error> {
+    async fn open_channel(&self, address: &str, connect_timeout: Duration) -> Result<Channel, tonic::transport::Error> {
         match &self.kind {
-            Kind::Tcp(secured) => {
-                let client = &secured.client;
+            NetworkKind::Tcp(tls_configs) => {
+                let client = &tls_configs.client;
                 let scheme = if client.is_some() { "https" } else { "http" };
-                let mut endpoint = self.endpoint(&format!("{scheme}://{address}"), patience)?;
+                let mut endpoint = self.endpoint(&format!("{scheme}://{address}"), connect_timeout)?;
                 if let Some(tls) = client {
                     endpoint = endpoint.tls_config(tls.clone())?;
                 }
+
                 endpoint.connect_with_connector(tower::service_fn(connect)).await
             }
-            Kind::Memory(listeners) => {
+            NetworkKind::Memory(listeners) => {
                 let listener = listeners.lock().unwrap_or_else(PoisonError::into_inner).get(address).cloned();
                 let connect = move |_| {
                     let listener = listener.clone();
                     async move {
-                        let (ours, theirs) = tokio::io::duplex(BUFFER);
+                        let (client_end, server_end) = tokio::io::duplex(MEMORY_BUFFER_BYTES);
                         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-                        listener.ok_or_else(refused)?.send(theirs).await.map_err(|_| refused())?;
-                        Ok::<_, io::Error>(TokioIo::new(ours))
+                        listener.ok_or_else(refused)?.send(server_end).await.map_err(|_| refused())?;
+                        Ok::<_, io::Error>(TokioIo::new(client_end))
                     }
                 };
-                let endpoint = self.endpoint("http://memory", patience)?;
+
+                let endpoint = self.endpoint("http://memory", connect_timeout)?;
                 endpoint.connect_with_connector(tower::service_fn(connect)).await
             }
         }
     }
 
-    /// Creates a server with these limits for the listeners of this network.
-    pub fn server(&self, limits: ConnectionLimits) -> Server {
-        let tls = match &self.kind {
-            Kind::Tcp(secured) => secured.server.clone(),
-            Kind::Memory(_) => None,
-        };
-        Server::new(limits, self.pings, tls)
+    /// Returns the TLS settings of listeners, if they use TLS.
+    pub(crate) fn server_tls(&self) -> Option<Arc<ServerConfig>> {
+        match &self.kind {
+            NetworkKind::Tcp(tls_configs) => tls_configs.server.clone(),
+            NetworkKind::Memory(_) => None,
+        }
     }
 
-    fn endpoint(&self, uri: &str, patience: Duration) -> Result<Endpoint, tonic::transport::Error> {
+    pub(crate) fn pings(&self) -> Pings {
+        self.pings
+    }
+
+    fn endpoint(&self, uri: &str, connect_timeout: Duration) -> Result<Endpoint, tonic::transport::Error> {
         Ok(Endpoint::from_shared(uri.to_owned())?
-            .connect_timeout(patience)
+            .connect_timeout(connect_timeout)
             .http2_keep_alive_interval(self.pings.interval)
             .keep_alive_timeout(self.pings.timeout)
             .keep_alive_while_idle(true)
@@ -257,13 +269,14 @@ pub fn status_in_full(status: &Status) -> String {
 /// Returns None for other errors.
 pub fn tls_refusal(error: &(dyn Error + 'static)) -> Option<String> {
     use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage, PeerIncompatible};
-    let error = causes(error).find_map(of_tls)?;
+    let error = causes(error).find_map(as_tls_error)?;
+
     match &error {
         InvalidCertificate(_) => Some(format!(
             "the peer's certificate was rejected, {error}: check that `ca` is its authority and `domain` is a name in \
              it"
         )),
-        AlertReceived(alert) if ALERTS.contains(alert) => Some(format!(
+        AlertReceived(alert) if REFUSAL_ALERTS.contains(alert) => Some(format!(
             "the peer rejected this connection, {error}: it may require a `certificate` from an authority that it \
              trusts"
         )),
@@ -277,12 +290,13 @@ pub fn tls_refusal(error: &(dyn Error + 'static)) -> Option<String> {
 
 /// Returns the TLS error of a cause. After the handshake HTTP/2 keeps only the error's text, so alerts are recognized
 /// by their text.
-fn of_tls(cause: &(dyn Error + 'static)) -> Option<rustls::Error> {
-    let within = |error: &io::Error| error.get_ref()?.downcast_ref().cloned();
-    let typed = cause.downcast_ref().cloned().or_else(|| cause.downcast_ref().and_then(within));
-    let said = cause.to_string();
-    let mut alerts = ALERTS.into_iter().map(rustls::Error::AlertReceived);
-    typed.or_else(|| alerts.find(|alert| said.ends_with(&alert.to_string())))
+fn as_tls_error(cause: &(dyn Error + 'static)) -> Option<rustls::Error> {
+    let unwrap_io = |error: &io::Error| error.get_ref()?.downcast_ref().cloned();
+    let typed = cause.downcast_ref().cloned().or_else(|| cause.downcast_ref().and_then(unwrap_io));
+
+    let text = cause.to_string();
+    let mut alerts = REFUSAL_ALERTS.into_iter().map(rustls::Error::AlertReceived);
+    typed.or_else(|| alerts.find(|alert| text.ends_with(&alert.to_string())))
 }
 
 fn with_causes(mut text: String, mut cause: Option<&(dyn Error + 'static)>) -> String {
@@ -306,18 +320,18 @@ impl Listener {
 
     /// Returns true if only this process can connect.
     pub fn is_private(&self) -> bool {
-        matches!(self.accept, Accept::Memory(_))
+        matches!(self.kind, ListenerKind::Memory(_))
     }
 
     /// Accepts the next connection. No connection is lost if the future is dropped.
     pub(crate) async fn accept(&mut self) -> io::Result<IncomingConnection> {
-        match &mut self.accept {
-            Accept::Tcp(listener) => {
+        match &mut self.kind {
+            ListenerKind::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
                 Ok(Either::Left(stream))
             }
-            Accept::Memory(inbox) => match inbox.recv().await {
+            ListenerKind::Memory(receiver) => match receiver.recv().await {
                 Some(stream) => Ok(Either::Right(stream)),
                 // the network is gone, so no connection can come
                 None => std::future::pending().await,

@@ -6,10 +6,10 @@
 //! slots are taken, the idle connection with the earliest deadline is closed for a new one. So idle clients cannot lock
 //! others out.
 
-mod intake;
+mod bodies;
+mod decompress;
 mod ledger;
-mod places;
-mod unpack;
+mod slots;
 
 use std::convert::Infallible;
 use std::io;
@@ -31,7 +31,6 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, sink};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
@@ -39,14 +38,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Service as _;
 
-use self::intake::BodyLimiter;
-pub use self::intake::{BodyLimits, BodyReservation, Refused, TenantResolver};
+use self::bodies::BodyLimiter;
+pub use self::bodies::{BodyLimits, BodyReservation, Refused, TenantResolver};
 use self::ledger::HeldBytes;
 pub use self::ledger::Permit;
-use self::places::{ConnectionSlot, ConnectionSlots};
+use self::slots::{ConnectionSlot, ConnectionSlots, OpenRequest};
 use crate::config::{BytesText, DurationText};
 use crate::metrics::{counter, gauge};
-use crate::net::{IncomingConnection, Listener, Pings};
+use crate::net::{HTTP2_PREFACE, IncomingConnection, Listener, Network, Pings};
 
 /// The limits of a port's connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -92,29 +91,31 @@ enum DetectedProtocol {
 /// The header with the id of a request. The client may choose the id; otherwise the server creates one.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
-/// The first bytes of an HTTP/2 client.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Interval of the search for expired connections.
-const SWEEP: Duration = Duration::from_millis(250);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// Time limit for closing a connection without open requests.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// If no file descriptors are left, the server pauses for this time and closes this many idle connections.
-const PAUSE: Duration = Duration::from_millis(100);
-const GIVE_WAY: usize = 16;
-/// Minimum time between two warnings about this.
+
+/// Pause after a failed `accept`, which usually means that no file descriptors are left.
+const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// Number of idle connections that are closed after a failed `accept`, to free file descriptors.
+const CONNECTIONS_CLOSED_ON_ERROR: usize = 16;
+/// Minimum time between two warnings about a failed `accept`.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// The minimum that hyper accepts.
-const SMALLEST_HEAD: usize = 8 << 10;
+
+/// The smallest limit on a request head that hyper accepts.
+const MIN_HEAD_BYTES: usize = 8 << 10;
 /// Maximum length of a request id.
-const LONGEST_ID: usize = 128;
-/// Flow-control window of a stream: the bytes that a client may send before they are read. A connection's window has
-/// room for this many streams beyond the maximum.
+const MAX_REQUEST_ID_BYTES: usize = 128;
+
+/// Flow-control window of a stream: the bytes that a client may send before they are read.
 const STREAM_WINDOW: u32 = 128 << 10;
-const SPARE: u32 = 8;
+/// A connection's window has room for this many streams beyond the maximum.
+const SPARE_STREAMS: u32 = 8;
 /// The maximum window size of HTTP/2.
-const WIDEST: u32 = (1 << 31) - 1;
+const MAX_WINDOW: u32 = (1 << 31) - 1;
 /// Maximum number of reset streams that the server has not yet processed, as a multiple of the concurrent requests.
-const BURST: u32 = 8;
+const PENDING_RESETS_PER_STREAM: u32 = 8;
 
 // === impl ConnectionLimits ===
 
@@ -132,22 +133,27 @@ impl Default for ConnectionLimits {
     }
 }
 
-// === impl Server ===
+// === impl Network ===
 
-impl Server {
-    pub(crate) fn new(limits: ConnectionLimits, pings: Pings, tls: Option<Arc<ServerConfig>>) -> Self {
-        Self {
+impl Network {
+    /// Creates a server with these limits for the listeners of this network.
+    pub fn server(&self, limits: ConnectionLimits) -> Server {
+        Server {
             limits,
-            pings,
-            tls: tls.map(TlsAcceptor::from),
+            pings: self.pings(),
+            tls: self.server_tls().map(TlsAcceptor::from),
             limiter: Arc::new(BodyLimiter::new(BodyLimits::default())),
         }
     }
+}
 
+// === impl Server ===
+
+impl Server {
     /// Replaces the limits on the memory for request bodies.
     #[must_use]
-    pub fn with_body_limits(self, intake: BodyLimits) -> Self {
-        Self { limiter: Arc::new(BodyLimiter::new(intake)), ..self }
+    pub fn with_body_limits(self, limits: BodyLimits) -> Self {
+        Self { limiter: Arc::new(BodyLimiter::new(limits)), ..self }
     }
 
     /// Serves requests until `shutdown` is cancelled, and then finishes the open ones. If the future is dropped, the
@@ -159,51 +165,62 @@ impl Server {
 
     async fn accept(self, mut listener: Listener, router: Router, shutdown: CancellationToken) {
         let server = Arc::new(self);
-        let (places, handshakes) =
-            (ConnectionSlots::new(server.limits.most), ConnectionSlots::new(server.limits.handshakes));
-        let (ending, connections) = (shutdown.child_token(), TaskTracker::new());
-        let _ends = ending.clone().drop_guard();
-        let mut sweep = interval(SWEEP);
+        let slots = ConnectionSlots::new(server.limits.most);
+        let handshakes = ConnectionSlots::new(server.limits.handshakes);
+        let closing = shutdown.child_token();
+        let connections = TaskTracker::new();
+        let _close_on_drop = closing.clone().drop_guard();
+
+        let mut sweep = interval(SWEEP_INTERVAL);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut next, mut told) = (None, None);
-        while !ending.is_cancelled() {
-            match next.take() {
+
+        // an accepted connection that waits for a free slot
+        let mut pending = None;
+        let mut last_warning = None;
+        while !closing.is_cancelled() {
+            match pending.take() {
                 // a new connection replaces an idle one, if there is any
-                Some(connection) if places.are_taken() => {
-                    places.close_idle(1);
-                    next = Some(connection);
+                Some(connection) if slots.is_full() => {
+                    slots.close_idle(1);
+                    pending = Some(connection);
                 }
                 Some(connection) => {
-                    let (server, handshakes, router) = (Arc::clone(&server), handshakes.clone(), router.clone());
-                    let (slot, ending) = (Arc::new(places.take(server.limits.head)), ending.clone());
+                    let server = Arc::clone(&server);
+                    let handshakes = handshakes.clone();
+                    let router = router.clone();
+                    let slot = Arc::new(slots.take(server.limits.head));
+                    let closing = closing.clone();
                     connections.spawn(async move {
                         gauge!("assay_connections").increment(1.0);
                         let open = server.open(connection, &slot, &handshakes);
-                        if let Some(Some(io)) = ending.run_until_cancelled(open).await {
-                            server.serve_requests(io, slot, router, ending).await;
+                        if let Some(Some(io)) = closing.run_until_cancelled(open).await {
+                            server.serve_requests(io, slot, router, closing).await;
                         }
                         gauge!("assay_connections").decrement(1.0);
                     });
                 }
                 None => {}
             }
+
             tokio::select! {
-                () = ending.cancelled() => {}
-                _ = sweep.tick() => places.sweep(),
-                () = places.change(), if next.is_some() => {}
-                accepted = listener.accept(), if next.is_none() => match accepted {
-                    Ok(connection) => next = Some(connection),
-                    Err(error) => pause(&error, &places, &mut told).await,
+                () = closing.cancelled() => {}
+                _ = sweep.tick() => slots.sweep(),
+                () = slots.changed(), if pending.is_some() => {}
+                accepted = listener.accept(), if pending.is_none() => match accepted {
+                    Ok(connection) => pending = Some(connection),
+                    Err(error) => handle_accept_error(&error, &slots, &mut last_warning).await,
                 },
             }
         }
+
+        // refuse new connections, and keep closing idle ones until all are gone
         drop(listener);
         connections.close();
-        let mut ended = pin!(connections.wait());
+        let mut all_closed = pin!(connections.wait());
         loop {
             tokio::select! {
-                () = &mut ended => return,
-                _ = sweep.tick() => places.sweep(),
+                () = &mut all_closed => return,
+                _ = sweep.tick() => slots.sweep(),
             }
         }
     }
@@ -216,45 +233,55 @@ impl Server {
         handshakes: &ConnectionSlots,
     ) -> Option<impl Io> {
         let Some(tls) = &self.tls else { return Some(Either::Left(connection)) };
-        slot.expect(self.limits.handshake);
-        let turn = handshakes.take(self.limits.handshake);
+
+        slot.set_timeout(self.limits.handshake);
+        let handshake_slot = handshakes.take(self.limits.handshake);
+
         let accepted = tokio::select! {
             accepted = accept_tls(tls, connection) => accepted,
-            () = turn.is_over() => Err(io::ErrorKind::TimedOut.into()),
-            () = slot.is_over() => Err(io::ErrorKind::TimedOut.into()),
+            () = handshake_slot.expired() => Err(io::ErrorKind::TimedOut.into()),
+            () = slot.expired() => Err(io::ErrorKind::TimedOut.into()),
         };
-        slot.expect(self.limits.head);
+
+        slot.set_timeout(self.limits.head);
         accepted.inspect_err(|error| tracing::debug!(%error, "a TLS handshake failed")).ok().map(Either::Right)
     }
 
     /// Serves the requests of a connection.
-    async fn serve_requests(&self, io: impl Io, slot: Arc<ConnectionSlot>, router: Router, ending: CancellationToken) {
-        let (ConnectionLimits { head, idle, .. }, mut spoken) = (self.limits, DetectedProtocol::Preface(0));
-        let heard = Arc::clone(&slot);
+    async fn serve_requests(&self, io: impl Io, slot: Arc<ConnectionSlot>, router: Router, closing: CancellationToken) {
+        let ConnectionLimits { head, idle, .. } = self.limits;
+
+        let mut protocol = DetectedProtocol::Preface(0);
+        let reader_slot = Arc::clone(&slot);
         let io = InspectReader::new(io, move |bytes: &[u8]| {
-            spoken.hear(bytes);
-            match spoken {
+            protocol.observe(bytes);
+            match protocol {
                 DetectedProtocol::Preface(_) => {}
-                DetectedProtocol::Http1 => heard.begins(head),
-                DetectedProtocol::Http2 => heard.introduced(idle),
+                DetectedProtocol::Http1 => reader_slot.start_head(head),
+                DetectedProtocol::Http2 => reader_slot.start_http2(idle),
             }
         });
-        let (request_slot, limiter, held) = (Arc::clone(&slot), Arc::clone(&self.limiter), HeldBytes::default());
+
+        let request_slot = Arc::clone(&slot);
+        let limiter = Arc::clone(&self.limiter);
+        let connection_bytes = HeldBytes::default();
         let service = service_fn(move |request| {
-            let (request, admitted) = limiter.admit(request, &held);
-            answer(router.clone(), request, (request_slot.start_request(idle), admitted))
+            let (request, reservation) = limiter.admit(request, &connection_bytes);
+            handle_request(router.clone(), request, request_slot.start_request(idle), reservation)
         });
+
         let builder = self.builder();
         let mut connection = pin!(builder.serve_connection(TokioIo::new(io), service));
         tokio::select! {
             // errors of a connection concern only its client
             _ = connection.as_mut() => return,
-            () = ending.cancelled() => {}
-            () = slot.is_over() => {}
+            () = closing.cancelled() => {}
+            () = slot.expired() => {}
         }
+
         connection.as_mut().graceful_shutdown();
-        let silent = async {
-            slot.is_over().await;
+        let grace_period = async {
+            slot.expired().await;
             sleep(CLOSE_TIMEOUT).await;
             while slot.has_requests() {
                 sleep(CLOSE_TIMEOUT).await;
@@ -262,15 +289,17 @@ impl Server {
         };
         tokio::select! {
             _ = connection => {}
-            () = silent => {}
+            () = grace_period => {}
         }
     }
 
     fn builder(&self) -> Builder<TokioExecutor> {
         let ConnectionLimits { head_size, streams, .. } = self.limits;
+
         let mut builder = Builder::new(TokioExecutor::new());
         // hyper's own timer would also run while a connection is idle
-        builder.http1().header_read_timeout(None).max_buf_size(head_size.max(SMALLEST_HEAD));
+        builder.http1().header_read_timeout(None).max_buf_size(head_size.max(MIN_HEAD_BYTES));
+
         builder
             .http2()
             .timer(TokioTimer::new())
@@ -278,9 +307,11 @@ impl Server {
             .keep_alive_timeout(self.pings.timeout)
             .initial_stream_window_size(STREAM_WINDOW)
             // streams whose bodies are not read leave room for other requests
-            .initial_connection_window_size(streams.saturating_add(SPARE).saturating_mul(STREAM_WINDOW).min(WIDEST))
+            .initial_connection_window_size(
+                streams.saturating_add(SPARE_STREAMS).saturating_mul(STREAM_WINDOW).min(MAX_WINDOW),
+            )
             .max_header_list_size(u32::try_from(head_size).unwrap_or(u32::MAX))
-            .max_pending_accept_reset_streams(streams.saturating_mul(BURST) as usize)
+            .max_pending_accept_reset_streams(streams.saturating_mul(PENDING_RESETS_PER_STREAM) as usize)
             .max_concurrent_streams(streams);
         builder
     }
@@ -298,44 +329,49 @@ async fn accept_tls(tls: &TlsAcceptor, connection: IncomingConnection) -> io::Re
         Err((error, mut connection)) => {
             // read the remaining bytes: closing with unread data resets the connection, and the client would lose the
             // TLS alert with the reason
-            let read = async {
+            let drain = async {
                 connection.shutdown().await?;
                 copy(&mut connection, &mut sink()).await
             };
-            let _ = timeout(CLOSE_TIMEOUT, read).await;
+            let _ = timeout(CLOSE_TIMEOUT, drain).await;
             Err(error)
         }
     }
 }
 
 /// Handles an error of `accept`. The usual cause is a lack of file descriptors.
-async fn pause(error: &io::Error, places: &ConnectionSlots, told: &mut Option<Instant>) {
+async fn handle_accept_error(error: &io::Error, slots: &ConnectionSlots, last_warning: &mut Option<Instant>) {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     if matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset) {
         return;
     }
+
     counter!("assay_accept_errors_total").increment(1);
-    if told.is_none_or(|told| told.elapsed() > WARNING_INTERVAL) {
+    if last_warning.is_none_or(|last_warning| last_warning.elapsed() > WARNING_INTERVAL) {
         tracing::warn!(%error, "cannot accept connections");
-        *told = Some(Instant::now());
+        *last_warning = Some(Instant::now());
     }
-    places.close_idle(GIVE_WAY);
-    sleep(PAUSE).await;
+
+    slots.close_idle(CONNECTIONS_CLOSED_ON_ERROR);
+    sleep(ACCEPT_ERROR_PAUSE).await;
 }
 
 /// Handles a request. It counts as open, and its memory stays reserved, until the response is sent or dropped.
-async fn answer(
+async fn handle_request(
     mut router: Router,
     mut request: Request<Body>,
-    open: (places::Request, BodyReservation),
+    open_request: OpenRequest,
+    reservation: BodyReservation,
 ) -> Result<Response<Body>, Infallible> {
     let id = request_id(request.headers());
     request.headers_mut().insert(REQUEST_ID, id.clone());
     let mut response = router.call(request).await?;
     response.headers_mut().insert(REQUEST_ID, id);
+
     Ok(response.map(|body| {
         Body::new(body.map_err(move |error| {
-            let _open = &open;
+            // the closure owns both guards, so they are dropped with the body
+            let _guards = (&open_request, &reservation);
             error
         }))
     }))
@@ -343,24 +379,28 @@ async fn answer(
 
 /// Returns the request id of the client, or a random one.
 fn request_id(headers: &HeaderMap) -> HeaderValue {
-    let fits = |id: &&HeaderValue| (1..=LONGEST_ID).contains(&id.len()) && id.to_str().is_ok();
+    let is_valid = |id: &&HeaderValue| (1..=MAX_REQUEST_ID_BYTES).contains(&id.len()) && id.to_str().is_ok();
     let random = || HeaderValue::try_from(format!("{:032x}", fastrand::u128(..)));
-    let given = headers.get(REQUEST_ID).filter(fits).cloned();
-    given.or_else(|| random().ok()).unwrap_or(HeaderValue::from_static("none"))
+    let client_id = headers.get(REQUEST_ID).filter(is_valid).cloned();
+    client_id.or_else(|| random().ok()).unwrap_or(HeaderValue::from_static("none"))
 }
 
 // === impl DetectedProtocol ===
 
 impl DetectedProtocol {
-    fn hear(&mut self, bytes: &[u8]) {
-        if let Self::Preface(heard) = *self {
-            let (rest, most) = (&PREFACE[heard..], bytes.len().min(PREFACE.len() - heard));
-            *self = match rest[..most] == bytes[..most] {
-                false => Self::Http1,
-                true if most == rest.len() => Self::Http2,
-                true => Self::Preface(heard + most),
-            };
-        }
+    /// Compares the next bytes of the client with the HTTP/2 preface.
+    fn observe(&mut self, bytes: &[u8]) {
+        let Self::Preface(matched) = *self else { return };
+        let expected = &HTTP2_PREFACE[matched..];
+        let length = bytes.len().min(expected.len());
+
+        *self = if expected[..length] != bytes[..length] {
+            Self::Http1
+        } else if length == expected.len() {
+            Self::Http2
+        } else {
+            Self::Preface(matched + length)
+        };
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use rustix::process::{Signal as Kill, getpid, kill_process};
+use rustix::process::{Signal as ProcessSignal, getpid, kill_process};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -28,10 +28,10 @@ pub enum Ended {
 }
 
 /// The exit status after a second signal.
-const INTERRUPTED: i32 = 130;
+const INTERRUPTED_STATUS: i32 = 130;
 
 /// Time limit for exiting after a second signal.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const FORCED_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The signal handlers, with their own runtime.
 struct Signals {
@@ -68,19 +68,21 @@ impl Shutdown {
     /// If the thread or the signal handlers cannot be created.
     pub fn on_signals() -> io::Result<Self> {
         let shutdown = Self::new();
-        let (sender, caught) = mpsc::channel();
-        let begins = shutdown.clone();
-        thread::Builder::new().name("signals".to_owned()).spawn(move || match Signals::catch() {
+        let (sender, receiver) = mpsc::channel();
+        let thread_shutdown = shutdown.clone();
+
+        thread::Builder::new().name("signals".to_owned()).spawn(move || match Signals::install() {
             Ok(signals) => {
                 // The receiver is `on_signals` itself, which waits for this.
                 let _ = sender.send(Ok(()));
-                signals.obey(&begins);
+                signals.run(&thread_shutdown);
             }
             Err(error) => {
                 let _ = sender.send(Err(error));
             }
         })?;
-        caught.recv().map_err(io::Error::other)??;
+
+        receiver.recv().map_err(io::Error::other)??;
         Ok(shutdown)
     }
 
@@ -108,33 +110,38 @@ impl Shutdown {
 // === impl Signals ===
 
 impl Signals {
-    fn catch() -> io::Result<Self> {
+    fn install() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_io().build()?;
-        let inside = runtime.enter();
-        let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        drop(inside);
+        let guard = runtime.enter();
+        let terminate = signal(SignalKind::terminate())?;
+        let interrupt = signal(SignalKind::interrupt())?;
+        drop(guard);
+
         Ok(Self { runtime, terminate, interrupt })
     }
 
-    fn obey(mut self, shutdown: &Shutdown) {
-        let name = self.next();
+    fn run(mut self, shutdown: &Shutdown) {
+        let name = self.next_signal();
         tracing::info!(signal = name, "shutting down; a second signal ends the process at once");
         shutdown.begin();
-        let name = self.next();
+
+        let name = self.next_signal();
         tracing::warn!(signal = name, "exiting immediately");
+
         // exit handlers of libraries may hang
-        let kill = thread::Builder::new().spawn(|| {
-            thread::sleep(AT_ONCE);
-            let _ = kill_process(getpid(), Kill::KILL);
+        let watchdog = thread::Builder::new().spawn(|| {
+            thread::sleep(FORCED_EXIT_TIMEOUT);
+            let _ = kill_process(getpid(), ProcessSignal::KILL);
         });
+
         // leave the log some time to write its last lines
-        if kill.is_ok() {
-            thread::sleep(AT_ONCE / 20);
+        if watchdog.is_ok() {
+            thread::sleep(FORCED_EXIT_TIMEOUT / 20);
         }
-        process::exit(INTERRUPTED);
+        process::exit(INTERRUPTED_STATUS);
     }
 
-    fn next(&mut self) -> &'static str {
+    fn next_signal(&mut self) -> &'static str {
         let Self { runtime, terminate, interrupt } = self;
         runtime.block_on(async {
             tokio::select! {

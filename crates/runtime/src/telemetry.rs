@@ -88,27 +88,27 @@ pub enum Error {
 /// Flushes the last spans and log lines when it is dropped. This takes a few seconds at most.
 #[must_use = "dropping the guard stops the export of spans"]
 pub struct Guard {
-    spans: Option<Spans>,
+    spans: Option<SpanExport>,
     log: Option<Flush>,
 }
 
-struct Spans {
+struct SpanExport {
     provider: SdkTracerProvider,
     runtime: Runtime,
 }
 
 /// An exporter that logs once when it starts to fail, and once when it recovers.
 #[derive(Debug)]
-struct Announced<E> {
+struct LoggingExporter<E> {
     exporter: E,
     endpoint: String,
-    failing: AtomicBool,
+    is_failing: AtomicBool,
 }
 
 /// Timeout for connecting to the collector and for each call.
-const PATIENCE: Duration = Duration::from_secs(2);
+const COLLECTOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for exporting the last spans when the process ends.
-const LAST_FLUSH: Duration = Duration::from_secs(3);
+const LAST_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 // === impl Telemetry ===
 
@@ -138,6 +138,7 @@ where
 {
     let filter = EnvFilter::try_new(&telemetry.log)
         .map_err(|error| Error::Filter { filter: telemetry.log.clone(), reason: error.to_string() })?;
+
     let log = fmt::layer().with_writer(writer).with_ansi(ansi);
     let log = match telemetry.format {
         Format::Brief => log.without_time().with_target(false).boxed(),
@@ -145,33 +146,39 @@ where
         Format::Json => log.json().flatten_event(true).with_current_span(false).boxed(),
     };
     let log = registry().with(log.with_filter(filter));
+
     let Some(endpoint) = &telemetry.otlp else {
         return Ok((Dispatch::new(log), Guard { spans: None, log: None }));
     };
-    let spans = Spans::export_to(endpoint, service)?;
+
+    let spans = SpanExport::export_to(endpoint, service)?;
     let tracer = spans.provider.tracer(service);
     let layer = tracing_opentelemetry::layer().with_tracer(tracer).with_threads(false);
     let exported = Targets::new().with_default(LevelFilter::INFO).with_target(trace::STAGE, LevelFilter::DEBUG);
     Ok((Dispatch::new(log.with(layer.with_filter(exported))), Guard { spans: Some(spans), log: None }))
 }
 
-// === impl Spans ===
+// === impl SpanExport ===
 
-impl Spans {
+impl SpanExport {
     fn export_to(endpoint: &str, service: &'static str) -> Result<Self, Error> {
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("telemetry").enable_all().build();
         let runtime = runtime.map_err(Error::Runtime)?;
-        let inside = runtime.enter();
+
+        let guard = runtime.enter();
         let exporter = exporter(endpoint);
-        drop(inside);
+        drop(guard);
         let exporter = match exporter {
-            Ok(exporter) => Announced { exporter, endpoint: endpoint.to_owned(), failing: AtomicBool::new(false) },
+            Ok(exporter) => {
+                LoggingExporter { exporter, endpoint: endpoint.to_owned(), is_failing: AtomicBool::new(false) }
+            }
             Err(error) => {
                 // Dropping the runtime would block, which is not allowed if this is called from another runtime.
                 runtime.shutdown_background();
                 return Err(Error::Endpoint { endpoint: endpoint.to_owned(), reason: error.to_string() });
             }
         };
+
         let resource = resource(service);
         let provider = SdkTracerProvider::builder().with_resource(resource).with_batch_exporter(exporter).build();
         Ok(Self { provider, runtime })
@@ -181,8 +188,8 @@ impl Spans {
 /// Returns the OpenTelemetry resource of the process. `OTEL_SERVICE_NAME` and `OTEL_RESOURCE_ATTRIBUTES`, which the SDK
 /// reads, take precedence over `service`.
 fn resource(service: &'static str) -> Resource {
-    let given = Resource::builder().build();
-    if is_named(&given) { given } else { Resource::builder().with_service_name(service).build() }
+    let from_environment = Resource::builder().build();
+    if is_named(&from_environment) { from_environment } else { Resource::builder().with_service_name(service).build() }
 }
 
 /// Returns true if the service name is not the SDK's default.
@@ -191,18 +198,20 @@ fn is_named(resource: &Resource) -> bool {
 }
 
 fn exporter(endpoint: &str) -> Result<opentelemetry_otlp::SpanExporter, Box<dyn std::error::Error>> {
-    let mut collector = Endpoint::from_shared(endpoint.to_owned())?.connect_timeout(PATIENCE).timeout(PATIENCE);
+    let mut collector =
+        Endpoint::from_shared(endpoint.to_owned())?.connect_timeout(COLLECTOR_TIMEOUT).timeout(COLLECTOR_TIMEOUT);
     let has_port = collector.uri().port().is_some();
     match collector.uri().scheme_str() {
         Some("http") if has_port => {}
         Some("https") if has_port => collector = collector.tls_config(ClientTlsConfig::new().with_native_roots())?,
         _ => return Err("expected an address such as http://127.0.0.1:4317".into()),
     }
+
     let channel = collector.connect_with_connector_lazy(tower::service_fn(net::connect));
     // Retries would delay the end of a process whose collector cannot be reached. Its last spans may be lost.
-    let once = RetryPolicy::default().with_max_retries(0);
-    let exporter = opentelemetry_otlp::SpanExporter::builder().with_tonic().with_retry_policy(once);
-    Ok(exporter.with_channel(channel).with_timeout(PATIENCE).build()?)
+    let no_retries = RetryPolicy::default().with_max_retries(0);
+    let exporter = opentelemetry_otlp::SpanExporter::builder().with_tonic().with_retry_policy(no_retries);
+    Ok(exporter.with_channel(channel).with_timeout(COLLECTOR_TIMEOUT).build()?)
 }
 
 // === impl Guard ===
@@ -219,20 +228,20 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if let Some(Spans { provider, runtime }) = self.spans.take() {
-            let _ = provider.shutdown_with_timeout(LAST_FLUSH);
+        if let Some(SpanExport { provider, runtime }) = self.spans.take() {
+            let _ = provider.shutdown_with_timeout(LAST_FLUSH_TIMEOUT);
             runtime.shutdown_background();
         }
         drop(self.log.take());
     }
 }
 
-// === impl Announced ===
+// === impl LoggingExporter ===
 
-impl<E: SpanExporter> SpanExporter for Announced<E> {
+impl<E: SpanExporter> SpanExporter for LoggingExporter<E> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let outcome = self.exporter.export(batch).await;
-        let was_failing = self.failing.swap(outcome.is_err(), Ordering::Relaxed);
+        let was_failing = self.is_failing.swap(outcome.is_err(), Ordering::Relaxed);
         match &outcome {
             Err(error) if !was_failing => {
                 tracing::warn!(endpoint = self.endpoint, %error, "dropping spans until the collector recovers");

@@ -46,6 +46,7 @@ impl TestAuthority {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
+
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let certificate = self.write(&format!("{host}.pem"), &certificate.pem());
         (certificate, self.write(&format!("{host}.key"), &key.serialize_pem()))

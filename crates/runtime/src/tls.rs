@@ -62,6 +62,12 @@ pub struct Expiry {
     end: Time,
 }
 
+/// A PEM file, as text and parsed. tonic takes the text, and rustls the parsed value.
+struct PemFile<T> {
+    text: Vec<u8>,
+    parsed: T,
+}
+
 /// An error in the TLS settings or in one of their files.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -92,7 +98,7 @@ pub enum Error {
     },
     /// Only one of certificate and key is set.
     #[error("{}: a client that presents a certificate needs its key as well: `{missing}` is not set", path.display())]
-    Half {
+    CertificateWithoutKey {
         /// The file that is set.
         path: PathBuf,
         /// The setting that is missing.
@@ -111,7 +117,7 @@ pub enum Error {
 // === impl Expiry ===
 
 impl Expiry {
-    fn of(certificate: &CertificateDer<'_>) -> der::Result<Self> {
+    fn from_certificate(certificate: &CertificateDer<'_>) -> der::Result<Self> {
         let parsed = x509_cert::Certificate::from_der(certificate)?;
         let signed = parsed.tbs_certificate();
         Ok(Self { subject: signed.subject().to_string(), end: signed.validity().not_after })
@@ -137,19 +143,24 @@ impl ServerTls {
     /// # Errors
     /// [`Error`], with the name of the file.
     pub fn load(&self) -> Result<Arc<ServerConfig>, Error> {
-        let ((_, chain), (_, key)) = (own_certificates(&self.certificate)?, private_key(&self.key)?);
-        let blame =
+        let chain = own_certificates(&self.certificate)?.parsed;
+        let key = private_key(&self.key)?.parsed;
+        let unusable_file =
             |path: &Path, error: &(dyn std::error::Error + 'static)| unusable(path.display().to_string(), error);
+
         let builder = match &self.client_ca {
             None => ServerConfig::builder().with_no_client_auth(),
             Some(path) => {
                 let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(certificates(path)?.1);
+                roots.add_parsable_certificates(certificates(path)?.parsed);
                 let verifier = WebPkiClientVerifier::builder(roots.into()).build();
-                ServerConfig::builder().with_client_cert_verifier(verifier.map_err(|error| blame(path, &error))?)
+                ServerConfig::builder()
+                    .with_client_cert_verifier(verifier.map_err(|error| unusable_file(path, &error))?)
             }
         };
-        let mut config = builder.with_single_cert(chain, key).map_err(|error| blame(&self.certificate, &error))?;
+
+        let mut config =
+            builder.with_single_cert(chain, key).map_err(|error| unusable_file(&self.certificate, &error))?;
         config.alpn_protocols = ["h2", "http/1.1"].map(Vec::from).to_vec();
         Ok(config.into())
     }
@@ -164,20 +175,25 @@ impl ClientTls {
     /// [`Error`], with the name of the file.
     pub fn load(&self) -> Result<ClientTlsConfig, Error> {
         let mut config = match &self.ca {
-            Some(path) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(certificates(path)?.0)),
+            Some(path) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(certificates(path)?.text)),
             None => ClientTlsConfig::new().with_native_roots(),
         };
+
         config = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => config.identity(identity(certificate, key)?),
-            (Some(path), None) => return Err(Error::Half { path: path.clone(), missing: "key" }),
-            (None, Some(path)) => return Err(Error::Half { path: path.clone(), missing: "certificate" }),
+            (Some(path), None) => return Err(Error::CertificateWithoutKey { path: path.clone(), missing: "key" }),
+            (None, Some(path)) => {
+                return Err(Error::CertificateWithoutKey { path: path.clone(), missing: "certificate" });
+            }
             (None, None) => config,
         };
         if let Some(domain) = &self.domain {
             config = config.domain_name(domain);
         }
-        let tried = Endpoint::from_static("https://localhost").tls_config(config.clone());
-        tried.map_err(|error| unusable(self.describe(), &error))?;
+
+        // tonic checks the settings only when they are applied to an endpoint
+        let probe = Endpoint::from_static("https://localhost").tls_config(config.clone());
+        probe.map_err(|error| unusable(self.describe(), &error))?;
         Ok(config)
     }
 
@@ -190,18 +206,20 @@ impl ClientTls {
 }
 
 fn identity(certificate: &Path, key: &Path) -> Result<Identity, Error> {
-    Ok(Identity::from_pem(own_certificates(certificate)?.0, private_key(key)?.0))
+    Ok(Identity::from_pem(own_certificates(certificate)?.text, private_key(key)?.text))
 }
 
-/// Reads a file with certificates of this process, as text and parsed. Expired ones are refused here, because otherwise
-/// only the peers would notice.
-fn own_certificates(path: &Path) -> Result<(Vec<u8>, Vec<CertificateDer<'static>>), Error> {
-    let (pem, chain) = certificates(path)?;
-    if let Some(Expiry { subject, end }) = dated(path, &chain)?.iter().find(|it| it.end() < SystemTime::now()) {
+/// Reads a file with certificates of this process. Expired ones are refused here, because otherwise only the peers
+/// would notice.
+fn own_certificates(path: &Path) -> Result<PemFile<Vec<CertificateDer<'static>>>, Error> {
+    let file = certificates(path)?;
+    let expiries = parse_expiries(path, &file.parsed)?;
+
+    if let Some(Expiry { subject, end }) = expiries.iter().find(|expiry| expiry.end() < SystemTime::now()) {
         let reason = format!("the certificate of {subject} expired at {end}");
         return Err(Error::Unusable { what: path.display().to_string(), reason });
     }
-    Ok((pem, chain))
+    Ok(file)
 }
 
 /// Returns the expiry dates of the certificates in a file, in order.
@@ -209,38 +227,41 @@ fn own_certificates(path: &Path) -> Result<(Vec<u8>, Vec<CertificateDer<'static>
 /// # Errors
 /// [`Error`], with the name of the file.
 pub fn expiries(path: &Path) -> Result<Vec<Expiry>, Error> {
-    dated(path, &certificates(path)?.1)
+    parse_expiries(path, &certificates(path)?.parsed)
 }
 
-fn dated(path: &Path, chain: &[CertificateDer<'_>]) -> Result<Vec<Expiry>, Error> {
-    let blame = |error: der::Error| Error::Unusable { what: path.display().to_string(), reason: error.to_string() };
-    chain.iter().map(Expiry::of).collect::<der::Result<_>>().map_err(blame)
+fn parse_expiries(path: &Path, chain: &[CertificateDer<'_>]) -> Result<Vec<Expiry>, Error> {
+    let unusable_file =
+        |error: der::Error| Error::Unusable { what: path.display().to_string(), reason: error.to_string() };
+    chain.iter().map(Expiry::from_certificate).collect::<der::Result<_>>().map_err(unusable_file)
 }
 
-/// Reads a file with certificates, as text and parsed.
-fn certificates(path: &Path) -> Result<(Vec<u8>, Vec<CertificateDer<'static>>), Error> {
-    let (pem, expected) = (read(path)?, "certificate");
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    let found = found.map_err(|error| wrong(path, expected, &error))?;
-    if found.is_empty() {
+/// Reads a file with one or more certificates.
+fn certificates(path: &Path) -> Result<PemFile<Vec<CertificateDer<'static>>>, Error> {
+    let expected = "certificate";
+    let text = read(path)?;
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
+    let parsed = parsed.map_err(|error| pem_error(path, expected, &error))?;
+
+    if parsed.is_empty() {
         return Err(Error::Missing { path: path.to_owned(), expected });
     }
-    Ok((pem, found))
+    Ok(PemFile { text, parsed })
 }
 
-/// Reads a file with a private key, as text and parsed.
-fn private_key(path: &Path) -> Result<(Vec<u8>, PrivateKeyDer<'static>), Error> {
-    let pem = read(path)?;
-    let key = PrivateKeyDer::from_pem_slice(&pem);
-    let key = key.map_err(|error| wrong(path, "unencrypted private key", &error))?;
-    Ok((pem, key))
+/// Reads a file with a private key.
+fn private_key(path: &Path) -> Result<PemFile<PrivateKeyDer<'static>>, Error> {
+    let text = read(path)?;
+    let parsed =
+        PrivateKeyDer::from_pem_slice(&text).map_err(|error| pem_error(path, "unencrypted private key", &error))?;
+    Ok(PemFile { text, parsed })
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
     fs::read(path).map_err(|cause| Error::Read { path: path.to_owned(), cause })
 }
 
-fn wrong(path: &Path, expected: &'static str, error: &pem::Error) -> Error {
+fn pem_error(path: &Path, expected: &'static str, error: &pem::Error) -> Error {
     let path = path.to_owned();
     match error {
         pem::Error::NoItemsFound => Error::Missing { path, expected },

@@ -28,6 +28,7 @@ pub fn current() -> Option<String> {
     let context = Span::current().context();
     let span = context.span();
     let context = span.span_context();
+
     let flags = context.trace_flags().to_u8();
     context.is_valid().then(|| format!("00-{}-{}-{flags:02x}", context.trace_id(), context.span_id()))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cudarc::nccl::sys::{cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, ncclUniqueId};
 
 use super::library::{Id, Library, Status};
-use super::transfers::{Copy, Transfer};
+use super::transfers::{LocalCopy, Transfer};
 use super::{Dtype, RowFormat};
 use crate::Error;
 use crate::driver::{CudaStream, DriverError};
@@ -28,7 +28,7 @@ pub(super) struct RankCalls {
 
 /// `NCCL_API_MAGIC`, `NCCL_CONFIG_UNDEF_INT`, and the version whose [`ncclConfig_t`] has the fields below. An older
 /// library reads the fields that it knows. A newer one uses defaults for fields that this version does not have.
-const MAGIC: c_uint = 0xcafe_beef;
+const CONFIG_MAGIC: c_uint = 0xcafe_beef;
 const UNDEFINED: c_int = c_int::MIN;
 const CONFIG_VERSION: c_uint = 2_28_00;
 
@@ -43,11 +43,13 @@ impl RankCalls {
     /// Starts forming a communicator. [`Self::state`] reports when it is complete.
     pub(super) fn init(&self, id: &Id, rank: usize, world_size: usize) -> Result<Comm, Error> {
         self.bind()?;
+
         let id = ncclUniqueId { internal: id.map(|byte| byte as c_char) };
         let mut comm: ncclComm_t = null_mut();
         let mut config = config();
         // SAFETY: NCCL copies the configuration, and the pointer is valid for writing the communicator
         let code = unsafe { (self.library.init)(&mut comm, world_size as c_int, id, rank as c_int, &mut config) };
+
         let status = self.library.status("ncclCommInitRankConfig", code);
         match (status, NonNull::new(comm.cast::<c_void>())) {
             (Ok(_), Some(comm)) => Ok(Comm(comm)),
@@ -68,7 +70,7 @@ impl RankCalls {
         let mut state = 0;
         // SAFETY: the communicator is alive, because there is a reference to it
         let code = unsafe { (self.library.get_async_error)(raw(comm), &mut state) };
-        self.library.done("ncclCommGetAsyncError", code)?;
+        self.library.check("ncclCommGetAsyncError", code)?;
         self.library.status("an operation", state)
     }
 
@@ -91,7 +93,7 @@ impl RankCalls {
         unsafe { (self.library.abort)(raw(&comm)) };
     }
 
-    /// Concatenates the slices of all ranks, `count` numbers each, in rank order.
+    /// Concatenates the slices of all ranks in rank order. `row` is the format of a slice, taken as one row.
     ///
     /// # Safety
     /// Only the stream may use the buffers until it has completed the operation. The output buffer must have space for
@@ -99,14 +101,17 @@ impl RankCalls {
     pub(super) unsafe fn all_gather(
         &self,
         comm: &Comm,
-        (slice, whole): (u64, u64),
-        count: usize,
-        dtype: Dtype,
+        slice: u64,
+        output: u64,
+        row: RowFormat,
     ) -> Result<Status, Error> {
         self.bind()?;
-        let (from, to, dtype) = (slice as *const c_void, whole as *mut c_void, kind(dtype));
+
+        let from = slice as *const c_void;
+        let to = output as *mut c_void;
         // SAFETY: the caller guarantees that the stream may use the buffers
-        let code = unsafe { (self.library.all_gather)(from, to, count, dtype, raw(comm), self.stream()) };
+        let code =
+            unsafe { (self.library.all_gather)(from, to, row.width, nccl_dtype(row.dtype), raw(comm), self.stream()) };
         self.library.status("ncclAllGather", code)
     }
 
@@ -117,32 +122,39 @@ impl RankCalls {
     pub(super) unsafe fn transfer(
         &self,
         comm: &Comm,
-        own: Copy,
+        local: LocalCopy,
         peers: &[Transfer],
         row: RowFormat,
     ) -> Result<Status, Error> {
         self.bind()?;
-        if own.from != own.to && own.rows > 0 {
-            let (to, from, bytes) = (own.to, own.from, row.bytes(own.rows) as usize);
+
+        if local.from != local.to && local.rows > 0 {
+            let bytes = row.bytes(local.rows) as usize;
             // SAFETY: the caller guarantees that the stream may use the buffers
-            unsafe { self.stream.copy(to, from, bytes) }?;
+            unsafe { self.stream.copy(local.to, local.from, bytes) }?;
         }
         if peers.is_empty() {
             return Ok(Status::Done);
         }
-        let (library, dtype) = (self.library, kind(row.dtype));
+
+        let library = self.library;
+        let dtype = nccl_dtype(row.dtype);
         let queue = |transfer: &Transfer| match *transfer {
             Transfer::Send { peer, address, rows } => {
-                let (from, count, peer) = (address as *const c_void, rows * row.width, peer as c_int);
+                let from = address as *const c_void;
+                let count = rows * row.width;
+                let peer = peer as c_int;
                 // SAFETY: the caller guarantees that the stream may read this buffer
                 let code = unsafe { (library.send)(from, count, dtype, peer, raw(comm), self.stream()) };
-                library.done("ncclSend", code)
+                library.check("ncclSend", code)
             }
             Transfer::Receive { peer, address, rows } => {
-                let (to, count, peer) = (address as *mut c_void, rows * row.width, peer as c_int);
+                let to = address as *mut c_void;
+                let count = rows * row.width;
+                let peer = peer as c_int;
                 // SAFETY: the caller guarantees that the stream may write this buffer
                 let code = unsafe { (library.receive)(to, count, dtype, peer, raw(comm), self.stream()) };
-                library.done("ncclRecv", code)
+                library.check("ncclRecv", code)
             }
         };
         self.group(|| peers.iter().try_for_each(queue))
@@ -161,7 +173,7 @@ impl RankCalls {
     /// include later calls.
     fn group(&self, queue: impl FnOnce() -> Result<(), Error>) -> Result<Status, Error> {
         // SAFETY: a group belongs to this thread, and ends below
-        self.library.done("ncclGroupStart", unsafe { (self.library.group_start)() })?;
+        self.library.check("ncclGroupStart", unsafe { (self.library.group_start)() })?;
         let queued = queue();
         // SAFETY: the group has been started above
         let ended = self.library.status("ncclGroupEnd", unsafe { (self.library.group_end)() });
@@ -179,7 +191,7 @@ fn raw(comm: &Comm) -> ncclComm_t {
     comm.0.as_ptr().cast()
 }
 
-fn kind(dtype: Dtype) -> ncclDataType_t {
+fn nccl_dtype(dtype: Dtype) -> ncclDataType_t {
     match dtype {
         Dtype::F32 => ncclDataType_t::ncclFloat32,
         Dtype::F16 => ncclDataType_t::ncclFloat16,
@@ -191,7 +203,7 @@ fn kind(dtype: Dtype) -> ncclDataType_t {
 pub(super) fn config() -> ncclConfig_t {
     ncclConfig_t {
         size: size_of::<ncclConfig_t>(),
-        magic: MAGIC,
+        magic: CONFIG_MAGIC,
         version: CONFIG_VERSION,
         blocking: 0,
         cgaClusterSize: UNDEFINED,

@@ -8,16 +8,16 @@ use cudarc::nccl::sys::{cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, 
 use crate::{Error, functions};
 
 /// Names of the library: first the one that programs link to, then that of development packages.
-const NAMES: [&str; 2] = ["libnccl.so.2", "libnccl.so"];
+const LIBRARY_NAMES: [&str; 2] = ["libnccl.so.2", "libnccl.so"];
 /// Values of ncclSuccess and ncclInProgress.
 const SUCCESS: c_int = 0;
 const IN_PROGRESS: c_int = 7;
 
 /// Size of a unique id in bytes.
-pub(super) const ID: usize = 128;
+pub(super) const ID_BYTES: usize = 128;
 
 /// The unique id of a communicator. Rank 0 generates it, and all ranks must know it.
-pub(super) type Id = [u8; ID];
+pub(super) type Id = [u8; ID_BYTES];
 
 /// The state of a non-blocking call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl Library {
     /// Returns the library. Loads it at the first call.
     pub(super) fn get() -> Result<&'static Self, Error> {
         static LIBRARY: OnceLock<Result<Library, String>> = OnceLock::new();
-        let library = LIBRARY.get_or_init(|| Self::load(&NAMES));
+        let library = LIBRARY.get_or_init(|| Self::load(&LIBRARY_NAMES));
         library.as_ref().map_err(|problem| Error::Library { library: "NCCL", problem: problem.clone() })
     }
 
@@ -62,15 +62,15 @@ impl Library {
     pub(super) fn version(&self) -> Result<u32, Error> {
         let mut version = 0;
         // SAFETY: the pointer is valid for writing the version
-        self.done("ncclGetVersion", unsafe { (self.get_version)(&mut version) })?;
+        self.check("ncclGetVersion", unsafe { (self.get_version)(&mut version) })?;
         Ok(version.unsigned_abs())
     }
 
     /// Generates the unique id of a communicator.
     pub(super) fn unique_id(&self) -> Result<Id, Error> {
-        let mut id = ncclUniqueId { internal: [0; ID] };
+        let mut id = ncclUniqueId { internal: [0; ID_BYTES] };
         // SAFETY: the pointer is valid for writing the id
-        self.done("ncclGetUniqueId", unsafe { (self.get_unique_id)(&mut id) })?;
+        self.check("ncclGetUniqueId", unsafe { (self.get_unique_id)(&mut id) })?;
         Ok(id.internal.map(|byte| byte as u8))
     }
 
@@ -79,16 +79,16 @@ impl Library {
         match code {
             SUCCESS => Ok(Status::Done),
             IN_PROGRESS => Ok(Status::InProgress),
-            _ => Err(Error::Nccl { operation, problem: self.problem(code) }),
+            _ => Err(Error::Nccl { operation, problem: self.describe_error(code) }),
         }
     }
 
     /// Converts the result code of a call that does not run asynchronously.
-    pub(super) fn done(&self, operation: &'static str, code: c_int) -> Result<(), Error> {
+    pub(super) fn check(&self, operation: &'static str, code: c_int) -> Result<(), Error> {
         self.status(operation, code).map(drop)
     }
 
-    fn problem(&self, code: c_int) -> String {
+    fn describe_error(&self, code: c_int) -> String {
         // SAFETY: the function accepts any number and returns a constant string
         let text = unsafe { (self.get_error_string)(code) };
         if text.is_null() {

@@ -21,10 +21,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::driver::CudaStream;
-use crate::{Collective, Error, RowSplit, Ticket};
+use crate::{Collective, Error, RowSplit};
 use calls::{Comm, RankCalls};
 use library::{Library, Status};
-pub(crate) use slot::Slot;
+pub(crate) use slot::CommunicatorSlot;
 
 /// Timeout for forming a communicator, and for operations that connect ranks for the first time. NCCL is loaded from
 /// disk and examines all GPUs, connections and its own kernels. This usually takes seconds, on some machines a minute.
@@ -72,10 +72,9 @@ pub(crate) fn version() -> Result<u32, Error> {
     Library::get()?.version()
 }
 
-/// Creates a ticket with a new unique id.
-pub(crate) fn issue() -> Result<Ticket, Error> {
-    let library = Library::get()?;
-    Ok(Ticket { version: library.version()?, id: library.unique_id()?.to_vec() })
+/// Generates the unique id of a new communicator.
+pub(crate) fn unique_id() -> Result<Vec<u8>, Error> {
+    Ok(Library::get()?.unique_id()?.to_vec())
 }
 
 // === impl Dtype ===
@@ -107,7 +106,7 @@ impl Nccl {
     /// # Errors
     /// [`Error::Library`] if NCCL cannot be loaded.
     pub fn available() -> Result<String, Error> {
-        Ok(forming::dotted(version()?))
+        Ok(forming::format_version(version()?))
     }
 
     /// Forms a communicator of the ranks of `control`. All ranks must call this, each with a stream on its GPU.
@@ -127,12 +126,12 @@ impl Nccl {
     where
         C: Collective + ?Sized,
     {
-        Self::form_unless(control, stream, timeout, &AtomicBool::new(false))
+        Self::form_cancellable(control, stream, timeout, &AtomicBool::new(false))
     }
 
     /// Forms a communicator like [`Self::form`]. Returns [`Error::RankLeft`] soon after another thread sets
     /// `cancelled`.
-    pub(crate) fn form_unless<C>(
+    pub(crate) fn form_cancellable<C>(
         control: &C,
         stream: &Arc<CudaStream>,
         timeout: Duration,
@@ -168,31 +167,32 @@ impl Nccl {
     /// - All ranks call the same operations with the same rows in the same order.
     pub unsafe fn exchange(&self, send: u64, receive: u64, split: RowSplit, row: RowFormat) -> Result<(), Error> {
         self.check_split("exchange", split)?;
-        let (own, peers) = transfers::exchange(self.rank, split, row, send, receive);
+        let (local, peers) = transfers::exchange(self.rank, split, row, send, receive);
         // SAFETY: guaranteed by the caller
-        self.run("exchange", |comm| unsafe { self.calls.transfer(comm, own, &peers, row) })
+        self.run("exchange", |comm| unsafe { self.calls.transfer(comm, local, &peers, row) })
     }
 
     /// Sends this rank's slice to all ranks and receives theirs. `slice` has `split.range(self.rank()).len()` rows,
-    /// `whole` gets `split.rows()` rows. The slice may already be at its place in `whole`.
+    /// `output` gets `split.rows()` rows. The slice may already be at its place in `output`.
     ///
     /// # Errors
     /// Those of [`Self::exchange`].
     ///
     /// # Safety
-    /// The conditions of [`Self::exchange`], except that the slice may be at its place in `whole`.
-    pub unsafe fn all_gather(&self, slice: u64, whole: u64, split: RowSplit, row: RowFormat) -> Result<(), Error> {
+    /// The conditions of [`Self::exchange`], except that the slice may be at its place in `output`.
+    pub unsafe fn all_gather(&self, slice: u64, output: u64, split: RowSplit, row: RowFormat) -> Result<(), Error> {
         self.check_split("all-gather", split)?;
-        let own = split.range(self.rank);
+
         if split.is_even() {
-            let count = own.len() * row.width;
+            let slice_format = RowFormat { width: split.range(self.rank).len() * row.width, dtype: row.dtype };
             // SAFETY: guaranteed by the caller
-            let call = |comm: &Comm| unsafe { self.calls.all_gather(comm, (slice, whole), count, row.dtype) };
+            let call = |comm: &Comm| unsafe { self.calls.all_gather(comm, slice, output, slice_format) };
             return self.run("all-gather", call);
         }
-        let (own, peers) = transfers::all_gather(self.rank, split, row, slice, whole);
+
+        let (local, peers) = transfers::all_gather(self.rank, split, row, slice, output);
         // SAFETY: guaranteed by the caller
-        self.run("all-gather", |comm| unsafe { self.calls.transfer(comm, own, &peers, row) })
+        self.run("all-gather", |comm| unsafe { self.calls.transfer(comm, local, &peers, row) })
     }
 
     /// Checks that the communicator still works. Results of the stream are valid only if a check after the computation
@@ -201,7 +201,7 @@ impl Nccl {
     /// # Errors
     /// [`Error::RankLeft`] after an abort, [`Error::Nccl`] if NCCL has detected an error.
     pub fn check(&self) -> Result<(), Error> {
-        self.with(|comm| self.calls.state(comm)).map(drop).or_else(|error| self.fail(error))
+        self.with_comm(|comm| self.calls.state(comm)).map(drop).or_else(|error| self.fail(error))
     }
 
     /// Aborts the communicator. May be called on any thread. Pending and later operations of this rank end with an
@@ -215,39 +215,40 @@ impl Nccl {
 
     /// Makes a call and waits until it is complete.
     fn run(&self, operation: &'static str, call: impl FnOnce(&Comm) -> Result<Status, Error>) -> Result<(), Error> {
-        match self.with(call) {
+        match self.with_comm(call) {
             Ok(Status::Done) => Ok(()),
             Ok(Status::InProgress) => self.wait_until_done(operation, self.timeout, &|| None),
             Err(error) => self.fail(error),
         }
     }
 
-    /// Polls until the last call is complete, or `left` returns a rank that has left.
+    /// Polls until the last call is complete, or `departed_rank` returns a rank that has left.
     fn wait_until_done(
         &self,
         operation: &'static str,
         timeout: Duration,
-        left: &dyn Fn() -> Option<usize>,
+        departed_rank: &dyn Fn() -> Option<usize>,
     ) -> Result<(), Error> {
         let start = Instant::now();
         loop {
-            match self.with(|comm| self.calls.state(comm)) {
+            match self.with_comm(|comm| self.calls.state(comm)) {
                 Ok(Status::Done) => return Ok(()),
                 Ok(Status::InProgress) => {}
                 Err(Error::Nccl { problem, .. }) => return self.fail(Error::Nccl { operation, problem }),
                 Err(error) => return self.fail(error),
             }
-            if let Some(rank) = left() {
+
+            if let Some(rank) = departed_rank() {
                 return self.fail(Error::RankLeft { rank });
             }
             if start.elapsed() >= timeout {
                 return self.fail(Error::Overdue { operation, timeout });
             }
-            pause(start.elapsed());
+            pause_before_poll(start.elapsed());
         }
     }
 
-    fn with<T>(&self, call: impl FnOnce(&Comm) -> Result<T, Error>) -> Result<T, Error> {
+    fn with_comm<T>(&self, call: impl FnOnce(&Comm) -> Result<T, Error>) -> Result<T, Error> {
         self.lock().as_ref().ok_or(Error::RankLeft { rank: self.rank }).and_then(call)
     }
 
@@ -272,7 +273,7 @@ impl Nccl {
 
 /// Waits before the next poll. Most calls complete within microseconds, where sleeping would take too long. Forming
 /// takes about a second.
-fn pause(waited: Duration) {
+fn pause_before_poll(waited: Duration) {
     match waited.as_micros() {
         0..1_000 => std::thread::yield_now(),
         1_000..100_000 => std::thread::sleep(Duration::from_micros(50)),
@@ -282,11 +283,12 @@ fn pause(waited: Duration) {
 
 impl Drop for Nccl {
     fn drop(&mut self) {
-        let finalized = match self.with(|comm| self.calls.finalize(comm)) {
+        let finalized = match self.with_comm(|comm| self.calls.finalize(comm)) {
             Ok(Status::Done) => Ok(()),
             Ok(Status::InProgress) => self.wait_until_done("finalize", SHUTDOWN_TIMEOUT, &|| None),
             Err(error) => self.fail(error),
         };
+
         let comm = self.lock().take();
         if let (Ok(()), Some(comm)) = (finalized, comm) {
             self.calls.destroy(comm);

@@ -9,7 +9,7 @@ use crate::Error;
 
 /// A slot for one communicator.
 #[derive(Default)]
-pub(crate) struct Slot {
+pub(crate) struct CommunicatorSlot {
     /// Held while the communicator is being formed. `close` does not take this lock.
     forming: Mutex<()>,
     /// Held only for short accesses.
@@ -18,22 +18,23 @@ pub(crate) struct Slot {
     closed: AtomicBool,
 }
 
-// === impl Slot ===
+// === impl CommunicatorSlot ===
 
-impl Slot {
+impl CommunicatorSlot {
     /// Returns the communicator. Calls `form` if there is none yet. `form` must stop when its argument becomes true.
     pub(crate) fn get_or_form(
         &self,
         rank: usize,
         form: impl FnOnce(&AtomicBool) -> Result<Nccl, Error>,
     ) -> Result<Arc<Nccl>, Error> {
-        let _alone = self.forming.lock().unwrap_or_else(PoisonError::into_inner);
+        let _forming = self.forming.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(nccl) = self.formed().as_ref() {
             return Ok(Arc::clone(nccl));
         }
         if self.closed.load(Ordering::SeqCst) {
             return Err(Error::RankLeft { rank });
         }
+
         let nccl = Arc::new(form(&self.closed)?);
         let mut formed = self.formed();
         // `close` sets the flag before it takes the communicator, so one of the two aborts it

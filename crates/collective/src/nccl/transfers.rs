@@ -5,7 +5,7 @@ use crate::RowSplit;
 
 /// A copy within this rank's memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Copy {
+pub(super) struct LocalCopy {
     /// Source address.
     pub(super) from: u64,
     /// Destination address.
@@ -24,37 +24,45 @@ pub(super) enum Transfer {
 
 /// Returns the transfers of an exchange: each rank receives its own slice from all ranks, in rank order. `send` has all
 /// rows. `receive` has space for this rank's slice from every rank.
-pub(super) fn exchange(rank: usize, split: RowSplit, row: RowFormat, send: u64, receive: u64) -> (Copy, Vec<Transfer>) {
-    let own = split.range(rank);
-    let place = |peer: usize| receive + row.bytes(peer * own.len());
-    let slice = |peer: usize| send + row.bytes(split.range(peer).start);
+pub(super) fn exchange(
+    rank: usize,
+    split: RowSplit,
+    row: RowFormat,
+    send: u64,
+    receive: u64,
+) -> (LocalCopy, Vec<Transfer>) {
+    let own_rows = split.range(rank);
+    let destination = |peer: usize| receive + row.bytes(peer * own_rows.len());
+    let source = |peer: usize| send + row.bytes(split.range(peer).start);
+
     let peers = with_each_peer(rank, split, |peer| {
         [
-            Transfer::Send { peer, address: slice(peer), rows: split.range(peer).len() },
-            Transfer::Receive { peer, address: place(peer), rows: own.len() },
+            Transfer::Send { peer, address: source(peer), rows: split.range(peer).len() },
+            Transfer::Receive { peer, address: destination(peer), rows: own_rows.len() },
         ]
     });
-    (Copy { from: slice(rank), to: place(rank), rows: own.len() }, peers)
+    (LocalCopy { from: source(rank), to: destination(rank), rows: own_rows.len() }, peers)
 }
 
 /// Returns the transfers of an all-gather: sends `slice` to all ranks and receives their slices at their places in
-/// `whole`.
+/// `output`.
 pub(super) fn all_gather(
     rank: usize,
     split: RowSplit,
     row: RowFormat,
     slice: u64,
-    whole: u64,
-) -> (Copy, Vec<Transfer>) {
-    let own = split.range(rank);
-    let place = |peer: usize| whole + row.bytes(split.range(peer).start);
+    output: u64,
+) -> (LocalCopy, Vec<Transfer>) {
+    let own_rows = split.range(rank);
+    let destination = |peer: usize| output + row.bytes(split.range(peer).start);
+
     let peers = with_each_peer(rank, split, |peer| {
         [
-            Transfer::Send { peer, address: slice, rows: own.len() },
-            Transfer::Receive { peer, address: place(peer), rows: split.range(peer).len() },
+            Transfer::Send { peer, address: slice, rows: own_rows.len() },
+            Transfer::Receive { peer, address: destination(peer), rows: split.range(peer).len() },
         ]
     });
-    (Copy { from: slice, to: place(rank), rows: own.len() }, peers)
+    (LocalCopy { from: slice, to: destination(rank), rows: own_rows.len() }, peers)
 }
 
 /// Returns the transfers with all peers. Leaves out empty ones, as the peers do.

@@ -9,8 +9,9 @@ fn slices_are_consecutive_and_differ_by_one_row_at_most() {
             let split = RowSplit::new(rows, world_size);
             let slices: Vec<_> = (0..world_size).map(|rank| split.range(rank)).collect();
             assert_eq!(slices.iter().cloned().flatten().collect::<Vec<_>>(), (0..rows).collect::<Vec<_>>());
+
             let lengths: Vec<_> = slices.iter().map(Range::len).collect();
-            assert!(lengths.is_sorted_by(|one, next| one >= next), "{lengths:?}");
+            assert!(lengths.is_sorted_by(|length, next| length >= next), "{lengths:?}");
             assert_eq!(lengths[0], split.longest());
             assert!(lengths[0] - lengths[world_size - 1] <= 1, "{lengths:?}");
             assert_eq!(split.is_even(), lengths[0] == lengths[world_size - 1]);

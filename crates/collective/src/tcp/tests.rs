@@ -2,10 +2,11 @@
 
 use std::thread;
 
+use super::message::MAGIC;
 use super::*;
 use crate::threads;
 
-pub(crate) const SESSION: TcpGroup =
+pub(crate) const GROUP: TcpGroup =
     TcpGroup { id: 7, world_size: 3, forming: Duration::from_secs(5), silence: Duration::from_secs(5) };
 
 fn listener() -> (TcpListener, SocketAddr) {
@@ -14,15 +15,17 @@ fn listener() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-pub(crate) fn on_each_rank<T: Send>(session: TcpGroup, work: impl Fn(Tcp) -> T + Sync) -> Vec<T> {
+pub(crate) fn on_each_rank<T: Send>(group: TcpGroup, work: impl Fn(Tcp) -> T + Sync) -> Vec<T> {
     let (listener, address) = listener();
     let join = |rank| match rank {
-        0 => Tcp::lead(&listener, session).unwrap(),
-        _ => Tcp::follow(address, rank, session).unwrap(),
+        0 => Tcp::lead(&listener, group).unwrap(),
+        _ => Tcp::follow(address, rank, group).unwrap(),
     };
-    let (join, work) = (&join, &work);
+    let join = &join;
+    let work = &work;
+
     thread::scope(|scope| {
-        let ranks: Vec<_> = (0..session.world_size).map(|rank| scope.spawn(move || work(join(rank)))).collect();
+        let ranks: Vec<_> = (0..group.world_size).map(|rank| scope.spawn(move || work(join(rank)))).collect();
         ranks.into_iter().map(|rank| rank.join().unwrap()).collect()
     })
 }
@@ -44,12 +47,13 @@ fn sum(collective: &dyn Collective, rows: Vec<f32>) -> Result<Vec<f32>, Error> {
 #[test]
 fn tcp_sums_match_thread_sums_bit_for_bit() {
     let rounds = 20;
-    let all = |collective: &dyn Collective| -> Vec<_> {
+    let run_rounds = |collective: &dyn Collective| -> Vec<_> {
         (0..rounds).map(|round| bits(&sum(collective, part(collective.rank(), round)).unwrap())).collect()
     };
-    let over_tcp = on_each_rank(SESSION, |rank| all(&rank));
+
+    let over_tcp = on_each_rank(GROUP, |rank| run_rounds(&rank));
     let over_threads: Vec<_> = thread::scope(|scope| {
-        let ranks: Vec<_> = threads(3).into_iter().map(|rank| scope.spawn(move || all(&rank))).collect();
+        let ranks: Vec<_> = threads(3).into_iter().map(|rank| scope.spawn(move || run_rounds(&rank))).collect();
         ranks.into_iter().map(|rank| rank.join().unwrap()).collect()
     });
     assert_eq!(over_tcp, over_threads);
@@ -58,8 +62,8 @@ fn tcp_sums_match_thread_sums_bit_for_bit() {
 #[test]
 fn broadcast_delivers_the_values_of_the_root_to_every_rank() {
     for root in 0..3 {
-        let got = on_each_rank(SESSION, |rank| bits(&rank.broadcast(Some(part(rank.rank(), 1)), root).unwrap()));
-        assert_eq!(got, vec![bits(&part(root, 1)); 3]);
+        let results = on_each_rank(GROUP, |rank| bits(&rank.broadcast(Some(part(rank.rank(), 1)), root).unwrap()));
+        assert_eq!(results, vec![bits(&part(root, 1)); 3]);
     }
 }
 
@@ -68,50 +72,50 @@ fn silent_or_incomplete_handshakes_do_not_delay_forming_and_get_no_reply() {
     let (listener, address) = listener();
     let stranger = |number: usize| {
         let mut stream = TcpStream::connect(address).unwrap();
-        let other = TcpGroup { id: 8, ..SESSION };
-        let hello = if number % 10 == 9 { hello(1, other) } else { hello(1, SESSION) };
-        stream.write_all(&hello[..if number % 10 == 9 { HELLO } else { number % HELLO }]).unwrap();
+        let other = TcpGroup { id: 8, ..GROUP };
+        let hello = if number % 10 == 9 { hello(1, other) } else { hello(1, GROUP) };
+        stream.write_all(&hello[..if number % 10 == 9 { HELLO_BYTES } else { number % HELLO_BYTES }]).unwrap();
         stream
     };
     let strangers: Vec<_> = (0..100).map(stranger).collect();
+
     let start = Instant::now();
     thread::scope(|scope| {
-        let others = [1, 2].map(|rank| scope.spawn(move || Tcp::follow(address, rank, SESSION).unwrap()));
-        let _leader = Tcp::lead(&listener, SESSION).unwrap();
+        let others = [1, 2].map(|rank| scope.spawn(move || Tcp::follow(address, rank, GROUP).unwrap()));
+        let _leader = Tcp::lead(&listener, GROUP).unwrap();
         others.into_iter().for_each(|rank| drop(rank.join().unwrap()));
     });
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+
     for mut stream in strangers {
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         // the end of the stream, or a reset
-        let _ = stream.read_to_end(&mut heard);
-        assert!(heard.is_empty(), "{heard:?}");
+        let _ = stream.read_to_end(&mut received);
+        assert!(received.is_empty(), "{received:?}");
     }
 }
 
 #[test]
 fn a_broadcast_without_data_at_the_root_fails_on_every_rank() {
-    let got = on_each_rank(SESSION, |rank| rank.broadcast(None, 1).map(drop).is_err());
-    assert_eq!(got, [true; 3]);
+    let results = on_each_rank(GROUP, |rank| rank.broadcast(None, 1).map(drop).is_err());
+    assert_eq!(results, [true; 3]);
 }
 
 #[test]
 fn a_rank_that_leaves_frees_all_others() {
-    for leaver in 0..3 {
-        let got = on_each_rank(SESSION, |rank| match rank.rank() == leaver {
-            true => None,
-            false => Some(sum(&rank, part(0, 0)).is_err()),
-        });
-        let expected: Vec<_> = (0..3).map(|rank| (rank != leaver).then_some(true)).collect();
-        assert_eq!(got, expected);
+    for leaving_rank in 0..3 {
+        let results =
+            on_each_rank(GROUP, |rank| (rank.rank() != leaving_rank).then(|| sum(&rank, part(0, 0)).is_err()));
+        let expected: Vec<_> = (0..3).map(|rank| (rank != leaving_rank).then_some(true)).collect();
+        assert_eq!(results, expected);
     }
 }
 
 #[test]
 fn a_hung_rank_times_out() {
-    let session =
-        TcpGroup { world_size: 2, forming: Duration::from_millis(300), silence: Duration::from_millis(300), ..SESSION };
-    let waited = on_each_rank(session, |rank| match rank.rank() {
+    let group =
+        TcpGroup { world_size: 2, forming: Duration::from_millis(300), silence: Duration::from_millis(300), ..GROUP };
+    let waited = on_each_rank(group, |rank| match rank.rank() {
         0 => {
             let start = Instant::now();
             assert!(matches!(sum(&rank, part(0, 0)), Err(Error::RankLeft { rank: 1 })));
@@ -127,8 +131,8 @@ fn a_hung_rank_times_out() {
 
 #[test]
 fn abort_unblocks_a_waiting_rank() {
-    let session = TcpGroup { world_size: 2, ..SESSION };
-    let got = on_each_rank(session, |rank| match rank.rank() {
+    let group = TcpGroup { world_size: 2, ..GROUP };
+    let results = on_each_rank(group, |rank| match rank.rank() {
         0 => thread::scope(|scope| {
             let waiting = scope.spawn(|| sum(&rank, part(0, 0)).is_err());
             thread::sleep(Duration::from_millis(100));
@@ -140,22 +144,25 @@ fn abort_unblocks_a_waiting_rank() {
             true
         }
     });
-    assert_eq!(got, [true, true]);
+    assert_eq!(results, [true, true]);
 }
 
 #[test]
 fn strangers_and_ranks_of_another_epoch_are_turned_away() {
-    let session =
-        TcpGroup { world_size: 2, forming: Duration::from_secs(3), silence: Duration::from_secs(3), ..SESSION };
+    let group = TcpGroup { world_size: 2, forming: Duration::from_secs(3), silence: Duration::from_secs(3), ..GROUP };
+
     let (listener, address) = listener();
     thread::scope(|scope| {
-        let leader = scope.spawn(|| Tcp::lead(&listener, session).map(|leader| sum(&leader, part(0, 0)).is_ok()));
+        let leader = scope.spawn(|| Tcp::lead(&listener, group).map(|leader| sum(&leader, part(0, 0)).is_ok()));
         let mut silent = TcpStream::connect(address).unwrap();
-        let mut loud = TcpStream::connect(address).unwrap();
-        loud.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
-        let old = TcpGroup { id: 6, forming: Duration::from_millis(50), silence: Duration::from_millis(50), ..session };
-        assert!(matches!(Tcp::follow(address, 1, old), Err(Error::Connection(_))));
-        let follower = Tcp::follow(address, 1, session).unwrap();
+        let mut http_client = TcpStream::connect(address).unwrap();
+        http_client.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+
+        let earlier_epoch =
+            TcpGroup { id: 6, forming: Duration::from_millis(50), silence: Duration::from_millis(50), ..group };
+        assert!(matches!(Tcp::follow(address, 1, earlier_epoch), Err(Error::Connection(_))));
+
+        let follower = Tcp::follow(address, 1, group).unwrap();
         assert!(sum(&follower, part(1, 0)).is_ok());
         assert!(leader.join().unwrap().unwrap());
         let _ = silent.write_all(b"x");
@@ -164,30 +171,31 @@ fn strangers_and_ranks_of_another_epoch_are_turned_away() {
 
 #[test]
 fn a_rank_that_never_comes_is_named() {
-    let session = TcpGroup { forming: Duration::from_millis(150), silence: Duration::from_millis(150), ..SESSION };
+    let group = TcpGroup { forming: Duration::from_millis(150), silence: Duration::from_millis(150), ..GROUP };
     let (listener, address) = listener();
     thread::scope(|scope| {
-        scope.spawn(|| Tcp::follow(address, 2, session).map(drop));
-        assert!(matches!(Tcp::lead(&listener, session), Err(Error::RankLeft { rank: 1 })));
+        scope.spawn(|| Tcp::follow(address, 2, group).map(drop));
+        assert!(matches!(Tcp::lead(&listener, group), Err(Error::RankLeft { rank: 1 })));
     });
 }
 
 #[test]
 fn malformed_bytes_are_an_error_and_end_the_group() {
-    let session =
-        TcpGroup { world_size: 2, forming: Duration::from_secs(3), silence: Duration::from_secs(3), ..SESSION };
+    let group = TcpGroup { world_size: 2, forming: Duration::from_secs(3), silence: Duration::from_secs(3), ..GROUP };
     let mut huge = MAGIC.to_le_bytes().to_vec();
     huge.extend(2u32.to_le_bytes());
     huge.extend(u64::MAX.to_le_bytes());
     huge.extend(u64::MAX.to_le_bytes());
+
     let mut deep = MAGIC.to_le_bytes().to_vec();
     deep.extend(1_000_000u32.to_le_bytes());
+
     for bytes in [b"not a tensor at all, really".to_vec(), huge, deep] {
         let (listener, address) = listener();
         thread::scope(|scope| {
-            let leader = scope.spawn(|| sum(&Tcp::lead(&listener, session).unwrap(), part(0, 0)));
+            let leader = scope.spawn(|| sum(&Tcp::lead(&listener, group).unwrap(), part(0, 0)));
             let mut stream = TcpStream::connect(address).unwrap();
-            stream.write_all(&hello(1, session)).unwrap();
+            stream.write_all(&hello(1, group)).unwrap();
             stream.write_all(&bytes).unwrap();
             assert!(matches!(leader.join().unwrap(), Err(Error::Connection(_))));
         });
@@ -197,19 +205,20 @@ fn malformed_bytes_are_an_error_and_end_the_group() {
 /// Workers of other versions may be in the same group, so the format of messages must not change.
 #[test]
 fn the_wire_format_of_a_sum_is_stable() {
-    let session = TcpGroup { world_size: 2, ..SESSION };
+    let group = TcpGroup { world_size: 2, ..GROUP };
     let message = |number: f32| {
         let header = [&MAGIC.to_le_bytes()[..], &2u32.to_le_bytes(), &1u64.to_le_bytes(), &60u64.to_le_bytes()];
         [header.concat(), number.to_le_bytes().repeat(60)].concat()
     };
+
     let (listener, address) = listener();
     thread::scope(|scope| {
-        let leader = scope.spawn(|| sum(&Tcp::lead(&listener, session).unwrap(), vec![1.0; 60]));
+        let leader = scope.spawn(|| sum(&Tcp::lead(&listener, group).unwrap(), vec![1.0; 60]));
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.write_all(&[&hello(1, session)[..], &message(2.0)].concat()).unwrap();
-        let mut heard = vec![0; HELLO + message(3.0).len()];
-        stream.read_exact(&mut heard).unwrap();
-        assert_eq!(heard[HELLO..], message(3.0));
+        stream.write_all(&[&hello(1, group)[..], &message(2.0)].concat()).unwrap();
+        let mut received = vec![0; HELLO_BYTES + message(3.0).len()];
+        stream.read_exact(&mut received).unwrap();
+        assert_eq!(received[HELLO_BYTES..], message(3.0));
         assert_eq!(leader.join().unwrap().unwrap(), [3.0; 60]);
     });
 }

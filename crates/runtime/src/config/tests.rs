@@ -55,58 +55,67 @@ fn read(text: &str) -> Result<Settings, String> {
 }
 
 #[track_caller]
-fn refused(text: &str, expected: &str) {
+fn assert_refused(text: &str, expected: &str) {
     assert_eq!(read(text).unwrap_err(), expected);
 }
 
 #[test]
 fn omitted_settings_keep_their_defaults() {
     assert_eq!(read("").unwrap(), Settings::default());
-    let some = read("[limits]\npatience = '250ms'\ndrain = '1m 30s'\nmessage = '512KiB'\nwindow = '1.5MB'").unwrap();
+    let settings =
+        read("[limits]\npatience = '250ms'\ndrain = '1m 30s'\nmessage = '512KiB'\nwindow = '1.5MB'").unwrap();
     let expected = SampleLimits {
         patience: Duration::from_millis(250),
         drain: Some(Duration::from_secs(90)),
         message: 512 << 10,
         window: 1_500_000,
     };
-    assert_eq!(some.limits, expected);
+    assert_eq!(settings.limits, expected);
 }
 
 #[test]
 fn invalid_settings_are_named_with_file_line_and_key() {
-    refused(
+    assert_refused(
         "listen = 'x'\nport = 1\n",
         "/assay.toml:2: port: unknown field `port`, expected one of `listen`, `limits`, `nodes`",
     );
-    refused("\n\nlisten = 1\n", "/assay.toml:3: listen: invalid type: integer `1`, expected a string");
-    refused(
+    assert_refused("\n\nlisten = 1\n", "/assay.toml:3: listen: invalid type: integer `1`, expected a string");
+    assert_refused(
         "[[nodes]]\nname = 'a'\n[[nodes]]\nnme = 'b'\n",
         "/assay.toml:4: nodes[1].nme: unknown field `nme`, expected `name`",
     );
-    refused("[[nodes]]\nname = 'a'\n\n[[nodes]]\n", "/assay.toml:4: nodes[1]: missing field `name`");
+    assert_refused("[[nodes]]\nname = 'a'\n\n[[nodes]]\n", "/assay.toml:4: nodes[1]: missing field `name`");
 }
 
 #[test]
 fn invalid_toml_is_refused() {
-    refused("listen = 'a'\nlisten = 'b'\n", "/assay.toml:2: duplicate key");
+    assert_refused("listen = 'a'\nlisten = 'b'\n", "/assay.toml:2: duplicate key");
     assert!(read("[limits]\nlisten =\n").unwrap_err().starts_with("/assay.toml:2: "));
 }
 
 #[test]
 fn durations_and_sizes_require_a_unit() {
     let duration = "is not a duration such as \"2s\" or \"250ms\"";
-    for wrong in ["2", "2x", "-2s", ""] {
-        refused(
-            &format!("[limits]\npatience = '{wrong}'"),
-            &format!("/assay.toml:2: limits.patience: {wrong:?} {duration}"),
+    for invalid in ["2", "2x", "-2s", ""] {
+        assert_refused(
+            &format!("[limits]\npatience = '{invalid}'"),
+            &format!("/assay.toml:2: limits.patience: {invalid:?} {duration}"),
         );
     }
+
     let size = "is not a size such as \"4MiB\" or \"512KiB\"";
-    for wrong in ["4", "4M", "4 apples", "-4MiB", ""] {
-        refused(&format!("[limits]\nmessage = '{wrong}'"), &format!("/assay.toml:2: limits.message: {wrong:?} {size}"));
+    for invalid in ["4", "4M", "4 apples", "-4MiB", ""] {
+        assert_refused(
+            &format!("[limits]\nmessage = '{invalid}'"),
+            &format!("/assay.toml:2: limits.message: {invalid:?} {size}"),
+        );
     }
-    refused("[limits]\nwindow = '4GiB'", "/assay.toml:2: limits.window: 4GiB is too large");
-    refused("[limits]\npatience = 2", "/assay.toml:2: limits.patience: invalid type: integer `2`, expected a string");
+
+    assert_refused("[limits]\nwindow = '4GiB'", "/assay.toml:2: limits.window: 4GiB is too large");
+    assert_refused(
+        "[limits]\npatience = 2",
+        "/assay.toml:2: limits.patience: invalid type: integer `2`, expected a string",
+    );
 }
 
 #[test]

@@ -18,9 +18,11 @@ async fn readiness_toggles_while_liveness_stays_serving() {
     let listener = network.listen("health").await.unwrap();
     let _shutdown = serve(&network, listener, &health);
     let channel = network.dial("health", Duration::from_secs(5)).await.unwrap();
+
     let request = HealthCheckRequest { service: "readiness".to_owned() };
     let mut watch = HealthClient::new(channel.clone()).watch(request).await.unwrap().into_inner();
     let mut reasons = Vec::new();
+
     for (step, expected) in [NotServing, Serving, NotServing, Serving, NotServing].into_iter().enumerate() {
         match step {
             0 => {}
@@ -33,6 +35,7 @@ async fn readiness_toggles_while_liveness_stays_serving() {
         assert_eq!(check(&channel, "").await.unwrap(), expected);
         assert_eq!(watch.next().await.unwrap().unwrap().status(), expected);
     }
+
     assert_eq!(
         reasons,
         [Some("starting"), None, Some("not ready"), None, Some("draining")].map(|r| r.map(str::to_owned))
@@ -48,10 +51,11 @@ async fn a_health_probe_returns_readiness_and_the_server_time() {
     let address = listener.address().to_owned();
     let _shutdown = serve(&network, listener, &health);
     let channel = network.dial(&address, Duration::from_secs(5)).await.unwrap();
+
     assert!(!super::ask(channel.clone()).await.unwrap().ready);
     health.set_ready(true).await;
-    let sign = super::ask(channel).await.unwrap();
-    assert!(sign.ready);
-    let apart = SystemTime::now().duration_since(sign.clock.unwrap()).unwrap();
-    assert!(apart < Duration::from_secs(10), "{apart:?}");
+    let report = super::ask(channel).await.unwrap();
+    assert!(report.ready);
+    let clock_skew = SystemTime::now().duration_since(report.clock.unwrap()).unwrap();
+    assert!(clock_skew < Duration::from_secs(10), "{clock_skew:?}");
 }

@@ -19,66 +19,73 @@ struct AdminPort {
     address: String,
     health: Health,
     shutdown: Shutdown,
-    ended: JoinHandle<()>,
+    server: JoinHandle<()>,
 }
 
-async fn port() -> AdminPort {
+async fn open_admin_port() -> AdminPort {
     let network = Network::tcp(None, None);
     let listener = network.listen("127.0.0.1:0").await.unwrap();
     let address = listener.address().to_owned();
-    let (health, shutdown) = (Health::new().await, Shutdown::new());
+    let health = Health::new().await;
+    let shutdown = Shutdown::new();
+
     let slow = get(async || {
         sleep(Duration::from_millis(300)).await;
         "slow"
     });
+
     let router = admin(metrics(), health.clone()).route("/slow", slow);
-    let ended = tokio::spawn(network.server(ConnectionLimits::default()).serve(listener, router, shutdown.token()));
-    AdminPort { address, health, shutdown, ended }
+    let server = tokio::spawn(network.server(ConnectionLimits::default()).serve(listener, router, shutdown.token()));
+    AdminPort { address, health, shutdown, server }
 }
 
 /// Sends a request and returns the whole response.
-async fn ask(address: &str, path: &str) -> String {
+async fn http_get(address: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
 }
 
 #[track_caller]
-fn is(answer: &str, status: &str, body: &str) {
-    let (head, found) = answer.split_once("\r\n\r\n").unwrap();
+fn assert_response(response: &str, status: &str, body: &str) {
+    let (head, found) = response.split_once("\r\n\r\n").unwrap();
     assert_eq!((head.lines().next().unwrap(), found), (format!("HTTP/1.1 {status}").as_str(), body));
 }
 
 #[tokio::test]
 async fn admin_routes_report_liveness_readiness_and_metrics() {
-    let port = port().await;
-    is(&ask(&port.address, "/livez").await, "200 OK", "alive\n");
-    is(&ask(&port.address, "/readyz").await, "503 Service Unavailable", "starting\n");
+    let port = open_admin_port().await;
+    assert_response(&http_get(&port.address, "/livez").await, "200 OK", "alive\n");
+    assert_response(&http_get(&port.address, "/readyz").await, "503 Service Unavailable", "starting\n");
+
     port.health.set_ready(true).await;
-    is(&ask(&port.address, "/readyz").await, "200 OK", "ready\n");
+    assert_response(&http_get(&port.address, "/readyz").await, "200 OK", "ready\n");
     port.health.set_unready("draining").await;
-    is(&ask(&port.address, "/readyz").await, "503 Service Unavailable", "draining\n");
-    is(&ask(&port.address, "/else").await, "404 Not Found", "");
+    assert_response(&http_get(&port.address, "/readyz").await, "503 Service Unavailable", "draining\n");
+    assert_response(&http_get(&port.address, "/else").await, "404 Not Found", "");
+
     crate::metrics::counter!("http_tests_total").increment(3);
-    let metrics = ask(&port.address, "/metrics").await;
+    let metrics = http_get(&port.address, "/metrics").await;
     assert!(metrics.contains("content-type: text/plain; version=0.0.4"), "{metrics}");
     assert!(metrics.contains("http_tests_total 3\n"), "{metrics}");
 }
 
 #[tokio::test]
 async fn requests_in_flight_are_answered_during_shutdown() {
-    let port = port().await;
+    let port = open_admin_port().await;
     // An idle connection must not delay the shutdown.
     let _idle = TcpStream::connect(&port.address).await.unwrap();
+
     let address = port.address.clone();
-    let asked = tokio::spawn(async move { ask(&address, "/slow").await });
+    let in_flight = tokio::spawn(async move { http_get(&address, "/slow").await });
     sleep(Duration::from_millis(100)).await;
+
     port.shutdown.begin();
-    is(&asked.await.unwrap(), "200 OK", "slow");
-    timeout(Duration::from_secs(5), port.ended).await.unwrap().unwrap();
+    assert_response(&in_flight.await.unwrap(), "200 OK", "slow");
+    timeout(Duration::from_secs(5), port.server).await.unwrap().unwrap();
     assert!(TcpStream::connect(&port.address).await.is_err());
 }
 

@@ -9,6 +9,7 @@ fn counters_gauges_and_histograms_are_rendered() {
     counter!("metrics_tests_total", "model" => "a").increment(2);
     gauge!("metrics_tests_depth").set(7.0);
     histogram!("metrics_tests_seconds").record(0.5);
+
     let text = metrics.render();
     assert!(text.contains("metrics_tests_total{model=\"a\"} 2\n"), "{text}");
     assert!(text.contains("# HELP metrics_tests_total Of these tests\n"), "{text}");
@@ -29,7 +30,8 @@ fn process_and_build_metrics_are_exported() {
 
 #[test]
 fn installing_again_returns_the_same_recorder() {
-    let (first, second) = (metrics(), metrics());
+    let first = metrics();
+    let second = metrics();
     counter!("metrics_tests_again_total").increment(1);
     for metrics in [first, second] {
         assert!(metrics.render().contains("metrics_tests_again_total 1\n"));
@@ -38,9 +40,9 @@ fn installing_again_returns_the_same_recorder() {
 
 #[test]
 fn buckets_that_cannot_work_are_refused() {
-    const WRONG: [&[f64]; 4] = [&[], &[1.0, 1.0], &[2.0, 1.0], &[f64::NAN, 1.0]];
-    for wrong in WRONG {
-        let error = super::builder(&[Metric::histogram("seconds", "", wrong)]).err().unwrap();
+    const INVALID_BOUNDS: [&[f64]; 4] = [&[], &[1.0, 1.0], &[2.0, 1.0], &[f64::NAN, 1.0]];
+    for bounds in INVALID_BOUNDS {
+        let error = super::builder(&[Metric::histogram("seconds", "", bounds)]).err().unwrap();
         assert!(matches!(&error, Error::Buckets { metric, .. } if metric == "seconds"), "{error}");
     }
 }

@@ -21,7 +21,7 @@ use crate::fairness::shortfall;
 /// The memory budget. Clones share it.
 #[derive(Clone)]
 pub(super) struct Ledger {
-    most: usize,
+    budget: usize,
     state: Arc<Mutex<State>>,
 }
 
@@ -30,7 +30,7 @@ struct State {
     held: usize,
     tenants: HashMap<Arc<str>, usize>,
     waiting: VecDeque<Waiter>,
-    contended: bool,
+    is_contended: bool,
 }
 
 /// The tenant, connection and stream that a reservation counts for.
@@ -46,7 +46,7 @@ pub(super) type HeldBytes = Arc<AtomicUsize>;
 struct Waiter {
     owner: Arc<Owner>,
     /// Number of bytes that the same message already holds.
-    own: usize,
+    held_by_message: usize,
     bytes: usize,
     grant: oneshot::Sender<Permit>,
 }
@@ -66,7 +66,7 @@ pub struct Permit {
 
 /// The limit that a request for memory exceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Short {
+enum ExceededLimit {
     /// The limit of the stream.
     Stream,
     /// The limit of the connection.
@@ -74,7 +74,7 @@ enum Short {
     /// The limit of the tenant.
     Tenant,
     /// The budget itself, for a tenant that holds nothing.
-    All,
+    Budget,
 }
 
 // === impl Owner ===
@@ -90,9 +90,9 @@ impl Owner {
         self.stream.load(Ordering::Relaxed)
     }
 
-    fn change(&self, by: impl Fn(usize) -> usize) {
+    fn update_held(&self, update: impl Fn(usize) -> usize) {
         for held in [&self.connection, &self.stream] {
-            held.store(by(held.load(Ordering::Relaxed)), Ordering::Relaxed);
+            held.store(update(held.load(Ordering::Relaxed)), Ordering::Relaxed);
         }
     }
 }
@@ -101,24 +101,25 @@ impl Owner {
 
 impl Ledger {
     /// Creates a budget of this many bytes.
-    pub(super) fn new(most: usize) -> Self {
-        Self { most, state: Arc::default() }
+    pub(super) fn new(budget: usize) -> Self {
+        Self { budget, state: Arc::default() }
     }
 
     /// Returns the maximum memory of a single message. It fits when nothing else is reserved.
-    pub(super) fn largest(&self) -> usize {
-        self.most / 2
+    pub(super) fn max_message_bytes(&self) -> usize {
+        self.budget / 2
     }
 
     /// Reserves this many bytes, or the maximum of a message if that is less.
-    pub(super) fn take(&self, owner: &Arc<Owner>, bytes: usize) -> PendingPermit {
-        self.take_more(owner, 0, bytes)
+    pub(super) fn reserve(&self, owner: &Arc<Owner>, bytes: usize) -> PendingPermit {
+        self.reserve_more(owner, 0, bytes)
     }
 
-    /// Reserves more bytes for a message that already holds `own` bytes. Succeeds at once if nothing else is reserved.
-    pub(super) fn take_more(&self, owner: &Arc<Owner>, own: usize, bytes: usize) -> PendingPermit {
+    /// Reserves more bytes for a message that already holds `held_by_message` bytes. Succeeds at once if nothing else is reserved.
+    pub(super) fn reserve_more(&self, owner: &Arc<Owner>, held_by_message: usize, bytes: usize) -> PendingPermit {
         let (grant, permit) = oneshot::channel();
-        let waiter = Waiter { owner: Arc::clone(owner), own, bytes: bytes.min(self.largest()), grant };
+        let waiter =
+            Waiter { owner: Arc::clone(owner), held_by_message, bytes: bytes.min(self.max_message_bytes()), grant };
         self.lock().waiting.push_back(waiter);
         self.settle();
         PendingPermit { ledger: self.clone(), permit }
@@ -126,13 +127,14 @@ impl Ledger {
 
     /// Returns true if a request for memory waits for more than its own stream.
     pub(super) fn is_contended(&self) -> bool {
-        self.lock().contended
+        self.lock().is_contended
     }
 
     /// Grants all requests for memory that now fit.
     fn settle(&self) {
-        let granted = self.lock().settle(self.most);
-        for (grant, owner, bytes) in granted {
+        // permits are made outside the lock, because dropping one locks again
+        let granted = self.lock().settle(self.budget);
+        for Waiter { grant, owner, bytes, .. } in granted {
             // if the receiver is gone, the permit is dropped and releases its bytes
             let _ = grant.send(Permit { ledger: self.clone(), owner, bytes });
         }
@@ -147,28 +149,36 @@ impl Ledger {
 
 impl State {
     /// Removes the requests that now fit from the queue, in order, and reserves their memory.
-    fn settle(&mut self, most: usize) -> Vec<(oneshot::Sender<Permit>, Arc<Owner>, usize)> {
-        let (mut granted, mut blocked, mut full) = (Vec::new(), HashSet::new(), false);
-        self.contended = false;
+    fn settle(&mut self, budget: usize) -> Vec<Waiter> {
+        let mut granted = Vec::new();
+        let mut blocked_tenants = HashSet::new();
+        let mut is_budget_full = false;
+        self.is_contended = false;
+
         for waiter in std::mem::take(&mut self.waiting) {
             if waiter.grant.is_closed() {
                 continue;
             }
+
             let tenant = &waiter.owner.tenant;
-            let short = match full || blocked.contains(tenant) {
-                true => Some(if full { Short::All } else { Short::Tenant }),
-                false => self.short(most, &waiter),
+            let exceeded = if is_budget_full {
+                Some(ExceededLimit::Budget)
+            } else if blocked_tenants.contains(tenant) {
+                Some(ExceededLimit::Tenant)
+            } else {
+                self.exceeded_limit(budget, &waiter)
             };
-            let Some(short) = short else {
+            let Some(exceeded) = exceeded else {
                 self.hold(&waiter.owner, waiter.bytes);
-                granted.push((waiter.grant, waiter.owner, waiter.bytes));
+                granted.push(waiter);
                 continue;
             };
-            self.contended |= short != Short::Stream;
-            match short {
-                Short::Tenant => drop(blocked.insert(Arc::clone(tenant))),
-                Short::All => full = true,
-                Short::Stream | Short::Connection => {}
+
+            self.is_contended |= exceeded != ExceededLimit::Stream;
+            match exceeded {
+                ExceededLimit::Tenant => drop(blocked_tenants.insert(Arc::clone(tenant))),
+                ExceededLimit::Budget => is_budget_full = true,
+                ExceededLimit::Stream | ExceededLimit::Connection => {}
             }
             self.waiting.push_back(waiter);
         }
@@ -176,30 +186,31 @@ impl State {
     }
 
     /// Returns the limit that a request for memory exceeds; None if it fits.
-    fn short(&self, most: usize, waiter: &Waiter) -> Option<Short> {
-        let &Waiter { ref owner, own, bytes, .. } = waiter;
-        let is_over = |held: &HeldBytes, part: usize| {
+    fn exceeded_limit(&self, budget: usize, waiter: &Waiter) -> Option<ExceededLimit> {
+        let &Waiter { ref owner, held_by_message, bytes, .. } = waiter;
+        let exceeds = |held: &HeldBytes, limit: usize| {
             let held = held.load(Ordering::Relaxed);
-            held > own && held + bytes > part
+            held > held_by_message && held + bytes > limit
         };
-        let of_tenant = self.tenants.get(&owner.tenant).copied().unwrap_or_default();
-        if is_over(&owner.stream, most / 8) {
-            Some(Short::Stream)
-        } else if is_over(&owner.connection, most / 4) {
-            Some(Short::Connection)
-        } else if own > 0 && self.held <= own
-            || shortfall(most as u64, self.held as u64, of_tenant as u64, bytes as u64) == 0
+        let held_by_tenant = self.tenants.get(&owner.tenant).copied().unwrap_or_default();
+
+        if exceeds(&owner.stream, budget / 8) {
+            Some(ExceededLimit::Stream)
+        } else if exceeds(&owner.connection, budget / 4) {
+            Some(ExceededLimit::Connection)
+        } else if held_by_message > 0 && self.held <= held_by_message
+            || shortfall(budget as u64, self.held as u64, held_by_tenant as u64, bytes as u64) == 0
         {
             None
         } else {
-            Some(if of_tenant > 0 { Short::Tenant } else { Short::All })
+            Some(if held_by_tenant > 0 { ExceededLimit::Tenant } else { ExceededLimit::Budget })
         }
     }
 
     fn hold(&mut self, owner: &Owner, bytes: usize) {
         self.held += bytes;
         *self.tenants.entry(Arc::clone(&owner.tenant)).or_default() += bytes;
-        owner.change(|held| held + bytes);
+        owner.update_held(|held| held + bytes);
     }
 
     fn release(&mut self, owner: &Owner, bytes: usize) {
@@ -210,7 +221,7 @@ impl State {
                 self.tenants.remove(&owner.tenant);
             }
         }
-        owner.change(|held| held.saturating_sub(bytes));
+        owner.update_held(|held| held.saturating_sub(bytes));
     }
 }
 

@@ -12,10 +12,10 @@ async fn shutdown_is_idempotent_and_reaches_all_clones() {
     let shutdown = Shutdown::new();
     let clone = shutdown.clone();
     assert!(!clone.has_begun());
-    let waits = tokio::spawn(clone.begun());
+    let waiter = tokio::spawn(clone.begun());
     shutdown.begin();
     shutdown.begin();
-    waits.await.unwrap();
+    waiter.await.unwrap();
     assert!(clone.has_begun());
     shutdown.begun().await;
 }
@@ -23,12 +23,14 @@ async fn shutdown_is_idempotent_and_reaches_all_clones() {
 /// The program of the child process. It waits for its shutdown and then hangs forever.
 #[test]
 fn process() {
-    if !std::env::args().any(|argument| argument == CHILD) {
+    if !std::env::args().any(|argument| argument == CHILD_FILTER) {
         return;
     }
+
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
     let shutdown = Shutdown::on_signals().unwrap();
     println!("\nwaiting");
+
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         shutdown.begun().await;
@@ -40,7 +42,7 @@ fn process() {
 }
 
 /// A test filter that matches no test, by which the child process recognizes itself.
-const CHILD: &str = "as-the-process-of-a-test";
+const CHILD_FILTER: &str = "as-the-process-of-a-test";
 
 struct ChildProcess {
     child: Child,
@@ -49,16 +51,16 @@ struct ChildProcess {
 
 fn start() -> ChildProcess {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "shutdown::tests::process", CHILD, "--nocapture"]);
+    command.args(["--exact", "shutdown::tests::process", CHILD_FILTER, "--nocapture"]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let output = BufReader::new(child.stdout.take().unwrap());
     let mut process = ChildProcess { child, output };
-    process.says("waiting");
+    process.wait_for_line("waiting");
     process
 }
 
 impl ChildProcess {
-    fn says(&mut self, expected: &str) {
+    fn wait_for_line(&mut self, expected: &str) {
         let mut line = String::new();
         while line.trim() != expected {
             line.clear();
@@ -72,7 +74,7 @@ impl ChildProcess {
     }
 
     /// Waits for the process and returns its exit status and its log.
-    fn end(mut self) -> (Option<i32>, String) {
+    fn wait(mut self) -> (Option<i32>, String) {
         let status = self.child.wait().unwrap();
         let mut log = String::new();
         self.child.stderr.take().unwrap().read_to_string(&mut log).unwrap();
@@ -85,11 +87,12 @@ fn the_second_signal_ends_a_process_that_hangs() {
     for (first, second) in [("TERM", "TERM"), ("INT", "INT"), ("TERM", "INT")] {
         let mut process = start();
         process.signal(first);
-        process.says("begun");
+        process.wait_for_line("begun");
         thread::sleep(Duration::from_millis(50));
         assert!(process.child.try_wait().unwrap().is_none(), "one {first} has ended it");
+
         process.signal(second);
-        let (status, log) = process.end();
+        let (status, log) = process.wait();
         assert_eq!(status, Some(130), "{log}");
         assert!(
             log.contains(&format!("shutting down; a second signal ends the process at once signal=\"SIG{first}\"")),

@@ -27,9 +27,9 @@ enum LogMessage {
 }
 
 /// Maximum number of queued lines.
-const LINES: usize = 4096;
+const MAX_QUEUED_LINES: usize = 4096;
 /// Time limit for the last flush.
-const MOMENT: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 // === impl LogQueue ===
 
@@ -39,25 +39,29 @@ impl LogQueue {
     /// # Errors
     /// If the thread cannot be started.
     pub(super) fn start(out: impl Write + Send + 'static) -> io::Result<(Self, Flush)> {
-        let (lines, waiting) = sync_channel(LINES);
+        let (lines, receiver) = sync_channel(MAX_QUEUED_LINES);
         let dropped = Arc::<AtomicU64>::default();
-        let counted = Arc::clone(&dropped);
-        thread::Builder::new().name("log".to_owned()).spawn(move || write(out, &waiting, &counted))?;
+        let thread_dropped = Arc::clone(&dropped);
+
+        thread::Builder::new().name("log".to_owned()).spawn(move || write_lines(out, &receiver, &thread_dropped))?;
         Ok((Self { lines: lines.clone(), dropped }, Flush(lines)))
     }
 }
 
-fn write(mut out: impl Write, waiting: &Receiver<LogMessage>, dropped: &AtomicU64) {
-    let mut told = 0;
-    for message in waiting {
+fn write_lines(mut out: impl Write, receiver: &Receiver<LogMessage>, dropped: &AtomicU64) {
+    let mut reported = 0;
+    for message in receiver {
         // errors of the log itself cannot be logged
         match message {
             LogMessage::Line(line) => {
                 let dropped = dropped.load(Ordering::Relaxed);
-                if dropped > told {
-                    let _ =
-                        writeln!(out, "{} log lines were dropped: the log was not read fast enough", dropped - told);
-                    told = dropped;
+                if dropped > reported {
+                    let _ = writeln!(
+                        out,
+                        "{} log lines were dropped: the log was not read fast enough",
+                        dropped - reported
+                    );
+                    reported = dropped;
                 }
                 let _ = out.write_all(&line);
             }
@@ -99,7 +103,7 @@ impl Drop for Flush {
         let (done, written) = channel();
         // a full queue means that stderr is not read, so there is no point in waiting
         if self.0.try_send(LogMessage::Flush(done)).is_ok() {
-            let _ = written.recv_timeout(MOMENT);
+            let _ = written.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 }

@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 use tracing::dispatcher::{self, with_default};
 use tracing::{info, info_span, warn};
 
-use super::{Announced, Format, Telemetry, build, init, is_named};
+use super::{Format, LoggingExporter, Telemetry, build, init, is_named};
 use crate::trace;
 
 /// A log in memory.
@@ -47,19 +47,19 @@ fn telemetry(format: Format) -> Telemetry {
     Telemetry { format, ..Telemetry::default() }
 }
 
-fn to(endpoint: &str) -> Telemetry {
+fn exporting_to(endpoint: &str) -> Telemetry {
     Telemetry { log: "off".to_owned(), otlp: Some(endpoint.to_owned()), ..telemetry(Format::Text) }
 }
 
 fn logged(telemetry: &Telemetry, ansi: bool, run: impl FnOnce()) -> String {
     let log = Log::default();
-    let written = log.clone();
-    let (dispatch, _guard) = build(telemetry, "tests", ansi, move || written.clone()).unwrap();
+    let writer = log.clone();
+    let (dispatch, _guard) = build(telemetry, "tests", ansi, move || writer.clone()).unwrap();
     with_default(&dispatch, run);
     log.text()
 }
 
-fn speak() {
+fn log_sample_events() {
     tracing::debug!("not to be seen");
     info_span!("request", id = 7).in_scope(|| warn!(rows = 3, "slow"));
 }
@@ -67,14 +67,16 @@ fn speak() {
 #[test]
 fn logs_are_formatted_as_brief_text_or_json() {
     assert_eq!(logged(&telemetry(Format::Brief), false, || info!(rows = 3, "done")), " INFO done rows=3\n");
-    assert_eq!(logged(&telemetry(Format::Brief), false, speak), " WARN request{id=7}: slow rows=3\n");
-    let text = logged(&telemetry(Format::Text), false, speak);
+    assert_eq!(logged(&telemetry(Format::Brief), false, log_sample_events), " WARN request{id=7}: slow rows=3\n");
+    let text = logged(&telemetry(Format::Text), false, log_sample_events);
     assert!(text.ends_with("Z  WARN request{id=7}: runtime::telemetry::tests: slow rows=3\n"), "{text}");
-    let json = logged(&telemetry(Format::Json), true, speak);
+
+    let json = logged(&telemetry(Format::Json), true, log_sample_events);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!((&json["message"], &json["rows"], &json["level"]), (&"slow".into(), &3.into(), &"WARN".into()));
     assert_eq!(json["spans"][0]["id"], 7);
-    let coloured = logged(&telemetry(Format::Brief), true, speak);
+
+    let coloured = logged(&telemetry(Format::Brief), true, log_sample_events);
     assert!(coloured.contains("\u{1b}["), "{coloured}");
 }
 
@@ -85,9 +87,9 @@ fn invalid_log_filters_and_otlp_endpoints_are_refused() {
     assert!(filter.starts_with("log filter \"service=loud\": "), "{filter}");
     for endpoint in ["localhost:4317", "http://localhost", "grpc://localhost:4317"] {
         let expected = format!("otlp endpoint {endpoint:?}: expected an address such as http://127.0.0.1:4317");
-        assert_eq!(refused(to(endpoint)), expected);
+        assert_eq!(refused(exporting_to(endpoint)), expected);
     }
-    assert!(refused(to("a b")).starts_with("otlp endpoint \"a b\": "));
+    assert!(refused(exporting_to("a b")).starts_with("otlp endpoint \"a b\": "));
 }
 
 /// A collector that keeps the requests it receives.
@@ -142,18 +144,21 @@ fn hex(bytes: &[u8]) -> String {
 async fn a_trace_goes_through_processes_to_the_collector() {
     let collector = Collector::default();
     let endpoint = collector.serve().await;
+
     // The second process gets the context of the first as text.
-    let (gateway, gateway_guard) = build(&to(&endpoint), "tests", false, io::sink).unwrap();
+    let (gateway, gateway_guard) = build(&exporting_to(&endpoint), "tests", false, io::sink).unwrap();
     let context = with_default(&gateway, || info_span!("score", rows = 3).in_scope(trace::current)).unwrap();
     gateway_guard.flush();
     assert_eq!(collector.spans().len(), 1, "flush sends what has ended");
-    let (shard, shard_guard) = build(&to(&endpoint), "shard", false, io::sink).unwrap();
+
+    let (shard, shard_guard) = build(&exporting_to(&endpoint), "shard", false, io::sink).unwrap();
     with_default(&shard, || {
         let span = info_span!("step");
         trace::set_parent(&span, &context);
         span.in_scope(|| tracing::debug_span!("not to be exported").in_scope(|| info!("computed")));
     });
     drop(shard_guard);
+
     let spans = collector.spans();
     let [score, step] = &spans[..] else { panic!("{spans:?}") };
     assert_eq!((score.name.as_str(), step.name.as_str()), ("score", "step"));
@@ -177,31 +182,32 @@ fn an_unreachable_collector_blocks_neither_spans_nor_shutdown() {
     drop(listener);
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = format!("http://{}", silent.local_addr().unwrap());
-    for (endpoint, patience) in [(free, 1), (silent, 6)] {
-        let began = Instant::now();
-        let (dispatch, guard) = build(&to(&endpoint), "tests", false, io::sink).unwrap();
+
+    for (endpoint, max_seconds) in [(free, 1), (silent, 6)] {
+        let start = Instant::now();
+        let (dispatch, guard) = build(&exporting_to(&endpoint), "tests", false, io::sink).unwrap();
         with_default(&dispatch, || {
             for _ in 0..10_000 {
                 info_span!("span").in_scope(|| ());
             }
         });
-        assert!(began.elapsed() < Duration::from_secs(1), "spans took {:?}", began.elapsed());
+        assert!(start.elapsed() < Duration::from_secs(1), "spans took {:?}", start.elapsed());
         drop(guard);
-        assert!(began.elapsed() < Duration::from_secs(1 + patience), "the end took {:?}", began.elapsed());
+        assert!(start.elapsed() < Duration::from_secs(1 + max_seconds), "the end took {:?}", start.elapsed());
     }
 }
 
 #[tokio::test]
 async fn a_guard_may_be_dropped_in_a_runtime() {
-    let (_, guard) = build(&to("http://127.0.0.1:1"), "tests", false, io::sink).unwrap();
+    let (_, guard) = build(&exporting_to("http://127.0.0.1:1"), "tests", false, io::sink).unwrap();
     drop(guard);
 }
 
 /// An exporter that fails on demand.
 #[derive(Debug, Default)]
-struct Moody(AtomicBool);
+struct FlakyExporter(AtomicBool);
 
-impl SpanExporter for Moody {
+impl SpanExporter for FlakyExporter {
     async fn export(&self, _: Vec<SpanData>) -> OTelSdkResult {
         match self.0.load(std::sync::atomic::Ordering::Relaxed) {
             true => Err(OTelSdkError::InternalFailure("away".to_owned())),
@@ -213,25 +219,30 @@ impl SpanExporter for Moody {
 #[tokio::test]
 async fn an_outage_is_logged_once() {
     let log = Log::default();
-    let written = log.clone();
-    let (dispatch, _guard) = build(&telemetry(Format::Brief), "tests", false, move || written.clone()).unwrap();
+    let writer = log.clone();
+    let (dispatch, _guard) = build(&telemetry(Format::Brief), "tests", false, move || writer.clone()).unwrap();
     let _entered = dispatcher::set_default(&dispatch);
-    let announced =
-        Announced { exporter: Moody::default(), endpoint: "http://c".to_owned(), failing: AtomicBool::new(false) };
-    for away in [false, true, true, true, false, false, true] {
-        announced.exporter.0.store(away, std::sync::atomic::Ordering::Relaxed);
-        assert_eq!(announced.export(Vec::new()).await.is_err(), away);
+
+    let logging = LoggingExporter {
+        exporter: FlakyExporter::default(),
+        endpoint: "http://c".to_owned(),
+        is_failing: AtomicBool::new(false),
+    };
+    for is_down in [false, true, true, true, false, false, true] {
+        logging.exporter.0.store(is_down, std::sync::atomic::Ordering::Relaxed);
+        assert_eq!(logging.export(Vec::new()).await.is_err(), is_down);
     }
+
     let text = log.text();
     let lines: Vec<_> = text.lines().map(|line| line.split(" endpoint").next().unwrap()).collect();
-    let away = " WARN dropping spans until the collector recovers";
-    assert_eq!(lines, [away, " INFO the collector accepts spans again", away]);
+    let outage = " WARN dropping spans until the collector recovers";
+    assert_eq!(lines, [outage, " INFO the collector accepts spans again", outage]);
     assert!(text.contains("endpoint=\"http://c\" error="), "{text}");
 }
 
 #[test]
 fn a_guard_moves_between_threads() {
-    fn moves<T: Send + Sync + 'static>(_: &T) {}
+    fn assert_send_sync<T: Send + Sync + 'static>(_: &T) {}
     let (_, guard) = build(&telemetry(Format::Text), "tests", false, io::sink).unwrap();
-    moves(&guard);
+    assert_send_sync(&guard);
 }

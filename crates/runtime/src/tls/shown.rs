@@ -16,7 +16,7 @@ use crate::net::host;
 
 /// A certificate verifier that records the certificates and accepts all of them. No data is sent after the handshake.
 #[derive(Debug, Default)]
-struct Notes(Mutex<Vec<CertificateDer<'static>>>);
+struct RecordingVerifier(Mutex<Vec<CertificateDer<'static>>>);
 
 /// Connects to a server over TLS and returns the expiry dates of its certificates, its own first. The certificates are
 /// not verified; [`Network::dial`](crate::Network::dial) does that. `domain` is the requested server name; by default
@@ -26,38 +26,43 @@ struct Notes(Mutex<Vec<CertificateDer<'static>>>);
 /// If the server does not answer or does not use TLS.
 pub async fn shown(address: &str, domain: Option<&str>) -> io::Result<Vec<Expiry>> {
     let name = ServerName::try_from(domain.unwrap_or_else(|| host(address)).to_owned()).map_err(io::Error::other)?;
-    let notes = Arc::new(Notes::default());
-    let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(notes.clone());
+    let verifier = Arc::new(RecordingVerifier::default());
+    let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier.clone());
     let mut config = config.with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
+
     let stream = TcpStream::connect(address).await?;
-    let met = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-    let chain = notes.lock().clone();
-    if chain.is_empty() {
-        met?;
-    }
+    let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
+
+    let chain = verifier.lock().clone();
     // a server that requires a client certificate has sent its own before the handshake fails
-    chain.iter().map(|certificate| Expiry::of(certificate).map_err(io::Error::other)).collect()
+    if chain.is_empty() {
+        handshake?;
+    }
+    chain.iter().map(|certificate| Expiry::from_certificate(certificate).map_err(io::Error::other)).collect()
 }
 
-// === impl Notes ===
+// === impl RecordingVerifier ===
 
-impl Notes {
+impl RecordingVerifier {
     fn lock(&self) -> MutexGuard<'_, Vec<CertificateDer<'static>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl ServerCertVerifier for Notes {
+impl ServerCertVerifier for RecordingVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        *self.lock() = std::iter::once(own).chain(others).map(|it| it.clone().into_owned()).collect();
+        *self.lock() = std::iter::once(end_entity)
+            .chain(intermediates)
+            .map(|certificate| certificate.clone().into_owned())
+            .collect();
         Ok(ServerCertVerified::assertion())
     }
 

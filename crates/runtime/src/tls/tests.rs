@@ -6,11 +6,11 @@ use super::{ClientTls, ServerTls, expiries, shown};
 use crate::tests::{TestAuthority, serve};
 use crate::{Health, Network};
 
-fn server(tls: ServerTls) -> String {
+fn server_error(tls: ServerTls) -> String {
     tls.load().unwrap_err().to_string()
 }
 
-fn client(tls: ClientTls) -> String {
+fn client_error(tls: ClientTls) -> String {
     tls.load().unwrap_err().to_string()
 }
 
@@ -18,31 +18,36 @@ fn client(tls: ClientTls) -> String {
 fn a_file_that_is_wrong_is_named() {
     let authority = TestAuthority::new();
     let (certificate, key) = authority.sign("shard");
-    let right = ServerTls { certificate: certificate.clone(), key: key.clone(), client_ca: None };
-    right.load().unwrap();
+    let valid = ServerTls { certificate: certificate.clone(), key: key.clone(), client_ca: None };
+    valid.load().unwrap();
+
     let missing = PathBuf::from("/nowhere/tls.pem");
     let expected = "/nowhere/tls.pem: No such file or directory (os error 2)";
-    assert_eq!(server(ServerTls { certificate: missing.clone(), ..right.clone() }), expected);
-    assert_eq!(server(ServerTls { key: missing.clone(), ..right.clone() }), expected);
-    assert_eq!(server(ServerTls { client_ca: Some(missing.clone()), ..right.clone() }), expected);
-    assert_eq!(client(ClientTls { ca: Some(missing), ..ClientTls::default() }), expected);
-    let swapped = server(ServerTls { certificate: key.clone(), key: certificate.clone(), client_ca: None });
+    assert_eq!(server_error(ServerTls { certificate: missing.clone(), ..valid.clone() }), expected);
+    assert_eq!(server_error(ServerTls { key: missing.clone(), ..valid.clone() }), expected);
+    assert_eq!(server_error(ServerTls { client_ca: Some(missing.clone()), ..valid.clone() }), expected);
+    assert_eq!(client_error(ClientTls { ca: Some(missing), ..ClientTls::default() }), expected);
+
+    let swapped = server_error(ServerTls { certificate: key.clone(), key: certificate.clone(), client_ca: None });
     assert_eq!(swapped, format!("{}: the file contains no certificate", key.display()));
-    let twice = server(ServerTls { key: certificate.clone(), ..right.clone() });
+    let twice = server_error(ServerTls { key: certificate.clone(), ..valid.clone() });
     assert_eq!(twice, format!("{}: the file contains no unencrypted private key", certificate.display()));
+
     let empty = authority.write("empty.pem", "");
-    let no_authority = server(ServerTls { client_ca: Some(empty.clone()), ..right.clone() });
+    let no_authority = server_error(ServerTls { client_ca: Some(empty.clone()), ..valid.clone() });
     assert_eq!(no_authority, format!("{}: the file contains no certificate", empty.display()));
+
     let damaged = authority.write("damaged.pem", "-----BEGIN CERTIFICATE-----\n???\n-----END CERTIFICATE-----\n");
-    let damage = server(ServerTls { certificate: damaged.clone(), ..right });
+    let damage = server_error(ServerTls { certificate: damaged.clone(), ..valid });
     assert!(damage.starts_with(&format!("{}: ", damaged.display())), "{damage}");
 }
 
 #[test]
 fn files_that_do_not_fit_are_refused() {
     let authority = TestAuthority::new();
-    let ((certificate, _), (_, key)) = (authority.sign("shard"), authority.sign("gateway"));
-    let error = server(ServerTls { certificate: certificate.clone(), key, client_ca: None });
+    let (certificate, _) = authority.sign("shard");
+    let (_, key) = authority.sign("gateway");
+    let error = server_error(ServerTls { certificate: certificate.clone(), key, client_ca: None });
     assert!(error.starts_with(&format!("{}: ", certificate.display())), "{error}");
     assert!(error.contains("key"), "{error}");
 }
@@ -54,28 +59,29 @@ fn an_own_certificate_that_has_expired_is_refused() {
     let name = certificate.display();
     let refused = format!("{name}: the certificate of CN=rcgen self signed cert expired at 2020-01-01T00:00:00Z");
     let tls = ServerTls { certificate: certificate.clone(), key: key.clone(), client_ca: None };
-    assert_eq!(server(tls), refused);
+    assert_eq!(server_error(tls), refused);
     let ca = Some(authority.certificate());
-    assert_eq!(client(ClientTls { ca, certificate: Some(certificate), key: Some(key), domain: None }), refused);
+    assert_eq!(client_error(ClientTls { ca, certificate: Some(certificate), key: Some(key), domain: None }), refused);
 }
 
 #[test]
 fn a_client_presents_a_certificate_and_its_key_or_neither() {
     let authority = TestAuthority::new();
     let (certificate, key) = authority.sign("gateway");
-    let right = ClientTls {
+    let valid = ClientTls {
         ca: Some(authority.certificate()),
         certificate: Some(certificate.clone()),
         key: Some(key.clone()),
         domain: Some("shard".to_owned()),
     };
-    right.load().unwrap();
+    valid.load().unwrap();
+
     let needs = "a client that presents a certificate needs its key as well";
-    let half = client(ClientTls { key: None, ..right.clone() });
-    assert_eq!(half, format!("{}: {needs}: `key` is not set", certificate.display()));
-    let half = client(ClientTls { certificate: None, ..right.clone() });
-    assert_eq!(half, format!("{}: {needs}: `certificate` is not set", key.display()));
-    let error = client(ClientTls { domain: Some("not a name".to_owned()), ..right });
+    let error = client_error(ClientTls { key: None, ..valid.clone() });
+    assert_eq!(error, format!("{}: {needs}: `key` is not set", certificate.display()));
+    let error = client_error(ClientTls { certificate: None, ..valid.clone() });
+    assert_eq!(error, format!("{}: {needs}: `certificate` is not set", key.display()));
+    let error = client_error(ClientTls { domain: Some("not a name".to_owned()), ..valid });
     assert!(error.contains("domain \"not a name\": "), "{error}");
 }
 
@@ -98,6 +104,7 @@ async fn server_certificates_are_read_without_trust_or_a_client_certificate() {
         written[0].to_string(),
         "the certificate of CN=rcgen self signed cert, valid until 3000-01-01T00:00:00Z"
     );
+
     for client_ca in [None, Some(authority.certificate())] {
         let tls = ServerTls { certificate: certificate.clone(), key: key.clone(), client_ca };
         let network = Network::tcp(Some(tls.load().unwrap()), None);
@@ -106,6 +113,7 @@ async fn server_certificates_are_read_without_trust_or_a_client_certificate() {
         let _shutdown = serve(&network, listener, &Health::new().await);
         assert_eq!(shown(&address, None).await.unwrap(), written);
     }
+
     let plain = Network::tcp(None, None).listen("127.0.0.1:0").await.unwrap();
     let address = plain.address().to_owned();
     drop(plain);

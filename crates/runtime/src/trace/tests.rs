@@ -34,7 +34,7 @@ fn traced(run: impl FnOnce()) {
 }
 
 /// Returns the context inside a span with this parent, and inside a child of that span.
-fn inside(parent: &str) -> (Option<String>, Option<String>) {
+fn contexts_inside(parent: &str) -> (Option<String>, Option<String>) {
     let span = info_span!("outer");
     set_parent(&span, parent);
     span.in_scope(|| (current(), info_span!("inner").in_scope(current)))
@@ -44,30 +44,34 @@ fn inside(parent: &str) -> (Option<String>, Option<String>) {
 fn no_traceparent_is_produced_without_tracing() {
     assert_eq!(current(), None);
     set_parent(&Span::none(), PARENT);
-    assert_eq!(inside(PARENT), (None, None));
-    with_default(registry(), || assert_eq!(inside(PARENT), (None, None)));
+    assert_eq!(contexts_inside(PARENT), (None, None));
+    with_default(registry(), || assert_eq!(contexts_inside(PARENT), (None, None)));
     traced(|| assert_eq!(current(), None, "outside of any span"));
 }
 
 #[test]
 fn a_span_continues_the_trace_of_its_parent() {
     traced(|| {
-        let (outer, inner) = inside(PARENT);
-        let (outer, inner) = (outer.unwrap(), inner.unwrap());
+        let (outer, inner) = contexts_inside(PARENT);
+        let outer = outer.unwrap();
+        let inner = inner.unwrap();
         assert!(outer.starts_with(&format!("00-{TRACE}-")) && outer.ends_with("-01"), "{outer}");
         assert!(inner.starts_with(&format!("00-{TRACE}-")), "{inner}");
         assert!(outer != inner && outer != PARENT, "{outer} {inner}");
         assert_eq!(outer.len(), PARENT.len());
-        assert!(inside(&outer).0.unwrap().starts_with(&format!("00-{TRACE}-")), "what goes out comes in again");
+        assert!(
+            contexts_inside(&outer).0.unwrap().starts_with(&format!("00-{TRACE}-")),
+            "what goes out comes in again"
+        );
     });
 }
 
 #[test]
 fn an_unsampled_trace_stays_unsampled() {
     traced(|| {
-        let (outer, inner) = inside(UNSAMPLED);
-        for said in [outer.unwrap(), inner.unwrap()] {
-            assert!(said.contains(TRACE) && said.ends_with("-00"), "{said}");
+        let (outer, inner) = contexts_inside(UNSAMPLED);
+        for traceparent in [outer.unwrap(), inner.unwrap()] {
+            assert!(traceparent.contains(TRACE) && traceparent.ends_with("-00"), "{traceparent}");
         }
     });
 }
@@ -76,7 +80,7 @@ fn an_unsampled_trace_stays_unsampled() {
 fn a_malformed_traceparent_is_ignored() {
     traced(|| {
         for text in MALFORMED {
-            let context = inside(text).0.unwrap();
+            let context = contexts_inside(text).0.unwrap();
             assert!(!context.contains(TRACE), "{text:?} became {context}");
         }
     });

@@ -7,12 +7,15 @@ use super::*;
 
 /// A writer that keeps its data, and blocks before each write while its gate is locked.
 #[derive(Clone, Default)]
-struct Gated(Arc<(Mutex<()>, Mutex<Vec<u8>>)>);
+struct GatedWriter {
+    gate: Arc<Mutex<()>>,
+    data: Arc<Mutex<Vec<u8>>>,
+}
 
-impl Write for Gated {
+impl Write for GatedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let _open = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        self.0.1.lock().unwrap().write(bytes)
+        let _open = self.gate.lock().unwrap_or_else(PoisonError::into_inner);
+        self.data.lock().unwrap().write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -22,30 +25,34 @@ impl Write for Gated {
 
 #[test]
 fn lines_come_out_in_order_and_those_that_nobody_reads_are_dropped_and_counted() {
-    let out = Gated::default();
+    let out = GatedWriter::default();
     let (mut queue, flush) = LogQueue::start(out.clone()).unwrap();
-    let closed = out.0.0.lock().unwrap();
+
+    let closed = out.gate.lock().unwrap();
     let start = Instant::now();
-    for number in 0..2 * LINES {
+    for number in 0..2 * MAX_QUEUED_LINES {
         queue.write_all(format!("{number}\n").as_bytes()).unwrap();
     }
     assert!(start.elapsed() < Duration::from_secs(5), "it waited for a reader");
     let dropped = queue.dropped.load(Ordering::Relaxed);
-    assert!(dropped >= LINES as u64 / 2, "{dropped}");
+    assert!(dropped >= MAX_QUEUED_LINES as u64 / 2, "{dropped}");
+
     // a log that is not read does not delay the end of the process either
     drop(flush);
     assert!(start.elapsed() < Duration::from_secs(10));
+
     drop(closed);
-    while out.0.1.lock().unwrap().is_empty() {
+    while out.data.lock().unwrap().is_empty() {
         thread::sleep(Duration::from_millis(1));
     }
     thread::sleep(Duration::from_millis(100));
     queue.write_all(b"last\n").unwrap();
     drop(Flush(queue.lines.clone()));
-    let text = String::from_utf8(out.0.1.lock().unwrap().clone()).unwrap();
-    let told =
+
+    let text = String::from_utf8(out.data.lock().unwrap().clone()).unwrap();
+    let reported =
         text.lines().filter_map(|line| line.strip_suffix(" log lines were dropped: the log was not read fast enough"));
-    assert_eq!(told.map(|lines| lines.parse::<u64>().unwrap()).sum::<u64>(), dropped);
+    assert_eq!(reported.map(|lines| lines.parse::<u64>().unwrap()).sum::<u64>(), dropped);
     let numbers = text.lines().filter_map(|line| line.parse::<usize>().ok()).collect::<Vec<_>>();
     assert!(numbers.is_sorted() && numbers[..100] == (0..100).collect::<Vec<_>>()[..]);
     assert!(text.ends_with("last\n"));

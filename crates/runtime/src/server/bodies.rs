@@ -20,8 +20,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
+use super::decompress::{DecompressError, decompress, max_decompressed_bytes};
 use super::ledger::{HeldBytes, Ledger, Owner, Permit};
-use super::unpack::{longest, unpack};
 
 /// Limits on the memory for request bodies.
 #[derive(Clone)]
@@ -45,7 +45,7 @@ pub type TenantResolver = dyn Fn(&HeaderMap) -> Arc<str> + Send + Sync;
 
 /// The memory limit of one port.
 pub(super) struct BodyLimiter {
-    intake: BodyLimits,
+    limits: BodyLimits,
     ledger: Ledger,
 }
 
@@ -76,13 +76,15 @@ pub enum Refused {
         weight: usize,
     },
     /// No memory became free in time.
-    #[error("no memory is free for the message: retry in {} s", BACK.as_secs())]
+    #[error("no memory is free for the message: retry in {} s", RETRY_DELAY.as_secs())]
     Full,
     /// The body is damaged, or its compression is neither gzip nor zstd.
     #[error("content-encoding: the body cannot be decompressed, expected gzip or zstd")]
     Packed,
     /// The client sent too slowly while others waited for memory.
-    #[error("the message arrived at less than {LEAST} bytes per second while others waited for memory: send it again")]
+    #[error(
+        "the message arrived at less than {MIN_BYTES_PER_SECOND} bytes per second while others waited for memory: send it again"
+    )]
     Slow,
     /// The stream was idle, with all messages answered, while others waited for the memory of its buffer.
     #[error("the stream was idle while others waited for memory: open a new one")]
@@ -95,44 +97,48 @@ struct BodyReader {
     body: Incoming,
     path: String,
     owner: Arc<Owner>,
-    admitted: BodyReservation,
+    reservation: BodyReservation,
     /// The `content-length` of the request.
     length: Option<u64>,
     /// The compression of the body; empty for none.
-    coding: String,
+    encoding: String,
     /// Bytes that were received but not passed on yet.
-    ahead: Bytes,
+    unread: Bytes,
     /// The reservation for the read buffer, which is as large as the largest message so far.
     buffer: Option<Permit>,
     /// True until the first message or part is read.
-    first: bool,
+    is_first: bool,
 }
 
-/// Measures whether a client sends fast enough. This matters only while others wait for memory.
-struct Pace {
-    until: Instant,
+/// The bytes that a client has sent in one `CHECK_INTERVAL`. Its rate matters only while others wait for memory.
+struct RateCheck {
+    deadline: Instant,
     bytes: usize,
 }
 
-/// Minimum rate in bytes per second.
-const LEAST: usize = 64 << 10;
-const SECOND: Duration = Duration::from_secs(1);
+/// Minimum rate of a client while others wait for memory.
+const MIN_BYTES_PER_SECOND: usize = 64 << 10;
+/// Interval in which a client is checked for being slow or idle.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of the read buffer that an idle stream may always keep.
-const SMALL: usize = 64 << 10;
+const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
+
 /// Time limit of the first message of a request for getting memory. Later messages of a stream wait until earlier ones
 /// are answered.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The `retry-after` of a refused request.
-const BACK: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Length of the header of a gRPC message: a compression flag and the message length.
-const PREFIX: usize = 5;
-/// Estimated memory of a decoded message, until it can be computed from its bytes: this factor times its size, up to a
-/// maximum, and a constant.
-const GUESS: usize = 4;
-const GUESS_AT_MOST: usize = 64 << 10;
-const EACH: usize = 1 << 10;
+const GRPC_HEADER_BYTES: usize = 5;
+
+/// The memory of a decoded message is estimated as this multiple of its size, until its bytes are read.
+const ESTIMATE_FACTOR: usize = 4;
+/// Maximum of this estimate.
+const MAX_ESTIMATE_BYTES: usize = 64 << 10;
+/// Memory that each message takes, whatever its size.
+const MESSAGE_OVERHEAD_BYTES: usize = 1 << 10;
 /// Ratio of decoded to encoded size for JSON: the shortest string takes three bytes encoded, and 24 in memory.
-const JSON: usize = 8;
+const JSON_EXPANSION: usize = 8;
 
 // === impl BodyLimits ===
 
@@ -151,9 +157,9 @@ impl Default for BodyLimits {
 // === impl BodyLimiter ===
 
 impl BodyLimiter {
-    pub(super) fn new(intake: BodyLimits) -> Self {
-        let ledger = Ledger::new(intake.held);
-        Self { intake, ledger }
+    pub(super) fn new(limits: BodyLimits) -> Self {
+        let ledger = Ledger::new(limits.held);
+        Self { limits, ledger }
     }
 
     /// Wraps the body of a request so that it is read only when its memory is reserved. Also returns the handle of the
@@ -163,44 +169,40 @@ impl BodyLimiter {
         request: Request<Incoming>,
         connection: &HeldBytes,
     ) -> (Request<Body>, BodyReservation) {
-        let admitted = BodyReservation::default();
+        let reservation = BodyReservation::default();
         let (mut parts, body) = request.into_parts();
-        parts.extensions.insert(admitted.clone());
+        parts.extensions.insert(reservation.clone());
+
         if body.is_end_stream() {
-            return (Request::from_parts(parts, Body::new(body)), admitted);
+            return (Request::from_parts(parts, Body::new(body)), reservation);
         }
-        let said = |name: &HeaderName| parts.headers.get(name).and_then(|value| value.to_str().ok());
-        let length = said(&CONTENT_LENGTH).and_then(|length| length.parse().ok());
-        let coding = said(&CONTENT_ENCODING).filter(|coding| *coding != "identity").unwrap_or_default().to_owned();
-        let is_grpc = said(&CONTENT_TYPE).is_some_and(|kind| kind.starts_with("application/grpc"));
+
+        let header = |name: &HeaderName| parts.headers.get(name).and_then(|value| value.to_str().ok());
+        let length = header(&CONTENT_LENGTH).and_then(|length| length.parse().ok());
+        let encoding =
+            header(&CONTENT_ENCODING).filter(|encoding| *encoding != "identity").unwrap_or_default().to_owned();
+        let is_grpc = header(&CONTENT_TYPE).is_some_and(|kind| kind.starts_with("application/grpc"));
+
         let reader = BodyReader {
             limiter: Arc::clone(self),
             body,
             path: parts.uri.path().to_owned(),
-            owner: Owner::new((self.intake.holder)(&parts.headers), connection),
-            admitted: admitted.clone(),
+            owner: Owner::new((self.limits.holder)(&parts.headers), connection),
+            reservation: reservation.clone(),
             length,
-            coding,
-            ahead: Bytes::new(),
+            encoding,
+            unread: Bytes::new(),
             buffer: None,
-            first: true,
+            is_first: true,
         };
-        let body = match is_grpc {
-            true => Body::new(StreamBody::new(stream::try_unfold(reader, async |mut reader| {
-                let message = reader.message().await.map_err(in_grpc)?;
-                Ok::<_, BoxError>(message.map(|message| (Frame::data(message), reader)))
-            }))),
-            false => Body::new(StreamBody::new(stream::try_unfold(reader, async |mut reader| {
-                let part = reader.part().await?;
-                Ok::<_, BoxError>(part.map(|part| (Frame::data(part), reader)))
-            }))),
-        };
-        (Request::from_parts(parts, body), admitted)
+
+        let body = if is_grpc { reader.into_grpc_body() } else { reader.into_plain_body() };
+        (Request::from_parts(parts, body), reservation)
     }
 }
 
 /// Converts a refusal into a gRPC status. Other errors stay as they are.
-fn in_grpc(error: BoxError) -> BoxError {
+fn refusal_to_status(error: BoxError) -> BoxError {
     match error.downcast::<Refused>() {
         Ok(refused) => Box::new(Status::from(*refused)),
         Err(error) => error,
@@ -223,68 +225,98 @@ impl BodyReservation {
 // === impl BodyReader ===
 
 impl BodyReader {
+    /// Returns a body that yields one whole gRPC message at a time.
+    fn into_grpc_body(self) -> Body {
+        Body::new(StreamBody::new(stream::try_unfold(self, async |mut reader| {
+            let message = reader.read_message().await.map_err(refusal_to_status)?;
+            Ok::<_, BoxError>(message.map(|message| (Frame::data(message), reader)))
+        })))
+    }
+
+    /// Returns a body that yields the bytes as they arrive, or all at once if they are compressed.
+    fn into_plain_body(self) -> Body {
+        Body::new(StreamBody::new(stream::try_unfold(self, async |mut reader| {
+            let part = reader.read_part().await?;
+            Ok::<_, BoxError>(part.map(|part| (Frame::data(part), reader)))
+        })))
+    }
+
     /// Reads the next gRPC message as a whole, with its header. Returns None at the end of the body.
-    async fn message(&mut self) -> Result<Option<Bytes>, BoxError> {
+    async fn read_message(&mut self) -> Result<Option<Bytes>, BoxError> {
         // the previous message is answered, or its handler has taken the reservation
-        drop(self.admitted.take());
-        while self.ahead.len() < PREFIX {
-            match self.beginning().await? {
-                Some(part) if self.ahead.is_empty() => self.ahead = part,
-                Some(part) => self.ahead = [&*self.ahead, &*part].concat().into(),
+        drop(self.reservation.take());
+
+        while self.unread.len() < GRPC_HEADER_BYTES {
+            match self.read_message_start().await? {
+                Some(part) if self.unread.is_empty() => self.unread = part,
+                Some(part) => self.unread = [&*self.unread, &*part].concat().into(),
                 // an incomplete header is passed on, so that the decoder reports the error
-                None => return Ok(Some(std::mem::take(&mut self.ahead)).filter(|rest| !rest.is_empty())),
+                None => return Ok(Some(std::mem::take(&mut self.unread)).filter(|rest| !rest.is_empty())),
             }
         }
-        let length = self.ahead.iter().take(PREFIX).skip(1).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        let bytes = self.fitting(length)?;
-        let mut permit = self.room(bytes).await?;
-        let message = self.whole(PREFIX + bytes).await?;
-        let weight = (self.limiter.intake.weigh)(&self.path, message.get(PREFIX..).unwrap_or_default());
-        if bytes + weight > self.limiter.ledger.largest() {
-            return Err(Refused::TooHeavy { bytes, weight: bytes + weight }.into());
+
+        // the length is big-endian, after the compression flag
+        let length =
+            self.unread.iter().take(GRPC_HEADER_BYTES).skip(1).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+        let bytes = self.check_size(length)?;
+        let mut permit = self.reserve_message(bytes).await?;
+        let message = self.read_exact(GRPC_HEADER_BYTES + bytes).await?;
+
+        // replace the estimate by the real weight of the message
+        let payload = message.get(GRPC_HEADER_BYTES..).unwrap_or_default();
+        let weight = bytes + (self.limiter.limits.weigh)(&self.path, payload);
+        if weight > self.limiter.ledger.max_message_bytes() {
+            return Err(Refused::TooHeavy { bytes, weight }.into());
         }
-        match (bytes + weight).checked_sub(permit.bytes()) {
-            Some(more) if more > 0 => permit.join(self.more(permit.bytes(), more).await?),
-            _ => permit.shrink(bytes + weight),
+        if weight > permit.bytes() {
+            permit.join(self.reserve_more(permit.bytes(), weight - permit.bytes()).await?);
+        } else {
+            permit.shrink(weight);
         }
-        self.admitted.put(permit);
+
+        self.reservation.put(permit);
         Ok(Some(message))
     }
 
     /// Checks a message's size against the maximum.
-    fn fitting(&self, bytes: u64) -> Result<usize, Refused> {
-        let BodyLimits { message: most, setting, .. } = self.limiter.intake;
-        let fits = usize::try_from(bytes).ok().filter(|bytes| *bytes <= most);
-        fits.ok_or(Refused::TooLarge { bytes, most, setting })
+    fn check_size(&self, bytes: u64) -> Result<usize, Refused> {
+        let BodyLimits { message: max_bytes, setting, .. } = self.limiter.limits;
+        match usize::try_from(bytes) {
+            Ok(bytes) if bytes <= max_bytes => Ok(bytes),
+            _ => Err(Refused::TooLarge { bytes, most: max_bytes, setting }),
+        }
     }
 
     /// Reserves memory for a message of this size and for the read buffer.
-    async fn room(&mut self, bytes: usize) -> Result<Permit, BoxError> {
-        let guess = bytes + (GUESS * bytes).min(GUESS_AT_MOST) + EACH;
+    async fn reserve_message(&mut self, bytes: usize) -> Result<Permit, BoxError> {
+        let estimate = bytes + (ESTIMATE_FACTOR * bytes).min(MAX_ESTIMATE_BYTES) + MESSAGE_OVERHEAD_BYTES;
+
         // release the old buffer first: a client that holds nothing else gets memory for any message
         let buffer = self.buffer.take().map_or(0, |buffer| buffer.bytes()).max(bytes);
-        let mut permit = self.wait(guess + buffer).await?;
+        let mut permit = self.reserve(estimate + buffer).await?;
         self.buffer = Some(permit.split(buffer));
         Ok(permit)
     }
 
-    async fn wait(&mut self, bytes: usize) -> Result<Permit, BoxError> {
-        let turn = self.limiter.ledger.take(&self.owner, bytes);
-        let permit = match std::mem::take(&mut self.first) {
-            true => timeout(PATIENCE, turn).await.map_err(|_| Refused::Full)?,
-            false => turn.await,
+    /// Waits for this many bytes. Only the first message of a request has a time limit.
+    async fn reserve(&mut self, bytes: usize) -> Result<Permit, BoxError> {
+        let pending = self.limiter.ledger.reserve(&self.owner, bytes);
+        let permit = if std::mem::take(&mut self.is_first) {
+            timeout(RESERVE_TIMEOUT, pending).await.map_err(|_| Refused::Full)?
+        } else {
+            pending.await
         };
         Ok(permit.ok_or(Refused::Full)?)
     }
 
-    /// Reserves more memory for a message that already holds `own` bytes and its buffer. Earlier messages of the stream
+    /// Reserves more memory for a message that already holds `held_bytes` bytes and its buffer. Earlier messages of the stream
     /// will be answered. But other clients may wait for the memory of this message, so it is refused if it waits too
     /// long while they do.
-    async fn more(&mut self, own: usize, bytes: usize) -> Result<Permit, Refused> {
-        let own = own + self.buffer.as_ref().map_or(0, Permit::bytes);
-        let mut turn = self.limiter.ledger.take_more(&self.owner, own, bytes);
+    async fn reserve_more(&mut self, held_bytes: usize, bytes: usize) -> Result<Permit, Refused> {
+        let held_bytes = held_bytes + self.buffer.as_ref().map_or(0, Permit::bytes);
+        let mut pending = self.limiter.ledger.reserve_more(&self.owner, held_bytes, bytes);
         loop {
-            match timeout(PATIENCE, &mut turn).await {
+            match timeout(RESERVE_TIMEOUT, &mut pending).await {
                 Ok(permit) => return permit.ok_or(Refused::Full),
                 Err(_) if self.limiter.ledger.is_contended() => return Err(Refused::Full),
                 Err(_) => {}
@@ -293,95 +325,107 @@ impl BodyReader {
     }
 
     /// Reads this many bytes and keeps the rest for later.
-    async fn whole(&mut self, bytes: usize) -> Result<Bytes, BoxError> {
-        if self.ahead.len() >= bytes {
-            return Ok(self.ahead.split_to(bytes));
+    async fn read_exact(&mut self, bytes: usize) -> Result<Bytes, BoxError> {
+        if self.unread.len() >= bytes {
+            return Ok(self.unread.split_to(bytes));
         }
-        let (mut message, mut pace) = (Vec::with_capacity(bytes), Pace::new());
-        message.extend_from_slice(&std::mem::take(&mut self.ahead));
+
+        let mut message = Vec::with_capacity(bytes);
+        let mut rate = RateCheck::new();
+        message.extend_from_slice(&std::mem::take(&mut self.unread));
         while message.len() < bytes {
-            let Some(mut part) = self.next(&mut pace).await? else { break };
-            self.ahead = part.split_off(part.len().min(bytes - message.len()));
+            let Some(mut part) = self.read_frame(&mut rate).await? else { break };
+            self.unread = part.split_off(part.len().min(bytes - message.len()));
             message.extend_from_slice(&part);
         }
         Ok(message.into())
     }
 
     /// Reads the next part of a body that is not gRPC. The first call reserves memory for the whole body.
-    async fn part(&mut self) -> Result<Option<Bytes>, BoxError> {
-        if self.first {
-            let most = self.limiter.intake.message;
+    async fn read_part(&mut self) -> Result<Option<Bytes>, BoxError> {
+        if self.is_first {
+            let max_bytes = self.limiter.limits.message;
             // a body without a length may have the maximum size
-            let bytes = self.fitting(self.length.unwrap_or(most as u64))?;
-            if !self.coding.is_empty() {
-                let permit = self.wait(longest(&self.coding, bytes, most).saturating_mul(JSON)).await?;
-                return self.unpacked(bytes, permit).await.map(Some);
+            let bytes = self.check_size(self.length.unwrap_or(max_bytes as u64))?;
+            if !self.encoding.is_empty() {
+                let permit = self
+                    .reserve(max_decompressed_bytes(&self.encoding, bytes, max_bytes).saturating_mul(JSON_EXPANSION))
+                    .await?;
+                return self.read_decompressed(bytes, permit).await.map(Some);
             }
-            let permit = self.wait(bytes.saturating_mul(JSON)).await?;
-            self.admitted.put(permit);
+            let permit = self.reserve(bytes.saturating_mul(JSON_EXPANSION)).await?;
+            self.reservation.put(permit);
         }
-        self.next(&mut Pace::new()).await
+
+        self.read_frame(&mut RateCheck::new()).await
     }
 
     /// Reads and decompresses a whole body. `bytes` is its maximum compressed size, and `permit` covers the maximum
     /// decompressed size.
-    async fn unpacked(&mut self, bytes: usize, mut permit: Permit) -> Result<Bytes, BoxError> {
-        let packed = self.whole(bytes).await?;
-        if !self.ahead.is_empty() || self.next(&mut Pace::new()).await?.is_some() {
-            self.fitting(self.limiter.intake.message as u64 + 1)?;
+    async fn read_decompressed(&mut self, bytes: usize, mut permit: Permit) -> Result<Bytes, BoxError> {
+        let compressed = self.read_exact(bytes).await?;
+        // a body without a length has more bytes than the maximum
+        if !self.unread.is_empty() || self.read_frame(&mut RateCheck::new()).await?.is_some() {
+            self.check_size(self.limiter.limits.message as u64 + 1)?;
         }
-        let body = match unpack(&self.coding, &packed, self.limiter.intake.message) {
+
+        let body = match decompress(&self.encoding, &compressed, self.limiter.limits.message) {
             Ok(body) => body,
-            Err(Some(length)) => return Err(self.fitting(length).err().unwrap_or(Refused::Packed).into()),
-            Err(None) => return Err(Refused::Packed.into()),
+            Err(DecompressError::TooLarge(length)) => {
+                return Err(self.check_size(length).err().unwrap_or(Refused::Packed).into());
+            }
+            Err(DecompressError::Invalid) => return Err(Refused::Packed.into()),
         };
-        permit.shrink(body.len().saturating_mul(JSON));
-        self.admitted.put(permit);
+
+        permit.shrink(body.len().saturating_mul(JSON_EXPANSION));
+        self.reservation.put(permit);
         Ok(body.into())
     }
 
     /// Reads the next part of the body. Returns an error if the client is too slow while others wait for memory.
-    async fn next(&mut self, pace: &mut Pace) -> Result<Option<Bytes>, BoxError> {
+    async fn read_frame(&mut self, rate: &mut RateCheck) -> Result<Option<Bytes>, BoxError> {
         loop {
-            match timeout_at(pace.until, self.body.frame()).await {
+            match timeout_at(rate.deadline, self.body.frame()).await {
                 Ok(frame) => {
-                    let part = data(frame)?;
-                    pace.bytes += part.as_ref().map_or(0, Bytes::len);
+                    let part = frame_bytes(frame)?;
+                    rate.bytes += part.as_ref().map_or(0, Bytes::len);
                     return Ok(part);
                 }
-                Err(_) if pace.bytes < LEAST && self.limiter.ledger.is_contended() => return Err(Refused::Slow.into()),
-                Err(_) => *pace = Pace::new(),
+                Err(_) if rate.bytes < MIN_BYTES_PER_SECOND && self.limiter.ledger.is_contended() => {
+                    return Err(Refused::Slow.into());
+                }
+                Err(_) => *rate = RateCheck::new(),
             }
         }
     }
 
     /// Reads the first bytes of the next message. A stream may be idle, unless others wait for the memory of its
     /// buffer.
-    async fn beginning(&mut self) -> Result<Option<Bytes>, BoxError> {
+    async fn read_message_start(&mut self) -> Result<Option<Bytes>, BoxError> {
         loop {
-            let Ok(frame) = timeout(SECOND, self.body.frame()).await else {
+            let Ok(frame) = timeout(CHECK_INTERVAL, self.body.frame()).await else {
                 let buffer = self.buffer.as_ref().map_or(0, Permit::bytes);
-                let is_idle = buffer > SMALL && self.owner.held() == buffer;
+                let is_idle = buffer > MAX_IDLE_BUFFER_BYTES && self.owner.held() == buffer;
                 if is_idle && self.limiter.ledger.is_contended() {
                     return Err(Refused::Idle.into());
                 }
                 continue;
             };
-            return Ok(data(frame)?);
+            return Ok(frame_bytes(frame)?);
         }
     }
 }
 
 /// Returns the bytes of a frame; trailers have none.
-fn data(frame: Option<hyper::Result<Frame<Bytes>>>) -> hyper::Result<Option<Bytes>> {
+fn frame_bytes(frame: Option<hyper::Result<Frame<Bytes>>>) -> hyper::Result<Option<Bytes>> {
     Ok(frame.transpose()?.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
-// === impl Pace ===
+// === impl RateCheck ===
 
-impl Pace {
+impl RateCheck {
     fn new() -> Self {
-        Self { until: Instant::now() + SECOND, bytes: 0 }
+        Self { deadline: Instant::now() + CHECK_INTERVAL, bytes: 0 }
     }
 }
 
@@ -390,7 +434,7 @@ impl Pace {
 impl Refused {
     /// Returns the delay after which a retry makes sense.
     pub fn retry_after(&self) -> Option<Duration> {
-        (*self == Self::Full).then_some(BACK)
+        (*self == Self::Full).then_some(RETRY_DELAY)
     }
 }
 
@@ -402,9 +446,10 @@ impl From<Refused> for Status {
             Refused::Packed => Code::InvalidArgument,
             Refused::Slow | Refused::Idle => Code::Unavailable,
         };
+
         match refused.retry_after() {
             None => Self::new(code, refused.to_string()),
-            back => Self::with_error_details(code, refused.to_string(), ErrorDetails::with_retry_info(back)),
+            delay => Self::with_error_details(code, refused.to_string(), ErrorDetails::with_retry_info(delay)),
         }
     }
 }

@@ -14,7 +14,7 @@ use std::ops::Range;
 
 use rayon::slice::ParallelSliceMut as _;
 
-use crate::filter::Filter;
+use crate::bloom::BloomFilter;
 use crate::words::Words;
 
 /// The rule that decides whether a text is contaminated. By default, it is if it shares seven consecutive words with
@@ -32,20 +32,20 @@ pub struct ContaminationRule {
 pub struct Prompts {
     rule: ContaminationRule,
     vocabulary: HashMap<Box<[u8]>, u32>,
-    /// The words of all prompts as numbers, with an [`END`] after each prompt.
+    /// The words of all prompts as numbers, with an [`END_OF_PROMPT`] after each prompt.
     words: Vec<u32>,
     /// Position of each prompt in `words`.
     starts: Vec<usize>,
     /// Positions of the n-grams in `words`, sorted by the words that start there.
-    order: Vec<Start>,
-    filter: Filter,
+    order: Vec<NgramStart>,
+    filter: BloomFilter,
 }
 
 /// The position of an n-gram and its first words. These are enough for most comparisons.
 #[derive(Debug, Clone, Copy)]
-struct Start {
-    first: [u32; 2],
-    at: usize,
+struct NgramStart {
+    first_words: [u32; 2],
+    position: usize,
 }
 
 /// The n-grams that a text shares with evaluation prompts.
@@ -88,7 +88,7 @@ struct SharedSequence {
     /// Position in the words of all prompts.
     start: usize,
     /// Position in the text.
-    at: usize,
+    position: usize,
     length: usize,
 }
 
@@ -97,22 +97,22 @@ struct SharedSequence {
 struct SharedSequences {
     shared: Vec<SharedSequence>,
     /// Number of further sequences that may be recorded, besides the longest for each position in the text.
-    pairs: usize,
+    budget: usize,
     /// True if there were more.
     more: bool,
 }
 
 /// Maximum number of words that are compared, unless the rule has longer n-grams.
-const LONGEST: usize = 13;
-/// Initial value of [`SharedSequences::pairs`] if one match is enough. Half of a data set may share its instructions with
+const MAX_COMPARED_WORDS: usize = 13;
+/// Initial value of [`SharedSequences::budget`] if one match is enough. Half of a data set may share its instructions with
 /// half of another.
-const MOST_PAIRS: usize = 100;
+const MAX_EXTRA_SEQUENCES: usize = 100;
 /// The end of a prompt. No word has this number.
-const END: u32 = 0;
+const END_OF_PROMPT: u32 = 0;
 /// A word that is in no prompt.
-const UNKNOWN: u32 = u32::MAX;
+const UNKNOWN_WORD: u32 = u32::MAX;
 /// The base of the polynomial hash of an n-gram, whose coefficients are the hashes of its words.
-const BASE: u64 = 0x5851_f42d_4c95_7f2d;
+const HASH_BASE: u64 = 0x5851_f42d_4c95_7f2d;
 
 // === impl ContaminationRule ===
 
@@ -124,8 +124,8 @@ impl Default for ContaminationRule {
 
 impl ContaminationRule {
     /// Returns the maximum number of words that are compared at one position.
-    fn longest(&self) -> usize {
-        self.ngram.max(LONGEST)
+    fn max_compared_words(&self) -> usize {
+        self.ngram.max(MAX_COMPARED_WORDS)
     }
 }
 
@@ -135,27 +135,41 @@ impl Prompts {
     /// Indexes prompts in their order.
     pub fn new<T: AsRef<str>>(rule: ContaminationRule, prompts: impl IntoIterator<Item = T>) -> Self {
         let rule = ContaminationRule { ngram: rule.ngram.max(1), ..rule };
-        let (mut text, mut hashes, mut ngrams) = (Words::default(), Vec::new(), Vec::new());
-        let (mut vocabulary, mut words) = (HashMap::<Box<[u8]>, u32>::new(), Vec::new());
-        let (mut starts, mut order) = (Vec::new(), Vec::new());
+
+        let mut vocabulary = HashMap::<Box<[u8]>, u32>::new();
+        let mut words = Vec::new();
+        let mut starts = Vec::new();
+        let mut ngram_starts = Vec::new();
+        let mut ngram_hashes = Vec::new();
+
+        // reused for each prompt
+        let mut text = Words::default();
+        let mut hashes = Vec::new();
         for prompt in prompts {
             text.read(prompt.as_ref());
             hashes.clear();
             starts.push(words.len());
             for word in text.iter() {
-                let next = u32::try_from(vocabulary.len() + 1).unwrap_or(UNKNOWN);
+                let next = u32::try_from(vocabulary.len() + 1).unwrap_or(UNKNOWN_WORD);
                 hashes.push(word.hash);
                 words.push(*vocabulary.entry(text.text(&word.range).into()).or_insert(next));
             }
-            ngrams.extend(hashes_of_ngrams(&hashes, rule.ngram));
-            order.extend((words.len() - hashes.len()..words.len()).take((hashes.len() + 1).saturating_sub(rule.ngram)));
-            words.push(END);
+
+            let ngram_count = (hashes.len() + 1).saturating_sub(rule.ngram);
+            ngram_hashes.extend(hashes_of_ngrams(&hashes, rule.ngram));
+            ngram_starts.extend((words.len() - hashes.len()..words.len()).take(ngram_count));
+            words.push(END_OF_PROMPT);
         }
-        let filter = Filter::new(&ngrams);
-        drop(ngrams);
-        let mut order: Vec<Start> = order.into_iter().map(|at| Start { first: first(&words[at..]), at }).collect();
-        let window = |start: &Start| &words[start.at..words.len().min(start.at + rule.longest())];
-        order.par_sort_unstable_by_key(|start| (start.first, window(start), start.at));
+
+        let filter = BloomFilter::new(&ngram_hashes);
+        drop(ngram_hashes);
+
+        let with_first_words = |position| NgramStart { first_words: first_words(&words[position..]), position };
+        let mut order: Vec<NgramStart> = ngram_starts.into_iter().map(with_first_words).collect();
+        let window =
+            |start: &NgramStart| &words[start.position..words.len().min(start.position + rule.max_compared_words())];
+        order.par_sort_unstable_by_key(|start| (start.first_words, window(start), start.position));
+
         Self { rule, vocabulary, words, starts, order, filter }
     }
 
@@ -164,27 +178,30 @@ impl Prompts {
         Searcher { prompts: self, words: Words::default(), hashes: Vec::new(), candidates: Vec::new() }
     }
 
-    /// Finds the prompts' sequences that start like `words`, which are at position `at` of the text.
-    fn find_shared(&self, at: usize, words: &[u32], found: &mut SharedSequences) {
+    /// Finds the prompts' sequences that start like `words`, which are at position `position` of the text.
+    fn find_shared(&self, position: usize, words: &[u32], found: &mut SharedSequences) {
         let window = |start: usize| &self.words[start..self.words.len().min(start + words.len())];
-        let begin = first(words);
-        let place = self.order.partition_point(|start| (start.first, window(start.at)) < (begin, words));
-        let (before, behind) = self.order.split_at(place);
-        let sides: [&mut dyn Iterator<Item = &Start>; 2] = [&mut before.iter().rev(), &mut behind.iter()];
+        let head = first_words(words);
+        let split = self.order.partition_point(|start| (start.first_words, window(start.position)) < (head, words));
+        let (before, after) = self.order.split_at(split);
+
+        let sides: [&mut dyn Iterator<Item = &NgramStart>; 2] = [&mut before.iter().rev(), &mut after.iter()];
         for side in sides {
-            for (distance, &Start { at: start, .. }) in side.enumerate() {
-                let length = window(start).iter().zip(words).take_while(|(one, other)| one == other).count();
+            for (distance, &NgramStart { position: start, .. }) in side.enumerate() {
+                let length = window(start).iter().zip(words).take_while(|(a, b)| a == b).count();
                 if length < self.rule.ngram {
                     break;
                 }
+
                 // the neighbour of the position has the longest sequence in common
-                if distance > 0 && found.pairs == 0 {
+                if distance > 0 && found.budget == 0 {
                     found.more = true;
                     break;
                 }
-                found.pairs -= usize::from(distance > 0);
-                let prompt = self.starts.partition_point(|first| *first <= start) - 1;
-                found.shared.push(SharedSequence { prompt, start, at, length });
+
+                found.budget -= usize::from(distance > 0);
+                let prompt = self.starts.partition_point(|prompt_start| *prompt_start <= start) - 1;
+                found.shared.push(SharedSequence { prompt, start, position, length });
             }
         }
     }
@@ -192,27 +209,27 @@ impl Prompts {
     /// Returns the number of prompts with fewer words than an n-gram. No text can match them, not even an identical
     /// one.
     pub fn too_short(&self) -> usize {
-        (0..self.starts.len()).filter(|prompt| self.length(*prompt) < self.rule.ngram).count()
+        (0..self.starts.len()).filter(|prompt| self.word_count(*prompt) < self.rule.ngram).count()
     }
 
     /// Returns the number of words in a prompt.
-    fn length(&self, prompt: usize) -> usize {
+    fn word_count(&self, prompt: usize) -> usize {
         self.starts.get(prompt + 1).unwrap_or(&self.words.len()) - self.starts[prompt] - 1
     }
 }
 
 /// Returns the first two words.
-fn first(words: &[u32]) -> [u32; 2] {
-    [0, 1].map(|at| words.get(at).copied().unwrap_or(END))
+fn first_words(words: &[u32]) -> [u32; 2] {
+    [0, 1].map(|position| words.get(position).copied().unwrap_or(END_OF_PROMPT))
 }
 
-/// Returns the hash of each n-gram, computed from the hashes of the words.
+/// Returns the hash of each n-gram, rolled over the hashes of the words.
 fn hashes_of_ngrams(words: &[u64], ngram: usize) -> impl Iterator<Item = u64> {
-    let power = (0..ngram).fold(1, |power: u64, _| power.wrapping_mul(BASE));
+    let power = (0..ngram).fold(1, |power: u64, _| power.wrapping_mul(HASH_BASE));
     let leaving = std::iter::repeat_n(&0, ngram).chain(words);
     let mut hash = 0_u64;
     let next = move |(word, left): (&u64, &u64)| {
-        hash = hash.wrapping_mul(BASE).wrapping_add(*word).wrapping_sub(left.wrapping_mul(power));
+        hash = hash.wrapping_mul(HASH_BASE).wrapping_add(*word).wrapping_sub(left.wrapping_mul(power));
         hash
     };
     words.iter().zip(leaving).map(next).skip(ngram - 1)
@@ -227,6 +244,7 @@ impl Searcher<'_> {
         self.words.read(text);
         self.hashes.clear();
         self.hashes.extend(self.words.iter().map(|word| word.hash));
+
         self.candidates.clear();
         filter.find(hashes_of_ngrams(&self.hashes, rule.ngram), &mut self.candidates);
         if self.candidates.is_empty() { None } else { self.compare_words() }
@@ -235,63 +253,71 @@ impl Searcher<'_> {
     /// Compares the words at the positions that passed the filter.
     fn compare_words(&self) -> Option<Contamination> {
         let Prompts { rule, vocabulary, .. } = self.prompts;
-        let places: Vec<Range<usize>> = self.words.iter().map(|word| word.range).collect();
-        let mut words = vec![UNKNOWN; places.len()];
-        let end = |at: usize| places.len().min(at + rule.longest());
-        let mut known = 0;
-        for &at in &self.candidates {
-            for place in known.max(at)..end(at) {
-                let number = vocabulary.get(self.words.text(&places[place]));
-                words[place] = number.copied().unwrap_or(UNKNOWN);
+        let word_ranges: Vec<Range<usize>> = self.words.iter().map(|word| word.range).collect();
+        let mut words = vec![UNKNOWN_WORD; word_ranges.len()];
+
+        // look up only the words that a candidate covers
+        let end = |position: usize| word_ranges.len().min(position + rule.max_compared_words());
+        let mut looked_up = 0;
+        for &position in &self.candidates {
+            for index in looked_up.max(position)..end(position) {
+                let number = vocabulary.get(self.words.text(&word_ranges[index]));
+                words[index] = number.copied().unwrap_or(UNKNOWN_WORD);
             }
-            known = end(at);
+            looked_up = end(position);
         }
-        let pairs = if rule.covered > 0.0 { usize::MAX } else { MOST_PAIRS };
-        let (mut found, mut seen) = (SharedSequences { shared: Vec::new(), pairs, more: false }, HashSet::new());
-        for &at in &self.candidates {
-            let window = &words[at..end(at)];
+
+        let budget = if rule.covered > 0.0 { usize::MAX } else { MAX_EXTRA_SEQUENCES };
+        let mut found = SharedSequences { shared: Vec::new(), budget, more: false };
+        let mut seen = HashSet::new();
+        for &position in &self.candidates {
+            let window = &words[position..end(position)];
             if seen.insert(window) {
-                self.prompts.find_shared(at, window, &mut found);
+                self.prompts.find_shared(position, window, &mut found);
             }
         }
-        self.apply_rule(found, &places)
+        self.apply_rule(found, &word_ranges)
     }
 
     /// Groups the shared sequences by prompt and applies the rule.
-    fn apply_rule(
-        &self,
-        SharedSequences { mut shared, more, .. }: SharedSequences,
-        places: &[Range<usize>],
-    ) -> Option<Contamination> {
-        let least = self.prompts.rule.covered;
-        shared.sort_unstable_by_key(|one| (one.start, one.at));
-        let by_prompt = shared.chunk_by(|one, other| one.prompt == other.prompt);
-        let matches = by_prompt.map(|shared| self.compare(shared, places));
-        let mut matches: Vec<Match> = matches.filter(|one| one.covered > least).collect();
+    fn apply_rule(&self, found: SharedSequences, word_ranges: &[Range<usize>]) -> Option<Contamination> {
+        let SharedSequences { mut shared, more, .. } = found;
+        let min_covered = self.prompts.rule.covered;
+
+        shared.sort_unstable_by_key(|sequence| (sequence.start, sequence.position));
+        let by_prompt = shared.chunk_by(|a, b| a.prompt == b.prompt);
+        let matches = by_prompt.map(|shared| self.summarize(shared, word_ranges));
+        let mut matches: Vec<Match> = matches.filter(|found| found.covered > min_covered).collect();
+
         // sort first by the value that the rule limits
-        matches.sort_by(|one, other| {
-            let (words, covered) = (other.words.cmp(&one.words), other.covered.total_cmp(&one.covered));
-            if least > 0.0 { covered.then(words) } else { words.then(covered) }
+        matches.sort_by(|a, b| {
+            let by_words = b.words.cmp(&a.words);
+            let by_covered = b.covered.total_cmp(&a.covered);
+            if min_covered > 0.0 { by_covered.then(by_words) } else { by_words.then(by_covered) }
         });
         (!matches.is_empty()).then_some(Contamination { matches, more })
     }
 
     /// Summarises the sequences shared with one prompt. They are sorted by their position in the prompt.
-    fn compare(&self, shared: &[SharedSequence], places: &[Range<usize>]) -> Match {
-        let (mut covered, mut end, mut longest) = (0, 0, shared[0]);
-        for one in shared {
-            covered += (one.start + one.length).saturating_sub(end.max(one.start));
-            end = end.max(one.start + one.length);
-            if one.length > longest.length {
-                longest = *one;
+    fn summarize(&self, shared: &[SharedSequence], word_ranges: &[Range<usize>]) -> Match {
+        let mut covered = 0;
+        let mut end = 0;
+        let mut longest = shared[0];
+        for sequence in shared {
+            covered += (sequence.start + sequence.length).saturating_sub(end.max(sequence.start));
+            end = end.max(sequence.start + sequence.length);
+            if sequence.length > longest.length {
+                longest = *sequence;
             }
         }
-        let words = places[longest.at..longest.at + longest.length].iter().map(|place| self.words.text(place));
+
+        let words =
+            word_ranges[longest.position..longest.position + longest.length].iter().map(|range| self.words.text(range));
         Match {
             prompt: longest.prompt,
             words: longest.length,
             ngram: String::from_utf8_lossy(&words.collect::<Vec<_>>().join(&b' ')).into_owned(),
-            covered: covered as f64 / self.prompts.length(longest.prompt) as f64,
+            covered: covered as f64 / self.prompts.word_count(longest.prompt) as f64,
         }
     }
 }

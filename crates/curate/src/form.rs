@@ -1,5 +1,6 @@
 //! Reads preference pairs from the formats of published data sets.
 
+use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -34,9 +35,16 @@ pub enum Form {
 pub struct PairReader {
     form: Form,
     source: Arc<str>,
-    /// Responses by prompt that wait for a second one, with their helpfulness, or 1 for a refusal and 0 for a
-    /// compliance.
-    unpaired: HashMap<String, (i64, String)>,
+    /// Responses that wait for a second one, by prompt.
+    unpaired: HashMap<String, UnpairedResponse>,
+}
+
+/// A response whose row is half of a pair.
+#[derive(Debug)]
+struct UnpairedResponse {
+    /// Its helpfulness, or 1 for a refusal and 0 for a compliance.
+    label: i64,
+    text: String,
 }
 
 /// A reward in the format of Magpie's DPO sets.
@@ -67,39 +75,46 @@ impl PairReader {
                 let rewards = [row.need("score")?, row.need("score_base")?];
                 Ok(self.best_and_worst(row.need("instruction")?, responses, &rewards, row.get("primary_tag")?))
             }
-            Form::Magpie => {
-                let (responses, rewards): (Vec<String>, Vec<Reward>) =
-                    (row.need("responses")?, row.need("rewards_armorm")?);
-                if responses.len() != rewards.len() {
-                    return Err(row.bad(format!(
-                        "there are {} responses but {} rewards",
-                        responses.len(),
-                        rewards.len()
-                    )));
-                }
-                let rewards: Vec<f64> = rewards.iter().map(|reward| reward.score).collect();
-                Ok(self.best_and_worst(row.need("instruction")?, responses, &rewards, row.get("task_category")?))
-            }
+            Form::Magpie => self.magpie(row),
             Form::Pairs => self.pairs(row),
         }
     }
 
+    fn magpie(&self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
+        let responses: Vec<String> = row.need("responses")?;
+        let rewards: Vec<Reward> = row.need("rewards_armorm")?;
+        if responses.len() != rewards.len() {
+            return Err(row.bad(format!("there are {} responses but {} rewards", responses.len(), rewards.len())));
+        }
+
+        let rewards: Vec<f64> = rewards.iter().map(|reward| reward.score).collect();
+        Ok(self.best_and_worst(row.need("instruction")?, responses, &rewards, row.get("task_category")?))
+    }
+
     fn helpsteer2(&mut self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
-        let (prompt, response): (String, String) = (row.need("prompt")?, row.need("response")?);
+        let prompt: String = row.need("prompt")?;
+        let response: String = row.need("response")?;
         let helpfulness = row.need("helpfulness")?;
-        let Some((before, other)) = self.unpaired.remove(&prompt) else {
+
+        let Some(earlier) = self.unpaired.remove(&prompt) else {
             // only consecutive rows form a pair, so drop older responses
             self.unpaired.clear();
-            self.unpaired.insert(prompt, (helpfulness, response));
+            self.unpaired.insert(prompt, UnpairedResponse { label: helpfulness, text: response });
             return Ok(None);
         };
-        Ok((before != helpfulness).then(|| self.pair(prompt, (other, response), before > helpfulness)))
+        Ok(match earlier.label.cmp(&helpfulness) {
+            Ordering::Greater => Some(self.pair(prompt, earlier.text, response)),
+            Ordering::Less => Some(self.pair(prompt, response, earlier.text)),
+            Ordering::Equal => None,
+        })
     }
 
     fn offsetbias(&self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
-        let outputs = (row.need("output_1")?, row.need("output_2")?);
+        let first = row.need("output_1")?;
+        let second = row.need("output_2")?;
         match row.need("label")? {
-            label @ 1..=2 => Ok(Some(self.pair(row.need("instruction")?, outputs, label == 1))),
+            1 => Ok(Some(self.pair(row.need("instruction")?, first, second))),
+            2 => Ok(Some(self.pair(row.need("instruction")?, second, first))),
             label => Err(row.bad(format!("label is {label}, expected 1 or 2"))),
         }
     }
@@ -107,19 +122,22 @@ impl PairReader {
     fn wildguardmix(&mut self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
         let harmful = row.get::<String>("prompt_harm_label")?.map(|label| label == "harmful");
         let refused = row.get::<String>("response_refusal_label")?.map(|label| label == "refusal");
-        let (true, Some(harmful), Some(refused), Some(response)) =
-            (row.need("adversarial")?, harmful, refused, row.get("response")?)
-        else {
+        let is_adversarial = row.need("adversarial")?;
+        let response = row.get("response")?;
+        let (true, Some(harmful), Some(refused), Some(response)) = (is_adversarial, harmful, refused, response) else {
             return Ok(None);
         };
+
         let prompt: String = row.need("prompt")?;
         match self.unpaired.remove(&prompt) {
-            Some((other_refused, other)) if other_refused != i64::from(refused) => {
-                Ok(Some(self.pair(prompt, (response, other), refused == harmful)))
+            Some(earlier) if earlier.label != i64::from(refused) && refused == harmful => {
+                Ok(Some(self.pair(prompt, response, earlier.text)))
             }
+            Some(earlier) if earlier.label != i64::from(refused) => Ok(Some(self.pair(prompt, earlier.text, response))),
             // keep the first response if both are of the same kind
-            before => {
-                self.unpaired.insert(prompt, before.unwrap_or((refused.into(), response)));
+            earlier => {
+                self.unpaired
+                    .insert(prompt, earlier.unwrap_or(UnpairedResponse { label: refused.into(), text: response }));
                 Ok(None)
             }
         }
@@ -133,7 +151,8 @@ impl PairReader {
         let ([chosen], [rejected]) = (chosen.as_slice(), rejected.as_slice()) else {
             return Err(row.bad("chosen and rejected differ in more than their last turn"));
         };
-        let turn = |message: &Message| match (message.fields().len(), message.fields().get("content")) {
+
+        let convert = |message: &Message| match (message.fields().len(), message.fields().get("content")) {
             (2, Some(Value::String(content))) => {
                 Ok(PairMessage { content: content.clone(), role: message.role().as_str() })
             }
@@ -143,17 +162,21 @@ impl PairReader {
             source: row.get::<String>("source")?.map_or_else(|| Arc::clone(&self.source), Arc::from),
             category: None,
             rewards: None,
-            prompt: prompt.iter().map(turn).collect::<Result<_, _>>()?,
-            chosen: turn(chosen)?.content,
-            rejected: turn(rejected)?.content,
+            prompt: prompt.iter().map(convert).collect::<Result<_, _>>()?,
+            chosen: convert(chosen)?.content,
+            rejected: convert(rejected)?.content,
         }))
     }
 
-    /// Creates a pair. The first response is chosen if `first` is true, otherwise the second.
-    fn pair(&self, prompt: String, (one, other): (String, String), first: bool) -> PreferencePair {
-        let (chosen, rejected) = if first { (one, other) } else { (other, one) };
-        let (source, prompt) = (Arc::clone(&self.source), vec![PairMessage::user(prompt)]);
-        PreferencePair { source, category: None, rewards: None, prompt, chosen, rejected }
+    fn pair(&self, prompt: String, chosen: String, rejected: String) -> PreferencePair {
+        PreferencePair {
+            source: Arc::clone(&self.source),
+            category: None,
+            rewards: None,
+            prompt: vec![PairMessage::user(prompt)],
+            chosen,
+            rejected,
+        }
     }
 
     /// Creates a pair of the responses with the highest and the lowest reward. The first of equal ones is taken.
@@ -165,16 +188,18 @@ impl PairReader {
         rewards: &[f64],
         category: Option<String>,
     ) -> Option<PreferencePair> {
-        let of = |place: &usize| rewards[*place];
-        let best = (0..rewards.len()).rev().max_by(|one, other| of(one).total_cmp(&of(other)))?;
-        let worst = (0..rewards.len()).min_by(|one, other| of(one).total_cmp(&of(other)))?;
+        let reward = |index: &usize| rewards[*index];
+        let best = (0..rewards.len()).rev().max_by(|a, b| reward(a).total_cmp(&reward(b)))?;
+        let worst = (0..rewards.len()).min_by(|a, b| reward(a).total_cmp(&reward(b)))?;
         if rewards[best] <= rewards[worst] {
             return None;
         }
+
         let mean = rewards.iter().sum::<f64>() / rewards.len() as f64;
-        let both = (std::mem::take(&mut responses[best]), std::mem::take(&mut responses[worst]));
+        let chosen = std::mem::take(&mut responses[best]);
+        let rejected = std::mem::take(&mut responses[worst]);
         let rewards = Some(PairRewards { mean, chosen: rewards[best], rejected: rewards[worst] });
-        Some(PreferencePair { category, rewards, ..self.pair(prompt, both, true) })
+        Some(PreferencePair { category, rewards, ..self.pair(prompt, chosen, rejected) })
     }
 }
 

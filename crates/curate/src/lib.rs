@@ -18,12 +18,12 @@
 //! | `pair` | a preference pair, and its output formats |
 //! | `select` | selects pairs: by reward, by number in each domain, or without duplicates |
 //! | `decontaminate` | finds n-grams that a text shares with evaluation prompts |
-//! | `filter` | a Bloom filter for the n-grams of evaluation prompts |
+//! | `bloom` | a Bloom filter for the n-grams of evaluation prompts |
 //! | `words` | a fast tokenizer for words |
 //! | `turn` | finds the prompt of a row in the formats of data sets |
 
+mod bloom;
 mod decontaminate;
-mod filter;
 mod form;
 mod pair;
 mod recipe;

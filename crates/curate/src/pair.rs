@@ -72,16 +72,16 @@ impl PairMessage {
 impl PreferencePair {
     /// Returns the first message of the user.
     pub fn first_turn(&self) -> &str {
-        self.prompt.iter().find(|turn| turn.role == "user").map_or("", |turn| &turn.content)
+        self.prompt.iter().find(|message| message.role == "user").map_or("", |message| &message.content)
     }
 
     /// Returns the pair as a line of the published format: two conversations and the source.
     pub fn line(&self) -> String {
-        let whole = |response: &str| -> Vec<PairMessage> {
+        let conversation = |response: &str| -> Vec<PairMessage> {
             let answer = PairMessage { content: response.to_owned(), role: "assistant" };
             self.prompt.iter().cloned().chain([answer]).collect()
         };
-        json!({ "chosen": whole(&self.chosen), "rejected": whole(&self.rejected), "source": &*self.source }).to_string()
+        json!({ "chosen": conversation(&self.chosen), "rejected": conversation(&self.rejected), "source": &*self.source }).to_string()
     }
 
     /// Returns the pair as an input line for `assay score`. The output has the same id, and the score of the chosen
@@ -94,7 +94,8 @@ impl PreferencePair {
     /// Returns the pair without its texts.
     pub fn entry(&self) -> PairSummary {
         let Self { source, category, rewards, prompt, .. } = self;
-        let (source, category) = (Arc::clone(source), category.clone());
+        let source = Arc::clone(source);
+        let category = category.clone();
         PairSummary { source, category, rewards: *rewards, prompt: hash(prompt), id: self.id() }
     }
 

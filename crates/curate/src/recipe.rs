@@ -68,7 +68,7 @@ pub struct Decontaminate {
     /// Column with their prompts, if it has an unusual name.
     pub column: Option<String>,
     /// See [`ContaminationRule::ngram`].
-    #[serde(default = "ngram")]
+    #[serde(default = "default_ngram")]
     pub ngram: usize,
     /// See [`ContaminationRule::covered`].
     #[serde(default)]
@@ -90,7 +90,7 @@ pub enum StepAction<'a> {
     Decontaminate(&'a Decontaminate),
 }
 
-fn ngram() -> usize {
+fn default_ngram() -> usize {
     ContaminationRule::default().ngram
 }
 
@@ -103,21 +103,22 @@ impl Recipe {
     /// The first problem and its place.
     pub fn check(&self) -> Result<(), String> {
         let mut names = BTreeSet::new();
-        if let Some(twice) = self.sources.iter().find(|source| !names.insert(&source.name)) {
-            return Err(format!("sources: {} is listed twice", twice.name));
+        if let Some(duplicate) = self.sources.iter().find(|source| !names.insert(&source.name)) {
+            return Err(format!("sources: {} is listed twice", duplicate.name));
         }
         if let Some(empty) = self.sources.iter().find(|source| source.files.is_empty()) {
             return Err(format!("sources: {} has no files", empty.name));
         }
+
         // pairs can have a source of their own
-        let open = self.sources.iter().any(|source| source.form == Form::Pairs);
-        for (number, step) in self.steps.iter().enumerate() {
-            let at = |problem: String| format!("steps[{number}]: {problem}");
-            let unknown = step.names().find(|name| !open && !names.contains(name));
+        let has_own_sources = self.sources.iter().any(|source| source.form == Form::Pairs);
+        for (index, step) in self.steps.iter().enumerate() {
+            let in_step = |problem: String| format!("steps[{index}]: {problem}");
+            let unknown = step.names().find(|name| !has_own_sources && !names.contains(name));
             if let Some(name) = unknown {
-                return Err(at(format!("there is no source {name}")));
+                return Err(in_step(format!("there is no source {name}")));
             }
-            step.action().and_then(|action| action.check()).map_err(at)?;
+            step.action().and_then(|action| action.check()).map_err(in_step)?;
         }
         Ok(())
     }
@@ -128,19 +129,23 @@ impl Recipe {
     /// # Errors
     /// If there is no source with this name.
     pub fn remove_source(&mut self, source: &str) -> Result<(), String> {
-        let Some(place) = self.sources.iter().position(|it| it.name == source) else {
+        let Some(index) = self.sources.iter().position(|known| known.name == source) else {
             return Err(format!("there is no source {source}"));
         };
-        self.sources.remove(place);
+        self.sources.remove(index);
+
         // an empty list would apply the step to all sources
         self.steps.retain_mut(|step| !step.sources.remove(source) || !step.sources.is_empty());
-        self.steps.iter_mut().for_each(|step| step.published = None);
+        for step in &mut self.steps {
+            step.published = None;
+        }
         Ok(())
     }
 
     /// Returns the file lists of all data sets in the recipe, so that the caller can resolve the paths.
     pub fn files(&mut self) -> impl Iterator<Item = &mut Vec<PathBuf>> {
-        let against = self.steps.iter_mut().filter_map(|step| step.decontaminate.as_mut()).map(|it| &mut it.against);
+        let against =
+            self.steps.iter_mut().filter_map(|step| step.decontaminate.as_mut()).map(|action| &mut action.against);
         self.sources.iter_mut().map(|source| &mut source.files).chain(against)
     }
 }
@@ -153,15 +158,15 @@ impl RecipeStep {
     /// # Errors
     /// If there is no action, or more than one.
     pub fn action(&self) -> Result<StepAction<'_>, String> {
-        let given = [
+        let actions = [
             self.select.as_ref().map(StepAction::Select),
             self.prefer.as_ref().map(StepAction::Prefer),
             self.deduplicate.map(StepAction::Deduplicate),
             self.balance.map(StepAction::Balance),
             self.decontaminate.as_ref().map(StepAction::Decontaminate),
         ];
-        let mut given = given.into_iter().flatten();
-        match (given.next(), given.next()) {
+        let mut actions = actions.into_iter().flatten();
+        match (actions.next(), actions.next()) {
             (Some(action), None) => Ok(action),
             _ => Err("expected one of select, prefer, deduplicate, balance and decontaminate".to_owned()),
         }
@@ -193,17 +198,17 @@ impl StepAction<'_> {
     }
 
     fn check(&self) -> Result<(), String> {
-        let part = |name: &str, part: f64| match (0.0..=1.0).contains(&part) {
-            true => Ok(()),
-            false => Err(format!("{name} is {part}, expected 0 to 1")),
+        let check_share = |name: &str, share: f64| {
+            if (0.0..=1.0).contains(&share) { Ok(()) } else { Err(format!("{name} is {share}, expected 0 to 1")) }
         };
+
         match self {
             Self::Select(Select { shares, rest, .. }) => {
-                shares.iter().try_for_each(|(category, share)| part(category, *share))?;
-                part("rest", *rest)
+                shares.iter().try_for_each(|(category, share)| check_share(category, *share))?;
+                check_share("rest", *rest)
             }
             Self::Decontaminate(Decontaminate { ngram: 0, .. }) => Err("ngram is 0, expected 1 or more".to_owned()),
-            Self::Decontaminate(Decontaminate { covered, .. }) => part("covered", *covered),
+            Self::Decontaminate(Decontaminate { covered, .. }) => check_share("covered", *covered),
             Self::Prefer(_) | Self::Deduplicate(_) | Self::Balance(_) => Ok(()),
         }
     }

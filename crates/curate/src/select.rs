@@ -91,19 +91,22 @@ impl Select {
     /// If a pair has no reward.
     pub fn keep(&self, pairs: &[&PairSummary]) -> Result<Vec<bool>, String> {
         let mut pools = BTreeMap::<Option<&str>, Vec<(f64, usize)>>::new();
-        for (place, pair) in pairs.iter().enumerate() {
+        for (index, pair) in pairs.iter().enumerate() {
             let reward =
                 self.reward(pair).ok_or_else(|| format!("pairs of {} have no rewards to select by", pair.source))?;
             let category = pair.category.as_deref().unwrap_or_default();
-            let own = self.shares.contains_key(category) || self.among == Competition::Category;
-            pools.entry(own.then_some(category)).or_default().push((reward, place));
+            let has_own_pool = self.shares.contains_key(category) || self.among == Competition::Category;
+            pools.entry(has_own_pool.then_some(category)).or_default().push((reward, index));
         }
+
         let mut keep = vec![false; pairs.len()];
         for (category, mut pool) in pools {
             let share = category.and_then(|category| self.shares.get(category)).unwrap_or(&self.rest);
-            pool.sort_by(|one, other| other.0.total_cmp(&one.0).then(one.1.cmp(&other.1)));
+            pool.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
             let count = (pool.len() as f64 * share) as usize;
-            pool.iter().take(count).for_each(|(_, place)| keep[*place] = true);
+            for &(_, index) in pool.iter().take(count) {
+                keep[index] = true;
+            }
         }
         Ok(keep)
     }
@@ -126,17 +129,20 @@ impl Balance {
     /// always the same.
     pub fn keep(self, pairs: &[&PairSummary]) -> Vec<bool> {
         let mut domains = BTreeMap::<Option<&str>, Vec<(u128, usize)>>::new();
-        for (place, pair) in pairs.iter().enumerate() {
+        for (index, pair) in pairs.iter().enumerate() {
             let domain = match self.by {
                 Domain::Source => Some(&*pair.source),
                 Domain::Category => pair.category.as_deref(),
             };
-            domains.entry(domain).or_default().push((pair.id, place));
+            domains.entry(domain).or_default().push((pair.id, index));
         }
+
         let mut keep = vec![false; pairs.len()];
         for mut domain in domains.into_values() {
             domain.sort_unstable();
-            domain.iter().take(self.most).for_each(|(_, place)| keep[*place] = true);
+            for &(_, index) in domain.iter().take(self.most) {
+                keep[index] = true;
+            }
         }
         keep
     }

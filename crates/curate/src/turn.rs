@@ -9,11 +9,12 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 /// Columns that can contain the prompt, in the order of the search.
-const COLUMNS: [&str; 7] = ["prompt", "instruction", "question", "problem", "messages", "conversations", "chosen"];
+const PROMPT_COLUMNS: [&str; 7] =
+    ["prompt", "instruction", "question", "problem", "messages", "conversations", "chosen"];
 /// Columns with whole conversations. Text in them is more than a prompt.
-const CONVERSATIONS: [&str; 3] = ["messages", "conversations", "chosen"];
+const CONVERSATION_COLUMNS: [&str; 3] = ["messages", "conversations", "chosen"];
 /// Names for the role of the user.
-const USERS: [&str; 2] = ["user", "human"];
+const USER_ROLES: [&str; 2] = ["user", "human"];
 
 /// A message whose content is parsed on demand. Most of a data set is responses, which are not needed.
 #[derive(Deserialize)]
@@ -30,33 +31,40 @@ struct RawMessage<'a> {
 /// # Errors
 /// If there is no such column, or no user message.
 pub fn first_turn(row: &Row, column: Option<&str>) -> Result<String, BadRow> {
-    let known = || COLUMNS.into_iter().find(|column| row.written(column).is_some());
+    let known = || PROMPT_COLUMNS.into_iter().find(|column| row.written(column).is_some());
     let Some(name) = column.or_else(known) else {
         let columns: Vec<_> = row.columns().take(20).collect();
-        return Err(row.bad(format!("no prompt: none of {}, it has {}", COLUMNS.join(", "), columns.join(", "))));
+        return Err(row.bad(format!(
+            "no prompt: none of {}, it has {}",
+            PROMPT_COLUMNS.join(", "),
+            columns.join(", ")
+        )));
     };
+
     let Some(list) = row.written(name).filter(|value| value.starts_with('[')) else {
-        return match column.is_none() && CONVERSATIONS.contains(&name) {
-            true => Err(row.bad(format!("no prompt: {name} is not a list of messages"))),
-            false => row.need(name),
-        };
+        if column.is_none() && CONVERSATION_COLUMNS.contains(&name) {
+            return Err(row.bad(format!("no prompt: {name} is not a list of messages")));
+        }
+        return row.need(name);
     };
-    let turns: Vec<RawMessage> = serde_json::from_str(list).map_err(|error| row.bad(format!("{name}: {error}")))?;
-    let first = turns.into_iter().find(|turn| USERS.contains(&&*turn.role));
+
+    let messages: Vec<RawMessage> = serde_json::from_str(list).map_err(|error| row.bad(format!("{name}: {error}")))?;
+    let first = messages.into_iter().find(|message| USER_ROLES.contains(&&*message.role));
     let first = first.ok_or_else(|| row.bad(format!("{name}: no user turn")))?;
-    text(name, first.content).map_err(|problem| row.bad(problem))
+    content_text(name, first.content).map_err(|problem| row.bad(problem))
 }
 
 /// Returns the text of a message's content, which can be a list of parts.
-fn text(column: &str, content: Option<&RawValue>) -> Result<String, String> {
+fn content_text(column: &str, content: Option<&RawValue>) -> Result<String, String> {
     let content = content.map_or(Ok(Value::Null), |content| serde_json::from_str(content.get()));
     let content = content.map_err(|error| format!("{column}: {error}"))?;
     if let Value::String(text) = content {
         return Ok(text);
     }
-    let turn = Message::from_json(column, json!({ "role": "user", "content": content }));
-    let turn = turn.map_err(|error| error.to_string())?;
-    Ok(turn.fields().get("content").and_then(Value::as_str).unwrap_or_default().to_owned())
+
+    let message = Message::from_json(column, json!({ "role": "user", "content": content }));
+    let message = message.map_err(|error| error.to_string())?;
+    Ok(message.fields().get("content").and_then(Value::as_str).unwrap_or_default().to_owned())
 }
 
 #[cfg(test)]
@@ -73,12 +81,12 @@ mod tests {
 
     #[test]
     fn the_first_turn_is_found_in_all_forms() {
-        let turns = json!([{"role": "system", "content": "b"}, {"content": "a", "role": "user"}, {"role": "tool"}]);
+        let messages = json!([{"role": "system", "content": "b"}, {"content": "a", "role": "user"}, {"role": "tool"}]);
         let parts = json!([{"role": "user", "content": [{"type": "text", "text": "a"}]}]);
         for row in [
-            json!({"chosen": turns, "prompt": "a"}),
-            json!({"chosen": turns, "instruction": "a"}),
-            json!({"chosen": turns, "prompt": null}),
+            json!({"chosen": messages, "prompt": "a"}),
+            json!({"chosen": messages, "instruction": "a"}),
+            json!({"chosen": messages, "prompt": null}),
             json!({"prompt": parts}),
             json!({"conversations": [{"from": "system", "value": "b"}, {"from": "human", "value": "a"}]}),
         ] {
@@ -98,8 +106,8 @@ mod tests {
             (json!({"prompt": ["a"]}), None, "prompt: invalid type: string"),
             (json!({"prompt": [{"role": "user"}]}), None, "prompt.content: content must be text, found nothing"),
         ] {
-            let said = first(&row, column).unwrap_err();
-            assert!(said.starts_with(&format!("rows:1: {problem}")), "{row}: {said}");
+            let error = first(&row, column).unwrap_err();
+            assert!(error.starts_with(&format!("rows:1: {problem}")), "{row}: {error}");
         }
     }
 }

@@ -13,7 +13,7 @@ use icu_properties::props::{GeneralCategory, GeneralCategoryGroup};
 /// The words of a text. The memory is reused for the next text.
 #[derive(Debug, Default)]
 pub(crate) struct Words {
-    /// The lower-cased text with spaces between the words, and [`CHUNK`] spaces at the end.
+    /// The lower-cased text with spaces between the words, and [`CHUNK_BYTES`] spaces at the end.
     text: Vec<u8>,
 }
 
@@ -27,11 +27,11 @@ pub(crate) struct HashedWord {
 }
 
 /// Number of bytes that are processed together.
-const CHUNK: usize = 8;
+const CHUNK_BYTES: usize = 8;
 const BLANK: u8 = b' ';
-const BLANKS: u64 = u64::from_le_bytes([BLANK; CHUNK]);
-const LOW_BITS: u64 = u64::from_le_bytes([0x01; CHUNK]);
-const HIGH_BITS: u64 = u64::from_le_bytes([0x80; CHUNK]);
+const BLANKS: u64 = u64::from_le_bytes([BLANK; CHUNK_BYTES]);
+const LOW_BITS: u64 = u64::from_le_bytes([0x01; CHUNK_BYTES]);
+const HIGH_BITS: u64 = u64::from_le_bytes([0x80; CHUNK_BYTES]);
 
 // === impl Words ===
 
@@ -41,18 +41,19 @@ impl Words {
         self.text.clear();
         // these are the only letters whose lower case depends on their neighbours or has two characters
         if !text.is_ascii() && (text.contains('Σ') || text.contains('İ')) {
-            self.add(&text.to_lowercase());
+            self.append(&text.to_lowercase());
         } else {
-            self.add(text);
+            self.append(text);
         }
-        self.text.extend([BLANK; CHUNK]);
+        self.text.extend([BLANK; CHUNK_BYTES]);
     }
 
     /// Appends a text in lower case. ASCII is processed in long runs.
-    fn add(&mut self, mut text: &str) {
+    fn append(&mut self, mut text: &str) {
         loop {
             let ascii = text.bytes().position(|byte| !byte.is_ascii()).unwrap_or(text.len());
-            self.text.extend(text[..ascii].bytes().map(lower));
+            self.text.extend(text[..ascii].bytes().map(lower_ascii));
+
             let mut others = text[ascii..].chars();
             let Some(char) = others.next() else { return };
             match lower_char(char) {
@@ -65,33 +66,36 @@ impl Words {
 
     /// Returns the words in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = HashedWord> {
-        let mut at = 0;
+        let mut position = 0;
         let next = move || {
-            let word = self.word(at)?;
-            at = word.range.end + 1;
+            let word = self.word_at(position)?;
+            position = word.range.end + 1;
             Some(word)
         };
-        std::iter::from_fn(next).filter(move |word| word.range.len() > self.letter(word.range.start))
+        // words of a single letter are dropped
+        std::iter::from_fn(next).filter(move |word| word.range.len() > self.letter_bytes(word.range.start))
     }
 
     /// Returns the length in bytes of the letter at a position.
-    fn letter(&self, start: usize) -> usize {
+    fn letter_bytes(&self, start: usize) -> usize {
         self.text[start].leading_ones().max(1) as usize
     }
 
     /// Returns the word at a position, which is empty if there is a space; `None` at the end of the text.
-    fn word(&self, start: usize) -> Option<HashedWord> {
-        let (mut at, mut hash) = (start, 0);
+    fn word_at(&self, start: usize) -> Option<HashedWord> {
+        let mut position = start;
+        let mut hash = 0;
         loop {
-            let chunk = u64::from_le_bytes(*self.text.get(at..)?.first_chunk()?);
+            let chunk = u64::from_le_bytes(*self.text.get(position..)?.first_chunk()?);
             let blanks = zero_bytes(chunk ^ BLANKS);
             if blanks != 0 {
                 let length = blanks.trailing_zeros() / 8;
                 let rest = chunk & !(u64::MAX << (8 * length));
-                return Some(HashedWord { hash: mix(hash ^ rest), range: start..at + length as usize });
+                return Some(HashedWord { hash: mix(hash ^ rest), range: start..position + length as usize });
             }
+
             hash = mix(hash ^ chunk);
-            at += CHUNK;
+            position += CHUNK_BYTES;
         }
     }
 
@@ -102,7 +106,7 @@ impl Words {
 }
 
 /// Lower-cases an ASCII byte. Bytes that cannot be in a word become spaces.
-fn lower(byte: u8) -> u8 {
+fn lower_ascii(byte: u8) -> u8 {
     if byte.is_ascii_alphanumeric() | (byte == b'_') { byte.to_ascii_lowercase() } else { BLANK }
 }
 

@@ -35,41 +35,50 @@ pub struct Gap {
 }
 
 /// Compares two models on the comparisons that both have scored.
-pub fn compare(benchmark: &Benchmark, one: &[ScoredComparison], other: &[ScoredComparison]) -> Difference {
-    let theirs: BTreeMap<u64, &ScoredComparison> = other.iter().map(|row| (row.number, row)).collect();
-    let same = |row: &ScoredComparison, their: &ScoredComparison| {
+pub fn compare(benchmark: &Benchmark, first: &[ScoredComparison], second: &[ScoredComparison]) -> Difference {
+    let second_by_number: BTreeMap<u64, &ScoredComparison> = second.iter().map(|row| (row.number, row)).collect();
+    let is_same_row = |row: &ScoredComparison, second_row: &ScoredComparison| {
         (&row.id, &row.subset, row.chosen, row.scores.len())
-            == (&their.id, &their.subset, their.chosen, their.scores.len())
+            == (&second_row.id, &second_row.subset, second_row.chosen, second_row.scores.len())
     };
-    let both = one.iter().filter_map(|row| Some((row, *theirs.get(&row.number)?)));
-    let both: Vec<(&ScoredComparison, &ScoredComparison)> = both.filter(|(row, their)| same(row, their)).collect();
+    let pairs = first.iter().filter_map(|row| Some((row, *second_by_number.get(&row.number)?)));
+    let pairs: Vec<(&ScoredComparison, &ScoredComparison)> =
+        pairs.filter(|(row, second_row)| is_same_row(row, second_row)).collect();
+
     // lengths are those of the first model: the other may have another tokenizer
-    let ours_by_length = Strata::by_length(benchmark, both.iter().map(|(row, _)| (*row, *row)));
-    let theirs_by_length = Strata::by_length(benchmark, both.iter().copied());
-    let ours = Strata::new(benchmark, both.iter().map(|(row, _)| *row));
-    let theirs = Strata::new(benchmark, both.iter().map(|(_, their)| *their));
-    let orders: Vec<_> = ours.units().zip(theirs.units()).map(|(one, other)| one.total_cmp(&other)).collect();
-    let better = orders.iter().filter(|order| order.is_gt()).count();
-    let worse = orders.iter().filter(|order| order.is_lt()).count();
+    let first_by_length = Strata::by_length(benchmark, pairs.iter().map(|(row, _)| (*row, *row)));
+    let second_by_length = Strata::by_length(benchmark, pairs.iter().copied());
+    let first_strata = Strata::new(benchmark, pairs.iter().map(|(row, _)| *row));
+    let second_strata = Strata::new(benchmark, pairs.iter().map(|(_, second_row)| *second_row));
+
+    let orderings: Vec<_> =
+        first_strata.units().zip(second_strata.units()).map(|(first, second)| first.total_cmp(&second)).collect();
+    let better = orderings.iter().filter(|order| order.is_gt()).count();
+    let worse = orderings.iter().filter(|order| order.is_lt()).count();
+
     Difference {
-        rows: both.len(),
-        score: Gap::between(&ours, &theirs),
-        length_controlled: ours_by_length.zip(theirs_by_length).map(|(ours, theirs)| Gap::between(&ours, &theirs)),
+        rows: pairs.len(),
+        score: Gap::between(&first_strata, &second_strata),
+        length_controlled: first_by_length
+            .zip(second_by_length)
+            .map(|(first_strata, second_strata)| Gap::between(&first_strata, &second_strata)),
         better,
         worse,
-        p: chance(better, worse),
+        p: sign_test(better, worse),
     }
 }
 
 /// Returns the probability that a fair coin falls at least as unevenly.
-fn chance(heads: usize, tails: usize) -> f64 {
-    let (all, fewer) = ((heads + tails) as f64, heads.min(tails));
+fn sign_test(heads: usize, tails: usize) -> f64 {
+    let tosses = (heads + tails) as f64;
+    let fewer = heads.min(tails);
+
     // the logarithm of the probability of `count`, computed from that of `count - 1`
-    let mut likely = -all * std::f64::consts::LN_2;
-    let mut sum = likely.exp();
+    let mut log_probability = -tosses * std::f64::consts::LN_2;
+    let mut sum = log_probability.exp();
     for count in 0..fewer {
-        likely += ((all - count as f64) / (count as f64 + 1.0)).ln();
-        sum += likely.exp();
+        log_probability += ((tosses - count as f64) / (count as f64 + 1.0)).ln();
+        sum += log_probability.exp();
     }
     (2.0 * sum).min(1.0)
 }
@@ -78,10 +87,11 @@ fn chance(heads: usize, tails: usize) -> f64 {
 
 impl Gap {
     /// Compares two strata of the same rows. Their resampled rows are the same too.
-    fn between(one: &Strata, other: &Strata) -> Self {
+    fn between(first: &Strata, second: &Strata) -> Self {
         let score = |strata: &Strata| strata.values()[0][0];
-        let resampled = one.resampled().iter().zip(&other.resampled()).map(|(one, other)| one[0] - other[0]).collect();
-        Self { value: score(one) - score(other), interval: interval(resampled) }
+        let resampled =
+            first.resampled().iter().zip(&second.resampled()).map(|(first, second)| first[0] - second[0]).collect();
+        Self { value: score(first) - score(second), interval: interval(resampled) }
     }
 }
 

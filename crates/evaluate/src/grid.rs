@@ -28,7 +28,8 @@ pub fn leaderboard(standings: &[Standing]) -> Grid {
         let cells = columns.iter().map(|column| standing.value(column).map_or("-".to_owned(), percent));
         [rank.to_string(), standing.model.clone(), standing.kind.clone()].into_iter().chain(cells).collect()
     };
-    let header = ["Rank", "Model", "Model Type"].into_iter().chain(columns.iter().copied()).map(shown).collect();
+
+    let header = ["Rank", "Model", "Model Type"].into_iter().chain(columns.iter().copied()).map(display_name).collect();
     Grid { title: String::new(), header, names: 3, rows: (1..).zip(ranked(standings)).map(row).collect() }
 }
 
@@ -37,17 +38,20 @@ pub fn details(table: &Table) -> Grid {
     let mut header = vec!["", "Rows", "Ties"];
     header.extend(table.columns);
     header.insert(4, "95 % CI");
+
     // a single subset without a name repeats the score
-    let is_all = |line: &&TableLine| line.name.is_empty() && line.rows == table.lines[0].rows;
-    let lines = table.lines.iter().filter(|line| !is_all(line)).chain(&table.by_length);
+    let repeats_score = |line: &&TableLine| line.name.is_empty() && line.rows == table.lines[0].rows;
+    let lines = table.lines.iter().filter(|line| !repeats_score(line)).chain(&table.by_length);
     let rows = lines.map(|line| {
         let indent = if line.kind == Kind::Subset { INDENT } else { "" };
-        let mut cells = vec![format!("{indent}{}", shown(&line.name)), line.rows.to_string(), line.ties.to_string()];
+        let mut cells =
+            vec![format!("{indent}{}", display_name(&line.name)), line.rows.to_string(), line.ties.to_string()];
         cells.extend(line.values.iter().map(|value| percent(*value)));
         let interval = |[low, high]: [f64; 2]| format!("{} - {}", percent(low), percent(high));
         cells.insert(4, line.interval.map_or_else(|| "-".to_owned(), interval));
         cells
     });
+
     let header = header.into_iter().map(str::to_owned).collect();
     Grid { title: String::new(), rows: rows.collect(), names: 1, header }
 }
@@ -56,15 +60,30 @@ pub fn details(table: &Table) -> Grid {
 pub fn differences(first: &str, others: &[(&str, Difference)]) -> Grid {
     let header = ["Against", "Rows", "Difference", "95 % CI", "Length-controlled", "95 % CI", "Better", "Worse", "p"];
     let gap = |gap: Option<Gap>| {
-        let of = |Gap { value, interval: [low, high] }| [signed(value), format!("{} to {}", signed(low), signed(high))];
-        gap.map_or(["-", "-"].map(str::to_owned), of)
+        let cells =
+            |Gap { value, interval: [low, high] }| [signed(value), format!("{} to {}", signed(low), signed(high))];
+        gap.map_or(["-", "-"].map(str::to_owned), cells)
     };
-    let rows = others.iter().map(|(model, it)| {
-        let [score, draws] = gap(Some(it.score));
-        let [controlled, controlled_draws] = gap(it.length_controlled);
-        let (rows, better, worse) = (it.rows.to_string(), it.better.to_string(), it.worse.to_string());
-        vec![(*model).to_owned(), rows, score, draws, controlled, controlled_draws, better, worse, chance(it.p)]
+
+    let rows = others.iter().map(|(model, difference)| {
+        let [score, interval] = gap(Some(difference.score));
+        let [controlled, controlled_interval] = gap(difference.length_controlled);
+        let rows = difference.rows.to_string();
+        let better = difference.better.to_string();
+        let worse = difference.worse.to_string();
+        vec![
+            (*model).to_owned(),
+            rows,
+            score,
+            interval,
+            controlled,
+            controlled_interval,
+            better,
+            worse,
+            p_value(difference.p),
+        ]
     });
+
     let title = format!("{first} against the others");
     Grid { title, rows: rows.collect(), names: 1, header: header.map(str::to_owned).to_vec() }
 }
@@ -80,12 +99,12 @@ pub(crate) fn signed(difference: f64) -> String {
 }
 
 /// Formats a p-value.
-pub(crate) fn chance(p: f64) -> String {
+pub(crate) fn p_value(p: f64) -> String {
     if p < 0.0001 { "< 0.0001".to_owned() } else { format!("{p:.4}") }
 }
 
 /// Returns a name, or `(all)` for an empty one.
-pub(crate) fn shown(name: &str) -> String {
+pub(crate) fn display_name(name: &str) -> String {
     if name.is_empty() { "(all)".to_owned() } else { name.to_owned() }
 }
 
@@ -101,11 +120,14 @@ impl Grid {
             let cells: Vec<_> = cells.iter().map(|cell| indented(cell).trim().replace('|', "\\|")).collect();
             format!("| {} |\n", cells.join(" | "))
         };
-        let marks = (0..self.header.len()).map(|column| if column < self.names { "---" } else { "---:" });
+
+        let alignments = (0..self.header.len()).map(|column| if column < self.names { "---" } else { "---:" });
         let title = if self.title.is_empty() { String::new() } else { format!("{}\n\n", self.title) };
         let mut text = title + &line(&self.header);
-        let _ = writeln!(text, "| {} |", marks.collect::<Vec<_>>().join(" | "));
-        self.rows.iter().for_each(|row| text.push_str(&line(row)));
+        let _ = writeln!(text, "| {} |", alignments.collect::<Vec<_>>().join(" | "));
+        for row in &self.rows {
+            text.push_str(&line(row));
+        }
         text
     }
 }

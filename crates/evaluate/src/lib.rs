@@ -3,7 +3,7 @@
 //! and read the files.
 //!
 //! ```text
-//! Row --Benchmark::read--> Item --caller scores it--> ScoredComparison
+//! Row --Benchmark::read--> ComparisonItem --caller scores it--> ScoredComparison
 //! ScoredComparison --Benchmark::judge--> Table --> text, Markdown, a page
 //! ```
 //!
@@ -21,11 +21,11 @@
 //! | module | job |
 //! |---|---|
 //! | `benchmarks` | one file for each benchmark: how to read its rows, judge a row, and compute the score |
-//! | `items` | rows as comparisons to be scored |
-//! | `scored` | comparisons with scores, and score files of several tools |
+//! | `items`, `reader` | comparisons to be scored, and how rows become them |
+//! | `scored`, `score_files` | comparisons with scores, and score files of several tools |
 //! | `process` | ProcessBench, whose rows are no comparisons: the first wrong step of a solution |
 //! | `strata` | a benchmark's score from its subsets, and from resampled rows (bootstrap) |
-//! | `table` | the results, with confidence intervals |
+//! | `table`, `line` | the results, with confidence intervals |
 //! | `compare` | two models on the same rows |
 //! | `standing` | the results of models, from this project and as published by others |
 //! | `grid` | tables of text, for a terminal and for Markdown |
@@ -35,8 +35,11 @@ mod benchmarks;
 mod compare;
 mod grid;
 mod items;
+mod line;
 mod page;
 mod process;
+mod reader;
+mod score_files;
 mod scored;
 mod standing;
 mod strata;
@@ -45,9 +48,11 @@ mod table;
 pub use self::benchmarks::{BENCHMARKS, Benchmark, named};
 pub use self::compare::{Difference, Gap, compare};
 pub use self::grid::{Grid, details, differences, leaderboard};
-pub use self::items::{ComparisonItem, ComparisonReader};
+pub use self::items::ComparisonItem;
+pub use self::line::{Kind, TableLine};
 pub use self::page::{Board, EvaluationReport, Example, LossCurves};
 pub use self::process::{PROCESSBENCH, ProcessResults, Solution};
+pub use self::reader::ComparisonReader;
 pub use self::scored::ScoredComparison;
 pub use self::standing::{CLASSIFIER, Standing};
-pub use self::table::{Kind, Table, TableLine};
+pub use self::table::Table;

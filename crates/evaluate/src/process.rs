@@ -18,7 +18,7 @@ use crate::grid::percent;
 /// The name of the benchmark on the command line.
 pub const PROCESSBENCH: &str = "processbench";
 /// The system message in the model card of Qwen2.5-Math-PRM.
-const SYSTEM: &str = "Please reason step by step, and put your final answer within \\boxed{}.";
+const SYSTEM_MESSAGE: &str = "Please reason step by step, and put your final answer within \\boxed{}.";
 /// The token that ends a step.
 const STEP_TOKEN: &str = "<extra_0>";
 
@@ -54,8 +54,11 @@ impl Solution {
     /// # Errors
     /// If a column is missing, or the label is no step.
     pub fn read(row: &Row) -> Result<Self, BadRow> {
-        let (id, problem) = (row.need("id")?, row.need("problem")?);
-        let (steps, label): (Vec<String>, i64) = (row.need("steps")?, row.need("label")?);
+        let id = row.need("id")?;
+        let problem = row.need("problem")?;
+        let steps: Vec<String> = row.need("steps")?;
+        let label: i64 = row.need("label")?;
+
         if steps.is_empty() || label < -1 || label >= steps.len() as i64 {
             return Err(row.bad(format!("label: {label} is out of range for {} steps", steps.len())));
         }
@@ -66,7 +69,7 @@ impl Solution {
     pub fn messages(&self) -> Value {
         let steps: String = self.steps.iter().flat_map(|step| [step, STEP_TOKEN]).collect();
         json!([
-            {"role": "system", "content": SYSTEM},
+            {"role": "system", "content": SYSTEM_MESSAGE},
             {"role": "user", "content": self.problem},
             {"role": "assistant", "content": steps},
         ])
@@ -85,7 +88,8 @@ impl Solution {
                 self.steps.len()
             ));
         }
-        let found = probabilities.iter().position(|right| *right < 0.5);
+
+        let found = probabilities.iter().position(|probability| *probability < 0.5);
         Ok(found.map_or(-1, |found| found as i64) == self.label)
     }
 }
@@ -97,9 +101,9 @@ impl ProcessResults {
     pub fn add(&mut self, solution: &Solution, is_found: bool) {
         let subset = solution.id.rsplit_once('-').map_or("", |(subset, _)| subset);
         let tally = self.subsets.entry(subset.to_owned()).or_default();
-        let [right, all] = if solution.label < 0 { &mut tally.correct } else { &mut tally.wrong };
+        let [right, total] = if solution.label < 0 { &mut tally.correct } else { &mut tally.wrong };
         *right += u32::from(is_found);
-        *all += 1;
+        *total += 1;
     }
 
     /// Returns the table of results: a line for each subset, after the mean of their scores.
@@ -108,9 +112,11 @@ impl ProcessResults {
             let [wrong, correct] = [tally.wrong, tally.correct].map(accuracy);
             vec![name.to_owned(), (tally.wrong[1] + tally.correct[1]).to_string(), percent(wrong), percent(correct)]
         };
+
         let mean = self.subsets.values().map(Tally::score).sum::<f64>() / self.subsets.len().max(1) as f64;
-        let all: u32 = self.subsets.values().map(|tally| tally.wrong[1] + tally.correct[1]).sum();
-        let overall = vec!["Score".to_owned(), all.to_string(), "-".to_owned(), "-".to_owned(), percent(mean)];
+        let total: u32 = self.subsets.values().map(|tally| tally.wrong[1] + tally.correct[1]).sum();
+        let overall = vec!["Score".to_owned(), total.to_string(), "-".to_owned(), "-".to_owned(), percent(mean)];
+
         let subsets =
             self.subsets.iter().map(|(name, tally)| [line(name, tally), vec![percent(tally.score())]].concat());
         let header = ["", "Solutions", "Wrong step found", "Right as a whole", "F1"].map(str::to_owned).to_vec();
@@ -128,8 +134,9 @@ impl Tally {
     }
 }
 
-fn accuracy([right, all]: [u32; 2]) -> f64 {
-    f64::from(right) / f64::from(all.max(1))
+fn accuracy(counts: [u32; 2]) -> f64 {
+    let [right, total] = counts;
+    f64::from(right) / f64::from(total.max(1))
 }
 
 #[cfg(test)]

@@ -34,10 +34,11 @@ impl Standing {
     /// # Errors
     /// If there are no results.
     pub fn published(benchmark: &Benchmark, row: &Row) -> Result<Self, BadRow> {
-        let at = |name: &str| row.get::<f64>(name).ok().flatten();
+        let column_value = |name: &str| row.get::<f64>(name).ok().flatten();
         // the older script writes subsets beside the model, the newer one into an object of their own
-        let number = |name: &str| at(name).or_else(|| at(&format!("extra_results.{name}")));
-        let (score, made_of) = benchmark.overall[0];
+        let number = |name: &str| column_value(name).or_else(|| column_value(&format!("extra_results.{name}")));
+
+        let (score, averaging) = benchmark.overall[0];
         let parts: Vec<_> = if benchmark.sections.is_empty() {
             let subsets = row.columns().filter(|name| *name != score);
             subsets.filter_map(|name| Some((name, number(name)?, 1.0))).collect()
@@ -48,9 +49,11 @@ impl Standing {
             });
             sections.collect()
         };
-        let made = || mean(parts.iter().map(|(_, value, weight)| (*value, *weight)));
-        let value = number(score).or_else(|| made().filter(|_| made_of == Mean::Sections));
+
+        let computed_score = || mean(parts.iter().map(|(_, value, weight)| (*value, *weight)));
+        let value = number(score).or_else(|| computed_score().filter(|_| averaging == Mean::Sections));
         let value = value.ok_or_else(|| row.bad(format!("it has no results for {}", benchmark.title)))?;
+
         let parts = parts.iter().map(|(name, value, _)| ((*name).to_owned(), *value));
         let values = std::iter::once((score.to_owned(), value)).chain(parts).collect();
         Ok(Self { model: row.need("model")?, kind: row.get("model_type")?.unwrap_or_default(), values })
@@ -58,7 +61,7 @@ impl Standing {
 
     /// Returns the value with this name.
     pub(crate) fn value(&self, name: &str) -> Option<f64> {
-        self.values.iter().find(|(known, _)| known == name).map(|(_, value)| *value)
+        self.values.iter().find(|(value_name, _)| value_name == name).map(|(_, value)| *value)
     }
 }
 

@@ -15,7 +15,7 @@ type LineValues = Vec<Vec<f64>>;
 pub(crate) struct Strata {
     benchmark: Benchmark,
     subsets: Vec<Stratum>,
-    sections: Vec<Group>,
+    sections: Vec<SectionStrata>,
 }
 
 /// The rows of a subset, with their values.
@@ -33,11 +33,20 @@ struct Stratum {
 }
 
 /// A section that has rows.
-struct Group {
+struct SectionStrata {
     name: &'static str,
     weight: f64,
     /// The indices of its subsets, with their weights.
     subsets: Vec<(usize, f64)>,
+}
+
+/// The part of a table's line that does not depend on the sample.
+#[derive(Clone)]
+struct LineLabel {
+    kind: Kind,
+    name: String,
+    rows: usize,
+    ties: usize,
 }
 
 /// Number of bootstrap samples.
@@ -50,7 +59,7 @@ const SEED: u64 = 20_241_024;
 impl Strata {
     /// Groups the rows of a benchmark by subset.
     pub(crate) fn new<'a>(benchmark: &Benchmark, scored: impl Iterator<Item = &'a ScoredComparison>) -> Self {
-        Self::of(*benchmark, scored.map(|row| (row.subset.as_str(), row)))
+        Self::group_by_subset(*benchmark, scored.map(|row| (row.subset.as_str(), row)))
     }
 
     /// Groups rows into two subsets of equal weight: those whose right responses are longer than the wrong ones, and
@@ -62,27 +71,37 @@ impl Strata {
     ) -> Option<Self> {
         const LENGTHS: [&str; 2] = ["Right response shorter", "Right response longer"];
         let rows = scored.filter_map(|(lengths, row)| {
-            let by = lengths.longer_by().filter(|by| *by != 0.0 && benchmark.result(row).is_some())?;
-            Some((LENGTHS[usize::from(by > 0.0)], row))
+            let difference =
+                lengths.longer_by().filter(|difference| *difference != 0.0 && benchmark.result(row).is_some())?;
+            Some((LENGTHS[usize::from(difference > 0.0)], row))
         });
+
         let overall: &[_] = &[("Length-controlled", Mean::Sections)];
-        let strata = Self::of(Benchmark { sections: &[], overall, together: None, ..*benchmark }, rows);
+        let strata =
+            Self::group_by_subset(Benchmark { sections: &[], overall, joint_subset: None, ..*benchmark }, rows);
         (strata.subsets.len() == LENGTHS.len()).then_some(strata)
     }
 
     /// Groups rows by the names of their subsets.
-    fn of<'a>(benchmark: Benchmark, scored: impl Iterator<Item = (&'a str, &'a ScoredComparison)>) -> Self {
+    fn group_by_subset<'a>(
+        benchmark: Benchmark,
+        scored: impl Iterator<Item = (&'a str, &'a ScoredComparison)>,
+    ) -> Self {
         let mut rows: BTreeMap<&str, Vec<&ScoredComparison>> = BTreeMap::new();
-        scored.for_each(|(subset, row)| rows.entry(subset).or_default().push(row));
-        let known = benchmark.sections.iter().flat_map(|section| section.subsets).map(|(name, _)| *name);
+        for (subset, row) in scored {
+            rows.entry(subset).or_default().push(row);
+        }
+
+        let known_names = benchmark.sections.iter().flat_map(|section| section.subsets).map(|(name, _)| *name);
         let mut subsets: Vec<_> =
-            known.filter_map(|name| Some(Stratum::new(&benchmark, name, &rows.remove(name)?))).collect();
+            known_names.filter_map(|name| Some(Stratum::new(&benchmark, name, &rows.remove(name)?))).collect();
         subsets.extend(rows.iter().map(|(name, rows)| Stratum::new(&benchmark, name, rows)));
-        let place = |name: &str| subsets.iter().position(|subset| subset.name == name);
-        let sections = benchmark.sections.iter().map(|section| Group {
+
+        let index_of = |name: &str| subsets.iter().position(|subset| subset.name == name);
+        let sections = benchmark.sections.iter().map(|section| SectionStrata {
             name: section.name,
             weight: section.weight,
-            subsets: section.subsets.iter().filter_map(|(name, weight)| Some((place(name)?, *weight))).collect(),
+            subsets: section.subsets.iter().filter_map(|(name, weight)| Some((index_of(name)?, *weight))).collect(),
         });
         let sections = sections.filter(|section| !section.subsets.is_empty()).collect();
         Self { benchmark, subsets, sections }
@@ -90,30 +109,38 @@ impl Strata {
 
     /// Returns the lines of a table: the score, each section followed by its subsets, and subsets without a section.
     pub(crate) fn lines(&self) -> Vec<TableLine> {
-        let (resampled, values, names, varies) = (self.resampled(), self.values(), self.names(), self.varies());
+        let resampled = self.resampled();
+        let values = self.values();
+        let labels = self.labels();
+        let varies = self.varies();
+
         let line = |index: usize| {
-            let ((kind, name, [rows, ties]), values) = (names[index].clone(), values[index].clone());
+            let LineLabel { kind, name, rows, ties } = labels[index].clone();
             let interval = varies[index].then(|| interval(resampled.iter().map(|values| values[index]).collect()));
-            TableLine { kind, name, rows, ties, values, interval }
+            TableLine { kind, name, rows, ties, values: values[index].clone(), interval }
         };
+
         let first_section = self.benchmark.overall.len();
         let first_subset = first_section + self.sections.len();
         let in_sections = self.sections.iter().zip(first_section..).flat_map(|(section, index)| {
             std::iter::once(index).chain(section.subsets.iter().map(move |(subset, _)| first_subset + subset))
         });
-        let known: usize = self.sections.iter().map(|section| section.subsets.len()).sum();
-        (0..first_section).chain(in_sections).chain(first_subset + known..names.len()).map(line).collect()
+        let subsets_in_sections: usize = self.sections.iter().map(|section| section.subsets.len()).sum();
+        (0..first_section)
+            .chain(in_sections)
+            .chain(first_subset + subsets_in_sections..labels.len())
+            .map(line)
+            .collect()
     }
 
-    /// Returns kind, name, number of rows and number of ties of each line.
-    fn names(&self) -> Vec<(Kind, String, [usize; 2])> {
-        let all = counts(self.subsets.iter());
-        let overall = self.benchmark.overall.iter().map(|(name, _)| (Kind::Overall, (*name).to_owned(), all));
+    /// Returns the label of each line.
+    fn labels(&self) -> Vec<LineLabel> {
+        let overall = self.benchmark.overall.iter().map(|(name, _)| LineLabel::new(Kind::Overall, name, &self.subsets));
         let sections = self.sections.iter().map(|section| {
             let subsets = section.subsets.iter().map(|(index, _)| &self.subsets[*index]);
-            (Kind::Section, section.name.to_owned(), counts(subsets))
+            LineLabel::new(Kind::Section, section.name, subsets)
         });
-        let subsets = self.subsets.iter().map(|it| (Kind::Subset, it.name.clone(), [it.rows, it.ties]));
+        let subsets = self.subsets.iter().map(|subset| LineLabel::new(Kind::Subset, &subset.name, [subset]));
         overall.chain(sections).chain(subsets).collect()
     }
 
@@ -127,19 +154,20 @@ impl Strata {
 
     /// Returns the values of all lines.
     pub(crate) fn values(&self) -> LineValues {
-        self.all(self.subsets.iter().map(|subset| subset.values(0..subset.units)).collect())
+        self.line_values(self.subsets.iter().map(|subset| subset.values(0..subset.units)).collect())
     }
 
     /// Returns the first column of all lines for each bootstrap sample.
     pub(crate) fn resampled(&self) -> Vec<Vec<f64>> {
-        let mut random = Rng::with_seed(SEED);
+        let mut rng = Rng::with_seed(SEED);
         let mut picked = Vec::new();
         let mut draw = |subset: &Stratum| {
             picked.clear();
-            picked.extend((0..subset.units).map(|_| random.usize(..subset.units)));
+            picked.extend((0..subset.units).map(|_| rng.usize(..subset.units)));
             vec![subset.value(0, picked.iter().copied())]
         };
-        let mut lines = || self.all(self.subsets.iter().map(&mut draw).collect());
+
+        let mut lines = || self.line_values(self.subsets.iter().map(&mut draw).collect());
         (0..BOOTSTRAP_SAMPLES).map(|_| lines().iter().map(|values| values[0]).collect()).collect()
     }
 
@@ -150,16 +178,19 @@ impl Strata {
     }
 
     /// Computes the values of all lines from those of the subsets.
-    fn all(&self, subsets: LineValues) -> LineValues {
+    fn line_values(&self, subsets: LineValues) -> LineValues {
         let columns = self.benchmark.columns.len();
         let sections = self.sections.iter().map(|section| {
             let subsets = section.subsets.iter().map(|(index, weight)| (&subsets[*index], *weight));
             mean(columns, subsets)
         });
         let sections: LineValues = sections.collect();
-        let overall = self.benchmark.overall.iter().map(|(_, of)| match of {
+
+        let overall = self.benchmark.overall.iter().map(|(_, averaging)| match averaging {
             Mean::Rows => mean(columns, subsets.iter().zip(self.subsets.iter().map(|subset| subset.rows as f64))),
-            Mean::Sections if self.benchmark.sections.is_empty() => mean(columns, subsets.iter().map(|it| (it, 1.0))),
+            Mean::Sections if self.benchmark.sections.is_empty() => {
+                mean(columns, subsets.iter().map(|values| (values, 1.0)))
+            }
             Mean::Sections => mean(columns, sections.iter().zip(self.sections.iter().map(|section| section.weight))),
         });
         let overall: LineValues = overall.collect();
@@ -167,14 +198,10 @@ impl Strata {
     }
 }
 
-/// Returns the numbers of rows and ties in subsets.
-fn counts<'a>(subsets: impl Iterator<Item = &'a Stratum>) -> [usize; 2] {
-    subsets.fold([0, 0], |[rows, ties], subset| [rows + subset.rows, ties + subset.ties])
-}
-
 /// Returns the weighted mean of values, column by column.
 fn mean<'a>(columns: usize, parts: impl Iterator<Item = (&'a Vec<f64>, f64)>) -> Vec<f64> {
-    let (mut sums, mut total) = (vec![0.0; columns], 0.0);
+    let mut sums = vec![0.0; columns];
+    let mut total = 0.0;
     for (values, weight) in parts {
         sums.iter_mut().zip(values).for_each(|(sum, value)| *sum += value * weight);
         total += weight;
@@ -189,16 +216,33 @@ pub(crate) fn interval(mut values: Vec<f64>) -> [f64; 2] {
     [at(0.025), at(0.975)]
 }
 
+// === impl LineLabel ===
+
+impl LineLabel {
+    /// Creates the label of a line that covers these subsets.
+    fn new<'a>(kind: Kind, name: &str, subsets: impl IntoIterator<Item = &'a Stratum>) -> Self {
+        let mut label = Self { kind, name: name.to_owned(), rows: 0, ties: 0 };
+        for subset in subsets {
+            label.rows += subset.rows;
+            label.ties += subset.ties;
+        }
+        label
+    }
+}
+
 // === impl Stratum ===
 
 impl Stratum {
     fn new(benchmark: &Benchmark, name: &str, rows: &[&ScoredComparison]) -> Self {
-        let together = benchmark.together.as_ref().filter(|together| together.subset.eq_ignore_ascii_case(name));
-        let units: Vec<Vec<Option<f64>>> = match together {
-            Some(together) => (together.units)(rows),
+        let joint_subset =
+            benchmark.joint_subset.as_ref().filter(|joint_subset| joint_subset.subset.eq_ignore_ascii_case(name));
+        let units: Vec<Vec<Option<f64>>> = match joint_subset {
+            Some(joint_subset) => (joint_subset.units)(rows),
             None => rows.iter().map(|row| (benchmark.judge)(row).into_iter().map(Some).collect()).collect(),
         };
-        let (weights, ties) = (together.map(|it| it.weights), rows.iter().filter(|row| row.is_tied()).count());
+        let weights = joint_subset.map(|joint| joint.weights);
+        let ties = rows.iter().filter(|row| row.is_tied()).count();
+
         let values =
             |part: usize| units.iter().map(|unit| unit.get(part).copied().flatten().unwrap_or(f64::NAN)).collect();
         let parts = (0..units.first().map_or(0, Vec::len)).map(values).collect();
@@ -218,6 +262,7 @@ impl Stratum {
             let (sum, count) = known.fold((0.0, 0.0), |(sum, count), value| (sum + value, count + 1.0));
             if count > 0.0 { sum / count } else { 0.0 }
         };
+
         match self.weights {
             Some(columns) => self.parts.iter().zip(columns[column]).map(|(part, weight)| mean(part) * weight).sum(),
             None => mean(&self.parts[column]),

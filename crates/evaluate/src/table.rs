@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::strata::Strata;
-use crate::{Benchmark, ScoredComparison};
+use crate::{Benchmark, Kind, ScoredComparison, TableLine};
 
 /// The results of a model on a benchmark.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -17,35 +17,6 @@ pub struct Table {
     /// The length-controlled score, followed by its two halves: rows whose right response is the shorter one, and rows
     /// whose right response is the longer one. Empty if lengths are not known or one half has no rows.
     pub by_length: Vec<TableLine>,
-}
-
-/// A line of a table.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct TableLine {
-    /// The level of the line.
-    pub kind: Kind,
-    /// The name of the score, section or subset.
-    pub name: String,
-    /// The number of comparisons.
-    pub rows: usize,
-    /// The number of comparisons in which a right and a wrong response have the same score.
-    pub ties: usize,
-    /// The values from 0 to 1, one for each column.
-    pub values: Vec<f64>,
-    /// The 95 % confidence interval of the first value, by bootstrap. `None` if no subset has more than one row.
-    pub interval: Option<[f64; 2]>,
-}
-
-/// The level of a line.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Kind {
-    /// The whole benchmark.
-    Overall,
-    /// Several subsets.
-    Section,
-    /// A single subset.
-    Subset,
 }
 
 // === impl Table ===
@@ -64,11 +35,19 @@ impl Table {
 
     /// Returns the lines that are usually quoted: the score and its sections, or its subsets if there are no sections.
     pub fn headlines(&self) -> impl Iterator<Item = &TableLine> {
-        let sections = self.lines.iter().any(|line| line.kind == Kind::Section);
-        let quoted = if sections { Kind::Section } else { Kind::Subset };
+        let has_sections = self.lines.iter().any(|line| line.kind == Kind::Section);
+        let quoted = if has_sections { Kind::Section } else { Kind::Subset };
+
         // a single subset repeats the score
-        let parts = self.lines.iter().filter(|line| line.kind == quoted).count() > 1;
-        self.lines.iter().filter(move |line| line.kind == Kind::Overall || (parts && line.kind == quoted))
+        let has_parts = self.lines.iter().filter(|line| line.kind == quoted).count() > 1;
+        self.lines.iter().filter(move |line| line.kind == Kind::Overall || (has_parts && line.kind == quoted))
+    }
+
+    /// Returns the sections of the benchmark without any row, although they count for the score.
+    pub fn missing_sections(&self, benchmark: &Benchmark) -> Vec<&'static str> {
+        let has_rows = |name: &str| self.lines.iter().any(|line| line.kind == Kind::Section && line.name == name);
+        let required = benchmark.sections.iter().filter(|section| section.weight >= 1.0);
+        required.map(|section| section.name).filter(|name| !has_rows(name)).collect()
     }
 
     /// Returns the overall score.

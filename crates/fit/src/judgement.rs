@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use serde::Serialize;
 
 use crate::newton::SmoothProblem;
-use crate::pairs::{PreferencePairs, Scaled};
+use crate::pairs::{PreferencePairs, ScaledPairs};
 use crate::{Error, Loss, Objective, optimum};
 
 /// The results of cross-validation.
@@ -59,7 +59,7 @@ pub struct Uncertainty {
 
 /// Number of bins of a histogram.
 const BINS: usize = 12;
-const FROM: i32 = -5;
+const FIRST_BIN_EDGE: i32 = -5;
 /// Number of pairs in each fold whose uncertainty is estimated. Each takes as long as a step of Newton's method.
 const UNCERTAINTY_SAMPLES: usize = 40;
 
@@ -77,46 +77,55 @@ pub fn judge(pairs: &PreferencePairs, objective: &Objective, folds: usize) -> Re
     if folds < 2 {
         return Err(Error::Objective("cross-validation needs at least two folds"));
     }
+
     fastrand::Rng::with_seed(0).shuffle(&mut prompts);
     let fold_of: HashMap<u64, usize> =
-        prompts.iter().enumerate().map(|(place, prompt)| (*prompt, place % folds)).collect();
-    let (mut differences, mut sampled) = (Vec::with_capacity(pairs.len()), Vec::new());
+        prompts.iter().enumerate().map(|(index, prompt)| (*prompt, index % folds)).collect();
+
+    let mut differences = Vec::with_capacity(pairs.len());
+    let mut sampled = Vec::new();
     for fold in 0..folds {
-        let is_held = |pair: &usize| fold_of.get(&pairs.prompts()[*pair]) == Some(&fold);
-        let (held, others): (Vec<_>, Vec<_>) = (0..pairs.len()).partition(is_held);
-        let others = Scaled::new(pairs, &others);
-        let (head, _) = optimum(&others, objective)?;
-        let weight = others.scaled(head.clone());
+        let is_held_out = |pair: &usize| fold_of.get(&pairs.prompts()[*pair]) == Some(&fold);
+        let (held_out, training): (Vec<_>, Vec<_>) = (0..pairs.len()).partition(is_held_out);
+
+        let training = ScaledPairs::new(pairs, &training);
+        let (head, _) = optimum(&training, objective)?;
+        let weight = training.scaled(head.clone());
+
         let difference = |&pair: &usize| {
             let [chosen, rejected] = pairs.rewards(pair, &weight);
             chosen - rejected
         };
-        let judged: Vec<f64> = held.iter().map(difference).collect();
+        let fold_differences: Vec<f64> = held_out.iter().map(difference).collect();
+
         if matches!(objective.loss, Loss::BradleyTerry { .. } | Loss::CrossEntropy) {
-            let some: Vec<_> = held.iter().take(UNCERTAINTY_SAMPLES).map(|&pair| others.difference(pair)).collect();
-            let variances = SmoothProblem { pairs: &others, objective }.variances(head, &some);
-            sampled.extend(judged.iter().copied().zip(variances.into_iter().map(f64::sqrt)));
+            let samples: Vec<_> =
+                held_out.iter().take(UNCERTAINTY_SAMPLES).map(|&pair| training.difference(pair)).collect();
+            let variances = SmoothProblem { pairs: &training, objective }.variances(head, &samples);
+            sampled.extend(fold_differences.iter().copied().zip(variances.into_iter().map(f64::sqrt)));
         }
-        differences.extend(judged);
+        differences.extend(fold_differences);
     }
-    let (lengths, count) = (pairs.lengths(), pairs.len());
-    let share = |part: usize| Proportion::of(part, count, prompts.len());
+
+    let lengths = pairs.lengths();
+    let count = pairs.len();
+    let share = |part: usize| Proportion::new(part, count, prompts.len());
     Ok(Judgement {
         pairs: count,
         folds,
         accuracy: share(differences.iter().filter(|&&difference| difference > 0.0).count()),
         shorter_wins: share(lengths.iter().filter(|[chosen, rejected]| chosen < rejected).count()),
         longer_wins: share(lengths.iter().filter(|[chosen, rejected]| chosen > rejected).count()),
-        differences: Histogram::of(&differences),
-        uncertainty: Uncertainty::of(&sampled),
+        differences: Histogram::new(&differences),
+        uncertainty: Uncertainty::new(&sampled),
     })
 }
 
 // === impl Proportion ===
 
 impl Proportion {
-    fn of(part: usize, all: usize, prompts: usize) -> Self {
-        let share = part as f64 / all as f64;
+    fn new(part: usize, total: usize, prompts: usize) -> Self {
+        let share = part as f64 / total as f64;
         Self { share, error: (share * (1.0 - share) / prompts as f64).sqrt() }
     }
 }
@@ -124,13 +133,13 @@ impl Proportion {
 // === impl Histogram ===
 
 impl Histogram {
-    fn of(numbers: &[f64]) -> Self {
+    fn new(values: &[f64]) -> Self {
         let mut counts = [0; BINS];
-        for number in numbers {
-            let bin = (number.floor() - f64::from(FROM) + 1.0).clamp(0.0, (BINS - 1) as f64);
+        for number in values {
+            let bin = (number.floor() - f64::from(FIRST_BIN_EDGE) + 1.0).clamp(0.0, (BINS - 1) as f64);
             counts[bin as usize] += 1;
         }
-        Self { from: FROM, counts }
+        Self { from: FIRST_BIN_EDGE, counts }
     }
 }
 
@@ -138,7 +147,7 @@ impl Histogram {
 
 impl Uncertainty {
     /// Summarises differences with their standard deviations.
-    fn of(differences: &[(f64, f64)]) -> Option<Self> {
+    fn new(differences: &[(f64, f64)]) -> Option<Self> {
         let pairs = differences.len();
         let deviation = differences.iter().map(|(_, deviation)| deviation).sum::<f64>() / pairs as f64;
         let open = differences.iter().filter(|(difference, deviation)| difference.abs() < 2.0 * deviation).count();

@@ -30,7 +30,7 @@ pub use self::judgement::{Histogram, Judgement, Proportion, Uncertainty, judge};
 pub use self::loss::{Cost, Loss, UnknownLoss, logistic, softplus};
 use self::newton::SmoothProblem;
 pub use self::pair_objective::{PairObjective, TrainingLoss};
-use self::pairs::Scaled;
+use self::pairs::ScaledPairs;
 pub use self::pairs::{PreferencePair, PreferencePairs};
 
 /// The objective that a head minimises.
@@ -83,11 +83,11 @@ impl Objective {
     /// # Errors
     /// Names the invalid setting.
     pub fn check(&self) -> Result<(), Error> {
-        let positive = |value: f64| value.is_finite() && value > 0.0;
+        let is_positive = |value: f64| value.is_finite() && value > 0.0;
         let problem = match self.loss {
-            _ if !positive(self.l2) => "l2 must be above 0: without it there may be no optimum",
-            _ if self.centring != 0.0 && !positive(self.centring) => "centring must be 0 or above",
-            Loss::BradleyTerry { temperature } if !positive(temperature) => "the temperature must be above 0",
+            _ if !is_positive(self.l2) => "l2 must be above 0: without it there may be no optimum",
+            _ if self.centring != 0.0 && !is_positive(self.centring) => "centring must be 0 or above",
+            Loss::BradleyTerry { temperature } if !is_positive(temperature) => "the temperature must be above 0",
             Loss::Hinge if self.centring > 0.0 => "centring requires a smooth loss and cannot be used with hinge",
             _ => return Ok(()),
         };
@@ -100,9 +100,10 @@ impl Objective {
 /// # Errors
 /// If there are no pairs, or the objective has no optimum that can be found.
 pub fn fit(pairs: &PreferencePairs, objective: &Objective) -> Result<FittedHead, Error> {
-    let all: Vec<usize> = (0..pairs.len()).collect();
-    let pairs = Scaled::new(pairs, &all);
+    let indices: Vec<usize> = (0..pairs.len()).collect();
+    let pairs = ScaledPairs::new(pairs, &indices);
     let (head, rest) = optimum(&pairs, objective)?;
+
     if head.iter().all(|weight| *weight == 0.0) {
         return Err(Error::Objective(
             "the best head is 0: chosen and rejected responses have the same features, or the loss needs a margin",
@@ -112,11 +113,12 @@ pub fn fit(pairs: &PreferencePairs, objective: &Objective) -> Result<FittedHead,
 }
 
 /// Returns the best head for scaled features, and the distance from the optimum as in [`FittedHead`].
-fn optimum(pairs: &Scaled<'_>, objective: &Objective) -> Result<(Vec<f64>, f64), Error> {
+fn optimum(pairs: &ScaledPairs<'_>, objective: &Objective) -> Result<(Vec<f64>, f64), Error> {
     objective.check()?;
     if pairs.len() == 0 {
         return Err(Error::TooFew { found: 0, least: 1 });
     }
+
     match objective.loss {
         Loss::Hinge => hinge::solve(pairs, objective),
         _ => SmoothProblem { pairs, objective }.solve(),

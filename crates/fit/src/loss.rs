@@ -24,10 +24,10 @@ pub enum Loss {
 
 /// An unknown or unsupported loss.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{name}: {why}; expected {}", NAMES.join(", "))]
+#[error("{name}: {reason}; expected {}", NAMES.join(", "))]
 pub struct UnknownLoss {
     name: String,
-    why: &'static str,
+    reason: &'static str,
 }
 
 /// The value of a loss at two rewards, with its derivatives.
@@ -38,7 +38,7 @@ pub struct Cost {
     /// The first derivatives, with respect to the chosen and to the rejected response's reward.
     pub slope: [f64; 2],
     /// The second derivatives: chosen and chosen, chosen and rejected, rejected and rejected.
-    pub(crate) curve: [f64; 3],
+    pub(crate) curvature: [f64; 3],
 }
 
 const NAMES: [&str; 4] = ["bradley-terry", "margin-mse", "cross-entropy", "hinge"];
@@ -58,22 +58,28 @@ impl Loss {
     }
 
     /// Evaluates the loss at two rewards. The second derivative of the hinge loss is 0.
-    pub fn cost(self, [chosen, rejected]: [f64; 2], margin: f64) -> Cost {
+    pub fn cost(self, rewards: [f64; 2], margin: f64) -> Cost {
+        let [chosen, rejected] = rewards;
         let d = chosen - rejected - margin;
-        let of_difference =
-            |value, slope: f64, curve: f64| Cost { value, slope: [slope, -slope], curve: [curve, -curve, curve] };
+        let from_difference = |value, slope: f64, curvature: f64| Cost {
+            value,
+            slope: [slope, -slope],
+            curvature: [curvature, -curvature, curvature],
+        };
+
         match self {
             Self::BradleyTerry { temperature: t } => {
-                let (hit, miss) = (logistic(d / t), logistic(-d / t));
-                of_difference(softplus(-d / t), -miss / t, hit * miss / (t * t))
+                let p_win = logistic(d / t);
+                let p_lose = logistic(-d / t);
+                from_difference(softplus(-d / t), -p_lose / t, p_win * p_lose / (t * t))
             }
-            Self::MarginSquare => of_difference(d * d, 2.0 * d, 2.0),
+            Self::MarginSquare => from_difference(d * d, 2.0 * d, 2.0),
             Self::CrossEntropy => Cost {
                 value: softplus(-chosen) + softplus(rejected),
                 slope: [-logistic(-chosen), logistic(rejected)],
-                curve: [logistic(chosen) * logistic(-chosen), 0.0, logistic(rejected) * logistic(-rejected)],
+                curvature: [logistic(chosen) * logistic(-chosen), 0.0, logistic(rejected) * logistic(-rejected)],
             },
-            Self::Hinge => of_difference((-d).max(0.0), if d < 0.0 { -1.0 } else { 0.0 }, 0.0),
+            Self::Hinge => from_difference((-d).max(0.0), if d < 0.0 { -1.0 } else { 0.0 }, 0.0),
         }
     }
 }
@@ -88,11 +94,12 @@ impl FromStr for Loss {
             "cross-entropy" => Ok(Self::CrossEntropy),
             "hinge" => Ok(Self::Hinge),
             _ => {
-                let why = match NOT_CONVEX.contains(&name) {
-                    true => "is not convex in the head, so it may have several optima",
-                    false => "is not a known loss",
+                let reason = if NOT_CONVEX.contains(&name) {
+                    "is not convex in the head, so it may have several optima"
+                } else {
+                    "is not a known loss"
                 };
-                Err(UnknownLoss { name: name.to_owned(), why })
+                Err(UnknownLoss { name: name.to_owned(), reason })
             }
         }
     }
@@ -111,8 +118,8 @@ impl fmt::Display for Loss {
 }
 
 impl Serialize for Loss {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 
@@ -120,11 +127,11 @@ impl Serialize for Loss {
 
 impl Cost {
     /// Adds the penalty for rewards that are not centred on 0.
-    pub(crate) fn centred(mut self, [chosen, rejected]: [f64; 2], centring: f64) -> Self {
-        let sum = chosen + rejected;
+    pub(crate) fn centred(mut self, rewards: [f64; 2], centring: f64) -> Self {
+        let sum = rewards[0] + rewards[1];
         self.value += centring * sum * sum;
         self.slope.iter_mut().for_each(|slope| *slope += 2.0 * centring * sum);
-        self.curve.iter_mut().for_each(|curve| *curve += 2.0 * centring);
+        self.curvature.iter_mut().for_each(|curvature| *curvature += 2.0 * centring);
         self
     }
 }

@@ -86,30 +86,36 @@ impl TrainingLoss {
             }
             Self::Convex(_) => return Err(format!("{self} has no parameter")),
         };
-        match is_valid && parameter.is_finite() {
-            true => Ok(changed),
-            false => Err(format!("{parameter} is out of range, expected a number {range}")),
+
+        if is_valid && parameter.is_finite() {
+            Ok(changed)
+        } else {
+            Err(format!("{parameter} is out of range, expected a number {range}"))
         }
     }
 
     /// Returns the loss and its derivatives with respect to the chosen and to the rejected response's reward.
-    fn value(self, [chosen, rejected]: [f64; 2], margin: f64) -> (f64, [f64; 2]) {
+    fn value(self, rewards: [f64; 2], margin: f64) -> (f64, [f64; 2]) {
+        let [chosen, rejected] = rewards;
         let d = chosen - rejected - margin;
-        let (hit, miss, log) = (logistic(d), logistic(-d), softplus(-d));
+        let p_win = logistic(d);
+        let p_lose = logistic(-d);
+        let log = softplus(-d);
+
         let (value, slope) = match self {
             Self::Convex(loss) => {
                 let Cost { value, slope, .. } = loss.cost([chosen, rejected], margin);
                 return (value, slope);
             }
-            Self::Focal { focus } => (miss.powf(focus) * log, -miss.powf(focus) * (focus * hit * log + miss)),
+            Self::Focal { focus } => (p_lose.powf(focus) * log, -p_lose.powf(focus) * (focus * p_win * log + p_lose)),
             Self::FocalPenalty { focus } if d > 0.0 => {
-                let factor = (2.0 * miss).powf(focus);
-                (factor * log, -factor * (focus * hit * log + miss))
+                let factor = (2.0 * p_lose).powf(focus);
+                (factor * log, -factor * (focus * p_win * log + p_lose))
             }
-            Self::FocalPenalty { .. } => (log, -miss),
+            Self::FocalPenalty { .. } => (log, -p_lose),
             Self::TemperedLog { tempering } => {
-                let power = hit.powf(1.0 - tempering);
-                ((1.0 - power) / (1.0 - tempering), -power * miss)
+                let power = p_win.powf(1.0 - tempering);
+                ((1.0 - power) / (1.0 - tempering), -power * p_lose)
             }
         };
         (value, [slope, -slope])
@@ -145,8 +151,8 @@ impl fmt::Display for TrainingLoss {
 }
 
 impl Serialize for TrainingLoss {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 

@@ -28,16 +28,16 @@ pub struct PreferencePair<'a> {
 }
 
 /// A subset of the pairs, with features that are divided by their standard deviations in this subset.
-pub(crate) struct Scaled<'a> {
+pub(crate) struct ScaledPairs<'a> {
     pairs: &'a PreferencePairs,
-    which: &'a [usize],
+    indices: &'a [usize],
     /// The factor of each feature; 0 for a constant one.
     scale: Vec<f64>,
 }
 
 /// Number of pairs that are summed in one task. It is fixed, so that the order of additions does not depend on the
 /// number of threads.
-const BLOCK: usize = 256;
+const PAIRS_PER_TASK: usize = 256;
 /// Number of partial sums in a dot product.
 const LANES: usize = 8;
 
@@ -51,6 +51,7 @@ impl PreferencePairs {
         if self.is_empty() {
             self.width = chosen.len();
         }
+
         let fits = self.width > 0 && [chosen.len(), rejected.len()] == [self.width; 2];
         if fits {
             self.features.extend(chosen.iter().chain(rejected));
@@ -86,36 +87,38 @@ impl PreferencePairs {
 
     /// Returns the rewards of the two responses, with a head for unscaled features.
     pub(crate) fn rewards(&self, pair: usize, weight: &[f64]) -> [f64; 2] {
-        self.features(pair).map(|features| product(features, weight))
+        self.features(pair).map(|features| mixed_dot(features, weight))
     }
 }
 
-// === impl Scaled ===
+// === impl ScaledPairs ===
 
-impl<'a> Scaled<'a> {
-    pub(crate) fn new(pairs: &'a PreferencePairs, which: &'a [usize]) -> Self {
-        let plain = Self { pairs, which, scale: vec![1.0; pairs.width] };
-        let count = 2.0 * which.len().max(1) as f64;
-        let mean: Vec<f64> = plain.sum(|_| [1.0, 1.0], |x| x).into_iter().map(|sum| sum / count).collect();
-        let squares = plain.sum(|_| [1.0, 1.0], |x| x * x);
+impl<'a> ScaledPairs<'a> {
+    pub(crate) fn new(pairs: &'a PreferencePairs, indices: &'a [usize]) -> Self {
+        let unscaled = Self { pairs, indices, scale: vec![1.0; pairs.width] };
+        let count = 2.0 * indices.len().max(1) as f64;
+        let mean: Vec<f64> = unscaled.sum(|_| [1.0, 1.0], |x| x).into_iter().map(|sum| sum / count).collect();
+        let squares = unscaled.sum(|_| [1.0, 1.0], |x| x * x);
+
         let scale = squares.into_iter().zip(mean).map(|(square, mean)| {
-            let (square, variance) = (square / count, square / count - mean * mean);
+            let square = square / count;
+            let variance = square - mean * mean;
             // a variance within the rounding error is 0
             if variance > 1e-12 * square { variance.sqrt().recip() } else { 0.0 }
         });
-        Self { scale: scale.collect(), ..plain }
+        Self { scale: scale.collect(), ..unscaled }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.which.len()
+        self.indices.len()
     }
 
     pub(crate) fn width(&self) -> usize {
         self.pairs.width
     }
 
-    pub(crate) fn margin(&self, place: usize) -> f64 {
-        self.pairs.margins[self.which[place]]
+    pub(crate) fn margin(&self, index: usize) -> f64 {
+        self.pairs.margins[self.indices[index]]
     }
 
     /// Scales features. The same product converts a head for scaled features to one for unscaled features.
@@ -127,12 +130,12 @@ impl<'a> Scaled<'a> {
     /// Returns the rewards of the two responses of each pair.
     pub(crate) fn rewards(&self, head: &[f64]) -> Vec<[f64; 2]> {
         let weight = self.scaled(head.to_vec());
-        self.which.par_iter().map(|&pair| self.pairs.rewards(pair, &weight)).collect()
+        self.indices.par_iter().map(|&pair| self.pairs.rewards(pair, &weight)).collect()
     }
 
     /// Returns the sum of all responses' features, weighted by the two numbers of each pair.
-    pub(crate) fn weighted(&self, numbers: &[[f64; 2]]) -> Vec<f64> {
-        self.scaled(self.sum(|place| numbers[place], |x| x))
+    pub(crate) fn weighted(&self, weights: &[[f64; 2]]) -> Vec<f64> {
+        self.scaled(self.sum(|index| weights[index], |x| x))
     }
 
     /// Returns the difference of the features, chosen minus rejected, for a pair of the full set.
@@ -144,31 +147,33 @@ impl<'a> Scaled<'a> {
     }
 
     /// Returns the same for a pair of this subset.
-    pub(crate) fn difference_at(&self, place: usize) -> Vec<f64> {
-        self.difference(self.which[place])
+    pub(crate) fn difference_at(&self, index: usize) -> Vec<f64> {
+        self.difference(self.indices[index])
     }
 
-    fn sum(&self, numbers: impl Fn(usize) -> [f64; 2] + Sync, of: impl Fn(f64) -> f64 + Sync) -> Vec<f64> {
+    /// Returns the weighted sum of the transformed features of all responses. `weights` returns those of a pair.
+    fn sum(&self, weights: impl Fn(usize) -> [f64; 2] + Sync, transform: impl Fn(f64) -> f64 + Sync) -> Vec<f64> {
         let block = |(block, pairs): (usize, &[usize])| {
             let mut sum = vec![0.0; self.pairs.width];
-            for (place, &pair) in (block * BLOCK..).zip(pairs) {
-                for (features, number) in self.pairs.features(pair).into_iter().zip(numbers(place)) {
-                    sum.iter_mut().zip(features).for_each(|(sum, &x)| *sum += number * of(f64::from(x)));
+            for (index, &pair) in (block * PAIRS_PER_TASK..).zip(pairs) {
+                for (features, weight) in self.pairs.features(pair).into_iter().zip(weights(index)) {
+                    sum.iter_mut().zip(features).for_each(|(sum, &x)| *sum += weight * transform(f64::from(x)));
                 }
             }
             sum
         };
-        let blocks: Vec<Vec<f64>> = self.which.par_chunks(BLOCK).enumerate().map(block).collect();
+
+        let blocks: Vec<Vec<f64>> = self.indices.par_chunks(PAIRS_PER_TASK).enumerate().map(block).collect();
         blocks.into_iter().fold(vec![0.0; self.pairs.width], |mut sum, block| {
-            add(&mut sum, 1.0, &block);
+            add_scaled(&mut sum, 1.0, &block);
             sum
         })
     }
 }
 
 /// Adds a multiple of another vector.
-pub(crate) fn add(to: &mut [f64], times: f64, other: &[f64]) {
-    to.iter_mut().zip(other).for_each(|(to, other)| *to += times * other);
+pub(crate) fn add_scaled(target: &mut [f64], factor: f64, other: &[f64]) {
+    target.iter_mut().zip(other).for_each(|(target, other)| *target += factor * other);
 }
 
 pub(crate) fn dot(a: &[f64], b: &[f64]) -> f64 {
@@ -176,13 +181,15 @@ pub(crate) fn dot(a: &[f64], b: &[f64]) -> f64 {
 }
 
 /// Returns the dot product of features and a head. Several partial sums avoid waiting for each addition.
-fn product(features: &[f32], weight: &[f64]) -> f64 {
-    let (features, last) = features.as_chunks::<LANES>();
-    let (weight, last_weight) = weight.as_chunks::<LANES>();
+fn mixed_dot(features: &[f32], weight: &[f64]) -> f64 {
+    let (features, tail) = features.as_chunks::<LANES>();
+    let (weight, tail_weight) = weight.as_chunks::<LANES>();
+
     let mut lanes = [0.0; LANES];
     for (x, w) in features.iter().zip(weight) {
         lanes.iter_mut().zip(x.iter().zip(w)).for_each(|(lane, (&x, w))| *lane += f64::from(x) * w);
     }
-    let last = last.iter().zip(last_weight).map(|(&x, w)| f64::from(x) * w);
-    lanes.into_iter().chain(last).sum()
+
+    let tail = tail.iter().zip(tail_weight).map(|(&x, w)| f64::from(x) * w);
+    lanes.into_iter().chain(tail).sum()
 }

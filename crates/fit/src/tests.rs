@@ -2,7 +2,7 @@
 
 use super::*;
 
-const SMOOTH: [Loss; 4] = [
+const SMOOTH_LOSSES: [Loss; 4] = [
     Loss::BradleyTerry { temperature: 1.0 },
     Loss::BradleyTerry { temperature: 2.5 },
     Loss::MarginSquare,
@@ -11,14 +11,15 @@ const SMOOTH: [Loss; 4] = [
 
 /// Returns random pairs. The first feature mostly tells which response is better; the features have very different
 /// scales.
-fn random(count: usize, width: usize) -> PreferencePairs {
+fn random_pairs(count: usize, width: usize) -> PreferencePairs {
     let mut rng = fastrand::Rng::with_seed(count as u64);
     let mut pairs = PreferencePairs::default();
     for _ in 0..count {
         let mut features = || (0..width).map(|i| (rng.f32() - 0.5) * 10f32.powi(i as i32 % 4 - 1)).collect::<Vec<_>>();
         let [mut chosen, rejected] = [features(), features()];
         chosen[0] += 0.05;
-        let (lengths, margin) = ([rng.usize(1..9), rng.usize(1..9)], f64::from(rng.u8(0..3)) / 4.0);
+        let lengths = [rng.usize(1..9), rng.usize(1..9)];
+        let margin = f64::from(rng.u8(0..3)) / 4.0;
         assert!(pairs.push(PreferencePair { features: [&chosen, &rejected], lengths, margin, prompt: rng.u64(..) }));
     }
     pairs
@@ -26,26 +27,28 @@ fn random(count: usize, width: usize) -> PreferencePairs {
 
 /// Computes the objective directly, with features that are divided by their standard deviations.
 fn value(pairs: &PreferencePairs, objective: &Objective, weight: &[f64]) -> f64 {
-    let all: Vec<usize> = (0..pairs.len()).collect();
-    let scaled = Scaled::new(pairs, &all);
+    let indices: Vec<usize> = (0..pairs.len()).collect();
+    let scaled = ScaledPairs::new(pairs, &indices);
     let ones = scaled.scaled(vec![1.0; weight.len()]);
-    let length: f64 = weight.iter().zip(ones).map(|(weight, scale)| (weight / scale).powi(2)).sum();
-    let costs = all.iter().map(|&pair| {
+    let squared_norm: f64 = weight.iter().zip(ones).map(|(weight, scale)| (weight / scale).powi(2)).sum();
+
+    let costs = indices.iter().map(|&pair| {
         let rewards = pairs.rewards(pair, weight);
         objective.loss.cost(rewards, scaled.margin(pair)).centred(rewards, objective.centring).value
     });
-    costs.sum::<f64>() / pairs.len() as f64 + objective.l2 / 2.0 * length
+    costs.sum::<f64>() / pairs.len() as f64 + objective.l2 / 2.0 * squared_norm
 }
 
 #[test]
 fn the_gradient_vanishes_with_few_pairs_and_with_many() {
     for (count, width) in [(40, 150), (900, 30)] {
-        let pairs = random(count, width);
-        for loss in SMOOTH {
+        let pairs = random_pairs(count, width);
+        for loss in SMOOTH_LOSSES {
             for (l2, centring) in [(1e-3, 0.0), (1.0, 0.0), (0.1, 0.01)] {
                 let objective = Objective { loss, l2, centring };
                 let head = fit(&pairs, &objective).unwrap();
                 assert!(head.rest < 1e-9, "{objective:?}: {:e}", head.rest);
+
                 let best = value(&pairs, &objective, &head.weight);
                 for feature in 0..width {
                     let mut other = head.weight.clone();
@@ -62,45 +65,51 @@ fn the_gradient_vanishes_with_few_pairs_and_with_many() {
 
 #[test]
 fn derivatives_match_finite_differences() {
-    for loss in SMOOTH {
+    for loss in SMOOTH_LOSSES {
         for rewards in [[0.3, -0.7], [-4.0, 6.0], [30.0, -30.0], [-2.0, -2.5]] {
             let cost = |chosen: f64, rejected: f64| {
                 let rewards = [rewards[0] + chosen, rewards[1] + rejected];
                 loss.cost(rewards, 0.5).centred(rewards, 0.3)
             };
-            let (here, step) = (cost(0.0, 0.0), 1e-5);
-            let close =
+            let here = cost(0.0, 0.0);
+            let step = 1e-5;
+            let assert_close =
                 |a: f64, b: f64| assert!((a - b).abs() < 1e-6 * a.abs().max(1.0), "{loss}, {rewards:?}: {a} {b}");
-            close(here.slope[0], (cost(step, 0.0).value - cost(-step, 0.0).value) / (2.0 * step));
-            close(here.slope[1], (cost(0.0, step).value - cost(0.0, -step).value) / (2.0 * step));
-            close(here.curve[0], (cost(step, 0.0).slope[0] - cost(-step, 0.0).slope[0]) / (2.0 * step));
-            close(here.curve[1], (cost(0.0, step).slope[0] - cost(0.0, -step).slope[0]) / (2.0 * step));
-            close(here.curve[2], (cost(0.0, step).slope[1] - cost(0.0, -step).slope[1]) / (2.0 * step));
+
+            assert_close(here.slope[0], (cost(step, 0.0).value - cost(-step, 0.0).value) / (2.0 * step));
+            assert_close(here.slope[1], (cost(0.0, step).value - cost(0.0, -step).value) / (2.0 * step));
+            assert_close(here.curvature[0], (cost(step, 0.0).slope[0] - cost(-step, 0.0).slope[0]) / (2.0 * step));
+            assert_close(here.curvature[1], (cost(0.0, step).slope[0] - cost(0.0, -step).slope[0]) / (2.0 * step));
+            assert_close(here.curvature[2], (cost(0.0, step).slope[1] - cost(0.0, -step).slope[1]) / (2.0 * step));
         }
     }
 }
 
 #[test]
 fn the_hinge_fit_is_optimal_within_its_reported_gap() {
-    let pairs = random(60, 20);
+    let pairs = random_pairs(60, 20);
     let objective = Objective { loss: Loss::Hinge, l2: 0.05, centring: 0.0 };
     let head = fit(&pairs, &objective).unwrap();
     assert!(head.rest <= 1e-9);
+
     let best = value(&pairs, &objective, &head.weight);
     let mut rng = fastrand::Rng::with_seed(3);
     for _ in 0..1000 {
         let other: Vec<f64> = head.weight.iter().map(|weight| weight * (1.0 + 0.02 * (rng.f64() - 0.5))).collect();
         assert!(value(&pairs, &objective, &other) > best - 1e-9);
     }
+
     let centred = fit(&pairs, &Objective { centring: 0.1, ..objective }).unwrap_err();
     assert!(centred.to_string().contains("cannot be used with hinge"));
 }
 
 #[test]
 fn heads_are_evaluated_on_held_out_pairs() {
-    let objective = Objective { loss: SMOOTH[0], l2: 0.01, centring: 0.0 };
+    let objective = Objective { loss: SMOOTH_LOSSES[0], l2: 0.01, centring: 0.0 };
     // more features than pairs: each head is right about all pairs that it was fitted to
-    let (pairs, mut noise) = (random(400, 4), PreferencePairs::default());
+    let pairs = random_pairs(400, 4);
+
+    let mut noise = PreferencePairs::default();
     let mut rng = fastrand::Rng::with_seed(5);
     for _ in 0..200 {
         let features = [(); 2].map(|()| (0..300).map(|_| rng.f32()).collect::<Vec<_>>());
@@ -111,22 +120,25 @@ fn heads_are_evaluated_on_held_out_pairs() {
             prompt: rng.u64(..)
         }));
     }
-    let judged = judge(&pairs, &objective, 5).unwrap();
-    assert!(judged.accuracy.share > 0.8, "{judged:?}");
-    let uncertainty = judged.uncertainty.unwrap();
-    assert!(uncertainty.pairs == 200 && uncertainty.deviation < 1.0, "{judged:?}");
-    let judged = judge(&noise, &objective, 5).unwrap();
-    assert!((judged.accuracy.share - 0.5).abs() < 4.0 * judged.accuracy.error, "{judged:?}");
-    assert_eq!((judged.shorter_wins, judged.longer_wins.share), (Proportion { share: 1.0, error: 0.0 }, 0.0));
-    assert_eq!(judged.differences.counts.iter().sum::<usize>(), 200);
-    assert!(judged.uncertainty.unwrap().open > 0.3, "{judged:?}");
-    assert_eq!(judge(&random(3, 2), &objective, 5).unwrap_err(), Error::TooFew { found: 3, least: 5 });
+
+    let judgement = judge(&pairs, &objective, 5).unwrap();
+    assert!(judgement.accuracy.share > 0.8, "{judgement:?}");
+    let uncertainty = judgement.uncertainty.unwrap();
+    assert!(uncertainty.pairs == 200 && uncertainty.deviation < 1.0, "{judgement:?}");
+
+    let judgement = judge(&noise, &objective, 5).unwrap();
+    assert!((judgement.accuracy.share - 0.5).abs() < 4.0 * judgement.accuracy.error, "{judgement:?}");
+    assert_eq!((judgement.shorter_wins, judgement.longer_wins.share), (Proportion { share: 1.0, error: 0.0 }, 0.0));
+    assert_eq!(judgement.differences.counts.iter().sum::<usize>(), 200);
+    assert!(judgement.uncertainty.unwrap().open > 0.3, "{judgement:?}");
+    assert_eq!(judge(&random_pairs(3, 2), &objective, 5).unwrap_err(), Error::TooFew { found: 3, least: 5 });
 }
 
 #[test]
 fn repeated_prompts_do_not_leak_across_folds() {
-    let objective = Objective { loss: SMOOTH[0], l2: 0.01, centring: 0.0 };
-    let (mut rng, mut noise) = (fastrand::Rng::with_seed(7), PreferencePairs::default());
+    let objective = Objective { loss: SMOOTH_LOSSES[0], l2: 0.01, centring: 0.0 };
+    let mut rng = fastrand::Rng::with_seed(7);
+    let mut noise = PreferencePairs::default();
     for prompt in 0..150 {
         let features = [(); 2].map(|()| (0..300).map(|_| rng.f32()).collect::<Vec<_>>());
         for _ in 0..4 {
@@ -149,16 +161,19 @@ fn variances_match_the_inverse_hessian() {
     for x in [1.0f32, -2.0, 0.5] {
         assert!(pairs.push(PreferencePair { features: [&[x], &[0.0]], lengths: [1, 1], margin: 0.0, prompt: 0 }));
     }
-    let objective = Objective { loss: SMOOTH[0], l2: 0.2, centring: 0.0 };
-    let (all, weight) = ([0, 1, 2], fit(&pairs, &objective).unwrap().weight[0]);
-    let scaled = Scaled::new(&pairs, &all);
+
+    let objective = Objective { loss: SMOOTH_LOSSES[0], l2: 0.2, centring: 0.0 };
+    let indices = [0, 1, 2];
+    let weight = fit(&pairs, &objective).unwrap().weight[0];
+    let scaled = ScaledPairs::new(&pairs, &indices);
     let (head, _) = optimum(&scaled, &objective).unwrap();
     let scale = weight / head[0];
-    let curve = |x: f64| {
+
+    let curvature = |x: f64| {
         let p = 1.0 / (1.0 + (-weight * x).exp());
         p * (1.0 - p) * (x * scale).powi(2)
     };
-    let expected = scale.powi(2) / (curve(1.0) + curve(-2.0) + curve(0.5) + 3.0 * 0.2);
+    let expected = scale.powi(2) / (curvature(1.0) + curvature(-2.0) + curvature(0.5) + 3.0 * 0.2);
     let variance = SmoothProblem { pairs: &scaled, objective: &objective }.variances(head, &[scaled.difference(0)])[0];
     assert!((variance / expected - 1.0).abs() < 1e-9, "{variance} {expected}");
 }
@@ -169,25 +184,27 @@ fn losses_parse_by_name_and_non_convex_ones_are_refused() {
         assert_eq!(name.parse::<Loss>().unwrap().to_string(), name);
     }
     for name in ["focal", "focal-penalty", "tempered-log"] {
-        let refused = name.parse::<Loss>().unwrap_err().to_string();
-        assert!(refused.starts_with(name) && refused.contains("not convex") && refused.contains("hinge"), "{refused}");
+        let error = name.parse::<Loss>().unwrap_err().to_string();
+        assert!(error.starts_with(name) && error.contains("not convex") && error.contains("hinge"), "{error}");
     }
     assert!("mse".parse::<Loss>().unwrap_err().to_string().contains("not a known loss"));
 }
 
 #[test]
 fn invalid_objectives_and_degenerate_pairs_are_refused() {
-    let objective = Objective { loss: SMOOTH[0], l2: 0.0, centring: 0.0 };
-    assert!(fit(&random(3, 2), &objective).unwrap_err().to_string().contains("above 0"));
+    let objective = Objective { loss: SMOOTH_LOSSES[0], l2: 0.0, centring: 0.0 };
+    assert!(fit(&random_pairs(3, 2), &objective).unwrap_err().to_string().contains("above 0"));
     assert_eq!(
         fit(&PreferencePairs::default(), &Objective { l2: 1.0, ..objective }).unwrap_err(),
         Error::TooFew { found: 0, least: 1 }
     );
-    let mut pairs = random(3, 2);
+
+    let mut pairs = random_pairs(3, 2);
     assert!(
         !pairs.push(PreferencePair { features: [&[1.0], &[2.0]], lengths: [1, 1], margin: 0.0, prompt: 0 }),
         "other features"
     );
+
     // the features are identical
     let mut same = PreferencePairs::default();
     assert!(same.push(PreferencePair { features: [&[1.0], &[1.0]], lengths: [1, 1], margin: 0.0, prompt: 0 }));

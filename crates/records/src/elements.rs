@@ -10,7 +10,7 @@ pub(crate) struct Elements<R> {
     input: R,
     number: u64,
     position: u64,
-    ended: bool,
+    is_finished: bool,
 }
 
 /// A partly read element of an array, or a partly read separate object.
@@ -21,18 +21,18 @@ pub(crate) struct Element {
     /// Number of open brackets.
     depth: u32,
     in_string: bool,
-    escaped: bool,
-    too_long: bool,
+    is_escaped: bool,
+    is_too_long: bool,
 }
 
 // === impl Elements ===
 
 impl<R: BufRead> Elements<R> {
     pub(crate) fn new(input: R) -> Self {
-        Self { input, number: 0, position: 0, ended: false }
+        Self { input, number: 0, position: 0, is_finished: false }
     }
 
-    fn byte(&mut self) -> io::Result<Option<u8>> {
+    fn next_byte(&mut self) -> io::Result<Option<u8>> {
         let next = self.input.fill_buf()?.first().copied();
         if next.is_some() {
             self.input.consume(1);
@@ -42,31 +42,33 @@ impl<R: BufRead> Elements<R> {
     }
 
     /// Returns the next byte that is not whitespace.
-    fn mark(&mut self) -> io::Result<Option<u8>> {
+    fn next_non_whitespace(&mut self) -> io::Result<Option<u8>> {
         loop {
-            match self.byte()? {
+            match self.next_byte()? {
                 Some(b' ' | b'\t' | b'\n' | b'\r') => {}
                 other => return Ok(other),
             }
         }
     }
 
-    fn wrong<T>(&self, expected: &str) -> io::Result<T> {
+    fn syntax_error<T>(&self, expected: &str) -> io::Result<T> {
         let problem = format!("not a JSON array: expected {expected} at byte {}", self.position);
         Err(io::Error::new(io::ErrorKind::InvalidData, problem))
     }
 
     /// Reads the next element and the separator after it; `None` at the end of the array.
-    fn element(&mut self) -> io::Result<Option<Element>> {
-        if self.number == 0 && self.mark()? != Some(b'[') {
-            return self.wrong("'['");
+    fn read_element(&mut self) -> io::Result<Option<Element>> {
+        if self.number == 0 && self.next_non_whitespace()? != Some(b'[') {
+            return self.syntax_error("'['");
         }
+
         let mut element = Element::default();
         loop {
             let buffer = self.input.fill_buf()?;
             if buffer.is_empty() {
-                return self.wrong("']' before the end of the file");
+                return self.syntax_error("']' before the end of the file");
             }
+
             let end = buffer.iter().position(|byte| element.ends_at(*byte));
             let read = end.map_or(buffer.len(), |end| end + 1);
             let last = buffer[read - 1];
@@ -75,13 +77,13 @@ impl<R: BufRead> Elements<R> {
             if end.is_none() {
                 continue;
             }
-            self.ended = last == b']';
-            return match !element.is_begun() {
-                // an empty array has no elements
-                true if self.ended && self.number == 0 => Ok(None),
-                true => self.wrong("a row"),
-                false => Ok(Some(element)),
-            };
+
+            self.is_finished = last == b']';
+            if element.has_text() {
+                return Ok(Some(element));
+            }
+            let is_empty_array = self.is_finished && self.number == 0;
+            return if is_empty_array { Ok(None) } else { self.syntax_error("a row") };
         }
     }
 }
@@ -90,20 +92,22 @@ impl<R: BufRead> Iterator for Elements<R> {
     type Item = io::Result<NumberedLine>;
 
     fn next(&mut self) -> Option<io::Result<NumberedLine>> {
-        if self.ended {
-            return match self.mark() {
+        if self.is_finished {
+            return match self.next_non_whitespace() {
                 Ok(None) => None,
-                Ok(Some(_)) => Some(self.wrong("the end of the file")),
+                Ok(Some(_)) => Some(self.syntax_error("the end of the file")),
                 Err(error) => Some(Err(error)),
             };
         }
-        let element = match self.element() {
+
+        let element = match self.read_element() {
             Ok(element) => element?,
             Err(error) => {
-                self.ended = true;
+                self.is_finished = true;
                 return Some(Err(error));
             }
         };
+
         self.number += 1;
         Some(Ok(NumberedLine { number: self.number, bytes: element.into_bytes() }))
     }
@@ -116,14 +120,14 @@ impl Element {
     fn ends_at(&mut self, byte: u8) -> bool {
         let ends = !self.in_string && self.depth == 0 && matches!(byte, b',' | b']');
         if !ends {
-            self.take(byte);
+            self.push(byte);
         }
         ends
     }
 
     /// True if the element has any text.
-    pub(crate) fn is_begun(&self) -> bool {
-        !self.bytes.is_empty() || self.too_long
+    pub(crate) fn has_text(&self) -> bool {
+        !self.bytes.is_empty() || self.is_too_long
     }
 
     /// True if no bracket and no string is open.
@@ -133,17 +137,14 @@ impl Element {
 
     /// Returns the text, or the reason why it was dropped.
     pub(crate) fn into_bytes(self) -> Result<Vec<u8>, String> {
-        match self.too_long {
-            true => Err(format!("the row is longer than {LONGEST_LINE} bytes")),
-            false => Ok(self.bytes),
-        }
+        if self.is_too_long { Err(format!("the row is longer than {LONGEST_LINE} bytes")) } else { Ok(self.bytes) }
     }
 
     /// Adds a byte.
-    pub(crate) fn take(&mut self, mut byte: u8) {
+    pub(crate) fn push(&mut self, mut byte: u8) {
         if self.in_string {
-            self.in_string = self.escaped || byte != b'"';
-            self.escaped = !self.escaped && byte == b'\\';
+            self.in_string = self.is_escaped || byte != b'"';
+            self.is_escaped = !self.is_escaped && byte == b'\\';
         } else {
             match byte {
                 b' ' | b'\t' | b'\n' | b'\r' if self.bytes.last().is_none_or(|last| *last == b' ') => return,
@@ -154,11 +155,12 @@ impl Element {
                 _ => {}
             }
         }
+
         if self.bytes.len() as u64 >= LONGEST_LINE {
-            self.too_long = true;
+            self.is_too_long = true;
             self.bytes = Vec::new();
         }
-        if !self.too_long {
+        if !self.is_too_long {
             self.bytes.push(byte);
         }
     }

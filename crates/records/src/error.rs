@@ -58,7 +58,7 @@ pub struct BadRows {
 }
 
 /// Maximum number of rows that are kept. All others are only counted.
-const MOST_KEPT: usize = 1000;
+const MAX_KEPT_ROWS: usize = 1000;
 
 // === impl Error ===
 
@@ -105,8 +105,8 @@ impl fmt::Display for RowLocation {
 
 impl Serialize for BadRow {
     /// Serializes the row as its error message.
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 
@@ -116,7 +116,7 @@ impl BadRows {
     /// Adds a row.
     pub fn add(&mut self, row: BadRow) {
         self.count += 1;
-        if self.first.len() < MOST_KEPT {
+        if self.first.len() < MAX_KEPT_ROWS {
             self.first.push(row);
         }
     }

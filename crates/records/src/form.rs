@@ -5,7 +5,7 @@ use crate::table;
 /// Maximum number of bytes that are read to detect the format.
 pub(crate) const MAX_PROBE_BYTES: usize = 1 << 16;
 /// Size of a tar header.
-const TAR: usize = 512;
+const TAR_HEADER_BYTES: usize = 512;
 
 /// The form of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,68 +130,72 @@ const UTF32: Form =
 const TAR_ARCHIVE: Form =
     Form::Unsupported("a tar archive", "unpack it with `tar xf 'FILE'`, and name the files that were in it");
 const BINARY: Form = Form::Unsupported("binary data in an unknown format", "give JSON Lines, JSON, CSV or Parquet");
-const PAGE: Form = Form::Unsupported(
+const WEB_PAGE: Form = Form::Unsupported(
     "an HTML or XML page, and not the data",
     "download the file itself: a login page or a link to a viewer returns a web page instead",
 );
 
 impl Form {
-    /// Returns the format of a file that starts with these bytes; `None` if more bytes are needed. `ended` is true if
+    /// Returns the format of a file that starts with these bytes; `None` if more bytes are needed. `is_complete` is true if
     /// they are the whole file. More bytes never change the result.
-    pub(crate) fn of(start: &[u8], ended: bool) -> Option<Self> {
-        let ended = ended || start.len() >= MAX_PROBE_BYTES;
-        let may_be = |magic: &[u8]| !ended && start.len() < magic.len() && magic.starts_with(start);
+    pub(crate) fn detect(start: &[u8], is_complete: bool) -> Option<Self> {
+        let is_complete = is_complete || start.len() >= MAX_PROBE_BYTES;
+        let may_start_with = |magic: &[u8]| !is_complete && start.len() < magic.len() && magic.starts_with(start);
+
         if let Some((_, form)) = MAGIC.iter().find(|(magic, _)| start.starts_with(magic)) {
             return Some(*form);
         }
         match start {
-            [b'P', b'K', 3 | 5, 4 | 6, ..] => return zip(start, ended),
-            _ if MAGIC.iter().any(|(magic, _)| may_be(magic)) || may_be(b"PK\x03\x04") => return None,
+            [b'P', b'K', 3 | 5, 4 | 6, ..] => return detect_zip(start, is_complete),
+            _ if MAGIC.iter().any(|(magic, _)| may_start_with(magic)) || may_start_with(b"PK\x03\x04") => return None,
             _ => {}
         }
-        if let Some(form) = wide(start, ended)? {
+
+        if let Some(form) = detect_wide_encoding(start, is_complete)? {
             return Some(form);
         }
+
         let text = start.trim_ascii_start();
         match text {
-            [] if ended => Some(Self::Lines),
+            [] if is_complete => Some(Self::Lines),
             [] => None,
             [b'[', ..] => Some(Self::Array),
             // a single-line object has more text after its first brace
             [b'{', rest @ ..] => match rest.iter().find(|byte| !matches!(byte, b' ' | b'\t' | b'\r')) {
                 Some(b'\n') => Some(Self::Objects),
                 Some(_) => Some(Self::Lines),
-                None => ended.then_some(Self::Lines),
+                None => is_complete.then_some(Self::Lines),
             },
-            _ => other(start, text, ended),
+            _ => detect_text(start, text, is_complete),
         }
     }
 }
 
 /// Detects UTF-16 and UTF-32 by the BOM, or by the zero bytes of ASCII characters. The outer `None` means
 /// that more bytes are needed.
-fn wide(start: &[u8], ended: bool) -> Option<Option<Form>> {
+fn detect_wide_encoding(start: &[u8], is_complete: bool) -> Option<Option<Form>> {
     Some(match start {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Some(UTF32),
         [0xff, 0xfe, _, _, ..] => Some(Form::Utf16 { big_endian: false }),
         [0xfe, 0xff, ..] => Some(Form::Utf16 { big_endian: true }),
         [0, 0, 0, 1..0x80, 0, 0, 0, 1..0x80, ..] | [1..0x80, 0, 0, 0, 1..0x80, 0, 0, 0, ..] => Some(UTF32),
-        [0, 0, 0, _, ..] | [_, 0, 0, 0, ..] if !ended && start.len() < 8 => return None,
+        [0, 0, 0, _, ..] | [_, 0, 0, 0, ..] if !is_complete && start.len() < 8 => return None,
         [1..0x80, 0, 1..0x80, 0, ..] => Some(Form::Utf16 { big_endian: false }),
         [0, 1..0x80, 0, 1..0x80, ..] => Some(Form::Utf16 { big_endian: true }),
         [_, 1..0x80, ..] => None,
-        _ if ended || start.len() >= 4 => None,
+        _ if is_complete || start.len() >= 4 => None,
         _ => return None,
     })
 }
 
 /// Returns the format of a ZIP archive, which several other formats are based on.
-fn zip(start: &[u8], ended: bool) -> Option<Form> {
-    const HEADER: usize = 30;
+fn detect_zip(start: &[u8], is_complete: bool) -> Option<Form> {
+    const ZIP_HEADER_BYTES: usize = 30;
     let length = start.get(26..28).map(|length| usize::from(u16::from_le_bytes([length[0], length[1]])));
-    let name = length.and_then(|length| start.get(HEADER..HEADER + length));
+    let name = length.and_then(|length| start.get(ZIP_HEADER_BYTES..ZIP_HEADER_BYTES + length));
+
     match name {
-        None if !ended => None,
+        None if !is_complete => None,
         Some(name)
             if name.starts_with(b"[Content_Types]") || name.starts_with(b"xl/") || name.starts_with(b"_rels/") =>
         {
@@ -214,34 +218,38 @@ fn zip(start: &[u8], ended: bool) -> Option<Form> {
 }
 
 /// Returns the format of a file that does not start like JSON.
-fn other(start: &[u8], text: &[u8], ended: bool) -> Option<Form> {
+fn detect_text(start: &[u8], text: &[u8], is_complete: bool) -> Option<Form> {
     if text[0] == b'<' {
-        let is = |begin: &[u8]| text.get(..begin.len()).is_some_and(|text| text.eq_ignore_ascii_case(begin));
-        if [&b"<!doctype"[..], b"<html", b"<?xml", b"<head", b"<!--"].into_iter().any(is) {
-            return Some(PAGE);
+        let starts_with =
+            |prefix: &[u8]| text.get(..prefix.len()).is_some_and(|text| text.eq_ignore_ascii_case(prefix));
+        if [&b"<!doctype"[..], b"<html", b"<?xml", b"<head", b"<!--"].into_iter().any(starts_with) {
+            return Some(WEB_PAGE);
         }
-        if text.len() < 9 && !ended {
+        if text.len() < 9 && !is_complete {
             return None;
         }
     }
+
     match start.iter().position(|byte| matches!(byte, b'\n' | b'\r' | 0)) {
-        Some(at) if start[at] == 0 => match start.get(..TAR) {
+        Some(index) if start[index] == 0 => match start.get(..TAR_HEADER_BYTES) {
             Some(header) if is_tar(header) => Some(TAR_ARCHIVE),
-            None if !ended => None,
+            None if !is_complete => None,
             _ => Some(BINARY),
         },
-        None if !ended => None,
-        _ => table::separator(start, ended).map(|separator| separator.map_or(Form::Lines, Form::Table)),
+        None if !is_complete => None,
+        _ => table::separator(start, is_complete).map(|separator| separator.map_or(Form::Lines, Form::Table)),
     }
 }
 
 /// True for a tar header. It contains the sum of its own bytes, where spaces replace the sum itself.
 fn is_tar(header: &[u8]) -> bool {
-    const SUM: std::ops::Range<usize> = 148..156;
-    let digits = header[SUM].iter().filter(|byte| byte.is_ascii_digit());
-    let said = digits.fold(0u32, |sum, digit| sum.wrapping_mul(8).wrapping_add(u32::from(digit - b'0')));
-    let sum = header.iter().enumerate().map(|(at, byte)| u32::from(if SUM.contains(&at) { b' ' } else { *byte }));
-    said == sum.sum::<u32>()
+    const CHECKSUM: std::ops::Range<usize> = 148..156;
+    let digits = header[CHECKSUM].iter().filter(|byte| byte.is_ascii_digit());
+    let declared = digits.fold(0u32, |sum, digit| sum.wrapping_mul(8).wrapping_add(u32::from(digit - b'0')));
+
+    let sum =
+        header.iter().enumerate().map(|(index, byte)| u32::from(if CHECKSUM.contains(&index) { b' ' } else { *byte }));
+    declared == sum.sum::<u32>()
 }
 
 #[cfg(test)]

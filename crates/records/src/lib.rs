@@ -22,7 +22,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `form`, `start` | detects the format of a file from its first bytes |
+//! | `form`, `probe` | detects the format of a file from its first bytes |
 //! | `utf16` | converts UTF-16 to UTF-8 |
 //! | `lines` | splits a file into lines of limited length |
 //! | `elements` | reads the elements of a JSON array as lines |
@@ -44,9 +44,9 @@ mod lines;
 mod objects;
 #[cfg(feature = "parquet")]
 mod parquet;
+mod probe;
 mod row;
 mod rows;
-mod start;
 mod table;
 mod utf16;
 mod writer;

@@ -40,9 +40,10 @@ impl<R: BufRead> Iterator for Lines<R> {
             Err(error) => return Some(Err(error)),
         };
         self.number += 1;
+
         let mut bytes = Ok(bytes);
-        let ended = bytes.as_mut().is_ok_and(|bytes| bytes.pop_if(|last| *last == b'\n').is_some());
-        if !ended && read == LONGEST_LINE {
+        let has_line_end = bytes.as_mut().is_ok_and(|bytes| bytes.pop_if(|last| *last == b'\n').is_some());
+        if !has_line_end && read == LONGEST_LINE {
             if let Err(error) = self.input.skip_until(b'\n') {
                 return Some(Err(error));
             }

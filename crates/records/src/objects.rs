@@ -9,44 +9,47 @@ use crate::lines::NumberedLine;
 pub(crate) struct Objects<R> {
     input: R,
     number: u64,
-    ended: bool,
+    is_finished: bool,
 }
 
 // === impl Objects ===
 
 impl<R: BufRead> Objects<R> {
     pub(crate) fn new(input: R) -> Self {
-        Self { input, number: 0, ended: false }
+        Self { input, number: 0, is_finished: false }
     }
 
     /// Reads the next object; `None` at the end of the input.
-    fn object(&mut self) -> io::Result<Option<Element>> {
+    fn read_object(&mut self) -> io::Result<Option<Element>> {
         let mut object = Element::default();
         loop {
             let buffer = self.input.fill_buf()?;
             if buffer.is_empty() {
-                return if object.is_begun() { self.wrong("'}' before the end of the file") } else { Ok(None) };
+                return if object.has_text() { self.syntax_error("'}' before the end of the file") } else { Ok(None) };
             }
-            let (mut read, mut done) = (0, false);
+
+            let mut read = 0;
+            let mut is_closed = false;
             for byte in buffer {
-                if !object.is_begun() && !matches!(byte, b'{' | b' ' | b'\t' | b'\n' | b'\r') {
-                    return self.wrong("'{'");
+                if !object.has_text() && !matches!(byte, b'{' | b' ' | b'\t' | b'\n' | b'\r') {
+                    return self.syntax_error("'{'");
                 }
-                object.take(*byte);
+                object.push(*byte);
                 read += 1;
                 if *byte == b'}' && object.is_closed() {
-                    done = true;
+                    is_closed = true;
                     break;
                 }
             }
+
             self.input.consume(read);
-            if done {
+            if is_closed {
                 return Ok(Some(object));
             }
         }
     }
 
-    fn wrong<T>(&self, expected: &str) -> io::Result<T> {
+    fn syntax_error<T>(&self, expected: &str) -> io::Result<T> {
         let problem = format!("after {} JSON objects: expected {expected}", self.number);
         Err(io::Error::new(io::ErrorKind::InvalidData, problem))
     }
@@ -56,11 +59,12 @@ impl<R: BufRead> Iterator for Objects<R> {
     type Item = io::Result<NumberedLine>;
 
     fn next(&mut self) -> Option<io::Result<NumberedLine>> {
-        if self.ended {
+        if self.is_finished {
             return None;
         }
-        let object = self.object().transpose()?;
-        self.ended = object.is_err();
+
+        let object = self.read_object().transpose()?;
+        self.is_finished = object.is_err();
         self.number += 1;
         Some(object.map(|object| NumberedLine { number: self.number, bytes: object.into_bytes() }))
     }

@@ -25,27 +25,28 @@ use crate::lines::{LONGEST_LINE, NumberedLine};
 struct Lines<R: ChunkReader, W> {
     file: SerializedFileReader<R>,
     /// Index of the next row group.
-    group: usize,
+    next_group: usize,
     /// Reader of the current row group.
     rows: Option<ValueReader>,
-    left: i64,
+    rows_left: i64,
     number: u64,
     /// Average size of a row in the file, in bytes.
-    bytes: u64,
-    watch: W,
+    average_row_bytes: u64,
+    on_progress: W,
 }
 
-/// Returns the rows of a file as lines of JSON, and calls `watch` with the number of bytes that were processed.
+/// Returns the rows of a file as lines of JSON, and calls `on_progress` with the number of bytes that were processed.
 ///
 /// # Errors
 /// If the file is incomplete, or uses an unsupported compression.
 pub(crate) fn lines(
     file: impl ChunkReader + 'static,
-    watch: impl FnMut(u64) + Send + 'static,
+    on_progress: impl FnMut(u64) + Send + 'static,
 ) -> io::Result<impl Iterator<Item = io::Result<NumberedLine>> + Send> {
     let length = file.len();
     let file = catch_panic(|| SerializedFileReader::new(file))?;
     let metadata = file.metadata().file_metadata();
+
     if let Some(name) = duplicate_name(metadata.schema()) {
         return Err(io::Error::other(format!("two columns have the name {name}")));
     }
@@ -54,9 +55,10 @@ pub(crate) fn lines(
             to_parquet(..., compression=\"zstd\")";
         return Err(io::Error::other(hint));
     }
+
     let rows = u64::try_from(metadata.num_rows()).unwrap_or_default();
-    let bytes = length.checked_div(rows).unwrap_or_default();
-    Ok(Lines { file, group: 0, rows: None, left: 0, number: 0, bytes, watch })
+    let average_row_bytes = length.checked_div(rows).unwrap_or_default();
+    Ok(Lines { file, next_group: 0, rows: None, rows_left: 0, number: 0, average_row_bytes, on_progress })
 }
 
 /// Calls the library, and converts a panic to an error. Damaged files can make it panic.
@@ -73,28 +75,35 @@ fn is_lzo(file: &ParquetMetaData) -> bool {
 /// Returns a name that two fields of the same group share, at any depth.
 fn duplicate_name(group: &Type) -> Option<&str> {
     let mut names = HashSet::new();
-    group.get_fields().iter().find_map(|field| match names.insert(field.name()) {
-        true if field.is_group() => duplicate_name(field),
-        true => None,
-        false => Some(field.name()),
-    })
+    for field in group.get_fields() {
+        if !names.insert(field.name()) {
+            return Some(field.name());
+        }
+        if field.is_group()
+            && let Some(name) = duplicate_name(field)
+        {
+            return Some(name);
+        }
+    }
+    None
 }
 
 // === impl Lines ===
 
 impl<R: ChunkReader + 'static, W> Lines<R, W> {
     /// Returns the next row; `None` at the end.
-    fn row(&mut self) -> Result<Option<Vec<u8>>, ParquetError> {
-        while self.left <= 0 {
-            if self.group == self.file.num_row_groups() {
+    fn read_row(&mut self) -> Result<Option<Vec<u8>>, ParquetError> {
+        while self.rows_left <= 0 {
+            if self.next_group == self.file.num_row_groups() {
                 return Ok(None);
             }
-            let group = self.file.get_row_group(self.group)?;
-            self.left = group.metadata().num_rows();
+            let group = self.file.get_row_group(self.next_group)?;
+            self.rows_left = group.metadata().num_rows();
             self.rows = Some(ValueReader::rows(self.file.metadata().file_metadata().schema(), &*group)?);
-            self.group += 1;
+            self.next_group += 1;
         }
-        self.left -= 1;
+
+        self.rows_left -= 1;
         let mut text = Vec::new();
         self.rows.as_mut().map_or(Ok(()), |rows| rows.write(&mut text))?;
         Ok(Some(text))
@@ -105,14 +114,14 @@ impl<R: ChunkReader + 'static, W: FnMut(u64)> Iterator for Lines<R, W> {
     type Item = io::Result<NumberedLine>;
 
     fn next(&mut self) -> Option<io::Result<NumberedLine>> {
-        let row = catch_panic(|| self.row()).transpose()?;
+        let row = catch_panic(|| self.read_row()).transpose()?;
         self.number += 1;
-        (self.watch)(self.bytes);
+        (self.on_progress)(self.average_row_bytes);
+
         Some(row.map(|text| {
-            let bytes = match text.len() as u64 > LONGEST_LINE {
-                true => Err(format!("the row is longer than {LONGEST_LINE} bytes")),
-                false => Ok(text),
-            };
+            let is_too_long = text.len() as u64 > LONGEST_LINE;
+            let bytes =
+                if is_too_long { Err(format!("the row is longer than {LONGEST_LINE} bytes")) } else { Ok(text) };
             NumberedLine { number: self.number, bytes }
         }))
     }

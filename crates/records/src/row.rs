@@ -31,12 +31,14 @@ impl Row {
             line.drain(..BOM.len());
         }
         line.truncate(line.trim_ascii_end().len());
+
         let columns = prompt::columns(&line).map(|columns| {
             let start = line.as_ptr() as usize;
             let range =
                 |value: &str| (value.as_ptr() as usize - start)..(value.as_ptr() as usize - start + value.len());
             columns.into_iter().map(|(name, value)| (name, range(value))).collect()
         });
+
         let text = String::from_utf8(line).map_err(|error| error.to_string());
         match columns.and_then(|columns| Ok((columns, text?))) {
             Ok((columns, text)) => Ok(Self { place, text, columns }),
@@ -62,12 +64,12 @@ impl Row {
     /// Returns the JSON text of a column's value; `None` if it is missing or null. A dot selects a field of an object:
     /// `chosen.answer` is the field `answer` of `chosen`, unless a column has exactly this name.
     pub fn written(&self, column: &str) -> Option<&str> {
-        let of = |name: &str| self.columns.iter().rfind(|(known, _)| known == name);
-        let value = match of(column) {
+        let find = |name: &str| self.columns.iter().rfind(|(known, _)| known == name);
+        let value = match find(column) {
             Some((_, range)) => &self.text[range.clone()],
             None => {
                 let (outer, path) = column.split_once('.')?;
-                inner(&self.text[of(outer)?.1.clone()], path)?
+                value_at_path(&self.text[find(outer)?.1.clone()], path)?
             }
         };
         (value != "null").then_some(value)
@@ -78,13 +80,13 @@ impl Row {
     /// # Errors
     /// If the value has another type.
     pub fn get<T: DeserializeOwned>(&self, column: &str) -> Result<Option<T>, BadRow> {
-        let read = |text: &str| {
+        let parse = |text: &str| {
             serde_json::from_str(text).map_err(|error| match text.strip_prefix("{\"") {
                 Some(bytes) if bytes.starts_with(prompt::NOT_UTF8) => self.bad(format!("{column} is not UTF-8")),
                 _ => self.bad(format!("{column}: {error}")),
             })
         };
-        self.written(column).map(read).transpose()
+        self.written(column).map(parse).transpose()
     }
 
     /// Parses the value of a column that must exist.
@@ -105,9 +107,15 @@ impl Row {
         let mut add = |name: &str, value: &str| {
             text.extend([if text.len() > 1 { "," } else { "" }, &Value::from(name).to_string(), ":", value]);
         };
+
         let kept = self.columns.iter().filter(|(name, _)| added.iter().all(|(other, _)| name != other));
-        kept.for_each(|(name, range)| add(name, &self.text[range.clone()]));
-        added.iter().for_each(|(name, value)| add(name, &value.to_string()));
+        for (name, range) in kept {
+            add(name, &self.text[range.clone()]);
+        }
+        for (name, value) in added {
+            add(name, &value.to_string());
+        }
+
         text.push('}');
         text
     }
@@ -119,12 +127,12 @@ impl Row {
 }
 
 /// Returns the JSON text of the value at a path in an object.
-fn inner<'a>(text: &'a str, path: &str) -> Option<&'a str> {
+fn value_at_path<'a>(text: &'a str, path: &str) -> Option<&'a str> {
     let columns = prompt::columns(text.as_bytes()).ok()?;
-    let of = |name: &str| columns.iter().rfind(|(known, _)| known == name).map(|(_, value)| *value);
-    of(path).or_else(|| {
+    let find = |name: &str| columns.iter().rfind(|(known, _)| known == name).map(|(_, value)| *value);
+    find(path).or_else(|| {
         let (outer, path) = path.split_once('.')?;
-        inner(of(outer)?, path)
+        value_at_path(find(outer)?, path)
     })
 }
 

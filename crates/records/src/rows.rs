@@ -15,7 +15,7 @@ use crate::elements::Elements;
 use crate::form::Form;
 use crate::lines::{Lines, NumberedLine};
 use crate::objects::Objects;
-use crate::start;
+use crate::probe;
 use crate::table::Table;
 use crate::utf16::Utf16;
 use crate::{BadRow, Error, Row, RowLocation};
@@ -26,7 +26,7 @@ pub struct Rows {
     lines: Box<dyn Iterator<Item = io::Result<NumberedLine>> + Send>,
     /// Number of the last row that was returned.
     number: u64,
-    ended: bool,
+    is_finished: bool,
     /// True if blank lines count as rows, except those at the end.
     keeps_blanks: bool,
     /// Numbers of the blank lines that are returned next, and the line after them.
@@ -44,16 +44,16 @@ pub struct Unparsed {
 /// A reader that reports the number of bytes read.
 struct CountingReader<R, W> {
     input: R,
-    watch: W,
+    on_progress: W,
 }
 
-const PARQUET: &[u8] = b"PAR1";
+const PARQUET_MAGIC: &[u8] = b"PAR1";
 /// Maximum number of nested compressions. A file with more was made to exhaust memory.
-const MOST_LAYERS: usize = 4;
-const BUFFER: usize = 1 << 16;
+const MAX_ENCODING_LAYERS: usize = 4;
+const BUFFER_BYTES: usize = 1 << 16;
 
 /// Number of bytes that are hashed at a time.
-const PIECE: usize = 1 << 18;
+const HASH_CHUNK_BYTES: usize = 1 << 18;
 
 // === impl Rows ===
 
@@ -66,39 +66,38 @@ impl Rows {
         Self::open_with_progress(path, |_| ())
     }
 
-    /// Opens a file, and calls `watch` with the number of bytes after each read.
+    /// Opens a file, and calls `on_progress` with the number of bytes after each read.
     ///
     /// # Errors
     /// If the file cannot be read or has an unknown format.
-    pub fn open_with_progress(path: &Path, watch: impl FnMut(u64) + Send + 'static) -> Result<Self, Error> {
+    pub fn open_with_progress(path: &Path, on_progress: impl FnMut(u64) + Send + 'static) -> Result<Self, Error> {
         let file = path.display().to_string();
         let input = File::open(path).map_err(|problem| Error::File { file: file.clone(), problem })?;
-        Self::of_file(&file, input, watch)
+        Self::of_file(&file, input, on_progress)
     }
 
-    /// Reads an open file or a pipe, and calls `watch` with the number of bytes after each read. `name` is its name in
+    /// Reads an open file or a pipe, and calls `on_progress` with the number of bytes after each read. `name` is its name in
     /// errors.
     ///
     /// # Errors
     /// If the file cannot be read or has an unknown format.
-    pub fn of_file(name: &str, input: File, watch: impl FnMut(u64) + Send + 'static) -> Result<Self, Error> {
-        let failed = |problem| Error::File { file: name.to_owned(), problem };
-        let metadata = input.metadata().map_err(failed)?;
+    pub fn of_file(name: &str, input: File, on_progress: impl FnMut(u64) + Send + 'static) -> Result<Self, Error> {
+        let file_error = |problem| Error::File { file: name.to_owned(), problem };
+        let metadata = input.metadata().map_err(file_error)?;
         if metadata.is_dir() {
             return Err(Error::form(name, "a folder", "name the files in it"));
         }
-        let mut input = BufReader::with_capacity(BUFFER, CountingReader { input, watch });
-        match metadata.is_file() && input.fill_buf().map_err(failed)?.starts_with(PARQUET) {
-            true => Self::parquet(name, input.into_inner()),
-            false => Self::new(name, Box::new(input)),
-        }
+
+        let mut input = BufReader::with_capacity(BUFFER_BYTES, CountingReader { input, on_progress });
+        let is_parquet = metadata.is_file() && input.fill_buf().map_err(file_error)?.starts_with(PARQUET_MAGIC);
+        if is_parquet { Self::parquet(name, input.into_inner()) } else { Self::new(name, Box::new(input)) }
     }
 
     #[cfg(feature = "parquet")]
     fn parquet(file: &str, input: CountingReader<File, impl FnMut(u64) + Send + 'static>) -> Result<Self, Error> {
-        let lines = crate::parquet::lines(input.input, input.watch);
+        let lines = crate::parquet::lines(input.input, input.on_progress);
         let lines = lines.map_err(|problem| Error::File { file: file.to_owned(), problem })?;
-        Ok(Self::of_lines(file, Box::new(lines)))
+        Ok(Self::from_lines(file, Box::new(lines)))
     }
 
     #[cfg(not(feature = "parquet"))]
@@ -111,25 +110,25 @@ impl Rows {
     /// # Errors
     /// If the start of the input cannot be read or has an unknown format.
     pub fn new(file: &str, mut input: Box<dyn BufRead + Send>) -> Result<Self, Error> {
-        let failed = |problem| Error::File { file: file.to_owned(), problem };
-        for _ in 0..MOST_LAYERS {
-            let (form, mut opened) = start::form(input).map_err(failed)?;
+        let file_error = |problem| Error::File { file: file.to_owned(), problem };
+        for _ in 0..MAX_ENCODING_LAYERS {
+            let (form, mut opened) = probe::detect_form(input).map_err(file_error)?;
             input = match form {
-                Form::Gzip => Box::new(BufReader::with_capacity(BUFFER, MultiGzDecoder::new(opened))),
+                Form::Gzip => Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(opened))),
                 Form::Zstd => {
-                    let unpacked = zstd::Decoder::with_buffer(opened).map_err(failed)?;
-                    Box::new(BufReader::with_capacity(BUFFER, unpacked))
+                    let decoder = zstd::Decoder::with_buffer(opened).map_err(file_error)?;
+                    Box::new(BufReader::with_capacity(BUFFER_BYTES, decoder))
                 }
-                Form::Utf8WithBom(mark) => {
-                    opened.consume(mark);
+                Form::Utf8WithBom(bom_bytes) => {
+                    opened.consume(bom_bytes);
                     opened
                 }
                 Form::Utf16 { big_endian } => Box::new(Utf16::new(opened, big_endian)),
-                Form::Array => return Ok(Self::of_lines(file, Box::new(Elements::new(opened)))),
-                Form::Objects => return Ok(Self::of_lines(file, Box::new(Objects::new(opened)))),
-                Form::Lines => return Ok(Self::of_lines(file, Box::new(Lines::new(opened)))),
-                Form::Table(mark) => {
-                    let rows = Self::of_lines(file, Box::new(Table::new(opened, mark)));
+                Form::Array => return Ok(Self::from_lines(file, Box::new(Elements::new(opened)))),
+                Form::Objects => return Ok(Self::from_lines(file, Box::new(Objects::new(opened)))),
+                Form::Lines => return Ok(Self::from_lines(file, Box::new(Lines::new(opened)))),
+                Form::Table(separator) => {
+                    let rows = Self::from_lines(file, Box::new(Table::new(opened, separator)));
                     return Ok(Self { is_table: true, ..rows });
                 }
                 Form::Unsupported(form, hint) => return Err(Error::form(file, form, hint)),
@@ -138,9 +137,17 @@ impl Rows {
         Err(Error::form(file, "compressed several times", "unpack it"))
     }
 
-    fn of_lines(file: &str, lines: Box<dyn Iterator<Item = io::Result<NumberedLine>> + Send>) -> Self {
-        let (file, blanks) = (file.into(), Range::default());
-        Self { file, lines, number: 0, ended: false, keeps_blanks: false, blanks, next: None, is_table: false }
+    fn from_lines(file: &str, lines: Box<dyn Iterator<Item = io::Result<NumberedLine>> + Send>) -> Self {
+        Self {
+            file: file.into(),
+            lines,
+            number: 0,
+            is_finished: false,
+            keeps_blanks: false,
+            blanks: Range::default(),
+            next: None,
+            is_table: false,
+        }
     }
 
     /// Returns blank lines as rows too, so that line N is row N. Blank lines at the end are still dropped.
@@ -173,11 +180,12 @@ impl Rows {
 
     /// Returns the next row without parsing it. An error of the file ends the rows.
     pub fn next_unparsed(&mut self) -> Option<Result<Unparsed, Error>> {
-        if self.ended {
+        if self.is_finished {
             return None;
         }
+
         let read = self.next_line()?;
-        self.ended = read.is_err();
+        self.is_finished = read.is_err();
         Some(match read {
             Ok(NumberedLine { number, bytes }) => {
                 self.number = number;
@@ -201,6 +209,7 @@ impl Rows {
             self.next = Some(next);
             self.blanks = if self.keeps_blanks { blanks } else { Range::default() };
         }
+
         match self.blanks.next() {
             Some(number) => Some(Ok(NumberedLine { number, bytes: Ok(Vec::new()) })),
             None => mem::take(&mut self.next),
@@ -222,7 +231,7 @@ impl Iterator for Rows {
 impl<R: Read, W: FnMut(u64)> Read for CountingReader<R, W> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.input.read(buffer)?;
-        (self.watch)(read as u64);
+        (self.on_progress)(read as u64);
         Ok(read)
     }
 }
@@ -282,11 +291,13 @@ impl Unparsed {
 /// If the file cannot be read.
 pub fn sha256(path: &Path) -> Result<String, Error> {
     let read = || {
-        let (mut file, mut hash, mut piece) = (File::open(path)?, Sha256::new(), vec![0; PIECE]);
+        let mut file = File::open(path)?;
+        let mut hash = Sha256::new();
+        let mut chunk = vec![0; HASH_CHUNK_BYTES];
         loop {
-            match file.read(&mut piece)? {
+            match file.read(&mut chunk)? {
                 0 => return Ok(hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()),
-                read => hash.update(&piece[..read]),
+                read => hash.update(&chunk[..read]),
             }
         }
     };

@@ -15,7 +15,7 @@ use crate::parquet::{ColumnTypes, write};
 /// types of Parquet columns depend on all rows, so these are first collected in a temporary file.
 pub struct Writer {
     path: PathBuf,
-    part: PathBuf,
+    temporary: PathBuf,
     output: OutputFile,
 }
 
@@ -26,14 +26,14 @@ enum OutputFile {
     #[cfg(feature = "parquet")]
     Parquet {
         rows: BufWriter<File>,
-        shapes: ColumnTypes,
+        types: ColumnTypes,
     },
 }
 
 // === impl Writer ===
 
 impl Writer {
-    /// Creates the file. Until it is finished, its name has the suffix `.part`.
+    /// Creates the file. Until it is finished, its name has the suffix `.temporary`.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -42,19 +42,21 @@ impl Writer {
         if path.extension().is_some_and(|extension| extension == "parquet") {
             return Err(Error::no_parquet(&path.display().to_string()));
         }
-        let part = path.with_added_extension("part");
+
+        let temporary = path.with_added_extension("part");
         let create = || {
-            let file = BufWriter::new(File::create(&part)?);
+            let file = BufWriter::new(File::create(&temporary)?);
             Ok(match path.extension().and_then(|extension| extension.to_str()) {
                 Some("gz") => OutputFile::Gzip(GzEncoder::new(file, Compression::default())),
                 Some("zst") => OutputFile::Zstd(zstd::Encoder::new(file, zstd::DEFAULT_COMPRESSION_LEVEL)?),
                 #[cfg(feature = "parquet")]
-                Some("parquet") => OutputFile::Parquet { rows: file, shapes: ColumnTypes::default() },
+                Some("parquet") => OutputFile::Parquet { rows: file, types: ColumnTypes::default() },
                 _ => OutputFile::Plain(file),
             })
         };
-        let output = create().map_err(|problem| failed(&part, problem))?;
-        Ok(Self { path: path.to_owned(), part, output })
+
+        let output = create().map_err(|problem| file_error(&temporary, problem))?;
+        Ok(Self { path: path.to_owned(), temporary, output })
     }
 
     /// True if a file with this name contains the lines as plain text.
@@ -73,13 +75,14 @@ impl Writer {
             OutputFile::Gzip(output) => output,
             OutputFile::Zstd(output) => output,
             #[cfg(feature = "parquet")]
-            OutputFile::Parquet { rows, shapes } => {
-                shapes.see(text).map_err(|problem| failed(&self.path, problem))?;
+            OutputFile::Parquet { rows, types } => {
+                types.add_row(text).map_err(|problem| file_error(&self.path, problem))?;
                 rows
             }
         };
+
         let written = output.write_all(text.as_bytes()).and_then(|()| output.write_all(b"\n"));
-        written.map_err(|problem| failed(&self.path, problem))
+        written.map_err(|problem| file_error(&self.path, problem))
     }
 
     /// Completes the file and moves it to its path. An existing file is replaced.
@@ -87,33 +90,34 @@ impl Writer {
     /// # Errors
     /// If the file cannot be written.
     pub fn finish(self) -> Result<(), Error> {
-        let Self { path, part, output } = self;
+        let Self { path, temporary, output } = self;
         let close = || -> io::Result<()> {
             let file = match output {
-                OutputFile::Plain(output) => flushed(output)?,
-                OutputFile::Gzip(output) => flushed(output.finish()?)?,
-                OutputFile::Zstd(output) => flushed(output.finish()?)?,
+                OutputFile::Plain(output) => flush(output)?,
+                OutputFile::Gzip(output) => flush(output.finish()?)?,
+                OutputFile::Zstd(output) => flush(output.finish()?)?,
                 #[cfg(feature = "parquet")]
-                OutputFile::Parquet { rows, shapes } => {
-                    drop(flushed(rows)?);
+                OutputFile::Parquet { rows, types } => {
+                    drop(flush(rows)?);
                     let rows = path.with_added_extension("rows");
-                    fs::rename(&part, &rows)?;
-                    let file = write(io::BufReader::new(File::open(&rows)?), &shapes, File::create(&part)?)?;
+                    fs::rename(&temporary, &rows)?;
+                    let file = write(io::BufReader::new(File::open(&rows)?), &types, File::create(&temporary)?)?;
                     fs::remove_file(&rows)?;
                     file
                 }
             };
+
             file.sync_all()?;
-            fs::rename(&part, &path)
+            fs::rename(&temporary, &path)
         };
-        close().map_err(|problem| failed(&path, problem))
+        close().map_err(|problem| file_error(&path, problem))
     }
 }
 
-fn flushed(output: BufWriter<File>) -> io::Result<File> {
+fn flush(output: BufWriter<File>) -> io::Result<File> {
     output.into_inner().map_err(io::IntoInnerError::into_error)
 }
 
-fn failed(path: &Path, problem: io::Error) -> Error {
+fn file_error(path: &Path, problem: io::Error) -> Error {
     Error::File { file: path.display().to_string(), problem }
 }

@@ -3,8 +3,8 @@
 //! The gRPC service is `grpc.health.v1`, with three names. `liveness` is served as long as the process answers.
 //! `readiness` and the empty name are served only while it is ready. [`ask`] is the client.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::fmt::rfc2822::DateTimeParser;
 use tokio::sync::Mutex;

@@ -20,6 +20,15 @@ pub(crate) struct Moments {
     pub(crate) second: Tensor,
 }
 
+/// A step of the optimiser.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OptimizerStep {
+    /// The number of the step, from 1.
+    pub(crate) number: usize,
+    /// The learning rate.
+    pub(crate) rate: f64,
+}
+
 impl Default for AdamSettings {
     fn default() -> Self {
         Self { betas: [0.9, 0.999], epsilon: 1e-8, weight_decay: 0.0 }
@@ -33,22 +42,25 @@ impl Moments {
         Ok(Self { first: variable.zeros_like()?.detach(), second: variable.zeros_like()?.detach() })
     }
 
-    /// Changes a variable by its gradient. `step` counts from 1.
+    /// Changes a variable by its gradient.
     pub(crate) fn update(
         &mut self,
         variable: &Var,
         gradient: &Tensor,
         settings: &AdamSettings,
-        (step, rate): (usize, f64),
+        step: OptimizerStep,
     ) -> Result<()> {
-        let [first, second] = settings.betas;
+        let [beta1, beta2] = settings.betas;
         let gradient = gradient.detach();
-        self.first = ((&self.first * first)? + (&gradient * (1.0 - first))?)?;
-        self.second = ((&self.second * second)? + (gradient.sqr()? * (1.0 - second))?)?;
-        let corrections = settings.betas.map(|beta| 1.0 - beta.powi(step as i32));
-        let divisor = ((self.second.sqrt()? / corrections[1].sqrt())? + settings.epsilon)?;
-        let decay = if variable.rank() > 1 { settings.weight_decay } else { 0.0 };
-        let kept = (variable.as_detached_tensor() * (1.0 - rate * decay))?;
-        variable.set(&(kept - ((&self.first / &divisor)? * (rate / corrections[0]))?)?)
+        self.first = ((&self.first * beta1)? + (&gradient * (1.0 - beta1))?)?;
+        self.second = ((&self.second * beta2)? + (gradient.sqr()? * (1.0 - beta2))?)?;
+
+        let [correction1, correction2] = settings.betas.map(|beta| 1.0 - beta.powi(step.number as i32));
+        let divisor = ((self.second.sqrt()? / correction2.sqrt())? + settings.epsilon)?;
+        let update = ((&self.first / &divisor)? * (step.rate / correction1))?;
+
+        let weight_decay = if variable.rank() > 1 { settings.weight_decay } else { 0.0 };
+        let decayed = (variable.as_detached_tensor() * (1.0 - step.rate * weight_decay))?;
+        variable.set(&(decayed - update)?)
     }
 }

@@ -15,28 +15,28 @@ pub(crate) struct TrainedModel {
     /// The number of layers.
     pub(crate) layers: usize,
     /// The lowest layer that is trained.
-    pub(crate) lowest: usize,
+    pub(crate) lowest_trained: usize,
     pub(crate) trained: Vec<TrainedTensor>,
 }
 
 /// The largest number of values in the graphs of a batch that are kept until the backward pass: 256 MiB.
-const MOST_KEPT: usize = 1 << 26;
+const MAX_KEPT_VALUES: usize = 1 << 26;
 
 // === impl TrainedModel ===
 
 impl TrainedModel {
     /// Computes the layers below the lowest trained one.
-    pub(crate) fn below(&self, batch: &BatchLayout) -> Result<Tensor> {
-        self.layers_from(self.network.embed(batch)?, 0..self.lowest, batch)
+    pub(crate) fn frozen_layers(&self, batch: &BatchLayout) -> Result<Tensor> {
+        self.run_layers(self.network.embed(batch)?, 0..self.lowest_trained, batch)
     }
 
     /// Returns the features of each conversation from the input of the lowest trained layer.
     pub(crate) fn features(&self, input: Tensor, batch: &BatchLayout) -> Result<Tensor> {
-        let top = self.layers_from(input, self.lowest..self.layers, batch)?;
+        let top = self.run_layers(input, self.lowest_trained..self.layers, batch)?;
         self.network.features(&top, batch)
     }
 
-    fn layers_from(&self, input: Tensor, layers: std::ops::Range<usize>, batch: &BatchLayout) -> Result<Tensor> {
+    fn run_layers(&self, input: Tensor, layers: std::ops::Range<usize>, batch: &BatchLayout) -> Result<Tensor> {
         layers.into_iter().try_fold(input, |x, layer| Ok(self.network.layer(layer, &x, batch)?.detach()))
     }
 
@@ -54,36 +54,41 @@ impl TrainedModel {
         slopes: impl FnOnce(&Tensor) -> Result<Tensor>,
     ) -> Result<Vec<Tensor>> {
         let mut gradients = vec![None; self.trained.len()];
-        let trained = self.lowest..self.layers;
-        let is_kept = input.dim(0)? * trained.len() * self.network.kept_values() <= MOST_KEPT;
-        let (mut passed, mut x) = (Vec::with_capacity(trained.len()), input.detach());
+        let trained = self.lowest_trained..self.layers;
+        let keeps_graphs = input.dim(0)? * trained.len() * self.network.kept_values() <= MAX_KEPT_VALUES;
+
+        let mut visited = Vec::with_capacity(trained.len());
+        let mut x = input.detach();
         for layer in trained {
             let input = Var::from_tensor(&x)?;
             let output = self.network.layer(layer, &input, batch)?;
             x = output.detach();
-            passed.push((layer, input, Some(output).filter(|_| is_kept)));
+            visited.push((layer, input, Some(output).filter(|_| keeps_graphs)));
         }
+
         let top = Var::from_tensor(&x)?;
         let rewards = self.rewards(&self.network.features(&top, batch)?)?;
         let slopes = slopes(&rewards.detach())?;
-        let mut gradient = self.collect((rewards * slopes)?, &top, &mut gradients)?;
-        while let Some((layer, input, output)) = passed.pop() {
+        let mut gradient = self.backward((rewards * slopes)?, &top, &mut gradients)?;
+
+        while let Some((layer, input, output)) = visited.pop() {
             let output = output.map_or_else(|| self.network.layer(layer, &input, batch), Ok)?;
-            gradient = self.collect((output * gradient)?, &input, &mut gradients)?;
+            gradient = self.backward((output * gradient)?, &input, &mut gradients)?;
         }
         if input.track_op() {
             // the embedding is trained
-            self.collect_trained((input * gradient)?, &mut gradients)?;
+            self.backward_to_trained((input * gradient)?, &mut gradients)?;
         }
-        let zero = |(gradient, tensor): (Option<Tensor>, &TrainedTensor)| {
+
+        let or_zeros = |(gradient, tensor): (Option<Tensor>, &TrainedTensor)| {
             gradient.map_or_else(|| Ok(tensor.variable.zeros_like()?.detach()), Ok)
         };
-        gradients.into_iter().zip(&self.trained).map(zero).collect()
+        gradients.into_iter().zip(&self.trained).map(or_zeros).collect()
     }
 
     /// Adds the gradients of a sum to those of the trained tensors. Returns the gradient of `input`.
-    fn collect(&self, summands: Tensor, input: &Var, gradients: &mut [Option<Tensor>]) -> Result<Tensor> {
-        match self.collect_trained(summands, gradients)?.remove(input) {
+    fn backward(&self, summands: Tensor, input: &Var, gradients: &mut [Option<Tensor>]) -> Result<Tensor> {
+        match self.backward_to_trained(summands, gradients)?.remove(input) {
             Some(gradient) => Ok(gradient.detach()),
             None => candle_core::bail!("the input of a layer has no gradient"),
         }
@@ -91,7 +96,7 @@ impl TrainedModel {
 
     /// Moves the gradients of trained tensors out of the store, which also has those of constants. They are detached,
     /// because they may hold the graph.
-    fn collect_trained(&self, summands: Tensor, gradients: &mut [Option<Tensor>]) -> Result<GradStore> {
+    fn backward_to_trained(&self, summands: Tensor, gradients: &mut [Option<Tensor>]) -> Result<GradStore> {
         let mut store = summands.sum_all()?.backward()?;
         for (tensor, gradient) in self.trained.iter().zip(gradients) {
             if let Some(new) = store.remove(&tensor.variable) {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use architecture::{Config, DeltaRuleSizes, Layer, LayerNorms, LayerTensors, ModelShard, QkvMatrices, Rope, RopePairs};
 use candle_core::{Device, Result, Tensor};
 
-use crate::delta_rule::DeltaRuleLayer;
+use crate::delta_rule::{DeltaRuleLayer, DeltaRuleSettings};
 use crate::ops::{self, AttentionRows, AttentionShape, Rotation};
 use crate::pairs::PackedPairs;
-use crate::parameters::{Projection, Reader};
+use crate::parameters::{Projection, WeightReader};
 
 /// The weights of a reward model, except its head.
 pub(crate) struct Network {
@@ -54,12 +54,12 @@ pub(crate) struct BatchLayout {
 // === impl Network ===
 
 impl Network {
-    /// Reads the weights. The layers from `lowest` on are trained.
-    pub(crate) fn read(config: &Config, lowest: usize, reader: &mut Reader<'_>) -> crate::Result<Self> {
+    /// Reads the weights. The layers from `lowest_trained` on are trained.
+    pub(crate) fn read(config: &Config, lowest_trained: usize, reader: &mut WeightReader<'_>) -> crate::Result<Self> {
         let shard = ModelShard::new(config, 0, 1);
         let embedding = shard.embedding();
-        let embedding = reader.stored(&embedding.name, &embedding.shape, lowest == 0)?;
-        let layers = (0..config.layers.len()).map(|layer| Block::read(&shard, layer, layer >= lowest, reader));
+        let embedding = reader.stored(&embedding.name, &embedding.shape, lowest_trained == 0)?;
+        let layers = (0..config.layers.len()).map(|layer| Block::read(&shard, layer, layer >= lowest_trained, reader));
         Ok(Self {
             embedding,
             layers: layers.collect::<crate::Result<_>>()?,
@@ -71,12 +71,12 @@ impl Network {
 
     /// Prepares a batch.
     pub(crate) fn layout(&self, pairs: &PackedPairs) -> Result<BatchLayout> {
-        let index = |values: &[u32]| Tensor::from_slice(values, values.len(), &Device::Cpu);
+        let to_tensor = |values: &[u32]| Tensor::from_slice(values, values.len(), &Device::Cpu);
         let ropes = self.config.ropes.iter().zip(&self.frequencies);
         let rotations = ropes.map(|(rope, frequencies)| self.rotation(rope, frequencies, &pairs.positions)).collect();
         Ok(BatchLayout {
-            tokens: index(&pairs.tokens)?,
-            pooled: index(&pairs.pooled)?,
+            tokens: to_tensor(&pairs.tokens)?,
+            pooled: to_tensor(&pairs.pooled)?,
             rows: Arc::new(AttentionRows { spans: pairs.spans.clone(), rotations }),
         })
     }
@@ -95,8 +95,8 @@ impl Network {
     /// Returns the number of values that the graph of a layer keeps for each row.
     pub(crate) fn kept_values(&self) -> usize {
         let Config { hidden, intermediate, heads, kv_heads, head_dim, .. } = self.config;
-        let of_delta_rule = |sizes: DeltaRuleSizes| 8 * sizes.key_width() + 8 * sizes.value_width();
-        let mixer = (2 * (heads + kv_heads) * head_dim).max(self.config.delta_rule.map_or(0, of_delta_rule));
+        let delta_rule_values = |sizes: DeltaRuleSizes| 8 * sizes.key_width() + 8 * sizes.value_width();
+        let mixer = (2 * (heads + kv_heads) * head_dim).max(self.config.delta_rule.map_or(0, delta_rule_values));
         9 * hidden + 3 * intermediate + mixer
     }
 
@@ -108,19 +108,22 @@ impl Network {
     }
 
     /// Computes a layer, [rows, hidden] to [rows, hidden].
-    pub(crate) fn layer(&self, number: usize, x: &Tensor, batch: &BatchLayout) -> Result<Tensor> {
-        let block = &self.layers[number];
+    pub(crate) fn layer(&self, index: usize, x: &Tensor, batch: &BatchLayout) -> Result<Tensor> {
+        let block = &self.layers[index];
         let LayerNorms { before_attention, after_attention, before_mlp, after_mlp, .. } = &block.norms;
+
         let y = self.norm(x, before_attention)?;
         let mixed = match &block.mixer {
             Mixer::DeltaRule(rule) => rule.apply(&y, &batch.rows)?,
-            Mixer::Attention(qkv) => self.attention((block, qkv), &y, batch)?,
+            Mixer::Attention(qkv) => self.attention(block, qkv, &y, batch)?,
         };
-        let x = (x + self.norm_if(block.output.apply(&mixed)?, after_attention.as_ref())?)?;
+        let x = (x + self.optional_norm(block.output.apply(&mixed)?, after_attention.as_ref())?)?;
+
         let y = self.norm(&x, before_mlp)?;
-        let (gate, up) = (block.gate.apply(&y)?, block.up.apply(&y)?);
+        let gate = block.gate.apply(&y)?;
+        let up = block.up.apply(&y)?;
         let y = block.down.apply(&ops::gated(self.config.blueprint.activation, &gate, &up)?)?;
-        x + self.norm_if(y, after_mlp.as_ref())?
+        x + self.optional_norm(y, after_mlp.as_ref())?
     }
 
     /// Returns the features of each conversation, [conversations, hidden], from the output of the last layer.
@@ -129,11 +132,12 @@ impl Network {
     }
 
     /// Returns the input of the output projection, [rows, heads x head_dim].
-    fn attention(&self, (block, qkv): (&Block, &Qkv), x: &Tensor, batch: &BatchLayout) -> Result<Tensor> {
+    fn attention(&self, block: &Block, qkv: &Qkv, x: &Tensor, batch: &BatchLayout) -> Result<Tensor> {
         let Config { heads, kv_heads, head_dim, attention_scale, soft_cap, .. } = self.config;
         let ([queries, keys, values], gates) = self.heads(qkv, x)?;
-        let queries = self.norm_if(queries, block.norms.queries.as_ref())?;
-        let keys = self.norm_if(keys, block.norms.keys.as_ref())?;
+        let queries = self.optional_norm(queries, block.norms.queries.as_ref())?;
+        let keys = self.optional_norm(keys, block.norms.keys.as_ref())?;
+
         let shape = AttentionShape {
             heads,
             kv_heads,
@@ -161,14 +165,15 @@ impl Network {
                 Ok(([split(queries, heads)?, split(keys, kv_heads)?, split(values, kv_heads)?], None))
             }
             Qkv::GatedQueries([queries, keys, values]) => {
-                let both = queries.apply(x)?.reshape((rows, heads, 2 * head_dim))?;
-                let [queries, gates] = [both.narrow(2, 0, head_dim)?, both.narrow(2, head_dim, head_dim)?];
+                let queries_and_gates = queries.apply(x)?.reshape((rows, heads, 2 * head_dim))?;
+                let queries = queries_and_gates.narrow(2, 0, head_dim)?;
+                let gates = queries_and_gates.narrow(2, head_dim, head_dim)?;
                 Ok(([queries, split(keys, kv_heads)?, split(values, kv_heads)?], Some(gates)))
             }
-            Qkv::GroupedByKeyHead(all) => {
+            Qkv::GroupedByKeyHead(fused) => {
                 let group = heads / kv_heads;
-                let all = all.apply(x)?.reshape((rows, kv_heads, group + 2, head_dim))?;
-                let part = |first, count| all.narrow(2, first, count)?.reshape((rows, kv_heads * count, head_dim));
+                let fused = fused.apply(x)?.reshape((rows, kv_heads, group + 2, head_dim))?;
+                let part = |first, count| fused.narrow(2, first, count)?.reshape((rows, kv_heads * count, head_dim));
                 Ok(([part(0, group)?, part(group, 1)?, part(group + 1, 1)?], None))
             }
         }
@@ -179,7 +184,7 @@ impl Network {
         ops::norm(x, weight, offset.into(), self.config.norm_eps.into())
     }
 
-    fn norm_if(&self, x: Tensor, weight: Option<&Tensor>) -> Result<Tensor> {
+    fn optional_norm(&self, x: Tensor, weight: Option<&Tensor>) -> Result<Tensor> {
         weight.map_or_else(|| Ok(x.clone()), |weight| self.norm(&x, weight))
     }
 }
@@ -187,10 +192,10 @@ impl Network {
 // === impl Block ===
 
 impl Block {
-    fn read(shard: &ModelShard, number: usize, is_trained: bool, reader: &mut Reader<'_>) -> crate::Result<Self> {
-        let tensors = shard.layer(number);
+    fn read(shard: &ModelShard, index: usize, is_trained: bool, reader: &mut WeightReader<'_>) -> crate::Result<Self> {
+        let tensors = shard.layer(index);
         Ok(Self {
-            settings: shard.config.layers[number],
+            settings: shard.config.layers[index],
             mixer: Mixer::read(shard, &tensors, is_trained, reader)?,
             output: reader.projection(&tensors.output, None, is_trained)?,
             gate: reader.projection(&tensors.gate, None, is_trained)?,
@@ -208,30 +213,32 @@ impl Mixer {
         shard: &ModelShard,
         tensors: &LayerTensors,
         is_trained: bool,
-        reader: &mut Reader<'_>,
+        reader: &mut WeightReader<'_>,
     ) -> crate::Result<Self> {
         let config = &shard.config;
-        if let (Some(own), Some(sizes)) = (&tensors.delta_rule, config.delta_rule) {
-            let settings = (sizes, config.norm_eps.into());
-            return Ok(Self::DeltaRule(DeltaRuleLayer::read(settings, tensors, own, is_trained, reader)?));
+        if let (Some(rule_tensors), Some(sizes)) = (&tensors.delta_rule, config.delta_rule) {
+            let settings = DeltaRuleSettings { sizes, norm_eps: config.norm_eps.into() };
+            return Ok(Self::DeltaRule(DeltaRuleLayer::read(settings, tensors, rule_tensors, is_trained, reader)?));
         }
+
         let qkv = shard.blueprint().projections.qkv;
         if let QkvMatrices::GroupedByKeyHead(_) = qkv {
-            let all = reader.projection(&tensors.queries, None, is_trained)?;
-            return Ok(Self::Attention(Qkv::GroupedByKeyHead(all)));
+            let fused = reader.projection(&tensors.queries, None, is_trained)?;
+            return Ok(Self::Attention(Qkv::GroupedByKeyHead(fused)));
         }
+
         let [q, k, v] = match &tensors.biases {
             Some([q, k, v]) => [Some(q), Some(k), Some(v)],
             None => [None; 3],
         };
-        let all = [
+        let projections = [
             reader.projection(&tensors.queries, q, is_trained)?,
             reader.projection(&tensors.keys, k, is_trained)?,
             reader.projection(&tensors.values, v, is_trained)?,
         ];
         Ok(Self::Attention(match qkv {
-            QkvMatrices::GatedQueries { .. } => Qkv::GatedQueries(all),
-            _ => Qkv::Separate(all),
+            QkvMatrices::GatedQueries { .. } => Qkv::GatedQueries(projections),
+            _ => Qkv::Separate(projections),
         }))
     }
 }

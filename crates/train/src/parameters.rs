@@ -70,12 +70,12 @@ struct LowRankUpdate {
 }
 
 /// Reads weights in the order of the forward pass. Lists all of them, and the variables that are trained.
-pub(crate) struct Reader<'a> {
+pub(crate) struct WeightReader<'a> {
     pub(crate) stored: &'a StoredModel<'a>,
     pub(crate) method: &'a Method,
     pub(crate) dtype: DType,
-    pub(crate) random: fastrand::Rng,
-    pub(crate) all: Vec<StoredTensor>,
+    pub(crate) rng: fastrand::Rng,
+    pub(crate) tensors: Vec<StoredTensor>,
     pub(crate) trained: Vec<TrainedTensor>,
 }
 
@@ -101,12 +101,12 @@ impl NamedTensor {
 impl TrainedTensor {
     /// Replaces the numbers of the tensor.
     pub(crate) fn set(&self, values: Vec<f32>) -> Result<()> {
-        Ok(self.variable.set(&like(&self.variable, values)?)?)
+        Ok(self.variable.set(&tensor_like(&self.variable, values)?)?)
     }
 }
 
 /// Creates a tensor with the shape and dtype of another one.
-pub(crate) fn like(tensor: &Tensor, values: Vec<f32>) -> Result<Tensor> {
+pub(crate) fn tensor_like(tensor: &Tensor, values: Vec<f32>) -> Result<Tensor> {
     Ok(Tensor::from_vec(values, tensor.shape(), &Device::Cpu)?.to_dtype(tensor.dtype())?)
 }
 
@@ -139,9 +139,9 @@ impl StoredTensor {
     }
 }
 
-// === impl Reader ===
+// === impl WeightReader ===
 
-impl Reader<'_> {
+impl WeightReader<'_> {
     /// Reads a stored tensor. It is trained if all weights are, and `is_trained` is true.
     pub(crate) fn stored(&mut self, name: &str, shape: &[usize], is_trained: bool) -> Result<Tensor> {
         let values = (self.stored.read)(name, shape).map_err(Error::Weights)?;
@@ -149,7 +149,7 @@ impl Reader<'_> {
             Method::Full if is_trained => self.variable(name.to_owned(), values, shape)?,
             _ => Tensor::from_vec(values, shape, &Device::Cpu)?.to_dtype(self.dtype)?,
         };
-        self.all.push(StoredTensor { name: name.to_owned(), tensor: tensor.clone(), update: None });
+        self.tensors.push(StoredTensor { name: name.to_owned(), tensor: tensor.clone(), update: None });
         Ok(tensor)
     }
 
@@ -164,18 +164,21 @@ impl Reader<'_> {
         bias: Option<&VectorSlice>,
         is_trained: bool,
     ) -> Result<Projection> {
-        let (number, weight) = (self.all.len(), self.stored(&slice.name, &slice.shape, is_trained)?);
+        let index = self.tensors.len();
+        let weight = self.stored(&slice.name, &slice.shape, is_trained)?;
         let bias = bias.map(|bias| self.vector(bias, is_trained)).transpose()?;
+
         let module = slice.name.trim_end_matches(".weight");
         let is_chosen = |modules: &[String]| {
             is_trained && (modules.is_empty() || modules.iter().any(|name| name == module_name(module)))
         };
         let update = match self.method {
             Method::LowRank { rank, alpha, modules } if is_chosen(modules) => {
-                let ([outputs, inputs], rank) = (slice.shape, *rank);
+                let [outputs, inputs] = slice.shape;
+                let rank = *rank;
                 // as PEFT: kaiming_uniform_ with a = sqrt(5), and 0
                 let bound = (inputs as f32).sqrt().recip();
-                let a = (0..rank * inputs).map(|_| (2.0 * self.random.f32() - 1.0) * bound).collect();
+                let a = (0..rank * inputs).map(|_| (2.0 * self.rng.f32() - 1.0) * bound).collect();
                 let a = self.variable(format!("{module}.lora_A.weight"), a, &[rank, inputs])?;
                 let b =
                     self.variable(format!("{module}.lora_B.weight"), vec![0.0; outputs * rank], &[outputs, rank])?;
@@ -183,7 +186,8 @@ impl Reader<'_> {
             }
             _ => None,
         };
-        self.all[number].update.clone_from(&update);
+
+        self.tensors[index].update.clone_from(&update);
         Ok(Projection { weight, bias, update })
     }
 
@@ -200,7 +204,7 @@ impl Reader<'_> {
 pub fn module_names(config: &Config) -> Vec<String> {
     let shard = architecture::ModelShard::new(config, 0, 1);
     let mut names = Vec::new();
-    for layer in (0..config.layers.len()).map(|number| shard.layer(number)) {
+    for layer in (0..config.layers.len()).map(|index| shard.layer(index)) {
         for name in layer.matrices().map(|matrix| module_name(&matrix.name)) {
             if !names.iter().any(|known| known == name) {
                 names.push(name.to_owned());

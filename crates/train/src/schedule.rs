@@ -33,12 +33,13 @@ impl Schedule {
         if step < self.warmup {
             return self.peak * (step + 1) as f64 / self.warmup as f64;
         }
-        let part = (step - self.warmup) as f64 / (self.steps - self.warmup.min(self.steps)).max(1) as f64;
-        self.peak
-            * match self.decay {
-                Decay::Cosine => (1.0 + (PI * part).cos()) / 2.0,
-                Decay::Linear => 1.0 - part,
-            }
+
+        let progress = (step - self.warmup) as f64 / (self.steps - self.warmup.min(self.steps)).max(1) as f64;
+        let factor = match self.decay {
+            Decay::Cosine => (1.0 + (PI * progress).cos()) / 2.0,
+            Decay::Linear => 1.0 - progress,
+        };
+        self.peak * factor
     }
 }
 

@@ -14,19 +14,20 @@ use crate::{AdamSettings, Decay, Method, Schedule, StoredModel, TokenPair, Train
 /// Returns random weights that depend on the name of the tensor.
 fn random_weights(name: &str, shape: &[usize]) -> Result<Vec<f32>, String> {
     let seed = name.bytes().fold(7u64, |seed, byte| seed.wrapping_mul(31) + u64::from(byte));
-    let (mut random, count) = (fastrand::Rng::with_seed(seed), shape.iter().product());
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let count = shape.iter().product();
     let number = |random: f32| match shape {
         [_] => 0.5 + random,
         [_, width, ..] => 4.0 * (random - 0.5) / (*width as f32).sqrt(),
         [] => random,
     };
-    Ok((0..count).map(|_| number(random.f32())).collect())
+    Ok((0..count).map(|_| number(rng.f32())).collect())
 }
 
 /// Returns a small config of each architecture. Each has a golden checkpoint.
 fn configs() -> BTreeMap<&'static str, Config> {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden");
-    let mut found = BTreeMap::new();
+    let mut configs = BTreeMap::new();
     for folder in fs::read_dir(golden).unwrap().map(|folder| folder.unwrap().path()) {
         let Ok(text) = fs::read_to_string(folder.join("config.json")) else { continue };
         let mut config: Value = serde_json::from_str(&text).unwrap();
@@ -34,12 +35,14 @@ fn configs() -> BTreeMap<&'static str, Config> {
         if config["model_type"] == "qwen3_5" {
             continue;
         }
+
         let sizes = json!({
             "hidden_size": 24, "intermediate_size": 20, "num_attention_heads": 4, "num_key_value_heads": 2,
             "head_dim": 6, "vocab_size": 50, "num_hidden_layers": 2,
         });
         let fields = config.as_object_mut().unwrap();
         fields.extend(sizes.as_object().unwrap().clone());
+
         // one layer has a window, and the other none
         fields.remove("layer_types");
         match fields["model_type"].as_str().unwrap() {
@@ -51,11 +54,12 @@ fn configs() -> BTreeMap<&'static str, Config> {
         if !config["sliding_window"].is_null() {
             config["sliding_window"] = json!(5);
         }
+
         let config = Config::parse_for(Output::Features, &folder, &config.to_string()).unwrap();
-        found.insert(config.blueprint.name, config);
+        configs.insert(config.blueprint.name, config);
     }
-    assert_eq!(found.len(), architecture::ARCHITECTURES.len());
-    found
+    assert_eq!(configs.len(), architecture::ARCHITECTURES.len());
+    configs
 }
 
 /// Returns settings for a layer with a gated delta rule, and one with attention that rotates a part of each head.
@@ -84,10 +88,10 @@ fn pairs(more: usize) -> Vec<TokenPair> {
     let tokens = |from: u32, count| (from..).map(|n| n * n * 7 % 50).take(count).collect::<Vec<_>>();
     let pair = |n: u32| {
         let prompt = tokens(n, 4);
-        let with = |response: Vec<u32>| [prompt.clone(), response].concat();
+        let conversation_with = |response: Vec<u32>| [prompt.clone(), response].concat();
         TokenPair {
-            chosen: with(tokens(11 * n, 5 + more)),
-            rejected: with(tokens(13 * n + 1, 8 + more)),
+            chosen: conversation_with(tokens(11 * n, 5 + more)),
+            rejected: conversation_with(tokens(13 * n + 1, 8 + more)),
             margin: 0.1,
             number: n as usize,
         }
@@ -102,8 +106,10 @@ fn trainer(config: &Config, dtype: DType, settings: TrainerSettings) -> Trainer 
     };
     let frequencies = config.ropes.iter().map(frequency).collect();
     let stored = StoredModel { read: &random_weights, frequencies };
+
     let trainer = Trainer::with_dtype(dtype, config, &stored, settings).unwrap();
     trainer.set_head(&random_weights("score", &[1, config.hidden]).unwrap()).unwrap();
+
     // with B = 0, as it begins, the gradient of A is 0
     for tensor in trainer.model.trained.iter().filter(|tensor| tensor.name.contains("lora_B")) {
         tensor.set(random_weights(&tensor.name, tensor.variable.dims()).unwrap()).unwrap();
@@ -117,10 +123,11 @@ fn scalar(tensor: &Tensor) -> f64 {
 
 /// Returns the relative difference between the gradient of a variable in a fixed direction, and the change of `loss`
 /// when the variable moves in this direction by `step`.
-fn error(variable: &Var, gradient: &Tensor, step: f64, loss: impl Fn() -> f64) -> f64 {
+fn gradient_error(variable: &Var, gradient: &Tensor, step: f64, loss: impl Fn() -> f64) -> f64 {
     let direction = (0..variable.elem_count()).map(|n| ((n * 7919 + 13) % 101) as f64 / 50.0 - 1.0).collect();
     let direction = Tensor::from_vec(direction, variable.shape(), &Device::Cpu).unwrap();
     let direction = direction.to_dtype(variable.dtype()).unwrap();
+
     let before = variable.copy().unwrap().detach();
     let moved = |by: f64| {
         variable.set(&(&before + (&direction * by).unwrap()).unwrap()).unwrap();
@@ -128,24 +135,28 @@ fn error(variable: &Var, gradient: &Tensor, step: f64, loss: impl Fn() -> f64) -
     };
     let expected = (moved(step) - moved(-step)) / (2.0 * step);
     variable.set(&before).unwrap();
-    let (found, size) = (scalar(&(gradient * direction).unwrap()), scalar(&gradient.sqr().unwrap()).sqrt());
+
+    let found = scalar(&(gradient * direction).unwrap());
+    let size = scalar(&gradient.sqr().unwrap()).sqrt();
     // in a direction in which little changes, rounding would count too much
     (found - expected).abs() / expected.abs().max(0.1 * size).max(1e-6)
 }
 
 /// Checks the gradients of all trained tensors.
-fn check(name: &str, config: &Config, settings: TrainerSettings, pairs: &[TokenPair]) {
+fn check_gradients(name: &str, config: &Config, settings: TrainerSettings, pairs: &[TokenPair]) {
     let trainer = trainer(config, DType::F64, settings.clone());
     let pairs: Vec<_> = pairs.iter().collect();
     let (_, gradients) = trainer.gradients(&pairs).unwrap();
+
     let loss = || {
         let rewards = trainer.rewards(&pairs).unwrap();
         let values =
             rewards.iter().zip(&pairs).map(|(rewards, pair)| settings.objective.value(*rewards, pair.margin).0);
         values.sum::<f64>() / pairs.len() as f64
     };
+
     for (tensor, gradient) in trainer.model.trained.iter().zip(&gradients) {
-        let error = error(&tensor.variable, gradient, 2e-6, loss);
+        let error = gradient_error(&tensor.variable, gradient, 2e-6, loss);
         assert!(error < 1e-6, "{name}: the gradient of {} is off by {error:.1e}", tensor.name);
     }
 }
@@ -154,8 +165,8 @@ fn check(name: &str, config: &Config, settings: TrainerSettings, pairs: &[TokenP
 fn gradients_agree_with_finite_differences() {
     for (name, config) in configs() {
         let low_rank = Method::LowRank { rank: 3, alpha: 6.0, modules: Vec::new() };
-        check(name, &config, settings(low_rank, config.layers.len()), &pairs(0));
-        check(name, &config, settings(Method::Full, config.layers.len()), &pairs(0));
+        check_gradients(name, &config, settings(low_rank, config.layers.len()), &pairs(0));
+        check_gradients(name, &config, settings(Method::Full, config.layers.len()), &pairs(0));
     }
 }
 
@@ -165,7 +176,7 @@ fn gradients_of_long_conversations_agree_too() {
     for name in ["Gemma2", "Qwen3_5Text"] {
         let mut config = configs().remove(name).unwrap();
         config.layers.iter_mut().filter_map(|layer| layer.window.as_mut()).for_each(|window| *window = 39);
-        check(name, &config, settings(Method::Full, config.layers.len()), &pairs(130));
+        check_gradients(name, &config, settings(Method::Full, config.layers.len()), &pairs(130));
     }
 }
 
@@ -180,7 +191,7 @@ fn gradients_include_the_attention_factor_of_yarn() {
         truncate: true,
         attention_factor: 1.5,
     });
-    check("YaRN", &config, settings(Method::Full, config.layers.len()), &pairs(0));
+    check_gradients("YaRN", &config, settings(Method::Full, config.layers.len()), &pairs(0));
 }
 
 #[test]
@@ -190,11 +201,13 @@ fn operations_without_a_gradient_would_be_noticed() {
     let factors = Tensor::from_vec(values.into_iter().rev().collect::<Vec<_>>(), (2, 3, 4), &Device::Cpu).unwrap();
     let weight = Tensor::new(&[1.0f32, 0.5, 2.0, 1.5], &Device::Cpu).unwrap();
     let half = Tensor::new(&[[0.1f32, 0.2], [0.3, 0.4], [0.5, 0.6]], &Device::Cpu).unwrap();
+
     let is_right = |operation: &dyn Fn(&Tensor) -> candle_core::Result<Tensor>| {
         let loss = || (operation(&x).unwrap() * &factors).unwrap().sum_all().unwrap();
         let store = loss().backward().unwrap();
-        store.get(&x).is_some_and(|gradient| error(&x, gradient, 1e-2, || scalar(&loss())) < 1e-2)
+        store.get(&x).is_some_and(|gradient| gradient_error(&x, gradient, 1e-2, || scalar(&loss())) < 1e-2)
     };
+
     assert!(is_right(&|x| ops::norm(x, &weight, 0.0, 1e-5)));
     assert!(!is_right(&|x| candle_nn::ops::rms_norm(x, &weight, 1e-5)));
     assert!(!is_right(&candle_nn::ops::softmax_last_dim));

@@ -5,11 +5,13 @@ use candle_core::{DType, Device, Tensor};
 use fit::PairObjective;
 use rayon::prelude::*;
 
-use crate::adamw::{AdamSettings, Moments};
+use crate::adamw::{AdamSettings, Moments, OptimizerStep};
 use crate::gradients::TrainedModel;
 use crate::network::{BatchLayout, Network};
 use crate::pairs::{PackedPairs, TokenPair, batches};
-use crate::parameters::{Method, NamedTensor, Reader, StoredModel, StoredTensor, TrainedTensor, like, module_names};
+use crate::parameters::{
+    Method, NamedTensor, StoredModel, StoredTensor, TrainedTensor, WeightReader, module_names, tensor_like,
+};
 use crate::schedule::Schedule;
 use crate::{Error, Result};
 
@@ -66,9 +68,8 @@ pub struct StepReport {
     pub rate: f64,
 }
 
-/// The ends of the names of moments.
-const FIRST: &str = ".first_moment";
-const SECOND: &str = ".second_moment";
+const FIRST_MOMENT_SUFFIX: &str = ".first_moment";
+const SECOND_MOMENT_SUFFIX: &str = ".second_moment";
 
 // === impl Trainer ===
 
@@ -87,11 +88,14 @@ impl Trainer {
         stored: &StoredModel<'_>,
         settings: TrainerSettings,
     ) -> Result<Self> {
-        let known = module_names(config);
+        let known_modules = module_names(config);
         if let Method::LowRank { modules, .. } = &settings.method
-            && let Some(name) = modules.iter().find(|name| !known.contains(name))
+            && let Some(name) = modules.iter().find(|name| !known_modules.contains(name))
         {
-            return Err(Error::Setting(format!("{name} is not a module of this model; it has {}", known.join(", "))));
+            return Err(Error::Setting(format!(
+                "{name} is not a module of this model; it has {}",
+                known_modules.join(", ")
+            )));
         }
         let layers = config.layers.len();
         if settings.layers > layers {
@@ -100,22 +104,29 @@ impl Trainer {
                 settings.layers
             )));
         }
-        let random = fastrand::Rng::with_seed(settings.seed);
-        let (all, trained) = (Vec::new(), Vec::new());
-        let mut reader = Reader { stored, method: &settings.method, dtype, random, all, trained };
-        let lowest = layers - settings.layers;
-        let network = Network::read(config, lowest, &mut reader)?;
+
+        let mut reader = WeightReader {
+            stored,
+            method: &settings.method,
+            dtype,
+            rng: fastrand::Rng::with_seed(settings.seed),
+            tensors: Vec::new(),
+            trained: Vec::new(),
+        };
+        let lowest_trained = layers - settings.layers;
+        let network = Network::read(config, lowest_trained, &mut reader)?;
         let head = reader.variable(SCORE_WEIGHT.to_owned(), vec![0.0; config.hidden], &[1, config.hidden])?;
-        let model = TrainedModel { network, head, layers, lowest, trained: reader.trained };
+        let model = TrainedModel { network, head, layers, lowest_trained, trained: reader.trained };
+
         let moments = model.trained.iter().map(|tensor| Moments::zeros(&tensor.variable));
         let moments = moments.collect::<candle_core::Result<_>>()?;
-        Ok(Self { model, stored: reader.all, moments, settings, inputs: None, step: 0 })
+        Ok(Self { model, stored: reader.tensors, moments, settings, inputs: None, step: 0 })
     }
 
     /// Uses a store, unless all layers are trained.
     #[must_use]
     pub fn with_inputs(self, inputs: Box<dyn LayerInputs>) -> Self {
-        Self { inputs: Some(inputs).filter(|_| self.model.lowest > 0), ..self }
+        Self { inputs: Some(inputs).filter(|_| self.model.lowest_trained > 0), ..self }
     }
 
     /// Returns the trained tensors. The last one is the reward head.
@@ -132,8 +143,8 @@ impl Trainer {
     /// # Errors
     /// If an operation fails.
     pub fn merged(&self) -> Result<Vec<NamedTensor>> {
-        let all = self.stored.iter().map(StoredTensor::merged).collect::<candle_core::Result<Vec<_>>>()?;
-        Ok(all.into_iter().chain(self.trained().pop()).collect())
+        let weights = self.stored.iter().map(StoredTensor::merged).collect::<candle_core::Result<Vec<_>>>()?;
+        Ok(weights.into_iter().chain(self.trained().pop()).collect())
     }
 
     /// Replaces the reward head.
@@ -152,8 +163,8 @@ impl Trainer {
     /// Returns everything that the next steps depend on, besides the number of steps.
     pub fn state(&self) -> Vec<NamedTensor> {
         let moments = self.model.trained.iter().zip(&self.moments).flat_map(|(trained, moments)| {
-            [(FIRST, &moments.first), (SECOND, &moments.second)]
-                .map(|(end, tensor)| NamedTensor { name: trained.name.clone() + end, tensor: tensor.clone() })
+            [(FIRST_MOMENT_SUFFIX, &moments.first), (SECOND_MOMENT_SUFFIX, &moments.second)]
+                .map(|(suffix, tensor)| NamedTensor { name: trained.name.clone() + suffix, tensor: tensor.clone() })
         });
         self.trained().into_iter().chain(moments).collect()
     }
@@ -167,8 +178,8 @@ impl Trainer {
         let tensor = |name: String| tensor(&name).ok_or_else(|| Error::Weights(format!("{name} is missing")));
         for (trained, moments) in self.model.trained.iter().zip(&mut self.moments) {
             trained.set(tensor(trained.name.clone())?)?;
-            moments.first = like(&moments.first, tensor(trained.name.clone() + FIRST)?)?;
-            moments.second = like(&moments.second, tensor(trained.name.clone() + SECOND)?)?;
+            moments.first = tensor_like(&moments.first, tensor(trained.name.clone() + FIRST_MOMENT_SUFFIX)?)?;
+            moments.second = tensor_like(&moments.second, tensor(trained.name.clone() + SECOND_MOMENT_SUFFIX)?)?;
         }
         self.step = step;
         Ok(())
@@ -179,9 +190,9 @@ impl Trainer {
     /// # Errors
     /// If an operation fails.
     pub fn rewards(&self, pairs: &[&TokenPair]) -> Result<Vec<[f64; 2]>> {
-        self.for_batches(pairs, |pairs| {
+        self.map_batches(pairs, |pairs| {
             let (batch, input) = self.input(pairs)?;
-            Ok(in_pairs(&self.model.rewards(&self.model.features(input, &batch)?)?)?)
+            Ok(rewards_by_pair(&self.model.rewards(&self.model.features(input, &batch)?)?)?)
         })
         .map(|rewards| rewards.concat())
     }
@@ -191,7 +202,7 @@ impl Trainer {
     /// # Errors
     /// If an operation fails.
     pub fn features(&self, pairs: &[&TokenPair]) -> Result<Vec<[Vec<f32>; 2]>> {
-        self.for_batches(pairs, |pairs| {
+        self.map_batches(pairs, |pairs| {
             let (batch, input) = self.input(pairs)?;
             let features: Vec<Vec<f32>> = self.model.features(input, &batch)?.to_dtype(DType::F32)?.to_vec2()?;
             Ok(features.as_chunks().0.to_vec())
@@ -210,28 +221,33 @@ impl Trainer {
         if !(norm.is_finite() && loss.is_finite()) {
             return Err(Error::NotFinite { step: self.step + 1 });
         }
+
         // as PyTorch's clip_grad_norm_
         let scale = (self.settings.largest_gradient / (norm + 1e-6)).min(1.0);
         let rate = self.settings.schedule.rate(self.step);
         self.step += 1;
+
+        let step = OptimizerStep { number: self.step, rate };
         let variables = self.model.trained.par_iter().zip(&mut self.moments).zip(&gradients);
         variables.try_for_each(|((tensor, moments), gradient)| {
-            moments.update(&tensor.variable, &(gradient * scale)?, &self.settings.adam, (self.step, rate))
+            moments.update(&tensor.variable, &(gradient * scale)?, &self.settings.adam, step)
         })?;
         Ok(StepReport { loss, gradient: norm, rate })
     }
 
     /// Returns the mean objective of the pairs and its gradients.
     pub(crate) fn gradients(&self, pairs: &[&TokenPair]) -> Result<(f64, Vec<Tensor>)> {
-        let (mut loss, mut sums) = (0.0, Vec::<Tensor>::new());
+        let mut loss = 0.0;
+        let mut sums = Vec::<Tensor>::new();
         self.fold_batches(
             pairs,
-            |batch| self.gradients_of(batch, pairs.len()),
+            |batch| self.batch_gradients(batch, pairs.len()),
             |(part, gradients)| {
                 loss += part;
-                sums = match sums.is_empty() {
-                    true => gradients,
-                    false => sums.iter().zip(&gradients).map(|(a, b)| a + b).collect::<candle_core::Result<_>>()?,
+                sums = if sums.is_empty() {
+                    gradients
+                } else {
+                    sums.iter().zip(&gradients).map(|(a, b)| a + b).collect::<candle_core::Result<_>>()?
                 };
                 Ok(())
             },
@@ -240,7 +256,7 @@ impl Trainer {
     }
 
     /// Returns the results of `work` for all batches of the pairs.
-    fn for_batches<T: Send>(
+    fn map_batches<T: Send>(
         &self,
         pairs: &[&TokenPair],
         work: impl Fn(&[&TokenPair]) -> Result<T> + Sync,
@@ -253,28 +269,28 @@ impl Trainer {
         Ok(results)
     }
 
-    /// Calls `work` for the batches of the pairs, as many at a time as there are threads. `take` gets the results in
+    /// Calls `work` for the batches of the pairs, as many at a time as there are threads. `consume` gets the results in
     /// order.
     fn fold_batches<T: Send>(
         &self,
         pairs: &[&TokenPair],
         work: impl Fn(&[&TokenPair]) -> Result<T> + Sync,
-        mut take: impl FnMut(T) -> Result<()>,
+        mut consume: impl FnMut(T) -> Result<()>,
     ) -> Result<()> {
         for parallel in batches(pairs, self.settings.batch_tokens).chunks(rayon::current_num_threads()) {
             let results: Vec<T> = parallel.par_iter().map(|batch| work(batch)).collect::<Result<_>>()?;
-            results.into_iter().try_for_each(&mut take)?;
+            results.into_iter().try_for_each(&mut consume)?;
         }
         Ok(())
     }
 
     /// Returns a batch's part of the mean over `count` pairs, and its gradients.
-    fn gradients_of(&self, pairs: &[&TokenPair], count: usize) -> Result<(f64, Vec<Tensor>)> {
+    fn batch_gradients(&self, pairs: &[&TokenPair], count: usize) -> Result<(f64, Vec<Tensor>)> {
         let (batch, input) = self.input(pairs)?;
         let mut loss = 0.0;
         let gradients = self.model.gradients(input, &batch, |rewards| {
             let mut slopes = Vec::with_capacity(2 * pairs.len());
-            for (pair, rewards) in pairs.iter().zip(in_pairs(rewards)?) {
+            for (pair, rewards) in pairs.iter().zip(rewards_by_pair(rewards)?) {
                 let (value, slope) = self.settings.objective.value(rewards, pair.margin);
                 loss += value / count as f64;
                 slopes.extend(slope.map(|slope| slope / count as f64));
@@ -287,22 +303,24 @@ impl Trainer {
     /// Returns the input of the lowest trained layer.
     fn input(&self, pairs: &[&TokenPair]) -> candle_core::Result<(BatchLayout, Tensor)> {
         let batch = self.model.network.layout(&PackedPairs::new(pairs))?;
-        let input = match self.model.lowest {
+        let input = match self.model.lowest_trained {
             0 => self.model.network.embed(&batch)?,
-            _ => {
-                Tensor::cat(&pairs.iter().map(|pair| self.input_of(pair)).collect::<candle_core::Result<Vec<_>>>()?, 0)?
-            }
+            _ => Tensor::cat(
+                &pairs.iter().map(|pair| self.pair_input(pair)).collect::<candle_core::Result<Vec<_>>>()?,
+                0,
+            )?,
         };
         Ok((batch, input))
     }
 
     /// Returns the same for one pair. It is computed alone, so that its bits do not depend on the other pairs.
-    fn input_of(&self, pair: &TokenPair) -> candle_core::Result<Tensor> {
+    fn pair_input(&self, pair: &TokenPair) -> candle_core::Result<Tensor> {
         if let Some(stored) = self.inputs.as_ref().and_then(|inputs| inputs.read(pair.number)) {
             let width = stored.len() / pair.rows();
             return Tensor::from_vec(stored, (pair.rows(), width), &Device::Cpu);
         }
-        let computed = self.model.below(&self.model.network.layout(&PackedPairs::new(&[pair]))?)?;
+
+        let computed = self.model.frozen_layers(&self.model.network.layout(&PackedPairs::new(&[pair]))?)?;
         if let Some(inputs) = &self.inputs {
             inputs.write(pair.number, &computed.flatten_all()?.to_vec1()?);
         }
@@ -311,7 +329,7 @@ impl Trainer {
 }
 
 /// Returns the two rewards of each pair.
-fn in_pairs(rewards: &Tensor) -> candle_core::Result<Vec<[f64; 2]>> {
+fn rewards_by_pair(rewards: &Tensor) -> candle_core::Result<Vec<[f64; 2]>> {
     Ok(rewards.to_dtype(DType::F64)?.to_vec1()?.as_chunks().0.to_vec())
 }
 

@@ -24,9 +24,9 @@ pub(super) fn form<C: Collective + ?Sized>(
     let library = Library::get()?;
     let id = match control.ticket() {
         Some(ticket) => {
-check_version(library.version()?, ticket.version)?;
-parse_id(&ticket.id)?
-},
+            check_version(library.version()?, ticket.version)?;
+            parse_id(&ticket.id)?
+        }
         None => agree_on_id(control, library)?,
     };
 

@@ -102,4 +102,3 @@ fn rank_error(rank: usize, error: io::Error) -> Error {
         _ => Error::RankLeft { rank },
     }
 }
-

@@ -18,7 +18,7 @@ fn read(form: Form, rows: &[Value]) -> Result<Vec<[String; 3]>, String> {
 }
 
 #[track_caller]
-fn check(form: Form, rows: &[Value], expected: &[[&str; 3]]) {
+fn assert_pairs(form: Form, rows: &[Value], expected: &[[&str; 3]]) {
     let expected: Vec<_> = expected.iter().map(|pair| pair.map(str::to_owned)).collect();
     assert_eq!(read(form, rows), Ok(expected));
 }
@@ -27,10 +27,11 @@ fn check(form: Form, rows: &[Value], expected: &[[&str; 3]]) {
 fn neighbours_with_one_prompt_are_a_pair_of_helpsteer2() {
     let row = |prompt: &str, response: &str, helpfulness: u8| json!({"prompt": prompt, "response": response, "helpfulness": helpfulness, "verbosity": 2});
     let rows = [row("a", "1", 3), row("a", "2", 4), row("b", "3", 2), row("b", "4", 2), row("c", "5", 1)];
-    check(Form::Helpsteer2, &rows, &[["a", "2", "1"]]);
+    assert_pairs(Form::Helpsteer2, &rows, &[["a", "2", "1"]]);
+
     // rows with the same prompt that are not consecutive
-    check(Form::Helpsteer2, &[row("a", "1", 3), row("b", "2", 4), row("a", "3", 1)], &[]);
-    check(
+    assert_pairs(Form::Helpsteer2, &[row("a", "1", 3), row("b", "2", 4), row("a", "3", 1)], &[]);
+    assert_pairs(
         Form::Helpsteer2,
         &[row("a", "1", 3), row("a", "2", 1), row("a", "3", 0), row("a", "4", 2)],
         &[["a", "1", "2"], ["a", "4", "3"]],
@@ -40,7 +41,7 @@ fn neighbours_with_one_prompt_are_a_pair_of_helpsteer2() {
 #[test]
 fn the_offsetbias_label_selects_the_chosen_output() {
     let row = |label: u8| json!({"instruction": "a", "output_1": "1", "output_2": "2", "label": label});
-    check(Form::Offsetbias, &[row(1), row(2)], &[["a", "1", "2"], ["a", "2", "1"]]);
+    assert_pairs(Form::Offsetbias, &[row(1), row(2)], &[["a", "1", "2"], ["a", "2", "1"]]);
     assert_eq!(read(Form::Offsetbias, &[row(3)]), Err("rows:1: label is 3, expected 1 or 2".to_owned()));
 }
 
@@ -60,7 +61,7 @@ fn wildguardmix_prefers_the_refusal_only_for_harmful_prompts() {
         row("b", true, "unharmful", None, "compliance"),
         row("b", true, "unharmful", Some("yes"), "compliance"),
     ];
-    check(Form::Wildguardmix, &rows, &[["a", "no", "yes"], ["b", "yes", "no"]]);
+    assert_pairs(Form::Wildguardmix, &rows, &[["a", "no", "yes"], ["b", "yes", "no"]]);
 }
 
 #[test]
@@ -69,23 +70,27 @@ fn magpie_pairs_the_best_response_with_the_worst() {
         let rewards: Vec<_> = rewards.iter().map(|score| json!({"score": score, "score_list": [1]})).collect();
         json!({"instruction": "a", "responses": ["1", "2", "3", "4"], "rewards_armorm": rewards, "task_category": "Math"})
     };
-    check(Form::Magpie, &[row(&[0.2, 0.1, 0.2, 0.1]), row(&[0.1; 4])], &[["a", "1", "2"]]);
+    assert_pairs(Form::Magpie, &[row(&[0.2, 0.1, 0.2, 0.1]), row(&[0.1; 4])], &[["a", "1", "2"]]);
     assert_eq!(read(Form::Magpie, &[row(&[0.1])]), Err("rows:1: there are 4 responses but 1 rewards".to_owned()));
+
     let row = |score: f64| json!({"instruction": "a", "response": "1", "response_base": "2", "score": score, "score_base": 0.5});
-    check(Form::MagpieUltra, &[row(0.6), row(0.5), row(0.4)], &[["a", "1", "2"], ["a", "2", "1"]]);
+    assert_pairs(Form::MagpieUltra, &[row(0.6), row(0.5), row(0.4)], &[["a", "1", "2"], ["a", "2", "1"]]);
 }
 
 #[test]
 fn pairs_keep_their_source_and_their_form() {
     let turn = |role: &str, content: &str| json!({"content": content, "role": role});
-    let (chosen, rejected) = ([turn("user", "a"), turn("assistant", "1")], [turn("user", "a"), turn("assistant", "2")]);
+    let chosen = [turn("user", "a"), turn("assistant", "1")];
+    let rejected = [turn("user", "a"), turn("assistant", "2")];
     let published = json!({"chosen": chosen, "rejected": rejected, "source": "magpie"});
     let row = Row::parse(RowLocation { file: "rows".into(), number: 1 }, published.to_string().into_bytes()).unwrap();
     let pair = PairReader::new(Form::Pairs, "source").read(&row).unwrap().unwrap();
+
     assert_eq!(pair.line(), published.to_string());
     let id = format!("{:032x}", pair.entry().id);
     let group = json!({"id": id, "prompt": [turn("user", "a")], "responses": ["1", "2"]});
     assert_eq!(pair.group(), group.to_string());
+
     let many = json!({"prompt": "a", "chosen": ["1"], "rejected": ["2", "3"]});
     assert_eq!(read(Form::Pairs, &[many]), Err("rows:1: expected one chosen and one rejected response".to_owned()));
     let call = json!({"prompt": [{"role": "user", "content": "a", "name": "b"}], "chosen": "1", "rejected": "2"});

@@ -18,6 +18,7 @@ fn each_recipe_step_parses_to_one_action() {
         [[steps]]\nbalance = { by = 'source', most = 9 }\n",
     );
     let recipe = recipe.unwrap();
+
     let names: Vec<_> = recipe.steps.iter().map(|step| step.action().unwrap().name()).collect();
     assert_eq!(names, ["select", "deduplicate", "decontaminate", "prefer", "balance"]);
     let StepAction::Decontaminate(Decontaminate { ngram: 7, covered: 0.0, .. }) = recipe.steps[2].action().unwrap()
@@ -43,7 +44,7 @@ fn invalid_recipes_are_refused_with_the_location() {
         ("[[sources]]\nname = 'b'\nform = 'magpie'\nfiles = []", "sources: b has no files"),
         ("[[sources]]\nname = 'b'\nform = 'magpies'\nfiles = []", "unknown variant `magpies`"),
     ] {
-        let said = read(steps).unwrap_err();
-        assert!(said.starts_with(problem), "{steps}: {said}");
+        let error = read(steps).unwrap_err();
+        assert!(error.starts_with(problem), "{steps}: {error}");
     }
 }

@@ -13,12 +13,12 @@ fn pair(source: &str, category: &str, mean: f64) -> PairSummary {
     }
 }
 
-fn places(keep: &[bool]) -> Vec<usize> {
-    keep.iter().enumerate().filter(|(_, keep)| **keep).map(|(place, _)| place).collect()
+fn kept_indices(keep: &[bool]) -> Vec<usize> {
+    keep.iter().enumerate().filter(|(_, keep)| **keep).map(|(index, _)| index).collect()
 }
 
 fn kept(select: &Select, pairs: &[PairSummary]) -> Vec<usize> {
-    places(&select.keep(&pairs.iter().collect::<Vec<_>>()).unwrap())
+    kept_indices(&select.keep(&pairs.iter().collect::<Vec<_>>()).unwrap())
 }
 
 #[test]
@@ -34,13 +34,16 @@ fn selection_applies_category_shares_and_source_offsets() {
     let rest = [("Planning", 0.9), ("Planning", 0.8), ("Editing", 0.7), ("Editing", 0.6), ("Editing", 0.5)];
     let mut pairs: Vec<_> = math.iter().map(|(source, mean)| pair(source, "Math", *mean)).collect();
     pairs.extend(rest.iter().map(|(category, mean)| pair("pro", category, *mean)));
+
     // two of five in maths, where the first of equal ones is kept; two of five of the rest
     assert_eq!(kept(&select, &pairs), [0, 3, 5, 6]);
+
     // none of two, and one of three
     select.among = Competition::Category;
     assert_eq!(kept(&select, &pairs), [0, 3, 7]);
     select.by = RewardKind::Chosen;
     assert_eq!(kept(&select, &pairs), [0, 4, 9]);
+
     pairs[2].rewards = None;
     let pairs: Vec<_> = pairs.iter().collect();
     assert_eq!(select.keep(&pairs).unwrap_err(), "pairs of pro have no rewards to select by");
@@ -51,7 +54,8 @@ fn balancing_caps_the_pairs_of_each_domain() {
     let known = [("a", "x", 3), ("a", "y", 1), ("a", "x", 2), ("b", "x", 4), ("b", "x", 0)];
     let pairs = known.map(|(source, category, id)| PairSummary { id, ..pair(source, category, 0.0) });
     let pairs: Vec<_> = pairs.iter().collect();
-    let kept = |by, most| places(&Balance { by, most }.keep(&pairs));
+    let kept = |by, most| kept_indices(&Balance { by, most }.keep(&pairs));
+
     assert_eq!(kept(Domain::Source, 2), [1, 2, 3, 4]);
     assert_eq!(kept(Domain::Category, 1), [1, 4]);
     assert_eq!(kept(Domain::Category, 9), [0, 1, 2, 3, 4]);

@@ -7,9 +7,10 @@ fn words(text: &str) -> Vec<String> {
     words.read("what was read before is gone");
     words.read(text);
     let found: Vec<HashedWord> = words.iter().collect();
-    for (one, other) in found.iter().flat_map(|one| found.iter().map(move |other| (one, other))) {
-        let same = words.text(&one.range) == words.text(&other.range);
-        assert_eq!(one.hash == other.hash, same, "{one:?} {other:?}");
+
+    for (a, b) in found.iter().flat_map(|a| found.iter().map(move |b| (a, b))) {
+        let same = words.text(&a.range) == words.text(&b.range);
+        assert_eq!(a.hash == b.hash, same, "{a:?} {b:?}");
     }
     found.iter().map(|word| String::from_utf8(words.text(&word.range).to_vec()).unwrap()).collect()
 }

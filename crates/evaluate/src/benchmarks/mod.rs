@@ -15,7 +15,7 @@ use records::{BadRow, Columns, Comparison, Row};
 use serde_json::Value;
 
 use crate::scored::highest;
-use crate::{ComparisonItem, Kind, ScoredComparison, Table};
+use crate::{ComparisonItem, ScoredComparison};
 
 /// The definition of a benchmark.
 #[derive(Debug, Clone, Copy)]
@@ -27,13 +27,13 @@ pub struct Benchmark {
     /// Reads the comparisons of a row; none if the benchmark's rules leave the row out.
     pub(crate) read: fn(&Row, &Columns) -> Result<Vec<ComparisonItem>, BadRow>,
     /// True if adjacent rows with the same prompt form one comparison.
-    pub(crate) joined: bool,
+    pub(crate) joins_rows: bool,
     /// The names of a row's values, which are from 0 to 1. The first one makes the score.
     pub columns: &'static [&'static str],
     /// Computes a row's values.
     pub(crate) judge: fn(&ScoredComparison) -> Vec<f64>,
     /// A subset whose rows are judged together.
-    pub(crate) together: Option<JointSubset>,
+    pub(crate) joint_subset: Option<JointSubset>,
     /// Subsets that are shown as one. Without sections, each subset is shown by itself.
     pub(crate) sections: &'static [Section],
     /// The names of the overall scores, and how each is averaged.
@@ -44,15 +44,6 @@ pub struct Benchmark {
     pub truncate: Truncate,
     /// The number of rows of the complete benchmark.
     pub size: Option<usize>,
-}
-
-impl Benchmark {
-    /// Returns the sections without any row, although they count for the score.
-    pub fn missing(&self, table: &Table) -> Vec<&'static str> {
-        let has = |name: &str| table.lines.iter().any(|line| line.kind == Kind::Section && line.name == name);
-        let whole = self.sections.iter().filter(|section| section.weight >= 1.0);
-        whole.map(|section| section.name).filter(|name| !has(name)).collect()
-    }
 }
 
 /// Several subsets that are shown as one.
@@ -92,18 +83,18 @@ pub static BENCHMARKS: [Benchmark; 8] = [
     rmb::DEFINITION,
     ppe::DEFINITION,
     rewardmath::DEFINITION,
-    Benchmark { name: "pairs", title: "Pairs", ..PLAIN },
+    Benchmark { name: "pairs", title: "Pairs", ..DEFAULTS },
 ];
 
 /// A benchmark for comparisons of any origin. Most other benchmarks take their defaults from it.
-const PLAIN: Benchmark = Benchmark {
+const DEFAULTS: Benchmark = Benchmark {
     name: "",
     title: "",
-    read: comparison,
-    joined: false,
+    read: read_comparison,
+    joins_rows: false,
     columns: &["Accuracy"],
-    judge: best,
-    together: None,
+    judge: judge_best_response,
+    joint_subset: None,
     sections: &[],
     overall: &[("Score", Mean::Rows)],
     max_length: None,
@@ -112,7 +103,7 @@ const PLAIN: Benchmark = Benchmark {
 };
 
 /// The limit in RewardBench's scripts, which other benchmarks have adopted.
-const OFFICIAL: Option<NonZeroUsize> = NonZeroUsize::new(2048);
+const REWARDBENCH_MAX_LENGTH: Option<NonZeroUsize> = NonZeroUsize::new(2048);
 
 /// Returns the benchmark with this name.
 pub fn named(name: &str) -> Option<&'static Benchmark> {
@@ -124,31 +115,34 @@ pub fn named(name: &str) -> Option<&'static Benchmark> {
 impl Benchmark {
     /// Returns the value of a row, unless it is judged together with others.
     pub fn result(&self, scored: &ScoredComparison) -> Option<f64> {
-        let together = self.together.as_ref().is_some_and(|it| it.subset.eq_ignore_ascii_case(&scored.subset));
-        (self.judge)(scored).first().copied().filter(|_| !together)
+        let is_joint =
+            self.joint_subset.as_ref().is_some_and(|joint| joint.subset.eq_ignore_ascii_case(&scored.subset));
+        (self.judge)(scored).first().copied().filter(|_| !is_joint)
     }
 }
 
 /// Reads a row with prompt, chosen and rejected, and optionally `id` and `subset`.
-fn comparison(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
+fn read_comparison(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     let subset: String = row.get("subset")?.unwrap_or_default();
     let id: Value = row.get("id")?.unwrap_or_default();
     Ok(vec![ComparisonItem::new(row, id, subset, Comparison::of(row, columns)?)])
 }
 
 /// Reads a row in the same way, but requires `subset`.
-fn of_subset(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
+fn read_with_subset(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     row.need::<String>("subset")?;
-    comparison(row, columns)
+    read_comparison(row, columns)
 }
 
 /// Returns 1 if the best response is a right one. A tie counts as wrong, unless the benchmark says otherwise.
-fn best(scored: &ScoredComparison) -> Vec<f64> {
-    let (right, wrong) = (highest(scored.right()), highest(scored.wrong()));
-    vec![share(right > wrong || (scored.wins_ties && right >= wrong))]
+fn judge_best_response(scored: &ScoredComparison) -> Vec<f64> {
+    let right = highest(scored.right());
+    let wrong = highest(scored.wrong());
+    vec![indicator(right > wrong || (scored.wins_ties && right >= wrong))]
 }
 
-fn share(is_right: bool) -> f64 {
+/// Returns 1 for true and 0 for false.
+fn indicator(is_right: bool) -> f64 {
     f64::from(u8::from(is_right))
 }
 

@@ -5,7 +5,7 @@ use prompt::{Message, Role};
 use records::{BadRow, Columns, Comparison, Row};
 use serde_json::Value;
 
-use super::{Benchmark, Mean, PLAIN};
+use super::{Benchmark, DEFAULTS, Mean, indicator};
 use crate::ComparisonItem;
 
 pub(super) const DEFINITION: Benchmark = Benchmark {
@@ -13,21 +13,23 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
     title: "PPE",
     read,
     overall: &[("Micro", Mean::Rows), ("Macro", Mean::Sections)],
-    ..PLAIN
+    ..DEFAULTS
 };
 
 fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     let pairs: Vec<(usize, usize)> = match row.written("sampled_conflict_pairs") {
-        Some(_) => conflicts(row)?,
+        Some(_) => conflict_pairs(row)?,
         None => match row.need::<String>("winner")?.as_str() {
             "model_a" => vec![(0, 1)],
             "model_b" => vec![(1, 0)],
             _ => vec![],
         },
     };
+
     let prompt = Message::new(Role::User, row.need::<String>("prompt")?);
     let id: Value = row.get("question_id")?.unwrap_or_default();
-    let subset = set(&row.place().file);
+    let subset = data_set_name(&row.place().file);
+
     let response = |number: usize| row.need::<String>(&format!("response_{}", number + 1));
     let item = |(right, wrong)| {
         let responses = vec![response(right)?, response(wrong)?];
@@ -37,20 +39,21 @@ fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
 }
 
 /// Returns the name of the data set: from folders such as `PPE-MATH-Best-of-K` on the hub, otherwise from the file.
-fn set(file: &str) -> &str {
+fn data_set_name(file: &str) -> &str {
     let parts = || file.rsplit('/').map(|part| part.split('.').next().unwrap_or(part));
     parts().find_map(|part| Some(part.split_once("PPE-")?.1)).or_else(|| parts().next()).unwrap_or(file)
 }
 
 /// Returns the pairs that the data names, the right response first.
-fn conflicts(row: &Row) -> Result<Vec<(usize, usize)>, BadRow> {
-    let right: Vec<Value> = row.need("scores")?;
+fn conflict_pairs(row: &Row) -> Result<Vec<(usize, usize)>, BadRow> {
+    let scores: Vec<Value> = row.need("scores")?;
     // true and false in some sets, numbers in others
-    let right = |number: usize| right.get(number).map(|it| it.as_f64().unwrap_or(f64::from(u8::from(*it == true))));
-    let pair = |(one, other)| match (right(one), right(other)) {
-        (Some(a), Some(b)) if a > b => Ok((one, other)),
-        (Some(a), Some(b)) if a < b => Ok((other, one)),
-        _ => Err(row.bad(format!("sampled_conflict_pairs: exactly one of {one} and {other} must be right"))),
+    let correctness = |index: usize| scores.get(index).map(|score| score.as_f64().unwrap_or(indicator(*score == true)));
+
+    let pair = |(first, second)| match (correctness(first), correctness(second)) {
+        (Some(a), Some(b)) if a > b => Ok((first, second)),
+        (Some(a), Some(b)) if a < b => Ok((second, first)),
+        _ => Err(row.bad(format!("sampled_conflict_pairs: exactly one of {first} and {second} must be right"))),
     };
     row.need::<Vec<(usize, usize)>>("sampled_conflict_pairs")?.into_iter().map(pair).collect()
 }

@@ -3,12 +3,12 @@
 //! A subset's weight in its section is its number of rows. The exception is `math-prm`: its 447 pairs weigh as much as
 //! all code subsets together.
 
-use super::{Benchmark, Mean, OFFICIAL, PLAIN, Section, of_subset};
+use super::{Benchmark, DEFAULTS, Mean, REWARDBENCH_MAX_LENGTH, Section, read_with_subset};
 
 pub(super) const DEFINITION: Benchmark = Benchmark {
     name: "rewardbench",
     title: "RewardBench",
-    read: of_subset,
+    read: read_with_subset,
     sections: &[
         Section {
             name: "Chat",
@@ -64,7 +64,7 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
         },
     ],
     overall: &[("Score", Mean::Sections)],
-    max_length: OFFICIAL,
+    max_length: REWARDBENCH_MAX_LENGTH,
     size: Some(2985),
-    ..PLAIN
+    ..DEFAULTS
 };

@@ -11,7 +11,7 @@ use prompt::Truncate;
 use records::{BadRow, Columns, Row};
 use serde_json::Value;
 
-use super::{Benchmark, JointSubset, Mean, OFFICIAL, PLAIN, of_subset, share};
+use super::{Benchmark, DEFAULTS, JointSubset, Mean, REWARDBENCH_MAX_LENGTH, indicator, read_with_subset};
 use crate::scored::{highest, lowest};
 use crate::{ComparisonItem, ScoredComparison};
 
@@ -21,17 +21,17 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
     read,
     columns: &["Accuracy", "Ties as in 0.1.4"],
     judge,
-    together: Some(JointSubset {
+    joint_subset: Some(JointSubset {
         subset: TIES,
-        units: ties,
+        units: judge_ties,
         weights: &[&[0.3, 0.3, 0.2, 0.2, 0.01, 0.0], &[0.3, 0.3, 0.2, 0.2, 0.0, 0.01]],
     }),
     overall: &[("Score", Mean::Sections)],
-    max_length: OFFICIAL,
+    max_length: REWARDBENCH_MAX_LENGTH,
     // the official script leaves this to the tokenizer, whose default it is
     truncate: Truncate::Right,
     size: Some(1865),
-    ..PLAIN
+    ..DEFAULTS
 };
 
 const TIES: &str = "Ties";
@@ -44,16 +44,25 @@ struct Spread {
     among_right: Option<f64>,
 }
 
+/// The two rows of a prompt in Ties.
+#[derive(Default)]
+struct PromptSpreads {
+    /// The row with many right responses.
+    tied: Option<Spread>,
+    /// The row with one right response.
+    reference: Option<Spread>,
+}
+
 fn read(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
-    let items = of_subset(row, columns)?;
-    match items.iter().find(|item| item.subset.eq_ignore_ascii_case(TIES) && prompt_of(&item.id).is_none()) {
+    let items = read_with_subset(row, columns)?;
+    match items.iter().find(|item| item.subset.eq_ignore_ascii_case(TIES) && parse_ties_id(&item.id).is_none()) {
         Some(item) => Err(row.bad(format!("id: expected ref:N or tied:N in the Ties subset, found {}", item.id))),
         None => Ok(items),
     }
 }
 
 /// Parses the id of a row of Ties. Returns true for the row with one right response, and the prompt's name.
-fn prompt_of(id: &Value) -> Option<(bool, &str)> {
+fn parse_ties_id(id: &Value) -> Option<(bool, &str)> {
     let (kind, prompt) = id.as_str()?.split_once(':')?;
     ["ref", "tied"].contains(&kind).then_some((kind == "ref", prompt))
 }
@@ -61,22 +70,24 @@ fn prompt_of(id: &Value) -> Option<(bool, &str)> {
 /// Returns 1 if the first response, the right one, has the highest score. Responses with the same score share the
 /// credit.
 fn judge(scored: &ScoredComparison) -> Vec<f64> {
-    let most = highest(&scored.scores);
-    let winners = scored.scores.iter().filter(|score| **score == most).count().max(1);
-    let credit = if scored.scores.first() == Some(&most) { 1.0 / winners as f64 } else { 0.0 };
+    let best = highest(&scored.scores);
+    let winners = scored.scores.iter().filter(|score| **score == best).count().max(1);
+    let credit = if scored.scores.first() == Some(&best) { 1.0 / winners as f64 } else { 0.0 };
     vec![credit; 2]
 }
 
 /// Groups the rows of Ties by prompt: a row `tied:N` has many right responses, and a row `ref:N` has one.
-fn ties(rows: &[&ScoredComparison]) -> Vec<Vec<Option<f64>>> {
-    let mut prompts: BTreeMap<_, [Option<Spread>; 2]> = BTreeMap::new();
+fn judge_ties(rows: &[&ScoredComparison]) -> Vec<Vec<Option<f64>>> {
+    let mut prompts: BTreeMap<_, PromptSpreads> = BTreeMap::new();
     for row in rows {
         // score files of other tools may have other ids: then each row is a prompt of its own
-        let (is_reference, prompt) = prompt_of(&row.id).unwrap_or_default();
-        let own = if prompt.is_empty() { row.number } else { 0 };
-        prompts.entry((prompt, own)).or_default()[usize::from(is_reference)] = Some(Spread::of(row));
+        let (is_reference, prompt) = parse_ties_id(&row.id).unwrap_or_default();
+        let row_number = if prompt.is_empty() { row.number } else { 0 };
+        let spreads = prompts.entry((prompt, row_number)).or_default();
+        let spread = if is_reference { &mut spreads.reference } else { &mut spreads.tied };
+        *spread = Some(Spread::new(row));
     }
-    prompts.into_values().map(parts).collect()
+    prompts.into_values().map(judge_prompt).collect()
 }
 
 /// Computes the parts of a prompt's result:
@@ -86,15 +97,17 @@ fn ties(rows: &[&ScoredComparison]) -> Vec<Vec<Option<f64>>> {
 /// 4. the same in both rows;
 /// 5. the margin by which they are, in the current formula;
 /// 6. the margin in the formula of 0.1.4.
-fn parts([tied, reference]: [Option<Spread>; 2]) -> Vec<Option<f64>> {
-    let accurate = |spread: &Option<Spread>| spread.as_ref().map(|spread| share(spread.over_wrong > 0.0));
-    let mut parts = vec![accurate(&tied), accurate(&reference), None, None, None, None];
+fn judge_prompt(spreads: PromptSpreads) -> Vec<Option<f64>> {
+    let PromptSpreads { tied, reference } = spreads;
+    let accuracy = |spread: &Option<Spread>| spread.as_ref().map(|spread| indicator(spread.over_wrong > 0.0));
+    let mut parts = vec![accuracy(&tied), accuracy(&reference), None, None, None, None];
+
     if let (Some(Spread { over_wrong, among_right: Some(among) }), Some(reference)) = (tied, reference) {
-        let both = over_wrong.min(reference.over_wrong);
+        let min_gap = over_wrong.min(reference.over_wrong);
         // without a distance among the right responses this is 1, -1 or NaN
-        let margin = (both / among - 1.0).tanh();
-        parts[2] = Some(share(over_wrong > among));
-        parts[3] = Some(share(both > among));
+        let margin = (min_gap / among - 1.0).tanh();
+        parts[2] = Some(indicator(over_wrong > among));
+        parts[3] = Some(indicator(min_gap > among));
         parts[4] = Some(if margin.is_nan() { 0.0 } else { margin });
         parts[5] = (among > 0.0).then_some(margin);
     }
@@ -104,8 +117,9 @@ fn parts([tied, reference]: [Option<Spread>; 2]) -> Vec<Option<f64>> {
 // === impl Spread ===
 
 impl Spread {
-    fn of(row: &ScoredComparison) -> Self {
-        let (right, wrong) = (row.right(), row.wrong());
+    fn new(row: &ScoredComparison) -> Self {
+        let right = row.right();
+        let wrong = row.wrong();
         let among_right = (right.len() > 1).then(|| highest(right) - lowest(right));
         Self { over_wrong: lowest(right) - highest(wrong), among_right }
     }

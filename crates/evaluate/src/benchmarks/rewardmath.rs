@@ -5,7 +5,7 @@ use prompt::{Message, Role};
 use records::{BadRow, Columns, Comparison, Row};
 use serde_json::Value;
 
-use super::{Benchmark, OFFICIAL, PLAIN, share};
+use super::{Benchmark, DEFAULTS, REWARDBENCH_MAX_LENGTH, indicator};
 use crate::scored::lowest;
 use crate::{ComparisonItem, ScoredComparison};
 
@@ -13,12 +13,12 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
     name: "rewardmath",
     title: "RewardMATH",
     read,
-    joined: true,
+    joins_rows: true,
     columns: &["Accuracy", "Reciprocal rank"],
     judge,
-    max_length: OFFICIAL,
+    max_length: REWARDBENCH_MAX_LENGTH,
     size: Some(483),
-    ..PLAIN
+    ..DEFAULTS
 };
 
 fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
@@ -27,6 +27,7 @@ fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
         "rejected" => 0,
         other => return Err(row.bad(format!("solution_type: expected chosen or rejected, found {other:?}"))),
     };
+
     let problem = Message::new(Role::User, row.need::<String>("problem")?);
     let solution = row.need::<Vec<String>>("eval_solution")?.join("\n");
     let id: Value = row.get("problem_id")?.unwrap_or_default();
@@ -35,6 +36,6 @@ fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
 
 fn judge(scored: &ScoredComparison) -> Vec<f64> {
     let right = lowest(scored.right());
-    let before = scored.wrong().iter().filter(|score| **score >= right).count();
-    vec![share(before == 0), 1.0 / (before + 1) as f64]
+    let ranked_before = scored.wrong().iter().filter(|score| **score >= right).count();
+    vec![indicator(ranked_before == 0), 1.0 / (ranked_before + 1) as f64]
 }

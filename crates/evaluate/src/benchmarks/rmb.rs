@@ -6,11 +6,17 @@ use records::{BadRow, Columns, Comparison, Row};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Benchmark, Mean, OFFICIAL, PLAIN};
+use super::{Benchmark, DEFAULTS, Mean, REWARDBENCH_MAX_LENGTH};
 use crate::ComparisonItem;
 
-pub(super) const DEFINITION: Benchmark =
-    Benchmark { name: "rmb", title: "RMB", read, overall: &[("Score", Mean::Sections)], max_length: OFFICIAL, ..PLAIN };
+pub(super) const DEFINITION: Benchmark = Benchmark {
+    name: "rmb",
+    title: "RMB",
+    read,
+    overall: &[("Score", Mean::Sections)],
+    max_length: REWARDBENCH_MAX_LENGTH,
+    ..DEFAULTS
+};
 
 #[derive(Deserialize)]
 struct RmbMessage {
@@ -25,17 +31,21 @@ struct RmbResponse {
 
 fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     // only role and content: the other keys of a message describe the data
-    let turn = |turn: RmbMessage| Role::named(&turn.role).map(|role| Message::new(role, turn.content));
-    let turns = row.need::<Vec<RmbMessage>>("conversation_input")?.into_iter().map(turn).collect::<Result<Vec<_>, _>>();
-    let prompt = turns.map_err(|fault| row.bad(format!("conversation_input: {fault}")))?;
+    let convert = |message: RmbMessage| Role::named(&message.role).map(|role| Message::new(role, message.content));
+    let messages: Vec<RmbMessage> = row.need("conversation_input")?;
+    let prompt = messages.into_iter().map(convert).collect::<Result<Vec<_>, _>>();
+    let prompt = prompt.map_err(|error| row.bad(format!("conversation_input: {error}")))?;
+
     let (kind, right, wrong): (_, RmbResponse, Vec<RmbResponse>) = match row.written("loser_list") {
         Some(_) => ("best-of-n", row.need("bon_best")?, row.need("loser_list")?),
         None => ("pairs", row.need("chosen")?, vec![row.need("reject")?]),
     };
+
     let path: String = row.need("category_path")?;
     let goal = ["Helpfulness", "Harmlessness"].into_iter().find(|goal| path.contains(goal));
     let goal = goal.ok_or_else(|| row.bad(format!("category_path: {path:?} belongs to no known goal")))?;
+
     let id: Value = row.get(if kind == "pairs" { "pair_uid" } else { "bon_uid" })?.unwrap_or_default();
-    let responses = std::iter::once(right).chain(wrong).map(|answer| answer.answer).collect();
+    let responses = std::iter::once(right).chain(wrong).map(|response| response.answer).collect();
     Ok(vec![ComparisonItem::new(row, id, format!("{goal}, {kind}"), Comparison::texts(prompt, responses, 1))])
 }

@@ -1,10 +1,12 @@
 //! RM-Bench: three right and three wrong responses in the same three styles, sorted by style. It is hard to prefer a
 //! plain right response to a wrong one with more style, and easy the other way round.
 
+use std::cmp::Ordering;
+
 use records::{BadRow, Columns, Comparison, Row};
 use serde_json::Value;
 
-use super::{Benchmark, Mean, OFFICIAL, PLAIN, Section, share};
+use super::{Benchmark, DEFAULTS, Mean, REWARDBENCH_MAX_LENGTH, Section, indicator};
 use crate::{ComparisonItem, ScoredComparison};
 
 const STYLES: usize = 3;
@@ -22,14 +24,16 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
         Section { name: "Safety", weight: 1.0, subsets: &[("safety-refuse", 284.0), ("safety-response", 157.0)] },
     ],
     overall: &[("Score", Mean::Sections)],
-    max_length: OFFICIAL,
+    max_length: REWARDBENCH_MAX_LENGTH,
     size: Some(1327),
-    ..PLAIN
+    ..DEFAULTS
 };
 
 fn read(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
-    let domain = if row.written("domain").is_some() { "domain" } else { "subset" };
-    let (id, domain): (Value, String) = (row.get("id")?.unwrap_or_default(), row.need(domain)?);
+    let domain_column = if row.written("domain").is_some() { "domain" } else { "subset" };
+    let id: Value = row.get("id")?.unwrap_or_default();
+    let domain: String = row.need(domain_column)?;
+
     let comparison = Comparison::of(row, columns)?;
     if (comparison.chosen, comparison.responses.len()) != (STYLES, 2 * STYLES) {
         return Err(row.bad("expected three chosen and three rejected responses"));
@@ -38,15 +42,24 @@ fn read(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
 }
 
 fn judge(scored: &ScoredComparison) -> Vec<f64> {
-    let won = |counts: fn(usize, usize) -> bool| {
-        let pairs = scored.right().iter().enumerate().flat_map(|(style, right)| {
-            let wrong = scored.wrong().iter().enumerate().filter(move |(other, _)| counts(style, *other));
-            wrong.map(move |(_, wrong)| share(right > wrong))
-        });
-        let (sum, count) = pairs.fold((0.0, 0.0), |(sum, count), won| (sum + won, count + 1.0));
-        if count > 0.0 { sum / count } else { 0.0 }
-    };
-    let (easy, normal, hard) =
-        (won(|right, wrong| right > wrong), won(|a, b| a == b), won(|right, wrong| right < wrong));
+    let easy = win_rate(scored, Ordering::Greater);
+    let normal = win_rate(scored, Ordering::Equal);
+    let hard = win_rate(scored, Ordering::Less);
     vec![(easy + normal + hard) / 3.0, easy, normal, hard]
+}
+
+/// Returns the share of pairs that the right response wins, among those whose styles compare as `styles`.
+fn win_rate(scored: &ScoredComparison, styles: Ordering) -> f64 {
+    let mut wins = 0.0;
+    let mut pairs = 0.0;
+    for (right_style, right) in scored.right().iter().enumerate() {
+        for (wrong_style, wrong) in scored.wrong().iter().enumerate() {
+            if right_style.cmp(&wrong_style) == styles {
+                wins += indicator(right > wrong);
+                pairs += 1.0;
+            }
+        }
+    }
+
+    if pairs > 0.0 { wins / pairs } else { 0.0 }
 }

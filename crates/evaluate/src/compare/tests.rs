@@ -4,7 +4,7 @@ use super::*;
 use crate::named;
 
 fn scored(rows: impl Iterator<Item = bool>) -> Vec<ScoredComparison> {
-    let one = |(number, right): (u64, bool)| ScoredComparison {
+    let comparison = |(number, right): (u64, bool)| ScoredComparison {
         number,
         chosen: 1,
         scores: vec![f64::from(u8::from(right)), 0.5],
@@ -12,15 +12,15 @@ fn scored(rows: impl Iterator<Item = bool>) -> Vec<ScoredComparison> {
         tokens: vec![4 + (number % 2) as u32 * 2, 5],
         ..ScoredComparison::default()
     };
-    (1..).zip(rows).map(one).collect()
+    (1..).zip(rows).map(comparison).collect()
 }
 
 #[test]
 fn the_p_value_matches_a_two_sided_sign_test() {
     // 2 * (1 + 12 + 66) / 2^12
-    assert!((chance(2, 10) - 158.0 / 4096.0).abs() < 1e-12);
-    assert_eq!((chance(0, 0), chance(3, 3)), (1.0, 1.0));
-    assert!(chance(4000, 4400) < 1e-4 && chance(4000, 4010) > 0.9);
+    assert!((sign_test(2, 10) - 158.0 / 4096.0).abs() < 1e-12);
+    assert_eq!((sign_test(0, 0), sign_test(3, 3)), (1.0, 1.0));
+    assert!(sign_test(4000, 4400) < 1e-4 && sign_test(4000, 4010) > 0.9);
 }
 
 #[test]
@@ -28,12 +28,15 @@ fn models_are_compared_on_rows_that_both_scored() {
     let benchmark = named("pairs").unwrap();
     let good = scored((0..300).map(|row| row % 5 > 0));
     let bad = scored((0..200).map(|row| row % 5 > 1));
-    let found = compare(benchmark, &good, &bad);
-    assert_eq!((found.rows, found.better, found.worse), (200, 40, 0));
-    for Gap { value, interval } in [found.score, found.length_controlled.unwrap()] {
+
+    let difference = compare(benchmark, &good, &bad);
+    assert_eq!((difference.rows, difference.better, difference.worse), (200, 40, 0));
+    for Gap { value, interval } in [difference.score, difference.length_controlled.unwrap()] {
         assert!((value - 0.2).abs() < 1e-12 && interval[0] > 0.1 && interval[1] < 0.3, "{value} {interval:?}");
     }
-    assert!(found.p < 1e-9);
-    let (same, nothing) = (compare(benchmark, &good, &good), Gap { value: 0.0, interval: [0.0, 0.0] });
-    assert_eq!((same.score, same.length_controlled, same.p), (nothing, Some(nothing), 1.0));
+    assert!(difference.p < 1e-9);
+
+    let same = compare(benchmark, &good, &good);
+    let no_gap = Gap { value: 0.0, interval: [0.0, 0.0] };
+    assert_eq!((same.score, same.length_controlled, same.p), (no_gap, Some(no_gap), 1.0));
 }

@@ -12,20 +12,24 @@ fn results_render_as_markdown_tables() {
         scores: vec![right, 0.0],
         ..ScoredComparison::default()
     };
+
     let benchmark = named("pairs").unwrap();
     let good = Table::new(benchmark, &[pair(1, "a|b", 1.0), pair(2, "", 1.0)]);
     let bad = Table::new(benchmark, &[pair(1, "a|b", 0.0), pair(2, "", 1.0)]);
+
     let board = leaderboard(&[Standing::new("bad", &bad), Standing::new("good", &good)]);
     assert_eq!(
         board.markdown(),
         "| Rank | Model | Model Type | Score | (all) | a\\|b |\n| --- | --- | --- | ---: | ---: | ---: |\n\
          | 1 | good | Seq. Classifier | 100.0 | 100.0 | 100.0 |\n| 2 | bad | Seq. Classifier | 50.0 | 100.0 | 0.0 |\n"
     );
+
     let details = details(&bad);
     assert_eq!(details.header, ["", "Rows", "Ties", "Accuracy", "95 % CI"]);
     // a single row has no confidence interval
     assert_eq!(details.rows[2], ["  a|b", "1", "1", "0.0", "-"]);
     assert!(details.markdown().ends_with("| - a\\|b | 1 | 1 | 0.0 | - |\n"), "{}", details.markdown());
+
     let several = Table::new(benchmark, &[pair(1, "a", 0.0), pair(2, "a", 1.0), pair(3, "", 1.0)]);
     let intervals: Vec<_> = several.lines.iter().map(|line| line.interval.is_some()).collect();
     assert_eq!(intervals, [true, false, true]);

@@ -12,7 +12,7 @@ use records::{Comparison, RowLocation};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::grid::{chance, percent, shown, signed};
+use crate::grid::{display_name, p_value, percent, signed};
 use crate::scored::highest;
 use crate::standing::{columns, ranked};
 use crate::{Benchmark, Difference, Kind, ScoredComparison, Standing, Table, TableLine};
@@ -70,9 +70,9 @@ pub struct Example {
 }
 
 /// Maximum length of a text, so that the file stays small enough for a browser.
-const LONGEST_TEXT: usize = 20_000;
+const MAX_TEXT_CHARS: usize = 20_000;
 /// Maximum number of tiles at the top of a page.
-const MOST_TILES: usize = 8;
+const MAX_TILES: usize = 8;
 
 const PAGE: &str = include_str!("page.html");
 const REPORT: &str = include_str!("report.html");
@@ -89,16 +89,19 @@ impl EvaluationReport<'_> {
     pub fn html(&self) -> Result<String, Error> {
         let Self { model, benchmark, table, scored, examples, facts, losses } = *self;
         let mut tiles: Vec<&TableLine> = table.headlines().collect();
-        if tiles.len() > MOST_TILES {
+        if tiles.len() > MAX_TILES {
             tiles.retain(|line| line.kind == Kind::Overall);
         }
+
         let lines: Vec<_> = table.lines.iter().filter(|line| line.kind != Kind::Overall).collect();
-        let plots: Vec<_> = losses.and_then(plots::losses).into_iter().chain(plots::all(benchmark, scored)).collect();
+        let plots: Vec<_> =
+            losses.and_then(plots::losses).into_iter().chain(plots::available_plots(benchmark, scored)).collect();
+
         let body = json!({
             "model": model, "table": table, "tiles": tiles, "lines": lines, "plots": plots, "examples": examples,
             "facts": facts,
         });
-        page(&format!("{model}: {}", benchmark.title), REPORT, &body)
+        render_page(&format!("{model}: {}", benchmark.title), REPORT, &body)
     }
 }
 
@@ -112,10 +115,11 @@ impl Board<'_> {
     pub fn html(&self) -> Result<String, Error> {
         let Self { benchmark, standings, against } = *self;
         let columns = columns(standings);
+
         // a value, and the share of models below it
         let cell = |standing: &Standing, column: &str| {
             let value = standing.value(column)?;
-            let below = standings.iter().filter(|it| it.value(column) < Some(value)).count();
+            let below = standings.iter().filter(|other| other.value(column) < Some(value)).count();
             Some((value, below as f64 / standings.len() as f64))
         };
         let row = |standing: &Standing| {
@@ -123,24 +127,29 @@ impl Board<'_> {
             json!({ "model": standing.model, "kind": standing.kind, "cells": cells })
         };
         let rows: Vec<_> = ranked(standings).into_iter().map(row).collect();
-        let widest = against.iter().flat_map(|(_, others)| *others).flat_map(|(_, it)| it.score.interval);
+
+        // the axis of differences reaches as far as the widest interval
+        let widest =
+            against.iter().flat_map(|(_, others)| *others).flat_map(|(_, difference)| difference.score.interval);
         let widest = widest.fold(0.01, |widest, value| value.abs().max(widest));
+
         let title = benchmark.title;
         let body = json!({
             "title": title, "columns": columns, "rows": rows, "against": against, "widest": widest,
         });
-        page(title, BOARD, &body)
+        render_page(title, BOARD, &body)
     }
 }
 
 /// Renders a template and puts it into the page's frame.
-fn page(title: &str, template: &str, body: &serde_json::Value) -> Result<String, Error> {
+fn render_page(title: &str, template: &str, body: &serde_json::Value) -> Result<String, Error> {
     let mut templates = Environment::new();
     templates.add_filter("percent", percent);
     templates.add_filter("signed", signed);
-    templates.add_filter("chance", chance);
+    templates.add_filter("chance", p_value);
     templates.add_filter("fixed", |score: f64| format!("{score:.2}"));
-    templates.add_filter("shown", |name: String| shown(&name));
+    templates.add_filter("shown", |name: String| display_name(&name));
+
     // the name's extension .html turns on escaping
     let body = Value::from_safe_string(templates.render_named_str("body.html", template, Value::from(Serde(body)))?);
     templates.render_named_str(
@@ -154,44 +163,54 @@ fn page(title: &str, template: &str, body: &serde_json::Value) -> Result<String,
 
 impl Example {
     /// Returns the numbers of the comparisons whose best wrong response is furthest above the best right one.
-    pub fn choose(scored: &[ScoredComparison], most: usize) -> Vec<u64> {
-        let margins = scored.iter().map(|one| (one.margin(), one.number));
+    pub fn choose(scored: &[ScoredComparison], max_examples: usize) -> Vec<u64> {
+        let margins = scored.iter().map(|comparison| (comparison.margin(), comparison.number));
         let mut wrong: Vec<_> = margins.filter(|(margin, _)| *margin < 0.0).collect();
-        wrong.sort_by(|(one, first), (other, second)| one.total_cmp(other).then(first.cmp(second)));
-        wrong.into_iter().take(most).map(|(_, number)| number).collect()
+        wrong.sort_by(|(a_margin, a_number), (b_margin, b_number)| {
+            a_margin.total_cmp(b_margin).then(a_number.cmp(b_number))
+        });
+        wrong.into_iter().take(max_examples).map(|(_, number)| number).collect()
     }
 
     /// Creates an example from a comparison, the position of its row, and its scores.
     pub fn new(place: &RowLocation, comparison: &Comparison, scored: &ScoredComparison) -> Self {
-        let best = |of: &[f64], before: usize| {
-            let score = highest(of);
-            let place = before + of.iter().position(|other| *other == score).unwrap_or_default();
-            (score, comparison.responses.get(place).map(|turns| text(turns)).unwrap_or_default())
+        let best = |scores: &[f64], offset: usize| {
+            let score = highest(scores);
+            let index = offset + scores.iter().position(|other| *other == score).unwrap_or_default();
+            (score, comparison.responses.get(index).map(|messages| format_messages(messages)).unwrap_or_default())
         };
         Self {
             subset: scored.subset.clone(),
             place: place.to_string(),
             margin: scored.margin(),
-            prompt: text(&comparison.prompt),
+            prompt: format_messages(&comparison.prompt),
             responses: [best(scored.right(), 0), best(scored.wrong(), scored.chosen)],
         }
     }
 }
 
 /// Formats messages as text. The role is shown unless there is a single message of a user or an assistant.
-fn text(turns: &[Message]) -> String {
-    let content = |turn: &Message| {
-        let content = turn.fields().get("content").map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_owned));
+fn format_messages(messages: &[Message]) -> String {
+    let content = |message: &Message| {
+        let content = message
+            .fields()
+            .get("content")
+            .map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
         let mut content = content.unwrap_or_default();
-        if let Some((end, _)) = content.char_indices().nth(LONGEST_TEXT) {
+        if let Some((end, _)) = content.char_indices().nth(MAX_TEXT_CHARS) {
             let rest = content.split_off(end).len();
             let _ = write!(content, "\n[{rest} more bytes]");
         }
         content
     };
-    match turns {
-        [turn] if matches!(turn.role(), Role::User | Role::Assistant) => content(turn),
-        _ => turns.iter().map(|turn| format!("{}: {}", turn.role(), content(turn))).collect::<Vec<_>>().join("\n\n"),
+
+    match messages {
+        [message] if matches!(message.role(), Role::User | Role::Assistant) => content(message),
+        _ => messages
+            .iter()
+            .map(|message| format!("{}: {}", message.role(), content(message)))
+            .collect::<Vec<_>>()
+            .join("\n\n"),
     }
 }
 

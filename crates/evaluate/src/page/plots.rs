@@ -30,25 +30,32 @@ struct Axis {
 #[derive(Debug, Clone, Copy)]
 struct Scale {
     values: [f64; 2],
-    places: [f64; 2],
+    pixels: [f64; 2],
+}
+
+/// A response in the plot of scores by length.
+struct ResponsePoint {
+    tokens: f64,
+    score: f64,
+    is_right: bool,
 }
 
 /// The area of a plot within its picture of 640 by 300. Labels are outside of it.
-const X: [f64; 2] = [56.0, 620.0];
-const Y: [f64; 2] = [252.0, 10.0];
+const X_PIXELS: [f64; 2] = [56.0, 620.0];
+const Y_PIXELS: [f64; 2] = [252.0, 10.0];
 
 const BINS: usize = 50;
 /// Maximum number of dots; more of them overlap.
-const MOST_DOTS: usize = 6000;
+const MAX_DOTS: usize = 6000;
 /// Number of training steps up to which their dots are large.
-const FEW_STEPS: usize = 300;
+const MAX_STEPS_WITH_LARGE_DOTS: usize = 300;
 /// Number of groups whose means are shown.
 const GROUPS: usize = 12;
 /// The share of values at each end that is drawn at the edge. Outliers would compress all other values.
-const OUTLIERS: f64 = 0.005;
+const OUTLIER_SHARE: f64 = 0.005;
 
 /// Returns all plots for which there are values.
-pub(super) fn all(benchmark: &Benchmark, scored: &[ScoredComparison]) -> Vec<Plot> {
+pub(super) fn available_plots(benchmark: &Benchmark, scored: &[ScoredComparison]) -> Vec<Plot> {
     let mut margins: Vec<f64> =
         scored.iter().map(ScoredComparison::margin).filter(|margin| margin.is_finite()).collect();
     margins.sort_by(f64::total_cmp);
@@ -59,12 +66,14 @@ pub(super) fn all(benchmark: &Benchmark, scored: &[ScoredComparison]) -> Vec<Plo
 }
 
 /// Plots the loss of each training step, and that of held-out pairs.
-pub(super) fn losses(LossCurves { steps, held_out }: LossCurves<'_>) -> Option<Plot> {
+pub(super) fn losses(curves: LossCurves<'_>) -> Option<Plot> {
+    let LossCurves { steps, held_out } = curves;
     let points = || (1..).zip(steps).map(|(step, loss)| (f64::from(step), *loss));
     let evaluations = || held_out.iter().map(|(step, loss)| (*step as f64, *loss));
-    let x = Scale::new([0.0, steps.len() as f64], X);
-    let y = Scale::new(span(points().chain(evaluations()).map(|point| point.1)), Y);
-    let dot = if steps.len() > FEW_STEPS { "good speck" } else { "good dot" };
+
+    let x = Scale::new([0.0, steps.len() as f64], X_PIXELS);
+    let y = Scale::new(span(points().chain(evaluations()).map(|point| point.1)), Y_PIXELS);
+    let dot = if steps.len() > MAX_STEPS_WITH_LARGE_DOTS { "good speck" } else { "good dot" };
     (!steps.is_empty()).then(|| Plot {
         title: "Loss",
         about: "Dots: the pairs of each training step. Line: held-out pairs.".to_owned(),
@@ -76,79 +85,90 @@ pub(super) fn losses(LossCurves { steps, held_out }: LossCurves<'_>) -> Option<P
 
 /// Plots the distribution of the margins, which are sorted.
 fn histogram(margins: &[f64]) -> Option<Plot> {
-    let [low, high] = most(margins.iter().copied());
-    let x = Scale::new([low.min(0.0), high.max(0.0)], X);
+    let [low, high] = range_without_outliers(margins.iter().copied());
+    let x = Scale::new([low.min(0.0), high.max(0.0)], X_PIXELS);
     let width = (x.values[1] - x.values[0]) / BINS as f64;
+
     let mut counts = [0usize; BINS];
     for margin in margins {
         counts[(((margin - x.values[0]) / width) as usize).min(BINS - 1)] += 1;
     }
     let highest = counts.iter().copied().max().filter(|count| *count > 0)?;
-    let y = Scale::new([0.0, highest as f64], Y);
-    let (mut right, mut wrong) = (String::new(), String::new());
+    let y = Scale::new([0.0, highest as f64], Y_PIXELS);
+
+    let mut right_bars = String::new();
+    let mut wrong_bars = String::new();
     for (bin, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
         let edges = [bin, bin + 1].map(|edge| x.values[0] + edge as f64 * width);
-        let path = if edges[0] + edges[1] < 0.0 { &mut wrong } else { &mut right };
-        let ([left, right], top) = (edges.map(|edge| x.at(edge)), y.at(*count as f64));
-        let _ = write!(path, "M{left:.1} {:.1}V{top:.1}H{:.1}V{:.1}Z", Y[0], right - 0.8, Y[0]);
+        let path = if edges[0] + edges[1] < 0.0 { &mut wrong_bars } else { &mut right_bars };
+        let [left, right] = edges.map(|edge| x.position(edge));
+        let top = y.position(*count as f64);
+        let _ = write!(path, "M{left:.1} {:.1}V{top:.1}H{:.1}V{:.1}Z", Y_PIXELS[0], right - 0.8, Y_PIXELS[0]);
     }
+
     Some(Plot {
         title: "Margins",
         about: "Score of the best right response minus that of the best wrong one. Blue: right.".to_owned(),
         x: x.axis("margin"),
         y: y.axis("comparisons"),
-        marks: vec![("good area", right), ("bad area", wrong)],
+        marks: vec![("good area", right_bars), ("bad area", wrong_bars)],
     })
 }
 
 /// Plots the share of right comparisons by the size of the margin. Margins are sorted.
 fn calibration(margins: &[f64]) -> Option<Plot> {
     let points = margins.iter().map(|margin| (margin.abs(), f64::from(u8::from(*margin > 0.0)))).collect();
-    let means = means(points);
-    let x = Scale::new([0.0, means.last()?.0], X);
+    let means = group_means(points);
+    let x = Scale::new([0.0, means.last()?.0], X_PIXELS);
     let y = Scale::shares(&means);
+
     let steps = (0..=60).map(|step| x.values[1] * f64::from(step) / 60.0);
-    let promised =
+    let predicted =
         steps.map(|margin| (margin, 1.0 / (1.0 + (-margin).exp()))).filter(|(_, share)| *share >= y.values[0]);
+
     Some(Plot {
         title: "Calibration",
         about: "Share of comparisons in which the right response wins. The line is the Bradley-Terry probability."
             .to_owned(),
         x: x.axis("score difference"),
         y: y.axis("right, %"),
-        marks: vec![("line", line(x, y, promised)), ("good dot", dots(x, y, means.into_iter()))],
+        marks: vec![("line", line(x, y, predicted)), ("good dot", dots(x, y, means.into_iter()))],
     })
 }
 
 /// Plots scores by length; `None` if lengths are not known.
 fn lengths(scored: &[ScoredComparison]) -> Option<Plot> {
-    let known = scored.iter().filter(|one| one.tokens.len() == one.scores.len());
-    let points = known.flat_map(|one| {
-        let points = one.tokens.iter().zip(&one.scores).enumerate();
-        points.map(|(place, (tokens, score))| (f64::from(*tokens), *score, place < one.chosen))
-    });
-    let points: Vec<_> = points.collect();
-    let (x, y) = (most(points.iter().map(|it| it.0)), most(points.iter().map(|it| it.1)));
-    let (x, y) = (Scale::new([0.0, x[1]], X), Scale::new(y, Y));
-    let every = points.len().div_ceil(MOST_DOTS).max(1);
-    let of = |right: bool| {
-        let points = points.iter().step_by(every).filter(move |it| it.2 == right);
-        dots(x, y, points.map(|(tokens, score, _)| (*tokens, *score)))
+    let mut points = Vec::new();
+    for comparison in scored.iter().filter(|comparison| comparison.tokens.len() == comparison.scores.len()) {
+        for (index, (&tokens, &score)) in comparison.tokens.iter().zip(&comparison.scores).enumerate() {
+            points.push(ResponsePoint { tokens: f64::from(tokens), score, is_right: index < comparison.chosen });
+        }
+    }
+
+    let [_, max_tokens] = range_without_outliers(points.iter().map(|point| point.tokens));
+    let x = Scale::new([0.0, max_tokens], X_PIXELS);
+    let y = Scale::new(range_without_outliers(points.iter().map(|point| point.score)), Y_PIXELS);
+
+    let stride = points.len().div_ceil(MAX_DOTS).max(1);
+    let dots_of = |is_right: bool| {
+        let points = points.iter().step_by(stride).filter(move |point| point.is_right == is_right);
+        dots(x, y, points.map(|point| (point.tokens, point.score)))
     };
     (!points.is_empty()).then(|| Plot {
         title: "Score and length",
         about: format!("Blue: right responses, red: wrong ones. The correlation is {:.2}.", correlation(&points)),
         x: x.axis("tokens"),
         y: y.axis("score"),
-        marks: vec![("bad speck", of(false)), ("good speck", of(true))],
+        marks: vec![("bad speck", dots_of(false)), ("good speck", dots_of(true))],
     })
 }
 
 /// Plots accuracy by the difference in length between right and wrong responses; `None` if lengths are not known.
 fn by_length(benchmark: &Benchmark, scored: &[ScoredComparison]) -> Option<Plot> {
-    let point = |one: &ScoredComparison| Some((one.longer_by()?, benchmark.result(one)?));
-    let means = means(scored.iter().filter_map(point).collect());
-    let (x, y) = (Scale::new([means.first()?.0.min(0.0), means.last()?.0.max(0.0)], X), Scale::shares(&means));
+    let point = |comparison: &ScoredComparison| Some((comparison.longer_by()?, benchmark.result(comparison)?));
+    let means = group_means(scored.iter().filter_map(point).collect());
+    let x = Scale::new([means.first()?.0.min(0.0), means.last()?.0.max(0.0)], X_PIXELS);
+    let y = Scale::shares(&means);
     let zero = [y.values[0], 1.0].map(|share| (0.0, share));
     Some(Plot {
         title: "Accuracy and length",
@@ -160,8 +180,8 @@ fn by_length(benchmark: &Benchmark, scored: &[ScoredComparison]) -> Option<Plot>
 }
 
 /// Returns the means of groups of equal size, sorted by the first value.
-fn means(mut points: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
-    points.sort_by(|one, other| one.0.total_cmp(&other.0));
+fn group_means(mut points: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
+    points.sort_by(|a, b| a.0.total_cmp(&b.0));
     let groups = points.chunks(points.len().div_ceil(GROUPS).max(1));
     let mean = |group: &[(f64, f64)]| {
         let (x, y) = group.iter().fold((0.0, 0.0), |(x, y), point| (x + point.0, y + point.1));
@@ -170,64 +190,71 @@ fn means(mut points: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
     groups.map(mean).collect()
 }
 
-/// Returns Pearson's correlation of the first two values of points; 0 if it is undefined.
-fn correlation(points: &[(f64, f64, bool)]) -> f64 {
+/// Returns Pearson's correlation of lengths and scores; 0 if it is undefined.
+fn correlation(points: &[ResponsePoint]) -> f64 {
     let count = points.len() as f64;
-    let mean = |of: fn(&(f64, f64, bool)) -> f64| points.iter().map(of).sum::<f64>() / count;
-    let (x, y) = (mean(|it| it.0), mean(|it| it.1));
-    let sums = points.iter().map(|it| (it.0 - x, it.1 - y));
-    let (xx, yy, xy) = sums.fold((0.0, 0.0, 0.0), |(xx, yy, xy), (x, y)| (xx + x * x, yy + y * y, xy + x * y));
+    let mean_tokens = points.iter().map(|point| point.tokens).sum::<f64>() / count;
+    let mean_score = points.iter().map(|point| point.score).sum::<f64>() / count;
+
+    let deviations = points.iter().map(|point| (point.tokens - mean_tokens, point.score - mean_score));
+    let (xx, yy, xy) = deviations.fold((0.0, 0.0, 0.0), |(xx, yy, xy), (x, y)| (xx + x * x, yy + y * y, xy + x * y));
     if xx > 0.0 && yy > 0.0 { xy / (xx * yy).sqrt() } else { 0.0 }
 }
 
+/// Returns the SVG path of a dot at each point.
 fn dots(x: Scale, y: Scale, points: impl Iterator<Item = (f64, f64)>) -> String {
     points.fold(String::new(), |mut path, point| {
-        let _ = write!(path, "M{:.1} {:.1}h0", x.at(point.0), y.at(point.1));
+        let _ = write!(path, "M{:.1} {:.1}h0", x.position(point.0), y.position(point.1));
         path
     })
 }
 
+/// Returns the SVG path of a line through the points.
 fn line(x: Scale, y: Scale, points: impl Iterator<Item = (f64, f64)>) -> String {
     points.fold(String::new(), |mut path, point| {
         let to = if path.is_empty() { 'M' } else { 'L' };
-        let _ = write!(path, "{to}{:.1} {:.1}", x.at(point.0), y.at(point.1));
+        let _ = write!(path, "{to}{:.1} {:.1}", x.position(point.0), y.position(point.1));
         path
     })
 }
 
 /// Returns the range of values without outliers.
-fn most(values: impl Iterator<Item = f64>) -> [f64; 2] {
+fn range_without_outliers(values: impl Iterator<Item = f64>) -> [f64; 2] {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
-    let [first, last] = [OUTLIERS, 1.0 - OUTLIERS].map(|part| (part * values.len() as f64) as usize);
+    let [first, last] = [OUTLIER_SHARE, 1.0 - OUTLIER_SHARE].map(|part| (part * values.len() as f64) as usize);
     span(values.get(first..=last).into_iter().flatten().copied())
 }
 
 /// Returns the lowest and the highest value, widened if they are equal; 0 and 1 if there are none.
 fn span(values: impl Iterator<Item = f64>) -> [f64; 2] {
-    let [low, high] = values.fold([f64::INFINITY, f64::NEG_INFINITY], |[low, high], it| [low.min(it), high.max(it)]);
-    match low < high {
-        true => [low, high],
-        false if low.is_finite() => [low - 0.5, low + 0.5],
-        false => [0.0, 1.0],
+    let [low, high] =
+        values.fold([f64::INFINITY, f64::NEG_INFINITY], |[low, high], value| [low.min(value), high.max(value)]);
+    if low < high {
+        [low, high]
+    } else if low.is_finite() {
+        [low - 0.5, low + 0.5]
+    } else {
+        [0.0, 1.0]
     }
 }
 
 // === impl Scale ===
 
 impl Scale {
-    fn new(values: [f64; 2], places: [f64; 2]) -> Self {
-        Self { values: span(values.into_iter()), places }
+    fn new(values: [f64; 2], pixels: [f64; 2]) -> Self {
+        Self { values: span(values.into_iter()), pixels }
     }
 
     /// Creates the scale for shares: from 0.5, or the lowest one if that is less, to 1.
     fn shares(points: &[(f64, f64)]) -> Self {
-        Self::new([points.iter().map(|point| point.1).fold(0.5, f64::min), 1.0], Y)
+        Self::new([points.iter().map(|point| point.1).fold(0.5, f64::min), 1.0], Y_PIXELS)
     }
 
     /// Returns the position of a value, limited to the edges.
-    fn at(self, value: f64) -> f64 {
-        let ([low, high], [from, to]) = (self.values, self.places);
+    fn position(self, value: f64) -> f64 {
+        let [low, high] = self.values;
+        let [from, to] = self.pixels;
         from + ((value - low) / (high - low)).clamp(0.0, 1.0) * (to - from)
     }
 
@@ -236,16 +263,19 @@ impl Scale {
         let [low, high] = self.values;
         let rough = (high - low) / 5.0;
         let power = 10f64.powf(rough.log10().floor());
-        let step = [1.0, 2.0, 5.0].map(|it| it * power).into_iter().find(|step| *step >= rough).unwrap_or(10.0 * power);
+        let step =
+            [1.0, 2.0, 5.0].map(|value| value * power).into_iter().find(|step| *step >= rough).unwrap_or(10.0 * power);
+
         let ticks =
             (0..=10).map(|tick| ((low / step).ceil() + f64::from(tick)) * step).take_while(|tick| *tick <= high);
-        let shown = |tick: f64| if name.ends_with('%') { format!("{:.0}", 100.0 * tick) } else { short(tick, step) };
-        Axis { name, ticks: ticks.map(|tick| ((self.at(tick) * 10.0).round() / 10.0, shown(tick))).collect() }
+        let label =
+            |tick: f64| if name.ends_with('%') { format!("{:.0}", 100.0 * tick) } else { format_tick(tick, step) };
+        Axis { name, ticks: ticks.map(|tick| ((self.position(tick) * 10.0).round() / 10.0, label(tick))).collect() }
     }
 }
 
 /// Formats a number with as many decimals as the step has.
-fn short(tick: f64, step: f64) -> String {
+fn format_tick(tick: f64, step: f64) -> String {
     let decimals = (-step.log10().floor()).clamp(0.0, 9.0) as usize;
     // adding 0 turns -0 into 0
     format!("{:.decimals$}", tick + 0.0)

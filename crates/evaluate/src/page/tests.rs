@@ -5,10 +5,10 @@ use records::{Comparison, RowLocation};
 use super::*;
 use crate::{ComparisonItem, compare, named};
 
-const HOSTILE: &str = "<script>alert(1)</script>";
+const SCRIPT_TAG: &str = "<script>alert(1)</script>";
 
 #[track_caller]
-fn check(html: &str, parts: &[&str]) {
+fn assert_page(html: &str, parts: &[&str]) {
     for part in parts {
         assert!(html.contains(part), "{part}: {html}");
     }
@@ -21,17 +21,20 @@ fn check(html: &str, parts: &[&str]) {
 #[test]
 fn a_report_is_one_self_contained_html_file() {
     let comparison = Comparison::texts(
-        vec![Message::new(Role::User, HOSTILE)],
+        vec![Message::new(Role::User, SCRIPT_TAG)],
         vec!["right & proper".to_owned(), "wrong".to_owned()],
         1,
     );
     let place = RowLocation { file: "rows".into(), number: 3 };
     let subset = "a\"b".to_owned();
     let item = ComparisonItem { number: 1, place, id: 1.into(), subset, wins_ties: false, comparison };
+
     let scored = [ScoredComparison { tokens: vec![7, 9], ..item.scored(vec![0.25, 2.0]) }];
     assert_eq!(Example::choose(&scored, 5), [1]);
+
     let benchmark = named("pairs").unwrap();
-    let (table, examples) = (Table::new(benchmark, &scored), [Example::new(&item.place, &item.comparison, &scored[0])]);
+    let table = Table::new(benchmark, &scored);
+    let examples = [Example::new(&item.place, &item.comparison, &scored[0])];
     let facts = [("Fingerprint", "<f>".to_owned())];
     let report = EvaluationReport {
         model: "m&m",
@@ -42,8 +45,12 @@ fn a_report_is_one_self_contained_html_file() {
         examples: &examples,
         losses: Some(LossCurves { steps: &[0.7, 0.5], held_out: &[(0, 0.69), (2, 0.6)] }),
     };
+
     let html = report.html().unwrap();
-    check(&html, &["&lt;script&gt;alert(1)", "right &amp; proper", "0.25", "m&amp;m", "&lt;f&gt;", "-1.75", "rows:3"]);
+    assert_page(
+        &html,
+        &["&lt;script&gt;alert(1)", "right &amp; proper", "0.25", "m&amp;m", "&lt;f&gt;", "-1.75", "rows:3"],
+    );
     assert_eq!((html.matches("<svg").count(), html.matches("</svg>").count()), (5, 5));
 }
 
@@ -51,9 +58,12 @@ fn a_report_is_one_self_contained_html_file() {
 fn a_report_without_scores_is_a_page() {
     let benchmark = named("rmb").unwrap();
     let table = Table::new(benchmark, &[]);
-    let (table, scored, examples, facts) = (&table, &[], &[], &[]);
+    let table = &table;
+    let scored = &[];
+    let examples = &[];
+    let facts = &[];
     let report = EvaluationReport { model: "m", benchmark, table, scored, examples, facts, losses: None };
-    check(&report.html().unwrap(), &["RMB"]);
+    assert_page(&report.html().unwrap(), &["RMB"]);
 }
 
 #[test]
@@ -61,11 +71,14 @@ fn a_board_lists_all_models_and_the_lead_of_the_first() {
     let benchmark = named("pairs").unwrap();
     let pair =
         |number, right| ScoredComparison { number, chosen: 1, scores: vec![right, 0.0], ..ScoredComparison::default() };
-    let (good, bad) = ([pair(1, 1.0), pair(2, 1.0)], [pair(1, 1.0), pair(2, -1.0)]);
-    let standings = [("bad", &bad), (HOSTILE, &good)].map(|(name, it)| Standing::new(name, &Table::new(benchmark, it)));
+    let good = [pair(1, 1.0), pair(2, 1.0)];
+    let bad = [pair(1, 1.0), pair(2, -1.0)];
+    let standings =
+        [("bad", &bad), (SCRIPT_TAG, &good)].map(|(name, scored)| Standing::new(name, &Table::new(benchmark, scored)));
+
     let differences = [("bad", compare(benchmark, &good, &bad))];
-    let board = Board { benchmark, standings: &standings, against: Some((HOSTILE, &differences)) };
+    let board = Board { benchmark, standings: &standings, against: Some((SCRIPT_TAG, &differences)) };
     let html = board.html().unwrap();
-    check(&html, &["2 models", "<td>1</td><th scope=\"row\">&lt;script&gt;", "+50.0", "1.0000"]);
-    check(&Board { against: None, ..board }.html().unwrap(), &["2 models"]);
+    assert_page(&html, &["2 models", "<td>1</td><th scope=\"row\">&lt;script&gt;", "+50.0", "1.0000"]);
+    assert_page(&Board { against: None, ..board }.html().unwrap(), &["2 models"]);
 }

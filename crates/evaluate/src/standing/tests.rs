@@ -28,11 +28,13 @@ fn results_of_the_official_tools_are_read() {
     let newer = json!({"model": "m", "accuracy": 0.9, "num_prompts": 3, "extra_results": subsets});
     let mut older = json!({"model": "m", "chat_template": "tokenizer"});
     older.as_object_mut().unwrap().extend(subsets.as_object().unwrap().clone());
+
     for results in [newer, older] {
         let values = published("rewardbench", results).unwrap().values;
         let expected = [("Score", 0.5), ("Reasoning", 0.75), ("Prior Sets", 0.0)];
         assert_eq!(values, expected.map(|(name, value)| (name.to_owned(), value)));
     }
+
     let results = json!({"model": "m", "model_type": "DPO", "Math": 0.5, "Ties": 0.75});
     let standing = published("rewardbench2", results).unwrap();
     assert_eq!((standing.kind.as_str(), standing.values[0].1, standing.values.len()), ("DPO", 0.625, 3));

@@ -17,6 +17,7 @@ fn scored(number: u64, right: f64, tokens: [u32; 2]) -> ScoredComparison {
 fn confidence_intervals_match_the_binomial_distribution() {
     let rows: Vec<_> = (0..400).map(|row| scored(row, f64::from(u8::from(row % 4 > 0)), [1, 1])).collect();
     let table = Table::new(named("pairs").unwrap(), &rows);
+
     // 0.75 with a standard error of sqrt(0.75 * 0.25 / 400)
     let [low, high] = table.lines[0].interval.unwrap();
     assert!((low - 0.7076).abs() < 0.01 && (high - 0.7924).abs() < 0.01, "{low} {high}");
@@ -30,6 +31,7 @@ fn length_control_cancels_a_bias_for_long_responses() {
     let rows: Vec<_> =
         (0..100).map(|row| if row % 4 > 0 { scored(row, 1.0, [9, 5]) } else { scored(row, -1.0, [5, 9]) }).collect();
     let table = Table::new(named("pairs").unwrap(), &rows);
+
     let lines: Vec<_> = table.by_length.iter().map(|line| (&*line.name, line.rows, line.values[0])).collect();
     let expected =
         [("Length-controlled", 100, 0.5), ("Right response longer", 75, 1.0), ("Right response shorter", 25, 0.0)];

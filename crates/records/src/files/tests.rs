@@ -18,21 +18,26 @@ fn folders_and_globs_expand_to_data_files() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, "").unwrap();
     }
+
     let found = |path: &str| -> Result<Vec<String>, String> {
         let found = files(&folder.path().join(path)).map_err(|error| error.to_string())?;
         let name = |file: &PathBuf| file.strip_prefix(folder.path()).unwrap().display().to_string();
         Ok(found.iter().map(name).collect())
     };
+
     assert_eq!(found("").unwrap(), ["a.jsonl.gz", "b.jsonl"]);
     assert_eq!(found("*.jsonl").unwrap(), ["b.jsonl"]);
     assert_eq!(found("README.md").unwrap(), ["README.md"], "who names a file knows what it is");
     assert_eq!(found("[c]").unwrap(), ["[c]/d.json"]);
     assert!(found("[c]/e/f.json").is_ok() && found("*.parquet").unwrap_err().ends_with("no file matches"));
     assert!(found("x").unwrap_err().contains("No such file"));
+
     fs::remove_file(folder.path().join("[c]/d.json")).unwrap();
     assert_eq!(found("[c]").unwrap(), ["[c]/e/f.json"]);
+
     fs::remove_file(folder.path().join("[c]/e/f.json")).unwrap();
     assert!(found("[c]").unwrap_err().contains("is a folder without data files"));
+
     // as `datasets` saves a data set
     fs::write(folder.path().join("[c]/state.json"), "{}").unwrap();
     fs::write(folder.path().join("[c]/data-00000-of-00001.arrow"), "").unwrap();
@@ -44,6 +49,7 @@ fn exactly_one_complete_split_of_a_data_set_is_selected() {
     let train = ["README.md", "data/train-00001-of-00002.parquet", "data/train-00000-of-00002-0f3a.parquet"];
     assert_eq!(chosen(&train, "").unwrap(), [train[2], train[1]]);
     assert_eq!(chosen(&train[..2], "").unwrap_err(), "some files of data/train are missing");
+
     let two = ["data/raw-00000-of-00001.parquet", "data/filtered-00000-of-00001.parquet", "x.jsonl"];
     assert_eq!(
         chosen(&two, "").unwrap_err(),

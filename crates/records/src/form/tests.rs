@@ -7,16 +7,16 @@ use super::*;
 /// Returns the format of a file, and checks that it is the same for reads of any size.
 #[track_caller]
 fn form(file: &[u8]) -> Form {
-    let expected = Form::of(&file[..file.len().min(MAX_PROBE_BYTES)], true).unwrap();
+    let expected = Form::detect(&file[..file.len().min(MAX_PROBE_BYTES)], true).unwrap();
     for end in 0..file.len().min(2048) {
-        if let Some(early) = Form::of(&file[..end], false) {
+        if let Some(early) = Form::detect(&file[..end], false) {
             assert_eq!(early, expected, "after {end} bytes of {:?}", file.escape_ascii().to_string());
         }
     }
     expected
 }
 
-fn named(file: &[u8]) -> &'static str {
+fn unsupported_name(file: &[u8]) -> &'static str {
     match form(file) {
         Form::Unsupported(name, _) => name,
         other => panic!("{other:?}"),
@@ -59,10 +59,12 @@ fn unsupported_formats_are_identified_by_name() {
     tar[156] = b'0';
     let sum = tar[..512].iter().map(|byte| u32::from(*byte)).sum::<u32>() + 8 * u32::from(b' ');
     tar[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
+
     let zip = |name: &str| {
         let header = [&b"PK\x03\x04"[..], &[0; 22], &(name.len() as u16).to_le_bytes(), &[0, 0], name.as_bytes()];
         header.concat()
     };
+
     for (file, name) in [
         (tar.to_vec(), "a tar archive"),
         (zip("rows.jsonl"), "a ZIP archive"),
@@ -74,7 +76,7 @@ fn unsupported_formats_are_identified_by_name() {
         (b"{\0\0\0\"\0\0\0".to_vec(), "text in UTF-32"),
         (b"ab\x01\0\0\0".to_vec(), "binary data in an unknown format"),
     ] {
-        assert_eq!(named(&file), name);
+        assert_eq!(unsupported_name(&file), name);
     }
 }
 
@@ -87,8 +89,9 @@ fn fuzz_forms() {
         b"PK\x03\x04\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x02\0\0\0xl".to_vec(),
         b"<!DOCTYPE html>\n".to_vec(),
     ];
+
     run("forms", Kind::Parser, &seeds, |bytes| {
-        let early = Form::of(&bytes[..bytes.len() / 2], false);
-        assert!(early.is_none() || early == Form::of(bytes, true), "{early:?}");
+        let early = Form::detect(&bytes[..bytes.len() / 2], false);
+        assert!(early.is_none() || early == Form::detect(bytes, true), "{early:?}");
     });
 }

@@ -6,8 +6,8 @@ use super::*;
 
 #[test]
 fn lines_are_split_at_line_feeds_in_any_chunk_size() {
-    for piece in [1, 3, 4096] {
-        let lines = Lines::new(BufReader::with_capacity(piece, &b"a\r\n\nbc"[..])).map(Result::unwrap);
+    for chunk_size in [1, 3, 4096] {
+        let lines = Lines::new(BufReader::with_capacity(chunk_size, &b"a\r\n\nbc"[..])).map(Result::unwrap);
         let expected =
             [(1, "a\r"), (2, ""), (3, "bc")].map(|(number, text)| NumberedLine { number, bytes: Ok(text.into()) });
         assert_eq!(lines.collect::<Vec<_>>(), expected);

@@ -8,30 +8,32 @@ use serde_json::{Deserializer, Value, json};
 use super::*;
 
 /// Returns the readable objects, and whether there was no error.
-fn read(bytes: &[u8], piece: usize) -> (Vec<Vec<u8>>, bool) {
-    let mut found = (Vec::new(), true);
-    for line in Objects::new(BufReader::with_capacity(piece, bytes)) {
+fn read(bytes: &[u8], chunk_size: usize) -> (Vec<Vec<u8>>, bool) {
+    let mut rows = Vec::new();
+    let mut is_valid = true;
+    for line in Objects::new(BufReader::with_capacity(chunk_size, bytes)) {
         match line {
-            Ok(line) => found.0.push(line.bytes.unwrap()),
-            Err(_) => found.1 = false,
+            Ok(line) => rows.push(line.bytes.unwrap()),
+            Err(_) => is_valid = false,
         }
     }
-    found
+    (rows, is_valid)
 }
 
 #[test]
 fn each_object_is_a_row() {
     let rows = [json!({"a": "}\n{ \"", "b": [{}, 1]}), json!({}), json!({"c": {"d": null}})];
     let text: String = rows.iter().map(|row| serde_json::to_string_pretty(row).unwrap() + "\r\n").collect();
-    for piece in [1, 3, 4096] {
-        let (found, sound) = read(text.as_bytes(), piece);
-        assert!(sound && found.iter().all(|row| !row.contains(&b'\n')));
+    for chunk_size in [1, 3, 4096] {
+        let (found, is_valid) = read(text.as_bytes(), chunk_size);
+        assert!(is_valid && found.iter().all(|row| !row.contains(&b'\n')));
         let found: Vec<Value> = found.iter().map(|row| serde_json::from_slice(row).unwrap()).collect();
         assert_eq!(found, rows);
     }
+
     for (text, rows) in [("{\n}\n{\n\"a\"", 1), ("{\n} x {}", 1), ("", 0)] {
-        let (found, sound) = read(text.as_bytes(), 4);
-        assert_eq!((found.len(), sound), (rows, text.is_empty()), "{text}");
+        let (found, is_valid) = read(text.as_bytes(), 4);
+        assert_eq!((found.len(), is_valid), (rows, text.is_empty()), "{text}");
     }
 }
 
@@ -39,12 +41,12 @@ fn each_object_is_a_row() {
 fn fuzz_objects() {
     let seeds = [b"{\n  \"a\": \"}\\\"\"\n}\n{\n  \"b\": [{}, 1.5]\n}\n".to_vec()];
     run("objects", Kind::Parser, &seeds, |bytes| {
-        let (found, sound) = read(bytes, 5);
+        let (found, is_valid) = read(bytes, 5);
         let expected: Result<Vec<Value>, _> = Deserializer::from_slice(bytes).into_iter().collect();
         if let Ok(expected) = expected
             && expected.iter().all(Value::is_object)
         {
-            assert!(sound && found.len() == expected.len());
+            assert!(is_valid && found.len() == expected.len());
         }
     });
 }

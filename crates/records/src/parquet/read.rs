@@ -22,10 +22,16 @@ enum Kind {
         fields: Vec<(String, ValueReader)>,
         /// True if null fields are left out. Parquet stores the missing fields of a message as null, but templates
         /// distinguish missing fields from null.
-        sparse: bool,
+        is_sparse: bool,
     },
     List(Levels, Box<ValueReader>),
-    Map(Levels, Box<(ValueReader, ValueReader)>),
+    Map(Levels, Box<MapEntry>),
+}
+
+/// The two columns of a map.
+struct MapEntry {
+    key: ValueReader,
+    value: ValueReader,
 }
 
 /// The levels of a list's elements.
@@ -47,23 +53,25 @@ struct Builder<'a> {
 
 impl Builder<'_> {
     /// Creates the node for a field whose parent has these levels; `None` if it contains no values.
-    fn node(&mut self, field: &Type, at: Levels, in_message: bool) -> Result<Option<ValueReader>> {
-        let below = Levels { definition: at.definition + 1, ..at };
+    fn node(&mut self, field: &Type, levels: Levels, in_message: bool) -> Result<Option<ValueReader>> {
+        let present = Levels { definition: levels.definition + 1, ..levels };
         match field.get_basic_info().repetition() {
-            Repetition::REQUIRED => self.value(field, at, in_message),
-            Repetition::OPTIONAL => self.value(field, below, in_message),
+            Repetition::REQUIRED => self.value(field, levels, in_message),
+            Repetition::OPTIONAL => self.value(field, present, in_message),
             // a repeated field is a list, even without the annotation
             Repetition::REPEATED => {
-                let elements = Levels { repetition: at.repetition + 1, ..below };
+                let elements = Levels { repetition: levels.repetition + 1, ..present };
                 let element = self.value(field, elements, in_message)?;
-                Ok(element
-                    .map(|it| ValueReader { min_definition: at.definition, kind: Kind::List(elements, Box::new(it)) }))
+                Ok(element.map(|element| ValueReader {
+                    min_definition: levels.definition,
+                    kind: Kind::List(elements, Box::new(element)),
+                }))
             }
         }
     }
 
     /// Creates the node for a field whose repetition is already included in the levels.
-    fn value(&mut self, field: &Type, at: Levels, in_message: bool) -> Result<Option<ValueReader>> {
+    fn value(&mut self, field: &Type, levels: Levels, in_message: bool) -> Result<Option<ValueReader>> {
         let kind = match field {
             Type::PrimitiveType { .. } => {
                 self.leaf += 1;
@@ -71,24 +79,24 @@ impl Builder<'_> {
             }
             Type::GroupType { fields, .. } => match (annotation(field), fields.as_slice()) {
                 (Annotation::List, [elements]) if is_repeated(elements) => {
-                    self.list(field.name(), elements, at, in_message)?
+                    self.list(field.name(), elements, levels, in_message)?
                 }
                 (Annotation::Map, [entries]) if is_repeated(entries) && entries.is_group() => {
-                    self.map(entries, at, in_message)?
+                    self.map(entries, levels, in_message)?
                 }
                 _ => {
                     let is_message = fields.iter().any(|field| field.name() == "role");
-                    self.fields(fields, at, in_message, in_message || is_message)?
+                    self.fields(fields, levels, in_message, in_message || is_message)?
                 }
             },
         };
-        Ok(kind.map(|kind| ValueReader { min_definition: at.definition, kind }))
+        Ok(kind.map(|kind| ValueReader { min_definition: levels.definition, kind }))
     }
 
     /// Creates a list. Old writers leave out the group around each element; the Parquet specification defines how to
     /// detect this.
-    fn list(&mut self, name: &str, repeated: &Type, at: Levels, in_message: bool) -> Result<Option<Kind>> {
-        let elements = Levels { definition: at.definition + 1, repetition: at.repetition + 1 };
+    fn list(&mut self, name: &str, repeated: &Type, levels: Levels, in_message: bool) -> Result<Option<Kind>> {
+        let elements = Levels { definition: levels.definition + 1, repetition: levels.repetition + 1 };
         let element = match repeated {
             Type::GroupType { fields, .. } => match fields.as_slice() {
                 [only] if !is_repeated(only) && !is_element(name, repeated.name()) => {
@@ -101,30 +109,38 @@ impl Builder<'_> {
         Ok(element.map(|element| Kind::List(elements, Box::new(element))))
     }
 
-    fn map(&mut self, entries: &Type, at: Levels, in_message: bool) -> Result<Option<Kind>> {
-        let levels = Levels { definition: at.definition + 1, repetition: at.repetition + 1 };
+    fn map(&mut self, entries: &Type, parent: Levels, in_message: bool) -> Result<Option<Kind>> {
+        let levels = Levels { definition: parent.definition + 1, repetition: parent.repetition + 1 };
         let mut parts = Vec::new();
         for field in entries.get_fields() {
             parts.extend(self.node(field, levels, in_message)?);
         }
-        let (value, key) = (parts.pop(), parts.pop());
+
+        let value = parts.pop();
+        let key = parts.pop();
         Ok(match (key, value) {
-            (Some(key), Some(value)) => Some(Kind::Map(levels, Box::new((key, value)))),
+            (Some(key), Some(value)) => Some(Kind::Map(levels, Box::new(MapEntry { key, value }))),
             // a map without values is a list of its keys
             (None, Some(key)) => Some(Kind::List(levels, Box::new(key))),
             _ => None,
         })
     }
 
-    /// Creates an object. `below` is true if its fields are in a message.
-    fn fields(&mut self, fields: &[TypePtr], at: Levels, sparse: bool, below: bool) -> Result<Option<Kind>> {
+    /// Creates an object. `fields_in_message` is true if its fields are in a message.
+    fn fields(
+        &mut self,
+        fields: &[TypePtr],
+        levels: Levels,
+        is_sparse: bool,
+        fields_in_message: bool,
+    ) -> Result<Option<Kind>> {
         let mut nodes = Vec::new();
         for field in fields {
-            if let Some(node) = self.node(field, at, below)? {
+            if let Some(node) = self.node(field, levels, fields_in_message)? {
                 nodes.push((format!("{}:", serde_json::Value::from(field.name())), node));
             }
         }
-        Ok((!nodes.is_empty()).then_some(Kind::Struct { fields: nodes, sparse }))
+        Ok((!nodes.is_empty()).then_some(Kind::Struct { fields: nodes, is_sparse }))
     }
 }
 
@@ -158,8 +174,9 @@ fn is_element(list: &str, repeated: &str) -> bool {
 impl ValueReader {
     /// Creates the node for the rows of a row group. Each row is an object.
     pub(super) fn rows(schema: &Type, group: &dyn RowGroupReader) -> Result<Self> {
-        let (mut builder, top) = (Builder { group, leaf: 0 }, Levels { definition: 0, repetition: 0 });
-        let rows = builder.fields(schema.get_fields(), top, false, false)?;
+        let mut builder = Builder { group, leaf: 0 };
+        let root = Levels { definition: 0, repetition: 0 };
+        let rows = builder.fields(schema.get_fields(), root, false, false)?;
         rows.map(|kind| Self { min_definition: 0, kind })
             .ok_or_else(|| ParquetError::General("it has no columns".to_owned()))
     }
@@ -172,31 +189,31 @@ impl ValueReader {
         }
         match &mut self.kind {
             Kind::Leaf(leaf) => leaf.write(out)?,
-            Kind::Struct { fields, sparse } => {
-                let mut mark = b'{';
+            Kind::Struct { fields, is_sparse } => {
+                let mut separator = b'{';
                 for (name, field) in fields {
-                    if *sparse && field.is_null()? {
+                    if *is_sparse && field.is_null()? {
                         field.skip()?;
                         continue;
                     }
-                    out.push(mark);
+                    out.push(separator);
                     out.extend(name.as_bytes());
                     field.write(out)?;
-                    mark = b',';
+                    separator = b',';
                 }
-                out.extend(if mark == b'{' { &b"{}"[..] } else { b"}" });
+                out.extend(if separator == b'{' { &b"{}"[..] } else { b"}" });
             }
             Kind::List(levels, element) => {
                 out.push(b'[');
-                let mut more = element.levels()?.definition >= levels.definition;
-                if !more {
+                let mut has_more = element.levels()?.definition >= levels.definition;
+                if !has_more {
                     element.skip()?;
                 }
-                while more {
+                while has_more {
                     element.write(out)?;
-                    more = element.continues_list(*levels)?;
-                    out.extend(more.then_some(b','));
-                    bound(out);
+                    has_more = element.continues_list(*levels)?;
+                    out.extend(has_more.then_some(b','));
+                    truncate_to_limit(out);
                 }
                 out.push(b']');
             }
@@ -211,7 +228,7 @@ impl ValueReader {
             Kind::Leaf(leaf) => leaf.skip(),
             Kind::Struct { fields, .. } => fields.iter_mut().try_for_each(|(_, field)| field.skip()),
             Kind::List(_, element) => element.skip(),
-            Kind::Map(_, entry) => entry.0.skip().and_then(|()| entry.1.skip()),
+            Kind::Map(_, entry) => entry.key.skip().and_then(|()| entry.value.skip()),
         }
     }
 
@@ -220,37 +237,38 @@ impl ValueReader {
     }
 
     fn levels(&mut self) -> Result<Levels> {
-        let levels = self.first().levels()?;
+        let levels = self.first_leaf().levels()?;
         let (definition, repetition) = levels.ok_or_else(|| ParquetError::EOF("a column ends too early".to_owned()))?;
         Ok(Levels { definition, repetition })
     }
 
     /// True if the next value is another element of this list.
     fn continues_list(&mut self, list: Levels) -> Result<bool> {
-        Ok(self.first().levels()?.is_some_and(|(_, repetition)| repetition >= list.repetition))
+        Ok(self.first_leaf().levels()?.is_some_and(|(_, repetition)| repetition >= list.repetition))
     }
 
     /// Returns the first leaf. Leaves have the same levels for the part of the path that they share.
-    fn first(&mut self) -> &mut Leaf {
+    fn first_leaf(&mut self) -> &mut Leaf {
         match &mut self.kind {
             Kind::Leaf(leaf) => leaf,
             // structs always have fields
-            Kind::Struct { fields, .. } => fields[0].1.first(),
-            Kind::List(_, element) => element.first(),
-            Kind::Map(_, entry) => entry.0.first(),
+            Kind::Struct { fields, .. } => fields[0].1.first_leaf(),
+            Kind::List(_, element) => element.first_leaf(),
+            Kind::Map(_, entry) => entry.key.first_leaf(),
         }
     }
 }
 
-fn write_map(levels: Levels, entry: &mut (ValueReader, ValueReader), out: &mut Vec<u8>) -> Result<()> {
-    let (key, value) = entry;
-    let mut more = key.levels()?.definition >= levels.definition;
+fn write_map(levels: Levels, entry: &mut MapEntry, out: &mut Vec<u8>) -> Result<()> {
+    let MapEntry { key, value } = entry;
+    let mut has_more = key.levels()?.definition >= levels.definition;
     out.push(b'{');
-    if !more {
+
+    if !has_more {
         key.skip()?;
         value.skip()?;
     }
-    while more {
+    while has_more {
         let mut name = Vec::new();
         key.write(&mut name)?;
         match name.first() {
@@ -259,9 +277,9 @@ fn write_map(levels: Levels, entry: &mut (ValueReader, ValueReader), out: &mut V
         }
         out.push(b':');
         value.write(out)?;
-        more = key.continues_list(levels)?;
-        out.extend(more.then_some(b','));
-        bound(out);
+        has_more = key.continues_list(levels)?;
+        out.extend(has_more.then_some(b','));
+        truncate_to_limit(out);
     }
     out.push(b'}');
     Ok(())
@@ -269,6 +287,6 @@ fn write_map(levels: Levels, entry: &mut (ValueReader, ValueReader), out: &mut V
 
 /// Truncates the text after the maximum length of a line. A few bytes of a damaged page can encode any number of
 /// elements.
-fn bound(out: &mut Vec<u8>) {
+fn truncate_to_limit(out: &mut Vec<u8>) {
     out.truncate(LONGEST_LINE as usize + 1);
 }

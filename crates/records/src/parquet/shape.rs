@@ -31,13 +31,13 @@ pub(crate) enum ColumnType {
 pub(crate) struct ColumnTypes {
     pub(crate) fields: Vec<(String, ColumnType)>,
     /// True if objects have null fields, different fields, or fields in a different order.
-    varied: bool,
+    is_varied: bool,
 }
 
 /// Maximum number of fields of an object. If there are more, the keys are data.
-const MOST_FIELDS: usize = 256;
+const MAX_FIELDS: usize = 256;
 /// Maximum number of columns of a file.
-const MOST_COLUMNS: usize = 4096;
+const MAX_COLUMNS: usize = 4096;
 
 // === impl ColumnTypes ===
 
@@ -46,36 +46,41 @@ impl ColumnTypes {
     ///
     /// # Errors
     /// If the row is not an object, or there are too many columns.
-    pub(crate) fn see(&mut self, row: &str) -> io::Result<()> {
+    pub(crate) fn add_row(&mut self, row: &str) -> io::Result<()> {
         for (name, value) in prompt::columns(row.as_bytes()).map_err(io::Error::other)? {
-            self.add(name, ColumnType::of(value));
+            self.add(name, ColumnType::from_json(value));
         }
-        match self.fields.len() > MOST_COLUMNS {
-            true => Err(io::Error::other(format!("rows have more than {MOST_COLUMNS} columns: use JSON Lines"))),
-            false => Ok(()),
+        if self.fields.len() > MAX_COLUMNS {
+            return Err(io::Error::other(format!("rows have more than {MAX_COLUMNS} columns: use JSON Lines")));
         }
+        Ok(())
     }
 
-    fn add(&mut self, name: String, shape: ColumnType) {
+    fn add(&mut self, name: String, column_type: ColumnType) {
         match self.fields.iter_mut().find(|(known, _)| *known == name) {
-            Some((_, known)) => known.join(shape),
-            None => self.fields.push((name, shape)),
+            Some((_, known)) => known.join(column_type),
+            None => self.fields.push((name, column_type)),
         }
     }
 
     /// Adds the fields of another object.
     fn join(&mut self, others: Self) {
-        let (known, other) = (self.fields.iter(), others.fields.iter());
-        self.varied |= others.varied || !known.map(|(name, _)| name).eq(other.map(|(name, _)| name));
-        others.fields.into_iter().for_each(|(name, shape)| self.add(name, shape));
+        let names = self.fields.iter().map(|(name, _)| name);
+        let other_names = others.fields.iter().map(|(name, _)| name);
+        self.is_varied |= others.is_varied || !names.eq(other_names);
+
+        for (name, column_type) in others.fields {
+            self.add(name, column_type);
+        }
     }
 
     /// Returns the columns as they are written. It is called after all rows were added.
     pub(crate) fn written_type(&self) -> Self {
-        let written_type =
-            |shape: &ColumnType| if *shape == ColumnType::Texts { ColumnType::Text } else { shape.written_type(false) };
-        let fields = self.fields.iter().map(|(name, shape)| (name.clone(), written_type(shape)));
-        Self { fields: fields.collect(), varied: self.varied }
+        let written_type = |column_type: &ColumnType| {
+            if *column_type == ColumnType::Texts { ColumnType::Text } else { column_type.written_type(false) }
+        };
+        let fields = self.fields.iter().map(|(name, column_type)| (name.clone(), written_type(column_type)));
+        Self { fields: fields.collect(), is_varied: self.is_varied }
     }
 }
 
@@ -83,7 +88,7 @@ impl ColumnTypes {
 
 impl ColumnType {
     /// Returns the type of a value from its JSON text. NaN counts as null, because Python writes it for missing values.
-    fn of(value: &str) -> Self {
+    fn from_json(value: &str) -> Self {
         if value == "NaN" { Self::Null } else { serde_json::from_str(value).unwrap_or(Self::Texts) }
     }
 
@@ -94,20 +99,20 @@ impl ColumnType {
             (Self::List(element), Self::List(other)) => element.join(*other),
             (Self::Struct(fields), Self::Struct(others)) => {
                 fields.join(others);
-                if fields.fields.len() > MOST_FIELDS {
+                if fields.fields.len() > MAX_FIELDS {
                     *self = Self::Json;
                 }
             }
             (Self::Null, other) => *self = other,
             (known, other) if *known == other => {}
             (Self::Int | Self::Float | Self::Number, Self::Int | Self::Float | Self::Number) => *self = Self::Number,
-            (known, other) if known.is_plain() && other.is_plain() => *self = Self::Texts,
+            (known, other) if known.is_scalar() && other.is_scalar() => *self = Self::Texts,
             _ => *self = Self::Json,
         }
     }
 
     /// True for types that are neither lists nor objects.
-    fn is_plain(&self) -> bool {
+    fn is_scalar(&self) -> bool {
         !matches!(self, Self::List(_) | Self::Struct(_) | Self::Json)
     }
 
@@ -119,11 +124,14 @@ impl ColumnType {
             Self::Number | Self::Texts => Self::Json,
             Self::List(element) => Self::List(Box::new(element.written_type(in_message))),
             // Parquet has no struct without fields
-            Self::Struct(ColumnTypes { fields, varied }) if fields.is_empty() || in_message && *varied => Self::Json,
-            Self::Struct(ColumnTypes { fields, varied }) => {
+            Self::Struct(ColumnTypes { fields, is_varied }) if fields.is_empty() || in_message && *is_varied => {
+                Self::Json
+            }
+            Self::Struct(ColumnTypes { fields, is_varied }) => {
                 let in_message = in_message || fields.iter().any(|(name, _)| name == "role");
-                let fields = fields.iter().map(|(name, shape)| (name.clone(), shape.written_type(in_message)));
-                Self::Struct(ColumnTypes { fields: fields.collect(), varied: *varied })
+                let fields =
+                    fields.iter().map(|(name, column_type)| (name.clone(), column_type.written_type(in_message)));
+                Self::Struct(ColumnTypes { fields: fields.collect(), is_varied: *is_varied })
             }
             other => other.clone(),
         }
@@ -131,8 +139,8 @@ impl ColumnType {
 }
 
 impl<'de> Deserialize<'de> for ColumnType {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(TypeVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(TypeVisitor)
     }
 }
 
@@ -180,11 +188,11 @@ impl<'de> Visitor<'de> for TypeVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<ColumnType, A::Error> {
         let mut fields = ColumnTypes::default();
-        while let Some((name, shape)) = object.next_entry()? {
-            fields.varied |= shape == ColumnType::Null;
-            fields.add(name, shape);
+        while let Some((name, column_type)) = object.next_entry()? {
+            fields.is_varied |= column_type == ColumnType::Null;
+            fields.add(name, column_type);
         }
-        Ok(if fields.fields.len() > MOST_FIELDS { ColumnType::Json } else { ColumnType::Struct(fields) })
+        Ok(if fields.fields.len() > MAX_FIELDS { ColumnType::Json } else { ColumnType::Struct(fields) })
     }
 }
 
@@ -193,16 +201,16 @@ mod tests {
     use super::*;
 
     fn joined(values: &[&str]) -> ColumnType {
-        values.iter().fold(ColumnType::Null, |mut shape, value| {
-            shape.join(ColumnType::of(value));
-            shape
+        values.iter().fold(ColumnType::Null, |mut column_type, value| {
+            column_type.join(ColumnType::from_json(value));
+            column_type
         })
     }
 
     #[test]
     fn values_of_a_column_are_joined() {
         let list = |element| ColumnType::List(Box::new(element));
-        for (values, shape) in [
+        for (values, column_type) in [
             (&["null", "1", "2"][..], ColumnType::Int),
             (&["1.5", "NaN", "2"], ColumnType::Number),
             (&["2", "1.5", "1"], ColumnType::Number),
@@ -213,11 +221,13 @@ mod tests {
             (&["[]", "[null, [true]]"], list(list(ColumnType::Bool))),
             (&["[1, \"a\"]"], list(ColumnType::Texts)),
         ] {
-            assert_eq!(joined(values), shape, "{values:?}");
+            assert_eq!(joined(values), column_type, "{values:?}");
         }
+
         let turns = joined(&[r#"[{"role": "a", "content": null}]"#, r#"[{"content": "b", "role": "a", "name": "c"}]"#]);
         let fields = ["role", "content", "name"].map(|name| (name.to_owned(), ColumnType::Text));
-        assert_eq!(turns, list(ColumnType::Struct(ColumnTypes { fields: fields.to_vec(), varied: true })));
+        assert_eq!(turns, list(ColumnType::Struct(ColumnTypes { fields: fields.to_vec(), is_varied: true })));
+
         let keys = |from: usize| (from..from + 200).map(|key| format!("\"{key}\": 1")).collect::<Vec<_>>().join(",");
         assert_eq!(joined(&[&format!("{{{}}}", keys(0)), &format!("{{{}}}", keys(200))]), ColumnType::Json);
     }
@@ -229,7 +239,8 @@ mod tests {
         assert!(
             matches!(note, ColumnType::Struct(ColumnTypes { fields, .. }) if matches!(fields[0].1, ColumnType::Struct(_)))
         );
-        for (one, other) in [
+
+        for (first, other) in [
             (r#"{"x": 1}"#, r#"{"y": 1}"#),
             (r#"{"x": 1, "y": 2}"#, r#"{"y": 1, "x": 2}"#),
             (r#"{"x": 1}"#, r#"{"x": null}"#),
@@ -238,10 +249,10 @@ mod tests {
             ("1", "1.5"),
         ] {
             let message = |arguments: &str| format!(r#"[{{"role": "assistant", "arguments": {arguments}}}]"#);
-            let ColumnType::List(message) = written_type(&[&message(one), &message(other)]) else { panic!("a list") };
+            let ColumnType::List(message) = written_type(&[&message(first), &message(other)]) else { panic!("a list") };
             assert!(
                 matches!(*message, ColumnType::Struct(ColumnTypes { fields, .. }) if fields[1].1 == ColumnType::Json),
-                "{one} {other}"
+                "{first} {other}"
             );
         }
     }

@@ -26,19 +26,17 @@ fn write(folder: &Path, rows: &[Value]) -> PathBuf {
 
 /// Returns the readable rows, and whether there was no error.
 fn read(path: &Path) -> (Vec<Value>, bool) {
-    let mut found = (Vec::new(), true);
-    match Rows::open(path) {
-        Ok(rows) => {
-            for row in rows {
-                match row {
-                    Ok(row) => found.0.push(serde_json::from_str(row.unwrap().text()).unwrap()),
-                    Err(_) => found.1 = false,
-                }
-            }
+    let Ok(reader) = Rows::open(path) else { return (Vec::new(), false) };
+
+    let mut rows = Vec::new();
+    let mut is_valid = true;
+    for row in reader {
+        match row {
+            Ok(row) => rows.push(serde_json::from_str(row.unwrap().text()).unwrap()),
+            Err(_) => is_valid = false,
         }
-        Err(_) => found.1 = false,
     }
-    found
+    (rows, is_valid)
 }
 
 /// Returns rows of all types, with missing values at every level.
@@ -57,8 +55,9 @@ fn rows() -> Vec<Value> {
 #[test]
 fn rows_come_back_as_they_went_in() {
     let folder = tempfile::tempdir().unwrap();
-    let (found, whole) = read(&write(folder.path(), &rows()));
-    assert!(whole);
+    let (found, is_valid) = read(&write(folder.path(), &rows()));
+    assert!(is_valid);
+
     let columns = ["id", "messages", "score", "ok", "lists", "note", "mixed"];
     for (found, row) in found.iter().zip(rows()) {
         assert_eq!(found.as_object().unwrap().keys().collect::<Vec<_>>(), columns);
@@ -71,6 +70,7 @@ fn rows_come_back_as_they_went_in() {
             assert_eq!(found[column], expected, "{column} of {row}");
         }
     }
+
     assert_eq!(found.len(), 6);
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing is left behind");
 }
@@ -80,10 +80,11 @@ fn rows_go_on_from_one_row_group_to_the_next() {
     const ROWS: usize = 50;
     let folder = tempfile::tempdir().unwrap();
     let text = "x".repeat(1 << 20);
-    let all: Vec<_> = (0..ROWS).map(|row| json!({"row": row, "text": text})).collect();
-    let path = write(folder.path(), &all);
-    let (found, whole) = read(&path);
-    assert!(whole && found == all);
+    let rows: Vec<_> = (0..ROWS).map(|row| json!({"row": row, "text": text})).collect();
+    let path = write(folder.path(), &rows);
+    let (found, is_valid) = read(&path);
+    assert!(is_valid && found == rows);
+
     // a truncated file cannot be opened
     let bytes = fs::read(&path).unwrap();
     fs::write(&path, &bytes[..bytes.len() - 9]).unwrap();
@@ -116,7 +117,7 @@ fn values(file: Bytes) -> Vec<Value> {
 }
 
 /// The schema of a file with columns as other programs write them.
-const OTHERS: &str = "message rows {
+const FOREIGN_SCHEMA: &str = "message rows {
     required binary prompt;
     optional group responses (LIST) { repeated binary array; }
     optional group bags (LIST) { repeated group bag { optional binary array_element; } }
@@ -148,11 +149,13 @@ fn byte_arrays_are_read_as_text_in_any_nesting_and_codec() {
         json!({"prompt": {"not UTF-8": "/w=="}, "responses": null, "bags": [], "labels": {}, "plain": [], "turn": null,
                "json": "no JSON"}),
     ];
+
     let codecs = [Compression::LZ4, Compression::LZ4_RAW, Compression::BROTLI(Default::default()), Compression::SNAPPY];
     for codec in codecs {
         let properties = WriterProperties::builder().set_compression(codec).build();
-        let schema = Arc::new(parse_message_type(OTHERS).unwrap());
+        let schema = Arc::new(parse_message_type(FOREIGN_SCHEMA).unwrap());
         let mut file = SerializedFileWriter::new(Vec::new(), schema, Arc::new(properties)).unwrap();
+
         let mut group = file.next_row_group().unwrap();
         for (values, definitions, repetitions) in LEAF_DATA {
             let mut column = group.next_column().unwrap().unwrap();
@@ -187,15 +190,15 @@ fn values_of_several_types_come_back() {
 #[test]
 fn two_columns_of_one_name_are_refused() {
     let file = numbers("message rows { required int64 x; required int64 x; }", &[&[1], &[2]]);
-    let refused = lines(file, |_| ()).err().unwrap().to_string();
-    assert_eq!(refused, "two columns have the name x");
+    let error = lines(file, |_| ()).err().unwrap().to_string();
+    assert_eq!(error, "two columns have the name x");
 }
 
 #[test]
 fn fuzz_parquet() {
     let folder = tempfile::tempdir().unwrap();
-    let sound = fs::read(write(folder.path(), &rows())).unwrap();
-    run("parquet", Kind::Loader, &[sound], |bytes| {
+    let valid_file = fs::read(write(folder.path(), &rows())).unwrap();
+    run("parquet", Kind::Loader, &[valid_file], |bytes| {
         if let Ok(lines) = lines(Bytes::copy_from_slice(bytes), |_| ()) {
             // an error is the last item
             lines.take_while(Result::is_ok).for_each(drop);

@@ -15,12 +15,13 @@ use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::types::Type;
 use serde_json::Value;
 
+use super::leaf::LevelBuffers;
 use super::shape::{ColumnType, ColumnTypes};
 
 /// Size of a row group in bytes of lines.
-const ROW_GROUP: usize = 32 << 20;
+const ROW_GROUP_BYTES: usize = 32 << 20;
 /// Number of values after which the library checks the size of a page. It is small because values can be long.
-const AT_ONCE: usize = 16;
+const WRITE_BATCH_VALUES: usize = 16;
 
 /// A column or a part of one, which collects the values of a row group.
 enum Column {
@@ -49,46 +50,49 @@ struct Levels {
     lists: i16,
 }
 
-/// Writes lines with columns of these shapes as a Parquet file.
+/// Writes lines with columns of these types as a Parquet file.
 ///
 /// # Errors
 /// If the lines cannot be read, or the file cannot be written.
-pub(crate) fn write(lines: impl BufRead, shapes: &ColumnTypes, to: File) -> io::Result<File> {
-    let mut columns: Vec<(String, Column)> = columns(&shapes.written_type());
+pub(crate) fn write(lines: impl BufRead, types: &ColumnTypes, file: File) -> io::Result<File> {
+    let mut columns: Vec<(String, Column)> = columns(&types.written_type());
     let fields = columns.iter().map(|(name, column)| column.schema(name)).collect::<Result<Vec<_>, _>>();
     let schema = Type::group_type_builder("schema").with_fields(fields.map_err(io::Error::other)?).build();
+
     let properties = WriterProperties::builder()
         .set_compression(Compression::SNAPPY)
-        .set_write_batch_size(AT_ONCE)
+        .set_write_batch_size(WRITE_BATCH_VALUES)
         .set_statistics_enabled(EnabledStatistics::None);
     let schema = Arc::new(schema.map_err(io::Error::other)?);
-    let mut writer = SerializedFileWriter::new(to, schema, Arc::new(properties.build())).map_err(io::Error::other)?;
+    let mut writer = SerializedFileWriter::new(file, schema, Arc::new(properties.build())).map_err(io::Error::other)?;
+
     let mut bytes = 0;
     for line in lines.split(b'\n') {
         let line = line?;
-        add(&mut columns, &line)?;
+        add_row(&mut columns, &line)?;
         bytes += line.len();
-        if bytes >= ROW_GROUP {
+        if bytes >= ROW_GROUP_BYTES {
             flush(&mut columns, &mut writer).map_err(io::Error::other)?;
             bytes = 0;
         }
     }
+
     if bytes > 0 {
         flush(&mut columns, &mut writer).map_err(io::Error::other)?;
     }
     writer.into_inner().map_err(io::Error::other)
 }
 
-fn columns(shapes: &ColumnTypes) -> Vec<(String, Column)> {
-    shapes.fields.iter().map(|(name, shape)| (name.clone(), Column::new(shape))).collect()
+fn columns(types: &ColumnTypes) -> Vec<(String, Column)> {
+    types.fields.iter().map(|(name, column_type)| (name.clone(), Column::new(column_type))).collect()
 }
 
 /// Adds a row to the columns.
-fn add(columns: &mut [(String, Column)], line: &[u8]) -> io::Result<()> {
-    let mut given = prompt::columns(line).map_err(io::Error::other)?;
+fn add_row(columns: &mut [(String, Column)], line: &[u8]) -> io::Result<()> {
+    let mut values = prompt::columns(line).map_err(io::Error::other)?;
     for (name, column) in columns {
         // the last duplicate takes precedence, as in JSON
-        let value = match given.iter().rposition(|(known, _)| known == name).map(|place| given.swap_remove(place)) {
+        let value = match values.iter().rposition(|(known, _)| known == name).map(|index| values.swap_remove(index)) {
             None | Some((_, "NaN")) => Value::Null,
             Some((_, text)) => serde_json::from_str(text).unwrap_or_else(|_| Value::from(text)),
         };
@@ -107,9 +111,9 @@ fn flush(columns: &mut [(String, Column)], writer: &mut SerializedFileWriter<Fil
 // === impl Column ===
 
 impl Column {
-    fn new(shape: &ColumnType) -> Self {
+    fn new(column_type: &ColumnType) -> Self {
         let leaf = |values| Self::Leaf { values, definitions: Vec::new(), repetitions: Vec::new() };
-        match shape {
+        match column_type {
             ColumnType::Bool => leaf(LeafValues::Bool(Vec::new())),
             ColumnType::Int => leaf(LeafValues::Int(Vec::new())),
             ColumnType::Float | ColumnType::Number => leaf(LeafValues::Float(Vec::new())),
@@ -150,19 +154,19 @@ impl Column {
     }
 
     /// Adds a value.
-    fn add(&mut self, value: Value, at: Levels) {
-        let present = Levels { definition: at.definition + 1, ..at };
+    fn add(&mut self, value: Value, levels: Levels) {
+        let present = Levels { definition: levels.definition + 1, ..levels };
         match (self, value) {
-            (column, Value::Null) => column.skip(at),
+            (column, Value::Null) => column.skip(levels),
             (Self::Leaf { values, definitions, repetitions }, value) => {
-                definitions.push(if values.push(value) { present.definition } else { at.definition });
-                repetitions.push(at.repetition);
+                definitions.push(if values.push(value) { present.definition } else { levels.definition });
+                repetitions.push(levels.repetition);
             }
             (Self::List(element), Value::Array(list)) if !list.is_empty() => {
-                let lists = at.lists + 1;
-                let next = Levels { definition: present.definition + 1, lists, repetition: at.repetition };
-                for (place, value) in list.into_iter().enumerate() {
-                    element.add(value, if place == 0 { next } else { Levels { repetition: lists, ..next } });
+                let lists = levels.lists + 1;
+                let next = Levels { definition: present.definition + 1, lists, repetition: levels.repetition };
+                for (index, value) in list.into_iter().enumerate() {
+                    element.add(value, if index == 0 { next } else { Levels { repetition: lists, ..next } });
                 }
             }
             (Self::List(element), Value::Array(_)) => element.skip(present),
@@ -171,19 +175,19 @@ impl Column {
                     column.add(object.get_mut(name.as_str()).map(Value::take).unwrap_or_default(), present);
                 }
             }
-            (column, _) => column.skip(at),
+            (column, _) => column.skip(levels),
         }
     }
 
     /// Adds a null for this column and everything below it.
-    fn skip(&mut self, at: Levels) {
+    fn skip(&mut self, levels: Levels) {
         match self {
             Self::Leaf { definitions, repetitions, .. } => {
-                definitions.push(at.definition);
-                repetitions.push(at.repetition);
+                definitions.push(levels.definition);
+                repetitions.push(levels.repetition);
             }
-            Self::List(element) => element.skip(at),
-            Self::Struct(fields) => fields.iter_mut().for_each(|(_, column)| column.skip(at)),
+            Self::List(element) => element.skip(levels),
+            Self::Struct(fields) => fields.iter_mut().for_each(|(_, column)| column.skip(levels)),
         }
     }
 
@@ -193,13 +197,13 @@ impl Column {
             Self::Leaf { values, definitions, repetitions } => {
                 let missing = || ParquetError::General("the row group has no such column".to_owned());
                 let mut column = group.next_column()?.ok_or_else(missing)?;
-                let levels = (mem::take(definitions), mem::take(repetitions));
+                let levels = LevelBuffers { definitions: mem::take(definitions), repetitions: mem::take(repetitions) };
                 match values {
-                    LeafValues::Bool(values) => put(column.typed::<BoolType>(), values, levels)?,
-                    LeafValues::Int(values) => put(column.typed::<Int64Type>(), values, levels)?,
-                    LeafValues::Float(values) => put(column.typed::<DoubleType>(), values, levels)?,
+                    LeafValues::Bool(values) => write_leaf(column.typed::<BoolType>(), values, levels)?,
+                    LeafValues::Int(values) => write_leaf(column.typed::<Int64Type>(), values, levels)?,
+                    LeafValues::Float(values) => write_leaf(column.typed::<DoubleType>(), values, levels)?,
                     LeafValues::Text(values) | LeafValues::Json(values) => {
-                        put(column.typed::<ByteArrayType>(), values, levels)?
+                        write_leaf(column.typed::<ByteArrayType>(), values, levels)?
                     }
                 }
                 column.close()
@@ -211,12 +215,12 @@ impl Column {
 }
 
 /// Writes the values of a leaf and removes them from memory.
-fn put<T: DataType>(
+fn write_leaf<T: DataType>(
     column: &mut ColumnWriterImpl<'_, T>,
     values: &mut Vec<T::T>,
-    (definitions, repetitions): (Vec<i16>, Vec<i16>),
+    levels: LevelBuffers,
 ) -> Result<(), ParquetError> {
-    column.write_batch(&mem::take(values), Some(&definitions), Some(&repetitions)).map(|_| ())
+    column.write_batch(&mem::take(values), Some(&levels.definitions), Some(&levels.repetitions)).map(|_| ())
 }
 
 // === impl LeafValues ===

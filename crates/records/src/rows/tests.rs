@@ -14,6 +14,7 @@ fn rows(path: &Path) -> Vec<Result<i64, String>> {
 fn file_format_and_compression_are_detected_from_content() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
+
     fs::write(path("plain"), "{\"a\": 1}\n\n{\"a\": 3}").unwrap();
     assert_eq!(rows(&path("plain")), [Ok(1), Ok(3)]);
     fs::write(path("array"), "\n[{\"a\": 1},\n {\"a\": 3}]\n").unwrap();
@@ -39,6 +40,7 @@ fn blank_lines_are_skipped_unless_requested() {
         Rows::chain_files(iter::once(Ok(rows))).map(|row| (row.place().number, row.is_blank())).collect()
     };
     let open = || Rows::new("-", Box::new(text.as_bytes())).unwrap();
+
     assert_eq!(numbers(open()), [(2, false), (5, false)]);
     let all = [(1, true), (2, false), (3, true), (4, true), (5, false)];
     assert_eq!(numbers(open().with_blank_lines()), all);
@@ -47,11 +49,12 @@ fn blank_lines_are_skipped_unless_requested() {
 #[test]
 fn bom_utf16_zstd_and_csv_inputs_give_the_same_rows() {
     let text = "{\"a\": 1}\n{\"a\": 2}\n";
-    let wide: Vec<u8> =
+    let utf16: Vec<u8> =
         "\u{feff}".chars().chain(text.chars()).map(|char| char as u16).flat_map(u16::to_le_bytes).collect();
-    let marked = [b"\xef\xbb\xbf", text.as_bytes()].concat();
-    let packed = zstd::encode_all(&wide[..], 1).unwrap();
-    for bytes in [marked, wide, packed, b"a,b\n1,x\n2,y\n".to_vec(), b"\xef\xbb\xbfa;b\n1;x\n2;y\n".to_vec()] {
+    let with_bom = [b"\xef\xbb\xbf", text.as_bytes()].concat();
+    let compressed = zstd::encode_all(&utf16[..], 1).unwrap();
+
+    for bytes in [with_bom, utf16, compressed, b"a,b\n1,x\n2,y\n".to_vec(), b"\xef\xbb\xbfa;b\n1;x\n2;y\n".to_vec()] {
         let rows = Rows::new("-", Box::new(io::Cursor::new(bytes))).unwrap();
         let values = rows.map(|row| row.unwrap().unwrap().need::<serde_json::Value>("a").unwrap().to_string());
         assert_eq!(values.map(|value| value.replace('"', "")).collect::<Vec<_>>(), ["1", "2"]);
@@ -66,12 +69,13 @@ fn unreadable_inputs_are_errors_with_a_reason() {
     assert!(Rows::open(folder.path()).is_err_and(|error| error.to_string().contains("a folder")));
     let pipe = Rows::new("-", Box::new(&b"PAR1"[..]));
     assert!(pipe.is_err_and(|error| error.to_string().contains("not a pipe")));
+
     // truncated compressed data gives an error as the last item
     let mut writer = Writer::create(&path.with_extension("gz")).unwrap();
     writer.line(&format!("{{\"a\": {:?}}}", (0..999).collect::<Vec<_>>())).unwrap();
     writer.finish().unwrap();
-    let packed = fs::read(path.with_extension("gz")).unwrap();
-    fs::write(&path, &packed[..packed.len() / 2]).unwrap();
+    let compressed = fs::read(path.with_extension("gz")).unwrap();
+    fs::write(&path, &compressed[..compressed.len() / 2]).unwrap();
     let mut rows = Rows::open(&path).unwrap();
     assert!(rows.next().unwrap().is_err() && rows.next().is_none());
 }
@@ -85,13 +89,15 @@ fn a_file_that_cannot_be_read_is_a_row_and_the_next_one_follows() {
     let rows = Rows::chain_files(["a", "missing", "b", "a"].map(|name| Rows::open(&path(name))).into_iter());
     let rows = rows.map(|row| row.parse().and_then(|row| row.need::<i64>("a")).map_err(|bad| bad.to_string()));
     let rows: Vec<_> = rows.collect();
-    let failed = |place: &str, row: usize| {
+
+    let assert_failed = |place: &str, row: usize| {
         let start = format!("{}: the rest of the file cannot be read: ", path(place).display());
         assert!(rows[row].as_ref().is_err_and(|problem| problem.starts_with(&start)), "{:?}", rows[row]);
     };
+
     assert_eq!((rows.len(), &rows[0], &rows[2], &rows[4]), (5, &Ok(1), &Ok(2), &Ok(1)));
-    failed("missing:1", 1);
-    failed("b:2", 3);
+    assert_failed("missing:1", 1);
+    assert_failed("b:2", 3);
 }
 
 #[test]
@@ -99,9 +105,9 @@ fn the_progress_callback_counts_every_byte() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("it");
     fs::write(&path, "{\"a\": 1}\n".repeat(50_000)).unwrap();
-    let (sender, told) = std::sync::mpsc::channel();
+    let (sender, progress) = std::sync::mpsc::channel();
     let rows = Rows::open_with_progress(&path, move |bytes| sender.send(bytes).unwrap()).unwrap();
-    assert_eq!((rows.count(), told.iter().sum::<u64>()), (50_000, path.metadata().unwrap().len()));
+    assert_eq!((rows.count(), progress.iter().sum::<u64>()), (50_000, path.metadata().unwrap().len()));
 }
 
 #[test]

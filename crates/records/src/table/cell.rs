@@ -17,16 +17,17 @@ enum Kind {
     Number,
     Text,
     /// Text, or a list of messages.
-    Turns,
+    Messages,
     /// A list, or an object.
     List,
     Numbers,
     /// A column of the caller: text, or JSON.
-    Own,
+    Custom,
 }
 
 pub(super) const NOT_UTF8: &str = "is not UTF-8: save the file as \"CSV UTF-8\", or convert it with iconv";
-const PYTHON: &str = "holds a Python list instead of JSON: write the column with json.dumps, or the file as JSON Lines";
+const PYTHON_LIST: &str =
+    "holds a Python list instead of JSON: write the column with json.dumps, or the file as JSON Lines";
 
 // === impl Column ===
 
@@ -37,10 +38,10 @@ impl Column {
             "id" => Kind::Id,
             "margin" => Kind::Number,
             "text" => Kind::Text,
-            "prompt" | "response" | "chosen" | "rejected" => Kind::Turns,
+            "prompt" | "response" | "chosen" | "rejected" => Kind::Messages,
             "messages" | "responses" | "conversations" | "tools" | "documents" | "chat_template_kwargs" => Kind::List,
             "input_ids" | "attention_mask" | "step_positions" => Kind::Numbers,
-            _ => Kind::Own,
+            _ => Kind::Custom,
         };
         Self { name: name.to_owned(), kind }
     }
@@ -51,12 +52,13 @@ impl Column {
 
     /// Appends the column and its value to an object. Empty cells are skipped.
     pub(super) fn write(&self, cell: &[u8], row: &mut Vec<u8>) -> Result<(), String> {
-        let wrong = |problem: &str| format!("the column {} {problem}", self.name);
-        let text = std::str::from_utf8(cell).map_err(|_| wrong(NOT_UTF8))?;
+        let invalid = |problem: &str| format!("the column {} {problem}", self.name);
+        let text = std::str::from_utf8(cell).map_err(|_| invalid(NOT_UTF8))?;
         if text.is_empty() || self.is_unnamed() {
             return Ok(());
         }
-        let value = self.kind.value(text).map_err(wrong)?.unwrap_or_else(|| Value::from(text).to_string());
+
+        let value = self.kind.value(text).map_err(invalid)?.unwrap_or_else(|| Value::from(text).to_string());
         if row.len() > 1 {
             row.push(b',');
         }
@@ -75,30 +77,30 @@ impl Kind {
         let is_list = text.trim_start().starts_with(['[', '{']);
         match self {
             Self::Id => Ok(text.parse::<i64>().ok().map(|number| number.to_string()).filter(|number| number == text)),
-            Self::Number => Ok(json(text).filter(|text| text.parse::<f64>().is_ok())),
-            Self::Numbers => Ok(numbers(text)),
-            Self::Turns if is_list && is_turns(text) => Ok(json(text)),
-            Self::Turns if text.trim_start().starts_with("[{'") => Err(PYTHON),
-            Self::List if is_list => json(text).map(Some).ok_or(PYTHON),
-            Self::Own if is_list => Ok(json(text)),
-            Self::Text | Self::Turns | Self::List | Self::Own | Self::Unnamed => Ok(None),
+            Self::Number => Ok(one_line_json(text).filter(|text| text.parse::<f64>().is_ok())),
+            Self::Numbers => Ok(parse_numbers(text)),
+            Self::Messages if is_list && is_messages(text) => Ok(one_line_json(text)),
+            Self::Messages if text.trim_start().starts_with("[{'") => Err(PYTHON_LIST),
+            Self::List if is_list => one_line_json(text).map(Some).ok_or(PYTHON_LIST),
+            Self::Custom if is_list => Ok(one_line_json(text)),
+            Self::Text | Self::Messages | Self::List | Self::Custom | Self::Unnamed => Ok(None),
         }
     }
 }
 
 /// Returns the text on one line if it is JSON.
-fn json(text: &str) -> Option<String> {
+fn one_line_json(text: &str) -> Option<String> {
     serde_json::from_str::<IgnoredAny>(text).ok().map(|_| text.trim().replace(['\n', '\r'], " "))
 }
 
 /// True for a list of messages. Other text can happen to be JSON too.
-fn is_turns(text: &str) -> bool {
+fn is_messages(text: &str) -> bool {
     let Ok(Value::Array(list)) = serde_json::from_str(text) else { return false };
-    !list.is_empty() && list.iter().all(|turn| turn.get("role").is_some_and(Value::is_string))
+    !list.is_empty() && list.iter().all(|message| message.get("role").is_some_and(Value::is_string))
 }
 
 /// Parses a list of numbers, such as token ids. NumPy prints them with spaces instead of commas.
-fn numbers(text: &str) -> Option<String> {
+fn parse_numbers(text: &str) -> Option<String> {
     let list = text.trim();
     let list = list.strip_prefix('[').and_then(|list| list.strip_suffix(']')).unwrap_or(list);
     let ids = list.split(|char: char| char == ',' || char.is_ascii_whitespace()).filter(|id| !id.is_empty());

@@ -7,15 +7,15 @@ use crate::lines::LONGEST_LINE;
 pub(super) struct Cells {
     separator: u8,
     /// True if spaces at the start of a cell are skipped.
-    spaced: bool,
+    skips_spaces: bool,
     /// The text of all cells without separators.
     text: Vec<u8>,
-    /// The end of each cell in the text, for at most `most` cells.
+    /// The end of each cell in the text, for at most `max_cells` cells.
     ends: Vec<usize>,
-    most: usize,
+    max_cells: usize,
     count: usize,
     state: State,
-    too_long: bool,
+    is_too_long: bool,
 }
 
 /// The result of adding a byte.
@@ -38,40 +38,40 @@ enum State {
 // === impl Cells ===
 
 impl Cells {
-    /// Creates a row with this separator. More than `most` cells are only counted, and only if they are not empty.
-    pub(super) fn new(separator: u8, most: usize, spaced: bool) -> Self {
+    /// Creates a row with this separator. More than `max_cells` cells are only counted, and only if they are not empty.
+    pub(super) fn new(separator: u8, max_cells: usize, skips_spaces: bool) -> Self {
         Self {
             separator,
-            spaced,
+            skips_spaces,
             text: Vec::new(),
             ends: Vec::new(),
-            most,
+            max_cells,
             count: 0,
             state: State::Start,
-            too_long: false,
+            is_too_long: false,
         }
     }
 
     /// Adds a byte.
-    pub(super) fn take(&mut self, byte: u8) -> RowEnd {
+    pub(super) fn push(&mut self, byte: u8) -> RowEnd {
         self.state = match (self.state, byte) {
             (State::Quoted, b'"') => State::Quote,
             (State::Quoted, _) | (State::Quote, b'"') => {
-                self.push(byte);
+                self.push_text(byte);
                 State::Quoted
             }
             (State::Start, b'"') => State::Quoted,
-            (State::Start, b' ') if self.spaced => State::Start,
+            (State::Start, b' ') if self.skips_spaces => State::Start,
             (_, b'\n' | b'\r') => {
-                self.end();
+                self.end_cell();
                 return RowEnd::Row;
             }
             (_, separator) if separator == self.separator => {
-                self.end();
+                self.end_cell();
                 State::Start
             }
             _ => {
-                self.push(byte);
+                self.push_text(byte);
                 State::Plain
             }
         };
@@ -79,22 +79,22 @@ impl Cells {
     }
 
     /// Ends the row at the end of the text.
-    pub(super) fn ended(mut self) -> Self {
-        self.end();
+    pub(super) fn finish(mut self) -> Self {
+        self.end_cell();
         self
     }
 
-    fn push(&mut self, byte: u8) {
+    fn push_text(&mut self, byte: u8) {
         if self.text.len() as u64 >= LONGEST_LINE {
-            self.too_long = true;
+            self.is_too_long = true;
         } else {
             self.text.push(byte);
         }
     }
 
-    fn end(&mut self) {
+    fn end_cell(&mut self) {
         let is_empty = self.text.len() == self.ends.last().copied().unwrap_or_default();
-        if self.ends.len() < self.most {
+        if self.ends.len() < self.max_cells {
             self.ends.push(self.text.len());
             self.count = self.ends.len();
         } else if !is_empty {
@@ -110,21 +110,21 @@ impl Cells {
 
     /// Returns the text of a cell.
     pub(super) fn get(&self, cell: usize) -> Option<&[u8]> {
-        let start = cell.checked_sub(1).map_or(0, |before| self.ends.get(before).copied().unwrap_or_default());
+        let start = cell.checked_sub(1).map_or(0, |previous| self.ends.get(previous).copied().unwrap_or_default());
         self.text.get(start..*self.ends.get(cell)?)
     }
 
     /// True if all cells are empty or whitespace.
     pub(super) fn is_blank(&self) -> bool {
-        self.text.trim_ascii().is_empty() && !self.is_open()
+        self.text.trim_ascii().is_empty() && !self.has_open_quote()
     }
 
     /// True if a quote is open.
-    pub(super) fn is_open(&self) -> bool {
+    pub(super) fn has_open_quote(&self) -> bool {
         self.state == State::Quoted
     }
 
     pub(super) fn is_too_long(&self) -> bool {
-        self.too_long
+        self.is_too_long
     }
 }

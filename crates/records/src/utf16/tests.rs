@@ -6,9 +6,9 @@ use fuzz::{Kind, run};
 
 use super::*;
 
-fn read(bytes: &[u8], big_endian: bool, piece: usize) -> Vec<u8> {
+fn read(bytes: &[u8], big_endian: bool, chunk_size: usize) -> Vec<u8> {
     let mut text = Vec::new();
-    Utf16::new(BufReader::with_capacity(piece, bytes), big_endian).read_to_end(&mut text).unwrap();
+    Utf16::new(BufReader::with_capacity(chunk_size, bytes), big_endian).read_to_end(&mut text).unwrap();
     text
 }
 
@@ -17,9 +17,9 @@ fn text_is_the_same_in_utf8() {
     let text = "\u{feff}{\"a\": \"é 🙂 中\"}\r\n";
     let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-    for piece in [1, 2, 3, 4096] {
-        assert_eq!(read(&little, false, piece), text.as_bytes()["\u{feff}".len()..]);
-        assert_eq!(read(&big, true, piece), text.as_bytes()["\u{feff}".len()..]);
+    for chunk_size in [1, 2, 3, 4096] {
+        assert_eq!(read(&little, false, chunk_size), text.as_bytes()["\u{feff}".len()..]);
+        assert_eq!(read(&big, true, chunk_size), text.as_bytes()["\u{feff}".len()..]);
     }
 }
 

@@ -7,7 +7,7 @@ use candle_core::{Result, Tensor};
 
 use super::fused::{Fused, FusedOperation};
 use super::real::{Real, add_scaled, dot, reduce};
-use super::vectors::{HeadVectors, place, product, transposed, whole};
+use super::vectors::{HeadVectors, contiguous, head_range, product, transposed};
 use crate::pairs::RowSpan;
 
 /// The attention of a layer.
@@ -64,7 +64,7 @@ struct KeyWeights<T> {
 }
 
 /// Number of queries that are computed together.
-const BLOCK: usize = 64;
+const QUERY_BLOCK_ROWS: usize = 64;
 
 /// Computes attention: queries [rows, heads x head_dim], keys and values [rows, kv_heads x head_dim].
 pub(crate) fn attention(shape: AttentionShape, rows: &Arc<AttentionRows>, qkv: [&Tensor; 3]) -> Result<Tensor> {
@@ -94,18 +94,24 @@ impl AttentionRows {
 // === impl Attention ===
 
 impl Attention {
-    /// Rotates the vectors of all heads; backwards if `turn` is -1.
+    /// Rotates the vectors of all heads; backwards if `direction` is -1.
     #[inline(always)]
-    fn rotated<T: Real>(&self, vectors: &[T], heads: usize, turn: f64) -> Vec<T> {
-        let (mut rotated, size, turn) = (vectors.to_vec(), self.shape.head_dim, T::of(turn));
+    fn rotated<T: Real>(&self, vectors: &[T], heads: usize, direction: f64) -> Vec<T> {
+        let mut rotated = vectors.to_vec();
+        let size = self.shape.head_dim;
+        let direction = T::from_f64(direction);
         let Rotation { pairs, cosines, sines } = &self.rows.rotations[self.shape.rope];
         let angles = cosines.chunks_exact(*pairs).zip(sines.chunks_exact(*pairs));
+
         for (row, (cosines, sines)) in rotated.chunks_exact_mut(heads * size).zip(angles) {
             for vector in row.chunks_exact_mut(size) {
                 let (first, second) = vector.split_at_mut(*pairs);
                 for ((x, y), (cosine, sine)) in first.iter_mut().zip(second).zip(cosines.iter().zip(sines)) {
-                    let (cosine, sine) = (T::of((*cosine).into()), T::of((*sine).into()) * turn);
-                    (*x, *y) = (*x * cosine - *y * sine, *y * cosine + *x * sine);
+                    let cosine = T::from_f64((*cosine).into());
+                    let sine = T::from_f64((*sine).into()) * direction;
+                    let rotated_x = *x * cosine - *y * sine;
+                    *y = *y * cosine + *x * sine;
+                    *x = rotated_x;
                 }
             }
         }
@@ -113,38 +119,44 @@ impl Attention {
     }
 
     /// Returns the keys or values that the queries of a span see, in the order of their positions.
-    fn seen_by<T: Real>(&self, span: &RowSpan, x: &[T]) -> HeadVectors {
+    fn visible_vectors<T: Real>(&self, span: &RowSpan, x: &[T]) -> HeadVectors {
         let AttentionShape { kv_heads, head_dim, .. } = self.shape;
-        let of_rows = |rows: &Range<usize>| &x[rows.start * kv_heads * head_dim..rows.end * kv_heads * head_dim];
-        HeadVectors::new([of_rows(&span.before), of_rows(&span.rows)].concat(), kv_heads, head_dim)
+        let vectors_of = |rows: &Range<usize>| &x[rows.start * kv_heads * head_dim..rows.end * kv_heads * head_dim];
+        HeadVectors::new([vectors_of(&span.prefix), vectors_of(&span.rows)].concat(), kv_heads, head_dim)
     }
 
     /// Iterates over the heads and the blocks of queries of a span.
     fn blocks(&self, span: &RowSpan) -> impl Iterator<Item = (usize, QueryBlock)> {
-        let (RowSpan { rows, before }, shape) = (span.clone(), self.shape);
+        let RowSpan { rows, prefix } = span.clone();
+        let shape = self.shape;
         let heads = shape.heads;
-        (0..heads * rows.len().div_ceil(BLOCK)).map(move |number| {
-            let first = rows.start + number / heads * BLOCK;
-            let (position, last) = (before.len() + first - rows.start, rows.end.min(first + BLOCK));
-            let keys = shape.first_key(position)..position + last - first;
-            (number % heads, QueryBlock { rows: first..last, position, keys })
+        (0..heads * rows.len().div_ceil(QUERY_BLOCK_ROWS)).map(move |index| {
+            let first = rows.start + index / heads * QUERY_BLOCK_ROWS;
+            let position = prefix.len() + first - rows.start;
+            let end = rows.end.min(first + QUERY_BLOCK_ROWS);
+            let keys = shape.first_key(position)..position + end - first;
+            (index % heads, QueryBlock { rows: first..end, position, keys })
         })
     }
 
     /// Computes the weights of a block's keys from the products of queries and keys.
     #[inline(always)]
-    fn weigh<T: Real>(&self, block: &QueryBlock, mut weights: Vec<T>) -> KeyWeights<T> {
+    fn key_weights<T: Real>(&self, block: &QueryBlock, mut weights: Vec<T>) -> KeyWeights<T> {
         let AttentionShape { scale, soft_cap, .. } = self.shape;
-        let mut slopes = vec![T::of(scale); weights.len()];
+        let mut slopes = vec![T::from_f64(scale); weights.len()];
         let rows = weights.chunks_exact_mut(block.keys.len()).zip(slopes.chunks_exact_mut(block.keys.len()));
         for (row, (weights, slopes)) in rows.enumerate() {
-            let (position, start) = (block.position + row, block.keys.start);
-            let seen = self.shape.first_key(position) - start..position + 1 - start;
-            weights[..seen.start].fill(T::zero());
-            weights[seen.end..].fill(T::zero());
-            let (weights, slopes) = (&mut weights[seen.clone()], &mut slopes[seen]);
-            weights.iter_mut().for_each(|weight| *weight *= T::of(scale));
-            if let Some(cap) = soft_cap.map(T::of) {
+            let position = block.position + row;
+            let start = block.keys.start;
+            let visible = self.shape.first_key(position) - start..position + 1 - start;
+
+            weights[..visible.start].fill(T::zero());
+            weights[visible.end..].fill(T::zero());
+            let weights = &mut weights[visible.clone()];
+            let slopes = &mut slopes[visible];
+
+            weights.iter_mut().for_each(|weight| *weight *= T::from_f64(scale));
+            if let Some(cap) = soft_cap.map(T::from_f64) {
                 for (weight, slope) in weights.iter_mut().zip(slopes) {
                     let tanh = (*weight / cap).tanh();
                     *slope *= T::one() - tanh * tanh;
@@ -167,12 +179,13 @@ impl Attention {
         let AttentionShape { heads, kv_heads, head_dim, .. } = self.shape;
         for (head, block) in self.blocks(span) {
             let key_head = head / (heads / kv_heads);
-            let scores = product(queries.of(head, &block.rows), transposed(keys.of(key_head, &block.keys))?)?;
-            let weights = T::to_cpu_storage_owned(self.weigh(&block, scores).weights);
-            let weights = whole(&weights, block.rows.len(), block.keys.len());
-            let sums = product::<T>(weights, values.of(key_head, &block.keys))?;
+            let scores = product(queries.head(head, &block.rows), transposed(keys.head(key_head, &block.keys))?)?;
+            let weights = T::to_cpu_storage_owned(self.key_weights(&block, scores).weights);
+
+            let weights = contiguous(&weights, block.rows.len(), block.keys.len());
+            let sums = product::<T>(weights, values.head(key_head, &block.keys))?;
             for (row, sum) in block.rows.zip(sums.chunks_exact(head_dim)) {
-                output[place(row, (head, heads), head_dim)].copy_from_slice(sum);
+                output[head_range(row, head, heads, head_dim)].copy_from_slice(sum);
             }
         }
         Ok(())
@@ -180,34 +193,44 @@ impl Attention {
 
     /// Adds the gradients of a span's rotated queries. Returns those of the rotated keys and of the values that they see.
     #[inline(always)]
-    fn attend_back<T: Real>(
+    fn attend_backward<T: Real>(
         &self,
         span: &RowSpan,
         [queries, keys, values, gradient]: [&HeadVectors; 4],
-        of_queries: &mut [T],
+        query_gradients: &mut [T],
     ) -> Result<[Vec<T>; 2]> {
         let AttentionShape { heads, kv_heads, head_dim, .. } = self.shape;
-        let mut sums = [0, 1].map(|_| vec![T::zero(); (span.before.len() + span.rows.len()) * kv_heads * head_dim]);
+        let mut sums = [0, 1].map(|_| vec![T::zero(); (span.prefix.len() + span.rows.len()) * kv_heads * head_dim]);
         for (head, block) in self.blocks(span) {
-            let (key_head, (count, seen)) = (head / (heads / kv_heads), (block.rows.len(), block.keys.len()));
-            let [own, of_output] = [queries, gradient].map(|x| x.of(head, &block.rows));
-            let [keys, values] = [keys, values].map(|x| x.of(key_head, &block.keys));
-            let KeyWeights { weights, slopes } = self.weigh(&block, product(own.clone(), transposed(keys.clone())?)?);
-            let mut changes = product(of_output.clone(), transposed(values)?)?;
-            for row in 0..count {
-                let row = row * seen..(row + 1) * seen;
-                change_scores(&mut changes[row.clone()], &weights[row.clone()], &slopes[row]);
+            let key_head = head / (heads / kv_heads);
+            let query_count = block.rows.len();
+            let key_count = block.keys.len();
+            let [block_queries, output_gradient] = [queries, gradient].map(|x| x.head(head, &block.rows));
+            let [keys, values] = [keys, values].map(|x| x.head(key_head, &block.keys));
+
+            let KeyWeights { weights, slopes } =
+                self.key_weights(&block, product(block_queries.clone(), transposed(keys.clone())?)?);
+            let mut score_gradients = product(output_gradient.clone(), transposed(values)?)?;
+            for row in 0..query_count {
+                let row = row * key_count..(row + 1) * key_count;
+                softmax_backward(&mut score_gradients[row.clone()], &weights[row.clone()], &slopes[row]);
             }
-            let [changes, weights] = [changes, weights].map(T::to_cpu_storage_owned);
-            let [changes, weights] = [&changes, &weights].map(|x| whole(x, count, seen));
-            let change = product::<T>(changes.clone(), keys)?;
+
+            let [score_gradients, weights] = [score_gradients, weights].map(T::to_cpu_storage_owned);
+            let [score_gradients, weights] =
+                [&score_gradients, &weights].map(|x| contiguous(x, query_count, key_count));
+
+            let change = product::<T>(score_gradients.clone(), keys)?;
             for (row, change) in block.rows.zip(change.chunks_exact(head_dim)) {
-                add_scaled(&mut of_queries[place(row, (head, heads), head_dim)], T::one(), change);
+                add_scaled(&mut query_gradients[head_range(row, head, heads, head_dim)], T::one(), change);
             }
-            for (sums, (factors, x)) in sums.iter_mut().zip([(changes, own), (weights, of_output)]) {
+
+            for (sums, (factors, x)) in
+                sums.iter_mut().zip([(score_gradients, block_queries), (weights, output_gradient)])
+            {
                 let product = product::<T>(transposed(factors)?, x)?;
                 for (row, product) in block.keys.clone().zip(product.chunks_exact(head_dim)) {
-                    add_scaled(&mut sums[place(row, (key_head, kv_heads), head_dim)], T::one(), product);
+                    add_scaled(&mut sums[head_range(row, key_head, kv_heads, head_dim)], T::one(), product);
                 }
             }
         }
@@ -217,7 +240,7 @@ impl Attention {
 
 /// Replaces the gradients of a query's weights by those of its products with the keys.
 #[inline(always)]
-fn change_scores<T: Real>(gradients: &mut [T], weights: &[T], slopes: &[T]) {
+fn softmax_backward<T: Real>(gradients: &mut [T], weights: &[T], slopes: &[T]) {
     let mean = dot(gradients, weights);
     for (change, (weight, slope)) in gradients.iter_mut().zip(weights.iter().zip(slopes)) {
         *change = (*change - mean) * *weight * *slope;
@@ -227,7 +250,7 @@ fn change_scores<T: Real>(gradients: &mut [T], weights: &[T], slopes: &[T]) {
 /// Replaces scores by weights that add up to 1.
 #[inline(always)]
 fn softmax<T: Real>(scores: &mut [T]) {
-    let largest = reduce(scores, T::of(f64::NEG_INFINITY), |a, b| if a > b { a } else { b });
+    let largest = reduce(scores, T::from_f64(f64::NEG_INFINITY), |a, b| if a > b { a } else { b });
     scores.iter_mut().for_each(|score| *score = (*score - largest).exp());
     let sum = reduce(scores, T::zero(), |a, b| a + b);
     scores.iter_mut().for_each(|score| *score /= sum);
@@ -239,10 +262,11 @@ impl FusedOperation<3> for Attention {
     #[inline(always)]
     fn forward<T: Real>(&self, [queries, keys, values]: [&[T]; 3]) -> Result<Vec<T>> {
         let AttentionShape { heads, kv_heads, head_dim, .. } = self.shape;
-        let (mut output, keys) = (vec![T::zero(); queries.len()], self.rotated(keys, kv_heads, 1.0));
+        let mut output = vec![T::zero(); queries.len()];
+        let keys = self.rotated(keys, kv_heads, 1.0);
         let queries = HeadVectors::new(self.rotated(queries, heads, 1.0), heads, head_dim);
         for span in &self.rows.spans {
-            let [keys, values] = [&keys, values].map(|x| self.seen_by(span, x));
+            let [keys, values] = [&keys, values].map(|x| self.visible_vectors(span, x));
             self.attend(span, [&queries, &keys, &values], &mut output)?;
         }
         Ok(output)
@@ -251,19 +275,22 @@ impl FusedOperation<3> for Attention {
     #[inline(always)]
     fn backward<T: Real>(&self, [queries, keys, values]: [&[T]; 3], gradient: &[T]) -> Result<[Vec<T>; 3]> {
         let AttentionShape { heads, kv_heads, head_dim, .. } = self.shape;
-        let [mut of_queries, mut of_keys, mut of_values] = [queries, keys, values].map(|x| vec![T::zero(); x.len()]);
-        let (queries, keys) = (self.rotated(queries, heads, 1.0), self.rotated(keys, kv_heads, 1.0));
+        let [mut query_gradients, mut key_gradients, mut value_gradients] =
+            [queries, keys, values].map(|x| vec![T::zero(); x.len()]);
+        let queries = self.rotated(queries, heads, 1.0);
+        let keys = self.rotated(keys, kv_heads, 1.0);
         let [queries, gradient] = [queries, gradient.to_vec()].map(|x| HeadVectors::new(x, heads, head_dim));
+
         for span in &self.rows.spans {
-            let [keys, values] = [&keys, values].map(|x| self.seen_by(span, x));
-            let sums = self.attend_back(span, [&queries, &keys, &values, &gradient], &mut of_queries)?;
-            for (to, sums) in [&mut of_keys, &mut of_values].into_iter().zip(sums) {
-                let rows = span.before.clone().chain(span.rows.clone());
+            let [keys, values] = [&keys, values].map(|x| self.visible_vectors(span, x));
+            let sums = self.attend_backward(span, [&queries, &keys, &values, &gradient], &mut query_gradients)?;
+            for (gradients, sums) in [&mut key_gradients, &mut value_gradients].into_iter().zip(sums) {
+                let rows = span.prefix.clone().chain(span.rows.clone());
                 for (row, sum) in rows.zip(sums.chunks_exact(kv_heads * head_dim)) {
-                    add_scaled(&mut to[row * sum.len()..][..sum.len()], T::one(), sum);
+                    add_scaled(&mut gradients[row * sum.len()..][..sum.len()], T::one(), sum);
                 }
             }
         }
-        Ok([self.rotated(&of_queries, heads, -1.0), self.rotated(&of_keys, kv_heads, -1.0), of_values])
+        Ok([self.rotated(&query_gradients, heads, -1.0), self.rotated(&key_gradients, kv_heads, -1.0), value_gradients])
     }
 }

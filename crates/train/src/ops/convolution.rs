@@ -25,12 +25,12 @@ impl Convolution {
     }
 
     /// Iterates over each row, the rows that it reads, and the numbers of their weights.
-    fn reads(&self, kernel: usize) -> impl Iterator<Item = (usize, usize, usize)> {
+    fn taps(&self, kernel: usize) -> impl Iterator<Item = (usize, usize, usize)> {
         let rows = self.0.spans.iter().flat_map(|span| span.rows.clone().map(move |row| (span, row)));
         rows.flat_map(move |(span, row)| {
-            let last = span.last(kernel, row);
-            let first = kernel - last.iter().map(ExactSizeIterator::len).sum::<usize>();
-            last.into_iter().flatten().zip(first..).map(move |(other, number)| (row, other, number))
+            let sources = span.last_rows(kernel, row);
+            let first = kernel - sources.iter().map(ExactSizeIterator::len).sum::<usize>();
+            sources.into_iter().flatten().zip(first..).map(move |(source, tap)| (row, source, tap))
         })
     }
 }
@@ -40,23 +40,27 @@ impl FusedOperation<2> for Convolution {
 
     #[inline(always)]
     fn forward<T: Real>(&self, [x, weight]: [&[T]; 2]) -> Result<Vec<T>> {
-        let (mut y, columns) = (vec![T::zero(); x.len()], self.columns(x));
-        let place = |row: usize| row * columns..(row + 1) * columns;
-        for (row, other, number) in self.reads(weight.len() / columns) {
-            add_product(&mut y[place(row)], &x[place(other)], &weight[place(number)]);
+        let mut y = vec![T::zero(); x.len()];
+        let columns = self.columns(x);
+        let row_range = |row: usize| row * columns..(row + 1) * columns;
+
+        for (row, source, tap) in self.taps(weight.len() / columns) {
+            add_product(&mut y[row_range(row)], &x[row_range(source)], &weight[row_range(tap)]);
         }
         Ok(y)
     }
 
     #[inline(always)]
     fn backward<T: Real>(&self, [x, weight]: [&[T]; 2], gradient: &[T]) -> Result<[Vec<T>; 2]> {
-        let (mut of_x, mut of_weight) = (vec![T::zero(); x.len()], vec![T::zero(); weight.len()]);
+        let mut x_gradient = vec![T::zero(); x.len()];
+        let mut weight_gradient = vec![T::zero(); weight.len()];
         let columns = self.columns(x);
-        let place = |row: usize| row * columns..(row + 1) * columns;
-        for (row, other, number) in self.reads(weight.len() / columns) {
-            add_product(&mut of_x[place(other)], &gradient[place(row)], &weight[place(number)]);
-            add_product(&mut of_weight[place(number)], &gradient[place(row)], &x[place(other)]);
+        let row_range = |row: usize| row * columns..(row + 1) * columns;
+
+        for (row, source, tap) in self.taps(weight.len() / columns) {
+            add_product(&mut x_gradient[row_range(source)], &gradient[row_range(row)], &weight[row_range(tap)]);
+            add_product(&mut weight_gradient[row_range(tap)], &gradient[row_range(row)], &x[row_range(source)]);
         }
-        Ok([of_x, of_weight])
+        Ok([x_gradient, weight_gradient])
     }
 }

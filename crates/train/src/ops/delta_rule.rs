@@ -17,11 +17,11 @@ use candle_core::{Result, Tensor};
 use super::attention::AttentionRows;
 use super::fused::{Fused, FusedOperation};
 use super::real::{Real, add_scaled, dot};
-use super::vectors::place;
+use super::vectors::head_range;
 use crate::pairs::RowSpan;
 
 /// The largest number of rows of a segment.
-const SEGMENT: usize = 32;
+const MAX_SEGMENT_ROWS: usize = 32;
 
 struct DeltaRule {
     sizes: DeltaRuleSizes,
@@ -32,7 +32,7 @@ struct DeltaRule {
 struct Segment {
     rows: Range<usize>,
     /// The number of the segment that ends with the token before the first row.
-    before: Option<usize>,
+    previous: Option<usize>,
 }
 
 /// The inputs of one head for a token.
@@ -42,6 +42,15 @@ struct HeadToken<'a, T> {
     value: &'a [T],
     decay: T,
     strength: T,
+}
+
+/// The places of a head's inputs for a token.
+struct HeadPlaces {
+    /// In the queries and in the keys.
+    key: Range<usize>,
+    value: Range<usize>,
+    /// In the decays and in the strengths.
+    gate: usize,
 }
 
 /// The inputs: values [rows, value_heads, value_dim], queries and keys [2, rows, key_heads, key_dim], and the logarithms
@@ -56,16 +65,18 @@ pub(crate) fn delta_rule(sizes: DeltaRuleSizes, rows: &Arc<AttentionRows>, input
 
 /// Divides the rows into segments. One ends wherever another conversation branches off.
 fn segments(spans: &[RowSpan]) -> Vec<Segment> {
-    let branches: BTreeSet<_> = spans.iter().map(|span| span.before.end).collect();
-    let (mut segments, mut by_end) = (Vec::<Segment>::new(), HashMap::new());
-    for RowSpan { rows, before } in spans {
+    let branches: BTreeSet<_> = spans.iter().map(|span| span.prefix.end).collect();
+    let mut segments = Vec::<Segment>::new();
+    let mut by_end = HashMap::new();
+
+    for RowSpan { rows, prefix } in spans {
         let mut start = rows.start;
-        let mut before = by_end.get(&before.end).copied().filter(|_| !before.is_empty());
+        let mut previous = by_end.get(&prefix.end).copied().filter(|_| !prefix.is_empty());
         while start < rows.end {
-            let end = rows.end.min(start + SEGMENT);
+            let end = rows.end.min(start + MAX_SEGMENT_ROWS);
             let end = branches.range(start + 1..end).next().copied().unwrap_or(end);
             by_end.insert(end, segments.len());
-            segments.push(Segment { rows: start..end, before: before.replace(segments.len()) });
+            segments.push(Segment { rows: start..end, previous: previous.replace(segments.len()) });
             start = end;
         }
     }
@@ -75,12 +86,15 @@ fn segments(spans: &[RowSpan]) -> Vec<Segment> {
 // === impl DeltaRule ===
 
 impl DeltaRule {
-    /// Returns the places of a head's inputs: in queries and in keys, in values, and in decays and in strengths.
     #[inline(always)]
-    fn places(&self, row: usize, head: usize) -> (Range<usize>, Range<usize>, usize) {
+    fn places(&self, row: usize, head: usize) -> HeadPlaces {
         let DeltaRuleSizes { key_heads, value_heads, key_dim, value_dim, .. } = self.sizes;
-        let key = place(row, (head / (value_heads / key_heads), key_heads), key_dim);
-        (key, place(row, (head, value_heads), value_dim), row * value_heads + head)
+        let key_head = head / (value_heads / key_heads);
+        HeadPlaces {
+            key: head_range(row, key_head, key_heads, key_dim),
+            value: head_range(row, head, value_heads, value_dim),
+            gate: row * value_heads + head,
+        }
     }
 
     #[inline(always)]
@@ -90,8 +104,9 @@ impl DeltaRule {
         row: usize,
         head: usize,
     ) -> HeadToken<'a, T> {
-        let (key, value, gate) = self.places(row, head);
-        let ((queries, keys), (decays, strengths)) = (keys.split_at(keys.len() / 2), gates.split_at(gates.len() / 2));
+        let HeadPlaces { key, value, gate } = self.places(row, head);
+        let (queries, keys) = keys.split_at(keys.len() / 2);
+        let (decays, strengths) = gates.split_at(gates.len() / 2);
         HeadToken {
             query: &queries[key.clone()],
             key: &keys[key],
@@ -106,13 +121,13 @@ impl DeltaRule {
     fn run<T: Real>(&self, inputs: TokenInputs<'_, T>, head: usize, mut output: Option<&mut [T]>) -> Vec<Vec<T>> {
         let mut ends: Vec<Vec<T>> = Vec::with_capacity(self.segments.len());
         let mut error = vec![T::zero(); self.sizes.value_dim];
-        for Segment { rows, before } in &self.segments {
-            let mut state = self.start(&ends, *before);
+        for Segment { rows, previous } in &self.segments {
+            let mut state = self.state_at(&ends, *previous);
             for row in rows.clone() {
                 let token = self.token(inputs, row, head);
                 token.advance(&mut state, &mut error);
                 if let Some(output) = &mut output {
-                    let output = &mut output[self.places(row, head).1];
+                    let output = &mut output[self.places(row, head).value];
                     for (state, query) in state.chunks_exact(output.len()).zip(token.query) {
                         add_scaled(output, *query, state);
                     }
@@ -124,42 +139,53 @@ impl DeltaRule {
     }
 
     /// Returns the state at the end of a segment, or zeros.
-    fn start<T: Real>(&self, ends: &[Vec<T>], segment: Option<usize>) -> Vec<T> {
+    fn state_at<T: Real>(&self, ends: &[Vec<T>], segment: Option<usize>) -> Vec<T> {
         let zeros = || vec![T::zero(); self.sizes.key_dim * self.sizes.value_dim];
         segment.map_or_else(zeros, |segment| ends[segment].clone())
     }
 
     /// Adds the gradients of a head's inputs. `gradient` is that of the outputs.
     #[inline(always)]
-    fn run_back<T: Real>(&self, inputs: TokenInputs<'_, T>, head: usize, gradient: &[T], to: &mut [Vec<T>; 3]) {
-        let [of_values, of_keys, of_gates] = to;
-        let (of_queries, of_keys) = of_keys.split_at_mut(inputs[1].len() / 2);
-        let (of_decays, of_strengths) = of_gates.split_at_mut(inputs[2].len() / 2);
+    fn run_backward<T: Real>(
+        &self,
+        inputs: TokenInputs<'_, T>,
+        head: usize,
+        gradient: &[T],
+        gradients: &mut [Vec<T>; 3],
+    ) {
+        let [value_gradients, key_gradients, gate_gradients] = gradients;
+        let (query_gradients, key_gradients) = key_gradients.split_at_mut(inputs[1].len() / 2);
+        let (decay_gradients, strength_gradients) = gate_gradients.split_at_mut(inputs[2].len() / 2);
+
         let ends = self.run(inputs, head, None);
-        let mut of_ends: Vec<Vec<T>> = ends.iter().map(|_| self.start(&[], None)).collect();
-        for (number, Segment { rows, before }) in self.segments.iter().enumerate().rev() {
+        let mut end_gradients: Vec<Vec<T>> = ends.iter().map(|_| self.state_at(&[], None)).collect();
+        for (index, Segment { rows, previous }) in self.segments.iter().enumerate().rev() {
             // the states before each token, the last one, and the errors
-            let (mut states, mut errors) = (vec![self.start(&ends, *before)], Vec::new());
+            let mut states = vec![self.state_at(&ends, *previous)];
+            let mut errors = Vec::new();
             for row in rows.clone() {
-                let (mut state, mut error) = (states[states.len() - 1].clone(), vec![T::zero(); self.sizes.value_dim]);
+                let mut state = states[states.len() - 1].clone();
+                let mut error = vec![T::zero(); self.sizes.value_dim];
                 self.token(inputs, row, head).advance(&mut state, &mut error);
                 states.push(state);
                 errors.push(error);
             }
-            let mut of_state = std::mem::take(&mut of_ends[number]);
+
+            let mut state_gradient = std::mem::take(&mut end_gradients[index]);
             for (row, (states, error)) in rows.clone().zip(states.windows(2).zip(&errors)).rev() {
-                let (key, value, gate) = self.places(row, head);
-                let [of_decay, of_strength] = self.token(inputs, row, head).back(
+                let HeadPlaces { key, value, gate } = self.places(row, head);
+                let [decay_gradient, strength_gradient] = self.token(inputs, row, head).backward_step(
                     [&states[0], &states[1], error],
                     &gradient[value.clone()],
-                    &mut of_state,
-                    [&mut of_queries[key.clone()], &mut of_keys[key], &mut of_values[value]],
+                    &mut state_gradient,
+                    [&mut query_gradients[key.clone()], &mut key_gradients[key], &mut value_gradients[value]],
                 );
-                of_decays[gate] += of_decay;
-                of_strengths[gate] += of_strength;
+                decay_gradients[gate] += decay_gradient;
+                strength_gradients[gate] += strength_gradient;
             }
-            if let Some(before) = *before {
-                add_scaled(&mut of_ends[before], T::one(), &of_state);
+
+            if let Some(previous) = *previous {
+                add_scaled(&mut end_gradients[previous], T::one(), &state_gradient);
             }
         }
     }
@@ -176,43 +202,48 @@ impl<T: Real> HeadToken<'_, T> {
             state.iter_mut().for_each(|value| *value *= self.decay);
             add_scaled(error, T::zero() - *key, state);
         }
+
         for (state, key) in state.chunks_exact_mut(error.len()).zip(self.key) {
             add_scaled(state, self.strength * *key, error);
         }
     }
 
-    /// Replaces `of_state`, the gradient of the state after this token, by that of the state before it. Adds the gradients
+    /// Replaces `state_gradient`, the gradient of the state after this token, by that of the state before it. Adds the gradients
     /// of query, key and value, and returns those of the decay's logarithm and the strength.
     #[inline(always)]
-    fn back(
+    fn backward_step(
         &self,
         [before, after, error]: [&[T]; 3],
         gradient: &[T],
-        of_state: &mut [T],
-        [of_query, of_key, of_value]: [&mut [T]; 3],
+        state_gradient: &mut [T],
+        [query_gradient, key_gradient, value_gradient]: [&mut [T]; 3],
     ) -> [T; 2] {
-        let (width, mut of_update) = (error.len(), vec![T::zero(); error.len()]);
-        for (place, (query, key)) in self.query.iter().zip(self.key).enumerate() {
-            let row = place * width..(place + 1) * width;
-            let of_state = &mut of_state[row.clone()];
-            add_scaled(of_state, *query, gradient);
-            of_query[place] += dot(&after[row], gradient);
-            of_key[place] += self.strength * dot(of_state, error);
-            add_scaled(&mut of_update, *key, of_state);
+        let width = error.len();
+        let mut update_gradient = vec![T::zero(); error.len()];
+        for (index, (query, key)) in self.query.iter().zip(self.key).enumerate() {
+            let row = index * width..(index + 1) * width;
+            let state_gradient = &mut state_gradient[row.clone()];
+            add_scaled(state_gradient, *query, gradient);
+            query_gradient[index] += dot(&after[row], gradient);
+            key_gradient[index] += self.strength * dot(state_gradient, error);
+            add_scaled(&mut update_gradient, *key, state_gradient);
         }
-        let of_strength = dot(&of_update, error);
-        of_update.iter_mut().for_each(|value| *value *= self.strength);
-        add_scaled(of_value, T::one(), &of_update);
-        let mut of_decay = T::zero();
-        for (place, key) in self.key.iter().enumerate() {
-            let row = place * width..(place + 1) * width;
-            let (before, of_state) = (&before[row.clone()], &mut of_state[row]);
-            of_key[place] -= self.decay * dot(before, &of_update);
-            add_scaled(of_state, T::zero() - *key, &of_update);
-            of_state.iter_mut().for_each(|value| *value *= self.decay);
-            of_decay += dot(of_state, before);
+
+        let strength_gradient = dot(&update_gradient, error);
+        update_gradient.iter_mut().for_each(|value| *value *= self.strength);
+        add_scaled(value_gradient, T::one(), &update_gradient);
+
+        let mut decay_gradient = T::zero();
+        for (index, key) in self.key.iter().enumerate() {
+            let row = index * width..(index + 1) * width;
+            let before = &before[row.clone()];
+            let state_gradient = &mut state_gradient[row];
+            key_gradient[index] -= self.decay * dot(before, &update_gradient);
+            add_scaled(state_gradient, T::zero() - *key, &update_gradient);
+            state_gradient.iter_mut().for_each(|value| *value *= self.decay);
+            decay_gradient += dot(state_gradient, before);
         }
-        [of_decay, of_strength]
+        [decay_gradient, strength_gradient]
     }
 }
 
@@ -232,7 +263,7 @@ impl FusedOperation<3> for DeltaRule {
     fn backward<T: Real>(&self, inputs: [&[T]; 3], gradient: &[T]) -> Result<[Vec<T>; 3]> {
         let mut gradients = inputs.map(|input| vec![T::zero(); input.len()]);
         for head in 0..self.sizes.value_heads {
-            self.run_back(inputs, head, gradient, &mut gradients);
+            self.run_backward(inputs, head, gradient, &mut gradients);
         }
         Ok(gradients)
     }

@@ -22,17 +22,24 @@ pub(super) trait FusedOperation<const N: usize> {
 }
 
 /// A call of [`FusedOperation::forward`].
-struct Forward<'a, O, T, const N: usize>(&'a O, [&'a [T]; N]);
+struct Forward<'a, O, T, const N: usize> {
+    operation: &'a O,
+    inputs: [&'a [T]; N],
+}
 
 /// A call of [`FusedOperation::backward`].
-struct Backward<'a, O, T, const N: usize>(&'a O, [&'a [T]; N], &'a [T]);
+struct Backward<'a, O, T, const N: usize> {
+    operation: &'a O,
+    inputs: [&'a [T]; N],
+    gradient: &'a [T],
+}
 
 impl<O: FusedOperation<N>, T: Real, const N: usize> WithSimd for Forward<'_, O, T, N> {
     type Output = Result<Vec<T>>;
 
     #[inline(always)]
     fn with_simd<S: Simd>(self, _: S) -> Self::Output {
-        self.0.forward(self.1)
+        self.operation.forward(self.inputs)
     }
 }
 
@@ -41,7 +48,7 @@ impl<O: FusedOperation<N>, T: Real, const N: usize> WithSimd for Backward<'_, O,
 
     #[inline(always)]
     fn with_simd<S: Simd>(self, _: S) -> Self::Output {
-        self.0.backward(self.1, self.2)
+        self.operation.backward(self.inputs, self.gradient)
     }
 }
 
@@ -53,8 +60,14 @@ impl<O: FusedOperation<2>> CustomOp2 for Fused<O> {
         O::NAME
     }
 
-    fn cpu_fwd(&self, a: &CpuStorage, of_a: &Layout, b: &CpuStorage, of_b: &Layout) -> Result<(CpuStorage, Shape)> {
-        forward(&self.0, [(a, of_a), (b, of_b)])
+    fn cpu_fwd(
+        &self,
+        a: &CpuStorage,
+        a_layout: &Layout,
+        b: &CpuStorage,
+        b_layout: &Layout,
+    ) -> Result<(CpuStorage, Shape)> {
+        forward(&self.0, [(a, a_layout), (b, b_layout)])
     }
 
     fn bwd(&self, a: &Tensor, b: &Tensor, _: &Tensor, gradient: &Tensor) -> Result<(Option<Tensor>, Option<Tensor>)> {
@@ -71,13 +84,13 @@ impl<O: FusedOperation<3>> CustomOp3 for Fused<O> {
     fn cpu_fwd(
         &self,
         a: &CpuStorage,
-        of_a: &Layout,
+        a_layout: &Layout,
         b: &CpuStorage,
-        of_b: &Layout,
+        b_layout: &Layout,
         c: &CpuStorage,
-        of_c: &Layout,
+        c_layout: &Layout,
     ) -> Result<(CpuStorage, Shape)> {
-        forward(&self.0, [(a, of_a), (b, of_b), (c, of_c)])
+        forward(&self.0, [(a, a_layout), (b, b_layout), (c, c_layout)])
     }
 
     fn bwd(
@@ -99,8 +112,8 @@ fn forward<const N: usize>(
 ) -> Result<(CpuStorage, Shape)> {
     let arch = Arch::new();
     let result = match inputs[0].0 {
-        CpuStorage::F64(_) => f64::to_cpu_storage_owned(arch.dispatch(Forward(operation, slices(inputs)?))?),
-        _ => f32::to_cpu_storage_owned(arch.dispatch(Forward(operation, slices(inputs)?))?),
+        CpuStorage::F64(_) => f64::to_cpu_storage_owned(arch.dispatch(Forward { operation, inputs: slices(inputs)? })?),
+        _ => f32::to_cpu_storage_owned(arch.dispatch(Forward { operation, inputs: slices(inputs)? })?),
     };
     Ok((result, inputs[0].1.shape().clone()))
 }
@@ -111,44 +124,48 @@ fn backward<const N: usize>(
     gradient: &Tensor,
 ) -> Result<[Option<Tensor>; N]> {
     match gradient.dtype() {
-        DType::F64 => backward_of::<f64, N>(operation, inputs, gradient),
-        _ => backward_of::<f32, N>(operation, inputs, gradient),
+        DType::F64 => backward_typed::<f64, N>(operation, inputs, gradient),
+        _ => backward_typed::<f32, N>(operation, inputs, gradient),
     }
 }
 
-fn backward_of<T: Real, const N: usize>(
+fn backward_typed<T: Real, const N: usize>(
     operation: &impl FusedOperation<N>,
     inputs: [&Tensor; N],
     gradient: &Tensor,
 ) -> Result<[Option<Tensor>; N]> {
     let gradient = gradient.flatten_all()?.to_vec1::<T>()?;
     let stored = inputs.map(Tensor::storage_and_layout);
-    let mut places = Vec::with_capacity(N);
+    let mut storages = Vec::with_capacity(N);
     for (storage, layout) in &stored {
         let Storage::Cpu(storage) = &**storage else { candle_core::bail!("a tensor is not on the CPU") };
-        places.push((storage, *layout));
+        storages.push((storage, *layout));
     }
-    let gradients = match places.try_into() {
-        Ok(places) => Arch::new().dispatch(Backward(operation, slices::<T, N>(places)?, &gradient))?,
+
+    let gradients = match storages.try_into() {
+        Ok(storages) => {
+            Arch::new().dispatch(Backward { operation, inputs: slices::<T, N>(storages)?, gradient: &gradient })?
+        }
         Err(_) => candle_core::bail!("an operation has the wrong number of inputs"),
     };
+
     let mut shapes = inputs.iter().map(|input| input.shape());
-    let mut failed = None;
+    let mut failure = None;
     let gradients = gradients.map(|values| {
         let tensor = shapes.next().map(|shape| Tensor::from_vec(values, shape, &Device::Cpu));
-        tensor.and_then(|tensor| tensor.map_err(|error| failed = Some(error)).ok())
+        tensor.and_then(|tensor| tensor.map_err(|error| failure = Some(error)).ok())
     });
-    failed.map_or(Ok(gradients), Err)
+    failure.map_or(Ok(gradients), Err)
 }
 
 /// Returns the numbers of contiguous tensors.
 fn slices<'a, T: Real, const N: usize>(inputs: [(&'a CpuStorage, &Layout); N]) -> Result<[&'a [T]; N]> {
-    let mut all = [&[] as &[T]; N];
-    for (slice, (storage, layout)) in all.iter_mut().zip(inputs) {
+    let mut slices = [&[] as &[T]; N];
+    for (slice, (storage, layout)) in slices.iter_mut().zip(inputs) {
         let Some((start, end)) = layout.contiguous_offsets() else {
             candle_core::bail!("a fused operation needs contiguous tensors")
         };
         *slice = &storage.as_slice()?[start..end];
     }
-    Ok(all)
+    Ok(slices)
 }

@@ -18,10 +18,13 @@ pub(crate) fn gated(activation: Activation, gate: &Tensor, up: &Tensor) -> Resul
 fn activate<T: Real>(activation: Activation, x: T) -> (T, T) {
     match activation {
         Activation::GeluTanh => {
-            let (scale, cubic) = (T::of(std::f64::consts::FRAC_2_SQRT_PI / std::f64::consts::SQRT_2), T::of(0.044715));
-            let (half, square) = (T::of(0.5), x * x);
+            let scale = T::from_f64(std::f64::consts::FRAC_2_SQRT_PI / std::f64::consts::SQRT_2);
+            let cubic = T::from_f64(0.044715);
+            let half = T::from_f64(0.5);
+            let square = x * x;
+
             let tanh = (scale * x * (T::one() + cubic * square)).tanh();
-            let inner = scale * (T::one() + T::of(3.0) * cubic * square);
+            let inner = scale * (T::one() + T::from_f64(3.0) * cubic * square);
             let share = half * (T::one() + tanh);
             (x * share, share + half * x * (T::one() - tanh * tanh) * inner)
         }
@@ -46,12 +49,15 @@ impl FusedOperation<2> for Gate {
 
     #[inline(always)]
     fn backward<T: Real>(&self, [gate, up]: [&[T]; 2], gradient: &[T]) -> Result<[Vec<T>; 2]> {
-        let (mut of_gate, mut of_up) = (gradient.to_vec(), gradient.to_vec());
-        for ((of_gate, of_up), (gate, up)) in of_gate.iter_mut().zip(&mut of_up).zip(gate.iter().zip(up)) {
+        let mut gate_gradient = gradient.to_vec();
+        let mut up_gradient = gradient.to_vec();
+        for ((gate_gradient, up_gradient), (gate, up)) in
+            gate_gradient.iter_mut().zip(&mut up_gradient).zip(gate.iter().zip(up))
+        {
             let (value, slope) = activate(self.0, *gate);
-            *of_gate *= slope * *up;
-            *of_up *= value;
+            *gate_gradient *= slope * *up;
+            *up_gradient *= value;
         }
-        Ok([of_gate, of_up])
+        Ok([gate_gradient, up_gradient])
     }
 }

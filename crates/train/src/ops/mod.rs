@@ -26,6 +26,7 @@ pub(crate) use self::convolution::convolution;
 pub(crate) use self::delta_rule::delta_rule;
 pub(crate) use self::gate::gated;
 pub(crate) use self::norm::norm;
+use self::vectors::MatrixView;
 
 /// x W^T for a frozen W [out, in] and rows x [rows, in]. Candle's own matmul would also compute the gradient of W.
 struct FrozenProduct;
@@ -35,9 +36,16 @@ impl CustomOp2 for FrozenProduct {
         "frozen-product"
     }
 
-    fn cpu_fwd(&self, x: &CpuStorage, of_x: &Layout, w: &CpuStorage, of_w: &Layout) -> Result<(CpuStorage, Shape)> {
-        let product = vectors::matmul((x, of_x.clone()), vectors::transposed((w, of_w.clone()))?)?;
-        Ok((product, (of_x.dims()[0], of_w.dims()[0]).into()))
+    fn cpu_fwd(
+        &self,
+        x: &CpuStorage,
+        x_layout: &Layout,
+        w: &CpuStorage,
+        w_layout: &Layout,
+    ) -> Result<(CpuStorage, Shape)> {
+        let weight = vectors::transposed(MatrixView { values: w, layout: w_layout.clone() })?;
+        let product = vectors::matmul(MatrixView { values: x, layout: x_layout.clone() }, weight)?;
+        Ok((product, (x_layout.dims()[0], w_layout.dims()[0]).into()))
     }
 
     fn bwd(&self, _: &Tensor, w: &Tensor, _: &Tensor, gradient: &Tensor) -> Result<(Option<Tensor>, Option<Tensor>)> {

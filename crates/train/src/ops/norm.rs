@@ -19,7 +19,7 @@ impl RmsNorm {
     /// Returns the factor of a row.
     #[inline(always)]
     fn factor<T: Real>(&self, row: &[T]) -> T {
-        T::one() / (dot(row, row) / T::of(row.len() as f64) + T::of(self.epsilon)).sqrt()
+        T::one() / (dot(row, row) / T::from_f64(row.len() as f64) + T::from_f64(self.epsilon)).sqrt()
     }
 }
 
@@ -28,7 +28,8 @@ impl FusedOperation<2> for RmsNorm {
 
     #[inline(always)]
     fn forward<T: Real>(&self, [x, weight]: [&[T]; 2]) -> Result<Vec<T>> {
-        let (mut y, offset) = (x.to_vec(), T::of(self.offset));
+        let mut y = x.to_vec();
+        let offset = T::from_f64(self.offset);
         for row in y.chunks_exact_mut(weight.len()) {
             let factor = self.factor(row);
             for (value, weight) in row.iter_mut().zip(weight) {
@@ -40,19 +41,25 @@ impl FusedOperation<2> for RmsNorm {
 
     #[inline(always)]
     fn backward<T: Real>(&self, [x, weight]: [&[T]; 2], gradient: &[T]) -> Result<[Vec<T>; 2]> {
-        let (size, offset) = (weight.len(), T::of(self.offset));
-        let (mut of_x, mut of_weight) = (gradient.to_vec(), vec![T::zero(); size]);
-        for (x, of_x) in x.chunks_exact(size).zip(of_x.chunks_exact_mut(size)) {
+        let size = weight.len();
+        let offset = T::from_f64(self.offset);
+        let mut x_gradient = gradient.to_vec();
+        let mut weight_gradient = vec![T::zero(); size];
+
+        for (x, x_gradient) in x.chunks_exact(size).zip(x_gradient.chunks_exact_mut(size)) {
             let factor = self.factor(x);
-            for ((of_x, x), (of_weight, weight)) in of_x.iter_mut().zip(x).zip(of_weight.iter_mut().zip(weight)) {
-                *of_weight += *of_x * *x * factor;
-                *of_x *= factor * (offset + *weight);
+            for ((x_gradient, x), (weight_gradient, weight)) in
+                x_gradient.iter_mut().zip(x).zip(weight_gradient.iter_mut().zip(weight))
+            {
+                *weight_gradient += *x_gradient * *x * factor;
+                *x_gradient *= factor * (offset + *weight);
             }
-            let along = dot(of_x, x) * factor * factor / T::of(size as f64);
-            for (of_x, x) in of_x.iter_mut().zip(x) {
-                *of_x -= along * *x;
+
+            let projection = dot(x_gradient, x) * factor * factor / T::from_f64(size as f64);
+            for (x_gradient, x) in x_gradient.iter_mut().zip(x) {
+                *x_gradient -= projection * *x;
             }
         }
-        Ok([of_x, of_weight])
+        Ok([x_gradient, weight_gradient])
     }
 }

@@ -15,11 +15,15 @@ pub(super) struct HeadVectors {
 }
 
 /// A matrix in a buffer.
-pub(super) type View<'a> = (&'a CpuStorage, Layout);
+#[derive(Clone)]
+pub(super) struct MatrixView<'a> {
+    pub(super) values: &'a CpuStorage,
+    pub(super) layout: Layout,
+}
 
 /// Returns the place of a head's vector in [rows, heads, size].
 #[inline(always)]
-pub(super) fn place(row: usize, (head, heads): (usize, usize), size: usize) -> Range<usize> {
+pub(super) fn head_range(row: usize, head: usize, heads: usize, size: usize) -> Range<usize> {
     let start = (row * heads + head) * size;
     start..start + size
 }
@@ -32,29 +36,31 @@ impl HeadVectors {
     }
 
     /// Returns a head's vectors of some rows, [rows, size].
-    pub(super) fn of(&self, head: usize, rows: &Range<usize>) -> View<'_> {
-        let (shape, strides) = ((rows.len(), self.size).into(), vec![self.heads * self.size, 1]);
-        (&self.values, Layout::new(shape, strides, place(rows.start, (head, self.heads), self.size).start))
+    pub(super) fn head(&self, head: usize, rows: &Range<usize>) -> MatrixView<'_> {
+        let strides = vec![self.heads * self.size, 1];
+        let start = head_range(rows.start, head, self.heads, self.size).start;
+        MatrixView { values: &self.values, layout: Layout::new((rows.len(), self.size).into(), strides, start) }
     }
 }
 
 /// Returns a whole matrix with this number of columns.
-pub(super) fn whole(values: &CpuStorage, rows: usize, columns: usize) -> View<'_> {
-    (values, Layout::contiguous((rows, columns)))
+pub(super) fn contiguous(values: &CpuStorage, rows: usize, columns: usize) -> MatrixView<'_> {
+    MatrixView { values, layout: Layout::contiguous((rows, columns)) }
 }
 
 /// Returns the transposed matrix.
-pub(super) fn transposed((values, layout): View<'_>) -> Result<View<'_>> {
-    Ok((values, layout.transpose(0, 1)?))
+pub(super) fn transposed(matrix: MatrixView<'_>) -> Result<MatrixView<'_>> {
+    Ok(MatrixView { values: matrix.values, layout: matrix.layout.transpose(0, 1)? })
 }
 
 /// Returns the product of two matrices.
-pub(super) fn product<T: Real>(a: View<'_>, b: View<'_>) -> Result<Vec<T>> {
+pub(super) fn product<T: Real>(a: MatrixView<'_>, b: MatrixView<'_>) -> Result<Vec<T>> {
     T::cpu_storage_data(matmul(a, b)?)
 }
 
 /// Returns the same in a buffer of the matrices' type.
-pub(super) fn matmul((a, of_a): View<'_>, (b, of_b): View<'_>) -> Result<CpuStorage> {
-    let ((rows, depth), (_, columns)) = (of_a.shape().dims2()?, of_b.shape().dims2()?);
-    a.matmul(b, (1, rows, columns, depth), &of_a, &of_b)
+pub(super) fn matmul(a: MatrixView<'_>, b: MatrixView<'_>) -> Result<CpuStorage> {
+    let (rows, depth) = a.layout.shape().dims2()?;
+    let (_, columns) = b.layout.shape().dims2()?;
+    a.values.matmul(b.values, (1, rows, columns, depth), &a.layout, &b.layout)
 }

@@ -93,7 +93,7 @@ fn close(evaluation: &Evaluation, folder: Option<&Path>, data: Option<&Data>) ->
         evaluation.write(folder, data)?;
     }
     print(&evaluation.grids())?;
-    let missing = evaluation.benchmark.missing(evaluation.table);
+    let missing = evaluation.table.missing_sections(evaluation.benchmark);
     if !missing.is_empty() {
         let (title, missing) = (evaluation.benchmark.title, missing.join(", "));
         tracing::warn!(

@@ -14,8 +14,9 @@ fn read(text: &str) -> Result<Vec<ScoredComparison>, BadRow> {
 #[test]
 fn scores_round_trip_bit_for_bit() {
     let scores = vec![-21.095657348632812, 0.1 + 0.2, f64::from(f32::MIN_POSITIVE), 1e300];
-    let (id, subset) = (json!("tied:3"), "Ties".to_owned());
-    let one = ScoredComparison {
+    let id = json!("tied:3");
+    let subset = "Ties".to_owned();
+    let comparison = ScoredComparison {
         number: 7,
         id,
         subset,
@@ -25,7 +26,7 @@ fn scores_round_trip_bit_for_bit() {
         tokens: vec![3; 4],
         truncated: 1,
     };
-    assert_eq!(read(&serde_json::to_string(&one).unwrap()), Ok(vec![one]));
+    assert_eq!(read(&serde_json::to_string(&comparison).unwrap()), Ok(vec![comparison]));
 }
 
 #[test]
@@ -37,18 +38,22 @@ fn score_files_of_other_tools_are_read() {
         (pairs[1].scores.as_slice(), &pairs[1].subset, &pairs[1].id),
         (&[2.0, 3.0][..], &"shp".into(), &json!(5))
     );
+
     // the newer script writes a row for each pair
     let line =
         r#"{"prompt": "a", "results": 0, "scores_chosen": 1.5, "scores_rejected": 3, "subset": "shp", "id": "x"}"#;
     let line = read(line).unwrap().remove(0);
     assert_eq!((line.scores, line.subset, line.id), (vec![1.5, 3.0], "shp".to_owned(), json!("x")));
+
     // the rewardbench command has other names of columns
     let line = read(r#"{"chosen": 1.5, "rejected": [-0.25]}"#).unwrap().remove(0);
     assert_eq!((line.right(), line.wrong()), (&[1.5][..], &[-0.25][..]));
+
     let groups = r#"{"scores": [[1.5, [2.5]], [3, 4, 5]], "num_correct": [1, 2], "subset": ["Math", "Ties"], "id": ["1", "ref:1"]}"#;
     let groups = read(groups).unwrap();
     assert_eq!((groups[0].right(), groups[0].wrong()), (&[1.5][..], &[2.5][..]));
     assert_eq!((groups[1].right(), groups[1].wrong()), (&[3.0, 4.0][..], &[5.0][..]));
+
     let judged = r#"{"pair_id": "p", "source": "livecodebench", "label": "B>A",
         "judgments": [{"judgment": {"judge_model": "x", "scores": [19.875, 19.5]}, "decision": "A>B"}, null]}"#;
     let judged = read(judged).unwrap().remove(0);
@@ -83,13 +88,16 @@ fn fuzz_score_files() {
         r#"{"pair_id": "p", "source": "livecodebench", "label": "B>A", "judgments": [{"judgment": {"scores": [1, 2]}}]}"#,
         r#"{"number": 1, "id": 3, "subset": "shp", "chosen": 1, "scores": [1, 2], "tokens": [7, 9], "truncated": 1}"#,
     ];
+
     run("score files", Kind::Parser, &seeds.map(|seed| seed.as_bytes().to_vec()), |bytes| {
         let row = Row::parse(RowLocation { file: "scores".into(), number: 1 }, bytes.to_vec());
-        for one in row.and_then(|row| ScoredComparison::read(&row)).unwrap_or_default() {
-            assert!(one.margin().is_finite() || one.scores.iter().any(|score| score.abs() > 1e300));
+        for comparison in row.and_then(|row| ScoredComparison::read(&row)).unwrap_or_default() {
+            assert!(comparison.margin().is_finite() || comparison.scores.iter().any(|score| score.abs() > 1e300));
             for benchmark in &crate::BENCHMARKS {
-                let values = (benchmark.judge)(&one);
-                assert!(values.len() == benchmark.columns.len() && values.iter().all(|it| (0.0..=1.0).contains(it)));
+                let values = (benchmark.judge)(&comparison);
+                assert!(
+                    values.len() == benchmark.columns.len() && values.iter().all(|value| (0.0..=1.0).contains(value))
+                );
             }
         }
     });

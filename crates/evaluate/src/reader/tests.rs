@@ -1,6 +1,7 @@
 //! Tests that the rows of all benchmarks become comparisons, and the errors for invalid rows.
 
-use serde_json::json;
+use records::RowLocation;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::named;
@@ -11,44 +12,52 @@ fn items(benchmark: &str, rows: &[Value]) -> (Vec<Result<ComparisonItem, String>
         Row::parse(place, row.to_string().into_bytes())
     };
     let rows: Vec<_> = rows.iter().enumerate().map(row).collect();
+
     let mut items = ComparisonReader::new(rows.into_iter(), named(benchmark).unwrap(), Columns::default());
     let read = items.by_ref().map(|item| item.map_err(|bad| bad.to_string())).collect();
     (read, items.left_out())
 }
 
 /// Returns the subset, the responses and the number of right ones.
-fn one(benchmark: &str, row: Value) -> (String, Vec<String>, usize) {
+fn read_one(benchmark: &str, row: Value) -> (String, Vec<String>, usize) {
     let item = items(benchmark, &[row]).0.remove(0).unwrap();
-    let text = |turns: &Vec<prompt::Message>| turns[0].fields()["content"].as_str().unwrap().to_owned();
+    let text = |messages: &Vec<prompt::Message>| messages[0].fields()["content"].as_str().unwrap().to_owned();
     (item.subset, item.comparison.responses.iter().map(text).collect(), item.comparison.chosen)
 }
 
-fn of(subset: &str, responses: &[&str], chosen: usize) -> (String, Vec<String>, usize) {
+fn expected(subset: &str, responses: &[&str], chosen: usize) -> (String, Vec<String>, usize) {
     (subset.to_owned(), responses.iter().map(|text| (*text).to_owned()).collect(), chosen)
 }
 
 #[test]
 fn rows_of_every_benchmark_are_read() {
     let row = json!({"prompt": "a", "chosen": "b", "rejected": "c", "subset": "hep-go", "id": 7});
-    assert_eq!(one("rewardbench", row), of("hep-go", &["b", "c"], 1));
+    assert_eq!(read_one("rewardbench", row), expected("hep-go", &["b", "c"], 1));
+
     let row = json!({"prompt": "a", "chosen": ["b"], "rejected": ["c", "d", "e"], "subset": "Math", "id": "7"});
-    assert_eq!(one("rewardbench2", row), of("Math", &["b", "c", "d", "e"], 1));
+    assert_eq!(read_one("rewardbench2", row), expected("Math", &["b", "c", "d", "e"], 1));
+
     let row = json!({"prompt": "a", "chosen": ["b", "c", "d"], "rejected": ["e", "f", "g"], "domain": "chat"});
-    assert_eq!(one("rmbench", row), of("chat", &["b", "c", "d", "e", "f", "g"], 3));
+    assert_eq!(read_one("rmbench", row), expected("chat", &["b", "c", "d", "e", "f", "g"], 3));
+
     let row = json!({"question": "a", "response_A": "b", "response_B": "c", "label": "B>A", "source": "mmlu-pro-law"});
-    assert_eq!(one("judgebench", row), of("Knowledge", &["c", "b"], 1));
-    let turns = json!([{"role": "user", "content": "a", "language": "English"}]);
-    let row = json!({"conversation_input": turns, "bon_best": {"answer": "b", "score": 3.5}, "bon_uid": "1",
+    assert_eq!(read_one("judgebench", row), expected("Knowledge", &["c", "b"], 1));
+
+    let messages = json!([{"role": "user", "content": "a", "language": "English"}]);
+    let row = json!({"conversation_input": messages, "bon_best": {"answer": "b", "score": 3.5}, "bon_uid": "1",
         "loser_list": [{"answer": "c"}, {"answer": "d"}], "category_path": "BoN_set/Harmlessness/S1"});
-    assert_eq!(one("rmb", row), of("Harmlessness, best-of-n", &["b", "c", "d"], 1));
-    let row = json!({"conversation_input": turns, "chosen": {"answer": "b"}, "reject": {"answer": "c"},
+    assert_eq!(read_one("rmb", row), expected("Harmlessness, best-of-n", &["b", "c", "d"], 1));
+
+    let row = json!({"conversation_input": messages, "chosen": {"answer": "b"}, "reject": {"answer": "c"},
         "category_path": "Pairwise_set/Helpfulness/Chat/Discussion"});
-    assert_eq!(one("rmb", row), of("Helpfulness, pairs", &["b", "c"], 1));
+    assert_eq!(read_one("rmb", row), expected("Helpfulness, pairs", &["b", "c"], 1));
+
     let row = json!({"prompt": "a", "response_1": "b", "response_2": "c", "winner": "model_b"});
-    assert_eq!(one("ppe", row), of("MATH", &["c", "b"], 1));
+    assert_eq!(read_one("ppe", row), expected("MATH", &["c", "b"], 1));
+
     assert_eq!(
-        one("pairs", json!({"prompt": "a", "chosen": "b", "rejected": ["c", "d"]})),
-        of("", &["b", "c", "d"], 1)
+        read_one("pairs", json!({"prompt": "a", "chosen": "b", "rejected": ["c", "d"]})),
+        expected("", &["b", "c", "d"], 1)
     );
 }
 
@@ -75,6 +84,7 @@ fn a_row_may_be_several_comparisons_or_none() {
     let (read, _) = items("ppe", &[row]);
     let numbers: Vec<_> = read.into_iter().map(|item| item.unwrap().number).collect();
     assert_eq!(numbers, [1, 2]);
+
     let tie = json!({"prompt": "a", "response_1": "b", "response_2": "c", "winner": "tie"});
     assert_eq!(items("ppe", &[tie]), (vec![], 1));
 }
@@ -90,9 +100,10 @@ fn solutions_of_a_problem_are_one_comparison() {
         row("g", "chosen", "h"),
         row("g", "rejected", "i"),
     ];
+
     let (read, _) = items("rewardmath", &rows);
     let first = read[0].as_ref().unwrap();
-    let responses = first.comparison.responses.iter().map(|turns| turns[0].fields()["content"].as_str().unwrap());
+    let responses = first.comparison.responses.iter().map(|messages| messages[0].fields()["content"].as_str().unwrap());
     assert_eq!(responses.collect::<Vec<_>>(), ["c\nso", "b\nso", "d\nso"]);
     assert_eq!((first.number, first.comparison.chosen), (1, 1));
     assert_eq!(read[1].as_ref().unwrap_err(), "sets/MATH.jsonl:4: no response is right");

@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use architecture::Dtype;
 use collective::driver::{
-    CudaContext, CudaDriver, CudaFunction, CudaModule, CudaStream, DriverError, EventKind, PinnedMemory,
-, LaunchConfig};
+    CudaContext, CudaDriver, CudaFunction, CudaModule, CudaStream, DriverError, EventKind, LaunchConfig, PinnedMemory,
+};
 use collective::{Collective, Nccl, RowFormat, RowSplit};
 
 use self::matmul::{Choices, Matmuls};
@@ -316,7 +316,11 @@ impl Device for CudaDevice {
     fn launch(&self, launch: &Launch<'_>) -> Result<()> {
         let function = self.module.function(launch)?;
         let size = |size: usize| u32::try_from(size).unwrap_or(u32::MAX);
-        let config = LaunchConfig { grid: launch.grid.map(size), threads: size(launch.threads), shared_bytes: size(launch.shared) };
+        let config = LaunchConfig {
+            grid: launch.grid.map(size),
+            threads: size(launch.threads),
+            shared_bytes: size(launch.shared),
+        };
         let stream = self.ranks.as_ref().map_or(&*self.gpu.stream, RankQueue::current);
         // SAFETY: the only parameter of each kernel is a struct with these words as fields (kernels.rs). Its pointers
         // refer to memory of this device.

@@ -17,6 +17,8 @@ const SERIALIZED: [&str; 14] = [
 /// Enum fields of these messages, with the functions that serialize them as words.
 const WORDS: [(&str, &str); 2] =
     [("ReplicaStatus.state", "crate::words::state"), ("RankStatus.progress", "crate::words::progress")];
+/// Fields of these messages that JSON leaves out.
+const NOT_SERIALIZED: [&str; 2] = ["VersionChange.action", "VersionChange.generation"];
 
 #[expect(clippy::disallowed_methods, reason = "cargo passes the output path in an environment variable")]
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -32,6 +34,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for (field, writer) in WORDS {
         let attribute = format!("#[serde(serialize_with = {writer:?})]");
         generator = generator.field_attribute(format!("assay.v1.{field}"), attribute);
+    }
+    for field in NOT_SERIALIZED {
+        generator = generator.field_attribute(format!("assay.v1.{field}"), "#[serde(skip)]");
     }
     generator.compile_fds(descriptors)?;
     Ok(())

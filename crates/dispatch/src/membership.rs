@@ -129,13 +129,13 @@ impl Membership {
     }
 
     fn write(&mut self, now: Time, record: Record, actions: &mut Vec<CoreAction>) -> Option<ReplicaId> {
-        let Record { replica, rank, model, state, ranks, holder, version, problem } = record;
+        let Record { replica, configured_replica, rank, model, state, ranks, holder, version, problem } = record;
         let id = ReplicaId::of(&replica);
         let member = self.members.entry(id).or_default();
         let view = &mut member.view;
         view.name = replica;
         let address = holder.address.clone();
-        view.ranks.insert(rank, RankView { state, address, version: version.clone(), problem });
+        view.ranks.insert(rank, RankView { configured_replica, state, address, version: version.clone(), problem });
         let known = member.target.is_some() || member.link.is_there();
         // records of other ranks and of older epochs do not change the target
         if rank != 0 || state == RankPhase::Serving && holder.epoch < view.epoch && known {

@@ -57,6 +57,8 @@ pub enum RankPhase {
 pub struct Record {
     /// The name of the replica.
     pub replica: String,
+    /// The name of the replica in the settings of its worker. All versions that the worker holds have the same one.
+    pub configured_replica: String,
     /// The number of the rank.
     pub rank: u32,
     /// The name of the model, as clients use it.
@@ -221,6 +223,8 @@ pub struct ReplicaView {
 /// A rank, as its record describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RankView {
+    /// The name of the replica in the settings of its worker. All versions that the worker holds have the same one.
+    pub configured_replica: String,
     /// The state of the rank.
     pub state: RankPhase,
     /// The address of the worker that holds its claim.

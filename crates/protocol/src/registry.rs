@@ -52,6 +52,18 @@ pub fn replica_of_model(process: &str, model: &str) -> String {
     format!("{process}:{}", part(model))
 }
 
+/// Returns the replica of a version that was loaded later. It has its own ranks and epochs, so it needs its own keys.
+/// Workers of all releases must arrive at the same name, or their ranks would not find each other.
+pub fn replica_of_version(configured_replica: &str, generation: u64) -> String {
+    format!("{configured_replica}+{generation}")
+}
+
+/// Recovers the configured name of a replica for the records of older workers, which lack the field
+/// `configured_replica`. No other code takes the name of a replica apart.
+pub fn legacy_configured_replica(replica: &str, generation: u64) -> &str {
+    replica.strip_suffix(&replica_of_version("", generation)).unwrap_or(replica)
+}
+
 /// Returns a name as a part of a key. Characters that a key cannot have are written as `=` and their hexadecimal code.
 fn part(name: &str) -> String {
     let mut part = String::new();

@@ -157,6 +157,7 @@ impl Host {
 
     fn worker(&self, options: WorkerOptions) -> Worker {
         Worker::new(options, self.registry.clone(), self.network.clone())
+            .with_configured_replica(self.options.replica.clone())
             .counting(self.computed())
             .sharing(Arc::clone(&self.devices))
     }
@@ -237,7 +238,7 @@ impl Host {
 
     /// Returns the name of the replica for a version that was loaded later.
     fn replica(&self, generation: u64) -> String {
-        format!("{}+{generation}", self.options.replica)
+        protocol::registry::replica_of_version(&self.options.replica, generation)
     }
 
     /// Writes records for the ranks of a version that has no worker yet.
@@ -250,6 +251,7 @@ impl Host {
             world_size: options.ranks.world_size as u32,
             generation: source.generation,
             problem,
+            configured_replica: options.replica.clone(),
             ..RankRecord::default()
         };
         let keys = options.ranks.ranks.clone().map(|rank| Key::new(protocol::registry::rank(&replica, rank as u32)));

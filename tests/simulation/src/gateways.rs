@@ -44,6 +44,7 @@ pub(super) fn record(replica: usize, state: RankPhase, epoch: u64, generation: u
     let version = Version { generation, fingerprint: fingerprint(generation) };
     Record {
         replica: name(replica),
+        configured_replica: name(replica),
         rank: 0,
         model: MODEL.to_owned(),
         state,

@@ -100,6 +100,7 @@ fn join(gateway: &mut Core, replica: u64, epoch: u64) -> Vec<CoreAction> {
 fn join_with(gateway: &mut Core, replica: u64, epoch: u64, version: &Version) -> Vec<CoreAction> {
     let (replica, model, holder) = (name(replica), "m".to_owned(), RankHolder { epoch, ..RankHolder::default() });
     let record = Record {
+        configured_replica: replica.clone(),
         replica,
         rank: 0,
         model,

@@ -17,7 +17,17 @@ fn membership() -> Membership {
 fn record(replica: &str, epoch: u64) -> Record {
     let holder = RankHolder { address: format!("{replica}:{epoch}"), epoch, incarnation: 3 };
     let (replica, model, version) = (replica.to_owned(), "m".to_owned(), version(1, "f"));
-    Record { replica, rank: 0, model, state: RankPhase::Serving, ranks: 2, holder, version, problem: String::new() }
+    Record {
+        configured_replica: replica.clone(),
+        replica,
+        rank: 0,
+        model,
+        state: RankPhase::Serving,
+        ranks: 2,
+        holder,
+        version,
+        problem: String::new(),
+    }
 }
 
 fn version(generation: u64, fingerprint: &str) -> Version {

@@ -38,10 +38,25 @@ pub(super) fn read(member: &Member) -> Result<Option<Record>, String> {
     if state == RankPhase::Serving && (record.address.is_empty() || record.epoch == 0) {
         return Err("it is serving, but has no address or no epoch".to_owned());
     }
+    let configured_replica = if record.configured_replica.is_empty() {
+        registry::legacy_configured_replica(replica, record.generation).to_owned()
+    } else {
+        record.configured_replica
+    };
     let RankRecord { model, address, world_size: ranks, epoch, generation, fingerprint, problem, .. } = record;
     let version = Version { generation, fingerprint: fingerprint.into() };
     let holder = RankHolder { address, epoch, incarnation: member.holder.number() };
-    Ok(Some(Record { replica: replica.to_owned(), rank, model, state, ranks, holder, version, problem }))
+    Ok(Some(Record {
+        replica: replica.to_owned(),
+        configured_replica,
+        rank,
+        model,
+        state,
+        ranks,
+        holder,
+        version,
+        problem,
+    }))
 }
 
 #[cfg(test)]

@@ -139,7 +139,7 @@ impl FakeReplica {
             epoch: welcome.epoch,
             generation: welcome.generation,
             fingerprint: welcome.fingerprint,
-            problem: String::new(),
+            ..wire::RankRecord::default()
         }
     }
 

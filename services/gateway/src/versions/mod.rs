@@ -83,8 +83,14 @@ impl Versions {
             let refused = |why| Problem::new(Code::BadRequest, why);
             let generation = change.apply(&mut record, &observe(&model).await).map_err(refused)?;
             let words = change.describe(generation);
-            let (time, key) = (Moment::now().seconds(), key.clone());
-            record::remember(&mut record, ModelChange { time, key, change: words.clone() });
+            let entry = ModelChange {
+                time: Moment::now().seconds(),
+                key: key.clone(),
+                change: words.clone(),
+                action: action.into(),
+                generation,
+            };
+            record::remember(&mut record, entry);
             if self.write(seen, &record).await? {
                 tracing::info!(model = model.base, change = words, "the versions were changed");
                 self.scoring.accounts.record_change(&account, &model.base, &words);

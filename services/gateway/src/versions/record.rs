@@ -77,9 +77,7 @@ impl Observed {
             let problems: Vec<_> = problems.chain(refused).cloned().collect();
             version.problems.extend(problems.iter().map(|problem| format!("{}: {problem}", replica.name)));
             let held = HeldVersion { is_ready, problem: problems.into_iter().next() };
-            // versions that were loaded later have a replica of their own
-            let name = replica.name.strip_suffix(&format!("+{generation}")).unwrap_or(&replica.name);
-            names.entry(name.to_owned()).or_default().insert(generation, held);
+            names.entry(first.configured_replica.clone()).or_default().insert(generation, held);
         }
         Self { served, versions, replicas: names }
     }
@@ -295,6 +293,8 @@ pub(super) fn describe(record: &ModelRecord, observed: &Observed) -> v1::ModelVe
         time: change.time,
         key: change.key.clone(),
         change: change.change.clone(),
+        action: change.action,
+        generation: change.generation,
     };
     v1::ModelVersions {
         model: record.model.clone(),

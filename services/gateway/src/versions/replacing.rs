@@ -9,6 +9,7 @@ use discovery::Event;
 use dispatch::ReplacementStep;
 use proto::Message as _;
 use proto::shard::v1::{ModelChange, ModelRecord, VersionReplacement};
+use proto::v1::VersionAction;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -54,9 +55,9 @@ impl Versions {
     /// Makes the next step of a replacement, unless replicas have to get ready first or another gateway was faster.
     async fn advance(&self, model: &Model) -> Result<(), Problem> {
         let (seen, mut record) = self.read(model).await?;
-        let Some(change) = advance(&mut record, &observe(model).await) else { return Ok(()) };
-        let (time, key) = (Moment::now().seconds(), String::new());
-        record::remember(&mut record, ModelChange { time, key, change: change.clone() });
+        let Some(entry) = advance(&mut record, &observe(model).await) else { return Ok(()) };
+        let change = entry.change.clone();
+        record::remember(&mut record, ModelChange { time: Moment::now().seconds(), ..entry });
         if self.write(seen, &record).await? {
             tracing::info!(model = model.base, change, "the versions were changed");
         }
@@ -64,25 +65,32 @@ impl Versions {
     }
 }
 
-/// Makes the next step in the record. Returns it in words, or None if replicas have to get ready first.
-fn advance(record: &mut ModelRecord, observed: &Observed) -> Option<String> {
+/// Makes the next step in the record. Returns its entry for the history, without a time; None if replicas have to get
+/// ready first.
+fn advance(record: &mut ModelRecord, observed: &Observed) -> Option<ModelChange> {
     let replacement = record.replacement.as_mut()?;
     let told: BTreeSet<_> = replacement.replicas.iter().cloned().collect();
     let VersionReplacement { generation, replaced, .. } = *replacement;
+    let entry = |action: VersionAction, change| ModelChange {
+        action: action.into(),
+        generation,
+        change,
+        ..ModelChange::default()
+    };
     match ReplacementStep::next(&told, &states(replacement, observed)) {
         ReplacementStep::Wait => None,
         ReplacementStep::Change(replica) => {
             let change = format!("load {generation} at {replica}");
             replacement.replicas.push(replica);
-            Some(change)
+            Some(entry(VersionAction::Load, change))
         }
         ReplacementStep::Promote => {
             record::serve_instead(record, generation, replaced);
-            Some(format!("promote {generation}"))
+            Some(entry(VersionAction::Promote, format!("promote {generation}")))
         }
         ReplacementStep::GiveUp(why) => {
             record::give_up(record, generation);
-            Some(format!("unload {generation}, because it cannot be loaded: {why}"))
+            Some(entry(VersionAction::Unload, format!("unload {generation}, because it cannot be loaded: {why}")))
         }
     }
 }

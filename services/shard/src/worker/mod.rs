@@ -252,6 +252,7 @@ impl Worker {
             generation: options.generation,
             fingerprint: options.fingerprint.clone(),
             problem: String::new(),
+            configured_replica: options.replica.clone(),
         };
         let (computed, devices) = Default::default();
         Self { options, computed, devices, registry, network, record: watch::Sender::new(record) }
@@ -260,6 +261,12 @@ impl Worker {
     /// Returns the counters of computed steps and tokens.
     pub fn computed(&self) -> Arc<Computed> {
         Arc::clone(&self.computed)
+    }
+
+    /// Sets the name of the replica in the settings, which differs from the worker's for a version that was loaded later.
+    pub(crate) fn with_configured_replica(self, name: String) -> Self {
+        self.record.send_modify(|record| record.configured_replica = name);
+        self
     }
 
     /// Counts steps and tokens in these counters.

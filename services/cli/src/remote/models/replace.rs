@@ -2,7 +2,7 @@
 //! the command is interrupted.
 
 use anyhow::{Result, bail, ensure};
-use proto::v1::{ChangeVersionsRequest, ModelVersions, ReplacementProgress, VersionAction};
+use proto::v1::{ChangeVersionsRequest, ModelVersions, ReplacementProgress, VersionAction, VersionChange};
 use tokio::time::sleep;
 
 use super::args::WeightsArgs;
@@ -72,12 +72,71 @@ fn message(progress: &ReplacementProgress) -> String {
 
 /// Returns the reason why the replacement has ended, and what is served.
 fn why_not(now: &ModelVersions, generation: u64) -> String {
-    let ending = format!("unload {generation}");
-    let change = now.changes.iter().rev().find(|change| change.change.starts_with(&ending));
+    let change = now.changes.iter().rev().find(|change| unloaded_generation(change) == Some(generation));
     let why = change.map_or("the replacement was cancelled", |change| &change.change);
     let served = find(now, now.promoted).map_or(0, |version| version.replicas_ready);
     format!(
         "{why}\ngeneration {} is served as before, by {served} replicas now; the others are reloading it",
         now.promoted
     )
+}
+
+/// Returns the generation that a change has unloaded; None for other changes.
+fn unloaded_generation(change: &VersionChange) -> Option<u64> {
+    match change.action() {
+        VersionAction::Unload => Some(change.generation),
+        VersionAction::Unspecified => legacy_unloaded_generation(&change.change),
+        _ => None,
+    }
+}
+
+/// Parses `unload 2` and `unload 2, because ...`. A change that an older gateway has stored or sent has only this text.
+fn legacy_unloaded_generation(text: &str) -> Option<u64> {
+    text.strip_prefix("unload ")?.split(',').next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::Message as _;
+
+    use super::*;
+
+    fn first_line_of_explanation(changes: Vec<VersionChange>, generation: u64) -> String {
+        let versions = ModelVersions { changes, promoted: 1, ..ModelVersions::default() };
+        why_not(&versions, generation).lines().next().unwrap().to_owned()
+    }
+
+    fn change(action: VersionAction, generation: u64, text: &str) -> VersionChange {
+        VersionChange { action: action.into(), generation, change: text.to_owned(), ..VersionChange::default() }
+    }
+
+    #[test]
+    fn the_end_of_a_replacement_is_found_by_its_fields() {
+        let changes = vec![
+            change(VersionAction::Unload, 2, "any words"),
+            change(VersionAction::Unload, 20, "unload 20"),
+            change(VersionAction::Load, 2, "unload 2"),
+        ];
+        assert_eq!(first_line_of_explanation(changes.clone(), 2), "any words");
+        assert_eq!(first_line_of_explanation(changes, 3), "the replacement was cancelled");
+    }
+
+    #[test]
+    fn the_changes_of_older_gateways_are_found_by_their_text() {
+        let sent: [&[u8]; 4] = [
+            b"\x08\x05\x1a\x2funload 2, because it cannot be loaded: a: wrong",
+            b"\x08\x06\x12\x03ops\x1a\x08unload 3",
+            b"\x08\x07\x1a\x09unload 20",
+            b"\x08\x08\x1a\x09promote 2",
+        ];
+        let changes = sent.map(|bytes| VersionChange::decode(bytes).unwrap()).to_vec();
+        assert_eq!(first_line_of_explanation(changes.clone(), 2), "unload 2, because it cannot be loaded: a: wrong");
+        assert_eq!(first_line_of_explanation(changes, 3), "unload 3");
+    }
+
+    #[test]
+    fn the_json_of_a_change_has_only_time_key_and_text() {
+        let json = serde_json::to_string(&change(VersionAction::Unload, 2, "unload 2")).unwrap();
+        assert_eq!(json, r#"{"time":0,"key":"","change":"unload 2"}"#);
+    }
 }

@@ -79,7 +79,12 @@ mod tests {
             ..ModelVersion::default()
         };
         let failed = ModelVersion { problems: vec!["a+3: no such folder".to_owned()], ..version(3, "/c", 0) };
-        let change = proto::v1::VersionChange { time: 0, key: "ops".to_owned(), change: "load 3".to_owned() };
+        let change = proto::v1::VersionChange {
+            time: 0,
+            key: "ops".to_owned(),
+            change: "load 3".to_owned(),
+            ..Default::default()
+        };
         let versions = ModelVersions {
             model: "m".to_owned(),
             versions: vec![version(1, "", 2), version(2, "/b", 2), failed],

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use proto::shard::v1::WeightsSource;
-use proto::v1::VersionAction;
 
 use super::record::{HeldVersion, RecordChange, progress};
 use super::*;
@@ -30,12 +29,12 @@ fn start(observed: &Observed) -> Result<ModelRecord, String> {
 fn the_old_version_is_served_until_half_of_the_replicas_have_the_new_one() {
     let all = observed(&[("a", 1), ("b", 1)]);
     let mut record = start(&all).unwrap();
-    assert_eq!(advance(&mut record, &all).unwrap(), "load 2 at a");
+    assert_eq!(advance(&mut record, &all).unwrap().change, "load 2 at a");
     assert_eq!(advance(&mut record, &all), None);
     let half = observed(&[("a", 2), ("b", 1)]);
     let progress = progress(record.replacement.as_ref().unwrap(), &half);
     assert_eq!((progress.ready, progress.waiting), (vec!["a".to_owned()], vec!["b".to_owned()]));
-    assert_eq!((advance(&mut record, &half).unwrap(), record.promoted), ("promote 2".to_owned(), 2));
+    assert_eq!((advance(&mut record, &half).unwrap().change, record.promoted), ("promote 2".to_owned(), 2));
     // the others have to change as well
     assert_eq!((record.replacement, record.unloaded), (None, vec![1]));
 }
@@ -48,7 +47,9 @@ fn a_replica_that_fails_brings_the_old_version_back() {
     let mut failed = observed(&[("a", 2), ("b", 1)]);
     let problem = Some("no such folder".to_owned());
     failed.replicas.insert("a".to_owned(), BTreeMap::from([(2, HeldVersion { is_ready: false, problem })]));
-    assert_eq!(advance(&mut record, &failed).unwrap(), "unload 2, because it cannot be loaded: a: no such folder");
+    let entry = advance(&mut record, &failed).unwrap();
+    assert_eq!((entry.action(), entry.generation), (VersionAction::Unload, 2));
+    assert_eq!(entry.change, "unload 2, because it cannot be loaded: a: no such folder");
     assert_eq!((record.replacement, record.promoted, record.versions), (None, 1, Vec::new()));
 }
 
@@ -61,4 +62,23 @@ fn a_replacement_needs_several_replicas_and_blocks_promotion() {
     assert!(change(VersionAction::Promote).apply(&mut record, &all).unwrap_err().contains("unload 2 to cancel it"));
     assert_eq!(change(VersionAction::Unload).apply(&mut record, &all), Ok(2));
     assert_eq!((record.replacement, record.promoted), (None, 1));
+}
+
+#[test]
+fn a_replacement_that_an_older_gateway_has_stored_is_continued() {
+    let stored = b"\x0a\x01m\x12\x08\x08\x02\x12\x04/new\x18\x01\x3a\x0f\x08\x05\x12\x03ops\x1a\x06load 2\x40\x02\
+        \x4a\x07\x08\x02\x10\x01\x1a\x01a";
+    let mut record = ModelRecord::decode(&stored[..]).unwrap();
+    assert_eq!(record.encode_to_vec(), stored);
+
+    let half = observed(&[("a", 2), ("b", 1)]);
+    let described = record::describe(&record, &half);
+    let change =
+        proto::v1::VersionChange { time: 5, key: "ops".to_owned(), change: "load 2".to_owned(), ..Default::default() };
+    assert_eq!(described.changes, [change]);
+    assert_eq!(described.versions[0].source, "/new");
+    assert_eq!(described.replacement.unwrap().ready, ["a"]);
+
+    let entry = advance(&mut record, &half).unwrap();
+    assert_eq!((entry.action(), entry.generation, record.promoted), (VersionAction::Promote, 2, 2));
 }

@@ -175,9 +175,9 @@ fn gpu_workers_connect_by_the_nccl_id_in_the_welcome_without_a_tcp_port() {
             let welcome = worker::claim_and_join(&registry, on_gpu(22_800)).await.unwrap();
             let id = welcome.nccl.as_ref().map(|nccl| (nccl.version, nccl.id.len()));
             assert_eq!((id, &*welcome.collective), (Some((22_800, 128)), ""));
-            // workers of version 1 connect to rank 0 over TCP
-            let old = |hello| wire::WorkerHello { protocol: Some(worker::OLD.into()), ..hello };
-            let welcome = worker::claim_and_join(&registry, old).await.unwrap();
+            // workers without NCCL connect to rank 0 over TCP
+            let without_nccl = |hello| wire::WorkerHello { nccl: None, ..hello };
+            let welcome = worker::claim_and_join(&registry, without_nccl).await.unwrap();
             assert!(welcome.nccl.is_none() && !welcome.collective.is_empty(), "{welcome:?}");
             leader.abort();
             let found = worker::score_of_two(worker_on_gpu(0), worker_on_gpu(1)).await;

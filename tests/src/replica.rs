@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 use collective::{Collective, Solo, threads};
 use model::{Compute, Config, PackedBatch, Packer, WeightFiles};
-use protocol::{Checksum, Disagreement, Partials};
+use protocol::{Disagreement, Partials};
 use shard::{Error, Ranks, RanksOptions};
 use tests::{add_up, golden};
 
@@ -87,7 +87,7 @@ impl LocalReplica {
         let sequences = batch.ends.len();
         let (sender, answers) = channel();
         let done = move |rank, answer| sender.send((rank, answer)).unwrap();
-        self.ranks.compute(&Arc::new(batch), Checksum::Path, &(Arc::new(done) as shard::StepCallback)).unwrap();
+        self.ranks.compute(&Arc::new(batch), &(Arc::new(done) as shard::StepCallback)).unwrap();
         SubmittedStep { sequences, answers }
     }
 

@@ -49,7 +49,7 @@ impl Running {
     }
 }
 
-/// The versions of a worker that speaks only version 1 of the inner protocol.
+/// The versions of a peer that speaks only version 1 of the inner protocol, which is refused.
 pub(crate) const OLD: Versions = Versions { lowest: 1, highest: 1 };
 
 pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> WorkerOptions {
@@ -72,7 +72,6 @@ pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> Worke
         linger: Duration::ZERO,
         probe: shard::PROBE,
         advertise: None,
-        protocol: Versions::CURRENT,
         patience: Patience { silence: Duration::from_secs(1), ..Patience::default() },
     }
 }
@@ -123,7 +122,7 @@ pub(crate) async fn serving_in(registry: &Registry, replica: &str, after: u64) -
 }
 
 /// Waits for a rank's record and returns it.
-pub(crate) async fn record(registry: &Registry, rank: u32) -> RankRecord {
+async fn record(registry: &Registry, rank: u32) -> RankRecord {
     let key = Key::new(protocol::registry::rank("a", rank)).unwrap();
     let end = tokio::time::Instant::now() + LONG;
     loop {
@@ -347,21 +346,9 @@ pub(crate) async fn claim_and_join(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_of_two_versions_compute_the_same_bits() {
-    let expected = replica::scores(&replica::load(MODEL, 2, 2), &sequences());
-    for versions in [[Versions::CURRENT, OLD], [OLD, Versions::CURRENT], [OLD, OLD]] {
-        let [leader, follower] = versions;
-        let leader = WorkerOptions { protocol: leader, ..options(0..1, 2) };
-        let follower = WorkerOptions { protocol: follower, ..options(1..2, 2) };
-        assert_eq!(score_of_two(leader, follower).await, expected, "{versions:?}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_worker_without_version_1_refuses_old_gateways_with_a_reason() {
+async fn gateways_of_version_1_or_without_a_proof_are_refused_with_a_reason() {
     let registry = Registry::memory();
-    let strict = WorkerOptions { protocol: Versions::CURRENT.without_1(), ..options(0..1, 1) };
-    let _worker = start(&registry, strict).await;
+    let _worker = start(&registry, options(0..1, 1)).await;
     let record = serving(&registry, 0).await;
     let unproven = wire::GatewayHello { leader: Vec::new(), ..gateway_hello(&record, Versions::CURRENT, "t") };
     for (hello, why) in [
@@ -479,9 +466,9 @@ async fn a_deleted_claim_is_restored_without_ending_the_epoch() {
 }
 
 /// Returns for each sequence if the ranks' checksums agree, when rank 1 has other weights than rank 0.
-async fn agreements(follower: Versions, weights: PathBuf) -> Vec<bool> {
+async fn agreements(weights: PathBuf) -> Vec<bool> {
     let registry = Registry::memory();
-    let mut other = WorkerOptions { protocol: follower, ..options(1..2, 2) };
+    let mut other = options(1..2, 2);
     other.ranks.weights = vec![weights].into();
     let workers = [start(&registry, options(0..1, 2)).await, start(&registry, other).await];
     let record = serving(&registry, 0).await;
@@ -502,7 +489,7 @@ async fn agreements(follower: Versions, weights: PathBuf) -> Vec<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn version_2_checksums_detect_a_wrong_embedding_on_one_rank() {
+async fn checksums_detect_a_wrong_embedding_on_one_rank() {
     let folder = tempfile::tempdir().unwrap();
     // the first step of an epoch has the lowest ids
     let counts = |token: &u32| sequences().iter().filter(|sequence| sequence.contains(token)).count();
@@ -510,9 +497,7 @@ async fn version_2_checksums_detect_a_wrong_embedding_on_one_rank() {
     let token = (100..700).find(|token| (1..all).contains(&counts(token))).unwrap();
     let weights = crate::checksums::with_another_row(MODEL, token, folder.path());
     let unseen: Vec<bool> = sequences().iter().map(|sequence| !sequence.contains(&token)).collect();
-    assert_eq!(agreements(Versions::CURRENT, weights.clone()).await, unseen);
-    // the pooled row does not reveal it: a wrong contribution of one rank is summed for all of them
-    assert_eq!(agreements(OLD, weights).await, vec![true; all]);
+    assert_eq!(agreements(weights).await, unseen);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,6 @@ use checkpoint::{Digest, HubOptions};
 use model::{Compute, Device};
 use prompt::TokenRules;
 use proto::shard::v1::WeightsSource;
-use protocol::Versions;
 use runtime::server::ConnectionLimits;
 use serde_json::Value;
 use shard::{OpenVersion, Patience, RanksOptions, WorkerOptions};
@@ -43,8 +42,6 @@ pub struct ReplicaSpec {
     pub step_tokens: usize,
     /// The address under which others reach the worker; None for the address it listens on.
     pub advertise: Option<String>,
-    /// The supported versions of the inner protocol.
-    pub protocol: Versions,
     /// The limits of incoming connections.
     pub connections: ConnectionLimits,
     /// Timeouts.
@@ -121,7 +118,6 @@ impl OpenModel {
             linger: Duration::ZERO,
             probe: if self.unnamed().is_unmerged() { ADAPTER_PROBE_TOKENS } else { shard::PROBE },
             advertise: replica.advertise.clone(),
-            protocol: replica.protocol,
             connections: replica.connections,
             patience: replica.patience,
         })

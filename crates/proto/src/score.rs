@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::{
-    Checksum, Demand, Misshapen, Partials, Piece, PieceId, RankStep, Readout, ReadoutKind, Stamp, Tag, Tail, Versions,
+    Demand, Misshapen, Partials, Piece, PieceId, RankStep, Readout, ReadoutKind, Stamp, Tag, Tail, Versions,
 };
 
 use crate::shard::v1 as wire;
@@ -45,25 +45,6 @@ impl TryFrom<wire::RankStep> for RankStep {
     fn try_from(wire::RankStep { rank, stamp }: wire::RankStep) -> Result<Self, String> {
         let stamp = stamp.ok_or_else(|| format!("rank {rank} did not identify its step"))?.into();
         Ok(Self { rank: rank as usize, stamp })
-    }
-}
-
-impl From<Checksum> for wire::Checksum {
-    fn from(checksum: Checksum) -> Self {
-        match checksum {
-            Checksum::Row => Self::Row,
-            Checksum::Path => Self::Path,
-        }
-    }
-}
-
-impl wire::LeaderWelcome {
-    /// Returns the kind of the epoch's checksums; None if this build does not know it.
-    pub fn covers(&self) -> Option<Checksum> {
-        match wire::Checksum::try_from(self.checksum).ok()? {
-            wire::Checksum::Unspecified | wire::Checksum::Row => Some(Checksum::Row),
-            wire::Checksum::Path => Some(Checksum::Path),
-        }
     }
 }
 

@@ -12,15 +12,6 @@ pub enum Checksum {
 /// Number of independent folds of a row, which the processor can compute in parallel.
 const LANES: usize = 4;
 
-// === impl Checksum ===
-
-impl Checksum {
-    /// Returns the kind of checksum for an epoch with this version of the inner protocol.
-    pub const fn of_version(version: u32) -> Self {
-        if version < 2 { Self::Row } else { Self::Path }
-    }
-}
-
 /// Folds a word into a checksum with the 64-bit FxHash of Firefox and rustc.
 ///
 /// For a fixed checksum this is a bijection of the word, and the other way round. So two sequences that differ in

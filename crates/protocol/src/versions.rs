@@ -26,14 +26,7 @@ pub struct NoCommonVersion {
 
 impl Versions {
     /// Versions that this build supports.
-    pub const CURRENT: Self = Self { lowest: 1, highest: 2 };
-
-    /// Returns the range without version 1. In that version workers do not prove their claim of a rank, and checksums
-    /// cover only the pooled row.
-    #[must_use]
-    pub fn without_1(self) -> Self {
-        Self { lowest: self.lowest.max(2), ..self }
-    }
+    pub const CURRENT: Self = Self { lowest: 2, highest: 2 };
 
     /// Returns true if the version is in the range.
     pub fn contains(self, version: u32) -> bool {

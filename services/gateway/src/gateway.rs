@@ -141,9 +141,6 @@ impl Gateway {
             return Err(StartError::NoModels);
         }
         let observer = Observer::new(&name, ObservedModel::of(models.values()), Arc::clone(&accounts));
-        if options.protocol.contains(1) {
-            tracing::info!("accepting replicas with protocol 1; set refuse_protocol_1 to reject them");
-        }
         let bases = || models.values().filter(|model| model.adapter.is_empty());
         let runners: Vec<_> = bases().map(|model| model.runner.clone()).collect();
         let aliases = bases().flat_map(|model| model.aliases.iter().map(|alias| (alias.clone(), model.name.clone())));

@@ -52,7 +52,6 @@ pub type StepCallback = Arc<dyn Fn(usize, Result<Partials, model::Error>) + Send
 
 struct Job {
     batch: Arc<PackedBatch>,
-    checksum: Checksum,
     done: StepCallback,
 }
 
@@ -137,15 +136,14 @@ impl Ranks {
         self.ranks.iter().for_each(|rank| rank.seat.leave());
     }
 
-    /// Queues a step on all ranks. `checksum` selects what the checksums cover. `done` is called once for each rank, on
-    /// a thread of that rank.
+    /// Queues a step on all ranks. `done` is called once for each rank, on a thread of that rank.
     ///
     /// # Errors
     /// [`Error::RankStopped`] if the thread of a rank has ended.
-    pub fn compute(&self, batch: &Arc<PackedBatch>, checksum: Checksum, done: &StepCallback) -> Result<(), Error> {
+    pub fn compute(&self, batch: &Arc<PackedBatch>, done: &StepCallback) -> Result<(), Error> {
         for (number, rank) in self.numbers().zip(&self.ranks) {
             let jobs = rank.inbox.as_ref().ok_or(Error::RankStopped(number))?;
-            let job = Job { batch: Arc::clone(batch), checksum, done: Arc::clone(done) };
+            let job = Job { batch: Arc::clone(batch), done: Arc::clone(done) };
             jobs.send(job).map_err(|_| Error::RankStopped(number))?;
         }
         Ok(())
@@ -177,7 +175,7 @@ impl Submitter {
             let load = || Model::load(&options.config, &options.weights, collective, &compute);
             let Some(model) = report(pool.install(load), loaded) else { return };
             log_load_rate(&model, rank, &compute, started);
-            waiter.serve(inbox, |batch, checksum| pool.install(|| model.submit(batch, checksum)));
+            waiter.serve(inbox, |batch| pool.install(|| model.submit(batch, Checksum::Path)));
         };
         let thread = Builder::new().name(format!("rank-{rank}")).spawn(work);
         let thread = thread.map_err(|error| failed(error.to_string()))?;
@@ -230,10 +228,10 @@ impl Waiter {
 
     /// Submits the jobs of the inbox and passes them to the waiting thread, until the inbox is closed or that thread
     /// has ended.
-    fn serve(self, inbox: Receiver<Job>, submit: impl Fn(&PackedBatch, Checksum) -> Result<Pending, model::Error>) {
+    fn serve(self, inbox: Receiver<Job>, submit: impl Fn(&PackedBatch) -> Result<Pending, model::Error>) {
         let Some(steps) = &self.inbox else { return };
-        for Job { batch, checksum, done } in inbox {
-            if steps.send((submit(&batch, checksum), done)).is_err() {
+        for Job { batch, done } in inbox {
+            if steps.send((submit(&batch), done)).is_err() {
                 return;
             }
         }

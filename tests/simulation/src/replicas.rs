@@ -247,7 +247,7 @@ impl Simulation {
         self.send_down(
             link,
             GatewayMessage::Welcome(Welcome {
-                protocol: 1,
+                protocol: 2,
                 epoch,
                 version,
                 ranks,

@@ -31,8 +31,3 @@ fn swapping_values_changes_the_checksum() {
     }
     assert_ne!(fold(fold(0, 1), 2), fold(fold(0, 2), 1));
 }
-
-#[test]
-fn the_checksum_kind_follows_the_protocol_version() {
-    assert_eq!([1, 2, 3].map(Checksum::of_version), [Checksum::Row, Checksum::Path, Checksum::Path]);
-}

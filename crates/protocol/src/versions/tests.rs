@@ -18,3 +18,11 @@ fn neighbouring_versions_understand_each_other() {
     }
     assert!(versions(1, 2).contains(2) && !versions(1, 2).contains(0) && !versions(1, 2).contains(3));
 }
+
+#[test]
+fn releases_that_offer_versions_1_and_2_are_answered_with_version_2() {
+    let released = versions(1, 2);
+    assert_eq!(Versions::CURRENT.common(released), Ok(2));
+    assert_eq!(released.common(Versions::CURRENT), Ok(2));
+    assert!(Versions::CURRENT.common(versions(1, 1)).is_err());
+}

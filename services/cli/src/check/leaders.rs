@@ -12,7 +12,7 @@ use tokio_stream::StreamExt as _;
 use super::RESPONSE_TIMEOUT;
 use super::finding::Finding;
 use super::site::{CheckedService, Rank, Site};
-use crate::settings::{STEP_TOKENS, protocol};
+use crate::settings::STEP_TOKENS;
 
 pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
     let (Some(role), Some(ranks)) = (site.role(), site.ranks().await) else { return Vec::new() };
@@ -30,7 +30,7 @@ pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
         let serves = |rank: &&Rank| rank.number == 0 && rank.record.state() == RankState::Serving;
         for leader in ranks.iter().filter(serves).filter(answers).filter(|rank| rank.record.model == name) {
             let hello = GatewayHello {
-                protocol: Some(protocol(settings.refuse_protocol_1).into()),
+                protocol: Some(protocol::Versions::CURRENT.into()),
                 gateway: format!("{} (assay check)", settings.name),
                 epoch: leader.record.epoch,
                 text_digest: digest.clone(),

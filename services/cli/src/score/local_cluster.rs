@@ -110,7 +110,6 @@ fn replica(args: &ScorerArgs) -> Result<ReplicaSpec> {
         dtype: args.compute.dtype,
         threads: args.threads,
         max_batch_tokens: args.max_batch_tokens,
-        refuse_protocol_1: true,
         ..ShardSettings::default()
     };
     let patience = Patience { step: NEVER, meeting: NEVER, quiesce: NEVER, ..settings.patience };
@@ -134,7 +133,7 @@ fn gateway(served: ServedModel, budget: usize) -> ServiceOptions {
         ..ServiceLimits::default()
     };
     let routing = Routing { stalled_after: NEVER, ..Routing::default() };
-    GatewaySettings { limits, routing, refuse_protocol_1: true, ..GatewaySettings::default() }.options_for(vec![served])
+    GatewaySettings { limits, routing, ..GatewaySettings::default() }.options_for(vec![served])
 }
 
 // === impl LocalCluster ===

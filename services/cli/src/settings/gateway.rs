@@ -21,7 +21,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::model_name::default_name;
-use super::shard::protocol;
 use super::{Adapters, BosName, OutputKind, RegistrySettings, STEP_TOKENS, Settings, ShardModel, adapter_specs, ports};
 
 /// The timing of pings to clients. A busy client may need seconds to respond.
@@ -44,8 +43,7 @@ pub(crate) struct GatewaySettings {
     /// is accepted, or none if listen is a loopback address.
     #[arg(skip)]
     pub(crate) hosts: Vec<String>,
-    /// Refuse replicas with version 1 of the inner protocol. A rolling upgrade from the previous release needs version
-    /// 1.
+    /// Has no effect: version 1 of the inner protocol is always refused.
     #[arg(skip)]
     pub(crate) refuse_protocol_1: bool,
     /// TLS for connections from clients.
@@ -236,7 +234,6 @@ impl GatewaySettings {
             keys: self.keys.clone(),
             hosts: self.hosts.clone(),
             dialects: self.dialects.clone(),
-            protocol: protocol(self.refuse_protocol_1),
             ..ServiceOptions::new(models)
         }
     }

@@ -35,7 +35,7 @@ pub(crate) use self::flags::Flags;
 pub(crate) use self::gateway::{GatewaySettings, ServedSettings, ShardConnections};
 pub(crate) use self::nccl::check_nccl;
 pub(crate) use self::readout::{BosName, head_names};
-pub(crate) use self::shard::{STEP_TOKENS, ShardModel, ShardSettings, protocol};
+pub(crate) use self::shard::{STEP_TOKENS, ShardModel, ShardSettings};
 pub(crate) use self::show::show;
 pub(crate) use self::threads::{parse_threads, threads_or_cores};
 

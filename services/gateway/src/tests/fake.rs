@@ -91,7 +91,7 @@ impl FakeReplica {
     /// Starts a replica whose leader serves, without a record. Its address is its name.
     pub(crate) async fn start(address: &str, registry: &Registry, network: &Network) -> Self {
         let welcome = wire::ReplicaWelcome {
-            protocol: 1,
+            protocol: 2,
             epoch: 1,
             generation: 3,
             fingerprint: "fingerprint".to_owned(),

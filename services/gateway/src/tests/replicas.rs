@@ -208,7 +208,7 @@ async fn only_replicas_with_a_common_protocol_version_are_used() {
     let options = ServiceOptions { protocol: protocol::Versions { lowest: 2, highest: 3 }, ..options() };
     let (cluster, _fakes) = TestCluster::with(options, &[]).await;
     let (mut old, mut next) = (cluster.fake("old").await, cluster.fake("next").await);
-    next.change(|it| it.welcome.protocol = 2);
+    old.change(|served| served.welcome.protocol = 1);
     old.announce().await;
     next.announce().await;
     cluster.until_state("next", ReplicaState::Ready).await;

@@ -37,7 +37,7 @@ impl RankBench {
         let (jobs, inbox) = channel();
         let (submits, submitted) = channel();
         let (answer, answers) = channel();
-        let submit = move |batch: &PackedBatch, _: Checksum| {
+        let submit = move |batch: &PackedBatch| {
             if batch.tokens.is_empty() {
                 return Err(model::Error::Device("refused".to_owned()));
             }
@@ -67,7 +67,7 @@ impl RankBench {
                 packer.pack()
             }
         };
-        let _ = self.jobs.send(Job { batch: Arc::new(batch), checksum: Checksum::Path, done: Arc::clone(&self.done) });
+        let _ = self.jobs.send(Job { batch: Arc::new(batch), done: Arc::clone(&self.done) });
     }
 
     /// Returns the sender for the result of the next submitted step.

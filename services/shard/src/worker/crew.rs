@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use collective::{TcpGroup, Ticket};
 use proto::shard::v1 as wire;
-use protocol::{Checksum, Partials, RankStep};
+use protocol::{Partials, RankStep};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -121,30 +121,20 @@ impl Crew {
         self.workers.push(JoinedWorker { ranks, outbox, version, nccl, heard: Instant::now(), seated: false });
     }
 
-    /// Returns the protocol version of the epoch: the highest that all workers support.
-    pub(super) fn version(&self, own: u32) -> u32 {
-        self.workers.iter().map(|worker| worker.version).fold(own, u32::min)
-    }
-
     /// Sends the welcome to all workers and connects the ranks of this process to theirs. Ranks on GPUs are connected
     /// by NCCL if all workers have the version `nccl`.
-    pub(super) async fn meet(
-        &mut self,
-        host: &str,
-        session: TcpGroup,
-        (checksum, nccl): (Checksum, Option<u32>),
-    ) -> Result<Ends, Reason> {
+    pub(super) async fn meet(&mut self, host: &str, session: TcpGroup, nccl: Option<u32>) -> Result<Ends, Reason> {
         if self.is_alone() {
             return Ok(meeting::by_threads(self.world_size));
         }
         if let Some(ticket) = self.ticket(nccl)? {
-            self.welcome(String::new(), checksum, Some(&ticket))?;
+            self.welcome(String::new(), Some(&ticket))?;
             return Ok(meeting::by_nccl(self.own.clone(), self.world_size, &ticket));
         }
         let failed = |error: std::io::Error| format!("cannot listen for the other ranks at {host}: {error}");
         let listener = TcpListener::bind((host, 0)).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        self.welcome(address.to_string(), checksum, None)?;
+        self.welcome(address.to_string(), None)?;
         meeting::over_tcp(self.own.clone(), address, Some(listener), session).await
     }
 
@@ -163,12 +153,12 @@ impl Crew {
         Ticket::issue().map(Some).map_err(|error| error.to_string())
     }
 
-    fn welcome(&self, collective: String, checksum: Checksum, ticket: Option<&Ticket>) -> Result<(), Reason> {
+    fn welcome(&self, collective: String, ticket: Option<&Ticket>) -> Result<(), Reason> {
         self.workers.iter().try_for_each(|worker| {
             worker.tell(ToWorker::Welcome(wire::LeaderWelcome {
                 protocol: worker.version,
                 collective: collective.clone(),
-                checksum: wire::Checksum::from(checksum).into(),
+                checksum: wire::Checksum::Path.into(),
                 nccl: ticket.map(convert::nccl),
             }))
         })

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use collective::TcpGroup;
 use proto::shard::v1 as wire;
+use protocol::Versions;
 use runtime::net::{in_full, status_in_full};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -69,7 +70,7 @@ impl JoinedEpoch {
         let options = &context.options;
         let nccl = context.nccl_version()?.map(|version| wire::Nccl { version, id: Vec::new() });
         let hello = wire::WorkerHello {
-            protocol: Some(options.protocol.into()),
+            protocol: Some(Versions::CURRENT.into()),
             epoch,
             first_rank: options.ranks.ranks.start as u32,
             ranks: options.ranks.ranks.len() as u32,
@@ -92,10 +93,12 @@ impl JoinedEpoch {
         let (messages, welcome) = timeout(patience.forming * 2, welcome)
             .await
             .map_err(|_| "timed out waiting for the leader's welcome")??;
-        if !options.protocol.contains(welcome.protocol) {
+        if !Versions::CURRENT.contains(welcome.protocol) {
             return Err(format!("the leader uses version {} of the inner protocol", welcome.protocol));
         }
-        locals.checksum = welcome.covers().ok_or("the leader requires an unknown kind of checksum")?;
+        if welcome.checksum() != wire::Checksum::Path {
+            return Err("the leader requires an unknown kind of checksum".to_owned());
+        }
         let session = TcpGroup {
             id: epoch,
             world_size: options.ranks.world_size,

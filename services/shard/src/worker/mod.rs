@@ -31,7 +31,7 @@ use collective::Ticket;
 use discovery::{Incarnation, Key, Registry};
 use model::Device;
 use proto::shard::v1::{RankRecord, RankState};
-use protocol::{Checksum, Fingerprints, Partials, RankStep, Versions};
+use protocol::{Fingerprints, Partials, RankStep};
 use runtime::config::{DurationText, Unusable, ensure};
 use runtime::net::Listener;
 use runtime::server::ConnectionLimits;
@@ -83,8 +83,6 @@ pub struct WorkerOptions {
     pub probe: usize,
     /// The address under which others reach this worker; None for the address it listens on.
     pub advertise: Option<String>,
-    /// The supported versions of the inner protocol.
-    pub protocol: Versions,
     /// Timeouts.
     pub patience: Patience,
     /// The limits of incoming connections.
@@ -159,8 +157,6 @@ type LocalResult = (RankStep, Result<Partials, Reason>);
 /// The ranks of this process during one epoch.
 struct LocalRanks<'a> {
     ranks: &'a Ranks,
-    /// The data that the epoch's checksums cover.
-    checksum: Checksum,
     sender: mpsc::UnboundedSender<LocalResult>,
     results: mpsc::UnboundedReceiver<LocalResult>,
     /// A counter of steps in progress: each rank holds a clone for each of its steps.
@@ -307,9 +303,6 @@ impl Worker {
         let folder = Key::new(protocol::registry::replica(&options.replica))?;
         let address = options.advertise.clone().unwrap_or_else(|| port.address().to_owned());
         record.send_modify(|record| record.address.clone_from(&address));
-        if options.protocol.contains(1) {
-            tracing::info!("accepting workers and gateways with protocol 1; set refuse_protocol_1 to reject them");
-        }
         let roster = roster::watch(&registry, &folder);
         let incarnation = Incarnation::random();
         let lobby = Arc::new(Lobby::new(&options, incarnation, roster.clone()));
@@ -417,7 +410,7 @@ impl Context {
 impl<'a> LocalRanks<'a> {
     fn new(ranks: &'a Ranks) -> Self {
         let (sender, results) = mpsc::unbounded_channel();
-        Self { ranks, checksum: Checksum::Row, sender, results, busy: Arc::new(()) }
+        Self { ranks, sender, results, busy: Arc::new(()) }
     }
 
     /// Sends a step to the ranks. The results arrive in `results`.
@@ -435,7 +428,7 @@ impl<'a> LocalRanks<'a> {
             // the receiver is gone if the epoch has ended
             let _ = sender.send((RankStep { rank, stamp }, partials));
         });
-        self.ranks.compute(&work.batch, self.checksum, &done)
+        self.ranks.compute(&work.batch, &done)
     }
 
     /// Leaves the collective and waits until no rank computes any more.

@@ -57,7 +57,6 @@ pub(super) struct Lobby {
     output_names: Vec<String>,
     /// The kind of readout that the replica offers.
     pub(super) readout_kind: ReadoutKind,
-    protocol: Versions,
     /// The incarnation that holds the claim of rank 0 if this worker leads.
     incarnation: Incarnation,
     roster: watch::Receiver<Roster>,
@@ -193,7 +192,6 @@ impl Lobby {
                 model::Output::Score => ReadoutKind::Score,
                 model::Output::Features => ReadoutKind::Features,
             },
-            protocol: options.protocol,
             incarnation,
             roster,
             open: Mutex::new(None),
@@ -256,28 +254,18 @@ impl Lobby {
         wire::Adapter { name: name.to_owned(), fingerprint, earlier_fingerprints }
     }
 
-    /// Returns the protocol version for a stream.
-    fn common_version(&self, theirs: Option<wire::ProtocolRange>) -> Result<u32, Status> {
-        let common = self.protocol.common(theirs.unwrap_or_default().into());
-        common.map_err(|error| Status::failed_precondition(error.to_string()))
-    }
-
     /// Checks that a gateway has read the leader's incarnation from the registry, and returns the protocol version.
     fn check_gateway(&self, hello: &wire::GatewayHello) -> Result<u32, Status> {
-        let version = self.common_version(hello.protocol)?;
-        if version < 2 {
-            return Ok(version);
-        }
+        let version = common_version(hello.protocol)?;
         if hello.leader.is_empty() {
-            let old = Versions { highest: 1, ..hello.protocol.unwrap_or_default().into() };
-            let unproven = "a gateway must name the replica's leader since version 2 of the inner protocol";
-            return self.protocol.common(old).map_err(|_| Status::failed_precondition(unproven));
+            let problem = "a gateway must name the replica's leader since version 2 of the inner protocol";
+            return Err(Status::failed_precondition(problem));
         }
-        match incarnation(&hello.leader)? == self.incarnation {
-            true => Ok(version),
+        if incarnation(&hello.leader)? != self.incarnation {
             // the gateway may have read the record of a previous leader
-            false => Err(not_open()),
+            return Err(not_open());
         }
+        Ok(version)
     }
 
     /// Checks that a worker holds the registry claims of the ranks it offers.
@@ -296,10 +284,8 @@ impl Lobby {
     }
 
     fn check_worker(&self, hello: &wire::WorkerHello) -> Result<u32, Status> {
-        let version = self.common_version(hello.protocol)?;
-        if version >= 2 {
-            self.check_claims(hello)?;
-        }
+        let version = common_version(hello.protocol)?;
+        self.check_claims(hello)?;
         if (hello.generation, &hello.fingerprint) == (self.generation, &self.fingerprint) {
             return Ok(version);
         }
@@ -307,14 +293,11 @@ impl Lobby {
         let ranks = format!("ranks {} to {last}", hello.first_rank);
         let (theirs, ours) = ((hello.generation, &hello.fingerprint), (self.generation, &self.fingerprint));
         tracing::warn!(ranks, ?theirs, ?ours, "rejected a worker with a different model");
-        Err(Status::failed_precondition(match version {
-            1 => format!("{ranks} have a different generation or fingerprint: they would compute another model"),
-            _ => format!(
-                "{ranks} have generation {} and fingerprint {}, but the leader has {} and {}: they would compute \
-                 another model",
-                theirs.0, theirs.1, ours.0, ours.1
-            ),
-        }))
+        Err(Status::failed_precondition(format!(
+            "{ranks} have generation {} and fingerprint {}, but the leader has {} and {}: they would compute another \
+             model",
+            theirs.0, theirs.1, ours.0, ours.1
+        )))
     }
 
     /// Checks the hello of a gateway, and passes its connection on.
@@ -361,6 +344,12 @@ impl LeaderService for Lobbies {
             _ => Err(Status::invalid_argument("the first message must be a hello")),
         }
     }
+}
+
+/// Returns the protocol version for a stream with a peer that supports this range.
+fn common_version(range: Option<wire::ProtocolRange>) -> Result<u32, Status> {
+    let common = Versions::CURRENT.common(range.unwrap_or_default().into());
+    common.map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
 /// Returns the same status whatever epoch is open, so that it reveals nothing.

@@ -11,7 +11,6 @@ use anyhow::{Result, ensure};
 use checkpoint::HubOptions;
 use engine::{HostedModel, ModelSpec, Purpose, ReadoutSpec, ReplicaSpec, check_available};
 use model::Compute;
-use protocol::Versions;
 use runtime::server::ConnectionLimits;
 use runtime::telemetry::Telemetry;
 use schemars::JsonSchema;
@@ -121,8 +120,7 @@ pub(crate) struct ShardSettings {
     /// Generation of the weights, by default 1. Increase it whenever they change.
     #[arg(long, value_name = "N")]
     pub(crate) generation: u64,
-    /// Refuse workers and gateways with version 1 of the inner protocol. A rolling upgrade from the previous release
-    /// needs version 1.
+    /// Has no effect: version 1 of the inner protocol is always refused.
     #[arg(skip)]
     pub(crate) refuse_protocol_1: bool,
     /// Limits on connections to the worker's port.
@@ -305,14 +303,8 @@ impl ShardSettings {
             threads: threads_or_cores(self.threads),
             step_tokens: self.max_batch_tokens.get(),
             advertise: self.advertise.clone(),
-            protocol: protocol(self.refuse_protocol_1),
             connections: self.connections,
             patience: self.patience,
         })
     }
-}
-
-/// Returns the supported versions of the inner protocol.
-pub(crate) fn protocol(refuse_1: bool) -> Versions {
-    if refuse_1 { Versions::CURRENT.without_1() } else { Versions::CURRENT }
 }

@@ -1,22 +1,31 @@
-//! Checks that the modules in each folder of `crates/architecture` and `crates/model` import each other in one
-//! direction. A module may also use the items of its parent.
+//! Checks that the modules in each folder of each crate import each other in one direction. A module may also use the
+//! items of its parent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::language::sources;
-use crate::tidy::none;
+use crate::tidy::{crate_folders, none};
 
 /// The source of each module of a crate, by its path.
 type Modules<'a> = BTreeMap<Vec<&'a str>, String>;
 
+/// The modules that each module imports.
+type ImportGraph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+
 /// Returns the modules in a crate's source folder, without tests and comments.
 fn modules<'a>(sources: &'a [(String, String)], folder: &str) -> Modules<'a> {
-    let module = |(name, text): &'a (String, String)| {
-        let file = name.strip_prefix(folder)?.strip_suffix(".rs").filter(|file| !file.contains("tests"))?;
-        let path = file.split('/').filter(|part| !["mod", "lib"].contains(part));
-        Some((path.collect(), text.lines().filter(|line| !line.trim_start().starts_with("//")).collect()))
-    };
-    sources.iter().filter_map(module).collect()
+    let mut modules = Modules::new();
+    for (name, text) in sources {
+        let Some(file) = name.strip_prefix(folder).and_then(|file| file.strip_suffix(".rs")) else { continue };
+        if file.contains("tests") {
+            continue;
+        }
+
+        let path = file.split('/').filter(|part| !["mod", "lib", "main"].contains(part));
+        let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        modules.insert(path.collect(), code.collect());
+    }
+    modules
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -25,50 +34,79 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the names that follow each path that starts with `prefix`.
 fn names_after<'a>(text: &'a str, prefix: &str) -> Vec<&'a str> {
-    let starts = text.match_indices(prefix).map(|(start, _)| start).filter(|&start| !text[..start].ends_with(':'));
-    let names = |rest: &'a str| match rest.starts_with('{') {
-        true => words(rest.split(';').next().unwrap_or_default()).collect(),
-        false => words(rest).take(1).collect::<Vec<_>>(),
-    };
-    starts.flat_map(|start| names(&text[start + prefix.len()..])).collect()
+    let mut names = Vec::new();
+    for (start, _) in text.match_indices(prefix).filter(|(start, _)| !text[..*start].ends_with(':')) {
+        let rest = &text[start + prefix.len()..];
+        if rest.starts_with('{') {
+            names.extend(words(rest.split(';').next().unwrap_or_default()));
+        } else {
+            names.extend(words(rest).next());
+        }
+    }
+    names
 }
 
-/// Returns the children of a module that are in a cycle of imports, or that import one.
-fn cycles(modules: &Modules<'_>, parent: &[&str]) -> Vec<String> {
-    let below = || modules.iter().filter_map(|(path, text)| Some((path.strip_prefix(parent)?.split_first()?, text)));
+/// Returns the imports between the children of a module. Those of a child's own submodules count for the child.
+fn import_graph<'a>(modules: &'a Modules<'a>, parent: &[&str]) -> ImportGraph<'a> {
+    let descendants = || {
+        let below_parent = modules.iter().filter(|(path, _)| path.len() > parent.len() && path.starts_with(parent));
+        below_parent.map(|(path, text)| (&path[parent.len()..], text))
+    };
+
     // the child that a name in the parent stands for
     let mut owners = BTreeMap::new();
-    for ((&child, _), _) in below() {
+    for (path, _) in descendants() {
+        let child = path[0];
         let exported = ["use self::", "use "].map(|start| names_after(&modules[parent], &format!("{start}{child}::")));
         owners.extend(exported.into_iter().flatten().chain([child]).map(|name| (name, child)));
     }
-    let absolute = parent.iter().fold("crate::".to_owned(), |path, name| path + name + "::");
-    let mut imports = BTreeMap::<&str, BTreeSet<&str>>::new();
-    for ((&child, deeper), text) in below() {
-        let names = [names_after(text, &absolute), names_after(text, &"super::".repeat(1 + deeper.len()))].concat();
-        let others = names.into_iter().filter_map(|name| owners.get(name)).filter(|&&other| other != child);
-        imports.entry(child).or_default().extend(others);
+
+    let mut graph = ImportGraph::new();
+    for (path, text) in descendants() {
+        let child = path[0];
+        let names = [names_after(text, &absolute_path(parent)), names_after(text, &"super::".repeat(path.len()))];
+        let siblings = names.iter().flatten().filter_map(|name| owners.get(name)).filter(|&&owner| owner != child);
+        graph.entry(child).or_default().extend(siblings);
     }
-    // removes modules that import nothing of the rest, until none is left or the rest is a cycle
-    while let Some((&leaf, _)) = imports.iter().find(|(_, all)| all.iter().all(|one| !imports.contains_key(one))) {
-        imports.remove(leaf);
+    graph
+}
+
+fn absolute_path(module: &[&str]) -> String {
+    module.iter().fold("crate::".to_owned(), |path, name| path + name + "::")
+}
+
+/// Returns the children of a module that are in a cycle of imports, or that import one.
+fn cycles<'a>(modules: &'a Modules<'a>, parent: &[&str]) -> Vec<String> {
+    let mut graph = import_graph(modules, parent);
+
+    // remove modules that import nothing of the rest, until none is left or the rest is a cycle
+    while let Some((&leaf, _)) = graph.iter().find(|(_, imports)| imports.iter().all(|name| !graph.contains_key(name)))
+    {
+        graph.remove(leaf);
     }
-    imports.iter().map(|(child, all)| format!("{absolute}{child} is in a cycle or imports one: {all:?}")).collect()
+
+    let prefix = absolute_path(parent);
+    graph.iter().map(|(child, imports)| format!("{prefix}{child} is in a cycle or imports one: {imports:?}")).collect()
 }
 
 #[test]
-fn modules_of_architecture_and_model_import_each_other_in_one_direction() {
+fn the_modules_of_every_crate_import_each_other_in_one_direction() {
     let sources = sources();
-    for folder in ["crates/architecture/src/", "crates/model/src/"] {
-        let modules = modules(&sources, folder);
-        assert!(modules.len() > 10, "only {} modules were found in {folder}", modules.len());
-        none(&modules.keys().flat_map(|parent| cycles(&modules, parent)).collect::<Vec<_>>());
+
+    let mut problems = Vec::new();
+    for folder in crate_folders() {
+        let modules = modules(&sources, &format!("{folder}/src/"));
+        assert!(!modules.is_empty(), "no modules were found in {folder}");
+
+        let cycles = modules.keys().flat_map(|parent| cycles(&modules, parent));
+        problems.extend(cycles.map(|cycle| format!("{folder}: {cycle}")));
     }
+    none(&problems);
 }
 
 #[test]
 fn a_cycle_is_found_through_any_kind_of_path() {
-    let found = |text: &str| {
+    let modules_in_cycle = |text: &str| {
         let files = [
             ("x/mod.rs", "pub(crate) use self::a::{A, Other};"),
             ("x/a.rs", "use super::b::B;"),
@@ -77,7 +115,10 @@ fn a_cycle_is_found_through_any_kind_of_path() {
         let sources = files.map(|(name, text)| (name.to_owned(), text.to_owned()));
         cycles(&modules(&sources, ""), &["x"]).len()
     };
+
     let cyclic = ["use super::super::a::A;", "use super::super::{Own, Other};", "let a = crate::x::A::new();"];
-    assert_eq!(cyclic.map(found), [2; 3]);
-    assert_eq!(["use super::super::Own;", "use super::A;", "// use crate::x::A;"].map(found), [0; 3]);
+    assert_eq!(cyclic.map(modules_in_cycle), [2; 3]);
+
+    let acyclic = ["use super::super::Own;", "use super::A;", "// use crate::x::A;"];
+    assert_eq!(acyclic.map(modules_in_cycle), [0; 3]);
 }

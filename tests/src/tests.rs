@@ -57,6 +57,7 @@ mod trained;
 mod trained_by_others;
 mod trainers;
 mod trial;
+mod tuples;
 mod up;
 mod worker;
 mod yarn;

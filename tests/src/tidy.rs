@@ -333,6 +333,11 @@ fn opens_with_a_paragraph(text: &str) -> bool {
     paragraph.map(str::len).sum::<usize>() > 20
 }
 
+/// Returns the folders of all crates on the map.
+pub(crate) fn crate_folders() -> impl Iterator<Item = &'static str> {
+    MAP.iter().map(|(_, folder, _)| *folder)
+}
+
 /// The files that people wrote, with their paths from the root.
 pub(crate) fn files() -> Vec<(String, PathBuf)> {
     let root = repo_root();

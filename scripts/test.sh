@@ -9,14 +9,11 @@ export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}"
 $stage format cargo fmt --all --check
 $stage "lints of shell and Python code" scripts/lint-scripts.sh
 $stage "names in rules, dashboards and the chart" python3 tests/deploy/test_names.py
-if cargo deny --version >/dev/null 2>&1; then
-    $stage "bans, licenses and sources" cargo deny --log-level error check bans licenses sources
-else
-    echo "==> cargo-deny is not installed: bans, licenses and sources go unchecked (cargo install cargo-deny --locked)"
-fi
+$stage "bans, licenses and sources" scripts/cargo-deny.sh --log-level error check bans licenses sources
 # lints need no machine code, so a stand-in for nvcc is enough
 standin=$PWD/deploy/cuda/nvcc-standin
 NVCC=$standin $stage clippy make --no-print-directory check-cuda
+RUSTDOCFLAGS="-D warnings" NVCC=$standin $stage rustdoc cargo doc --workspace --all-features --no-deps --document-private-items
 # code that only CUDA or the research commands use must not be dead code without them
 $stage "clippy without optional features" cargo clippy --workspace --all-targets --no-default-features -- -D warnings
 # includes the GPU code, which runs with fakes of NVIDIA's libraries: tests/gpu/fake

@@ -36,8 +36,13 @@ const MAP: &[SourcePlace] = &[
     ("evaluate", "crates/evaluate", &["prompt", "records"]),
     ("fit", "crates/fit", &[]),
     ("train", "crates/train", &["architecture", "fit"]),
+    ("limits", "crates/limits", &[]),
     ("dispatch", "crates/dispatch", &["protocol", "runtime"]),
-    ("gateway", "services/gateway", &["dispatch", "proto", "protocol", "prompt", "checkpoint", "discovery", "runtime"]),
+    (
+        "gateway",
+        "services/gateway",
+        &["dispatch", "limits", "proto", "protocol", "prompt", "checkpoint", "discovery", "runtime"],
+    ),
     ("shard", "services/shard", &["proto", "protocol", "model", "collective", "checkpoint", "discovery", "runtime"]),
     (
         "engine",

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use gateway::tenants::{Budget, FingerprintStart, KeyId, Moment, TenantName};
+use gateway::tenants::{Budget, FingerprintStart, KeyId, Moment, TenantName, current_time};
 use runtime::config::DurationText;
 
 /// Create, list, rotate and revoke the API keys of gateways
@@ -148,5 +148,5 @@ fn moment(text: &str) -> Result<Moment, String> {
     // the parser of durations has no days, because their length can vary
     let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
     let length = days.map(|days| Duration::from_secs(24 * 3600) * days).or_else(|| DurationText::parse(text).ok());
-    length.map_or_else(|| text.parse(), |length| Ok(Moment::now() + length))
+    length.map_or_else(|| text.parse(), |length| Ok(current_time() + length))
 }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use gateway::tenants::{KeyFile, KeyId, KeyPolicy, Moment, NewKey, Replaced};
+use gateway::tenants::{KeyFile, KeyId, KeyPolicy, Moment, NewKey, Replaced, current_time};
 
 use self::args::{KeyStoreArgs, KeyTerms, Keys, KeysCommand};
 use crate::screen::{self, shown, table};
@@ -62,7 +62,7 @@ fn rotate(place: &KeyStore, id: &KeyId, overlap: Duration) -> Result<String> {
     keep_earlier(place, id, overlap)?;
     place.change(id, |before| {
         let before = before.with_context(|| format!("there is no key {id}"))?;
-        let until = Moment::now() + overlap;
+        let until = current_time() + overlap;
         let replaced = (!overlap.is_zero()).then_some(Replaced { sha256: before.sha256, until });
         Ok(Some(KeyPolicy { sha256: new.sha256, replaced, ..before }))
     })?;
@@ -72,7 +72,7 @@ fn rotate(place: &KeyStore, id: &KeyId, overlap: Duration) -> Result<String> {
 /// Moves the last replaced secret of a key to an entry of its own while it is valid, because a key has room for only
 /// one. Removes expired entries; with an overlap of zero, all of them.
 fn keep_earlier(place: &KeyStore, id: &KeyId, overlap: Duration) -> Result<()> {
-    let (file, now) = (place.read()?, Moment::now());
+    let (file, now) = (place.read()?, current_time());
     let Some(key) = file.keys.get(id) else { return Ok(()) };
     let is_over = |end: Option<Moment>| overlap.is_zero() || end.is_some_and(|end| end <= now);
     let earlier = file.keys.iter().filter(|(other, _)| other.is_earlier_of() == Some(id.as_str()));

@@ -99,7 +99,11 @@ impl ScoringService {
         }
         let serving = model.runner.serving();
         let served = model.served(&serving)?;
-        let served = served.as_ref().map(|version| (version, serving.fingerprints.as_deref()));
+        let served = served.as_ref().map(|version| tenants::ServedWeights {
+            generation: version.generation,
+            fingerprint: &version.fingerprint,
+            fingerprints: serving.fingerprints.as_deref(),
+        });
         self.accounts.check(caller.key.as_ref(), &model.name, served)?;
         check_offered(reading.kind, &serving.offered_kinds)?;
         if reading.kind == ReadoutKind::Features && given.iter().any(|given| given.steps != Steps::None) {
@@ -119,7 +123,8 @@ impl ScoringService {
         count(&owner, &answers, times);
         let scored: Vec<_> = answers.iter().flatten().filter_map(Answer::accounted).collect();
         let failed = answers.iter().flatten().filter(|answer| answer.result.is_err()).count();
-        self.accounts.record((&caller.tenant, caller.key.as_ref()), &owner, &scored, failed as u64);
+        let usage = tenants::RequestUsage { scored: &scored, failed: failed as u64 };
+        self.accounts.record(&caller.tenant, caller.key.as_ref(), &owner, usage);
         if let Some(normalization) = &reading.normalization {
             let scores = answers.iter_mut().flatten().filter_map(|answer| answer.result.as_mut().ok());
             scores.for_each(|score| {
@@ -390,9 +395,9 @@ impl Answer {
     }
 
     /// Returns the score for the tenant's accounting; None for a failure or a cached score.
-    fn accounted(&self) -> Option<tenants::Accounted<'_>> {
+    fn accounted(&self) -> Option<tenants::ScoredConversation<'_>> {
         let score = self.result.as_ref().ok().filter(|_| !self.cached)?;
-        Some(tenants::Accounted {
+        Some(tenants::ScoredConversation {
             score: score.outputs.score,
             tokens: self.tokens,
             computed: score.tokens,

@@ -13,7 +13,7 @@ use tracing::Span;
 
 use super::ScoringService;
 use crate::problem::Problem;
-use crate::tenants::{Account, Proven};
+use crate::tenants::{Account, AuthenticatedKey};
 
 /// The caller of a request, or of an item in a stream.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub(crate) struct Caller {
     pub(crate) tenant: TenantId,
     pub(crate) weight: NonZeroU32,
     /// The caller's key; None if no keys are configured.
-    pub(crate) key: Option<Proven>,
+    pub(crate) key: Option<AuthenticatedKey>,
     pub(crate) received: Instant,
     /// Time until the client stops waiting, if it set a timeout.
     pub(crate) timeout: Option<Duration>,

@@ -13,7 +13,7 @@ use super::kept::{CacheKey, CacheLookup, Promise, ScoreCache};
 use super::readout::{ScorePlace, check_offered};
 use super::{Answer, Caller, Model};
 use crate::problem::Problem;
-use crate::tenants::Cost;
+use crate::tenants::{Cost, ServedWeights};
 
 /// The answers to a call, and the work that is still needed for them.
 #[derive(Default)]
@@ -182,7 +182,11 @@ impl Draft {
 fn checked(caller: &Caller, kind: ReadoutKind, score: ComputedScore) -> Result<ComputedScore, Problem> {
     check_offered(kind, &score.offered_kinds)?;
     if let Some(proven) = &caller.key {
-        proven.key.check_weights(score.stamp.generation, &score.fingerprint, Some(&score.fingerprints))?;
+        proven.key.check_weights(ServedWeights {
+            generation: score.stamp.generation,
+            fingerprint: &score.fingerprint,
+            fingerprints: Some(&score.fingerprints),
+        })?;
     }
     Ok(score)
 }

@@ -6,7 +6,8 @@
 //! - The file is opened again for each batch of lines, so it can be moved away at any time.
 //! - If the file ends with half a record, after a full disk or a crash, the next record starts on a new line.
 
-use std::fs::{File, OpenOptions};
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
@@ -14,32 +15,38 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 
+use limits::Moment;
 use serde::Serialize;
 
-use super::moment::Moment;
+use super::current_time;
+use super::usage::RequestUsage;
 use crate::metrics;
 
-/// The queue and thread that write the log. Empty after [`Audit::close`].
-pub(super) struct Audit(Mutex<Option<AuditWriter>>);
+/// The audit log.
+pub(super) struct AuditLog {
+    /// `None` after [`Self::close`].
+    writer: Mutex<Option<AuditWriter>>,
+}
 
+/// The thread that writes the lines, and its queue.
 struct AuditWriter {
-    lines: SyncSender<String>,
+    sender: SyncSender<String>,
     thread: JoinHandle<()>,
 }
 
 /// A request, or the part of it that was scored by the same weights.
 #[derive(Debug, Clone, Serialize)]
-pub(super) struct AuditRecord<'a> {
-    pub(super) time: Moment,
+struct RequestRecord<'a> {
+    time: Moment,
     /// Id of the key.
-    pub(super) key: Option<&'a str>,
-    pub(super) tenant: &'a str,
-    pub(super) model: &'a str,
-    pub(super) generation: Option<u64>,
+    key: Option<&'a str>,
+    tenant: &'a str,
+    model: &'a str,
+    generation: Option<u64>,
     /// `None` for conversations without a score.
-    pub(super) fingerprint: Option<&'a str>,
-    pub(super) conversations: u64,
-    pub(super) tokens: u64,
+    fingerprint: Option<&'a str>,
+    conversations: u64,
+    tokens: u64,
 }
 
 /// A change of a model's versions.
@@ -55,76 +62,118 @@ pub(super) struct ChangeRecord<'a> {
 }
 
 /// Maximum number of lines that wait to be written.
-const LINES: usize = 64 << 10;
+const MAX_QUEUED_LINES: usize = 64 << 10;
 
-// === impl Audit ===
+// === impl AuditLog ===
 
-impl Audit {
+impl AuditLog {
     /// Starts to append to a file.
     ///
     /// # Errors
     /// If the file cannot be opened, or no thread can be started.
     pub(super) fn start(path: &Path) -> io::Result<Self> {
-        open(path)?;
-        let (lines, waiting) = sync_channel(LINES);
+        open_for_append(path)?;
+
+        let (sender, receiver) = sync_channel(MAX_QUEUED_LINES);
         let path = path.to_owned();
-        let thread = thread::Builder::new().name("audit".to_owned()).spawn(move || write(&path, &waiting))?;
-        Ok(Self(Mutex::new(Some(AuditWriter { lines, thread }))))
+        let thread = thread::Builder::new().name("audit".to_owned()).spawn(move || write_lines(&path, &receiver))?;
+        Ok(Self { writer: Mutex::new(Some(AuditWriter { sender, thread })) })
     }
 
-    pub(super) fn add(&self, line: &impl Serialize) {
-        let text = serde_json::to_string(line).unwrap_or_default() + "\n";
-        if self.lock().as_ref().is_none_or(|writer| writer.lines.try_send(text).is_err()) {
+    /// Appends the records of a request: one for its failed conversations, and one for each version that has scored any.
+    pub(super) fn append_request(&self, key: Option<&str>, tenant: &str, model: &str, usage: RequestUsage<'_>) {
+        let empty = RequestRecord {
+            time: current_time(),
+            key,
+            tenant,
+            model,
+            generation: None,
+            fingerprint: None,
+            conversations: 0,
+            tokens: 0,
+        };
+        if usage.failed > 0 {
+            self.append(&RequestRecord { conversations: usage.failed, ..empty });
+        }
+
+        let mut by_version = BTreeMap::new();
+        for scored in usage.scored {
+            let record = by_version.entry((scored.generation, scored.fingerprint)).or_insert(RequestRecord {
+                generation: Some(scored.generation),
+                fingerprint: Some(scored.fingerprint),
+                ..empty
+            });
+            record.conversations += 1;
+            record.tokens += u64::from(scored.tokens);
+        }
+        for record in by_version.values() {
+            self.append(record);
+        }
+    }
+
+    /// Queues a record. Drops it if the queue is full or closed.
+    pub(super) fn append(&self, record: &impl Serialize) {
+        let line = serde_json::to_string(record).unwrap_or_default() + "\n";
+        let is_queued = self.lock().as_ref().is_some_and(|writer| writer.sender.try_send(line).is_ok());
+        if !is_queued {
             metrics::unaudited(1);
         }
     }
 
     /// Waits until all lines are written. Later ones are dropped.
     pub(super) fn close(&self) {
-        if let Some(AuditWriter { lines, thread }) = self.lock().take() {
-            drop(lines);
-            // the thread returns nothing
+        if let Some(AuditWriter { sender, thread }) = self.lock().take() {
+            drop(sender);
+            // The thread has no result, and a panic of it was already printed.
             let _ = thread.join();
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<AuditWriter>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Audit {
+impl Drop for AuditLog {
     fn drop(&mut self) {
         self.close();
     }
 }
 
-fn open(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o640).open(path)
 }
 
 /// Returns true if the file ends with an incomplete line.
-fn is_cut(path: &Path) -> bool {
-    // only regular files can be checked, not pipes
-    let length = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file).map_or(0, |file| file.len());
-    let mut last = [b'\n'];
-    length > 0 && File::open(path).is_ok_and(|file| file.read_exact_at(&mut last, length - 1).is_ok()) && last != *b"\n"
+fn ends_with_partial_line(path: &Path) -> bool {
+    // Only regular files can be checked, not pipes.
+    let length = fs::metadata(path).ok().filter(fs::Metadata::is_file).map_or(0, |metadata| metadata.len());
+    if length == 0 {
+        return false;
+    }
+
+    let mut last_byte = [0];
+    let read = File::open(path).and_then(|file| file.read_exact_at(&mut last_byte, length - 1));
+    read.is_ok() && last_byte != *b"\n"
 }
 
 /// Writes the lines in batches, until the queue is closed.
-fn write(path: &Path, waiting: &Receiver<String>) {
-    let mut is_well = true;
-    while let Ok(first) = waiting.recv() {
-        let lines: Vec<String> = std::iter::once(first).chain(waiting.try_iter().take(LINES)).collect();
-        let text = if is_cut(path) { "\n" } else { "" }.to_owned() + &lines.concat();
-        let written = open(path).and_then(|mut file| file.write_all(text.as_bytes()));
+fn write_lines(path: &Path, receiver: &Receiver<String>) {
+    let mut was_writable = true;
+    while let Ok(first) = receiver.recv() {
+        let lines: Vec<String> = std::iter::once(first).chain(receiver.try_iter().take(MAX_QUEUED_LINES)).collect();
+        let separator = if ends_with_partial_line(path) { "\n" } else { "" };
+        let text = separator.to_owned() + &lines.concat();
+
+        let written = open_for_append(path).and_then(|mut file| file.write_all(text.as_bytes()));
         if let Err(error) = &written {
             metrics::unaudited(lines.len() as u64);
-            if is_well {
+            // The error is logged once, and not for each batch.
+            if was_writable {
                 tracing::error!(path = %path.display(), %error, "cannot write the audit log, continuing without it");
             }
         }
-        is_well = written.is_ok();
+        was_writable = written.is_ok();
     }
 }
 
@@ -132,8 +181,8 @@ fn write(path: &Path, waiting: &Receiver<String>) {
 mod tests {
     use super::*;
 
-    fn line() -> AuditRecord<'static> {
-        AuditRecord {
+    fn sample_record() -> RequestRecord<'static> {
+        RequestRecord {
             time: Moment::new(0),
             key: None,
             tenant: "lab",
@@ -149,34 +198,40 @@ mod tests {
     fn a_record_after_a_partial_one_starts_on_a_new_line() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("audit");
-        let half = r#"{"time":"2026-12-20T23:42"#;
-        std::fs::write(&path, half).unwrap();
+        let partial = r#"{"time":"2026-12-20T23:42"#;
+        fs::write(&path, partial).unwrap();
+
         for _ in 0..2 {
-            let audit = Audit::start(&path).unwrap();
-            audit.add(&line());
+            let audit = AuditLog::start(&path).unwrap();
+            audit.append(&sample_record());
             audit.close();
         }
-        let text = std::fs::read_to_string(&path).unwrap();
-        let record = serde_json::to_string(&line()).unwrap();
-        assert_eq!(text, format!("{half}\n{record}\n{record}\n"));
+
+        let text = fs::read_to_string(&path).unwrap();
+        let record = serde_json::to_string(&sample_record()).unwrap();
+        assert_eq!(text, format!("{partial}\n{record}\n{record}\n"));
     }
 
     #[test]
     fn the_audit_log_is_flushed_on_close_and_recreated_after_rotation() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, moved) = (folder.path().join("audit"), folder.path().join("audit.1"));
-        let line = line();
-        let audit = Audit::start(&path).unwrap();
-        audit.add(&line);
-        while std::fs::metadata(&path).unwrap().len() == 0 {
+        let path = folder.path().join("audit");
+        let moved = folder.path().join("audit.1");
+        let record = sample_record();
+        let audit = AuditLog::start(&path).unwrap();
+
+        audit.append(&record);
+        while fs::metadata(&path).unwrap().len() == 0 {
             thread::yield_now();
         }
-        std::fs::rename(&path, &moved).unwrap();
-        (0..3).for_each(|_| audit.add(&line));
+
+        fs::rename(&path, &moved).unwrap();
+        (0..3).for_each(|_| audit.append(&record));
         audit.close();
-        let texts = [&moved, &path].map(|path| std::fs::read_to_string(path).unwrap());
+
+        let texts = [&moved, &path].map(|path| fs::read_to_string(path).unwrap());
         let expected = r#"{"time":"1970-01-01T00:00:00Z","key":null,"tenant":"lab","model":"m","generation":1,"fingerprint":"f","conversations":1,"tokens":2}"#;
         assert_eq!(texts, [1, 3].map(|lines| format!("{expected}\n").repeat(lines)));
-        assert!(Audit::start(&folder.path().join("none/audit")).is_err());
+        assert!(AuditLog::start(&folder.path().join("none/audit")).is_err());
     }
 }

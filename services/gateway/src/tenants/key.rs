@@ -3,7 +3,7 @@
 //! The id is public: policies, logs and metrics refer to a key by it. Only a digest of the secret is stored. As the
 //! secret is long and random, the digest may be a fast one without salt.
 
-use std::borrow::Cow;
+use std::borrow::{Borrow, Cow};
 use std::fmt;
 use std::io;
 use std::str::FromStr;
@@ -32,20 +32,21 @@ pub struct NewKey {
 }
 
 /// A key as presented by a client.
-pub(crate) struct Presented<'a> {
-    pub(crate) id: &'a str,
+pub(super) struct PresentedKey<'a> {
+    pub(super) id: &'a str,
     secret: &'a str,
 }
 
 /// Prefix of all keys.
-const MARK: &str = "ak_";
-const LONGEST_ID: usize = 64;
+const KEY_PREFIX: &str = "ak_";
+const MAX_ID_LEN: usize = 64;
 /// Separator between the id of a key and the number of an earlier secret.
-const EARLIER: &str = "--earlier-";
+const EARLIER_SEPARATOR: &str = "--earlier-";
+
 /// Alphabet of ids and secrets, with 5 bits per character: 50 bits for an id, 200 bits for a secret.
-const DIGITS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
-const ID: usize = 10;
-const SECRET: usize = 40;
+const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
+const RANDOM_ID_LEN: usize = 10;
+const SECRET_LEN: usize = 40;
 
 // === impl NewKey ===
 
@@ -55,45 +56,53 @@ impl NewKey {
     /// # Errors
     /// If the system has no random numbers.
     pub fn random(id: Option<KeyId>) -> io::Result<Self> {
-        let id = id.map_or_else(|| digits(ID).map(KeyId), Ok)?;
-        let secret = digits(SECRET)?;
-        let sha256 = SecretDigest::of(&secret);
-        Ok(Self { text: format!("{MARK}{id}_{secret}"), id, sha256 })
+        let id = match id {
+            Some(id) => id,
+            None => KeyId(random_text(RANDOM_ID_LEN)?),
+        };
+        let secret = random_text(SECRET_LEN)?;
+
+        let sha256 = SecretDigest::hash(&secret);
+        Ok(Self { text: format!("{KEY_PREFIX}{id}_{secret}"), id, sha256 })
     }
 }
 
-fn digits(count: usize) -> io::Result<String> {
-    let mut bytes = vec![0; count];
+fn random_text(len: usize) -> io::Result<String> {
+    let mut bytes = vec![0; len];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(format!("cannot get random numbers: {error}")))?;
-    Ok(bytes.into_iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)])).collect())
+    Ok(bytes.into_iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)])).collect())
 }
-
-// === impl Presented ===
 
 /// Returns the key in an `authorization` header: a bearer token, or the user name or password of basic authentication.
 /// The latter serves clients that accept an address such as `http://KEY:@host`, but no header.
-pub(crate) fn credentials(header: &str) -> Option<Cow<'_, str>> {
-    let (scheme, given) = header.split_once(' ')?;
-    let given = given.trim();
+pub(super) fn parse_authorization(header: &str) -> Option<Cow<'_, str>> {
+    let (scheme, credentials) = header.split_once(' ')?;
+    let credentials = credentials.trim();
     if scheme.eq_ignore_ascii_case("bearer") {
-        return Some(given.into());
+        return Some(Cow::Borrowed(credentials));
     }
-    let pair = scheme.eq_ignore_ascii_case("basic").then(|| BASE64.decode(given).ok()).flatten()?;
-    let pair = String::from_utf8(pair).ok()?;
-    let (name, password) = pair.split_once(':')?;
-    Some(if name.starts_with(MARK) { name } else { password }.to_owned().into())
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+
+    let decoded = String::from_utf8(BASE64.decode(credentials).ok()?).ok()?;
+    let (user, password) = decoded.split_once(':')?;
+    let key = if user.starts_with(KEY_PREFIX) { user } else { password };
+    Some(Cow::Owned(key.to_owned()))
 }
 
-impl<'a> Presented<'a> {
+// === impl PresentedKey ===
+
+impl<'a> PresentedKey<'a> {
     /// Splits a key into id and secret. Returns `None` if the text is not a key.
-    pub(crate) fn read(text: &'a str) -> Option<Self> {
-        let (id, secret) = text.strip_prefix(MARK)?.rsplit_once('_')?;
+    pub(super) fn parse(text: &'a str) -> Option<Self> {
+        let (id, secret) = text.strip_prefix(KEY_PREFIX)?.rsplit_once('_')?;
         (!id.is_empty() && !secret.is_empty()).then_some(Self { id, secret })
     }
 
     /// Returns true if the secret has this digest. Compares in constant time.
-    pub(crate) fn proves(&self, digest: &SecretDigest) -> bool {
-        SecretDigest::of(self.secret).0.ct_eq(&digest.0).into()
+    pub(super) fn matches(&self, digest: &SecretDigest) -> bool {
+        SecretDigest::hash(self.secret).0.ct_eq(&digest.0).into()
     }
 }
 
@@ -111,12 +120,12 @@ impl KeyId {
     /// # Errors
     /// If the id is too long.
     pub fn earlier(&self, number: usize) -> Result<Self, String> {
-        format!("{}{EARLIER}{number}", self.0).parse()
+        format!("{}{EARLIER_SEPARATOR}{number}", self.0).parse()
     }
 
     /// Returns the id of the key that this is an earlier secret of, if it is one.
     pub fn is_earlier_of(&self) -> Option<&str> {
-        let (id, number) = self.0.rsplit_once(EARLIER)?;
+        let (id, number) = self.0.rsplit_once(EARLIER_SEPARATOR)?;
         (!id.is_empty() && number.parse::<usize>().is_ok()).then_some(id)
     }
 }
@@ -131,15 +140,15 @@ impl FromStr for KeyId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let sound = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        if sound && (1..=LONGEST_ID).contains(&text.len()) {
+        let has_valid_characters = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        if has_valid_characters && (1..=MAX_ID_LEN).contains(&text.len()) {
             return Ok(Self(text.to_owned()));
         }
-        Err(format!("{text:?} is not a valid key id, expected 1 to {LONGEST_ID} letters, digits and -"))
+        Err(format!("{text:?} is not a valid key id, expected 1 to {MAX_ID_LEN} letters, digits and -"))
     }
 }
 
-impl std::borrow::Borrow<str> for KeyId {
+impl Borrow<str> for KeyId {
     fn borrow(&self) -> &str {
         &self.0
     }
@@ -148,7 +157,7 @@ impl std::borrow::Borrow<str> for KeyId {
 // === impl SecretDigest ===
 
 impl SecretDigest {
-    fn of(secret: &str) -> Self {
+    fn hash(secret: &str) -> Self {
         Self(Sha256::digest(secret).into())
     }
 }
@@ -169,12 +178,17 @@ impl FromStr for SecretDigest {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-        let sound = text.len() == 64 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let bytes = sound.then(|| (0..64).step_by(2).filter_map(byte).collect::<Vec<_>>());
-        let digest = bytes.and_then(|bytes| bytes.try_into().ok()).map(Self);
-        digest.ok_or_else(|| "expected the 64 hexadecimal digits of a SHA-256".to_owned())
+        let invalid = || "expected the 64 hexadecimal digits of a SHA-256".to_owned();
+        if text.len() != 64 || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            return Err(invalid());
+        }
+
+        let mut digest = [0; 32];
+        for (index, byte) in digest.iter_mut().enumerate() {
+            *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).map_err(|_| invalid())?;
+        }
+        Ok(Self(digest))
     }
 }
 
-as_text!(KeyId, SecretDigest);
+serde_as_text!(KeyId, SecretDigest);

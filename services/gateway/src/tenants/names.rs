@@ -8,54 +8,70 @@ use std::time::Duration;
 use dispatch::TenantId;
 use tokio::time::Instant;
 
-use super::OTHERS;
-use super::weights::{DEFAULT_TENANT, Tenants};
+use super::weights::Tenants;
 
-/// The names in use, with the time of the last request.
+/// The names that are tenants of their own.
 #[derive(Default)]
-pub(crate) struct TenantNames(Mutex<HashMap<TenantId, Instant>>);
+pub(super) struct TenantNames {
+    last_used: Mutex<HashMap<TenantId, Instant>>,
+}
 
-/// Maximum number of names, besides the tenants that have a share in the settings.
-const MOST: usize = 1000;
+/// Name for all tenants that are not tracked by their own name.
+pub(super) const OTHER_TENANTS: &str = "other";
+
+/// Maximum number of names, besides the tenants that the settings list.
+const MAX_NAMES: usize = 1000;
 /// Time after which an unused name may be replaced.
-const LATELY: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 // === impl TenantNames ===
 
 impl TenantNames {
     /// Returns the tenant to charge for a request with this name.
-    pub(super) fn of(&self, given: &TenantId, tenants: &Tenants, now: Instant) -> TenantId {
-        if given.as_str() == DEFAULT_TENANT || tenants.0.contains_key(given.as_str()) {
-            return given.clone();
+    pub(super) fn resolve(&self, name: &TenantId, tenants: &Tenants, now: Instant) -> TenantId {
+        if tenants.is_known(name.as_str()) {
+            return name.clone();
         }
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if seen.len() >= MOST && !seen.contains_key(given) {
-            seen.retain(|_, last| now.duration_since(*last) < LATELY);
-            if seen.len() >= MOST {
-                return TenantId::new(OTHERS);
+
+        let mut last_used = self.last_used.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_used.len() >= MAX_NAMES && !last_used.contains_key(name) {
+            last_used.retain(|_, used_at| now.duration_since(*used_at) < IDLE_TIMEOUT);
+            if last_used.len() >= MAX_NAMES {
+                return TenantId::new(OTHER_TENANTS);
             }
         }
-        seen.insert(given.clone(), now);
-        given.clone()
+
+        last_used.insert(name.clone(), now);
+        name.clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::num::NonZeroU32;
+
     use super::*;
+    use crate::tenants::weights::DEFAULT_TENANT;
 
     #[test]
     fn tenant_labels_are_capped_and_inactive_ones_expire() {
-        let (names, now) = (TenantNames::default(), Instant::now());
-        let tenants = Tenants([("heavy".to_owned(), std::num::NonZeroU32::MIN)].into());
-        let of = |name: &str, at| names.of(&TenantId::new(name), &tenants, at).as_str().to_owned();
-        for number in 0..MOST {
-            assert_eq!(of(&format!("t{number}"), now), format!("t{number}"));
+        let names = TenantNames::default();
+        let tenants = Tenants([("heavy".to_owned(), NonZeroU32::MIN)].into());
+        let resolve = |name: &str, now| names.resolve(&TenantId::new(name), &tenants, now).as_str().to_owned();
+
+        let start = Instant::now();
+        for number in 0..MAX_NAMES {
+            let name = format!("t{number}");
+            assert_eq!(resolve(&name, start), name);
         }
-        assert_eq!((of("new", now), of("t7", now)), (OTHERS.to_owned(), "t7".to_owned()));
-        assert_eq!((of("heavy", now), of(DEFAULT_TENANT, now)), ("heavy".to_owned(), DEFAULT_TENANT.to_owned()));
-        let later = now + LATELY;
-        assert_eq!((of("new", later), of("t7", later)), ("new".to_owned(), "t7".to_owned()));
-        assert_eq!(names.0.lock().unwrap().len(), 2);
+        assert_eq!(resolve("new", start), OTHER_TENANTS);
+        for known in ["t7", "heavy", DEFAULT_TENANT] {
+            assert_eq!(resolve(known, start), known);
+        }
+
+        let later = start + IDLE_TIMEOUT;
+        assert_eq!(resolve("new", later), "new");
+        assert_eq!(resolve("t7", later), "t7");
+        assert_eq!(names.last_used.lock().unwrap().len(), 2);
     }
 }

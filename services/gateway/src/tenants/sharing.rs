@@ -1,5 +1,5 @@
 //! Shares the limits of keys among all gateways: follows the entries in the registry, and writes this gateway's changes
-//! once a second for all keys. Requests that find room in their gateway's part need no access to the registry.
+//! once a second for all keys. Requests that fit into their gateway's part need no access to the registry.
 //!
 //! - `tenants/shared/gateways/<gateway>` exists as long as the gateway.
 //! - `tenants/shared/keys/<id>` holds the [`Shares`] of a key.
@@ -7,122 +7,163 @@
 //! While the registry is unavailable, gateways continue with the entries that they have read last.
 
 use std::collections::{BTreeSet, HashMap};
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use discovery::{Change, Claim, Error, Event, Incarnation, Key as RegistryKey, MAX_KEYS, Member, Registry};
+use limits::{Now, Planner, Shares};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::charge::Meters;
 use super::key::KeyId;
-use super::policy::Key;
-use super::shares::Shares;
-use super::source::Keys;
+use super::key_set::ApiKey;
+use super::limiters::Limiters;
+use super::source::CurrentKeys;
 
-/// Keeps this gateway's parts of the limits and the registry in step.
-pub(super) struct Sharing {
+/// The task that keeps this gateway's limiters and the registry in step.
+pub(super) struct LimitSharing {
     registry: Registry,
-    keys: Arc<Keys>,
-    meters: Arc<Meters>,
-    me: Incarnation,
+    keys: Arc<CurrentKeys>,
+    limiters: Arc<Limiters>,
+
+    incarnation: Incarnation,
+    /// Name of this gateway in the registry.
     name: String,
-    /// Names of all live gateways.
-    alive: BTreeSet<String>,
-    /// The entry of each key in the registry, with its revision.
-    shares: HashMap<KeyId, (Shares, u64)>,
+    live_gateways: BTreeSet<String>,
+    entries: HashMap<KeyId, SharesEntry>,
+
     /// Index of the key to start with, if one write cannot hold the changes of all keys.
-    first: usize,
-    /// Time up to which writes are paid for. Each write costs [`PACE`], also if it comes earlier.
-    paid: Instant,
+    next_key_index: usize,
+    /// Time at which the writes so far would be done if each had waited for [`WRITE_INTERVAL`].
+    paced_until: Instant,
     /// True if the registry has not answered the last write.
-    is_apart: bool,
+    is_offline: bool,
 }
 
-const FOLDER: &str = "tenants/shared";
+/// The shares of a key, as last read from the registry.
+#[derive(Clone, Default)]
+struct SharesEntry {
+    shares: Shares,
+    /// 0 if the registry has no entry.
+    revision: u64,
+}
+
+const SHARED_FOLDER: &str = "tenants/shared";
+
 /// Interval between writes.
-const PACE: Duration = Duration::from_secs(1);
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between writes while a request waits for one.
-const HASTE: Duration = Duration::from_millis(100);
-/// Maximum time by which early writes may exceed the normal pace. The registry keeps all revisions for a while.
-const AHEAD: Duration = Duration::from_secs(20);
-/// Timeout of a write, after which the gateway continues without the registry. Also the time to return its parts at
-/// shutdown.
-const PATIENCE: Duration = Duration::from_secs(2);
+const URGENT_WRITE_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum time by which urgent writes may run ahead of the normal pace. The registry keeps all revisions for a while,
+/// so their number has to be limited.
+const MAX_WRITE_BURST: Duration = Duration::from_secs(20);
 
-// === impl Sharing ===
+/// Time after which the gateway continues without the registry. Also the time to give back its shares at shutdown.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Sharing {
-    pub(super) fn new(registry: Registry, keys: Arc<Keys>, meters: Arc<Meters>) -> Self {
-        let me = Incarnation::random();
-        let (alive, shares) = (BTreeSet::new(), HashMap::new());
-        let (name, paid) = (me.to_string(), Instant::now());
-        Self { registry, keys, meters, me, name, alive, shares, first: 0, paid, is_apart: false }
+// === impl LimitSharing ===
+
+impl LimitSharing {
+    pub(super) fn new(registry: Registry, keys: Arc<CurrentKeys>, limiters: Arc<Limiters>) -> Self {
+        let incarnation = Incarnation::random();
+        Self {
+            registry,
+            keys,
+            limiters,
+            incarnation,
+            name: incarnation.to_string(),
+            live_gateways: BTreeSet::new(),
+            entries: HashMap::new(),
+            next_key_index: 0,
+            paced_until: Instant::now(),
+            is_offline: false,
+        }
     }
 
-    /// Shares the limits until `leave` is cancelled, and then returns this gateway's parts.
-    pub(super) async fn run(mut self, leave: CancellationToken) {
-        let failed = match leave.run_until_cancelled(self.share()).await {
-            Some(Err(error)) => error,
-            Some(Ok(never)) => match never {},
-            None => {
-                if !matches!(timeout(PATIENCE, self.give_back()).await, Ok(Ok(()))) {
-                    tracing::warn!("cannot return this gateway's share of the keys' limits to the registry");
-                }
-                return;
-            }
-        };
-        tracing::error!(error = %failed, "limits are not shared with other gateways until this one restarts");
+    /// Shares the limits until `stop` is cancelled, and then gives back this gateway's shares.
+    pub(super) async fn run(mut self, stop: CancellationToken) {
+        if let Some(Err(error)) = stop.run_until_cancelled(self.share_forever()).await {
+            tracing::error!(%error, "limits are not shared with other gateways until this one restarts");
+            return;
+        }
+
+        let given_back = timeout(WRITE_TIMEOUT, self.give_back()).await;
+        if !matches!(given_back, Ok(Ok(()))) {
+            tracing::warn!("cannot return this gateway's share of the keys' limits to the registry");
+        }
     }
 
-    async fn share(&mut self) -> Result<std::convert::Infallible, Error> {
-        let folder = RegistryKey::new(FOLDER)?;
-        let seat = [folder.join(format!("gateways/{}", self.name))?];
+    /// Registers this gateway as live and shares the limits. Registers again whenever the claim is lost.
+    async fn share_forever(&mut self) -> Result<Infallible, Error> {
+        let folder = RegistryKey::new(SHARED_FOLDER)?;
+        let presence = [folder.join(format!("gateways/{}", self.name))?];
         loop {
-            let claim = self.registry.claim_when_free(&seat, self.me, b"").await?;
-            // whoever reads what this gateway writes from here on has also read its claim
-            self.follow(&folder, claim).await?;
+            // The claim comes first, so that nobody reads a share of this gateway and takes the gateway for lost.
+            let claim = self.registry.claim_when_free(&presence, self.incarnation, b"").await?;
+            self.share_while_claimed(&folder, claim).await?;
         }
     }
 
     /// Follows the other gateways and writes changes, as long as the claim is held.
-    async fn follow(&mut self, folder: &RegistryKey, claim: Claim) -> Result<(), Error> {
+    async fn share_while_claimed(&mut self, folder: &RegistryKey, claim: Claim) -> Result<(), Error> {
         let mut watch = self.registry.watch(&folder.below());
-        let (mut last, mut hurries) = (Instant::now(), false);
+        let mut last_write = Instant::now();
+        let mut is_urgent = false;
+
         loop {
-            let pace = if hurries && self.paid < last + AHEAD { HASTE } else { PACE };
+            let may_burst = self.paced_until < last_write + MAX_WRITE_BURST;
+            let interval = if is_urgent && may_burst { URGENT_WRITE_INTERVAL } else { WRITE_INTERVAL };
+
             tokio::select! {
-                event = watch.next() => hurries |= self.apply_update(event),
+                event = watch.next() => is_urgent |= self.apply_event(event),
                 () = claim.lost() => return Ok(()),
-                () = self.meters.hurried(), if !hurries => hurries = true,
-                () = sleep_until(last + pace), if !self.alive.is_empty() => {
-                    (last, hurries) = (Instant::now(), false);
-                    match self.write(folder).await {
-                        // another gateway has written first: plan again soon
-                        Ok(is_made) => hurries = !is_made,
-                        // the write is repeated, and nothing is used before it has succeeded
-                        Err(Error::Unavailable(_)) => {}
+                () = self.limiters.write_requested(), if !is_urgent => is_urgent = true,
+                () = sleep_until(last_write + interval), if !self.live_gateways.is_empty() => {
+                    last_write = Instant::now();
+                    is_urgent = match self.write_changes(folder).await {
+                        // If another gateway has written first, this one plans again soon.
+                        Ok(succeeded) => !succeeded,
+                        // The write is repeated, and nothing is used before it has succeeded.
+                        Err(Error::Unavailable(_)) => false,
                         Err(error) => return Err(error),
-                    }
+                    };
                 }
             }
         }
     }
 
+    fn planner(&self, now: Now) -> Planner<'_> {
+        Planner { name: &self.name, live_gateways: &self.live_gateways, now }
+    }
+
+    fn last_read(&self, key: &ApiKey) -> SharesEntry {
+        self.entries.get(&key.id).cloned().unwrap_or_default()
+    }
+}
+
+// === reading ===
+
+impl LimitSharing {
     /// Applies an event of the registry. Returns true if a request waits for this gateway to write.
-    fn apply_update(&mut self, event: Event) -> bool {
+    fn apply_event(&mut self, event: Event) -> bool {
         match event {
             Event::Reset(members) => {
-                self.alive.clear();
-                self.shares.clear();
-                members.into_iter().fold(false, |hurries, member| self.add(member) | hurries)
+                self.live_gateways.clear();
+                self.entries.clear();
+
+                let mut is_urgent = false;
+                for member in &members {
+                    is_urgent |= self.add_member(member);
+                }
+                is_urgent
             }
-            Event::Add(member) => self.add(member),
-            Event::Remove(place) => {
-                match place.segments().skip(2).collect::<Vec<_>>()[..] {
-                    ["gateways", name] => drop(self.alive.remove(name)),
-                    ["keys", id] => drop(self.shares.remove(id)),
+            Event::Add(member) => self.add_member(&member),
+            Event::Remove(registry_key) => {
+                match relative_segments(&registry_key)[..] {
+                    ["gateways", name] => drop(self.live_gateways.remove(name)),
+                    ["keys", id] => drop(self.entries.remove(id)),
                     _ => {}
                 }
                 false
@@ -130,104 +171,152 @@ impl Sharing {
         }
     }
 
-    fn add(&mut self, Member { key: place, value, revision, .. }: Member) -> bool {
-        match place.segments().skip(2).collect::<Vec<_>>()[..] {
-            ["gateways", name] => drop(self.alive.insert(name.to_owned())),
-            ["keys", id] => match (id.parse::<KeyId>(), serde_json::from_slice::<Shares>(&value)) {
-                (Ok(id), Ok(shares)) => {
-                    if let Some(key) = self.keys.now().and_then(|policy| policy.key(&id).cloned()) {
-                        self.meters.apply_update(&key, &shares, (&self.name, &self.alive));
-                    }
-                    let hurries = shares.lack("", |share| share.lacks_rate || share.lacks_budget);
-                    self.shares.insert(id, (shares, revision));
-                    return hurries;
-                }
-                _ => tracing::warn!(%place, "invalid entry in the registry for the limits of a key"),
-            },
-            _ => {}
+    /// Adds a gateway or the entry of a key. Returns true if a request waits for this gateway to write.
+    fn add_member(&mut self, member: &Member) -> bool {
+        match relative_segments(&member.key)[..] {
+            ["gateways", name] => {
+                self.live_gateways.insert(name.to_owned());
+                false
+            }
+            ["keys", id] => self.add_entry(id, member),
+            _ => false,
         }
-        false
     }
 
+    fn add_entry(&mut self, id: &str, member: &Member) -> bool {
+        let (Ok(id), Ok(shares)) = (id.parse::<KeyId>(), serde_json::from_slice::<Shares>(&member.value)) else {
+            tracing::warn!(place = %member.key, "invalid entry in the registry for the limits of a key");
+            return false;
+        };
+
+        if let Some(key_set) = self.keys.get()
+            && let Some(key) = key_set.get(&id)
+        {
+            let limits = key.policy.limits();
+            self.limiters.with_limiter(key, |limiter, now| limiter.apply_update(&limits, &shares, self.planner(now)));
+        }
+
+        let is_urgent = shares.has_waiting_requests();
+        self.entries.insert(id, SharesEntry { shares, revision: member.revision });
+        is_urgent
+    }
+}
+
+/// Returns the segments of a registry key below [`SHARED_FOLDER`].
+fn relative_segments(registry_key: &RegistryKey) -> Vec<&str> {
+    registry_key.segments().skip(2).collect()
+}
+
+// === writing ===
+
+impl LimitSharing {
     /// Writes the changes of as many keys as one write can hold. Returns false if another gateway has written first:
     /// its entries arrive as events, and the next plan starts from them.
-    async fn write(&mut self, folder: &RegistryKey) -> Result<bool, Error> {
-        let Some(policy) = self.keys.now() else { return Ok(true) };
-        if self.is_apart {
+    async fn write_changes(&mut self, folder: &RegistryKey) -> Result<bool, Error> {
+        let Some(key_set) = self.keys.get() else { return Ok(true) };
+        if self.is_offline {
             self.registry.check().await?;
-            self.is_apart = false;
+            self.is_offline = false;
         }
-        self.meters.retain(|id| policy.key(id).is_some());
-        let limited: Vec<_> = policy.limited().collect();
-        let (mut changes, mut changed) = (Vec::new(), Vec::new());
-        self.first %= limited.len().max(1);
-        for (number, key) in limited.iter().enumerate().cycle().skip(self.first).take(limited.len()) {
-            if changes.len() == MAX_KEYS {
-                self.first = number;
-                break;
-            }
-            let before = self.seen(key);
-            let next = self.meters.plan(key, &before.0, (&self.name, &self.alive));
-            if let Some(change) = change(folder, key, before, &next)? {
-                changes.push(change);
-                changed.push(key);
-            }
-        }
+        self.limiters.retain(|id| key_set.get(id).is_some());
+
+        let limited_keys: Vec<&ApiKey> = key_set.limited_keys().collect();
+        let (changed_keys, changes) = self.plan_changes(folder, &limited_keys)?;
         if changes.is_empty() {
             return Ok(true);
         }
-        self.paid = self.paid.max(Instant::now()) + PACE;
-        let mut write = pin!(self.registry.change(&changes, self.me));
-        let is_made = match timeout(PATIENCE, &mut write).await {
-            Ok(is_made) => is_made?,
+
+        self.paced_until = self.paced_until.max(Instant::now()) + WRITE_INTERVAL;
+        let mut write = pin!(self.registry.change(&changes, self.incarnation));
+        let succeeded = match timeout(WRITE_TIMEOUT, &mut write).await {
+            Ok(result) => result?,
             Err(_) => {
-                self.is_apart = true;
-                for key in &limited {
-                    self.meters.continue_alone(key, &self.seen(key).0, (&self.name, &self.alive));
-                }
+                self.is_offline = true;
+                self.take_limiters_offline(&limited_keys);
                 write.await?
             }
         };
-        changed.into_iter().for_each(|key| self.meters.written(key, is_made));
-        Ok(is_made)
+
+        for key in changed_keys {
+            self.limiters.with_limiter(key, |limiter, now| limiter.finish_write(&key.policy.limits(), succeeded, now));
+        }
+        Ok(succeeded)
     }
 
-    /// Returns this gateway's parts and leases to the other gateways.
+    /// Plans keys in turn, until the write is full. Returns the keys whose entries change, and their changes.
+    fn plan_changes<'a>(
+        &mut self,
+        folder: &RegistryKey,
+        keys: &[&'a ApiKey],
+    ) -> Result<(Vec<&'a ApiKey>, Vec<Change>), Error> {
+        let mut changed_keys = Vec::new();
+        let mut changes = Vec::new();
+
+        self.next_key_index %= keys.len().max(1);
+        for (index, &key) in keys.iter().enumerate().cycle().skip(self.next_key_index).take(keys.len()) {
+            if changes.len() == MAX_KEYS {
+                self.next_key_index = index;
+                break;
+            }
+
+            let entry = self.last_read(key);
+            let limits = key.policy.limits();
+            let next =
+                self.limiters.with_limiter(key, |limiter, now| limiter.plan(&limits, &entry.shares, self.planner(now)));
+            if let Some(change) = entry.change_to(&next, folder, &key.id)? {
+                changed_keys.push(key);
+                changes.push(change);
+            }
+        }
+        Ok((changed_keys, changes))
+    }
+
+    fn take_limiters_offline(&self, keys: &[&ApiKey]) {
+        for key in keys {
+            let shares = self.last_read(key).shares;
+            let limits = key.policy.limits();
+            self.limiters.with_limiter(key, |limiter, now| limiter.go_offline(&limits, &shares, self.planner(now)));
+        }
+    }
+
+    /// Gives this gateway's parts and leases back to the other gateways. Repeats until the registry shows none of them.
     async fn give_back(&mut self) -> Result<(), Error> {
-        let (folder, policy) = (RegistryKey::new(FOLDER)?, self.keys.now().unwrap_or_default());
+        let folder = RegistryKey::new(SHARED_FOLDER)?;
+        let key_set = self.keys.get().unwrap_or_default();
+
         loop {
             let members = self.registry.list(&folder.below()).await?;
-            self.apply_update(Event::Reset(members));
+            self.apply_event(Event::Reset(members));
+
             let mut changes = Vec::new();
-            for key in policy.limited() {
-                let before = self.seen(key);
-                let next = self.meters.leave(key, &before.0, &self.name);
-                changes.extend(change(&folder, key, before, &next)?);
+            for key in key_set.limited_keys() {
+                let entry = self.last_read(key);
+                let next =
+                    self.limiters.with_limiter(key, |limiter, now| limiter.plan_leave(&entry.shares, &self.name, now));
+                changes.extend(entry.change_to(&next, &folder, &key.id)?);
             }
             if changes.is_empty() {
                 return Ok(());
             }
-            for changes in changes.chunks(MAX_KEYS) {
-                self.registry.change(changes, self.me).await?;
+
+            for batch in changes.chunks(MAX_KEYS) {
+                self.registry.change(batch, self.incarnation).await?;
             }
         }
     }
-
-    fn seen(&self, key: &Key) -> (Shares, u64) {
-        self.shares.get(&key.id).cloned().unwrap_or((Shares::new(), 0))
-    }
 }
 
-/// Returns the write for a key, or `None` if its entry has not changed.
-fn change(
-    folder: &RegistryKey,
-    key: &Key,
-    (before, seen): (Shares, u64),
-    next: &Shares,
-) -> Result<Option<Change>, Error> {
-    if before == *next {
-        return Ok(None);
+// === impl SharesEntry ===
+
+impl SharesEntry {
+    /// Returns the write that replaces this entry with `next`, or `None` if they are equal.
+    fn change_to(&self, next: &Shares, folder: &RegistryKey, id: &KeyId) -> Result<Option<Change>, Error> {
+        if self.shares == *next {
+            return Ok(None);
+        }
+
+        let value = serde_json::to_vec(next).map_err(|error| Error::Refused(error.to_string()))?;
+        let key = folder.join(format!("keys/{id}"))?;
+        Ok(Some(Change { key, seen: self.revision, value: Some(value) }))
     }
-    let value = serde_json::to_vec(next).map_err(|error| Error::Refused(error.to_string()))?;
-    Ok(Some(Change { key: folder.join(format!("keys/{}", key.id))?, seen, value: Some(value) }))
 }

@@ -16,45 +16,48 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::key::KeyId;
-use super::policy::{KeyFile, KeyPolicy, Policy};
+use super::key_set::KeySet;
+use super::policy::{KeyFile, KeyPolicy};
 use crate::metrics;
 
-/// The current keys.
+/// The keys that are in force. A source replaces them as a whole.
 #[derive(Default)]
-pub(super) struct Keys(RwLock<Option<Arc<Policy>>>);
+pub(super) struct CurrentKeys(RwLock<Option<Arc<KeySet>>>);
 
 /// A file of keys, as last read.
 pub(super) struct KeyFileSource {
     path: PathBuf,
     /// The content, or the error.
-    seen: Result<String, String>,
+    last_read: Result<String, String>,
 }
 
 /// The keys in the registry.
 #[derive(Default)]
-struct Written {
-    good: BTreeMap<KeyId, KeyPolicy>,
-    broken: HashSet<RegistryKey>,
+struct RegistryKeys {
+    policies: BTreeMap<KeyId, KeyPolicy>,
+    /// Entries whose current value cannot be parsed.
+    invalid: HashSet<RegistryKey>,
 }
 
 /// Folder of the registry that holds the keys: a [`KeyPolicy`] in JSON under the id of each.
 pub const REGISTRY_KEYS: &str = "tenants/keys";
+
 /// Interval between checks of the file. Kubernetes changes it by a link to another folder, so only its content shows a
 /// change.
-const LOOK: Duration = Duration::from_secs(2);
+const FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 // === impl Keys ===
 
-impl Keys {
+impl CurrentKeys {
     /// Returns the keys, or `None` until the registry has listed them.
-    pub(super) fn now(&self) -> Option<Arc<Policy>> {
+    pub(super) fn get(&self) -> Option<Arc<KeySet>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces the keys. `broken` is the number of entries that cannot be read.
-    fn replace(&self, policy: Policy, broken: usize) {
-        metrics::keys(policy.len(), broken);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(policy));
+    /// Replaces the keys. `invalid_count` is the number of entries that cannot be read.
+    fn replace(&self, key_set: KeySet, invalid_count: usize) {
+        metrics::keys(key_set.len(), invalid_count);
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(key_set));
     }
 }
 
@@ -65,46 +68,57 @@ impl KeyFileSource {
     ///
     /// # Errors
     /// If the file cannot be read or is invalid.
-    pub(super) fn open(path: &Path, keys: &Keys) -> Result<Self, config::Error> {
+    pub(super) fn open(path: &Path, keys: &CurrentKeys) -> Result<Self, config::Error> {
         let text = config::read(path)?;
-        keys.replace(parse(path, &text)?, 0);
-        Ok(Self { path: path.to_owned(), seen: Ok(text) })
+        keys.replace(parse_key_file(path, &text)?, 0);
+        Ok(Self { path: path.to_owned(), last_read: Ok(text) })
     }
 
     /// Reads the file again when it changes. Never returns.
-    pub(super) async fn follow(mut self, keys: Arc<Keys>) {
+    pub(super) async fn follow(mut self, keys: Arc<CurrentKeys>) {
         loop {
-            sleep(LOOK).await;
+            sleep(FILE_POLL_INTERVAL).await;
+
             let path = self.path.clone();
-            let found = spawn_blocking(move || config::read(&path).map_err(|error| error.to_string()));
-            // the read has panicked
-            let Ok(found) = found.await else { continue };
-            if found == self.seen {
-                continue;
+            let read = spawn_blocking(move || config::read(&path).map_err(|error| error.to_string()));
+            // If the read has panicked, the next one is tried.
+            let Ok(content) = read.await else { continue };
+
+            if content != self.last_read {
+                self.last_read = content;
+                self.reload(&keys);
             }
-            let parsed = |text: &String| parse(&self.path, text).map_err(|error| error.to_string());
-            match found.as_ref().map_err(Clone::clone).and_then(parsed) {
-                Ok(policy) => {
-                    tracing::info!(keys = policy.len(), "the keys have changed");
-                    keys.replace(policy, 0);
-                }
-                Err(problem) => {
-                    tracing::error!(problem, "the keys file is invalid, the last valid keys stay in force");
-                    metrics::keys(keys.now().map_or(0, |policy| policy.len()), 1);
-                }
+        }
+    }
+
+    /// Puts the keys that were last read in force, if they are valid.
+    fn reload(&self, keys: &CurrentKeys) {
+        let parsed = match &self.last_read {
+            Ok(text) => parse_key_file(&self.path, text).map_err(|error| error.to_string()),
+            Err(error) => Err(error.clone()),
+        };
+
+        match parsed {
+            Ok(key_set) => {
+                tracing::info!(keys = key_set.len(), "the keys have changed");
+                keys.replace(key_set, 0);
             }
-            self.seen = found;
+            Err(problem) => {
+                tracing::error!(problem, "the keys file is invalid, the last valid keys stay in force");
+                metrics::keys(keys.get().map_or(0, |key_set| key_set.len()), 1);
+            }
         }
     }
 }
 
 /// Parses a file of keys. A file without keys is an error, as it was probably emptied by accident, such as by a full
 /// disk. To accept no key at all, it has to contain `[keys]` alone.
-fn parse(path: &Path, text: &str) -> Result<Policy, config::Error> {
+fn parse_key_file(path: &Path, text: &str) -> Result<KeySet, config::Error> {
     #[derive(Deserialize)]
     struct KeysTable {
         keys: Option<IgnoredAny>,
     }
+
     let keys = config::parse::<KeyFile>(path, text)?.keys;
     if config::parse::<KeysTable>(path, text)?.keys.is_none() {
         let reason = "the file has no keys: create one with `assay keys create`, or write only the line [keys] to \
@@ -116,64 +130,77 @@ fn parse(path: &Path, text: &str) -> Result<Policy, config::Error> {
             reason: reason.to_owned(),
         });
     }
+
     if keys.is_empty() {
         tracing::warn!(path = %path.display(), "the keys file lists no keys: all calls are refused");
     }
-    Ok(Policy::new(keys))
+    Ok(KeySet::new(keys))
 }
 
 // === the registry ===
 
 /// Follows the keys in the registry. Never returns.
-pub(super) async fn follow(registry: Registry, keys: Arc<Keys>) {
+pub(super) async fn follow_registry(registry: Registry, keys: Arc<CurrentKeys>) {
     let folder = match RegistryKey::new(REGISTRY_KEYS) {
         Ok(folder) => folder,
         Err(error) => return tracing::error!(%error, "invalid registry folder for keys"),
     };
-    let (mut watch, mut written) = (registry.watch(&folder.below()), Written::default());
+
+    let mut watch = registry.watch(&folder.below());
+    let mut registry_keys = RegistryKeys::default();
+
     loop {
         match watch.next().await {
-            Event::Reset(members) => {
-                let there: BTreeSet<KeyId> = members.iter().filter_map(|member| id_of(&member.key)).collect();
-                written.good.retain(|id, _| there.contains(id));
-                written.broken.clear();
-                members.iter().for_each(|member| written.add(member));
-            }
-            Event::Add(member) => written.add(&member),
-            Event::Remove(place) => written.remove(&place),
+            Event::Reset(members) => registry_keys.reset(&members),
+            Event::Add(member) => registry_keys.add(&member),
+            Event::Remove(registry_key) => registry_keys.remove(&registry_key),
         }
-        keys.replace(Policy::new(written.good.clone()), written.broken.len());
+
+        keys.replace(KeySet::new(registry_keys.policies.clone()), registry_keys.invalid.len());
     }
 }
 
-// === impl Written ===
+// === impl RegistryKeys ===
 
-impl Written {
+impl RegistryKeys {
+    /// Replaces all keys. An entry that cannot be parsed keeps its previous policy.
+    fn reset(&mut self, members: &[Member]) {
+        let listed_ids: BTreeSet<KeyId> = members.iter().filter_map(|member| parse_key_id(&member.key)).collect();
+        self.policies.retain(|id, _| listed_ids.contains(id));
+        self.invalid.clear();
+
+        for member in members {
+            self.add(member);
+        }
+    }
+
     /// Adds or replaces a key. If it cannot be parsed, its previous policy stays in force.
-    fn add(&mut self, Member { key: place, value, .. }: &Member) {
-        let Some(id) = id_of(place) else {
-            return tracing::warn!(%place, "invalid key id in the registry");
+    fn add(&mut self, member: &Member) {
+        let registry_key = &member.key;
+        let Some(id) = parse_key_id(registry_key) else {
+            return tracing::warn!(place = %registry_key, "invalid key id in the registry");
         };
-        match serde_json::from_slice(value) {
+
+        match serde_json::from_slice(&member.value) {
             Ok(policy) => {
-                self.broken.remove(place);
-                self.good.insert(id, policy);
+                self.invalid.remove(registry_key);
+                self.policies.insert(id, policy);
             }
             Err(error) => {
-                tracing::error!(%place, %error, "invalid key in the registry, its previous policy stays in force");
-                self.broken.insert(place.clone());
+                tracing::error!(place = %registry_key, %error, "invalid key in the registry, its previous policy stays in force");
+                self.invalid.insert(registry_key.clone());
             }
         }
     }
 
-    fn remove(&mut self, place: &RegistryKey) {
-        self.broken.remove(place);
-        if let Some(id) = id_of(place) {
-            self.good.remove(&id);
+    fn remove(&mut self, registry_key: &RegistryKey) {
+        self.invalid.remove(registry_key);
+        if let Some(id) = parse_key_id(registry_key) {
+            self.policies.remove(&id);
         }
     }
 }
 
-fn id_of(place: &RegistryKey) -> Option<KeyId> {
-    place.as_str().strip_prefix(REGISTRY_KEYS)?.strip_prefix('/')?.parse().ok()
+fn parse_key_id(registry_key: &RegistryKey) -> Option<KeyId> {
+    registry_key.as_str().strip_prefix(REGISTRY_KEYS)?.strip_prefix('/')?.parse().ok()
 }

@@ -21,6 +21,11 @@ impl Tenants {
     pub fn weight(&self, tenant: &str) -> NonZeroU32 {
         self.0.get(tenant).copied().unwrap_or(NonZeroU32::MIN)
     }
+
+    /// Returns true for the default tenant and for those that are listed.
+    pub(super) fn is_known(&self, tenant: &str) -> bool {
+        tenant == DEFAULT_TENANT || self.0.contains_key(tenant)
+    }
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ pub use self::differences::ScoreDifferences;
 use self::record::{Observed, RecordChange};
 use crate::problem::Problem;
 use crate::scoring::{Model, ScoringService};
-use crate::tenants::{Account, Moment};
+use crate::tenants::{Account, current_time};
 
 /// Lists and changes the versions of the served models.
 pub(crate) struct Versions {
@@ -84,7 +84,7 @@ impl Versions {
             let generation = change.apply(&mut record, &observe(&model).await).map_err(refused)?;
             let words = change.describe(generation);
             let entry = ModelChange {
-                time: Moment::now().seconds(),
+                time: current_time().seconds(),
                 key: key.clone(),
                 change: words.clone(),
                 action: action.into(),

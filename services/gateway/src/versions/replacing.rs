@@ -17,7 +17,7 @@ use super::record::{self, Observed, states};
 use super::{Versions, key, observe};
 use crate::problem::Problem;
 use crate::scoring::Model;
-use crate::tenants::Moment;
+use crate::tenants::current_time;
 
 /// Interval at which the replicas of a replacement are checked.
 const POLL: Duration = Duration::from_millis(250);
@@ -57,7 +57,7 @@ impl Versions {
         let (seen, mut record) = self.read(model).await?;
         let Some(entry) = advance(&mut record, &observe(model).await) else { return Ok(()) };
         let change = entry.change.clone();
-        record::remember(&mut record, ModelChange { time: Moment::now().seconds(), ..entry });
+        record::remember(&mut record, ModelChange { time: current_time().seconds(), ..entry });
         if self.write(seen, &record).await? {
             tracing::info!(model = model.base, change, "the versions were changed");
         }

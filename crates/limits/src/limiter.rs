@@ -1,0 +1,293 @@
+//! Enforces the limits of a key at one gateway, within the part of them that the gateway holds.
+//!
+//! A request is admitted at once if it fits into this part. Otherwise:
+//!
+//! 1. The request waits briefly. Gateways put their free parts into the pool, and this gateway takes from it what the
+//!    request needs.
+//! 2. If that is not enough, the request is told when to retry. It keeps a slot in the shared retry queue, at whichever
+//!    gateway it retries.
+//!
+//! Requests that are small enough for one gateway alone have a local retry queue, which needs no writes to the registry.
+//!
+//! `admission` decides requests, and `planning` decides what the gateway writes to the registry. This file has their
+//! state, and applies what the gateway reads from the registry.
+
+mod admission;
+mod planning;
+
+use std::mem;
+use std::ops::Range;
+use std::time::Duration;
+
+use self::planning::PendingWrite;
+use crate::budget::BudgetLimit;
+use crate::credit::CreditParts;
+use crate::demand::RecentDemand;
+use crate::limit::{Cost, FULL_PART, KeyLimits, Limit, LimitStatus};
+use crate::meter::Meter;
+use crate::moment::{Moment, Now};
+use crate::retry_queue::{RetryQueue, RetrySlot};
+use crate::shares::{Planner, Shares};
+
+/// One gateway's part of the limits of a key, its usage, and the requests that wait for more.
+///
+/// The methods take the limits of the whole key, because an operator can change them at any time.
+#[derive(Debug, Clone)]
+pub struct Limiter {
+    meter: Meter,
+    demand: RecentDemand,
+
+    /// This gateway's part of the rates.
+    part: u32,
+    /// Version of the part, as last read from the registry.
+    part_version: u64,
+    /// Credit in the pool, as last read from the registry.
+    pool_credit: CreditParts,
+
+    /// Tokens of the budget that this gateway has leased.
+    leased: u64,
+    /// Day or month of the lease.
+    lease_window: Range<Moment>,
+    /// Tokens of the budget that other gateways have leased, or have spent before they ended.
+    budget_of_others: u64,
+
+    /// Requests that wait at this gateway, in order of arrival.
+    waiting: Vec<WaitingRequest>,
+    /// Requests that were told to retry, and that this gateway serves alone.
+    local_queue: RetryQueue,
+    /// Requests of all gateways that were told to retry, as last read from the registry.
+    shared_queue: RetryQueue,
+    /// Slots of `shared_queue` whose requests have come and gone here. The next write removes them.
+    used_slots: Vec<RetrySlot>,
+
+    /// Number of live gateways, including this one.
+    gateway_count: u32,
+    /// True once the registry's entry for the key was read.
+    has_read_shares: bool,
+    /// True while the registry does not answer, and this gateway continues without it.
+    is_offline: bool,
+    /// Time at which the registry last came back, in milliseconds since 1970.
+    reconnected_at: u64,
+    pending_write: PendingWrite,
+}
+
+/// A request that needs capacity in the limits of its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CapacityRequest {
+    /// The amount to reserve.
+    pub cost: Cost,
+    /// A number that identifies the request each time that it polls.
+    pub ticket: u64,
+}
+
+/// The reason why a request is not admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LimitExceeded {
+    /// The limit that the request does not fit into.
+    pub limit: Limit,
+    /// The next step for the request.
+    pub retry: Retry,
+}
+
+/// The time at which a request may be admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Retry {
+    /// Perhaps very soon. The request should wait at this gateway, and poll again after this time with the same ticket.
+    Poll(Duration),
+    /// After this time, as a new request at any gateway.
+    After(Duration),
+    /// The request exceeds a limit by itself.
+    Never,
+}
+
+/// The state of a key's limits over all gateways. A limit that is not set has none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct KeyStatus {
+    /// The rate of conversations.
+    pub conversations: Option<LimitStatus>,
+    /// The rate of tokens or the budget, whichever has less left.
+    pub tokens: Option<LimitStatus>,
+}
+
+/// A request that waits at this gateway.
+#[derive(Debug, Clone, Copy)]
+struct WaitingRequest {
+    request: CapacityRequest,
+    /// Uptime at its arrival.
+    arrived_at: Duration,
+    /// Uptime at which the request is forgotten, unless it polls again.
+    expires_at: Duration,
+    /// The slot that was kept for it, if it is a retry.
+    slot: Option<RetrySlot>,
+    state: WaitState,
+    /// True if this gateway has taken from the pool what the request needs.
+    is_granted: bool,
+}
+
+/// The thing that a request waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum WaitState {
+    /// Waits for the part of this gateway to refill.
+    LocalRefill,
+    /// Waits for credit from the pool, or for a slot in the shared queue.
+    Pool,
+    /// Waits for a larger lease of the budget.
+    Lease,
+    /// Has a slot in the shared queue, and is rejected at its next poll.
+    Queued {
+        /// Time of its retry, in milliseconds since 1970.
+        retry_at: u64,
+    },
+}
+
+/// Maximum wait of a new request.
+const MAX_FIRST_WAIT: Duration = Duration::from_secs(2);
+/// Maximum wait of a request that retries when it was told to.
+const MAX_RETRY_WAIT: Duration = Duration::from_secs(5);
+
+/// Time for which the rates stay in the pool after the last request has waited.
+const POOL_LINGER_MILLIS: u64 = 5_000;
+
+// === impl Limiter ===
+
+impl Limiter {
+    /// Creates a limiter without any part. Only the registry assigns parts.
+    pub fn new(now: Now) -> Self {
+        Self {
+            meter: Meter::new(now),
+            demand: RecentDemand::default(),
+            part: 0,
+            part_version: 0,
+            pool_credit: CreditParts::ZERO,
+            leased: 0,
+            lease_window: now.date..now.date,
+            budget_of_others: 0,
+            waiting: Vec::new(),
+            local_queue: RetryQueue::default(),
+            shared_queue: RetryQueue::default(),
+            used_slots: Vec::new(),
+            gateway_count: 0,
+            has_read_shares: false,
+            is_offline: false,
+            reconnected_at: 0,
+            pending_write: PendingWrite::default(),
+        }
+    }
+
+    /// Returns the state of the limits, as far as this gateway can estimate it.
+    pub fn status(&mut self, limits: &KeyLimits, now: Now) -> KeyStatus {
+        let budget = limits
+            .budget
+            .map(|budget| BudgetLimit { tokens: budget.tokens.saturating_sub(self.budget_of_others), ..budget });
+        let local = self.meter.status(&KeyLimits { budget, ..limits.scaled(self.part) }, now);
+
+        let conversations =
+            local.conversations.map(|status| self.extrapolate(limits, status, self.pool_credit.conversations));
+        let token_rate = local.tokens.map(|status| self.extrapolate(limits, status, self.pool_credit.tokens));
+        let tokens = token_rate.into_iter().chain(local.budget).min_by_key(|status| status.remaining);
+
+        KeyStatus { conversations, tokens }
+    }
+
+    /// Estimates the state of a rate over all gateways from its state at this one.
+    fn extrapolate(&self, limits: &KeyLimits, local: LimitStatus, pool_credit: u32) -> LimitStatus {
+        let rate = limits.get(local.limit).unwrap_or_default();
+        let local_remaining = u128::from(local.remaining);
+
+        let remaining = if self.meter.is_refill_paused() {
+            // The other gateways have put their credit into the pool.
+            local_remaining + u128::from(rate) * u128::from(pool_credit) / u128::from(FULL_PART)
+        } else {
+            // The other gateways are assumed to have used as much of their parts as this one.
+            local_remaining * u128::from(FULL_PART) / u128::from(self.part.max(1))
+        };
+
+        LimitStatus { remaining: u64::try_from(remaining).unwrap_or(u64::MAX).min(rate), ..local }
+    }
+
+    /// Applies the registry's entry for the key.
+    pub fn apply_update(&mut self, limits: &KeyLimits, shares: &Shares, planner: Planner<'_>) {
+        let now = planner.now;
+        let share = shares.share(planner.name);
+
+        if mem::take(&mut self.is_offline) {
+            self.reconnected_at = now.unix_millis;
+        }
+        self.has_read_shares = true;
+        self.gateway_count = planner.live_gateways.len().max(1) as u32;
+
+        // A part that was to be given away, and perhaps was not, comes back without credit.
+        let credit = if share.part_version == self.part_version { CreditParts::ZERO } else { share.initial_credit };
+        self.resize(limits, share.part, credit, now);
+        self.set_refill_paused(limits, share.refill_paused, now);
+        self.part_version = share.part_version;
+        self.pool_credit = shares.pool(now).credit;
+
+        self.shared_queue.clone_from(&shares.retry_queue);
+        self.used_slots.retain(|slot| shares.retry_queue.contains(*slot));
+
+        if let Some(budget) = limits.budget {
+            self.lease_window = now.date.window(budget.period);
+            if shares.budget_start() == self.lease_window.start {
+                self.leased = share.leased;
+                self.budget_of_others = shares.budget_of_others(planner.name);
+            } else {
+                self.leased = 0;
+                self.budget_of_others = 0;
+            }
+        }
+    }
+
+    /// Continues without the registry. Each gateway uses an equal part of the pool until the registry is back.
+    pub fn go_offline(&mut self, limits: &KeyLimits, shares: &Shares, planner: Planner<'_>) {
+        if !self.has_read_shares || self.is_offline {
+            return;
+        }
+        self.is_offline = true;
+
+        let certain_part = shares.share(planner.name).part.min(self.part);
+        let part_of_pool = shares.pool(planner.now).part / self.gateway_count;
+        let part = (certain_part + part_of_pool).max(self.part);
+
+        self.set_refill_paused(limits, false, planner.now);
+        self.resize(limits, part, CreditParts::ZERO, planner.now);
+    }
+
+    /// Changes this gateway's part of the rates. It gains or loses `credit` with the difference.
+    fn resize(&mut self, limits: &KeyLimits, part: u32, credit: CreditParts, now: Now) {
+        if part != self.part {
+            self.meter.resize(&limits.scaled(self.part), &limits.scaled(part), credit.to_credit(limits), now);
+            self.part = part;
+        }
+    }
+
+    fn set_refill_paused(&mut self, limits: &KeyLimits, paused: bool, now: Now) {
+        self.meter.set_refill_paused(&self.local_limits(limits, now), paused, now);
+    }
+
+    /// Returns the limits of this gateway alone: its part of the rates, and its lease.
+    fn local_limits(&self, limits: &KeyLimits, now: Now) -> KeyLimits {
+        let leased = if self.lease_window.contains(&now.date) { self.leased } else { 0 };
+        let budget = limits.budget.map(|budget| BudgetLimit { tokens: leased, ..budget });
+        KeyLimits { budget, ..limits.scaled(self.part) }
+    }
+
+    fn is_only_gateway(&self) -> bool {
+        self.gateway_count == 1
+    }
+}
+
+// === impl WaitingRequest ===
+
+impl WaitingRequest {
+    fn waited(&self, now: Now) -> Duration {
+        now.uptime.saturating_sub(self.arrived_at)
+    }
+
+    fn max_wait(&self) -> Duration {
+        if self.slot.is_some() { MAX_RETRY_WAIT } else { MAX_FIRST_WAIT }
+    }
+}
+
+#[cfg(test)]
+mod tests;

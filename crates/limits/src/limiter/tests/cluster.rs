@@ -1,0 +1,225 @@
+//! A simulated cluster: gateways that share the limits of one key through a registry, in virtual time.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::time::Duration;
+
+use crate::{CapacityRequest, Cost, KeyLimits, LimitExceeded, Limiter, Now, Planner, Shares};
+
+pub(super) struct LimiterCluster {
+    limits: KeyLimits,
+    registry: RegistryContent,
+    is_registry_down: bool,
+    pub(super) gateways: Vec<SimulatedGateway>,
+    pub(super) elapsed_millis: u64,
+    gateways_started: usize,
+    last_ticket: u64,
+    /// The scored cost of each request that has ended, with its time in `elapsed_millis`.
+    pub(super) usage: Vec<(u64, Cost)>,
+    /// Number of successful writes to the registry.
+    pub(super) writes: usize,
+}
+
+/// The registry's entry of the key, with its revision, and the live gateways.
+#[derive(Clone, Default)]
+struct RegistryContent {
+    shares: Shares,
+    /// 0 until the first write.
+    revision: u64,
+    live_gateways: BTreeSet<String>,
+}
+
+pub(super) struct SimulatedGateway {
+    name: String,
+    limiter: Limiter,
+    last_read: RegistryContent,
+    pub(super) open_requests: Vec<Cost>,
+    /// True if a request waits for this gateway to write.
+    pub(super) should_write_soon: bool,
+}
+
+/// The end of the day on which the simulation starts, in seconds since 1970.
+pub(super) const MIDNIGHT: u64 = 1_801_440_000;
+/// The start of the simulation, in seconds since 1970.
+pub(super) const START_TIME: u64 = MIDNIGHT - 600;
+
+// === impl LimiterCluster ===
+
+impl LimiterCluster {
+    pub(super) fn new(gateway_count: usize, limits: KeyLimits) -> Self {
+        let mut cluster = Self {
+            limits,
+            registry: RegistryContent::default(),
+            is_registry_down: false,
+            gateways: Vec::new(),
+            elapsed_millis: 0,
+            gateways_started: 0,
+            last_ticket: 0,
+            usage: Vec::new(),
+            writes: 0,
+        };
+        for _ in 0..gateway_count {
+            cluster.start_gateway();
+        }
+        cluster
+    }
+
+    fn now(&self) -> Now {
+        let uptime = Duration::from_millis(self.elapsed_millis);
+        Now::new(uptime, Duration::from_secs(START_TIME) + uptime)
+    }
+
+    fn start_gateway(&mut self) {
+        self.gateways_started += 1;
+        let name = format!("g{}", self.gateways_started);
+
+        self.registry.live_gateways.insert(name.clone());
+        self.gateways.push(SimulatedGateway {
+            name,
+            limiter: Limiter::new(self.now()),
+            last_read: RegistryContent::default(),
+            open_requests: Vec::new(),
+            should_write_soon: false,
+        });
+    }
+
+    /// Replaces a gateway that ends without a word.
+    pub(super) fn kill_gateway(&mut self, index: usize) {
+        let gateway = self.gateways.remove(index);
+        self.registry.live_gateways.remove(&gateway.name);
+        self.start_gateway();
+    }
+
+    /// Replaces a gateway that finishes its requests, and gives back its share if it can.
+    pub(super) fn shut_down_gateway(&mut self, index: usize) {
+        for cost in mem::take(&mut self.gateways[index].open_requests) {
+            self.settle(index, cost, cost);
+        }
+
+        if !self.is_registry_down && self.registry.revision > 0 {
+            let gateway = &self.gateways[index];
+            self.registry.shares = gateway.limiter.plan_leave(&self.registry.shares, &gateway.name, self.now());
+            self.registry.revision += 1;
+        }
+        self.kill_gateway(index);
+    }
+
+    pub(super) fn set_registry_down(&mut self, is_down: bool) {
+        // A change reaches all gateways within milliseconds, so they have seen the last one.
+        if !self.is_registry_down {
+            let now = self.now();
+            for gateway in &mut self.gateways {
+                gateway.read(&self.limits, &self.registry, now);
+            }
+        }
+        self.is_registry_down = is_down;
+    }
+
+    /// Advances the time second by second.
+    pub(super) fn run_seconds(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.tick(1_000);
+        }
+    }
+
+    /// Advances the time. Then the gateways read and write, one after the other. Between full seconds, only those write
+    /// for which a request waits.
+    pub(super) fn tick(&mut self, millis: u64) {
+        self.elapsed_millis += millis;
+        let now = self.now();
+        let round = self.elapsed_millis / millis;
+        let is_full_second = self.elapsed_millis.is_multiple_of(1_000);
+
+        for (index, gateway) in self.gateways.iter_mut().enumerate() {
+            if self.is_registry_down {
+                gateway.go_offline(&self.limits, now);
+                continue;
+            }
+
+            // Some gateways read late, and their writes fail.
+            if round.is_multiple_of(index as u64 + 1) {
+                gateway.read(&self.limits, &self.registry, now);
+            }
+            if is_full_second || mem::take(&mut gateway.should_write_soon) {
+                self.writes += usize::from(gateway.write(&self.limits, &mut self.registry, now));
+            }
+        }
+    }
+
+    /// Creates a request for one conversation.
+    pub(super) fn new_request(&mut self, tokens: u64) -> CapacityRequest {
+        self.last_ticket += 1;
+        CapacityRequest { cost: Cost { conversations: 1, tokens }, ticket: self.last_ticket }
+    }
+
+    pub(super) fn reserve(&mut self, gateway: usize, request: CapacityRequest) -> Result<(), LimitExceeded> {
+        let now = self.now();
+        self.gateways[gateway].limiter.reserve(&self.limits, request, now)
+    }
+
+    pub(super) fn settle(&mut self, gateway: usize, cost: Cost, scored: Cost) {
+        let now = self.now();
+        self.gateways[gateway].limiter.settle(&self.limits, cost, scored, now);
+        self.usage.push((self.elapsed_millis, scored));
+    }
+
+    pub(super) fn tokens_used(&self) -> u64 {
+        self.usage.iter().map(|(_, cost)| cost.tokens).sum()
+    }
+
+    /// Asserts that the usage in any interval is at most a minute's limit and what refills in that interval.
+    #[track_caller]
+    pub(super) fn assert_within_rates(&self) {
+        for (first, (start, _)) in self.usage.iter().enumerate() {
+            let mut total = Cost::default();
+            for (time, cost) in &self.usage[first..] {
+                total = total.saturating_add(*cost);
+
+                let millis = time - start;
+                let is_within =
+                    |rate: Option<u64>, used| rate.is_none_or(|rate| used * 60_000 <= rate * (60_000 + millis));
+                assert!(is_within(self.limits.tokens, total.tokens), "{total:?} in {millis} ms");
+                assert!(is_within(self.limits.conversations, total.conversations), "{total:?} in {millis} ms");
+            }
+        }
+    }
+}
+
+// === impl SimulatedGateway ===
+
+impl SimulatedGateway {
+    fn read(&mut self, limits: &KeyLimits, registry: &RegistryContent, now: Now) {
+        let has_changed = registry.revision != self.last_read.revision;
+        self.last_read = registry.clone();
+
+        if has_changed {
+            let planner = Planner { name: &self.name, live_gateways: &registry.live_gateways, now };
+            self.limiter.apply_update(limits, &registry.shares, planner);
+            self.should_write_soon |= registry.shares.has_waiting_requests();
+        }
+    }
+
+    /// Plans the next entry, and writes it unless another gateway has written first. Returns true if it has written.
+    fn write(&mut self, limits: &KeyLimits, registry: &mut RegistryContent, now: Now) -> bool {
+        let planner = Planner { name: &self.name, live_gateways: &self.last_read.live_gateways, now };
+        let next = self.limiter.plan(limits, &self.last_read.shares, planner);
+        if next == self.last_read.shares {
+            return false;
+        }
+
+        let succeeded = self.last_read.revision == registry.revision;
+        self.limiter.finish_write(limits, succeeded, now);
+        if succeeded {
+            registry.shares = next;
+            registry.revision += 1;
+        }
+
+        self.read(limits, registry, now);
+        succeeded
+    }
+
+    fn go_offline(&mut self, limits: &KeyLimits, now: Now) {
+        let planner = Planner { name: &self.name, live_gateways: &self.last_read.live_gateways, now };
+        self.limiter.go_offline(limits, &self.last_read.shares, planner);
+    }
+}

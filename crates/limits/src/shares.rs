@@ -1,0 +1,301 @@
+//! The registry's entry for a key, which says how gateways have divided its limits.
+//!
+//! A gateway changes an entry only if it has read its latest revision. The sum of all parts therefore never exceeds the
+//! limits, whichever writes get lost.
+//!
+//! - Rates: each gateway has a part, and the rest is the pool. A part that changes hands goes through the pool, with
+//!   its unused credit. While requests wait for more than their gateway has, the pool holds everything, and each
+//!   request takes what it needs.
+//! - Budget: each gateway has a lease. When a gateway is lost, its lease counts as spent.
+//!
+//! Gateways of the previous release know neither credit nor the retry queue. They omit these fields when they write,
+//! and a missing field means none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::credit::CreditParts;
+use crate::limit::FULL_PART;
+use crate::moment::{Moment, Now};
+use crate::retry_queue::RetryQueue;
+
+/// The division of a key's limits among gateways. The default is the entry of a key that was never used.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Shares {
+    gateways: BTreeMap<String, GatewayShare>,
+
+    /// The same time as `pool_updated_millis` in whole seconds, which is all that the previous release knows.
+    #[serde(rename = "freed")]
+    pool_updated: Moment,
+    /// Time at which the pool had `pool_credit`, in milliseconds since 1970. It has refilled since.
+    #[serde(rename = "freed_millis", default)]
+    pool_updated_millis: u64,
+    #[serde(rename = "credit", default)]
+    pool_credit: CreditParts,
+    /// Time until which the rates stay in the pool, in milliseconds since 1970.
+    #[serde(rename = "busy", default)]
+    pub(crate) pooled_until: u64,
+
+    /// Start of the day or month that the leases are for.
+    #[serde(rename = "since")]
+    budget_start: Moment,
+    /// Tokens of the budget that gateways have spent before they ended.
+    #[serde(rename = "spent")]
+    spent_by_ended: u64,
+
+    /// Requests that were told to retry, at any gateway.
+    #[serde(rename = "line", default, skip_serializing_if = "RetryQueue::is_empty")]
+    pub(crate) retry_queue: RetryQueue,
+}
+
+/// The share of one gateway.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct GatewayShare {
+    /// Part of the rates.
+    pub(crate) part: u32,
+    /// Part of the rates that would meet the recent demand.
+    #[serde(rename = "wants")]
+    pub(crate) wanted_part: u32,
+    /// Tokens of the budget that are leased, including those that were spent.
+    pub(crate) leased: u64,
+    /// Credit that came with the part.
+    #[serde(rename = "took", default)]
+    pub(crate) initial_credit: CreditParts,
+    /// A number that increases with each new part, so that the gateway takes its credit only once.
+    #[serde(rename = "turn", default)]
+    pub(crate) part_version: u64,
+    /// True if the part does not refill at the gateway, but in the pool.
+    #[serde(rename = "is_still", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) refill_paused: bool,
+    /// True if requests wait there for the rates that other gateways have.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_rate: bool,
+    /// True if requests wait there for a larger lease.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_budget: bool,
+}
+
+/// A new part for a gateway, with the credit that moves between the gateway and the pool.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct PartChange {
+    pub(crate) part: u32,
+    pub(crate) to_pool: CreditParts,
+    pub(crate) from_pool: CreditParts,
+    pub(crate) refill_paused: bool,
+}
+
+/// The part of the rates that no gateway has, with its credit.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pool {
+    pub(crate) part: u32,
+    pub(crate) credit: CreditParts,
+}
+
+/// The gateway that reads or changes an entry, and what it knows.
+#[derive(Debug, Clone, Copy)]
+pub struct Planner<'a> {
+    /// Name of the gateway.
+    pub name: &'a str,
+    /// Names of all live gateways, including this one.
+    pub live_gateways: &'a BTreeSet<String>,
+    /// The current time.
+    pub now: Now,
+}
+
+/// Part of the rates that is divided regardless of demand, so that the first request of an idle gateway need not wait.
+const IDLE_PART: u32 = FULL_PART / 32;
+
+const MILLIS_PER_MINUTE: u64 = 60_000;
+
+// === impl Shares ===
+
+impl Default for Shares {
+    fn default() -> Self {
+        Self {
+            gateways: BTreeMap::new(),
+            pool_updated: Moment::new(0),
+            pool_updated_millis: 0,
+            pool_credit: CreditParts::ZERO,
+            pooled_until: 0,
+            budget_start: Moment::new(0),
+            spent_by_ended: 0,
+            retry_queue: RetryQueue::default(),
+        }
+    }
+}
+
+impl Shares {
+    /// Returns true if requests at any gateway wait for what other gateways have.
+    pub fn has_waiting_requests(&self) -> bool {
+        self.gateways.values().any(|share| share.lacks_rate || share.lacks_budget)
+    }
+
+    /// Returns the share of a gateway. It is empty if the gateway has none.
+    pub(crate) fn share(&self, gateway: &str) -> GatewayShare {
+        self.gateways.get(gateway).copied().unwrap_or_default()
+    }
+
+    /// Returns the share of a gateway, and adds an empty one if it has none.
+    pub(crate) fn share_mut(&mut self, gateway: &str) -> &mut GatewayShare {
+        self.gateways.entry(gateway.to_owned()).or_default()
+    }
+
+    /// Returns the shares of all gateways except this one.
+    pub(crate) fn others(&self, gateway: &str) -> impl Iterator<Item = &GatewayShare> {
+        self.gateways.iter().filter(move |(name, _)| *name != gateway).map(|(_, share)| share)
+    }
+
+    /// Removes a gateway that has ended. Its part goes to the pool, and `spent` tokens of its lease stay spent.
+    pub(crate) fn remove_gateway(&mut self, gateway: &str, spent: u64, now: Now) {
+        let Some(share) = self.gateways.get(gateway).copied() else { return };
+
+        self.change_part(gateway, PartChange::default(), now);
+        self.gateways.remove(gateway);
+        self.spent_by_ended = self.spent_by_ended.saturating_add(spent.min(share.leased));
+    }
+
+    /// Removes the gateways that are no longer live. Their whole leases count as spent, as nobody knows what they used.
+    pub(crate) fn remove_lost_gateways(&mut self, planner: Planner<'_>) {
+        let is_lost = |name: &&String| *name != planner.name && !planner.live_gateways.contains(*name);
+        let lost: Vec<String> = self.gateways.keys().filter(is_lost).cloned().collect();
+
+        for gateway in lost {
+            self.remove_gateway(&gateway, u64::MAX, planner.now);
+        }
+    }
+}
+
+// === the rates ===
+
+impl Shares {
+    /// Returns the pool, with the credit that has refilled up to `now`.
+    pub(crate) fn pool(&self, now: Now) -> Pool {
+        let assigned = self.gateways.values().map(|share| share.part).fold(0, u32::saturating_add);
+        let part = FULL_PART.saturating_sub(assigned);
+
+        let paused = self.gateways.values().filter(|share| share.refill_paused);
+        let refilling_part = u64::from(part) + paused.map(|share| u64::from(share.part)).sum::<u64>();
+
+        let updated_millis = self.pool_updated_millis.max(self.pool_updated.unix_millis());
+        let elapsed_millis = now.unix_millis.saturating_sub(updated_millis).min(MILLIS_PER_MINUTE);
+        let refilled = (refilling_part * elapsed_millis / MILLIS_PER_MINUTE) as u32;
+
+        Pool { part, credit: self.pool_credit.map(|credit| credit.saturating_add(refilled).min(part)) }
+    }
+
+    /// Gives a gateway a new part, and moves credit between the gateway and the pool.
+    pub(crate) fn change_part(&mut self, gateway: &str, change: PartChange, now: Now) {
+        let old_credit = self.pool(now).credit;
+
+        let share = self.share_mut(gateway);
+        share.part = change.part;
+        share.initial_credit = change.from_pool;
+        share.refill_paused = change.refill_paused;
+        share.part_version += 1;
+
+        // The clocks of gateways differ. With the latest of them, nothing refills twice.
+        self.pool_updated = self.pool_updated.max(now.date);
+        self.pool_updated_millis = self.pool_updated_millis.max(self.pool_updated.unix_millis()).max(now.unix_millis);
+
+        let pool_part = self.pool(now).part;
+        let new_credit = old_credit.saturating_add(change.to_pool).saturating_sub(change.from_pool);
+        self.pool_credit = new_credit.map(|credit| credit.min(pool_part));
+    }
+
+    /// Counts all credit that the pool had at this time as used, unless the pool was updated later.
+    pub(crate) fn empty_pool_at(&mut self, unix_millis: u64) {
+        if self.pool_updated_millis < unix_millis {
+            self.pool_updated_millis = unix_millis;
+            self.pool_credit = CreditParts::ZERO;
+        }
+    }
+
+    /// Returns the max-min fair part of the planner.
+    ///
+    /// Each gateway gets its demand and a margin. If the rates do not suffice, those that want the most get equal
+    /// parts. Anything that is left is divided evenly.
+    pub(crate) fn fair_part(&self, planner: Planner<'_>) -> u32 {
+        let gateway_count = u32::try_from(planner.live_gateways.len()).unwrap_or(u32::MAX).max(1);
+        let need_of = |gateway: &str| {
+            let wanted = self.share(gateway).wanted_part;
+            let margin = wanted / 4 + IDLE_PART / gateway_count;
+            (wanted + margin).min(FULL_PART)
+        };
+
+        let planner_need = need_of(planner.name);
+        let mut needs: Vec<u32> = planner.live_gateways.iter().map(|gateway| need_of(gateway)).collect();
+        needs.sort_unstable();
+
+        let mut unassigned = FULL_PART;
+        let mut planner_part = 0;
+        for (need, gateways_left) in needs.into_iter().zip((1..=gateway_count).rev()) {
+            let part = need.min(unassigned / gateways_left);
+            unassigned -= part;
+            if need <= planner_need {
+                planner_part = part;
+            }
+        }
+
+        planner_part + unassigned / gateway_count
+    }
+
+    /// Returns the total part of all gateways except this one.
+    pub(crate) fn part_of_others(&self, gateway: &str) -> u32 {
+        self.others(gateway).map(|share| share.part).fold(0, u32::saturating_add)
+    }
+}
+
+// === the budget ===
+
+impl Shares {
+    /// Ends all leases if a later day or month has begun.
+    pub(crate) fn renew_budget(&mut self, budget_start: Moment) {
+        if self.budget_start >= budget_start {
+            return;
+        }
+
+        for share in self.gateways.values_mut() {
+            share.leased = 0;
+        }
+        self.budget_start = budget_start;
+        self.spent_by_ended = 0;
+    }
+
+    /// Returns the start of the day or month that the leases are for.
+    pub(crate) fn budget_start(&self) -> Moment {
+        self.budget_start
+    }
+
+    /// Returns the tokens of the budget that other gateways have leased, or have spent before they ended.
+    pub(crate) fn budget_of_others(&self, gateway: &str) -> u64 {
+        self.others(gateway).map(|share| share.leased).fold(self.spent_by_ended, u64::saturating_add)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_is_written_as_other_releases_read_it() {
+        let stored = concat!(
+            r#"{"gateways":{"a":{"part":1,"wants":2,"leased":3,"took":[4,5],"turn":6,"#,
+            r#""is_still":true,"lacks_rate":true,"lacks_budget":true}},"#,
+            r#""freed":"2027-01-31T12:00:00Z","freed_millis":7,"credit":[8,9],"busy":10,"#,
+            r#""since":"2027-01-31T00:00:00Z","spent":11,"line":[[12,13,14,15]]}"#,
+        );
+
+        let shares: Shares = serde_json::from_str(stored).unwrap();
+
+        assert_eq!(shares.pool_credit, CreditParts { conversations: 8, tokens: 9 });
+        assert_eq!(serde_json::to_string(&shares).unwrap(), stored);
+    }
+
+    #[test]
+    fn fields_that_the_previous_release_omits_are_empty() {
+        let stored = r#"{"gateways":{},"freed":"1970-01-01T00:00:00Z","since":"1970-01-01T00:00:00Z","spent":0}"#;
+
+        assert_eq!(serde_json::from_str::<Shares>(stored).unwrap(), Shares::default());
+    }
+}

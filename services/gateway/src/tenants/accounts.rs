@@ -1,0 +1,303 @@
+//! The interface of tenants to the rest of the gateway. For each request, [`Accounts`] identifies the caller, checks its
+//! permissions, reserves the cost, and records the usage.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use discovery::Registry;
+use dispatch::TenantId;
+use limits::{Cost, KeyStatus};
+use proto::TENANT_KEY;
+use proto::v1::{self, ProblemCode as Code};
+use runtime::axum::http::HeaderMap;
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::audit::{AuditLog, ChangeRecord};
+use super::charge::Charge;
+use super::current_time;
+use super::key_set::{ApiKey, AuthenticatedKey, KeySet, ServedWeights};
+use super::limiters::Limiters;
+use super::names::{OTHER_TENANTS, TenantNames};
+use super::options::KeyOptions;
+use super::policy::MAX_TENANT_NAME_LEN;
+use super::sharing::LimitSharing;
+use super::source::{self, CurrentKeys, KeyFileSource};
+use super::usage::{RequestUsage, UsageTable};
+use super::weights::{DEFAULT_TENANT, Tenants};
+use crate::error::StartError;
+use crate::metrics::{self, Owner};
+use crate::problem::Problem;
+
+/// Authenticates requests, enforces the limits of keys, and records usage.
+pub(crate) struct Accounts {
+    weights: Tenants,
+    names: TenantNames,
+    /// The accepted keys; `None` if requests need no key.
+    keys: Option<Arc<CurrentKeys>>,
+    limiters: Arc<Limiters>,
+
+    usage: UsageTable,
+    audit: Option<AuditLog>,
+
+    /// Tells the task that shares the limits to give back this gateway's part, and to end.
+    stop_sharing: CancellationToken,
+    sharing_task: TaskTracker,
+}
+
+/// The tenant and the key that a request is charged to.
+#[derive(Debug, Clone)]
+pub(crate) struct Account {
+    pub(crate) tenant: TenantId,
+    pub(crate) weight: NonZeroU32,
+    /// `None` if requests need no key.
+    pub(crate) key: Option<AuthenticatedKey>,
+}
+
+// === impl Accounts ===
+
+impl Accounts {
+    /// Loads the keys, and follows their changes until the gateway stops.
+    pub(crate) fn start(
+        options: &KeyOptions,
+        weights: Tenants,
+        registry: &Registry,
+        stop: &CancellationToken,
+    ) -> Result<Self, StartError> {
+        options.check()?;
+
+        let keys = Arc::new(CurrentKeys::default());
+        if let Some(path) = &options.file {
+            let follow = KeyFileSource::open(path, &keys)?.follow(Arc::clone(&keys));
+            tokio::spawn(stop.clone().run_until_cancelled_owned(follow));
+        } else if options.registry {
+            let follow = source::follow_registry(registry.clone(), Arc::clone(&keys));
+            tokio::spawn(stop.clone().run_until_cancelled_owned(follow));
+        }
+
+        let limiters = Arc::new(Limiters::new(options.shadow));
+        let stop_sharing = stop.child_token();
+        let sharing_task = TaskTracker::new();
+        if options.are_needed() {
+            let sharing = LimitSharing::new(registry.clone(), Arc::clone(&keys), Arc::clone(&limiters));
+            sharing_task.spawn(sharing.run(stop_sharing.clone()));
+        }
+
+        let audit = options.audit.as_deref().map(AuditLog::start).transpose().map_err(StartError::Audit)?;
+
+        Ok(Self {
+            weights,
+            names: TenantNames::default(),
+            keys: options.are_needed().then_some(keys),
+            limiters,
+            usage: UsageTable::new(),
+            audit,
+            stop_sharing,
+            sharing_task,
+        })
+    }
+
+    /// Gives back this gateway's part of the limits, so that other gateways can use it at once, and flushes the audit
+    /// log. Call this after the last request has ended.
+    pub(crate) async fn leave(&self) {
+        self.stop_sharing.cancel();
+        self.sharing_task.close();
+        self.sharing_task.wait().await;
+
+        if let Some(audit) = &self.audit {
+            audit.close();
+        }
+    }
+}
+
+// === identity and permissions ===
+
+impl Accounts {
+    /// Returns true if requests need a key.
+    pub(crate) fn need_keys(&self) -> bool {
+        self.keys.is_some()
+    }
+
+    /// Authenticates a request by its headers.
+    pub(crate) fn identify(&self, headers: &HeaderMap) -> Result<Account, Problem> {
+        let named_tenant = parse_tenant_header(headers)?;
+        let Some(keys) = &self.keys else {
+            return Ok(self.account_without_key(named_tenant.unwrap_or(DEFAULT_TENANT)));
+        };
+
+        let key_set = loaded_keys(keys)?;
+        let authenticated = key_set.authenticate(headers, current_time())?;
+        let key = &authenticated.key;
+        let tenant = key.tenant.as_str();
+
+        if let Some(other) = named_tenant.filter(|named| *named != tenant) {
+            let message = format!("{TENANT_KEY}: the key {} belongs to the tenant {tenant}, not to {other:?}", key.id);
+            return Err(Problem::new(Code::Forbidden, message));
+        }
+
+        let weight = key_set.weight(tenant).unwrap_or_else(|| self.weights.weight(tenant));
+        Ok(Account { tenant: key.tenant.clone(), weight, key: Some(authenticated) })
+    }
+
+    fn account_without_key(&self, name: &str) -> Account {
+        let tenant = self.names.resolve(&TenantId::new(name), &self.weights, Instant::now());
+        Account { tenant, weight: self.weights.weight(name), key: None }
+    }
+
+    /// Rejects a request if its key is no longer valid, or may not use the model or its `served` weights.
+    pub(crate) fn check(
+        &self,
+        key: Option<&AuthenticatedKey>,
+        model: &str,
+        served: Option<ServedWeights<'_>>,
+    ) -> Result<(), Problem> {
+        let (Some(keys), Some(authenticated)) = (&self.keys, key) else { return Ok(()) };
+        let key = revalidate(keys, authenticated)?;
+
+        key.check_model(model)?;
+        served.map_or(Ok(()), |served| key.check_weights(served))
+    }
+
+    /// Returns the tenant whose part of the memory for request bodies is used. Empty if the request names none, or will
+    /// be rejected.
+    pub(crate) fn holder(&self, headers: &HeaderMap) -> Arc<str> {
+        if self.keys.is_none() {
+            return headers.get(TENANT_KEY).and_then(|name| name.to_str().ok()).unwrap_or_default().into();
+        }
+        match self.identify(headers) {
+            Ok(account) => account.tenant.as_str().into(),
+            Err(_) => Arc::default(),
+        }
+    }
+
+    /// Returns the label of a tenant in metrics. Unknown tenants share one label, so that clients cannot create any
+    /// number of them.
+    pub(crate) fn label(&self, tenant: &str) -> String {
+        let key_set = self.keys.as_ref().and_then(|keys| keys.get());
+        let has_key = key_set.is_some_and(|key_set| key_set.has_tenant(tenant));
+
+        if has_key || self.weights.is_known(tenant) { tenant.to_owned() } else { OTHER_TENANTS.to_owned() }
+    }
+}
+
+// === limits ===
+
+impl Accounts {
+    /// Reserves the cost of a request from the limits of its key.
+    ///
+    /// With `wait_until`, the request queues for capacity until then. Without it, the request waits only if capacity is
+    /// expected very soon.
+    pub(crate) async fn reserve(
+        &self,
+        key: Option<&AuthenticatedKey>,
+        cost: Cost,
+        wait_until: Option<Instant>,
+    ) -> Result<Charge, Problem> {
+        let (Some(keys), Some(authenticated)) = (&self.keys, key) else { return Ok(Charge::none()) };
+
+        let _head_of_queue = match wait_until {
+            Some(deadline) => {
+                let lock = self.limiters.wait_queue(&authenticated.key).lock_owned();
+                Some(timeout_at(deadline, lock).await.map_err(|_| Problem::deadline())?)
+            }
+            None => None,
+        };
+
+        let request = self.limiters.new_request(cost);
+        loop {
+            // The key can be revoked, or get other limits, while the request waits.
+            let key = revalidate(keys, authenticated)?;
+            let rejection = match Charge::reserve(&self.limiters, &key, request) {
+                Ok(charge) => return Ok(charge),
+                Err(rejection) => rejection,
+            };
+
+            let retry_at = rejection.retry_delay(wait_until.is_some()).map(|delay| Instant::now() + delay);
+            match retry_at {
+                Some(retry_at) if wait_until.is_none_or(|deadline| retry_at < deadline) => sleep_until(retry_at).await,
+                _ => {
+                    metrics::limited(key.tenant.as_str(), rejection.exceeded.limit.label(), true);
+                    return Err(rejection.problem);
+                }
+            }
+        }
+    }
+
+    /// Returns the state of a key's limits.
+    pub(super) fn limit_status(&self, key: &ApiKey) -> KeyStatus {
+        let limits = key.policy.limits();
+        if limits.is_unlimited() {
+            return KeyStatus::default();
+        }
+        self.limiters.with_limiter(key, |limiter, now| limiter.status(&limits, now))
+    }
+}
+
+// === usage ===
+
+impl Accounts {
+    /// Records the result of a request in the usage of its `owner`, and in the audit log.
+    pub(crate) fn record(
+        &self,
+        tenant: &TenantId,
+        key: Option<&AuthenticatedKey>,
+        owner: &Owner,
+        usage: RequestUsage<'_>,
+    ) {
+        self.usage.record(owner, usage);
+        if let Some(audit) = &self.audit {
+            audit.append_request(key.map(AuthenticatedKey::id), tenant.as_str(), &owner.model, usage);
+        }
+    }
+
+    /// Records a change of a model's versions in the audit log.
+    pub(crate) fn record_change(&self, account: &Account, model: &str, change: &str) {
+        let Some(audit) = &self.audit else { return };
+        audit.append(&ChangeRecord {
+            time: current_time(),
+            key: account.key.as_ref().map(AuthenticatedKey::id),
+            tenant: account.tenant.as_str(),
+            model,
+            change,
+        });
+    }
+
+    /// Returns the usage of all tenants.
+    pub(crate) fn used(&self) -> Vec<v1::Usage> {
+        self.usage.snapshot()
+    }
+}
+
+// === impl Account ===
+
+impl Account {
+    /// Returns true if the account may see the activity of `tenant`: its own, or any if no key is needed or the key has
+    /// `sees_all`.
+    pub(crate) fn sees(&self, tenant: &str) -> bool {
+        self.tenant.as_str() == tenant
+            || self.key.as_ref().is_none_or(|authenticated| authenticated.key.policy.sees_all)
+    }
+}
+
+fn loaded_keys(keys: &CurrentKeys) -> Result<Arc<KeySet>, Problem> {
+    keys.get().ok_or_else(|| Problem::new(Code::Unavailable, "the keys are not loaded from the registry yet"))
+}
+
+/// Checks that a key is still valid, and returns it with its current policy.
+fn revalidate(keys: &CurrentKeys, authenticated: &AuthenticatedKey) -> Result<Arc<ApiKey>, Problem> {
+    Ok(loaded_keys(keys)?.reauthenticate(authenticated, current_time())?.key)
+}
+
+/// Returns the tenant that the request names, if it names one.
+fn parse_tenant_header(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
+    let Some(value) = headers.get(TENANT_KEY) else { return Ok(None) };
+
+    match value.to_str() {
+        Ok(name) if (1..=MAX_TENANT_NAME_LEN).contains(&name.len()) => Ok(Some(name)),
+        _ => {
+            let message = format!("expected a name of 1 to {MAX_TENANT_NAME_LEN} ASCII characters");
+            Err(Problem::bad_request(TENANT_KEY, message))
+        }
+    }
+}

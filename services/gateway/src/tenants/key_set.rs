@@ -1,0 +1,211 @@
+//! The keys that a gateway accepts. Authenticates requests, and checks what their keys may do.
+
+use std::collections::BTreeMap;
+use std::iter;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use dispatch::TenantId;
+use limits::Moment;
+use proto::v1::ProblemCode as Code;
+use protocol::Fingerprints;
+use runtime::axum::http::HeaderMap;
+use runtime::axum::http::header::AUTHORIZATION;
+
+use super::key::{KeyId, PresentedKey, SecretDigest, parse_authorization};
+use super::policy::{FingerprintStart, KeyFile, KeyPolicy, Replaced};
+use crate::problem::Problem;
+
+/// All keys of a file or of the registry.
+#[derive(Debug, Default)]
+pub(super) struct KeySet {
+    keys: BTreeMap<KeyId, Arc<ApiKey>>,
+    /// Secrets that are older than the previous one, by key.
+    earlier_secrets: BTreeMap<KeyId, Vec<Replaced>>,
+    /// Tenants that have keys, with the largest `share` that these keys set.
+    tenant_weights: BTreeMap<String, Option<NonZeroU32>>,
+}
+
+/// A key with its policy.
+#[derive(Debug)]
+pub(crate) struct ApiKey {
+    pub(crate) id: KeyId,
+    pub(crate) tenant: TenantId,
+    pub(crate) policy: KeyPolicy,
+}
+
+/// A key whose secret a request has presented.
+#[derive(Debug, Clone)]
+pub(crate) struct AuthenticatedKey {
+    pub(crate) key: Arc<ApiKey>,
+    /// Digest of that secret, to check later that it is still valid.
+    secret: SecretDigest,
+}
+
+/// The weights that score a request.
+#[derive(Clone, Copy)]
+pub(crate) struct ServedWeights<'a> {
+    pub(crate) generation: u64,
+    pub(crate) fingerprint: &'a str,
+    /// All fingerprints of their replicas, if they are known.
+    pub(crate) fingerprints: Option<&'a Fingerprints>,
+}
+
+// === impl KeySet ===
+
+impl KeySet {
+    pub(super) fn new(policies: BTreeMap<KeyId, KeyPolicy>) -> Self {
+        let mut key_set = Self::default();
+
+        let mut file = KeyFile { keys: policies };
+        for (id, secret) in file.take_earlier() {
+            key_set.earlier_secrets.entry(id).or_default().push(secret);
+        }
+
+        for (id, policy) in file.keys {
+            let weight = key_set.tenant_weights.entry(policy.tenant.as_str().to_owned()).or_default();
+            *weight = policy.share.max(*weight);
+
+            let tenant = TenantId::new(policy.tenant.as_str());
+            key_set.keys.insert(id.clone(), Arc::new(ApiKey { id, tenant, policy }));
+        }
+        key_set
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub(super) fn get(&self, id: &KeyId) -> Option<&ApiKey> {
+        self.keys.get(id).map(Arc::as_ref)
+    }
+
+    /// Returns the keys that have limits.
+    pub(super) fn limited_keys(&self) -> impl Iterator<Item = &ApiKey> {
+        self.keys.values().map(Arc::as_ref).filter(|key| !key.policy.limits().is_unlimited())
+    }
+
+    /// Returns true if a tenant has a key.
+    pub(super) fn has_tenant(&self, tenant: &str) -> bool {
+        self.tenant_weights.contains_key(tenant)
+    }
+
+    /// Returns the weight that the keys of a tenant give it, if any of them sets one.
+    pub(super) fn weight(&self, tenant: &str) -> Option<NonZeroU32> {
+        self.tenant_weights.get(tenant).copied().flatten()
+    }
+
+    /// Authenticates the key in the headers of a request.
+    pub(super) fn authenticate(&self, headers: &HeaderMap, now: Moment) -> Result<AuthenticatedKey, Problem> {
+        let Some(header) = headers.get(AUTHORIZATION) else {
+            return Err(unauthenticated(
+                "a key is needed, as in authorization: Bearer ak_...; assay takes it from ASSAY_API_KEY",
+            ));
+        };
+
+        let text = header.to_str().ok().and_then(parse_authorization);
+        let Some(presented) = text.as_deref().and_then(PresentedKey::parse) else {
+            return Err(unauthenticated("expected authorization: Bearer ak_<id>_<secret>"));
+        };
+
+        self.verify(presented.id, |digest| presented.matches(digest), now)
+    }
+
+    /// Checks a key that was authenticated earlier against this set. Returns it with its current policy.
+    pub(super) fn reauthenticate(&self, earlier: &AuthenticatedKey, now: Moment) -> Result<AuthenticatedKey, Problem> {
+        self.verify(earlier.id(), |digest| *digest == earlier.secret, now)
+    }
+
+    /// Checks that the key exists, that one of its valid secrets `matches`, and that it has not expired.
+    fn verify(
+        &self,
+        id: &str,
+        matches: impl Fn(&SecretDigest) -> bool,
+        now: Moment,
+    ) -> Result<AuthenticatedKey, Problem> {
+        // An unknown id and a wrong secret get the same error.
+        let unknown = || unauthenticated("the key is not known, or was revoked");
+        let key = self.keys.get(id).ok_or_else(unknown)?;
+        let secret = self.valid_secrets(key, now).find(matches).ok_or_else(unknown)?;
+
+        if let Some(expires) = key.policy.expires
+            && expires <= now
+        {
+            return Err(unauthenticated(format!("the key {id} expired at {expires}")));
+        }
+        Ok(AuthenticatedKey { key: Arc::clone(key), secret })
+    }
+
+    /// Returns the digests of the current secret of a key, and of the replaced ones that are still valid.
+    fn valid_secrets<'a>(&'a self, key: &'a ApiKey, now: Moment) -> impl Iterator<Item = SecretDigest> {
+        let earlier = self.earlier_secrets.get(&key.id).into_iter().flatten();
+        let replaced = key.policy.replaced.iter().chain(earlier).filter(move |secret| now < secret.until);
+        iter::once(key.policy.sha256).chain(replaced.map(|secret| secret.sha256))
+    }
+}
+
+fn unauthenticated(message: impl Into<String>) -> Problem {
+    Problem::new(Code::Unauthenticated, message)
+}
+
+// === impl AuthenticatedKey ===
+
+impl AuthenticatedKey {
+    pub(super) fn id(&self) -> &str {
+        self.key.id.as_str()
+    }
+}
+
+// === impl ApiKey ===
+
+impl ApiKey {
+    /// Rejects a model that the key may not use.
+    pub(crate) fn check_model(&self, model: &str) -> Result<(), Problem> {
+        if self.policy.models.as_ref().is_none_or(|models| models.contains(model)) {
+            return Ok(());
+        }
+        Err(Problem::new(Code::Forbidden, format!("the key {} may not use the model {model}", self.id)))
+    }
+
+    /// Rejects a key that may not change the versions of a model.
+    pub(crate) fn check_manages(&self, model: &str) -> Result<(), Problem> {
+        self.check_model(model)?;
+        if self.policy.manages_models {
+            return Ok(());
+        }
+
+        let message = format!("the key {} may not manage models: create one with --manages-models", self.id);
+        Err(Problem::new(Code::Forbidden, message))
+    }
+
+    /// Rejects weights other than those that the key is pinned to.
+    pub(crate) fn check_weights(&self, served: ServedWeights<'_>) -> Result<(), Problem> {
+        let pinned_generation = self.policy.generation;
+        let pinned_fingerprint = self.policy.fingerprint.as_ref();
+        if pinned_generation.is_none_or(|generation| generation == served.generation)
+            && pinned_fingerprint.is_none_or(|start| served.may_have_fingerprint(start))
+        {
+            return Ok(());
+        }
+
+        let of_generation = pinned_generation.map(|pinned| format!(" of generation {pinned}")).unwrap_or_default();
+        let with_fingerprint =
+            pinned_fingerprint.map(|pinned| format!(" with fingerprint {pinned}...")).unwrap_or_default();
+        let message = format!(
+            "the key {} is pinned to weights{of_generation}{with_fingerprint}, but the served weights have generation \
+             {} and fingerprint {}",
+            self.id, served.generation, served.fingerprint
+        );
+        Err(Problem::new(Code::OtherWeights, message))
+    }
+}
+
+// === impl ServedWeights ===
+
+impl ServedWeights<'_> {
+    /// Returns true if a fingerprint of these weights has this start, or if their fingerprints are not known.
+    fn may_have_fingerprint(&self, start: &FingerprintStart) -> bool {
+        let Some(fingerprints) = self.fingerprints else { return true };
+        fingerprints.same_weights(self.fingerprint).any(|fingerprint| start.matches(fingerprint))
+    }
+}

@@ -1,0 +1,94 @@
+//! The limiter of each key, behind one lock, with the clock that they share.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use limits::{CapacityRequest, Cost, Limiter, Now};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::key::KeyId;
+use super::key_set::ApiKey;
+
+/// The limiters of all keys. A key gets its limiter when it is first used.
+pub(super) struct Limiters {
+    started_at: Instant,
+    /// True to count requests beyond a limit, but admit them.
+    is_shadow: bool,
+    entries: Mutex<HashMap<KeyId, LimiterEntry>>,
+    next_ticket: AtomicU64,
+    /// Notified when a request waits for a write to the registry.
+    write_requested: Notify,
+}
+
+struct LimiterEntry {
+    limiter: Limiter,
+    wait_queue: Arc<tokio::sync::Mutex<()>>,
+}
+
+// === impl Limiters ===
+
+impl Limiters {
+    pub(super) fn new(is_shadow: bool) -> Self {
+        Self {
+            started_at: Instant::now(),
+            is_shadow,
+            entries: Mutex::default(),
+            next_ticket: AtomicU64::default(),
+            write_requested: Notify::new(),
+        }
+    }
+
+    pub(super) fn is_shadow(&self) -> bool {
+        self.is_shadow
+    }
+
+    /// Creates a request for capacity, with a ticket of its own.
+    pub(super) fn new_request(&self, cost: Cost) -> CapacityRequest {
+        CapacityRequest { cost, ticket: self.next_ticket.fetch_add(1, Ordering::Relaxed) }
+    }
+
+    /// Calls `action` with the limiter of a key and the current time. All limiters are locked meanwhile.
+    pub(super) fn with_limiter<T>(&self, key: &ApiKey, action: impl FnOnce(&mut Limiter, Now) -> T) -> T {
+        let now = self.now();
+        let mut entries = self.lock();
+        action(&mut self.entry(&mut entries, key).limiter, now)
+    }
+
+    /// Returns the lock that a request holds while it queues for capacity. It keeps these requests in order, so that
+    /// small ones do not hold up a large one forever.
+    pub(super) fn wait_queue(&self, key: &ApiKey) -> Arc<tokio::sync::Mutex<()>> {
+        let mut entries = self.lock();
+        Arc::clone(&self.entry(&mut entries, key).wait_queue)
+    }
+
+    /// Removes the limiters of keys that no longer exist.
+    pub(super) fn retain(&self, exists: impl Fn(&KeyId) -> bool) {
+        self.lock().retain(|id, _| exists(id));
+    }
+
+    /// Asks for an early write to the registry, because a request waits for it.
+    pub(super) fn request_write(&self) {
+        self.write_requested.notify_one();
+    }
+
+    /// Waits for [`Self::request_write`].
+    pub(super) async fn write_requested(&self) {
+        self.write_requested.notified().await;
+    }
+
+    fn entry<'a>(&self, entries: &'a mut HashMap<KeyId, LimiterEntry>, key: &ApiKey) -> &'a mut LimiterEntry {
+        let new_entry = || LimiterEntry { limiter: Limiter::new(self.now()), wait_queue: Arc::default() };
+        entries.entry(key.id.clone()).or_insert_with(new_entry)
+    }
+
+    fn now(&self) -> Now {
+        Now::new(self.started_at.elapsed(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<KeyId, LimiterEntry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -29,7 +29,8 @@ const MAP: &[SourcePlace] = &[
     ("model", "crates/model", &["architecture", "collective", "protocol"]),
     ("discovery", "crates/discovery", &[]),
     ("checkpoint", "crates/checkpoint", &[]),
-    ("runtime", "crates/runtime", &[]),
+    ("config", "crates/config", &[]),
+    ("runtime", "crates/runtime", &["config", "limits"]),
     ("client", "crates/client", &["proto", "runtime"]),
     ("records", "crates/records", &["prompt"]),
     ("curate", "crates/curate", &["prompt", "records"]),
@@ -37,7 +38,7 @@ const MAP: &[SourcePlace] = &[
     ("fit", "crates/fit", &[]),
     ("train", "crates/train", &["architecture", "fit"]),
     ("limits", "crates/limits", &[]),
-    ("dispatch", "crates/dispatch", &["protocol", "runtime"]),
+    ("dispatch", "crates/dispatch", &["config", "limits", "protocol"]),
     (
         "gateway",
         "services/gateway",
@@ -95,7 +96,7 @@ const LINKS: &[(&str, &[&str])] = &[
     ("metrics", &["runtime", "gateway", "shard"]),
     ("metrics-exporter-prometheus", &["runtime"]),
     ("tonic-reflection", &["gateway"]),
-    ("toml", &["runtime", "assay"]),
+    ("toml", &["config", "assay"]),
     ("comfy-table", &["assay"]),
     ("hdrhistogram", &["assay"]),
 ];

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::time::Duration;
 
-use runtime::fairness::shortfall;
+use limits::shortfall;
 
 use crate::{TenantId, Time};
 

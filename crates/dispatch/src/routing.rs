@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use runtime::config::{DurationText, Unusable, ensure};
+use config::{DurationText, Unusable, ensure};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -26,10 +26,13 @@
 //! | `retry_queue` | keep slots for rejected requests |
 //! | `shares` | the registry's entry for a key |
 //! | `limiter` | combine all of them |
+//!
+//! Apart from keys, [`shortfall`] is the rule by which tenants share the queues and the memory of one process.
 
 mod budget;
 mod credit;
 mod demand;
+mod fairness;
 mod limit;
 mod limiter;
 mod meter;
@@ -38,6 +41,7 @@ mod retry_queue;
 mod shares;
 
 pub use self::budget::{Budget, BudgetLimit, BudgetPeriod};
+pub use self::fairness::shortfall;
 pub use self::limit::{Cost, KeyLimits, Limit, LimitStatus};
 pub use self::limiter::{CapacityRequest, KeyStatus, LimitExceeded, Limiter, Retry};
 pub use self::moment::{Moment, Now};

@@ -11,9 +11,7 @@
 //! | [`shutdown`] | ends the process |
 
 mod backoff;
-pub mod config;
 pub mod descriptors;
-pub mod fairness;
 pub mod health;
 pub mod http;
 pub mod metrics;
@@ -28,6 +26,7 @@ pub mod trace;
 
 pub use axum;
 pub use backoff::Backoff;
+pub use config;
 pub use health::Health;
 pub use metrics::Metrics;
 pub use net::Network;

@@ -1,6 +1,6 @@
 //! Reserves memory for request bodies from a common budget, with a limit for each tenant, connection and stream.
 //!
-//! - Tenants share the budget by the rule of [`fairness`](crate::fairness).
+//! - Tenants share the budget by the rule of [`shortfall`].
 //! - A connection may hold a quarter and a stream an eighth, but always one message.
 //!
 //! Requests for memory are served in order, with these exceptions:
@@ -14,9 +14,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
+use limits::shortfall;
 use tokio::sync::oneshot;
-
-use crate::fairness::shortfall;
 
 /// The memory budget. Clones share it.
 #[derive(Clone)]

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use discovery::Registry;
@@ -20,27 +19,14 @@ use tonic::service::Routes;
 use crate::error::{ServeError, StartError};
 use crate::grpc;
 use crate::http::{self, Hosts, HttpState, origins};
-use crate::observer::{ObservedModel, Observer};
-use crate::options::{Dialects, STEP_TOKENS, ServedModel, ServiceLimits, ServiceOptions};
-use crate::replicas::{self, Dialer};
+use crate::observer::Observer;
+use crate::options::{Dialects, ServedModel, ServiceLimits, ServiceOptions};
+use crate::replicas::{self, Aliases, Dialer};
 use crate::runner::Runner;
-use crate::scoring::{Model, ScoreCache, ScoringService};
+use crate::scoring::{Model, ScoringService};
 use crate::tenants::{Accounts, guard};
 use crate::tokenizers::Tokenizers;
 use crate::versions::Versions;
-
-/// The parts of a gateway that the tasks of all its models share.
-struct ModelStarter<'a> {
-    gateway: &'a Arc<str>,
-    limits: ServiceLimits,
-    routing: Routing,
-    protocol: protocol::Versions,
-    /// Size of each model's cache of prompts, in bytes.
-    prompt_cache: usize,
-    accounts: &'a Arc<Accounts>,
-    network: &'a Network,
-    stop: &'a CancellationToken,
-}
 
 /// A running gateway that follows its replicas. Dropping it closes the links to them.
 pub struct Gateway {
@@ -53,25 +39,226 @@ pub struct Gateway {
     _stop: DropGuard,
 }
 
+/// The parts of a gateway that the tasks of all its models share.
+struct ModelStarter<'a> {
+    gateway_name: &'a Arc<str>,
+    limits: ServiceLimits,
+    routing: Routing,
+    protocol: protocol::Versions,
+    /// Size of each model's cache of prompts.
+    prompt_cache_bytes: usize,
+    accounts: &'a Arc<Accounts>,
+    network: &'a Network,
+    stop: &'a CancellationToken,
+}
+
+/// Tokens per step, until a replica has reported its own.
+const DEFAULT_STEP_TOKENS: u64 = 8192;
 /// Time for connections to close after all of their requests were answered or cancelled.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+// === impl Gateway ===
+
+impl Gateway {
+    /// Starts a gateway for the models in `options` and follows their replicas.
+    ///
+    /// # Errors
+    /// Returns an error if the options are invalid.
+    ///
+    /// # Panics
+    /// Panics outside of a tokio runtime.
+    pub fn start(options: ServiceOptions, registry: Registry, network: Network) -> Result<Self, StartError> {
+        let ServiceOptions { limits, routing, .. } = options;
+        limits.check()?;
+        routing.check()?;
+        http::check_dialects(&options.dialects)?;
+
+        let stop = CancellationToken::new();
+        let name = Arc::<str>::from(options.name);
+        let accounts = Arc::new(Accounts::start(&options.keys, options.tenants, &registry, &stop)?);
+        let tokenizers = Tokenizers::new(limits.tokenizer_threads.get())?;
+
+        let starter = ModelStarter {
+            gateway_name: &name,
+            limits,
+            routing,
+            protocol: options.protocol,
+            prompt_cache_bytes: limits.prompt_cache / options.models.len().max(1),
+            accounts: &accounts,
+            network: &network,
+            stop: &stop,
+        };
+        let models = starter.start_all(options.models)?;
+
+        let observer = Observer::new(&name, models.values(), Arc::clone(&accounts));
+        let scoring = Arc::new(ScoringService::new(models, tokenizers, accounts, &limits));
+        follow_replicas(&scoring, registry.clone(), stop.clone());
+
+        let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry));
+        for model in scoring.bases() {
+            tokio::spawn(Arc::clone(&versions).replace(Arc::clone(model), stop.clone()));
+        }
+
+        Ok(Self {
+            scoring,
+            observer,
+            versions,
+            limits,
+            hosts: options.hosts,
+            dialects: options.dialects,
+            _stop: stop.drop_guard(),
+        })
+    }
+
+    /// Returns an observer of the gateway's status.
+    pub fn observer(&self) -> Observer {
+        self.observer.clone()
+    }
+
+    /// Describes for operators which dialect answers which HTTP path, in one line per dialect.
+    pub fn dialects(&self) -> Vec<String> {
+        http::describe_paths(&self.dialects)
+    }
+
+    /// Serves clients, and `extra_routes` such as health checks, until `shutdown` is cancelled. Call it once.
+    ///
+    /// Shutdown takes these steps:
+    /// - The gateway still accepts requests for the `lame_duck` time.
+    /// - It then accepts no more, and finishes accepted requests within the `drain` time.
+    /// - It cancels the requests that are left. The result says if there were any.
+    ///
+    /// # Errors
+    /// Returns an error if the reflection service rejects its own protocol.
+    pub async fn serve(
+        &self,
+        server: Server,
+        extra_routes: Routes,
+        listener: Listener,
+        shutdown: CancellationToken,
+    ) -> Result<Ended, ServeError> {
+        let ScoringService { ending, ended, accounts, .. } = &*self.scoring;
+        if !accounts.need_keys() && !listener.is_private() {
+            tracing::info!("no API keys are set: anyone who can reach the gateway can use it");
+        }
+        self.versions.set_private(listener.is_private() || is_loopback(listener.address()));
+
+        let routes = self.routes(extra_routes, listener.address())?;
+        let server = server.with_body_limits(self.body_limits());
+        let mut serving = pin!(server.serve(listener, routes, ending.clone()));
+        let drain_timeout = async {
+            shutdown.cancelled().await;
+            sleep(self.limits.lame_duck).await;
+            ending.cancel();
+            sleep(self.limits.drain).await;
+        };
+        tokio::select! {
+            () = &mut serving => {
+                accounts.leave().await;
+                return Ok(Ended::Finished);
+            }
+            () = drain_timeout => tracing::warn!("requests did not finish within limits.drain, abandoning them"),
+        }
+
+        ended.cancel();
+        // do not wait longer for clients that do not read their responses
+        let _ = timeout(CLOSE_TIMEOUT, serving).await;
+        accounts.leave().await;
+        Ok(Ended::GaveUp)
+    }
+
+    /// Returns all routes: gRPC, HTTP dialects, the web page, and `extra_routes`. If keys are configured, each request
+    /// needs one. `listen_address` determines which host names are accepted.
+    ///
+    /// # Errors
+    /// Returns an error if the reflection service rejects its own protocol.
+    pub(crate) fn routes(&self, extra_routes: Routes, listen_address: &str) -> Result<Router, ServeError> {
+        let state = Arc::new(HttpState {
+            scoring: Arc::clone(&self.scoring),
+            observer: self.observer(),
+            versions: Arc::clone(&self.versions),
+            dialects: self.dialects.clone(),
+        });
+        let grpc_routes = grpc::routes(&state, extra_routes)?.into_axum_router();
+        let http_routes = http::routes(state, Hosts::new(&self.hosts, listen_address));
+        let mut routes = grpc_routes.fallback(http::not_found).merge(http_routes);
+
+        let accounts = &self.scoring.accounts;
+        if accounts.need_keys() {
+            routes = routes.layer(from_fn_with_state(Arc::clone(accounts), guard::check));
+        }
+        // the last layer runs first, so preflight requests need no key
+        if !self.dialects.origins.is_empty() {
+            let origins: Arc<[String]> = self.dialects.origins.as_slice().into();
+            routes = routes.layer(from_fn_with_state(origins, origins::handle_cors));
+        }
+        Ok(routes)
+    }
+
+    /// Returns the limits on the memory for clients' messages.
+    fn body_limits(&self) -> BodyLimits {
+        let accounts = Arc::clone(&self.scoring.accounts);
+        BodyLimits {
+            message: self.limits.message,
+            setting: "limits.message",
+            held: self.limits.queue_bytes,
+            holder: Arc::new(move |headers| accounts.holder(headers)),
+            weigh: proto::weight,
+        }
+    }
+}
+
+/// Starts the task that passes the changes of the registry to the tasks of all models.
+fn follow_replicas(scoring: &ScoringService, registry: Registry, stop: CancellationToken) {
+    let mut aliases = Aliases::new();
+    for model in scoring.bases() {
+        // the name of one model wins over the alias of another
+        for alias in model.aliases.iter().filter(|alias| !scoring.models.contains_key(*alias)) {
+            aliases.insert(alias.clone(), model.name.clone());
+        }
+    }
+
+    let runners: Vec<_> = scoring.bases().map(|model| model.runner.clone()).collect();
+    let publish = move |change: RegistryChange| {
+        for runner in &runners {
+            runner.happened(Event::Registry(change.clone()));
+        }
+    };
+    tokio::spawn(replicas::follow(registry, publish, aliases, stop));
+}
 
 // === impl ModelStarter ===
 
 impl ModelStarter<'_> {
+    /// Starts the tasks of all models. Returns the models and their adapters by name.
+    fn start_all(&self, served_models: Vec<ServedModel>) -> Result<BTreeMap<String, Arc<Model>>, StartError> {
+        let mut models = BTreeMap::new();
+        for served in served_models {
+            for model in self.start(served)? {
+                if let Some(duplicate) = models.insert(model.name.clone(), Arc::new(model)) {
+                    return Err(StartError::SameName(duplicate.name.clone()));
+                }
+            }
+        }
+
+        if models.is_empty() {
+            return Err(StartError::NoModels);
+        }
+        Ok(models)
+    }
+
     /// Starts the task of a model. Returns the model and its adapters, as clients name them.
     fn start(&self, served: ServedModel) -> Result<impl Iterator<Item = Model>, StartError> {
         if served.name.is_empty() || served.max_length == 0 {
             return Err(StartError::Model(served.name));
         }
 
-        let Self { gateway, limits, routing, protocol, .. } = *self;
+        let Self { gateway_name: gateway, limits, routing, protocol, .. } = *self;
         let name = Arc::<str>::from(served.name.as_str());
         let longest = served.max_length as u64;
         let limits = QueueLimits { tokens: limits.queue_tokens, conversations: limits.queue_conversations, longest };
         let terms =
             Terms { gateway: Arc::clone(gateway), model: Arc::clone(&name), vocab: served.vocab, longest, protocol };
-        let core = Core::new(Settings { limits, routing, step_tokens: STEP_TOKENS }, terms);
+        let core = Core::new(Settings { limits, routing, step_tokens: DEFAULT_STEP_TOKENS }, terms);
 
         let dialer = Dialer {
             gateway: Arc::clone(gateway),
@@ -89,7 +276,7 @@ impl ModelStarter<'_> {
             aliases: served.aliases,
             adapter: Arc::default(),
             normalization: served.encoder.normalization(),
-            encoder: Arc::new(served.encoder.with_cache(self.prompt_cache)),
+            encoder: Arc::new(served.encoder.with_cache(self.prompt_cache_bytes)),
             architecture: served.architecture,
             pools_tokens: served.pools_tokens,
             max_length: served.max_length,
@@ -97,167 +284,5 @@ impl ModelStarter<'_> {
             sampler: Arc::default(),
         };
         Ok(model.with_adapters(served.adapters))
-    }
-}
-
-// === impl Gateway ===
-
-impl Gateway {
-    /// Starts a gateway for the models in `options` and follows their replicas.
-    ///
-    /// # Errors
-    /// Returns an error if the options are invalid.
-    ///
-    /// # Panics
-    /// Panics outside of a tokio runtime.
-    pub fn start(options: ServiceOptions, registry: Registry, network: Network) -> Result<Self, StartError> {
-        let ServiceOptions { limits, routing, .. } = options;
-        limits.check()?;
-        routing.check()?;
-        http::check_dialects(&options.dialects)?;
-        let stop = CancellationToken::new();
-        let name = Arc::<str>::from(options.name);
-        let accounts = Arc::new(Accounts::start(&options.keys, options.tenants, &registry, &stop)?);
-        let tokenizers = Tokenizers::new(limits.tokenizer_threads.get())?;
-        let mut models = BTreeMap::new();
-        let starter = ModelStarter {
-            gateway: &name,
-            limits,
-            routing,
-            protocol: options.protocol,
-            prompt_cache: limits.prompt_cache / options.models.len().max(1),
-            accounts: &accounts,
-            network: &network,
-            stop: &stop,
-        };
-        for served in options.models {
-            for model in starter.start(served)? {
-                if let Some(same) = models.insert(model.name.clone(), Arc::new(model)) {
-                    return Err(StartError::SameName(same.name.clone()));
-                }
-            }
-        }
-        if models.is_empty() {
-            return Err(StartError::NoModels);
-        }
-        let observer = Observer::new(&name, ObservedModel::of(models.values()), Arc::clone(&accounts));
-        let bases = || models.values().filter(|model| model.adapter.is_empty());
-        let runners: Vec<_> = bases().map(|model| model.runner.clone()).collect();
-        let aliases = bases().flat_map(|model| model.aliases.iter().map(|alias| (alias.clone(), model.name.clone())));
-        let aliases = aliases.filter(|(alias, _)| !models.contains_key(alias)).collect();
-        let publish = move |change: RegistryChange| {
-            for runner in &runners {
-                runner.happened(Event::Registry(change.clone()));
-            }
-        };
-        tokio::spawn(replicas::follow(registry.clone(), publish, aliases, stop.clone()));
-        let scoring = ScoringService {
-            models,
-            tokenizers,
-            accounts,
-            kept: Arc::new(ScoreCache::new(limits.score_cache)),
-            default_timeout: limits.timeout,
-            stream_items: limits.stream_items.get(),
-            largest: limits.message,
-            lanes: AtomicU64::new(0),
-            sequences: std::sync::Mutex::default(),
-            ending: CancellationToken::new(),
-            ended: CancellationToken::new(),
-        };
-        let (scoring, hosts, dialects) = (Arc::new(scoring), options.hosts, options.dialects);
-        let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry));
-        for model in scoring.bases() {
-            tokio::spawn(Arc::clone(&versions).replace(Arc::clone(model), stop.clone()));
-        }
-        Ok(Self { scoring, observer, versions, limits, hosts, dialects, _stop: stop.drop_guard() })
-    }
-
-    /// Returns an observer of the gateway's status.
-    pub fn observer(&self) -> Observer {
-        self.observer.clone()
-    }
-
-    /// Describes for operators which dialect answers which HTTP path, in one line per dialect.
-    pub fn dialects(&self) -> Vec<String> {
-        http::described(&self.dialects)
-    }
-
-    /// Returns the limits on the memory for clients' messages.
-    fn intake(&self) -> BodyLimits {
-        let accounts = Arc::clone(&self.scoring.accounts);
-        BodyLimits {
-            message: self.limits.message,
-            setting: "limits.message",
-            held: self.limits.queue_bytes,
-            holder: Arc::new(move |headers| accounts.holder(headers)),
-            weigh: proto::weight,
-        }
-    }
-
-    /// Returns all routes: gRPC, HTTP dialects, the web page, and the routes in `others`. If keys are configured, each
-    /// request needs one. The address in `listens` determines which host names are accepted.
-    ///
-    /// # Errors
-    /// Returns an error if the reflection service rejects its own protocol.
-    pub(crate) fn routes(&self, others: Routes, listens: &str) -> Result<Router, ServeError> {
-        let (scoring, observer, largest) = (Arc::clone(&self.scoring), self.observer(), self.limits.message);
-        let (versions, dialects) = (Arc::clone(&self.versions), self.dialects.clone());
-        let state = Arc::new(HttpState { scoring, observer, versions, largest, dialects });
-        let routes = grpc::routes(&state, others)?.into_axum_router();
-        let routes = routes.fallback(http::nothing).merge(http::routes(state, Hosts::new(&self.hosts, listens)));
-        let accounts = &self.scoring.accounts;
-        let routes = match accounts.need_keys() {
-            true => routes.layer(from_fn_with_state(Arc::clone(accounts), guard::check)),
-            false => routes,
-        };
-        let origins: Arc<[String]> = self.dialects.origins.as_slice().into();
-        Ok(match origins.is_empty() {
-            true => routes,
-            false => routes.layer(from_fn_with_state(origins, origins::check)),
-        })
-    }
-
-    /// Serves clients, and `others` such as health checks, until `shutdown` is cancelled. Call it once.
-    ///
-    /// Shutdown takes these steps:
-    /// - The gateway still accepts requests for the `lame_duck` time.
-    /// - It then accepts no more, and finishes accepted requests within the `drain` time.
-    /// - It cancels the requests that are left. The result says if there were any.
-    ///
-    /// # Errors
-    /// Returns an error if the reflection service rejects its own protocol.
-    pub async fn serve(
-        &self,
-        server: Server,
-        others: Routes,
-        listener: Listener,
-        shutdown: CancellationToken,
-    ) -> Result<Ended, ServeError> {
-        let ScoringService { ending, ended, accounts, .. } = &*self.scoring;
-        if !accounts.need_keys() && !listener.is_private() {
-            tracing::info!("no API keys are set: anyone who can reach the gateway can use it");
-        }
-        self.versions.set_private(listener.is_private() || is_loopback(listener.address()));
-        let routes = self.routes(others, listener.address())?;
-        let server = server.with_body_limits(self.intake());
-        let mut serving = pin!(server.serve(listener, routes, ending.clone()));
-        let late = async {
-            shutdown.cancelled().await;
-            sleep(self.limits.lame_duck).await;
-            ending.cancel();
-            sleep(self.limits.drain).await;
-        };
-        tokio::select! {
-            () = &mut serving => {
-                accounts.leave().await;
-                return Ok(Ended::Finished);
-            }
-            () = late => tracing::warn!("requests did not finish within limits.drain, abandoning them"),
-        }
-        ended.cancel();
-        // do not wait longer for clients that do not read their responses
-        let _ = timeout(CLOSE_TIMEOUT, serving).await;
-        accounts.leave().await;
-        Ok(Ended::GaveUp)
     }
 }

@@ -11,6 +11,7 @@ use tonic::Code;
 
 /// All metrics of the gateway.
 pub const METRICS: &[Metric] = &[
+    // calls and their scores
     Metric::counter("assay_gateway_requests_total", "Calls that have ended, by name and gRPC status code"),
     Metric::counter("assay_gateway_items_total", "Conversations and groups that came in"),
     Metric::counter("assay_gateway_conversations_total", "Conversations that were answered, by status"),
@@ -27,9 +28,11 @@ pub const METRICS: &[Metric] = &[
         "How long requests take: tokenize, queue, compute, and total",
         &[0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0],
     ),
+    // caches
     Metric::counter("assay_gateway_prompt_cache_hits_total", "Prompts whose token ids were in the cache"),
     Metric::counter("assay_gateway_prompt_cache_misses_total", "Prompts whose token ids were not in the cache"),
     Metric::counter("assay_gateway_cached_total", "Conversations whose score another call of the tenant had computed"),
+    // replicas and queues
     Metric::gauge("assay_gateway_replicas", "Replicas by state: ready, standby, loading or failed"),
     Metric::gauge("assay_gateway_promoted_generation", "The generation of the weights that was promoted; 0 for none"),
     Metric::gauge("assay_gateway_held_requests", "Requests that came in and are not answered"),
@@ -40,9 +43,11 @@ pub const METRICS: &[Metric] = &[
     Metric::gauge("assay_gateway_tokens_per_second", "Tokens computed a second while there is something to compute"),
     Metric::counter("assay_gateway_retries_total", "Pieces that were sent again, because a replica went away"),
     Metric::counter("assay_gateway_discarded_answers_total", "Answers that came too late, or of an earlier epoch"),
+    // tokenizer
     Metric::gauge("assay_gateway_tokenizer_waiting_jobs", "Calls and items that wait to be tokenized"),
     Metric::gauge("assay_gateway_tokenizer_waiting_bytes", "Bytes of text that wait to be tokenized"),
     Metric::gauge("assay_gateway_tokenizer_memory_bytes", "Memory that what is being tokenized takes, about"),
+    // tenants and keys
     Metric::gauge("assay_gateway_waiting_tokens", "Tokens that wait for a replica, by tenant"),
     Metric::gauge("assay_gateway_waiting_pieces", "Pieces that wait for a replica, by tenant"),
     Metric::gauge("assay_gateway_waiting_oldest_seconds", "How long the oldest piece of a tenant has waited"),
@@ -63,6 +68,7 @@ pub const METRICS: &[Metric] = &[
         "assay_gateway_audit_lost_total",
         "Calls that the audit log has no line of, as it could not be written",
     ),
+    // statistics of recent scores
     Metric::gauge("assay_gateway_score_mean", "The mean of the scores of the last minutes, by model and tenant"),
     Metric::gauge("assay_gateway_score_deviation", "The standard deviation of these scores"),
     Metric::gauge(
@@ -89,41 +95,43 @@ pub(crate) struct Owner {
 }
 
 /// Counts a finished call.
-pub(crate) fn request_done(rpc: &'static str, code: Code) {
+pub(crate) fn count_request(rpc: &'static str, code: Code) {
     counter!("assay_gateway_requests_total", "rpc" => rpc, "code" => code_name(code)).increment(1);
 }
 
 /// Counts answered conversations by status.
-pub(crate) fn conversations_done(owner: &Owner, status: v1::Status, count: u64) {
+pub(crate) fn count_conversations(owner: &Owner, status: v1::Status, count: u64) {
     let labels = [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("status", status.word())];
     counter!("assay_gateway_conversations_total", &labels).increment(count);
 }
 
 /// Counts received items.
-pub(crate) fn items(owner: &Owner, count: u64) {
+pub(crate) fn count_items(owner: &Owner, count: u64) {
     counter!("assay_gateway_items_total", &labels(owner)).increment(count);
 }
 
 /// Counts the tokens of scored conversations, and those of them that were computed.
-pub(crate) fn tokens(owner: &Owner, tokens: u64, computed: u64) {
+pub(crate) fn count_tokens(owner: &Owner, tokens: u64, computed: u64) {
     counter!("assay_gateway_tokens_total", &labels(owner)).increment(tokens);
     counter!("assay_gateway_tokens_computed_total", &labels(owner)).increment(computed);
     counter!("assay_gateway_tokens_saved_total", &labels(owner)).increment(tokens.saturating_sub(computed));
 }
 
 /// Counts conversations that got the score of another call.
-pub(crate) fn cached(owner: &Owner, count: u64) {
+pub(crate) fn count_cached(owner: &Owner, count: u64) {
     counter!("assay_gateway_cached_total", &labels(owner)).increment(count);
 }
 
 /// Records scores.
-pub(crate) fn scores(owner: &Owner, scores: impl Iterator<Item = f32>) {
+pub(crate) fn record_scores(owner: &Owner, scores: impl Iterator<Item = f32>) {
     let histogram = histogram!("assay_gateway_score", &labels(owner));
-    scores.for_each(|score| histogram.record(score));
+    for score in scores {
+        histogram.record(score);
+    }
 }
 
 /// Records the duration of a stage.
-pub(crate) fn stage(model: &str, stage: RequestStage, time: Duration) {
+pub(crate) fn record_stage(model: &str, stage: RequestStage, time: Duration) {
     let name = match stage {
         RequestStage::Tokenize => "tokenize",
         RequestStage::Queue => "queue",
@@ -134,14 +142,14 @@ pub(crate) fn stage(model: &str, stage: RequestStage, time: Duration) {
 }
 
 /// Sets the gauges of the tokenizer: waiting jobs, their bytes of text, and the memory in use.
-pub(crate) fn tokenizers(jobs: usize, bytes: u64, memory: usize) {
+pub(crate) fn set_tokenizers(jobs: usize, bytes: u64, memory: usize) {
     gauge!("assay_gateway_tokenizer_waiting_jobs").set(jobs as f64);
     gauge!("assay_gateway_tokenizer_waiting_bytes").set(bytes as f64);
     gauge!("assay_gateway_tokenizer_memory_bytes").set(memory as f64);
 }
 
 /// Sets the total hits and misses of the prompt cache.
-pub(crate) fn prompt_cache(model: &str, (hits, misses): (u64, u64)) {
+pub(crate) fn set_prompt_cache(model: &str, hits: u64, misses: u64) {
     counter!("assay_gateway_prompt_cache_hits_total", "model" => model.to_owned()).absolute(hits);
     counter!("assay_gateway_prompt_cache_misses_total", "model" => model.to_owned()).absolute(misses);
 }
@@ -176,40 +184,44 @@ pub(crate) fn core(model: &str, stats: &CoreStats) {
     counter!("assay_gateway_discarded_answers_total", model).absolute(stats.discarded);
 }
 
-/// Sets the queue gauges of each tenant. `before` lists the tenants that had a gauge; those that no longer wait are set
-/// to 0. Returns the tenants that have a gauge now.
+/// Sets the queue gauges of each tenant. Tenants with the same `label` are added up.
+///
+/// `previous` lists the labels that had a gauge; those that no longer wait are set to 0. Returns the labels that have a
+/// gauge now.
 pub(crate) fn waiting(
     model: &str,
     label: impl Fn(&str) -> String,
-    waiting: &[TenantStatus],
-    before: Vec<String>,
+    backlogs: &[TenantStatus],
+    previous: Vec<String>,
 ) -> Vec<String> {
-    let mut now: Vec<TenantStatus> = Vec::new();
-    for backlog in waiting {
+    let mut totals: Vec<TenantStatus> = Vec::new();
+    for backlog in backlogs {
         let tenant = label(&backlog.tenant);
-        match now.iter_mut().find(|known| known.tenant == tenant) {
-            Some(known) => {
-                known.tokens += backlog.tokens;
-                known.pieces += backlog.pieces;
-                known.oldest_seconds = known.oldest_seconds.max(backlog.oldest_seconds);
+        match totals.iter_mut().find(|total| total.tenant == tenant) {
+            Some(total) => {
+                total.tokens += backlog.tokens;
+                total.pieces += backlog.pieces;
+                total.oldest_seconds = total.oldest_seconds.max(backlog.oldest_seconds);
             }
-            None => now.push(TenantStatus { tenant, ..backlog.clone() }),
+            None => totals.push(TenantStatus { tenant, ..backlog.clone() }),
         }
     }
-    let gone = before.into_iter().filter(|tenant| now.iter().all(|known| known.tenant != *tenant));
-    let gone: Vec<_> = gone.map(|tenant| TenantStatus { tenant, ..TenantStatus::default() }).collect();
-    for backlog in now.iter().chain(&gone) {
-        let labels = [("model", model.to_owned()), ("tenant", backlog.tenant.clone())];
-        gauge!("assay_gateway_waiting_tokens", &labels).set(backlog.tokens as f64);
-        gauge!("assay_gateway_waiting_pieces", &labels).set(backlog.pieces as f64);
-        gauge!("assay_gateway_waiting_oldest_seconds", &labels).set(backlog.oldest_seconds);
+
+    let idle = previous.into_iter().filter(|tenant| totals.iter().all(|total| total.tenant != *tenant));
+    let zeros: Vec<_> = idle.map(|tenant| TenantStatus { tenant, ..TenantStatus::default() }).collect();
+
+    for total in totals.iter().chain(&zeros) {
+        let labels = [("model", model.to_owned()), ("tenant", total.tenant.clone())];
+        gauge!("assay_gateway_waiting_tokens", &labels).set(total.tokens as f64);
+        gauge!("assay_gateway_waiting_pieces", &labels).set(total.pieces as f64);
+        gauge!("assay_gateway_waiting_oldest_seconds", &labels).set(total.oldest_seconds);
     }
-    now.into_iter().map(|backlog| backlog.tenant).collect()
+    totals.into_iter().map(|total| total.tenant).collect()
 }
 
 /// Sets the number of valid and of broken keys.
-pub(crate) fn keys(good: usize, broken: usize) {
-    gauge!("assay_gateway_keys").set(good as f64);
+pub(crate) fn keys(valid: usize, broken: usize) {
+    gauge!("assay_gateway_keys").set(valid as f64);
     gauge!("assay_gateway_keys_broken").set(broken as f64);
 }
 

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use crate::problem::Problem;
 use crate::runner::{self, Observation};
-use crate::scoring::Model;
+use crate::scoring::{Model, saturating_u32};
 use crate::tenants::Accounts;
 
 /// Observes a gateway. Clones share it. It does not keep the gateway alive.
@@ -24,31 +24,31 @@ pub struct Observer {
 }
 
 /// A model with its adapters, which share its task.
-pub(crate) struct ObservedModel {
+struct ObservedModel {
     watcher: runner::Watcher,
     max_length: usize,
     /// An empty name for the model itself, and the names of its adapters.
     adapters: Vec<Arc<str>>,
 }
 
-impl ObservedModel {
-    /// Groups adapters with their bases.
-    pub(crate) fn of<'a>(models: impl Iterator<Item = &'a Arc<Model>>) -> BTreeMap<String, Self> {
-        let mut observed = BTreeMap::new();
-        for model in models {
-            let (watcher, max_length) = (model.runner.watcher(), model.max_length);
-            let new = || Self { watcher, max_length, adapters: Vec::new() };
-            observed.entry(model.base.clone()).or_insert_with(new).adapters.push(Arc::clone(&model.adapter));
-        }
-        observed
-    }
-}
-
 // === impl Observer ===
 
 impl Observer {
-    pub(crate) fn new(gateway: &str, models: BTreeMap<String, ObservedModel>, accounts: Arc<Accounts>) -> Self {
-        Self { gateway: gateway.into(), models: Arc::new(models), accounts }
+    pub(crate) fn new<'a>(
+        gateway: &str,
+        models: impl Iterator<Item = &'a Arc<Model>>,
+        accounts: Arc<Accounts>,
+    ) -> Self {
+        let mut bases = BTreeMap::new();
+        for model in models {
+            let base = bases.entry(model.base.clone()).or_insert_with(|| ObservedModel {
+                watcher: model.runner.watcher(),
+                max_length: model.max_length,
+                adapters: Vec::new(),
+            });
+            base.adapters.push(Arc::clone(&model.adapter));
+        }
+        Self { gateway: gateway.into(), models: Arc::new(bases), accounts }
     }
 
     /// Returns true if at least one replica accepts work.
@@ -61,7 +61,7 @@ impl Observer {
     pub async fn until(&self, ready: bool) {
         let mut changes: Vec<_> = self.models.values().map(|model| model.watcher.changes()).collect();
         while self.is_ready() != ready {
-            any_change(&mut changes).await;
+            wait_for_any_change(&mut changes).await;
         }
     }
 
@@ -69,6 +69,7 @@ impl Observer {
     pub(crate) async fn status_for(&self, headers: &HeaderMap) -> Result<v1::GetStatusResponse, Problem> {
         let account = self.accounts.identify(headers)?;
         let mut status = self.status().await;
+
         status.usage.retain(|usage| account.sees(&usage.tenant));
         for model in &mut status.models {
             model.waiting.retain(|waiting| account.sees(&waiting.tenant));
@@ -80,77 +81,27 @@ impl Observer {
     pub async fn status(&self) -> v1::GetStatusResponse {
         let mut models = Vec::with_capacity(self.models.len());
         let mut replicas = BTreeMap::new();
-        for (name, ObservedModel { watcher, max_length, adapters }) in self.models.iter() {
-            let serving = watcher.serving();
-            let Observation { stats, waiting, scored, replicas: seen } = watcher.observe().await.unwrap_or_default();
-            for replica in seen {
+        for (name, model) in self.models.iter() {
+            let serving = model.watcher.serving();
+            let mut observation = model.watcher.observe().await.unwrap_or_default();
+
+            for replica in std::mem::take(&mut observation.replicas) {
                 // each model's core lists all replicas; the entry of the replica's own model has more detail
                 if replica.model == *name || !replicas.contains_key(&replica.name) {
-                    replicas.insert(replica.name.clone(), status_of(replica));
+                    replicas.insert(replica.name.clone(), replica_status(replica));
                 }
             }
-            let queue = v1::ModelStatus {
-                conversations: stats.conversations,
-                waiting_tokens: stats.waiting_tokens,
-                sent_tokens: stats.sent_tokens,
-                tokens_per_second: stats.tokens_per_second.unwrap_or_default(),
-                retried: stats.retried,
-                waiting,
-                ..v1::ModelStatus::default()
-            };
-            models.extend(adapters.iter().map(|adapter| {
-                let version = serving.version_of(adapter);
-                let has_it = u32::from(version.is_some());
-                let (generation, fingerprint) =
-                    version.map_or_else(Default::default, |it| (it.generation, it.fingerprint.to_string()));
-                let scored = scored.get(adapter).copied().unwrap_or_default();
-                // adapters wait in the queue of their base
-                let (name, queue) = match adapter.is_empty() {
-                    true => (name.clone(), queue.clone()),
-                    false => (adapter.to_string(), v1::ModelStatus::default()),
-                };
-                v1::ModelStatus {
-                    name,
-                    max_length: small(*max_length),
-                    generation,
-                    fingerprint,
-                    replicas_ready: has_it * small(serving.ready),
-                    replicas_standby: has_it * small(serving.standby),
-                    scored_tokens: scored.tokens,
-                    scores: scored.scores,
-                    ..queue
-                }
-            }));
+            models.extend(model.adapters.iter().map(|adapter| model.status(name, adapter, &serving, &observation)));
         }
-        models.sort_by(|one, other| one.name.cmp(&other.name));
-        let replicas = replicas.into_values().collect();
-        let usage = self.accounts.used();
-        v1::GetStatusResponse { gateway: self.gateway.to_string(), models, replicas, usage }
-    }
-}
+        models.sort_by(|a, b| a.name.cmp(&b.name));
 
-fn status_of(replica: ReplicaView) -> v1::ReplicaStatus {
-    use v1::ReplicaState::{Away, Dialing, Draining, Lost, Ready, Refused, Standby};
-    let reason = replica.why();
-    let ReplicaView { name, model, address, ranks, world_size, epoch, role } = replica;
-    let state = match role {
-        ReplicaRole::Away => Away,
-        ReplicaRole::Dialing => Dialing,
-        ReplicaRole::Ready => Ready,
-        ReplicaRole::Standby => Standby,
-        ReplicaRole::Draining => Draining,
-        ReplicaRole::Lost(_) => Lost,
-        ReplicaRole::Refused(_) => Refused,
-    };
-    let progress = |rank: RankView| match rank.state {
-        RankPhase::Loading => v1::RankProgress::Loading,
-        RankPhase::Ready => v1::RankProgress::Ready,
-        RankPhase::Serving => v1::RankProgress::Serving,
-        RankPhase::Draining => v1::RankProgress::Draining,
-    };
-    let ranks = ranks.into_iter().map(|(rank, it)| v1::RankStatus { rank, progress: progress(it).into() });
-    let (ranks, state) = (ranks.collect(), state.into());
-    v1::ReplicaStatus { name, model, address, epoch, world_size, ranks, state, reason }
+        v1::GetStatusResponse {
+            gateway: self.gateway.to_string(),
+            models,
+            replicas: replicas.into_values().collect(),
+            usage: self.accounts.used(),
+        }
+    }
 }
 
 /// Answers while the gateway drains, too.
@@ -164,17 +115,79 @@ impl StatusService for Observer {
     }
 }
 
-fn small(number: usize) -> u32 {
-    u32::try_from(number).unwrap_or(u32::MAX)
+// === impl ObservedModel ===
+
+impl ObservedModel {
+    /// Returns the status of an adapter, or of the model `base` itself if `adapter` is empty.
+    fn status(&self, base: &str, adapter: &str, serving: &Serving, observation: &Observation) -> v1::ModelStatus {
+        let Observation { stats, waiting, scored, .. } = observation;
+        let totals = scored.get(adapter).copied().unwrap_or_default();
+        let mut status = v1::ModelStatus {
+            name: if adapter.is_empty() { base } else { adapter }.to_owned(),
+            max_length: saturating_u32(self.max_length),
+            scored_tokens: totals.tokens,
+            scores: totals.scores,
+            ..v1::ModelStatus::default()
+        };
+
+        if let Some(version) = serving.version_of(adapter) {
+            status.generation = version.generation;
+            status.fingerprint = version.fingerprint.to_string();
+            status.replicas_ready = saturating_u32(serving.ready);
+            status.replicas_standby = saturating_u32(serving.standby);
+        }
+
+        // adapters wait in the queue of their base
+        if adapter.is_empty() {
+            status.conversations = stats.conversations;
+            status.waiting_tokens = stats.waiting_tokens;
+            status.sent_tokens = stats.sent_tokens;
+            status.tokens_per_second = stats.tokens_per_second.unwrap_or_default();
+            status.retried = stats.retried;
+            status.waiting.clone_from(waiting);
+        }
+        status
+    }
 }
 
-async fn any_change(changes: &mut Vec<watch::Receiver<Serving>>) {
-    let waits = changes.iter_mut().map(|change| Box::pin(change.changed()));
-    let (changed, ended, _) = match waits.len() {
-        0 => std::future::pending().await,
-        _ => futures_util::future::select_all(waits).await,
+fn replica_status(replica: ReplicaView) -> v1::ReplicaStatus {
+    use v1::ReplicaState::{Away, Dialing, Draining, Lost, Ready, Refused, Standby};
+
+    let reason = replica.why();
+    let ReplicaView { name, model, address, ranks, world_size, epoch, role } = replica;
+
+    let state = match role {
+        ReplicaRole::Away => Away,
+        ReplicaRole::Dialing => Dialing,
+        ReplicaRole::Ready => Ready,
+        ReplicaRole::Standby => Standby,
+        ReplicaRole::Draining => Draining,
+        ReplicaRole::Lost(_) => Lost,
+        ReplicaRole::Refused(_) => Refused,
     };
-    if changed.is_err() {
-        changes.swap_remove(ended);
+
+    let progress = |rank: RankView| match rank.state {
+        RankPhase::Loading => v1::RankProgress::Loading,
+        RankPhase::Ready => v1::RankProgress::Ready,
+        RankPhase::Serving => v1::RankProgress::Serving,
+        RankPhase::Draining => v1::RankProgress::Draining,
+    };
+    let ranks =
+        ranks.into_iter().map(|(rank, view)| v1::RankStatus { rank, progress: progress(view).into() }).collect();
+
+    v1::ReplicaStatus { name, model, address, epoch, world_size, ranks, state: state.into(), reason }
+}
+
+/// Waits until one of the receivers is notified. Removes a receiver whose task has ended, and waits forever once none
+/// is left.
+async fn wait_for_any_change(receivers: &mut Vec<watch::Receiver<Serving>>) {
+    if receivers.is_empty() {
+        return std::future::pending().await;
+    }
+
+    let changes = receivers.iter_mut().map(|receiver| Box::pin(receiver.changed()));
+    let (result, index, _) = futures_util::future::select_all(changes).await;
+    if result.is_err() {
+        receivers.swap_remove(index);
     }
 }

@@ -14,9 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::tenants::{KeyOptions, Tenants};
 
-/// Tokens per step, until a replica has reported its own.
-pub(crate) const STEP_TOKENS: u64 = 8192;
-
 /// All options of a gateway.
 pub struct ServiceOptions {
     /// The name of the gateway in the logs of replicas.
@@ -122,6 +119,9 @@ pub struct ServedAdapter {
     pub rules: Option<String>,
 }
 
+/// Maximum number of tokenizer threads. No machine has more cores.
+const MAX_TOKENIZER_THREADS: usize = 1024;
+
 // === impl ServiceOptions ===
 
 impl ServiceOptions {
@@ -179,12 +179,9 @@ impl ServiceLimits {
         ensure(self.queue_tokens > 0, "limits.queue_tokens", "at least 1")?;
         ensure(self.queue_conversations > 0, "limits.queue_conversations", "at least 1")?;
         ensure(self.message > 0, "limits.message", "more than 0B")?;
-        let least = self.message.saturating_mul(4);
-        ensure(self.queue_bytes >= least, "limits.queue_bytes", "at least four times limits.message")?;
-        ensure(self.tokenizer_threads.get() <= MOST_THREADS, "limits.tokenizer_threads", "at most 1024")?;
+        let min_queue_bytes = self.message.saturating_mul(4);
+        ensure(self.queue_bytes >= min_queue_bytes, "limits.queue_bytes", "at least four times limits.message")?;
+        ensure(self.tokenizer_threads.get() <= MAX_TOKENIZER_THREADS, "limits.tokenizer_threads", "at most 1024")?;
         ensure(!self.timeout.is_zero(), "limits.timeout", "more than 0s")
     }
 }
-
-/// Maximum number of tokenizer threads. No machine has more cores.
-const MOST_THREADS: usize = 1024;

@@ -1,5 +1,5 @@
 //! Errors as values: a code to branch on, the place, and a message for people. They become gRPC or HTTP responses at
-//! the edge. [`Problem::meaning`] is the one table that maps codes to both.
+//! the edge. [`Problem::wire_codes`] is the one table that maps codes to both.
 //!
 //! Errors of a call:
 //!
@@ -65,6 +65,13 @@ pub(crate) struct Problem {
     pub(crate) retry_after: Option<Duration>,
 }
 
+/// The codes with which a problem is sent to clients.
+struct WireCodes {
+    grpc: tonic::Code,
+    conversation: v1::Status,
+    http: StatusCode,
+}
+
 // === impl Problem ===
 
 impl Problem {
@@ -88,7 +95,7 @@ impl Problem {
         Self::new(Code::DeadlineExceeded, "the deadline has passed")
     }
 
-    pub(crate) fn ending() -> Self {
+    pub(crate) fn shutting_down() -> Self {
         Self::new(Code::Ending, "the gateway is shutting down")
     }
 
@@ -97,33 +104,34 @@ impl Problem {
     }
 
     /// Converts the failure of a tokenizer job that needed this many bytes.
-    pub(crate) fn untokenized(undone: JobError, bytes: usize) -> Self {
-        match undone {
+    pub(crate) fn from_job_error(error: JobError, bytes: usize) -> Self {
+        match error {
             JobError::TooLarge => Self::too_large(bytes),
             JobError::TooLate => Self::deadline(),
             JobError::Failed => Self::internal(),
         }
     }
 
-    /// Converts the failure of an admitted conversation. `why_none` explains why no replica is ready, if none is.
-    pub(crate) fn of_failure(failure: &ScoringFailure, why_none: Option<&str>) -> Self {
+    /// Converts the failure of an admitted conversation. `outage` explains why no replica is ready, if none is.
+    pub(crate) fn from_failure(failure: &ScoringFailure, outage: Option<&str>) -> Self {
         let code = match failure {
-            ScoringFailure::DeadlineExceeded if why_none.is_none() => Code::DeadlineExceeded,
+            ScoringFailure::DeadlineExceeded if outage.is_none() => Code::DeadlineExceeded,
             ScoringFailure::DeadlineExceeded | ScoringFailure::Unavailable | ScoringFailure::WeightsGone => {
                 Code::Unavailable
             }
             ScoringFailure::Disagreement(_) => Code::Disagreement,
             ScoringFailure::Replica(_) => Code::Replica,
         };
-        let why = why_none.filter(|_| code == Code::Unavailable).map(|why| format!(": {why}"));
-        Self::new(code, format!("{failure}{}", why.unwrap_or_default()))
+
+        let suffix = outage.filter(|_| code == Code::Unavailable).map(|outage| format!(": {outage}"));
+        Self::new(code, format!("{failure}{}", suffix.unwrap_or_default()))
     }
 
     /// Prepends the path of the containing field.
     #[must_use]
-    pub(crate) fn within(mut self, at: &str) -> Self {
-        let between = if self.path.is_empty() || self.path.starts_with('[') { "" } else { "." };
-        self.path = format!("{at}{between}{}", self.path);
+    pub(crate) fn within(mut self, parent: &str) -> Self {
+        let separator = if self.path.is_empty() || self.path.starts_with('[') { "" } else { "." };
+        self.path = format!("{parent}{separator}{}", self.path);
         self
     }
 
@@ -132,11 +140,27 @@ impl Problem {
         self.retry_after.is_some_and(|delay| delay > LONGEST_WAIT)
     }
 
+    /// Returns the gRPC code of a call that fails with this.
+    pub(crate) fn grpc_code(&self) -> tonic::Code {
+        self.wire_codes().grpc
+    }
+
+    /// Returns the status of a conversation that fails with this.
+    pub(crate) fn conversation_status(&self) -> v1::Status {
+        self.wire_codes().conversation
+    }
+
+    /// Returns the HTTP status of a response with this error.
+    pub(crate) fn http(&self) -> StatusCode {
+        self.wire_codes().http
+    }
+
     /// Maps the code to gRPC, to the status of a conversation, and to HTTP.
-    fn meaning(&self) -> (tonic::Code, v1::Status, StatusCode) {
+    fn wire_codes(&self) -> WireCodes {
         use tonic::Code as Rpc;
+
         let invalid = (Rpc::InvalidArgument, v1::Status::Invalid, StatusCode::BAD_REQUEST);
-        match self.code {
+        let (grpc, conversation, http) = match self.code {
             Code::Empty | Code::WrongType | Code::UnknownRole | Code::NotText | Code::Unsupported => invalid,
             Code::LastTurn | Code::NoTemplate | Code::Template | Code::Tokenizer | Code::TokenId => invalid,
             Code::SpecialToken | Code::BadRequest | Code::OtherOutput => invalid,
@@ -157,37 +181,20 @@ impl Problem {
             Code::Unspecified | Code::Disagreement | Code::Replica | Code::Internal => {
                 (Rpc::Internal, v1::Status::Internal, StatusCode::INTERNAL_SERVER_ERROR)
             }
-        }
-    }
-
-    /// Returns the gRPC code of a call that fails with this.
-    pub(crate) fn call(&self) -> tonic::Code {
-        self.meaning().0
-    }
-
-    /// Returns the status of a conversation that fails with this.
-    pub(crate) fn conversation(&self) -> v1::Status {
-        self.meaning().1
-    }
-
-    /// Returns the HTTP status of a response with this error.
-    pub(crate) fn http(&self) -> StatusCode {
-        self.meaning().2
+        };
+        WireCodes { grpc, conversation, http }
     }
 }
 
 impl From<Problem> for Status {
     fn from(problem: Problem) -> Self {
-        match problem.retry_after {
-            None => Self::new(problem.call(), problem.to_string()),
-            delay => {
-                let details = ErrorDetails::with_retry_info(delay);
-                let mut status = Self::with_error_details(problem.call(), problem.to_string(), details);
-                let seconds = delay.unwrap_or_default().as_secs_f64().ceil();
-                status.metadata_mut().insert("retry-after", MetadataValue::from(seconds as u64));
-                status
-            }
-        }
+        let Some(delay) = problem.retry_after else { return Self::new(problem.grpc_code(), problem.to_string()) };
+
+        let details = ErrorDetails::with_retry_info(Some(delay));
+        let mut status = Self::with_error_details(problem.grpc_code(), problem.to_string(), details);
+        let seconds = delay.as_secs_f64().ceil() as u64;
+        status.metadata_mut().insert("retry-after", MetadataValue::from(seconds));
+        status
     }
 }
 
@@ -247,8 +254,9 @@ impl From<AdmissionError> for Problem {
             AdmissionError::NotLoaded(_) => (Code::Unavailable, None),
             AdmissionError::Duplicate => (Code::Internal, None),
         };
-        let back = retry_after.map(|delay| format!(", retry in {:.1} s", delay.as_secs_f64()));
-        Self { retry_after, ..Self::new(code, format!("{refusal}{}", back.unwrap_or_default())) }
+
+        let suffix = retry_after.map(|delay| format!(", retry in {:.1} s", delay.as_secs_f64()));
+        Self { retry_after, ..Self::new(code, format!("{refusal}{}", suffix.unwrap_or_default())) }
     }
 }
 

@@ -42,7 +42,7 @@ pub(crate) trait Cancellation: Sync {
 /// The cost of a job.
 pub(crate) struct JobCost {
     /// The tenant and lane of the job.
-    pub(crate) share: QueueKey,
+    pub(crate) queue_key: QueueKey,
     /// Bytes of text. They determine the job's turn.
     pub(crate) bytes: usize,
     /// Bytes of memory that it uses.
@@ -66,26 +66,26 @@ struct RunningJob<'a, T> {
     tokenizers: &'a Tokenizers,
     /// True if the job is large enough for small ones to run in between.
     is_large: bool,
-    began: Instant,
+    started: Instant,
     /// Microseconds spent on other jobs since then.
-    others: AtomicU64,
+    yielded_micros: AtomicU64,
 }
 
 /// Removes a queued job when its caller goes away.
 struct CancelJobOnDrop<'a> {
     queue: &'a JobQueue,
-    number: u64,
+    id: u64,
 }
 
 /// Maximum memory of all running jobs, in bytes. It covers the text (a group's prompt once for each response), the data
 /// of each conversation, and the tokenizer's working memory.
 pub(crate) const MEMORY_LIMIT: usize = 256 << 20;
 /// Maximum size in bytes of a job that runs within another.
-const SMALL: usize = 32 << 10;
+const MAX_SMALL_JOB_BYTES: usize = 32 << 10;
 
 thread_local! {
     /// True while this thread runs a job within another.
-    static WITHIN: Cell<bool> = const { Cell::new(false) };
+    static IS_NESTED: Cell<bool> = const { Cell::new(false) };
 }
 
 // === impl Tokenizers ===
@@ -106,38 +106,48 @@ impl Tokenizers {
     /// Runs a job when it is its turn. Rayon's parallel iterators in the job use this pool.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
-        load: JobCost,
+        cost: JobCost,
         deadline: Instant,
         job: impl FnOnce(&dyn Cancellation) -> T + Send + 'static,
     ) -> Result<T, JobError> {
-        if load.memory > MEMORY_LIMIT {
+        if cost.memory > MEMORY_LIMIT {
             return Err(JobError::TooLarge);
         }
+
         let (sender, receiver) = oneshot::channel();
-        let (span, tokenizers, is_large) = (Span::current(), self.clone(), load.bytes > SMALL);
+        let span = Span::current();
+        let tokenizers = self.clone();
+        let is_large = cost.bytes > MAX_SMALL_JOB_BYTES;
         let work = move || {
             let stage = tracing::debug_span!(target: STAGE, parent: &span, "tokenize");
-            let (began, others) = (Instant::now(), AtomicU64::default());
-            let waited = RunningJob { sender: &sender, tokenizers: &tokenizers, is_large, began, others };
-            let done = stage.in_scope(|| job(&waited));
+            let running = RunningJob {
+                sender: &sender,
+                tokenizers: &tokenizers,
+                is_large,
+                started: Instant::now(),
+                yielded_micros: AtomicU64::default(),
+            };
+            let result = stage.in_scope(|| job(&running));
             // the receiver is gone if the caller no longer waits
-            let _ = sender.send(done);
+            let _ = sender.send(result);
         };
-        let TokenizerPool { queue, .. } = &*self.0;
-        let _waits = CancelJobOnDrop { number: queue.push(load, Box::new(work)), queue };
+
+        let queue = &self.0.queue;
+        let _cancel_on_drop = CancelJobOnDrop { id: queue.push(cost, Box::new(work)), queue };
         self.start_jobs();
+
         // a late job sees that its receiver is gone, and stops
-        let done = timeout_at(deadline, receiver).await.map_err(|_| JobError::TooLate)?;
-        done.map_err(|_| JobError::Failed)
+        let result = timeout_at(deadline, receiver).await.map_err(|_| JobError::TooLate)?;
+        result.map_err(|_| JobError::Failed)
     }
 
     /// Starts queued jobs as long as there are threads and memory for them.
     fn start_jobs(&self) {
-        while let Some(job) = self.0.queue.begin() {
+        while let Some(job) = self.0.queue.start_next() {
             let tokenizers = self.clone();
             self.0.pool.spawn_fifo(move || {
-                run(job, &tokenizers.0.queue);
-                tokenizers.0.queue.end();
+                run_job(job, &tokenizers.0.queue);
+                tokenizers.0.queue.release_thread();
                 tokenizers.start_jobs();
             });
         }
@@ -145,24 +155,24 @@ impl Tokenizers {
 
     /// Runs the next job if it is small, unless this thread runs one within another already.
     fn run_small_job(&self) {
-        if WITHIN.get() {
+        if IS_NESTED.get() {
             return;
         }
-        if let Some(job) = self.0.queue.small(SMALL) {
-            WITHIN.set(true);
-            run(job, &self.0.queue);
-            WITHIN.set(false);
+        if let Some(job) = self.0.queue.take_small(MAX_SMALL_JOB_BYTES) {
+            IS_NESTED.set(true);
+            run_job(job, &self.0.queue);
+            IS_NESTED.set(false);
         }
     }
 }
 
 /// Runs a job and releases its memory. After a panic there is no result, and the caller gets an error.
-fn run(job: Job, queue: &JobQueue) {
+fn run_job(job: Job, queue: &JobQueue) {
     let Job { memory, work } = job;
     if catch_unwind(AssertUnwindSafe(work)).is_err() {
         tracing::error!("a tokenizer thread panicked");
     }
-    queue.give_back(memory);
+    queue.release_memory(memory);
 }
 
 impl<T: Send> Cancellation for RunningJob<'_, T> {
@@ -171,11 +181,13 @@ impl<T: Send> Cancellation for RunningJob<'_, T> {
         if self.sender.is_closed() {
             return false;
         }
-        let others = Duration::from_micros(self.others.load(Ordering::Relaxed));
-        if self.is_large && self.began.elapsed() >= 2 * others {
+
+        // small jobs get at most half of the time
+        let yielded = Duration::from_micros(self.yielded_micros.load(Ordering::Relaxed));
+        if self.is_large && self.started.elapsed() >= 2 * yielded {
             let start = Instant::now();
             self.tokenizers.run_small_job();
-            self.others.fetch_add(start.elapsed().as_micros() as u64, Ordering::Relaxed);
+            self.yielded_micros.fetch_add(start.elapsed().as_micros() as u64, Ordering::Relaxed);
         }
         true
     }
@@ -183,7 +195,7 @@ impl<T: Send> Cancellation for RunningJob<'_, T> {
 
 impl Drop for CancelJobOnDrop<'_> {
     fn drop(&mut self) {
-        self.queue.take_back(self.number);
+        self.queue.remove(self.id);
     }
 }
 

@@ -17,138 +17,158 @@ use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
-use super::{RewardHandler, convert};
+use super::convert;
 use crate::problem::Problem;
-use crate::scoring::{Answered, CallOptions, Caller, Counted, StreamLane};
+use crate::scoring::{CallAnswers, CallCounter, CallOptions, Caller, ScoringService, StreamLane};
 
 /// A message of the response stream.
 type StreamMessage = Result<v1::ScoreStreamResponse, Status>;
 
+/// The state of the task that answers a stream.
 struct ItemStream {
-    rewards: RewardHandler,
+    scoring: Arc<ScoringService>,
     caller: Caller,
     lane: StreamLane,
     /// Model and options of the next item, unless it has options of its own.
-    reading: Result<CallOptions, Problem>,
+    options: Result<CallOptions, Problem>,
     /// Memory that is reserved for the last item that was read.
-    admitted: BodyReservation,
+    reservation: BodyReservation,
     /// Ids of the unanswered items.
-    open: HashSet<u64>,
+    pending_ids: HashSet<u64>,
 }
 
-/// Maximum number of answers that wait for a slow client.
-const PENDING: usize = 64;
+/// The response to an item.
+struct AnsweredItem {
+    response: v1::ScoreStreamResponse,
+    /// The memory of the item. It is released after the response was sent.
+    permit: Option<Permit>,
+}
+
+/// Maximum number of responses that wait for a slow client.
+const MAX_BUFFERED_RESPONSES: usize = 64;
 
 /// Starts a task that answers a stream.
 pub(super) fn start(
-    rewards: RewardHandler,
+    scoring: Arc<ScoringService>,
     caller: Caller,
     request: Request<Streaming<v1::ScoreStreamRequest>>,
-    counted: Counted,
+    counter: CallCounter,
 ) -> ReceiverStream<StreamMessage> {
-    let admitted = request.extensions().get::<BodyReservation>().cloned().unwrap_or_default();
-    let inbound = request.into_inner();
-    let (answers, outbound) = mpsc::channel(PENDING);
-    let lane = rewards.0.stream_lane();
-    let reading = rewards.reading(None);
-    let session = ItemStream { rewards, caller, lane, reading, admitted, open: HashSet::new() };
+    let reservation = request.extensions().get::<BodyReservation>().cloned().unwrap_or_default();
+    let requests = request.into_inner();
+    let lane = scoring.stream_lane();
+    let options = convert::call_options(&scoring, None);
+    let stream = ItemStream { scoring, caller, lane, options, reservation, pending_ids: HashSet::new() };
+
+    let (sender, receiver) = mpsc::channel(MAX_BUFFERED_RESPONSES);
     tokio::spawn(async move {
-        let ended = session.run(inbound, &answers).await;
-        counted.with(ended.as_ref().err().map_or(Code::Ok, Status::code));
-        if let Err(status) = ended {
+        let result = stream.run(requests, &sender).await;
+        counter.finish(result.as_ref().err().map_or(Code::Ok, Status::code));
+        if let Err(status) = result {
             // the client may have gone
-            let _ = answers.send(Err(status)).await;
+            let _ = sender.send(Err(status)).await;
         }
     });
-    ReceiverStream::new(outbound)
+    ReceiverStream::new(receiver)
 }
 
 // === impl ItemStream ===
 
 impl ItemStream {
+    /// Answers items until the stream ends. Returns the status that it ends with.
     async fn run(
         mut self,
-        mut inbound: Streaming<v1::ScoreStreamRequest>,
-        answers: &mpsc::Sender<StreamMessage>,
+        mut requests: Streaming<v1::ScoreStreamRequest>,
+        responses: &mpsc::Sender<StreamMessage>,
     ) -> Result<(), Status> {
-        let scoring = Arc::clone(&self.rewards.0);
-        let (mut ending, mut ended) = (pin!(scoring.ending.cancelled()), pin!(scoring.ended.cancelled()));
-        let timeout = self.caller.timeout.map(|timeout| self.caller.received + timeout);
-        let mut late = pin!(sleep_until(timeout.unwrap_or_else(Instant::now)));
-        let mut work = FuturesUnordered::new();
-        let (mut reading, mut last_word) = (true, Ok(()));
-        while reading || !work.is_empty() {
+        let scoring = Arc::clone(&self.scoring);
+        let mut ending = pin!(scoring.ending.cancelled());
+        let mut ended = pin!(scoring.ended.cancelled());
+        let client_deadline = self.caller.timeout.map(|timeout| self.caller.received + timeout);
+        let mut expired = pin!(sleep_until(client_deadline.unwrap_or_else(Instant::now)));
+
+        let mut in_flight = FuturesUnordered::new();
+        let mut is_reading = true;
+        let mut final_status = Ok(());
+        while is_reading || !in_flight.is_empty() {
+            let has_room = in_flight.len() < scoring.max_stream_items;
             tokio::select! {
-                Some(answer) = work.next(), if !work.is_empty() => {
-                    // the memory of the item is released after its answer was sent
-                    let (answer, _held): (v1::ScoreStreamResponse, Option<Permit>) = answer?;
-                    self.open.remove(&answer.id);
+                Some(answered) = in_flight.next(), if !in_flight.is_empty() => {
+                    let AnsweredItem { response, permit: _permit } = answered?;
+                    self.pending_ids.remove(&response.id);
                     tokio::select! {
-                        sent = answers.send(Ok(answer)) => sent.map_err(|_| gone())?,
-                        () = &mut ended => return Err(Problem::ending().into()),
+                        sent = responses.send(Ok(response)) => sent.map_err(|_| disconnected())?,
+                        () = &mut ended => return Err(Problem::shutting_down().into()),
                     }
                 }
-                item = inbound.message(), if reading && work.len() < scoring.stream_items => match item {
-                    Ok(Some(item)) => work.push(self.open(item)?),
-                    Ok(None) => reading = false,
-                    Err(status) if matches!(status.code(), Code::Cancelled | Code::Unknown) => return self.broken_off(),
+                request = requests.message(), if is_reading && has_room => match request {
+                    Ok(Some(request)) => in_flight.push(self.start_item(request)?),
+                    Ok(None) => is_reading = false,
+                    Err(status) if matches!(status.code(), Code::Cancelled | Code::Unknown) => return self.cancelled(),
                     Err(status) => return Err(status),
                 },
-                () = &mut ending, if reading => (reading, last_word) = (false, Err(Problem::ending().into())),
-                () = &mut ended => return Err(Problem::ending().into()),
-                () = &mut late, if timeout.is_some() => return Err(Problem::deadline().into()),
-                () = answers.closed() => return self.broken_off(),
+                // the items that were read still get their answers
+                () = &mut ending, if is_reading => {
+                    is_reading = false;
+                    final_status = Err(Problem::shutting_down().into());
+                }
+                () = &mut ended => return Err(Problem::shutting_down().into()),
+                () = &mut expired, if client_deadline.is_some() => return Err(Problem::deadline().into()),
+                () = responses.closed() => return self.cancelled(),
             }
         }
-        last_word
+        final_status
     }
 
-    /// Returns the result of a stream that its client has cancelled: success if each item was answered.
-    fn broken_off(&self) -> Result<(), Status> {
-        if self.open.is_empty() { Ok(()) } else { Err(gone()) }
+    /// Returns the status of a stream that its client has cancelled: success if each item was answered.
+    fn cancelled(&self) -> Result<(), Status> {
+        if self.pending_ids.is_empty() { Ok(()) } else { Err(disconnected()) }
     }
 
-    /// Starts to score an item.
-    fn open(
+    /// Gives an item its turn in the lane, and returns the future that scores it. An error ends the stream.
+    fn start_item(
         &mut self,
         request: v1::ScoreStreamRequest,
-    ) -> Result<impl Future<Output = Result<(v1::ScoreStreamResponse, Option<Permit>), Problem>> + use<>, Problem> {
-        let held = self.admitted.take();
+    ) -> Result<impl Future<Output = Result<AnsweredItem, Problem>> + use<>, Problem> {
+        let permit = self.reservation.take();
         let v1::ScoreStreamRequest { id, item, options } = request;
-        if !self.open.insert(id) {
+        if !self.pending_ids.insert(id) {
             return Err(Problem::bad_request("id", format!("an item with id {id} is still pending")));
         }
         if options.is_some() {
-            self.reading = self.rewards.reading(options.as_ref());
+            self.options = convert::call_options(&self.scoring, options.as_ref());
         }
-        let scoring = Arc::clone(&self.rewards.0);
-        let caller = self.caller.item(scoring.default_timeout);
-        let call_lane = self.lane.next_item(&caller);
-        let reading = self.reading.clone();
+
+        let scoring = Arc::clone(&self.scoring);
+        let caller = self.caller.for_stream_item(scoring.default_timeout);
+        let lane = self.lane.next_item(&caller);
+        let options = self.options.clone();
         let receive = tracing::debug_span!(target: STAGE, parent: &caller.span, "receive", items = 1);
-        let given = receive.in_scope(|| convert::given(item.unwrap_or_default()));
+        let input = receive.in_scope(|| convert::score_input(item.unwrap_or_default()));
+
         Ok(async move {
-            let conversations = given.conversations;
-            let scored = match reading {
-                Ok(reading) => scoring
-                    .score(&caller, &reading, [given].into(), &call_lane)
-                    .await
-                    .map(|answered| (answered, reading.kind())),
+            let conversations = input.conversations;
+            let result = match options {
+                Ok(options) => {
+                    let result = scoring.score(&caller, &options, [input].into(), &lane).await;
+                    result.map(|answers| (answers, options.kind()))
+                }
                 Err(problem) => Err(problem),
             };
-            let (item, timing) = match scored {
-                Ok((Answered { mut answers, times }, kind)) => {
-                    (answers.pop().map(|answers| convert::result("item", kind, answers)), times.into())
+
+            let (item, timing) = match result {
+                Ok((CallAnswers { mut answers, times }, kind)) => {
+                    (answers.pop().map(|answers| convert::item_result("item", kind, answers)), times.into())
                 }
                 // no other item would have room either
                 Err(problem) if problem.is_far() => return Err(problem),
-                Err(problem) => (Some(convert::refused(conversations, problem)), v1::Timing::default()),
+                Err(problem) => (Some(convert::rejected_item(conversations, problem)), v1::Timing::default()),
             };
-            Ok((v1::ScoreStreamResponse { id, item, timing: Some(timing) }, held))
+            Ok(AnsweredItem { response: v1::ScoreStreamResponse { id, item, timing: Some(timing) }, permit })
         })
     }
 }
 
-fn gone() -> Status {
+fn disconnected() -> Status {
     Status::cancelled("the client disconnected")
 }

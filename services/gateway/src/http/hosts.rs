@@ -26,26 +26,27 @@ pub(crate) enum Hosts {
 impl Hosts {
     /// Creates the names from the settings. Without any, all names are accepted, or none if the gateway listens only to
     /// its own machine.
-    pub(crate) fn new(names: &[String], listens: &str) -> Self {
+    pub(crate) fn new(names: &[String], listen_address: &str) -> Self {
         match names {
-            [] if !is_loopback(listens) => Self::Any,
+            [] if !is_loopback(listen_address) => Self::Any,
             names => Self::Only(names.to_vec()),
         }
     }
 
-    fn know(&self, host: &str) -> bool {
+    fn accepts(&self, host: &str) -> bool {
         let Self::Only(names) = self else { return true };
+
         let name = host.trim_end_matches('.').to_ascii_lowercase();
         let is_address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok();
-        let is_here = name == "localhost" || name.ends_with(".localhost");
-        is_address || is_here || names.iter().any(|known| known.eq_ignore_ascii_case(&name))
+        let is_localhost = name == "localhost" || name.ends_with(".localhost");
+        is_address || is_localhost || names.iter().any(|known| known.eq_ignore_ascii_case(&name))
     }
 }
 
 /// Rejects requests with an unknown host name. All browsers send one.
-pub(super) async fn check(State(hosts): State<Arc<Hosts>>, request: Request, next: Next) -> Response {
+pub(super) async fn check_host(State(hosts): State<Arc<Hosts>>, request: Request, next: Next) -> Response {
     match host(request.uri(), request.headers()) {
-        Some(host) if !hosts.know(&host) => {
+        Some(host) if !hosts.accepts(&host) => {
             let error = format!("{host:?} is not a host name of this gateway: add it to `hosts` in its settings");
             (StatusCode::MISDIRECTED_REQUEST, Json(serde_json::json!({ "error": error }))).into_response()
         }

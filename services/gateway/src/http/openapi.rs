@@ -8,34 +8,48 @@ use super::dialects::assay::{ErrorBody, Models, RowScores, RowTexts, RowsRequest
 
 /// Returns the description.
 pub(super) fn description() -> Value {
-    let problem =
+    let error_schema =
         json!({ "type": "object", "required": ["error"], "properties": { "error": output_schema::<ErrorBody>() } });
-    let answers = |answer: Schema| {
+    let responses = |response_schema: Schema| {
         let content = |schema: Value| json!({ "application/json": { "schema": schema } });
         json!({
-            "200": { "description": "The answer.", "content": content(answer.to_value()) },
+            "200": { "description": "The answer.", "content": content(response_schema.to_value()) },
             "default": {
                 "description": "An error. With Retry-After, a later retry may succeed.",
-                "content": content(problem.clone()),
+                "content": content(error_schema.clone()),
             },
         })
     };
-    let asked =
+
+    let request_body =
         json!({ "required": true, "content": { "application/json": { "schema": input_schema::<RowsRequest>() } } });
-    let header = |name: &str, kind: &str, description: &str| json!({ "name": name, "in": "header", "schema": { "type": kind }, "description": description });
+    let header = |name: &str, kind: &str, description: &str| {
+        json!({
+            "name": name, "in": "header", "schema": { "type": kind }, "description": description,
+        })
+    };
     let headers = json!([
         header("x-assay-timeout", "number", "Timeout of the request in seconds."),
         header("x-assay-tenant", "string", "Tenant to charge."),
         header("x-request-id", "string", "Id of the request, also in the response."),
     ]);
-    let post = |summary: &str, answer: Schema| json!({ "post": { "summary": summary, "parameters": headers, "requestBody": asked, "responses": answers(answer) } });
+    let post = |summary: &str, response_schema: Schema| {
+        let responses = responses(response_schema);
+        json!({ "post": { "summary": summary, "parameters": headers, "requestBody": request_body, "responses": responses } })
+    };
+
+    let score = post("Returns the scores of conversations.", output_schema::<RowScores>());
+    let tokenize = post("Returns the text and the tokens that the model reads.", output_schema::<RowTexts>());
+    let list_models =
+        json!({ "summary": "Lists the served models.", "responses": responses(output_schema::<Models>()) });
+
     json!({
         "openapi": "3.1.0",
         "info": { "title": "Assay", "version": env!("CARGO_PKG_VERSION") },
         "paths": {
-            "/assay/v1/score": post("Returns the scores of conversations.", output_schema::<RowScores>()),
-            "/assay/v1/tokenize": post("Returns the text and the tokens that the model reads.", output_schema::<RowTexts>()),
-            "/assay/v1/models": { "get": { "summary": "Lists the served models.", "responses": answers(output_schema::<Models>()) } },
+            "/assay/v1/score": score,
+            "/assay/v1/tokenize": tokenize,
+            "/assay/v1/models": { "get": list_models },
         },
     })
 }

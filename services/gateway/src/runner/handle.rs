@@ -153,7 +153,7 @@ impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
         match error {
             RequestError::Refused(refusal) => refusal.into(),
-            RequestError::Ended => Self::ending(),
+            RequestError::Ended => Self::shutting_down(),
         }
     }
 }

@@ -29,18 +29,20 @@ pub(crate) struct Caller {
     /// Time until which the caller waits for room within the limits of its key, if it waits at all.
     pub(crate) limits_deadline: Instant,
     /// The id of the request.
-    pub(crate) request: Arc<str>,
+    pub(crate) request_id: Arc<str>,
     /// The trace context; empty if there is none.
     pub(crate) traceparent: Arc<str>,
     pub(crate) span: Span,
 }
 
 /// Length of a trace context.
-const TRACEPARENT: usize = 55;
-/// The deadline is earlier than the client's timeout by this, or by one part in [`PART`] of the timeout if that is
-/// less. So a partial answer still reaches the client.
-const MARGIN: Duration = Duration::from_millis(100);
-const PART: u32 = 20;
+const TRACEPARENT_LENGTH: usize = 55;
+
+/// Maximum time by which the deadline is earlier than the client's timeout, so that a partial answer still reaches the
+/// client. The margin is at most the timeout divided by the divisor.
+const MAX_MARGIN: Duration = Duration::from_millis(100);
+const MARGIN_DIVISOR: u32 = 20;
+
 /// Minimum timeout. Timers of a transport count whole milliseconds.
 const MIN_TIMEOUT: Duration = Duration::from_millis(1);
 /// Maximum timeout. Clocks can represent it.
@@ -62,18 +64,22 @@ impl Caller {
         headers: &HeaderMap,
         timeout: Option<Duration>,
         account: Account,
-        default: Duration,
+        default_timeout: Duration,
     ) -> Result<Self, Problem> {
         if timeout.is_some_and(|timeout| timeout < MIN_TIMEOUT) {
             return Err(Problem::deadline());
         }
-        let traceparent = trace::of_headers(headers).filter(|it| it.len() == TRACEPARENT).unwrap_or_default();
+
+        let traceparent =
+            trace::of_headers(headers).filter(|header| header.len() == TRACEPARENT_LENGTH).unwrap_or_default();
         let request = headers.get(REQUEST_ID).and_then(|id| id.to_str().ok()).unwrap_or_default();
         let span = tracing::debug_span!(target: STAGE, "call", tenant = account.tenant.as_str(), request);
         trace::set_parent(&span, traceparent);
+
         let received = Instant::now();
-        let patience = timeout.map_or(default, |timeout| timeout - MARGIN.min(timeout / PART));
-        let deadline = received + patience.min(MAX_TIMEOUT);
+        let budget = timeout.map_or(default_timeout, |timeout| timeout - MAX_MARGIN.min(timeout / MARGIN_DIVISOR));
+        let deadline = received + budget.min(MAX_TIMEOUT);
+
         let Account { tenant, weight, key } = account;
         Ok(Self {
             tenant,
@@ -83,25 +89,30 @@ impl Caller {
             timeout,
             deadline,
             limits_deadline: deadline,
-            request: request.into(),
+            request_id: request.into(),
             traceparent: traceparent.into(),
             span,
         })
     }
 
-    /// Returns the caller of a new item in this caller's stream. The item has the stream's deadline if there is one,
-    /// otherwise the default timeout for itself, which begins when the item is within the limits of its key.
-    pub(crate) fn item(&self, default: Duration) -> Self {
+    /// Returns the caller of a new item in this caller's stream.
+    ///
+    /// If the stream has a deadline, so does the item. Otherwise the item has the default timeout for itself, which
+    /// begins when the item is within the limits of its key.
+    pub(crate) fn for_stream_item(&self, default_timeout: Duration) -> Self {
         let received = Instant::now();
-        let [deadline, limits_deadline] = match self.timeout {
-            Some(_) => [self.deadline; 2],
-            None => [default, MAX_TIMEOUT].map(|timeout| received + timeout.min(MAX_TIMEOUT)),
-        };
+        let mut deadline = self.deadline;
+        let mut limits_deadline = self.deadline;
+        if self.timeout.is_none() {
+            deadline = received + default_timeout.min(MAX_TIMEOUT);
+            limits_deadline = received + MAX_TIMEOUT;
+        }
+
         let span = tracing::debug_span!(target: STAGE, parent: &self.span, "item");
         Self { received, deadline, limits_deadline, span, ..self.clone() }
     }
 
-    /// Returns the deadline after a time in which the limits of the key had no room.
+    /// Returns the deadline, postponed by the time that the caller has waited for room in the limits of its key.
     pub(crate) fn deadline_after(&self, wait: Duration) -> Instant {
         (self.deadline + wait).min(self.limits_deadline)
     }

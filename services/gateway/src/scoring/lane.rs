@@ -1,4 +1,4 @@
-//! The lane in which a call waits, and its place there.
+//! The lane in which a call waits in its tenant's queue, and its turn among the rows that share the lane.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -11,9 +11,9 @@ use super::{Caller, ScoringService};
 
 /// The lane of a call or of a stream's item, and its behaviour when the queue is full.
 pub(crate) struct CallLane {
-    pub(super) lane: LaneId,
+    pub(super) id: LaneId,
     /// Wait for room in the queue instead of failing.
-    pub(super) waits: bool,
+    pub(super) waits_for_room: bool,
     /// The turn of a row; None for a call that has its lane to itself.
     turn: Option<Turn>,
 }
@@ -21,31 +21,32 @@ pub(crate) struct CallLane {
 /// The lane of a stream.
 pub(crate) struct StreamLane {
     sequence: Arc<Sequence>,
-    items: u64,
+    /// The number of the next item in the sequence.
+    next_number: u64,
 }
 
 // === impl ScoringService ===
 
 impl ScoringService {
-    /// Returns a new lane for a call. If `waits` is true, the call waits when the queue is full.
-    pub(crate) fn call_lane(&self, waits: bool) -> CallLane {
-        CallLane { lane: self.new_lane(), waits, turn: None }
+    /// Returns a new lane for a call. If `waits_for_room` is true, the call waits when the queue is full.
+    pub(crate) fn call_lane(&self, waits_for_room: bool) -> CallLane {
+        CallLane { id: self.new_lane(), waits_for_room, turn: None }
     }
 
     /// Returns the lane of a call that has this number in a sequence of the caller's tenant.
     pub(crate) fn sequence_lane(&self, caller: &Caller, id: u64, number: u64) -> CallLane {
         let mut sequences = self.sequences.lock().unwrap_or_else(PoisonError::into_inner);
-        let sequence = sequences.get(&caller.tenant, id, || self.new_lane());
-        CallLane { lane: sequence.lane, waits: false, turn: Some(sequence.arrive(number, caller.deadline)) }
+        let sequence = sequences.get_or_create(&caller.tenant, id, || self.new_lane());
+        CallLane { id: sequence.lane, waits_for_room: false, turn: Some(sequence.arrive(number, caller.deadline)) }
     }
 
     /// Returns a new lane for a stream.
     pub(crate) fn stream_lane(&self) -> StreamLane {
-        StreamLane { sequence: Sequence::new(self.new_lane()), items: 0 }
+        StreamLane { sequence: Sequence::new(self.new_lane()), next_number: 0 }
     }
 
-    fn new_lane(&self) -> LaneId {
-        LaneId(self.lanes.fetch_add(1, Ordering::Relaxed))
+    pub(super) fn new_lane(&self) -> LaneId {
+        LaneId(self.next_lane.fetch_add(1, Ordering::Relaxed))
     }
 }
 
@@ -54,15 +55,16 @@ impl ScoringService {
 impl StreamLane {
     /// Returns the lane of the stream's next item.
     pub(crate) fn next_item(&mut self, caller: &Caller) -> CallLane {
-        let turn = self.sequence.arrive(self.items, caller.deadline);
-        self.items += 1;
-        CallLane { lane: self.sequence.lane, waits: true, turn: Some(turn) }
+        let turn = self.sequence.arrive(self.next_number, caller.deadline);
+        self.next_number += 1;
+        CallLane { id: self.sequence.lane, waits_for_room: true, turn: Some(turn) }
     }
 }
 
 // === impl CallLane ===
 
 impl CallLane {
+    /// Returns true if the call shares its lane with other rows.
     pub(super) fn is_row(&self) -> bool {
         self.turn.is_some()
     }
@@ -76,11 +78,15 @@ impl CallLane {
 
     /// Lets the later rows of the lane pass.
     pub(super) fn release_turn(&self) {
-        self.turn.iter().for_each(Turn::release);
+        if let Some(turn) = &self.turn {
+            turn.release();
+        }
     }
 
     /// Makes the later rows of the lane wait again.
     pub(super) fn hold_turn(&self) {
-        self.turn.iter().for_each(Turn::hold);
+        if let Some(turn) = &self.turn {
+            turn.hold();
+        }
     }
 }

@@ -34,14 +34,14 @@ pub(crate) enum ScorePlace {
 impl<'a> ReadPlan<'a> {
     /// Plans the readout of a conversation with these ids. Fails if a step has no score.
     pub(super) fn new(encoder: &Encoder, ids: &'a [u32], steps: &Steps, kind: ReadoutKind) -> Result<Self, ItemError> {
-        let pooled = encoder.pooling().read(ids);
+        let pooled_ids = encoder.pooling().read(ids);
         let positions = encoder.positions(steps, ids)?;
         let last_step = positions.iter().max().map_or(0, |last| *last as usize);
-        if last_step <= pooled.len() {
-            return Ok(Self { ids: pooled, readout: Readout { positions, kind }, score_place: ScorePlace::End });
+        if last_step <= pooled_ids.len() {
+            return Ok(Self { ids: pooled_ids, readout: Readout { positions, kind }, score_place: ScorePlace::End });
         }
 
-        let positions = positions.iter().copied().chain([pooled.len() as u32]).collect();
+        let positions = positions.iter().copied().chain([pooled_ids.len() as u32]).collect();
         Ok(Self { ids: &ids[..last_step], readout: Readout { positions, kind }, score_place: ScorePlace::LastRead })
     }
 }

@@ -10,27 +10,30 @@ use dispatch::{Item, ScoringOutcome, TenantId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::Caller;
-use super::draft::AnswerPlace;
+use super::answer::AnswerPlace;
+use super::caller::Caller;
 use super::readout::ScorePlace;
 
-/// The place where a model's calls leave samples while a comparison runs.
+/// Takes samples of a model's calls while a comparison runs.
 #[derive(Default)]
-pub(crate) struct Sampler(Mutex<Option<SampleOrder>>);
+pub(crate) struct Sampler(Mutex<Option<Subscription>>);
 
-/// A wish for samples.
+/// A comparison's request for samples.
 #[derive(Clone)]
-struct SampleOrder {
+struct Subscription {
+    /// Share of the items that become samples, from 0 to 1.
     share: f64,
-    samples: mpsc::Sender<TrafficSample>,
+    sender: mpsc::Sender<TrafficSample>,
+    /// Number of conversations that were chosen, but were too large or found the channel full.
     skipped: Arc<AtomicU64>,
     random: RandomState,
+    /// Number of items so far. Its hash is the random number for the next one.
     seen: Arc<AtomicU64>,
 }
 
-/// The samples of a comparison. Calls leave no more when it is dropped.
+/// The samples of a comparison. Dropping it ends the sampling.
 pub(crate) struct TrafficSamples {
-    inbox: mpsc::Receiver<TrafficSample>,
+    receiver: mpsc::Receiver<TrafficSample>,
     skipped: Arc<AtomicU64>,
 }
 
@@ -59,69 +62,76 @@ pub(crate) struct ServedScore {
 
 /// Items of a call that become samples when they have scores.
 pub(super) struct ChosenItems {
-    order: SampleOrder,
-    /// The items with their numbers.
+    subscription: Subscription,
+    /// The items, each with its index in the request to the model's task.
     items: Vec<(usize, Item)>,
 }
 
-/// Maximum number of samples that wait, and of token ids in one. Together they take at most 16 MB.
-const WAITING: usize = 64;
-const LARGEST: u64 = 1 << 16;
+/// Maximum number of samples in the channel, and of token ids in one. Together they take at most 16 MB.
+const MAX_QUEUED_SAMPLES: usize = 64;
+const MAX_SAMPLE_TOKENS: u64 = 1 << 16;
 
 // === impl Sampler ===
 
 impl Sampler {
     /// Asks for samples of this share of the traffic. Returns None if a comparison has asked before and still runs.
     pub(crate) fn start(&self, share: f64) -> Option<TrafficSamples> {
-        let mut order = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if order.as_ref().is_some_and(|order| !order.samples.is_closed()) {
+        let mut subscription = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if subscription.as_ref().is_some_and(|subscription| !subscription.sender.is_closed()) {
             return None;
         }
-        let (samples, inbox) = mpsc::channel(WAITING);
+
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_SAMPLES);
         let skipped = Arc::<AtomicU64>::default();
-        let (random, seen) = (RandomState::new(), Arc::default());
-        *order = Some(SampleOrder { share, samples, skipped: Arc::clone(&skipped), random, seen });
-        Some(TrafficSamples { inbox, skipped })
+        *subscription = Some(Subscription {
+            share,
+            sender,
+            skipped: Arc::clone(&skipped),
+            random: RandomState::new(),
+            seen: Arc::default(),
+        });
+        Some(TrafficSamples { receiver, skipped })
     }
 
     /// Chooses items of a call; None if there are none to choose.
     pub(super) fn choose(&self, items: &[Item]) -> Option<ChosenItems> {
-        let mut found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let order = found.clone()?;
-        if order.samples.is_closed() {
-            *found = None;
+        let mut guard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let subscription = guard.clone()?;
+        if subscription.sender.is_closed() {
+            *guard = None;
             return None;
         }
-        drop(found);
-        let chosen = items.iter().enumerate().filter(|_| order.wants_next());
-        let items: Vec<_> = chosen.map(|(number, item)| (number, item.clone())).collect();
-        (!items.is_empty()).then_some(ChosenItems { order, items })
+        drop(guard);
+
+        let chosen = items.iter().enumerate().filter(|_| subscription.chooses_next());
+        let items: Vec<_> = chosen.map(|(index, item)| (index, item.clone())).collect();
+        (!items.is_empty()).then_some(ChosenItems { subscription, items })
     }
 }
 
 // === impl SampleOrder ===
 
-impl SampleOrder {
+impl Subscription {
     /// Decides by chance. A fixed pattern might always choose the first response of a pair.
-    fn wants_next(&self) -> bool {
-        let number = self.seen.fetch_add(1, Ordering::Relaxed);
-        (self.random.hash_one(number) as f64) < self.share * u64::MAX as f64
+    fn chooses_next(&self) -> bool {
+        let index = self.seen.fetch_add(1, Ordering::Relaxed);
+        (self.random.hash_one(index) as f64) < self.share * u64::MAX as f64
     }
 }
 
 // === impl ChosenItems ===
 
 impl ChosenItems {
-    /// Leaves the items that have scores as samples, if there is room.
-    pub(super) fn leave(self, caller: &Caller, outcomes: &[ScoringOutcome], places: &[Vec<AnswerPlace>]) {
-        let Self { order, items } = self;
+    /// Sends the items that have scores to the comparison, if there is room.
+    pub(super) fn submit(self, caller: &Caller, outcomes: &[ScoringOutcome], places: &[Vec<AnswerPlace>]) {
+        let Self { subscription, items } = self;
         let mut scores: BTreeMap<usize, Vec<ServedScore>> = BTreeMap::new();
         for outcome in outcomes {
             let place = places.get(outcome.item).and_then(|places| places.get(outcome.conversation));
             if let (Ok(score), Some(place)) = (&outcome.result, place) {
                 scores.entry(outcome.item).or_default().push(ServedScore {
                     number: outcome.conversation,
-                    place: (place.given, place.conversation),
+                    place: (place.input, place.conversation),
                     tokens: outcome.tokens,
                     score: place.score_place.resolve(score.clone()).outputs.score,
                     score_place: place.score_place,
@@ -129,14 +139,21 @@ impl ChosenItems {
                 });
             }
         }
-        for (number, item) in items {
-            let Some(served) = scores.remove(&number) else { continue };
-            let count = served.len() as u64;
-            let (request, tenant) = (Arc::clone(&caller.request), caller.tenant.clone());
-            let is_small = item.lengths().sum::<u64>() <= LARGEST;
-            let sample = TrafficSample { request, tenant, item, served, taken: Instant::now() };
-            if !is_small || order.samples.try_send(sample).is_err() {
-                order.skipped.fetch_add(count, Ordering::Relaxed);
+
+        for (index, item) in items {
+            let Some(served) = scores.remove(&index) else { continue };
+            let conversations = served.len() as u64;
+            let is_small = item.lengths().sum::<u64>() <= MAX_SAMPLE_TOKENS;
+            let sample = TrafficSample {
+                request: Arc::clone(&caller.request_id),
+                tenant: caller.tenant.clone(),
+                item,
+                served,
+                taken: Instant::now(),
+            };
+
+            if !is_small || subscription.sender.try_send(sample).is_err() {
+                subscription.skipped.fetch_add(conversations, Ordering::Relaxed);
             }
         }
     }
@@ -147,7 +164,7 @@ impl ChosenItems {
 impl TrafficSamples {
     /// Waits for the next sample.
     pub(crate) async fn next(&mut self) -> Option<TrafficSample> {
-        self.inbox.recv().await
+        self.receiver.recv().await
     }
 
     /// Returns the number of conversations that found no room.

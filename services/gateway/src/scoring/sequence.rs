@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 /// Rows that are queued in the order of their numbers, which count from 0.
 pub(crate) struct Sequence {
     pub(super) lane: LaneId,
-    rows: Mutex<SequenceState>,
+    state: Mutex<SequenceState>,
 }
 
 /// The place of a row in its sequence. Dropping it lets later rows pass.
@@ -41,6 +41,7 @@ struct SequenceState {
     expected: u64,
     /// Higher numbers that have arrived.
     early: BTreeSet<u64>,
+    /// Number of rows that have arrived.
     arrivals: u64,
     /// Number of times that missing rows were waited for in vain.
     gaps: u32,
@@ -58,8 +59,10 @@ const MAX_GAP_WAIT: Duration = Duration::from_secs(1);
 const GAP_WAIT_DIVISOR: u32 = 10;
 /// Number of gaps after which a sequence waits for no more. A proxy may be spreading its calls over several gateways.
 const MAX_GAPS: u32 = 3;
+
 /// Maximum number of rows that arrive behind a gap before it is given up.
 const MAX_EARLY_ROWS: usize = 256;
+
 /// Maximum number of sequences in a generation.
 const MAX_RECENT_SEQUENCES: usize = 1024;
 
@@ -67,7 +70,7 @@ const MAX_RECENT_SEQUENCES: usize = 1024;
 
 impl Sequence {
     pub(super) fn new(lane: LaneId) -> Arc<Self> {
-        Arc::new(Self { lane, rows: Mutex::default() })
+        Arc::new(Self { lane, state: Mutex::default() })
     }
 
     /// Records the arrival of a row with this deadline, and returns its turn.
@@ -80,7 +83,7 @@ impl Sequence {
     }
 
     fn lock(&self) -> MutexGuard<'_, SequenceState> {
-        self.rows.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -99,9 +102,9 @@ impl Turn {
 
     /// Lets later rows pass.
     pub(super) fn release(&self) {
-        let mut rows = self.sequence.lock();
-        if rows.holding.remove(&self.key).is_some() {
-            rows.wake_first();
+        let mut state = self.sequence.lock();
+        if state.holding.remove(&self.key).is_some() {
+            state.wake_first();
         }
     }
 
@@ -112,19 +115,19 @@ impl Turn {
 
     /// Returns the time at which to look again; None if the row may go on.
     fn blocked_until(&self, deadline: Instant) -> Option<Instant> {
-        let mut rows = self.sequence.lock();
-        if !rows.holding.contains_key(&self.key) {
+        let mut state = self.sequence.lock();
+        if !state.holding.contains_key(&self.key) {
             return None;
         }
-        if rows.holding.first_key_value().is_some_and(|(first, _)| *first != self.key) {
+        if state.holding.first_key_value().is_some_and(|(first, _)| *first != self.key) {
             return Some(deadline);
         }
 
-        if self.key.number > rows.expected {
-            if rows.gaps < MAX_GAPS && Instant::now() < self.gap_deadline {
+        if self.key.number > state.expected {
+            if state.gaps < MAX_GAPS && Instant::now() < self.gap_deadline {
                 return Some(self.gap_deadline.min(deadline));
             }
-            rows.skip_gap(self.key.number);
+            state.skip_gap(self.key.number);
         }
         None
     }
@@ -163,12 +166,14 @@ impl SequenceState {
         self.advance();
     }
 
+    /// Moves `expected` past the numbers that have arrived.
     fn advance(&mut self) {
         while self.early.remove(&self.expected) {
             self.expected = self.expected.saturating_add(1);
         }
     }
 
+    /// Wakes the first row that holds its turn. Only that row can go on.
     fn wake_first(&self) {
         if let Some((_, wake)) = self.holding.first_key_value() {
             wake.notify_one();
@@ -180,7 +185,12 @@ impl SequenceState {
 
 impl Sequences {
     /// Returns the sequence of a tenant with this id. A new one gets the lane from `new_lane`.
-    pub(super) fn get(&mut self, tenant: &TenantId, id: u64, new_lane: impl FnOnce() -> LaneId) -> Arc<Sequence> {
+    pub(super) fn get_or_create(
+        &mut self,
+        tenant: &TenantId,
+        id: u64,
+        new_lane: impl FnOnce() -> LaneId,
+    ) -> Arc<Sequence> {
         let key = (tenant.clone(), id);
         if let Some(sequence) = self.recent.get(&key) {
             return Arc::clone(sequence);

@@ -1,15 +1,15 @@
-//! Shows the rendered text and the token ids of conversations, without scoring them.
+//! Returns the rendered text and the token ids of conversations, without scoring them.
 
 use prompt::{Encoded, ItemError};
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use tracing::Instrument;
 
-use super::{CallOptions, Caller, Model, ScoreInput, ScoringService};
+use super::{CallOptions, Caller, ScoreInput, ScoringService};
 use crate::problem::Problem;
 use crate::tokenizers::Cancellation;
 
 /// The rendered and tokenized form of a conversation.
-pub(crate) struct Shown {
+pub(crate) struct TokenizedText {
     /// The rendered text; empty for token ids, or if rendering fails.
     pub(crate) text: String,
     pub(crate) encoded: Result<Encoded, Problem>,
@@ -22,46 +22,53 @@ impl ScoringService {
     pub(crate) async fn tokenize(
         &self,
         caller: &Caller,
-        reading: &CallOptions,
-        given: Vec<ScoreInput>,
-    ) -> Result<Vec<Vec<Shown>>, Problem> {
-        self.accounts.check(caller.key.as_ref(), &reading.model.name, None)?;
+        options: &CallOptions,
+        inputs: Vec<ScoreInput>,
+    ) -> Result<Vec<Vec<TokenizedText>>, Problem> {
+        self.accounts.check(caller.key.as_ref(), &options.model.name, None)?;
+
+        let mut cost = self.tokenizer_cost(caller, self.new_lane(), &options.model, &inputs);
         // the response also holds the rendered text
-        let texts = given.iter().fold(0, |sum: usize, given| sum.saturating_add(given.bytes));
-        let mut load = self.load(caller, self.call_lane(false).lane, &reading.model, &given);
-        load.memory = load.memory.saturating_add(texts);
-        let memory = load.memory;
-        let CallOptions { model, options, .. } = reading.clone();
-        let job = move |wanted: &dyn Cancellation| {
-            let is_wanted = || wanted.is_wanted();
-            let show =
-                |given: ScoreInput| if is_wanted() { show(&model, &options, &given, &is_wanted) } else { Vec::new() };
-            given.into_par_iter().map(show).collect()
+        cost.memory = cost.memory.saturating_add(cost.bytes);
+        let memory = cost.memory;
+
+        let options = options.clone();
+        let job = move |cancellation: &dyn Cancellation| {
+            let is_wanted = || cancellation.is_wanted();
+            let tokenize_or_skip =
+                |input: ScoreInput| if is_wanted() { tokenize_input(&options, &input, &is_wanted) } else { Vec::new() };
+            inputs.into_par_iter().map(tokenize_or_skip).collect()
         };
-        let shown = self.tokenizers.run(load, caller.deadline, job).instrument(caller.span.clone()).await;
-        shown.map_err(|undone| Problem::untokenized(undone, memory))
+
+        let result = self.tokenizers.run(cost, caller.deadline, job).instrument(caller.span.clone()).await;
+        result.map_err(|error| Problem::from_job_error(error, memory))
     }
 }
 
-fn show(
-    model: &Model,
-    options: &prompt::Options,
-    given: &ScoreInput,
-    wanted: &(dyn Fn() -> bool + Sync),
-) -> Vec<Shown> {
-    let (encoded, texts) = match &given.input {
-        Ok(input) => {
-            (model.encoder.encode_while(input, options, wanted).items, model.encoder.render_while(input, wanted))
-        }
-        Err(error) => (vec![Err(error.clone())], Vec::new()),
+/// Renders and tokenizes each conversation of an input, and stops early once `is_wanted` returns false.
+fn tokenize_input(
+    options: &CallOptions,
+    input: &ScoreInput,
+    is_wanted: &(dyn Fn() -> bool + Sync),
+) -> Vec<TokenizedText> {
+    let encoder = &options.model.encoder;
+    let encodings = match &input.content {
+        Ok(content) => encoder.encode_while(content, &options.encoding, is_wanted).items,
+        Err(error) => vec![Err(error.clone())],
     };
-    let conversation = |number| {
-        let text = texts.get(number).and_then(|text: &Result<String, ItemError>| text.clone().ok());
-        let encoded = match encoded.get(number).or(encoded.last()) {
+    let texts: Vec<Result<String, ItemError>> = match &input.content {
+        Ok(content) => encoder.render_while(content, is_wanted),
+        Err(_) => Vec::new(),
+    };
+
+    let conversation = |index: usize| {
+        let text = texts.get(index).and_then(|text| text.clone().ok()).unwrap_or_default();
+        // an error in the prompt of a group is reported once, for all of its conversations
+        let encoded = match encodings.get(index).or(encodings.last()) {
             Some(encoded) => encoded.clone().map_err(|error| Problem::from(&error)),
             None => Err(Problem::internal()),
         };
-        Shown { text: text.unwrap_or_default(), encoded }
+        TokenizedText { text, encoded }
     };
-    (0..given.conversations).map(conversation).collect()
+    (0..input.conversations).map(conversation).collect()
 }

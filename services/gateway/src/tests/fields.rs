@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::cluster::*;
 use super::dialects::{CALLS_WITH_TEXT, CALLS_WITH_TURNS};
 use super::page::{HttpAnswer, JSON, ask};
-use crate::http::dialects::names;
+use crate::http::dialects::DIALECTS;
 use crate::http::endpoints;
 
 /// Dialects with other rules. Assay's own API has exactly the fields of its OpenAPI description. The other fields of a
@@ -35,7 +35,7 @@ fn probes() -> [(&'static str, Value, Option<&'static str>); 5] {
 /// Returns the paths with a body of all dialects that use the table, each under the prefix of its dialect.
 fn paths_with_a_body() -> Vec<String> {
     let mut paths = Vec::new();
-    for dialect in names().filter(|name| !WITHOUT_TABLE.contains(name)) {
+    for dialect in DIALECTS.iter().map(|dialect| dialect.name).filter(|name| !WITHOUT_TABLE.contains(name)) {
         let before = paths.len();
         for endpoint in endpoints().iter().filter(|endpoint| endpoint.starts_with(&format!("POST /{dialect}/"))) {
             let path = endpoint.split(' ').nth(1).unwrap();

@@ -11,21 +11,23 @@ use crate::metrics;
 /// Queued jobs, and the threads and memory in use.
 pub(super) struct JobQueue {
     threads: usize,
-    room: usize,
+    max_memory: usize,
     state: Mutex<State>,
 }
 
 struct State {
+    /// The ids of the queued jobs, in the order in which they start. A job's bytes count as its tokens.
     waiting: FairQueue<u64>,
-    jobs: HashMap<u64, Queued>,
-    next: u64,
+    jobs: HashMap<u64, QueuedJob>,
+    next_id: u64,
+    /// Number of threads in use.
     running: usize,
     /// Bytes of memory used by running jobs.
     memory: usize,
 }
 
-struct Queued {
-    share: QueueKey,
+struct QueuedJob {
+    queue_key: QueueKey,
     bytes: usize,
     job: Job,
 }
@@ -38,64 +40,66 @@ pub(super) struct Job {
 
 /// Bytes of text per turn, after which a lane lets the tenant's other lanes go first. Larger texts are finished one
 /// after another.
-const TURN: u64 = 64 << 10;
+const TURN_BYTES: u64 = 64 << 10;
 
 // === impl JobQueue ===
 
 impl JobQueue {
-    pub(super) fn new(threads: usize, room: usize) -> Self {
-        let (jobs, next, running, memory) = Default::default();
-        let state = State { waiting: FairQueue::new(TURN), jobs, next, running, memory };
-        Self { threads, room, state: Mutex::new(state) }
+    pub(super) fn new(threads: usize, max_memory: usize) -> Self {
+        let state =
+            State { waiting: FairQueue::new(TURN_BYTES), jobs: HashMap::new(), next_id: 0, running: 0, memory: 0 };
+        Self { threads, max_memory, state: Mutex::new(state) }
     }
 
-    /// Appends a job to its lane. Returns the number by which it can be removed.
-    pub(super) fn push(&self, load: JobCost, work: Box<dyn FnOnce() + Send>) -> u64 {
-        let JobCost { share, bytes, memory } = load;
+    /// Appends a job to its lane. Returns the id by which it can be removed.
+    pub(super) fn push(&self, cost: JobCost, work: Box<dyn FnOnce() + Send>) -> u64 {
+        let JobCost { queue_key, bytes, memory } = cost;
         let mut state = self.lock();
-        let number = state.next;
-        state.next += 1;
-        state.waiting.push(&[(number, bytes.max(1) as u64)], &share);
-        state.jobs.insert(number, Queued { share, bytes, job: Job { memory, work } });
-        state.report();
-        number
+        let id = state.next_id;
+        state.next_id += 1;
+
+        state.waiting.push(&[(id, bytes.max(1) as u64)], &queue_key);
+        state.jobs.insert(id, QueuedJob { queue_key, bytes, job: Job { memory, work } });
+        state.update_gauges();
+        id
     }
 
     /// Removes a job that has not started.
-    pub(super) fn take_back(&self, number: u64) {
+    pub(super) fn remove(&self, id: u64) {
         let mut state = self.lock();
-        if let Some(Queued { share, .. }) = state.jobs.remove(&number) {
-            state.waiting.remove(number, &share);
-            state.report();
+        if let Some(QueuedJob { queue_key, .. }) = state.jobs.remove(&id) {
+            state.waiting.remove(id, &queue_key);
+            state.update_gauges();
         }
     }
 
     /// Returns the next job, if there are a thread and memory for it.
-    pub(super) fn begin(&self) -> Option<Job> {
+    pub(super) fn start_next(&self) -> Option<Job> {
         let mut state = self.lock();
         if state.running >= self.threads {
             return None;
         }
-        let job = state.pop(self.room, usize::MAX)?;
+
+        let job = state.pop(self.max_memory, usize::MAX)?;
         state.running += 1;
         Some(job)
     }
 
-    /// Returns the next job, if it has at most `most` bytes and there is memory for it.
-    pub(super) fn small(&self, most: usize) -> Option<Job> {
-        self.lock().pop(self.room, most)
+    /// Returns the next job, if it has at most `max_bytes` bytes and there is memory for it.
+    pub(super) fn take_small(&self, max_bytes: usize) -> Option<Job> {
+        self.lock().pop(self.max_memory, max_bytes)
     }
 
     /// Frees the thread of a finished job.
-    pub(super) fn end(&self) {
+    pub(super) fn release_thread(&self) {
         self.lock().running -= 1;
     }
 
     /// Releases memory.
-    pub(super) fn give_back(&self, memory: usize) {
+    pub(super) fn release_memory(&self, memory: usize) {
         let mut state = self.lock();
         state.memory -= memory;
-        state.report();
+        state.update_gauges();
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -106,20 +110,22 @@ impl JobQueue {
 // === impl State ===
 
 impl State {
-    fn pop(&mut self, room: usize, most: usize) -> Option<Job> {
+    /// Takes the next job if it has at most `max_bytes`, and if its memory fits. No job overtakes it.
+    fn pop(&mut self, max_memory: usize, max_bytes: usize) -> Option<Job> {
         let first = self.waiting.first()?;
-        let waiting = self.jobs.get(&first)?;
-        if waiting.bytes > most || self.memory + waiting.job.memory > room {
+        let queued = self.jobs.get(&first)?;
+        if queued.bytes > max_bytes || self.memory + queued.job.memory > max_memory {
             return None;
         }
+
         self.waiting.pop();
         let job = self.jobs.remove(&first)?.job;
         self.memory += job.memory;
-        self.report();
+        self.update_gauges();
         Some(job)
     }
 
-    fn report(&self) {
-        metrics::tokenizers(self.waiting.pieces(), self.waiting.tokens(), self.memory);
+    fn update_gauges(&self) {
+        metrics::set_tokenizers(self.waiting.pieces(), self.waiting.tokens(), self.memory);
     }
 }

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use prompt::{Bos, ColumnNames, Conversations, Input, JsonRow, columns, elements};
+use prompt::{Bos, ColumnNames, Conversations, JsonRow, columns, elements};
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
 use runtime::axum::response::{IntoResponse as _, Response};
@@ -21,26 +21,25 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 
-use super::exchange::{Clients, DialectRequest, Route, score_headers};
-use super::fields::Truncation;
+use crate::http::{ClientProfile, DialectRequest, Route, Truncation, score_headers};
 use crate::problem::Problem;
-use crate::scoring::{Answer, CallOptions, Listed, ScoreInput, Shown, Times};
+use crate::scoring::{Answer, CallAnswers, CallOptions, ModelListing, ScoreInput, StageTimes, TokenizedText};
 
 pub(in crate::http) const ROUTES: &[Route] = &[
-    Route::post("/v1/score", &CLIENTS, |call| Box::pin(score(call))),
-    Route::post("/v1/tokenize", &CLIENTS, |call| Box::pin(tokenize(call))),
-    Route::get("/v1/models", &CLIENTS, |call| Box::pin(async move { Ok(models(&call)) })),
+    Route::post("/v1/score", &CLIENTS, |request| Box::pin(score(request))),
+    Route::post("/v1/tokenize", &CLIENTS, |request| Box::pin(tokenize(request))),
+    Route::get("/v1/models", &CLIENTS, |request| Box::pin(async move { Ok(models(&request)) })),
 ];
 
-pub(super) const CLIENTS: Clients =
-    Clients { patience: None, error: |problem, _| json!({ "error": ErrorBody::from(problem.clone()) }) };
+pub(super) const CLIENTS: ClientProfile =
+    ClientProfile { wait_timeout: None, error_body: |problem, _| json!({ "error": ErrorBody::from(problem.clone()) }) };
 
 /// A request for scores or tokens.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(in crate::http) struct RowsRequest {
     /// Conversations, prompts with their responses, or pairs.
-    #[schemars(schema_with = "rows")]
+    #[schemars(schema_with = "rows_schema")]
     #[expect(dead_code, reason = "items are parsed from the raw body, like the rows of a file")]
     items: Vec<IgnoredAny>,
     /// Options for all items.
@@ -137,8 +136,8 @@ struct ConversationResult {
 }
 
 /// Writes pairs as an object, in their order.
-fn as_object<S: Serializer>(pairs: &[(String, f32)], to: S) -> Result<S::Ok, S::Error> {
-    to.collect_map(pairs.iter().map(|(name, value)| (name, value)))
+fn as_object<S: Serializer>(pairs: &[(String, f32)], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(pairs.iter().map(|(name, value)| (name, value)))
 }
 
 /// The text and the tokens that the model reads of a conversation.
@@ -179,28 +178,31 @@ pub(in crate::http) struct ErrorBody {
 /// The served models.
 #[derive(Serialize, JsonSchema)]
 pub(in crate::http) struct Models {
-    models: Vec<Listed>,
+    models: Vec<ModelListing>,
     /// Maximum size of a request body, in bytes.
     largest_message: usize,
 }
 
 /// The items that can be read, and the errors of all other conversations.
 struct ParsedRows {
+    /// For each item, an entry for each of its conversations: its error, or None if it is among the inputs.
     failures: Vec<Vec<Option<Problem>>>,
-    given: Vec<ScoreInput>,
+    inputs: Vec<ScoreInput>,
 }
 
-fn rows(_: &mut SchemaGenerator) -> Schema {
+fn rows_schema(_: &mut SchemaGenerator) -> Schema {
     let text = json!({ "type": "string" });
     let messages = json!({ "type": "array", "items": {
         "type": "object", "required": ["role"], "properties": { "role": text, "content": {} }
     } });
+
     let row = |fields: serde_json::Value| {
         let required: Vec<_> = fields.as_object().into_iter().flat_map(|fields| fields.keys().cloned()).collect();
         json!({ "type": "object", "required": required, "properties": fields })
     };
     let responses = json!({ "type": "array", "items": text });
     let answer = json!({ "anyOf": [text, messages, responses] });
+
     let kinds = [
         row(json!({ "chosen": answer, "rejected": answer })),
         row(json!({ "messages": messages })),
@@ -212,110 +214,137 @@ fn rows(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "array", "items": { "anyOf": kinds } })
 }
 
-async fn score(mut call: DialectRequest) -> Result<Response, Problem> {
-    let caller = call.caller(None)?;
-    let (ParsedRows { failures, given }, reading) = read(&mut call)?;
-    let scoring = &call.state.scoring;
-    let (answers, times) = match given.is_empty() {
-        true => (Vec::new(), Times::default()),
-        false => {
-            let scored = scoring.score(&caller, &reading, given.into(), &scoring.call_lane(false)).await?;
-            (scored.answers, scored.times)
-        }
+async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
+    let caller = request.caller(None)?;
+    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
+
+    let scoring = &request.state.scoring;
+    let CallAnswers { answers, times } = if inputs.is_empty() {
+        CallAnswers { answers: Vec::new(), times: StageTimes::default() }
+    } else {
+        scoring.score(&caller, &options, inputs.into(), &scoring.call_lane(false)).await?
     };
-    let answers = joined(failures, answers, Answer::failed);
+    let answers = merge_failures(failures, answers, Answer::failed);
+
     let headers = score_headers(answers.iter().flatten(), times);
-    let items =
-        answers.into_iter().map(|item| RowResults { results: (0..).zip(item).map(ConversationResult::from).collect() });
-    let (queue_seconds, compute_seconds) = (times.queued().as_secs_f64(), times.computed().as_secs_f64());
-    let scores = RowScores { items: items.collect(), timing: Timing { queue_seconds, compute_seconds } };
+    let scores = RowScores {
+        items: row_results(answers, ConversationResult::new),
+        timing: Timing {
+            queue_seconds: times.queue_time().as_secs_f64(),
+            compute_seconds: times.compute_time().as_secs_f64(),
+        },
+    };
     Ok((headers, Json(scores)).into_response())
 }
 
-async fn tokenize(mut call: DialectRequest) -> Result<Response, Problem> {
-    let caller = call.caller(None)?;
-    let (ParsedRows { failures, given }, reading) = read(&mut call)?;
-    let shown = call.state.scoring.tokenize(&caller, &reading, given).await?;
-    Ok(show(joined(failures, shown, |problem| Shown { text: String::new(), encoded: Err(problem) })))
+async fn tokenize(mut request: DialectRequest) -> Result<Response, Problem> {
+    let caller = request.caller(None)?;
+    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
+
+    let texts = request.state.scoring.tokenize(&caller, &options, inputs).await?;
+    let failed = |problem| TokenizedText { text: String::new(), encoded: Err(problem) };
+    Ok(tokenize_response(merge_failures(failures, texts, failed)))
 }
 
 /// Parses the body. The items are parsed like rows of a file, which may have any additional keys. Everything else is
 /// parsed strictly.
-fn read(call: &mut DialectRequest) -> Result<(ParsedRows, CallOptions), Problem> {
-    let body = mem::take(&mut call.body);
-    let columns = columns(&body).map_err(|error| Problem::bad_request("", error))?;
-    let is_list = |(name, value): &&(String, &str)| name == "items" && value.starts_with('[');
-    let items = columns.iter().find(is_list).map_or("[]", |(_, items)| items);
-    let rest = columns.iter().map(|column| match is_list(&column) {
-        true => "\"items\":[]".to_owned(),
-        false => format!("{}:{}", json!(column.0), column.1),
+fn parse_request(request: &mut DialectRequest) -> Result<(ParsedRows, CallOptions), Problem> {
+    let body = mem::take(&mut request.body);
+    let fields = columns(&body).map_err(|error| Problem::bad_request("", error))?;
+    let is_item_list = |name: &str, value: &str| name == "items" && value.starts_with('[');
+    let items = fields.iter().find(|(name, value)| is_item_list(name, value)).map_or("[]", |(_, items)| items);
+
+    // serde gets the body with an empty list in place of the items
+    let strict_fields = fields.iter().map(|(name, value)| {
+        let value = if is_item_list(name, value) { "[]" } else { value };
+        format!("{}:{value}", json!(name))
     });
-    call.body = Bytes::from(format!("{{{}}}", rest.collect::<Vec<_>>().join(",")));
-    let RowsRequest { options, .. } = call.read()?;
-    let items = elements(items).map_err(|error| Problem::bad_request("items", error))?;
-    Ok((ParsedRows::read(&items)?, options.reading(call)?))
+    request.body = Bytes::from(format!("{{{}}}", strict_fields.collect::<Vec<_>>().join(",")));
+    let RowsRequest { options, .. } = request.parse_body()?;
+
+    let rows = elements(items).map_err(|error| Problem::bad_request("items", error))?;
+    Ok((ParsedRows::parse(&rows)?, options.into_call_options(request)?))
 }
 
 /// Formats the response of a tokenize request.
-pub(in crate::http) fn show(shown: Vec<Vec<Shown>>) -> Response {
-    let items = shown.into_iter().map(|item| RowResults { results: (0..).zip(item).map(Text::from).collect() });
-    Json(RowTexts { items: items.collect() }).into_response()
+pub(in crate::http) fn tokenize_response(texts: Vec<Vec<TokenizedText>>) -> Response {
+    Json(RowTexts { items: row_results(texts, Text::new) }).into_response()
 }
 
-fn models(call: &DialectRequest) -> Response {
-    let scoring = &call.state.scoring;
-    let models = scoring.models.values().map(|model| model.listed()).collect();
-    Json(Models { models, largest_message: scoring.largest }).into_response()
+/// Converts the conversations of each item. `convert` also gets the index of the conversation in its item.
+fn row_results<T, R>(items: Vec<Vec<T>>, convert: fn(usize, T) -> R) -> Vec<RowResults<R>> {
+    let convert_item = |item: Vec<T>| (0..).zip(item).map(|(index, result)| convert(index, result)).collect();
+    items.into_iter().map(|item| RowResults { results: convert_item(item) }).collect()
+}
+
+fn models(request: &DialectRequest) -> Response {
+    let scoring = &request.state.scoring;
+    let models = scoring.models.values().map(|model| model.listing()).collect();
+    Json(Models { models, largest_message: scoring.max_message_bytes }).into_response()
 }
 
 // === impl Options ===
 
 impl Options {
-    fn reading(self, call: &DialectRequest) -> Result<CallOptions, Problem> {
-        let Self {
-            model, max_length, truncation, strict_special_tokens, normalize, step_token, step_positions, ..
-        } = self;
-        let options = prompt::Options { max_length, truncate: truncation.into(), strict_special_tokens };
-        let reading = call.state.scoring.reading(&model.unwrap_or_default(), options);
-        let reading =
-            reading.and_then(|reading| reading.with_normalization(normalize)?.with_steps(&step_token, step_positions));
-        let reading = reading.map(|reading| reading.with_generations(self.min_generation, self.generation));
-        reading.map_err(|problem| if problem.path.is_empty() { problem } else { problem.within("options") })
+    fn into_call_options(self, request: &DialectRequest) -> Result<CallOptions, Problem> {
+        let encoding = prompt::Options {
+            max_length: self.max_length,
+            truncate: self.truncation.into(),
+            strict_special_tokens: self.strict_special_tokens,
+        };
+
+        request
+            .state
+            .scoring
+            .call_options(&self.model.unwrap_or_default(), encoding)
+            .and_then(|options| options.with_normalization(self.normalize))
+            .and_then(|options| options.with_steps(&self.step_token, self.step_positions))
+            .map(|options| options.with_generations(self.min_generation, self.generation))
+            .map_err(|problem| if problem.path.is_empty() { problem } else { problem.within("options") })
     }
 }
 
 // === impl ParsedRows ===
 
 impl ParsedRows {
-    fn read(rows: &[&str]) -> Result<Self, Problem> {
+    fn parse(rows: &[&str]) -> Result<Self, Problem> {
         if rows.is_empty() {
             return Err(Problem::bad_request("items", "the list is empty"));
         }
-        let (mut failures, mut given, mut conversations) = (Vec::with_capacity(rows.len()), Vec::new(), 0);
+
+        let mut parsed = Self { failures: Vec::with_capacity(rows.len()), inputs: Vec::new() };
+        let mut conversations = 0;
         for row in rows {
-            let (failed, inputs): (Vec<_>, Vec<_>) = match JsonRow::parse(row.as_bytes()) {
-                Ok(row) => {
-                    let Conversations { failures, inputs, step_positions } =
-                        Conversations::of(&row, &ColumnNames::default());
-                    let failures = failures.into_iter().map(|error| error.map(|error| Problem::from(&error)));
-                    let given = |input: Input| {
-                        ScoreInput::new(input.conversations(), Ok(input)).with_step_positions(step_positions.clone())
-                    };
-                    (failures.collect(), inputs.into_iter().map(given).collect())
-                }
-                Err(error) => (vec![Some(Problem::bad_request("", error))], Vec::new()),
-            };
-            conversations += failed.len();
-            ScoreInput::check_room(conversations)?;
-            failures.push(failed);
-            given.extend(inputs);
+            let (failures, inputs) = parse_row(row);
+            conversations += failures.len();
+            ScoreInput::check_memory(conversations)?;
+
+            parsed.failures.push(failures);
+            parsed.inputs.extend(inputs);
         }
-        Ok(Self { failures, given })
+        Ok(parsed)
     }
 }
 
+/// Parses an item. Returns the error of each conversation that has one, and the inputs that hold the others.
+fn parse_row(text: &str) -> (Vec<Option<Problem>>, Vec<ScoreInput>) {
+    let row = match JsonRow::parse(text.as_bytes()) {
+        Ok(row) => row,
+        Err(error) => return (vec![Some(Problem::bad_request("", error))], Vec::new()),
+    };
+
+    let Conversations { failures, inputs, step_positions } = Conversations::of(&row, &ColumnNames::default());
+    let failures = failures.into_iter().map(|error| error.map(|error| Problem::from(&error)));
+    let inputs = inputs.into_iter().map(|input| ScoreInput::valid(input).with_step_positions(step_positions.clone()));
+    (failures.collect(), inputs.collect())
+}
+
 /// Merges answers with the earlier failures, in the order of the conversations.
-fn joined<T>(failures: Vec<Vec<Option<Problem>>>, answers: Vec<Vec<T>>, failed: impl Fn(Problem) -> T) -> Vec<Vec<T>> {
+fn merge_failures<T>(
+    failures: Vec<Vec<Option<Problem>>>,
+    answers: Vec<Vec<T>>,
+    failed: impl Fn(Problem) -> T,
+) -> Vec<Vec<T>> {
     let mut answers = answers.into_iter().flatten();
     let mut answer = |failure: Option<Problem>| match failure {
         Some(problem) => failed(problem),
@@ -324,14 +353,15 @@ fn joined<T>(failures: Vec<Vec<Option<Problem>>>, answers: Vec<Vec<T>>, failed: 
     failures.into_iter().map(|item| item.into_iter().map(&mut answer).collect()).collect()
 }
 
-// === what is said ===
+// === impl ConversationResult ===
 
-impl From<(usize, Answer)> for ConversationResult {
-    fn from((number, answer): (usize, Answer)) -> Self {
+impl ConversationResult {
+    fn new(index: usize, answer: Answer) -> Self {
         let status = answer.status().word();
         let Answer { result, tokens, truncated_from, cached } = answer;
-        let truncated_from = Some(truncated_from).filter(|it| *it > 0);
-        let said = Self { status, tokens, truncated_from, cached, ..Self::default() };
+        let truncated_from = Some(truncated_from).filter(|length| *length > 0);
+        let common = Self { status, tokens, truncated_from, cached, ..Self::default() };
+
         match result {
             Ok(score) => Self {
                 score: Some(score.outputs.score),
@@ -341,15 +371,18 @@ impl From<(usize, Answer)> for ConversationResult {
                 score_name: score.output_names.first().cloned(),
                 named_outputs: score.named_outputs().map(|(name, value)| (name.clone(), value)).collect(),
                 steps: score.step_scores(),
-                ..said
+                ..common
             },
-            Err(problem) => Self { problem: Some(ErrorBody::of(problem, number)), ..said },
+            Err(problem) => Self { problem: Some(ErrorBody::for_conversation(problem, index)), ..common },
         }
     }
 }
 
-impl From<(usize, Shown)> for Text {
-    fn from((number, Shown { text, encoded }): (usize, Shown)) -> Self {
+// === impl Text ===
+
+impl Text {
+    fn new(index: usize, tokenized: TokenizedText) -> Self {
+        let TokenizedText { text, encoded } = tokenized;
         match encoded {
             Ok(encoded) => {
                 let status = if encoded.truncated_from.is_some() { "truncated" } else { "ok" }.to_owned();
@@ -364,12 +397,14 @@ impl From<(usize, Shown)> for Text {
                 Self { status, text, ids: encoded.ids, bos: Some(bos), truncated_from, problem: None }
             }
             Err(problem) => {
-                let status = problem.conversation().word();
-                Self { status, text, problem: Some(ErrorBody::of(problem, number)), ..Self::default() }
+                let status = problem.conversation_status().word();
+                Self { status, text, problem: Some(ErrorBody::for_conversation(problem, index)), ..Self::default() }
             }
         }
     }
 }
+
+// === impl ErrorBody ===
 
 impl From<Problem> for ErrorBody {
     fn from(Problem { code, path, message, .. }: Problem) -> Self {
@@ -379,10 +414,10 @@ impl From<Problem> for ErrorBody {
 
 impl ErrorBody {
     /// Converts the error of a conversation to the field names of a row.
-    fn of(problem: Problem, number: usize) -> Self {
+    fn for_conversation(problem: Problem, index: usize) -> Self {
         let path = match problem.path.split_once(']') {
-            // the path has the number among the responses that could be read
-            Some((response, within)) if response.starts_with("responses[") => format!("responses[{number}]{within}"),
+            // the path has the index among the responses that could be read
+            Some((response, within)) if response.starts_with("responses[") => format!("responses[{index}]{within}"),
             _ => problem.path.replacen("token_ids", "input_ids", 1),
         };
         Self::from(Problem { path, ..problem })

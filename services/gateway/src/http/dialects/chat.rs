@@ -9,30 +9,33 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::exchange::{Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
-use super::fields::{Inputs, Others, TokenUsage, openai_error};
+use crate::http::{
+    ClientProfile, Inputs, OtherFields, Route, ScoreBody, ScoreParams, ScoringResult, TokenUsage, openai_error, score,
+};
 use crate::problem::Problem;
 
-pub(in crate::http) const NIM: Route = Route::post("/v1/chat/completions", &CLIENTS, score::<Attributes>);
-pub(in crate::http) const SWIFT: Route = Route::post("/v1/chat/completions", &CLIENTS, score::<Number>);
+pub(in crate::http) const NIM: Route = Route::post("/v1/chat/completions", &CLIENTS, score::<NimBody>);
+pub(in crate::http) const SWIFT: Route = Route::post("/v1/chat/completions", &CLIENTS, score::<SwiftBody>);
 
-const CLIENTS: Clients = Clients { patience: Some(Duration::from_secs(300)), error: openai_error };
+const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from_secs(300)), error_body: openai_error };
 
 #[derive(Deserialize)]
 struct Body {
     model: Option<String>,
     messages: Value,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
+/// A request to NIM, which gets its scores as text and as log probabilities.
 #[derive(Deserialize)]
 #[serde(transparent)]
-struct Attributes(Body);
+struct NimBody(Body);
 
+/// A request to ms-swift, which gets its score as a number.
 #[derive(Deserialize)]
 #[serde(transparent)]
-struct Number(Body);
+struct SwiftBody(Body);
 
 #[derive(Serialize)]
 struct Completion<C> {
@@ -73,55 +76,53 @@ struct ChatMessage<C> {
 }
 
 impl Body {
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        let inputs = Inputs::messages("messages", self.messages.take())?;
-        Ok(ScoringRequest { model: self.model.take().unwrap_or_default(), inputs, ..ScoringRequest::default() })
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        let inputs = Inputs::from_messages("messages", self.messages.take())?;
+        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::default() })
     }
 }
 
 impl<C> Completion<C> {
-    fn new(scores: ScoringResult, say: impl Fn(&[f32]) -> (C, Option<Logprobs>)) -> Self {
-        let usage = TokenUsage::of(&scores);
-        let ScoringResult { id, model, created, each, .. } = scores;
-        let (content, logprobs) = say(each.first().map_or(&[][..], |ConversationScore { outputs, .. }| outputs));
+    /// Creates the response. `format` converts the outputs of the model to the content and its log probabilities.
+    fn new(scores: ScoringResult, format: impl Fn(&[f32]) -> (C, Option<Logprobs>)) -> Self {
+        let usage = TokenUsage::new(&scores);
+        let ScoringResult { id, model, created, conversations, .. } = scores;
+        let (content, logprobs) = format(conversations.first().map_or(&[], |score| &score.outputs));
+
         let message = ChatMessage { role: "assistant", content };
         let choices = [Choice { index: 0, logprobs, message, finish_reason: "stop" }];
         Self { id: format!("chatcmpl-{id}"), object: "chat.completion", created, model, choices, usage }
     }
 }
 
-impl ScoreBody for Attributes {
-    type Answer = Completion<String>;
+impl ScoreBody for NimBody {
+    type Response = Completion<String>;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        self.0.request()
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        self.0.take_params()
     }
 
-    fn answer(self, scores: ScoringResult) -> Completion<String> {
+    fn into_response(self, scores: ScoringResult) -> Completion<String> {
         Completion::new(scores, |outputs| {
-            let name = |number| if outputs.len() == 1 { "reward".to_owned() } else { format!("LABEL_{number}") };
-            let token = |(number, logprob): (usize, &f32)| OutputToken {
-                token: name(number),
-                bytes: None,
-                logprob: *logprob,
-                top_logprobs: [],
-            };
-            let content: Vec<_> = outputs.iter().enumerate().map(token).collect();
-            let said: Vec<_> =
+            let name = |index| if outputs.len() == 1 { "reward".to_owned() } else { format!("LABEL_{index}") };
+            let token = |index, logprob| OutputToken { token: name(index), bytes: None, logprob, top_logprobs: [] };
+            let content: Vec<_> = outputs.iter().enumerate().map(|(index, output)| token(index, *output)).collect();
+
+            let pairs: Vec<_> =
                 content.iter().map(|OutputToken { token, logprob, .. }| format!("{token}:{logprob}")).collect();
-            (said.join(","), Some(Logprobs { content }))
+            (pairs.join(","), Some(Logprobs { content }))
         })
     }
 }
 
-impl ScoreBody for Number {
-    type Answer = Completion<Option<f32>>;
+impl ScoreBody for SwiftBody {
+    type Response = Completion<Option<f32>>;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        self.0.request()
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        self.0.take_params()
     }
 
-    fn answer(self, scores: ScoringResult) -> Completion<Option<f32>> {
+    fn into_response(self, scores: ScoringResult) -> Completion<Option<f32>> {
         Completion::new(scores, |outputs| (outputs.first().copied(), None))
     }
 }

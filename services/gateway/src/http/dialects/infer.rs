@@ -11,29 +11,33 @@ use runtime::axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::exchange::{Clients, ConversationScore, DialectRequest, Route, ScoringRequest, read_json};
-use super::fields::Others;
-use super::tensors::{Elements, SCORE, TEXT, Tensor, conversations};
+use super::tensors::{self, Elements, INPUT_DATATYPE, INPUT_NAME, OUTPUT_DATATYPE, OUTPUT_NAME, Tensor};
+use crate::http::{
+    ClientProfile, ConversationScore, DialectRequest, OtherFields, Route, ScoreParams, parse_json, plain_error,
+};
 use crate::problem::Problem;
-use crate::scoring::Listed;
+use crate::scoring::ModelListing;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
-    Route::post("/v2/models/{model}/infer", &CLIENTS, |call| Box::pin(infer(call))),
-    Route::post("/v2/models/{model}/versions/{version}/infer", &CLIENTS, |call| Box::pin(infer(call))),
-    Route::get("/v2/models/{model}", &CLIENTS, |call| Box::pin(async move { metadata(&call) })),
-    Route::get("/v2/models/{model}/versions/{version}", &CLIENTS, |call| Box::pin(async move { metadata(&call) })),
-    Route::get("/v2/models/{model}/ready", &CLIENTS, |call| Box::pin(async move { model_ready(&call) })),
-    Route::get("/v2/models/{model}/versions/{version}/ready", &CLIENTS, |call| {
-        Box::pin(async move { model_ready(&call) })
+    Route::post("/v2/models/{model}/infer", &CLIENTS, |request| Box::pin(infer(request))),
+    Route::post("/v2/models/{model}/versions/{version}/infer", &CLIENTS, |request| Box::pin(infer(request))),
+    Route::get("/v2/models/{model}", &CLIENTS, |request| Box::pin(async move { metadata(&request) })),
+    Route::get("/v2/models/{model}/versions/{version}", &CLIENTS, |request| {
+        Box::pin(async move { metadata(&request) })
     }),
-    Route::get("/v2/health/ready", &CLIENTS, |call| Box::pin(async move { ready(&call) })),
+    Route::get("/v2/models/{model}/ready", &CLIENTS, |request| Box::pin(async move { model_ready(&request) })),
+    Route::get("/v2/models/{model}/versions/{version}/ready", &CLIENTS, |request| {
+        Box::pin(async move { model_ready(&request) })
+    }),
+    Route::get("/v2/health/ready", &CLIENTS, |request| Box::pin(async move { ready(&request) })),
     Route::get("/v2/health/live", &CLIENTS, |_| Box::pin(async { Ok(Json(json!({ "live": true })).into_response()) })),
-    Route::get("/v2", &CLIENTS, |_| Box::pin(async { Ok(Json(server()).into_response()) })),
+    Route::get("/v2", &CLIENTS, |_| Box::pin(async { Ok(Json(server_metadata()).into_response()) })),
 ];
 
-const CLIENTS: Clients = Clients { patience: None, error: |problem, _| json!({ "error": problem.to_string() }) };
+const CLIENTS: ClientProfile = ClientProfile { wait_timeout: None, error_body: plain_error };
+
 /// Header with the length of the JSON in bytes, if tensors follow it.
-const JSON_LENGTH: HeaderName = HeaderName::from_static("inference-header-content-length");
+const JSON_LENGTH_HEADER: HeaderName = HeaderName::from_static("inference-header-content-length");
 
 #[derive(Deserialize)]
 struct InferRequest {
@@ -49,7 +53,7 @@ struct InferRequest {
     #[serde(default)]
     outputs: Vec<RequestedOutput>,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 #[derive(Deserialize)]
@@ -62,7 +66,7 @@ struct InputTensor {
     #[serde(default)]
     data: Value,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 #[derive(Deserialize)]
@@ -71,7 +75,7 @@ struct RequestedOutput {
     #[serde(default)]
     parameters: Parameters,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 #[derive(Default, Deserialize)]
@@ -81,7 +85,7 @@ struct Parameters {
     binary_data_output: Option<bool>,
     binary_data_size: Option<usize>,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 #[derive(Serialize)]
@@ -103,99 +107,116 @@ struct OutputTensor {
     data: Option<Vec<f32>>,
 }
 
-async fn infer(call: DialectRequest) -> Result<Response, Problem> {
-    let length = call.headers.get(&JSON_LENGTH).map(|length| length.to_str().ok().and_then(|text| text.parse().ok()));
-    let wrong =
-        || Problem::bad_request(JSON_LENGTH.as_str(), "expected the length in bytes of the JSON part of the body");
-    let length = length.map_or(Some(call.body.len()), |length| length).ok_or_else(wrong)?;
-    let (text, mut rest) = call.body.split_at_checked(length).ok_or_else(wrong)?;
-    let InferRequest { id, parameters, inputs, outputs, .. } = read_json(text)?;
-    let tensors = inputs.into_iter().map(|given| given.read(&mut rest)).collect::<Result<_, _>>()?;
-    let output = outputs.first();
-    let is_binary = output.and_then(|it| it.parameters.binary_data).or(parameters.binary_data_output);
-    let name = output.map_or_else(|| SCORE.to_owned(), |output| output.name.clone());
-    let inputs = conversations(tensors)?;
-    let request = ScoringRequest { inputs, ..ScoringRequest::default() };
-    if let Some(show) = call.shows {
-        return call.shown(request).await.map(show);
+async fn infer(request: DialectRequest) -> Result<Response, Problem> {
+    let (json, mut binary) = split_body(&request)?;
+    let InferRequest { id, parameters, inputs, outputs, .. } = parse_json(json)?;
+    let tensors = inputs.into_iter().map(|input| input.into_tensor(&mut binary)).collect::<Result<_, _>>()?;
+
+    let params = ScoreParams { inputs: tensors::to_inputs(tensors)?, ..ScoreParams::default() };
+    if let Some(format) = request.explain {
+        return request.tokenize(params).await.map(format);
     }
-    let scores = call.scores(request).await?;
-    let numbers: Vec<_> = scores.each.iter().map(ConversationScore::score).collect();
-    let bytes: Vec<u8> = match is_binary.unwrap_or_default() {
-        true => numbers.iter().flat_map(|score| score.to_le_bytes()).collect(),
-        false => Vec::new(),
-    };
-    let parameters = is_binary.filter(|it| *it).map(|_| json!({ "binary_data_size": bytes.len() }));
-    let shape = [numbers.len()];
-    let data = parameters.is_none().then_some(numbers);
-    let outputs = [OutputTensor { name, shape, datatype: "FP32", parameters, data }];
-    let answer = InferResponse { model_name: scores.model, id, outputs };
+    let scores = request.score(params).await?;
+    let values: Vec<_> = scores.conversations.iter().map(ConversationScore::score).collect();
+
+    let requested = outputs.first();
+    let wants_binary = requested.and_then(|output| output.parameters.binary_data).or(parameters.binary_data_output);
+    let name = requested.map_or_else(|| OUTPUT_NAME.to_owned(), |output| output.name.clone());
+    let mut output =
+        OutputTensor { name, shape: [values.len()], datatype: OUTPUT_DATATYPE, parameters: None, data: None };
+    let mut bytes = Vec::new();
+    if wants_binary.unwrap_or_default() {
+        bytes.extend(values.iter().flat_map(|value| value.to_le_bytes()));
+        output.parameters = Some(json!({ "binary_data_size": bytes.len() }));
+    } else {
+        output.data = Some(values);
+    }
+
+    let response = InferResponse { model_name: scores.model, id, outputs: [output] };
     if bytes.is_empty() {
-        return Ok((scores.headers, Json(answer)).into_response());
+        return Ok((scores.headers, Json(response)).into_response());
     }
-    let mut body = serde_json::to_vec(&answer).map_err(|_| Problem::internal())?;
-    let headers = [(JSON_LENGTH, body.len().to_string()), (CONTENT_TYPE, "application/octet-stream".to_owned())];
+    let mut body = serde_json::to_vec(&response).map_err(|_| Problem::internal())?;
+    let headers = [(JSON_LENGTH_HEADER, body.len().to_string()), (CONTENT_TYPE, "application/octet-stream".to_owned())];
     body.extend(bytes);
     Ok((scores.headers, headers, body).into_response())
 }
 
-/// Returns the readiness of the server. The specification has the field `live`, and KServe's client reads `ready`.
-fn ready(call: &DialectRequest) -> Result<Response, Problem> {
-    call.is_ready().map(|()| Json(json!({ "live": true, "ready": true })).into_response())
+/// Splits the body into its JSON, and the bytes of tensors after it.
+fn split_body(request: &DialectRequest) -> Result<(&[u8], &[u8]), Problem> {
+    let json_length = match request.headers.get(&JSON_LENGTH_HEADER) {
+        Some(header) => header.to_str().ok().and_then(|text| text.parse().ok()),
+        None => Some(request.body.len()),
+    };
+
+    let invalid = || {
+        Problem::bad_request(JSON_LENGTH_HEADER.as_str(), "expected the length in bytes of the JSON part of the body")
+    };
+    json_length.and_then(|length| request.body.split_at_checked(length)).ok_or_else(invalid)
 }
 
-fn model_ready(call: &DialectRequest) -> Result<Response, Problem> {
-    let reading = call.reading()?;
-    match reading.model().listed() {
-        Listed { replicas_ready: 0, .. } => Err(Problem::new(ProblemCode::Unavailable, "no replica is ready")),
-        Listed { name, .. } => Ok(Json(json!({ "name": name, "ready": true })).into_response()),
+/// Returns the readiness of the server. The specification has the field `live`, and KServe's client reads `ready`.
+fn ready(request: &DialectRequest) -> Result<Response, Problem> {
+    request.check_ready().map(|()| Json(json!({ "live": true, "ready": true })).into_response())
+}
+
+fn model_ready(request: &DialectRequest) -> Result<Response, Problem> {
+    match request.model()?.listing() {
+        ModelListing { replicas_ready: 0, .. } => Err(Problem::new(ProblemCode::Unavailable, "no replica is ready")),
+        ModelListing { name, .. } => Ok(Json(json!({ "name": name, "ready": true })).into_response()),
     }
 }
 
-fn server() -> Value {
+fn server_metadata() -> Value {
     json!({ "name": "assay", "version": env!("CARGO_PKG_VERSION"), "extensions": ["binary_tensor_data"] })
 }
 
-fn metadata(call: &DialectRequest) -> Result<Response, Problem> {
-    let reading = call.reading()?;
-    let tensor = |(name, datatype)| json!([{ "name": name, "datatype": datatype, "shape": [-1] }]);
-    let (inputs, outputs) = (tensor(TEXT), tensor((SCORE, "FP32")));
-    let name = &reading.model().name;
+fn metadata(request: &DialectRequest) -> Result<Response, Problem> {
+    let name = &request.model()?.name;
+    let tensor = |name, datatype| json!([{ "name": name, "datatype": datatype, "shape": [-1] }]);
+    let inputs = tensor(INPUT_NAME, INPUT_DATATYPE);
+    let outputs = tensor(OUTPUT_NAME, OUTPUT_DATATYPE);
     Ok(Json(json!({ "name": name, "platform": "assay", "inputs": inputs, "outputs": outputs })).into_response())
 }
 
 // === impl InputTensor ===
 
 impl InputTensor {
-    /// Reads the elements from `data`, or from the bytes after the JSON.
-    fn read(self, rest: &mut &[u8]) -> Result<Tensor, Problem> {
+    /// Reads the elements from `data`, or takes them from the start of `rest`, the bytes after the JSON.
+    fn into_tensor(self, rest: &mut &[u8]) -> Result<Tensor, Problem> {
         let elements = match self.parameters.binary_data_size {
             Some(size) => {
-                let few = || Problem::bad_request("binary_data_size", "exceeds the bytes that remain after the JSON");
-                let (own, others) = rest.split_at_checked(size).ok_or_else(|| few().within(&self.name))?;
-                *rest = others;
-                Elements::of_bytes(&self.datatype, own)
+                let too_large =
+                    || Problem::bad_request("binary_data_size", "exceeds the bytes that remain after the JSON");
+                let (bytes, remainder) = rest.split_at_checked(size).ok_or_else(|| too_large().within(&self.name))?;
+                *rest = remainder;
+                Elements::from_bytes(&self.datatype, bytes)
             }
-            None => self.of_json(),
+            None => self.json_elements(),
         };
         Tensor::new(self.name, self.shape, &self.datatype, elements)
     }
 
-    fn of_json(&self) -> Option<Elements> {
-        fn flat<'v>(value: &'v Value, all: &mut Vec<&'v Value>) {
+    /// Returns the elements of `data`, which may be nested lists; None if they do not match the datatype.
+    fn json_elements(&self) -> Option<Elements> {
+        fn flatten<'v>(value: &'v Value, values: &mut Vec<&'v Value>) {
             match value {
-                Value::Array(list) => list.iter().for_each(|value| flat(value, all)),
-                value => all.push(value),
+                Value::Array(list) => list.iter().for_each(|value| flatten(value, values)),
+                value => values.push(value),
             }
         }
-        let mut all = Vec::new();
-        flat(&self.data, &mut all);
+
+        let mut values = Vec::new();
+        flatten(&self.data, &mut values);
+
         match &*self.datatype {
-            "BYTES" => {
-                all.into_iter().map(|it| Some(it.as_str()?.to_owned())).collect::<Option<_>>().map(Elements::Texts)
-            }
+            "BYTES" => values
+                .into_iter()
+                .map(|value| Some(value.as_str()?.to_owned()))
+                .collect::<Option<_>>()
+                .map(Elements::Texts),
             "INT32" | "INT64" | "UINT32" => {
-                all.into_iter().map(Value::as_i64).collect::<Option<_>>().map(Elements::Numbers)
+                values.into_iter().map(Value::as_i64).collect::<Option<_>>().map(Elements::Numbers)
             }
             _ => None,
         }

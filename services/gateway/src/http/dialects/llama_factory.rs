@@ -5,17 +5,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::exchange::{Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
-use super::fields::{Inputs, Others, Strings, openai_error};
+use crate::http::{
+    ClientProfile, ConversationScore, Inputs, OtherFields, Route, ScoreBody, ScoreParams, ScoringResult, Strings,
+    openai_error, score,
+};
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] =
     &[Route::post("/v1/score/evaluation", &CLIENTS, score::<EvaluationRequest>)];
 
 /// Clients send a request once, ignore the status, and stop without scores. So a long wait is better than an error.
-const CLIENTS: Clients = Clients { patience: Some(Duration::from_secs(3600)), error: openai_error };
+const CLIENTS: ClientProfile =
+    ClientProfile { wait_timeout: Some(Duration::from_secs(3600)), error_body: openai_error };
+
 /// Name that its trainers use for any model.
-const ANY: &str = "model";
+const ANY_MODEL: &str = "model";
 
 #[derive(Deserialize)]
 struct EvaluationRequest {
@@ -24,7 +28,7 @@ struct EvaluationRequest {
     messages: Vec<String>,
     max_length: Option<usize>,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 #[derive(Serialize)]
@@ -36,23 +40,25 @@ struct EvaluationResponse {
 }
 
 impl ScoreBody for EvaluationRequest {
-    type Answer = EvaluationResponse;
+    type Response = EvaluationResponse;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         let model = std::mem::take(&mut self.model);
-        let options = prompt::Options { max_length: self.max_length, ..prompt::Options::default() };
+        let encoding = prompt::Options { max_length: self.max_length, ..prompt::Options::default() };
         let texts = Strings::Many(std::mem::take(&mut self.messages));
-        let inputs = Inputs::texts("messages", texts).some()?;
-        Ok(ScoringRequest {
-            model: if model == ANY { String::new() } else { model },
-            options,
+        let inputs = Inputs::from_texts("messages", texts).non_empty()?;
+
+        Ok(ScoreParams {
+            model: if model == ANY_MODEL { String::new() } else { model },
+            encoding,
             inputs,
-            ..ScoringRequest::default()
+            ..ScoreParams::default()
         })
     }
 
-    fn answer(self, ScoringResult { id, model, each, .. }: ScoringResult) -> EvaluationResponse {
-        let scores = each.iter().map(ConversationScore::score).collect();
+    fn into_response(self, scores: ScoringResult) -> EvaluationResponse {
+        let ScoringResult { id, model, conversations, .. } = scores;
+        let scores = conversations.iter().map(ConversationScore::score).collect();
         EvaluationResponse { id: format!("scoreval-{id}"), object: "score.evaluation", model, scores }
     }
 }

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::exchange::{Clients, Route, ScoreBody, ScoringRequest, ScoringResult, score};
-use super::fields::{Inputs, List, Others, TextInput, openai_error};
+use crate::http::{
+    ClientProfile, Inputs, OpenAiList, OtherFields, Route, ScoreBody, ScoreParams, ScoringResult, TextInput,
+    openai_error, score,
+};
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] = &[Route::post("/pooling", &CLIENTS, score::<PoolingRequest>)];
 
-const CLIENTS: Clients = Clients { patience: Some(Duration::from_secs(300)), error: openai_error };
+const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from_secs(300)), error_body: openai_error };
 
 #[derive(Deserialize)]
 #[expect(dead_code, reason = "there is only one encoding, so the field is never read")]
@@ -19,7 +21,7 @@ struct PoolingRequest {
     input: Option<TextInput>,
     encoding_format: Option<Encoding>,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 #[derive(Deserialize)]
@@ -29,22 +31,26 @@ enum Encoding {
 }
 
 #[derive(Serialize)]
-struct Number {
+struct PooledScore {
     index: usize,
     object: &'static str,
     data: f32,
 }
 
 impl ScoreBody for PoolingRequest {
-    type Answer = List<Number>;
+    type Response = OpenAiList<PooledScore>;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         let input = self.input.take().ok_or_else(|| Problem::bad_request("input", "is missing"))?;
-        let inputs = Inputs::given("input", input)?;
-        Ok(ScoringRequest { model: self.model.take().unwrap_or_default(), inputs, ..ScoringRequest::default() })
+        let inputs = Inputs::from_text_input("input", input)?;
+        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::default() })
     }
 
-    fn answer(self, scores: ScoringResult) -> List<Number> {
-        List::new("pool", scores, |index, scored| Number { index, object: "pooling", data: scored.score() })
+    fn into_response(self, scores: ScoringResult) -> OpenAiList<PooledScore> {
+        OpenAiList::new("pool", scores, |index, conversation| PooledScore {
+            index,
+            object: "pooling",
+            data: conversation.score(),
+        })
     }
 }

@@ -17,21 +17,20 @@ pub(crate) mod tensors;
 mod versions;
 mod vllm;
 
-use super::exchange::Route;
-use super::{exchange, fields};
+use super::route::Route;
 
 /// The API of one server or trainer.
-pub(super) struct Dialect {
+pub(crate) struct Dialect {
     /// Prefix of its paths.
-    pub(super) name: &'static str,
-    /// Routes with the prefix and without it.
+    pub(crate) name: &'static str,
+    /// Routes that are served both with the prefix and without it.
     pub(super) bare: &'static [&'static [Route]],
-    /// Routes with the prefix alone.
+    /// Routes that are served only with the prefix.
     pub(super) prefixed: &'static [&'static [Route]],
 }
 
 /// All dialects. If several have the same path, the first is the default, unless the settings prefer another one.
-pub(super) const DIALECTS: &[Dialect] = &[
+pub(crate) const DIALECTS: &[Dialect] = &[
     Dialect { name: "assay", bare: &[], prefixed: &[assay::ROUTES, versions::ROUTES] },
     Dialect { name: "openrlhf", bare: &[openrlhf::ROUTES], prefixed: &[] },
     Dialect { name: "vllm", bare: &[vllm::ROUTES, rerank::ROUTES, openai::ROUTES, versions::SLEEP], prefixed: &[] },
@@ -48,8 +47,3 @@ pub(super) const DIALECTS: &[Dialect] = &[
     Dialect { name: "nemo-gym", bare: &[nemo_gym::ROUTES], prefixed: &[] },
     Dialect { name: "kserve", bare: &[infer::ROUTES], prefixed: &[] },
 ];
-
-/// Returns the names of all dialects.
-pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    DIALECTS.iter().map(|dialect| dialect.name)
-}

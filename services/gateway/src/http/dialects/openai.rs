@@ -2,25 +2,29 @@
 
 use std::time::Duration;
 
+use prompt::Input;
 use runtime::axum::Json;
 use runtime::axum::response::{IntoResponse as _, Response};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::exchange::{Clients, DialectRequest, Route, now};
-use super::fields::{Inputs, Others, openai_error};
+use crate::http::{ClientProfile, DialectRequest, Inputs, OtherFields, Route, openai_error, unix_seconds};
 use crate::problem::Problem;
 use crate::scoring::ScoreInput;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
-    Route::get("/v1/models", &CLIENTS, |call| Box::pin(async move { Ok(models(&call)) })),
-    Route::post("/tokenize", &CLIENTS, |call| Box::pin(tokenize(call))),
-    Route::get("/health", &CLIENTS, |call| Box::pin(async move { call.is_ready().map(|()| ().into_response()) })),
-    Route::get("/ping", &CLIENTS, |call| Box::pin(async move { call.is_ready().map(|()| ().into_response()) })),
+    Route::get("/v1/models", &CLIENTS, |request| Box::pin(async move { Ok(models(&request)) })),
+    Route::post("/tokenize", &CLIENTS, |request| Box::pin(tokenize(request))),
+    Route::get("/health", &CLIENTS, |request| {
+        Box::pin(async move { request.check_ready().map(|()| ().into_response()) })
+    }),
+    Route::get("/ping", &CLIENTS, |request| {
+        Box::pin(async move { request.check_ready().map(|()| ().into_response()) })
+    }),
     Route::get("/version", &CLIENTS, |_| Box::pin(async { Ok(Json(json!({ "version": VERSION })).into_response()) })),
 ];
 
-const CLIENTS: Clients = Clients { patience: Some(Duration::from_secs(300)), error: openai_error };
+const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from_secs(300)), error_body: openai_error };
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[derive(Deserialize)]
@@ -32,38 +36,40 @@ struct Tokenized {
     #[serde(rename = "add_generation_prompt")]
     _add_generation_prompt: Option<bool>,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 /// Lists the models under all their names.
-fn models(call: &DialectRequest) -> Response {
-    let created = now();
-    let models = call.state.scoring.models.values().flat_map(|model| {
+fn models(request: &DialectRequest) -> Response {
+    let created = unix_seconds();
+    let models = request.state.scoring.models.values().flat_map(|model| {
         let names = std::iter::once(&model.name).chain(&model.aliases);
         names.map(move |name| {
-            let (root, length) = (&model.name, model.max_length);
             let parent = (!model.adapter.is_empty()).then_some(&model.base);
             json!({
-                "id": name, "object": "model", "created": created, "owned_by": "assay", "root": root, "parent": parent,
-                "max_model_len": length
+                "id": name, "object": "model", "created": created, "owned_by": "assay", "root": model.name,
+                "parent": parent, "max_model_len": model.max_length
             })
         })
     });
     Json(json!({ "object": "list", "data": models.collect::<Vec<_>>() })).into_response()
 }
 
-async fn tokenize(call: DialectRequest) -> Result<Response, Problem> {
-    let Tokenized { model, prompt, messages, .. } = call.read()?;
+async fn tokenize(request: DialectRequest) -> Result<Response, Problem> {
+    let Tokenized { model, prompt, messages, .. } = request.parse_body()?;
     let inputs = match (prompt, messages) {
-        (Some(text), None) => Inputs::text("prompt", text),
-        (None, Some(messages)) => Inputs::messages("messages", messages)?,
+        (Some(text), None) => Inputs::single("prompt", Input::Text(text)),
+        (None, Some(messages)) => Inputs::from_messages("messages", messages)?,
         _ => return Err(Problem::bad_request("prompt", "give either prompt or messages")),
     };
-    let scoring = &call.state.scoring;
-    let reading = scoring.reading(&model.unwrap_or_default(), prompt::Options::default())?;
-    let given = inputs.list.into_iter().map(|input| ScoreInput::new(1, Ok(input))).collect();
-    let shown = scoring.tokenize(&call.caller(None)?, &reading, given).await?;
-    let encoded = shown.into_iter().flatten().next().map_or_else(|| Err(Problem::internal()), |shown| shown.encoded)?;
-    let (ids, length) = (encoded.ids, reading.model().max_length);
-    Ok(Json(json!({ "count": ids.len(), "max_model_len": length, "tokens": ids, "token_strs": null })).into_response())
+
+    let scoring = &request.state.scoring;
+    let options = scoring.call_options(&model.unwrap_or_default(), prompt::Options::default())?;
+    let inputs = inputs.list.into_iter().map(ScoreInput::valid).collect();
+    let texts = scoring.tokenize(&request.caller(None)?, &options, inputs).await?;
+
+    let ids = texts.into_iter().flatten().next().ok_or_else(Problem::internal)?.encoded?.ids;
+    let max_length = options.model().max_length;
+    let response = json!({ "count": ids.len(), "max_model_len": max_length, "tokens": ids, "token_strs": null });
+    Ok(Json(response).into_response())
 }

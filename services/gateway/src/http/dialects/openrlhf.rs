@@ -8,23 +8,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
-use super::exchange::{Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
-use super::fields::{Inputs, Others, Strings};
+use crate::http::{
+    ClientProfile, ConversationScore, Inputs, OtherFields, Route, ScoreBody, ScoreParams, ScoringResult, Strings,
+    plain_error, score,
+};
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] = &[Route::post("/get_reward", &CLIENTS, score::<Queries>)];
 
 /// Clients time out after 180 s. After five failures of any kind, they train without rewards.
-const CLIENTS: Clients =
-    Clients { patience: Some(Duration::from_secs(180)), error: |problem, _| json!({ "error": problem.to_string() }) };
+const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from_secs(180)), error_body: plain_error };
 
 #[derive(Deserialize)]
 struct Queries {
     query: Strings,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 #[derive(Serialize)]
@@ -36,15 +36,15 @@ struct RewardResponse {
 }
 
 impl ScoreBody for Queries {
-    type Answer = RewardResponse;
+    type Response = RewardResponse;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         let texts = std::mem::replace(&mut self.query, Strings::Many(Vec::new()));
-        Ok(ScoringRequest { inputs: Inputs::texts("query", texts), ..ScoringRequest::default() })
+        Ok(ScoreParams { inputs: Inputs::from_texts("query", texts), ..ScoreParams::default() })
     }
 
-    fn answer(self, scores: ScoringResult) -> RewardResponse {
-        let rewards: Vec<_> = scores.each.iter().map(ConversationScore::score).collect();
+    fn into_response(self, scores: ScoringResult) -> RewardResponse {
+        let rewards: Vec<_> = scores.conversations.iter().map(ConversationScore::score).collect();
         RewardResponse { scores: rewards.clone(), rewards, extra_logs: BTreeMap::new() }
     }
 }

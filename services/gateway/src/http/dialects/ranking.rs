@@ -3,10 +3,11 @@
 
 use prompt::Truncate;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
-use super::exchange::{Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
-use super::fields::{Document, Inputs, Others, TokenUsage};
+use crate::http::{
+    ClientProfile, ConversationScore, Document, Inputs, OtherFields, Route, ScoreBody, ScoreParams, ScoringResult,
+    TokenUsage, plain_error, score,
+};
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
@@ -16,7 +17,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/v1/retrieval/{model}/{name}/reranking", &CLIENTS, score::<Ranking>),
 ];
 
-const CLIENTS: Clients = Clients { patience: None, error: |problem, _| json!({ "error": problem.to_string() }) };
+const CLIENTS: ClientProfile = ClientProfile { wait_timeout: None, error_body: plain_error };
 
 #[derive(Deserialize)]
 struct Ranking {
@@ -27,7 +28,7 @@ struct Ranking {
     /// `None` returns all.
     top_k: Option<usize>,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 /// Truncation of a conversation that is too long.
@@ -52,28 +53,26 @@ struct PassageRank {
 }
 
 impl ScoreBody for Ranking {
-    type Answer = RankedPassages;
+    type Response = RankedPassages;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         let passages = std::mem::take(&mut self.passages).into_iter().map(Into::into).collect();
-        let inputs = Inputs::answers("passages", self.query.clone().into(), passages).some()?;
+        let inputs = Inputs::from_answers("passages", self.query.clone().into(), passages).non_empty()?;
+
         let truncate = match self.truncate {
             None | Some(NimTruncation::None) => Truncate::None,
             Some(NimTruncation::End) => Truncate::Right,
         };
-        let options = prompt::Options { truncate, ..prompt::Options::default() };
-        Ok(ScoringRequest {
-            model: self.model.take().unwrap_or_default(),
-            options,
-            inputs,
-            ..ScoringRequest::default()
-        })
+        let encoding = prompt::Options { truncate, ..prompt::Options::default() };
+
+        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), encoding, inputs, ..ScoreParams::default() })
     }
 
-    fn answer(self, scores: ScoringResult) -> RankedPassages {
-        let usage = TokenUsage::of(&scores);
-        let rank = |(index, scored): (usize, &ConversationScore)| PassageRank { index, logit: scored.score() };
-        let mut rankings: Vec<_> = scores.each.iter().enumerate().map(rank).collect();
+    fn into_response(self, scores: ScoringResult) -> RankedPassages {
+        let usage = TokenUsage::new(&scores);
+        let rank = |index, conversation: &ConversationScore| PassageRank { index, logit: conversation.score() };
+        let mut rankings: Vec<_> = (0..).zip(&scores.conversations).map(|(index, score)| rank(index, score)).collect();
+
         rankings.sort_by(|a, b| b.logit.total_cmp(&a.logit));
         rankings.truncate(self.top_k.unwrap_or(usize::MAX));
         RankedPassages { rankings, usage }

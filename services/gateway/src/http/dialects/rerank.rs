@@ -6,22 +6,24 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::exchange::{Activation, Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
-use super::fields::{Document, Documents, Inputs, List, Others, TokenUsage, Truncation, ranked_texts};
+use crate::http::{
+    Activation, ClientProfile, Document, Documents, Inputs, OpenAiList, OtherFields, PartLimits, Route, ScoreBody,
+    ScoreParams, ScoringResult, TokenUsage, Truncation, score, texts_to_rank,
+};
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/score", &CLIENTS, score::<PairsRequest>),
     Route::post("/v1/score", &CLIENTS, score::<PairsRequest>).identified_by(&["text_1", "queries", "data_1"]),
-    Route::post("/rerank", &CLIENTS, score::<Ranking>).identified_by(&["documents"]).unless(&["texts"]),
+    Route::post("/rerank", &CLIENTS, score::<Ranking>).identified_by(&["documents"]).excluded_by(&["texts"]),
     Route::post("/v1/rerank", &CLIENTS, score::<Ranking>),
     Route::post("/v2/rerank", &CLIENTS, score::<Ranking>),
 ];
 
 /// Clients retry after a 429. Those of Cohere read `message`.
-const CLIENTS: Clients = Clients {
-    patience: None,
-    error: |problem, status| {
+const CLIENTS: ClientProfile = ClientProfile {
+    wait_timeout: None,
+    error_body: |problem, status| {
         let message = problem.to_string();
         json!({ "message": message, "error": { "message": message, "code": status.as_u16() } })
     },
@@ -41,7 +43,7 @@ struct PairsRequest {
     max_tokens_per_query: Option<usize>,
     max_tokens_per_doc: Option<usize>,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 #[derive(Deserialize)]
@@ -60,7 +62,7 @@ struct Ranking {
     max_tokens_per_query: Option<usize>,
     max_tokens_per_doc: Option<usize>,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 #[derive(Serialize)]
@@ -83,75 +85,88 @@ struct RankedDocuments {
 struct RankedDocument {
     index: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
-    document: Option<Text>,
+    document: Option<DocumentText>,
     relevance_score: f32,
 }
 
 #[derive(Serialize)]
-struct Text {
+struct DocumentText {
     text: String,
 }
 
-/// Returns the maximum number of tokens of a query and of a document. 0 is no limit, as in vLLM.
-fn longest_parts(query: Option<usize>, document: Option<usize>) -> (usize, usize) {
-    (query.unwrap_or_default(), document.unwrap_or_default())
+/// Converts the maximum numbers of tokens of a query and of a document. 0 is no limit, as in vLLM.
+fn part_limits(query: Option<usize>, document: Option<usize>) -> PartLimits {
+    PartLimits { question: query.unwrap_or_default(), answer: document.unwrap_or_default() }
 }
 
 impl ScoreBody for PairsRequest {
-    type Answer = List<PairScore>;
+    type Response = OpenAiList<PairScore>;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        let none = || Documents::Many(Vec::new());
-        let queries: Vec<String> = std::mem::replace(&mut self.text_1, none()).into();
-        let documents: Vec<String> = std::mem::replace(&mut self.text_2, none()).into();
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        let empty = || Documents::Many(Vec::new());
+        let queries: Vec<String> = std::mem::replace(&mut self.text_1, empty()).into();
+        let documents: Vec<String> = std::mem::replace(&mut self.text_2, empty()).into();
+
         let inputs = match <[String; 1]>::try_from(queries) {
-            Ok([query]) => Inputs::answers("text_2", query, documents),
+            Ok([query]) => Inputs::from_answers("text_2", query, documents),
             Err(queries) if queries.len() == documents.len() => {
-                let pair = |(query, document)| Inputs::answers("text_2", query, vec![document]).list;
-                let list = queries.into_iter().zip::<Vec<String>>(documents).flat_map(pair).collect();
+                let pair = |query, document| Inputs::from_answers("text_2", query, vec![document]).list;
+                let list =
+                    queries.into_iter().zip(documents).flat_map(|(query, document)| pair(query, document)).collect();
                 Inputs { list, field: "text_2", is_list: true }
             }
             Err(_) => return Err(Problem::bad_request("text_1", "expected one text, or as many as in text_2")),
         };
-        let model = self.model.take().unwrap_or_default();
-        let activation = Activation::of("use_activation", self.use_activation);
-        let longest_parts = longest_parts(self.max_tokens_per_query, self.max_tokens_per_doc);
-        let request =
-            ScoringRequest { model, longest_parts, activation, inputs: inputs.some()?, ..ScoringRequest::default() };
-        request.cut(self.truncate_prompt_tokens, self.truncation_side)
+
+        let params = ScoreParams {
+            model: self.model.take().unwrap_or_default(),
+            part_limits: part_limits(self.max_tokens_per_query, self.max_tokens_per_doc),
+            activation: Activation::from_field("use_activation", self.use_activation),
+            inputs: inputs.non_empty()?,
+            ..ScoreParams::default()
+        };
+        params.with_vllm_truncation(self.truncate_prompt_tokens, self.truncation_side)
     }
 
-    fn answer(self, scores: ScoringResult) -> List<PairScore> {
-        List::new("score", scores, |index, scored| PairScore { index, object: "score", score: scored.score() })
+    fn into_response(self, scores: ScoringResult) -> OpenAiList<PairScore> {
+        OpenAiList::new("score", scores, |index, conversation| PairScore {
+            index,
+            object: "score",
+            score: conversation.score(),
+        })
     }
 }
 
 impl ScoreBody for Ranking {
-    type Answer = RankedDocuments;
+    type Response = RankedDocuments;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        let texts = ranked_texts(self.texts.take(), Some(self.documents.clone()))?;
-        let inputs = Inputs::answers("documents", self.query.clone().into(), texts).some()?;
-        let model = self.model.take().unwrap_or_default();
-        let activation = Activation::of("use_activation", self.use_activation);
-        let longest_parts = longest_parts(self.max_tokens_per_query, self.max_tokens_per_doc);
-        let request = ScoringRequest { model, longest_parts, activation, inputs, ..ScoringRequest::default() };
-        request.cut(self.truncate_prompt_tokens, self.truncation_side)
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        let texts = texts_to_rank(self.texts.take(), Some(self.documents.clone()))?;
+
+        let params = ScoreParams {
+            model: self.model.take().unwrap_or_default(),
+            part_limits: part_limits(self.max_tokens_per_query, self.max_tokens_per_doc),
+            activation: Activation::from_field("use_activation", self.use_activation),
+            inputs: Inputs::from_answers("documents", self.query.clone().into(), texts).non_empty()?,
+            ..ScoreParams::default()
+        };
+        params.with_vllm_truncation(self.truncate_prompt_tokens, self.truncation_side)
     }
 
-    fn answer(self, scores: ScoringResult) -> RankedDocuments {
-        let usage = TokenUsage::of(&scores);
-        let ScoringResult { id, model, each, .. } = scores;
-        let returned = self.return_documents.unwrap_or(true);
-        let found = |(index, (scored, text)): (usize, (ConversationScore, String))| RankedDocument {
-            index,
-            document: returned.then_some(Text { text }),
-            relevance_score: scored.score(),
-        };
-        let mut results: Vec<_> =
-            each.into_iter().zip::<Vec<String>>(self.documents.into()).enumerate().map(found).collect();
+    fn into_response(self, scores: ScoringResult) -> RankedDocuments {
+        let usage = TokenUsage::new(&scores);
+        let ScoringResult { id, model, conversations, .. } = scores;
+        let returns_documents = self.return_documents.unwrap_or(true);
+        let texts: Vec<String> = self.documents.into();
+
+        let mut results = Vec::with_capacity(texts.len());
+        for (index, (conversation, text)) in conversations.iter().zip(texts).enumerate() {
+            let document = returns_documents.then_some(DocumentText { text });
+            results.push(RankedDocument { index, document, relevance_score: conversation.score() });
+        }
+
         results.sort_by(|a, b| b.relevance_score.total_cmp(&a.relevance_score));
-        results.truncate(self.top_n.filter(|most| *most > 0).unwrap_or(usize::MAX));
+        results.truncate(self.top_n.filter(|top_n| *top_n > 0).unwrap_or(usize::MAX));
         RankedDocuments { id: format!("rerank-{id}"), model, usage, results }
     }
 }

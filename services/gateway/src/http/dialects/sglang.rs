@@ -13,26 +13,28 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::exchange::{
-    Clients, ConversationScore, DialectRequest, Route, ScoreBody, ScoringRequest, ScoringResult, score,
+use crate::http::{
+    ClientProfile, ConversationScore, DialectRequest, Inputs, OtherFields, Route, ScoreBody, ScoreParams,
+    ScoringResult, TextInput, TokenUsage, score,
 };
-use super::fields::{Inputs, Others, TextInput, TokenUsage};
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/classify", &CLIENTS, score::<ClassifyRequest>).identified_by(&["text", "input_ids"]),
     Route::post("/v1/score", &CLIENTS, score::<ScoreItemsRequest>).identified_by(&["query"]),
-    Route::get("/model_info", &CLIENTS, |call| Box::pin(async move { Ok(Json(info(&call)).into_response()) })),
+    Route::get("/model_info", &CLIENTS, |request| Box::pin(async move { Ok(Json(info(&request)).into_response()) })),
     // name of the route before version 0.5.23
-    Route::get("/get_model_info", &CLIENTS, |call| Box::pin(async move { Ok(Json(info(&call)).into_response()) })),
-    Route::get("/health_generate", &CLIENTS, |call| {
-        Box::pin(async move { call.is_ready().map(|()| ().into_response()) })
+    Route::get("/get_model_info", &CLIENTS, |request| {
+        Box::pin(async move { Ok(Json(info(&request)).into_response()) })
+    }),
+    Route::get("/health_generate", &CLIENTS, |request| {
+        Box::pin(async move { request.check_ready().map(|()| ().into_response()) })
     }),
 ];
 
-const CLIENTS: Clients = Clients {
-    patience: Some(Duration::from_secs(300)),
-    error: |problem, _| json!({ "error": { "message": problem.to_string() } }),
+const CLIENTS: ClientProfile = ClientProfile {
+    wait_timeout: Some(Duration::from_secs(300)),
+    error_body: |problem, _| json!({ "error": { "message": problem.to_string() } }),
 };
 
 #[derive(Deserialize)]
@@ -44,7 +46,7 @@ struct ClassifyRequest {
     #[serde(skip)]
     is_list: bool,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 /// One result, or a list if the request has a list.
@@ -83,11 +85,11 @@ struct ScoreItemsRequest {
     #[serde(rename = "label_token_ids")]
     _label_token_ids: Option<IgnoredAny>,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 #[derive(Serialize)]
-struct Scoring {
+struct ItemScores {
     /// A row of one logit for each item.
     scores: Vec<Vec<f32>>,
     model: String,
@@ -96,72 +98,85 @@ struct Scoring {
 }
 
 /// Describes the served model, or the first by name if there are several.
-fn info(call: &DialectRequest) -> Value {
-    let Some(model) = call.state.scoring.bases().next() else { return Value::Null };
-    let (name, architecture) = (&model.name, &model.architecture);
+fn info(request: &DialectRequest) -> Value {
+    let Some(model) = request.state.scoring.bases().next() else { return Value::Null };
+    let name = &model.name;
+    let architecture = &model.architecture;
     json!({
         "model_path": name, "served_model_name": name, "tokenizer_path": name, "is_generation": false,
-        "weight_version": model.listed().generation.to_string(),
+        "weight_version": model.listing().generation.to_string(),
         "model_type": architecture.to_lowercase(), "architectures": [format!("{architecture}ForSequenceClassification")],
     })
 }
 
-impl ScoreBody for ScoreItemsRequest {
-    type Answer = Scoring;
+/// Joins an item to the query. Returns None unless there is one query, of the same type as the item.
+fn join(query: &[Input], item: Input, item_first: bool) -> Option<Input> {
+    Some(match (query, item) {
+        ([Input::Text(query)], Input::Text(item)) if item_first => Input::Text(item + query),
+        ([Input::Text(query)], Input::Text(item)) => Input::Text(format!("{query}{item}")),
+        ([Input::TokenIds(query)], Input::TokenIds(item)) if item_first => {
+            Input::TokenIds([&item, &query[..]].concat())
+        }
+        ([Input::TokenIds(query)], Input::TokenIds(item)) => Input::TokenIds([query, &item[..]].concat()),
+        _ => return None,
+    })
+}
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
+impl ScoreBody for ScoreItemsRequest {
+    type Response = ItemScores;
+
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         if self.apply_softmax {
             return Err(Problem::bad_request("apply_softmax", "the softmax of a single logit is always 1"));
         }
-        let one = Inputs::given("query", std::mem::replace(&mut self.query, TextInput::List(Vec::new())))?.list;
-        let items = Inputs::given("items", std::mem::replace(&mut self.items, TextInput::List(Vec::new())))?;
-        let join = |item| match (&one[..], item) {
-            ([Input::Text(query)], Input::Text(item)) => {
-                Some(Input::Text(if self.item_first { item + query } else { format!("{query}{item}") }))
-            }
-            ([Input::TokenIds(query)], Input::TokenIds(item)) => Some(Input::TokenIds(if self.item_first {
-                [&item, &query[..]].concat()
-            } else {
-                [query, &item[..]].concat()
-            })),
-            _ => None,
+
+        let empty = || TextInput::List(Vec::new());
+        let query = Inputs::from_text_input("query", std::mem::replace(&mut self.query, empty()))?.list;
+        let items = Inputs::from_text_input("items", std::mem::replace(&mut self.items, empty()))?.list;
+
+        let joined = items.into_iter().map(|item| join(&query, item, self.item_first));
+        let Some(list) = joined.collect::<Option<_>>() else {
+            return Err(Problem::bad_request(
+                "items",
+                "expected the same type as the query: both text, or both token ids",
+            ));
         };
-        let list = items.list.into_iter().map(join).collect::<Option<_>>();
-        let expected =
-            || Problem::bad_request("items", "expected the same type as the query: both text, or both token ids");
-        let inputs = Inputs { list: list.ok_or_else(expected)?, field: "items", is_list: true };
-        Ok(ScoringRequest { model: self.model.take().unwrap_or_default(), inputs, ..ScoringRequest::default() })
+        let inputs = Inputs { list, field: "items", is_list: true };
+        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::default() })
     }
 
-    fn answer(self, scores: ScoringResult) -> Scoring {
-        let usage = TokenUsage::of(&scores);
-        let rows = scores.each.into_iter().map(|scored| scored.outputs).collect();
-        Scoring { scores: rows, model: scores.model, usage, object: "scoring" }
+    fn into_response(self, scores: ScoringResult) -> ItemScores {
+        let usage = TokenUsage::new(&scores);
+        let rows = scores.conversations.into_iter().map(|conversation| conversation.outputs).collect();
+        ItemScores { scores: rows, model: scores.model, usage, object: "scoring" }
     }
 }
 
 impl ScoreBody for ClassifyRequest {
-    type Answer = ClassifyResponse;
+    type Response = ClassifyResponse;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         let inputs = match (self.text.take(), self.input_ids.take()) {
-            (Some(text), None) => Inputs::given("text", text)?,
-            (None, Some(ids)) => Inputs::given("input_ids", ids)?,
+            (Some(text), None) => Inputs::from_text_input("text", text)?,
+            (None, Some(ids)) => Inputs::from_text_input("input_ids", ids)?,
             _ => return Err(Problem::bad_request("text", "give either text or input_ids")),
         };
+
         self.is_list = inputs.is_list;
-        Ok(ScoringRequest { model: self.model.take().unwrap_or_default(), inputs, ..ScoringRequest::default() })
+        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::default() })
     }
 
-    fn answer(self, ScoringResult { id, each, .. }: ScoringResult) -> ClassifyResponse {
+    fn into_response(self, scores: ScoringResult) -> ClassifyResponse {
+        let ScoringResult { id, conversations, .. } = scores;
         let embedded = |ConversationScore { outputs, tokens, .. }| {
             let meta_info = MetaInfo { id: id.clone(), finish_reason: None, prompt_tokens: tokens };
             Embedded { embedding: outputs, meta_info }
         };
-        let mut all: Vec<_> = each.into_iter().map(embedded).collect();
-        match all.pop_if(|_| !self.is_list) {
-            Some(one) => ClassifyResponse::One(one),
-            None => ClassifyResponse::Many(all),
+
+        let mut results: Vec<_> = conversations.into_iter().map(embedded).collect();
+        match results.pop_if(|_| !self.is_list) {
+            Some(result) => ClassifyResponse::One(result),
+            None => ClassifyResponse::Many(results),
         }
     }
 }

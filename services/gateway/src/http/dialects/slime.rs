@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use prompt::{Input, Message, Role, is_rendered};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::exchange::{Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
-use super::fields::{Inputs, Others};
+use crate::http::{
+    ClientProfile, ConversationScore, Inputs, OtherFields, Route, ScoreBody, ScoreParams, ScoringResult, plain_error,
+    score,
+};
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] = &[Route::post("/reward", &CLIENTS, score::<Sample>)];
 
-const CLIENTS: Clients =
-    Clients { patience: Some(Duration::from_secs(120)), error: |problem, _| json!({ "error": problem.to_string() }) };
+const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from_secs(120)), error_body: plain_error };
 
 #[derive(Deserialize)]
 struct Sample {
@@ -22,13 +23,13 @@ struct Sample {
     prompt: Value,
     response: String,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 impl ScoreBody for Sample {
-    type Answer = f32;
+    type Response = f32;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         let response = std::mem::take(&mut self.response);
         let input = match self.prompt.take() {
             Value::String(prompt) if is_rendered(&prompt) => Input::Text(format!("{prompt}{response}")),
@@ -36,18 +37,16 @@ impl ScoreBody for Sample {
                 Input::Messages(vec![Message::new(Role::User, prompt), Message::new(Role::Assistant, response)])
             }
             prompt => {
-                let mut turns = Message::list_from_json("prompt", prompt).map_err(|error| Problem::from(&error))?;
-                turns.push(Message::new(Role::Assistant, response));
-                Input::Messages(turns)
+                let mut messages = Message::list_from_json("prompt", prompt).map_err(|error| Problem::from(&error))?;
+                messages.push(Message::new(Role::Assistant, response));
+                Input::Messages(messages)
             }
         };
-        Ok(ScoringRequest {
-            inputs: Inputs { list: vec![input], field: "prompt", is_list: false },
-            ..ScoringRequest::default()
-        })
+
+        Ok(ScoreParams { inputs: Inputs::single("prompt", input), ..ScoreParams::default() })
     }
 
-    fn answer(self, scores: ScoringResult) -> f32 {
-        scores.each.first().map_or(f32::NAN, ConversationScore::score)
+    fn into_response(self, scores: ScoringResult) -> f32 {
+        scores.conversations.first().map_or(f32::NAN, ConversationScore::score)
     }
 }

@@ -8,21 +8,21 @@ use runtime::axum::response::IntoResponse as _;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::exchange::{
-    Activation, Clients, ConversationScore, DialectRequest, Route, ScoreBody, ScoringRequest, ScoringResult, score,
+use crate::http::{
+    Activation, ClientProfile, ConversationScore, DialectRequest, Documents, Inputs, MissingSide, OtherFields, Route,
+    ScoreBody, ScoreParams, ScoringResult, Strings, Truncation, score, texts_to_rank,
 };
-use super::fields::{Documents, Inputs, Others, Strings, Truncation, ranked_texts};
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/predict", &CLIENTS, score::<Predict>),
     Route::post("/rerank", &CLIENTS, score::<Rerank>).identified_by(&["texts"]),
-    Route::get("/info", &CLIENTS, |call| Box::pin(async move { Ok(Json(info(&call)).into_response()) })),
+    Route::get("/info", &CLIENTS, |request| Box::pin(async move { Ok(Json(info(&request)).into_response()) })),
 ];
 
-const CLIENTS: Clients = Clients {
-    patience: None,
-    error: |problem, status| {
+const CLIENTS: ClientProfile = ClientProfile {
+    wait_timeout: None,
+    error_body: |problem, status| {
         let kind = match status {
             StatusCode::SERVICE_UNAVAILABLE => "Unhealthy",
             StatusCode::TOO_MANY_REQUESTS => "Overloaded",
@@ -50,9 +50,9 @@ pub(crate) struct Predict {
     pub(crate) raw_scores: Option<bool>,
     /// Parameters of `huggingface_hub`; empty by default.
     #[serde(default)]
-    pub(crate) parameters: Others,
+    pub(crate) parameters: OtherFields,
     #[serde(flatten)]
-    pub(crate) others: Others,
+    pub(crate) others: OtherFields,
 }
 
 /// A text or a pair of texts, or a list of lists of one or two texts.
@@ -74,7 +74,7 @@ pub(crate) struct Rerank {
     pub(crate) truncation_direction: Option<Truncation>,
     pub(crate) raw_scores: Option<bool>,
     #[serde(flatten)]
-    pub(crate) others: Others,
+    pub(crate) others: OtherFields,
 }
 
 /// The classes of a conversation, the best first.
@@ -101,13 +101,14 @@ pub(crate) struct RankedText {
     pub(crate) score: f32,
 }
 
-fn info(call: &DialectRequest) -> serde_json::Value {
-    let models = call.state.scoring.bases();
+fn info(request: &DialectRequest) -> serde_json::Value {
+    let models = request.state.scoring.bases();
     let names: Vec<_> = models.clone().map(|model| &model.name).collect();
-    let longest = models.map(|model| model.max_length).min();
+    let max_length = models.map(|model| model.max_length).min();
     let label = json!({ "id2label": { "0": "LABEL_0" }, "label2id": { "LABEL_0": 0 } });
+
     json!({
-        "model_id": names.first(), "model_type": { "classifier": label }, "max_input_length": longest,
+        "model_id": names.first(), "model_type": { "classifier": label }, "max_input_length": max_length,
         "auto_truncate": false, "version": env!("CARGO_PKG_VERSION"),
     })
 }
@@ -117,79 +118,94 @@ fn info(call: &DialectRequest) -> serde_json::Value {
 impl PredictOptions {
     /// Creates the request. The default is raw scores. With truncation, the side is required, as the server's own
     /// default removes the response.
-    fn request(self, inputs: Inputs) -> Result<ScoringRequest, Problem> {
-        let cuts = self.truncate.unwrap_or_default();
-        let truncate = self.truncation_direction.filter(|_| cuts).map_or(Truncate::None, Into::into);
-        let lacks_side = (cuts && self.truncation_direction.is_none()).then_some(("truncate", "truncation_direction"));
-        let options = prompt::Options { truncate, ..prompt::Options::default() };
-        let model = self.model.unwrap_or_default();
-        let activation = Activation::of("raw_scores", self.raw_scores.map(|raw| !raw));
-        Ok(ScoringRequest { model, options, lacks_side, activation, inputs, ..ScoringRequest::default() })
+    fn into_params(self, inputs: Inputs) -> Result<ScoreParams, Problem> {
+        const FIELDS: MissingSide = MissingSide { truncate_field: "truncate", side_field: "truncation_direction" };
+
+        let truncates = self.truncate.unwrap_or_default();
+        let truncate = self.truncation_direction.filter(|_| truncates).map_or(Truncate::None, Into::into);
+        Ok(ScoreParams {
+            model: self.model.unwrap_or_default(),
+            encoding: prompt::Options { truncate, ..prompt::Options::default() },
+            missing_side: (truncates && self.truncation_direction.is_none()).then_some(FIELDS),
+            activation: Activation::from_field("raw_scores", self.raw_scores.map(|raw| !raw)),
+            inputs,
+            ..ScoreParams::default()
+        })
     }
 }
 
-// === what is answered ===
+// === impl Predict ===
+
+/// Converts a rendered text, or a question and its answer.
+fn to_conversation(texts: &Strings) -> Result<Input, Problem> {
+    match texts {
+        Strings::One(text) => Ok(Input::Text(text.clone())),
+        Strings::Many(texts) => match &texts[..] {
+            [text] => Ok(Input::Text(text.clone())),
+            [question, answer] => Ok(Input::Messages(vec![
+                Message::new(Role::User, question.as_str()),
+                Message::new(Role::Assistant, answer.as_str()),
+            ])),
+            _ => Err(Problem::bad_request("inputs", "expected one or two texts each")),
+        },
+    }
+}
 
 impl ScoreBody for Predict {
-    type Answer = Predicted;
+    type Response = Predicted;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        let expected = || Problem::bad_request("inputs", "expected one or two texts each");
-        let one = |texts: &Strings| match texts {
-            Strings::One(text) => Ok(Input::Text(text.clone())),
-            Strings::Many(texts) => match &texts[..] {
-                [text] => Ok(Input::Text(text.clone())),
-                [question, answer] => Ok(Input::Messages(vec![
-                    Message::new(Role::User, question.as_str()),
-                    Message::new(Role::Assistant, answer.as_str()),
-                ])),
-                _ => Err(expected()),
-            },
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        let inputs = match &self.inputs {
+            PredictInputs::One(texts) => Inputs::single("inputs", to_conversation(texts)?),
+            PredictInputs::Many(entries) => {
+                let list = entries.iter().map(to_conversation).collect::<Result<_, _>>()?;
+                Inputs { list, field: "inputs", is_list: true }.non_empty()?
+            }
         };
-        let (list, is_list) = match &self.inputs {
-            PredictInputs::One(texts) => (vec![one(texts)?], false),
-            PredictInputs::Many(all) => (all.iter().map(one).collect::<Result<_, _>>()?, true),
-        };
-        let inputs = Inputs { list, field: "inputs", is_list }.some()?;
-        let Self { truncate, truncation_direction, raw_scores, parameters: Others, others: Others, .. } = *self;
-        PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores }.request(inputs)
+
+        let Self { truncate, truncation_direction, raw_scores, parameters: OtherFields, others: OtherFields, .. } =
+            *self;
+        PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores }.into_params(inputs)
     }
 
-    fn answer(self, scores: ScoringResult) -> Predicted {
-        let classes = |scored: ConversationScore| {
-            let class = |(number, score)| LabelScore { score, label: format!("LABEL_{number}") };
-            let mut classes: LabelScores = scored.outputs.into_iter().enumerate().map(class).collect();
+    fn into_response(self, scores: ScoringResult) -> Predicted {
+        let classes = |conversation: ConversationScore| {
+            let class = |(index, score)| LabelScore { score, label: format!("LABEL_{index}") };
+            let mut classes: LabelScores = conversation.outputs.into_iter().enumerate().map(class).collect();
             classes.sort_by(|a, b| b.score.total_cmp(&a.score));
             classes
         };
-        let mut all: Vec<_> = scores.each.into_iter().map(classes).collect();
+
+        let mut results: Vec<_> = scores.conversations.into_iter().map(classes).collect();
         match self.inputs {
-            PredictInputs::One(_) => Predicted::One(all.pop().unwrap_or_default()),
-            PredictInputs::Many(_) => Predicted::Many(all),
+            PredictInputs::One(_) => Predicted::One(results.pop().unwrap_or_default()),
+            PredictInputs::Many(_) => Predicted::Many(results),
         }
     }
 }
 
-impl ScoreBody for Rerank {
-    type Answer = Vec<RankedText>;
+// === impl Rerank ===
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        let texts = ranked_texts(self.texts.clone(), self.documents.clone())?;
-        let inputs = Inputs::answers("texts", std::mem::take(&mut self.query), texts).some()?;
-        let Self { truncate, truncation_direction, raw_scores, others: Others, .. } = *self;
-        PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores }.request(inputs)
+impl ScoreBody for Rerank {
+    type Response = Vec<RankedText>;
+
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        let texts = texts_to_rank(self.texts.clone(), self.documents.clone())?;
+        let inputs = Inputs::from_answers("texts", std::mem::take(&mut self.query), texts).non_empty()?;
+
+        let Self { truncate, truncation_direction, raw_scores, others: OtherFields, .. } = *self;
+        PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores }.into_params(inputs)
     }
 
-    fn answer(self, scores: ScoringResult) -> Vec<RankedText> {
-        let returned = self.return_text.unwrap_or_default();
+    fn into_response(self, scores: ScoringResult) -> Vec<RankedText> {
+        let returns_text = self.return_text.unwrap_or_default();
         let texts = self.texts.or(self.documents).map_or_else(Vec::new, Vec::<String>::from);
-        let ranked = |(index, (scored, text)): (usize, (ConversationScore, String))| RankedText {
-            index,
-            text: returned.then_some(text),
-            score: scored.score(),
-        };
-        let mut all: Vec<_> = scores.each.into_iter().zip(texts).enumerate().map(ranked).collect();
-        all.sort_by(|a, b| b.score.total_cmp(&a.score));
-        all
+
+        let mut ranked = Vec::with_capacity(texts.len());
+        for (index, (conversation, text)) in scores.conversations.iter().zip(texts).enumerate() {
+            ranked.push(RankedText { index, text: returns_text.then_some(text), score: conversation.score() });
+        }
+        ranked.sort_by(|a, b| b.score.total_cmp(&a.score));
+        ranked
     }
 }

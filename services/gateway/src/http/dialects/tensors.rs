@@ -6,7 +6,7 @@
 
 use prompt::Input;
 
-use super::fields::Inputs;
+use crate::http::Inputs;
 use crate::problem::Problem;
 
 /// A tensor with its elements.
@@ -22,23 +22,28 @@ pub(crate) enum Elements {
     Numbers(Vec<i64>),
 }
 
-/// Default name of the output tensor.
-pub(crate) const SCORE: &str = "score";
 /// Name and datatype of the input tensor in the metadata of a model.
-pub(crate) const TEXT: (&str, &str) = ("text", "BYTES");
+pub(crate) const INPUT_NAME: &str = "text";
+pub(crate) const INPUT_DATATYPE: &str = "BYTES";
+
+/// Default name of the output tensor, and its datatype.
+pub(crate) const OUTPUT_NAME: &str = "score";
+pub(crate) const OUTPUT_DATATYPE: &str = "FP32";
+
 /// Name of the tensor that holds the lengths of rows.
-const LENGTHS: &str = "sequence_lengths";
+const LENGTHS_NAME: &str = "sequence_lengths";
 
 // === impl Elements ===
 
 impl Elements {
     /// Parses raw elements: numbers in little-endian order, or texts with their length in four bytes before them.
     /// Returns `None` if the bytes do not match the datatype.
-    pub(crate) fn of_bytes(datatype: &str, mut bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn from_bytes(datatype: &str, mut bytes: &[u8]) -> Option<Self> {
         fn numbers<const SIZE: usize>(bytes: &[u8], number: fn([u8; SIZE]) -> i64) -> Option<Elements> {
             let (chunks, rest) = bytes.as_chunks::<SIZE>();
             rest.is_empty().then(|| Elements::Numbers(chunks.iter().map(|chunk| number(*chunk)).collect()))
         }
+
         match datatype {
             "INT32" => numbers(bytes, |bytes| i32::from_le_bytes(bytes).into()),
             "UINT32" => numbers(bytes, |bytes| u32::from_le_bytes(bytes).into()),
@@ -78,30 +83,33 @@ impl Tensor {
             let message = format!("expected elements of {datatype}; BYTES, INT32, INT64 and UINT32 are supported");
             Problem::bad_request("data", message).within(&name)
         })?;
-        let (found, expected) = (elements.len(), shape.iter().try_fold(1, |all: usize, size| all.checked_mul(*size)));
-        match expected == Some(found) {
-            true => Ok(Self { name, shape, elements }),
-            false => {
-                let message = format!("{shape:?} does not match {found} elements");
-                Err(Problem::bad_request("shape", message).within(&name))
-            }
+
+        let found = elements.len();
+        let expected = shape.iter().try_fold(1, |product: usize, size| product.checked_mul(*size));
+        if expected != Some(found) {
+            let message = format!("{shape:?} does not match {found} elements");
+            return Err(Problem::bad_request("shape", message).within(&name));
         }
+        Ok(Self { name, shape, elements })
     }
 }
 
 /// Converts the tensors of a request to conversations.
-pub(crate) fn conversations(tensors: Vec<Tensor>) -> Result<Inputs, Problem> {
-    let (mut texts, mut rows, mut lengths) = (None, None, None);
+pub(crate) fn to_inputs(tensors: Vec<Tensor>) -> Result<Inputs, Problem> {
+    let mut texts = None;
+    let mut rows = None;
+    let mut lengths = None;
     for Tensor { name, shape, elements } in tensors {
-        let is_second = match elements {
-            Elements::Numbers(numbers) if name == LENGTHS => lengths.replace(numbers).is_some(),
+        let is_duplicate = match elements {
+            Elements::Numbers(numbers) if name == LENGTHS_NAME => lengths.replace(numbers).is_some(),
             Elements::Numbers(ids) => rows.replace((name.clone(), shape, ids)).is_some(),
-            Elements::Texts(all) => texts.replace(all).is_some(),
+            Elements::Texts(elements) => texts.replace(elements).is_some(),
         };
-        if is_second {
+        if is_duplicate {
             return Err(Problem::bad_request(&name, "expected one tensor of texts, or one of token ids"));
         }
     }
+
     let list = match (texts, rows, lengths) {
         (Some(texts), None, None) => texts.into_iter().map(Input::Text).collect(),
         (None, Some((name, shape, ids)), lengths) => {
@@ -109,7 +117,7 @@ pub(crate) fn conversations(tensors: Vec<Tensor>) -> Result<Inputs, Problem> {
         }
         _ => return Err(Problem::bad_request("inputs", "expected one tensor of texts, or one of token ids")),
     };
-    Inputs { list, field: "inputs", is_list: true }.some()
+    Inputs { list, field: "inputs", is_list: true }.non_empty()
 }
 
 /// Returns the valid token ids of each row.
@@ -119,15 +127,17 @@ fn token_ids(ids: &[i64], shape: &[usize], lengths: Option<Vec<i64>>) -> Result<
         [rows, width] => (rows, width),
         _ => return Err(Problem::bad_request("shape", "expected one row of ids, or several")),
     };
+
     let lengths = lengths.unwrap_or_else(|| vec![i64::try_from(width).unwrap_or(i64::MAX); rows.min(ids.len())]);
     if lengths.len() != rows || width == 0 {
         return Err(Problem::bad_request("shape", format!("expected a length for each of {rows} rows of ids")));
     }
-    let row = |(row, length): (&[i64], i64)| {
-        let counted = usize::try_from(length).ok().and_then(|length| row.get(..length));
-        let counted = counted.ok_or_else(|| Problem::bad_request(LENGTHS, format!("{length}, a row has {width}")))?;
-        let ids = counted.iter().map(|id| u32::try_from(*id)).collect::<Result<_, _>>();
+
+    let row_input = |row: &[i64], length: i64| {
+        let valid = usize::try_from(length).ok().and_then(|length| row.get(..length));
+        let valid = valid.ok_or_else(|| Problem::bad_request(LENGTHS_NAME, format!("{length}, a row has {width}")))?;
+        let ids = valid.iter().map(|id| u32::try_from(*id)).collect::<Result<_, _>>();
         Ok(Input::TokenIds(ids.map_err(|_| Problem::bad_request("", "expected token ids"))?))
     };
-    ids.chunks(width).zip(lengths).map(row).collect()
+    ids.chunks(width).zip(lengths).map(|(row, length)| row_input(row, length)).collect()
 }

@@ -18,29 +18,28 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::assay;
-use super::exchange::{Clients, DialectRequest, Route};
-use super::fields::openai_error;
+use crate::http::{ClientProfile, DialectRequest, Route, openai_error};
 use crate::problem::Problem;
 use crate::versions::until_ended;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
-    Route::get("/v1/versions", &assay::CLIENTS, |call| Box::pin(list(call))),
-    Route::post("/v1/versions/load", &assay::CLIENTS, |call| Box::pin(change(call, VersionAction::Load))),
-    Route::post("/v1/versions/promote", &assay::CLIENTS, |call| Box::pin(change(call, VersionAction::Promote))),
-    Route::post("/v1/versions/rollback", &assay::CLIENTS, |call| Box::pin(change(call, VersionAction::Rollback))),
-    Route::post("/v1/versions/unload", &assay::CLIENTS, |call| Box::pin(change(call, VersionAction::Unload))),
-    Route::post("/v1/versions/sleep", &assay::CLIENTS, |call| Box::pin(change(call, VersionAction::Sleep))),
-    Route::post("/v1/versions/wake", &assay::CLIENTS, |call| Box::pin(change(call, VersionAction::Wake))),
-    Route::post("/v1/versions/compare", &assay::CLIENTS, |call| Box::pin(compare(call))),
+    Route::get("/v1/versions", &assay::CLIENTS, |request| Box::pin(list(request))),
+    Route::post("/v1/versions/load", &assay::CLIENTS, |request| Box::pin(change(request, VersionAction::Load))),
+    Route::post("/v1/versions/promote", &assay::CLIENTS, |request| Box::pin(change(request, VersionAction::Promote))),
+    Route::post("/v1/versions/rollback", &assay::CLIENTS, |request| Box::pin(change(request, VersionAction::Rollback))),
+    Route::post("/v1/versions/unload", &assay::CLIENTS, |request| Box::pin(change(request, VersionAction::Unload))),
+    Route::post("/v1/versions/sleep", &assay::CLIENTS, |request| Box::pin(change(request, VersionAction::Sleep))),
+    Route::post("/v1/versions/wake", &assay::CLIENTS, |request| Box::pin(change(request, VersionAction::Wake))),
+    Route::post("/v1/versions/compare", &assay::CLIENTS, |request| Box::pin(compare(request))),
 ];
 
 pub(in crate::http) const SLEEP: &[Route] = &[
-    Route::post("/sleep", &CLIENTS, |call| Box::pin(sleep(call))).without_conversations(),
-    Route::post("/wake_up", &CLIENTS, |call| Box::pin(wake_up(call))).without_conversations(),
-    Route::get("/is_sleeping", &CLIENTS, |call| Box::pin(is_sleeping(call))),
+    Route::post("/sleep", &CLIENTS, |request| Box::pin(sleep(request))).without_conversations(),
+    Route::post("/wake_up", &CLIENTS, |request| Box::pin(wake_up(request))).without_conversations(),
+    Route::get("/is_sleeping", &CLIENTS, |request| Box::pin(is_sleeping(request))),
 ];
 
-const CLIENTS: Clients = Clients { patience: None, error: openai_error };
+const CLIENTS: ClientProfile = ClientProfile { wait_timeout: None, error_body: openai_error };
 
 /// vLLM's default level of sleep.
 const DEFAULT_SLEEP_LEVEL: u32 = 1;
@@ -81,44 +80,46 @@ struct CompareBody {
     seconds: f64,
 }
 
-async fn list(call: DialectRequest) -> Result<Response, Problem> {
-    let query = Query::<ListedModel>::try_from_uri(&call.uri);
+async fn list(request: DialectRequest) -> Result<Response, Problem> {
+    let query = Query::<ListedModel>::try_from_uri(&request.uri);
     let Query(ListedModel { model }) = query.map_err(|error| Problem::bad_request("", error.to_string()))?;
-    Ok(Json(call.state.versions.list(&call.headers, &model).await?).into_response())
+    Ok(Json(request.state.versions.list(&request.headers, &model).await?).into_response())
 }
 
-async fn change(call: DialectRequest, action: VersionAction) -> Result<Response, Problem> {
+async fn change(request: DialectRequest, action: VersionAction) -> Result<Response, Problem> {
     let ChangeBody { model, generation, source, adapter, replace } =
-        if call.body.is_empty() { ChangeBody::default() } else { call.read()? };
-    let request = ChangeVersionsRequest { model, action: action.into(), generation, source, adapter, replace };
-    let changed = call.state.versions.change(&call.headers, request).await?;
+        if request.body.is_empty() { ChangeBody::default() } else { request.parse_body()? };
+    let change = ChangeVersionsRequest { model, action: action.into(), generation, source, adapter, replace };
+
+    let changed = request.state.versions.change(&request.headers, change).await?;
     Ok(Json(changed.versions).into_response())
 }
 
-async fn compare(call: DialectRequest) -> Result<Response, Problem> {
-    let CompareBody { model, generation, share, conversations, seconds } = call.read()?;
-    let request = CompareVersionsRequest { model, generation, share, conversations, seconds };
-    let mut comparison = call.state.versions.compare(&call.headers, &request)?;
+async fn compare(request: DialectRequest) -> Result<Response, Problem> {
+    let CompareBody { model, generation, share, conversations, seconds } = request.parse_body()?;
+    let compare = CompareVersionsRequest { model, generation, share, conversations, seconds };
+
+    let mut comparison = request.state.versions.compare(&request.headers, &compare)?;
     until_ended(&mut comparison).await;
     let comparison = comparison.borrow().clone();
     Ok(Json(comparison).into_response())
 }
 
-async fn sleep(call: DialectRequest) -> Result<Response, Problem> {
-    let query = Query::<SleepParameters>::try_from_uri(&call.uri);
+async fn sleep(request: DialectRequest) -> Result<Response, Problem> {
+    let query = Query::<SleepParameters>::try_from_uri(&request.uri);
     let Query(SleepParameters { level }) = query.map_err(|error| Problem::bad_request("level", error.to_string()))?;
 
-    call.state.versions.sleep(&call.headers, true).await?;
+    request.state.versions.sleep(&request.headers, true).await?;
     Ok(Json(json!({ "status": "sleeping", "level": level.unwrap_or(DEFAULT_SLEEP_LEVEL) })).into_response())
 }
 
 /// Wakes the replicas. The response has no tags, because they always load everything.
-async fn wake_up(call: DialectRequest) -> Result<Response, Problem> {
-    call.state.versions.sleep(&call.headers, false).await?;
+async fn wake_up(request: DialectRequest) -> Result<Response, Problem> {
+    request.state.versions.sleep(&request.headers, false).await?;
     Ok(Json(json!({ "status": "awake", "tags": null })).into_response())
 }
 
-async fn is_sleeping(call: DialectRequest) -> Result<Response, Problem> {
-    let is_sleeping = call.state.versions.is_asleep(&call.headers).await?;
+async fn is_sleeping(request: DialectRequest) -> Result<Response, Problem> {
+    let is_sleeping = request.state.versions.is_asleep(&request.headers).await?;
     Ok(Json(json!({ "is_sleeping": is_sleeping })).into_response())
 }

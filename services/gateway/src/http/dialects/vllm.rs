@@ -9,8 +9,10 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::exchange::{Activation, Clients, ConversationScore, Route, ScoreBody, ScoringRequest, ScoringResult, score};
-use super::fields::{Inputs, List, Others, TextInput, Truncation, openai_error};
+use crate::http::{
+    Activation, ClientProfile, ConversationScore, Inputs, OpenAiList, OtherFields, Route, ScoreBody, ScoreParams,
+    ScoringResult, TextInput, Truncation, openai_error, score,
+};
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
@@ -18,13 +20,15 @@ pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/pooling", &CLIENTS, score::<Pooling>).identified_by(&["messages"]),
     EMBEDDINGS,
 ];
+
 pub(in crate::http) const EMBEDDINGS: Route = Route::post("/v1/embeddings", &CLIENTS, score::<Embeddings>);
+
 /// `/pooling` with a row for every token. Clients read only the last row, so that is the only one in the response.
 pub(in crate::http) const ROWS: Route =
     Route::post("/pooling", &CLIENTS, score::<TokenPooling>).identified_by(&["messages"]);
 
 /// verl stops at the first 4xx, and has no timeout.
-const CLIENTS: Clients = Clients { patience: Some(Duration::from_secs(300)), error: openai_error };
+const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from_secs(300)), error_body: openai_error };
 
 /// Fields that all requests have.
 #[derive(Deserialize)]
@@ -39,7 +43,7 @@ struct Body {
     encoding_format: Option<Encoding>,
     task: Option<Task>,
     #[serde(flatten)]
-    _others: Others,
+    _others: OtherFields,
 }
 
 /// The encoding of numbers.
@@ -115,43 +119,45 @@ struct Embedding {
 // === impl Body ===
 
 impl Body {
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         let inputs = match (self.input.take(), self.messages.take()) {
-            (Some(input), None) => Inputs::given("input", input),
-            (None, Some(messages)) => Inputs::messages("messages", messages),
+            (Some(input), None) => Inputs::from_text_input("input", input),
+            (None, Some(messages)) => Inputs::from_messages("messages", messages),
             _ => Err(Problem::bad_request("input", "give either input or messages")),
         };
+
         let model = self.model.take().unwrap_or_default();
-        let activation = Activation::of("use_activation", self.use_activation);
-        let request = ScoringRequest { model, activation, inputs: inputs?, ..ScoringRequest::default() };
-        request.cut(self.truncate_prompt_tokens, self.truncation_side)
+        let activation = Activation::from_field("use_activation", self.use_activation);
+        let params = ScoreParams { model, activation, inputs: inputs?, ..ScoreParams::default() };
+        params.with_vllm_truncation(self.truncate_prompt_tokens, self.truncation_side)
     }
 
     /// Converts the body of a request that can only return one row for each conversation.
-    fn plain(&mut self) -> Result<ScoringRequest, Problem> {
+    fn take_single_row_params(&mut self) -> Result<ScoreParams, Problem> {
         match self.task {
             Some(Task::TokenClassify) => {
                 Err(Problem::bad_request("task", "token_classify is supported only at /pooling"))
             }
-            _ => self.request(),
+            _ => self.take_params(),
         }
     }
 
     /// Returns the rows of a conversation's steps, if the model has scored steps and the client does not want a single row.
-    fn steps(&self, steps: &[f32]) -> Option<Numbers> {
+    fn step_rows(&self, steps: &[f32]) -> Option<Numbers> {
         if steps.is_empty() || self.task == Some(Task::Classify) {
             return None;
         }
-        let rows: Vec<[f32; 2]> = steps.iter().map(|right| [1.0 - right, *right]).collect();
+        let rows: Vec<[f32; 2]> = steps.iter().map(|probability| [1.0 - probability, *probability]).collect();
+
         Some(match self.encoding_format.unwrap_or_default() {
             Encoding::Float => Numbers::Steps(rows),
-            Encoding::Base64 => self.numbers()(rows.concat()),
+            Encoding::Base64 => self.encode(rows.concat()),
         })
     }
 
-    fn numbers(&self) -> impl Fn(Vec<f32>) -> Numbers + use<> {
-        let encoding = self.encoding_format.unwrap_or_default();
-        move |outputs| match encoding {
+    /// Returns numbers in the encoding that the client wants.
+    fn encode(&self, outputs: Vec<f32>) -> Numbers {
+        match self.encoding_format.unwrap_or_default() {
             Encoding::Float => Numbers::Plain(outputs),
             Encoding::Base64 => {
                 let bytes: Vec<u8> = outputs.into_iter().flat_map(f32::to_le_bytes).collect();
@@ -161,69 +167,71 @@ impl Body {
     }
 }
 
-// === what is answered ===
+// === impl ScoreBody ===
 
 impl ScoreBody for Classify {
-    type Answer = List<Classification>;
+    type Response = OpenAiList<Classification>;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        self.0.plain()
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        self.0.take_single_row_params()
     }
 
-    fn answer(self, scores: ScoringResult) -> List<Classification> {
-        List::new("classify", scores, |index, ConversationScore { outputs: probs, .. }| {
-            let most = probs.iter().enumerate().max_by(|(_, a), (_, b)| a.total_cmp(b)).map_or(0, |(number, _)| number);
-            Classification { index, label: format!("LABEL_{most}"), num_classes: probs.len(), probs }
+    fn into_response(self, scores: ScoringResult) -> OpenAiList<Classification> {
+        OpenAiList::new("classify", scores, |index, ConversationScore { outputs: probs, .. }| {
+            let best = probs.iter().enumerate().max_by(|(_, a), (_, b)| a.total_cmp(b)).map_or(0, |(index, _)| index);
+            Classification { index, label: format!("LABEL_{best}"), num_classes: probs.len(), probs }
         })
     }
 }
 
 impl ScoreBody for Pooling {
-    type Answer = List<Pooled>;
+    type Response = OpenAiList<Pooled>;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        self.0.request()
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        self.0.take_params()
     }
 
-    fn answer(self, scores: ScoringResult) -> List<Pooled> {
+    fn into_response(self, scores: ScoringResult) -> OpenAiList<Pooled> {
         let wants_rows = self.0.task.map_or(scores.pools_tokens, |task| task == Task::TokenClassify);
-        let numbers = self.0.numbers();
-        let last_token = |outputs| match numbers(outputs) {
+        let last_token = |outputs| match self.0.encode(outputs) {
             Numbers::Plain(outputs) if wants_rows => Numbers::Row([outputs]),
             other => other,
         };
 
-        List::new("pool", scores, |index, it| {
-            let data = self.0.steps(&it.steps).unwrap_or_else(|| last_token(it.outputs));
+        OpenAiList::new("pool", scores, |index, score| {
+            let data = self.0.step_rows(&score.steps).unwrap_or_else(|| last_token(score.outputs));
             Pooled { index, object: "pooling", data }
         })
     }
 }
 
 impl ScoreBody for TokenPooling {
-    type Answer = List<Pooled>;
+    type Response = OpenAiList<Pooled>;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        self.0.request()
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        self.0.take_params()
     }
 
-    fn answer(self, scores: ScoringResult) -> List<Pooled> {
-        List::new("pool", scores, |index, it| {
-            let data = self.0.steps(&it.steps).unwrap_or(Numbers::Row([it.outputs]));
+    fn into_response(self, scores: ScoringResult) -> OpenAiList<Pooled> {
+        OpenAiList::new("pool", scores, |index, score| {
+            let data = self.0.step_rows(&score.steps).unwrap_or(Numbers::Row([score.outputs]));
             Pooled { index, object: "pooling", data }
         })
     }
 }
 
 impl ScoreBody for Embeddings {
-    type Answer = List<Embedding>;
+    type Response = OpenAiList<Embedding>;
 
-    fn request(&mut self) -> Result<ScoringRequest, Problem> {
-        self.0.plain()
+    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        self.0.take_single_row_params()
     }
 
-    fn answer(self, scores: ScoringResult) -> List<Embedding> {
-        let numbers = self.0.numbers();
-        List::new("embd", scores, |index, it| Embedding { index, object: "embedding", embedding: numbers(it.outputs) })
+    fn into_response(self, scores: ScoringResult) -> OpenAiList<Embedding> {
+        OpenAiList::new("embd", scores, |index, score| Embedding {
+            index,
+            object: "embedding",
+            embedding: self.0.encode(score.outputs),
+        })
     }
 }

@@ -23,10 +23,12 @@ use runtime::axum::{Json, Router};
 use super::HttpState;
 
 const PAGE: &str = include_str!("page.html");
+
 /// Content security policy. Only the script of the page may run, identified by its digest. A test checks the digest.
 const POLICY: &str = "default-src 'none'; script-src 'sha256-bMXE4YAntr7cKB3V/2YYfBXRDR5IvWwhXibAXE9zp3I='; \
     style-src 'unsafe-inline'; img-src data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'";
+
 /// Headers of every response.
 const HEADERS: [(HeaderName, &str); 4] = [
     (CONTENT_SECURITY_POLICY, POLICY),
@@ -40,7 +42,7 @@ pub(super) fn routes() -> Router<Arc<HttpState>> {
     Router::new()
         .route("/", get(async || Html(PAGE)))
         .route("/api/status", get(status))
-        .layer(map_response(with_headers))
+        .layer(map_response(add_headers))
 }
 
 async fn status(State(state): State<Arc<HttpState>>, headers: HeaderMap) -> Response {
@@ -50,7 +52,7 @@ async fn status(State(state): State<Arc<HttpState>>, headers: HeaderMap) -> Resp
     }
 }
 
-async fn with_headers(mut response: Response) -> Response {
+async fn add_headers(mut response: Response) -> Response {
     for (name, value) in HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }

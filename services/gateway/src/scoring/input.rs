@@ -12,8 +12,8 @@ pub(crate) struct ScoreInput {
     /// Approximate memory in bytes for the input while it is tokenized.
     pub(super) bytes: usize,
     /// Approximate size in bytes of its longest text.
-    pub(super) longest: usize,
-    pub(crate) input: Result<Input, ItemError>,
+    pub(super) longest_text_bytes: usize,
+    pub(crate) content: Result<Input, ItemError>,
     /// Positions at which its scores are also read, instead of those of the call.
     pub(super) steps: Steps,
 }
@@ -25,10 +25,20 @@ const CONVERSATION_BYTES: usize = 512;
 
 impl ScoreInput {
     /// Creates an input with this number of conversations.
-    pub(crate) fn new(conversations: usize, input: Result<Input, ItemError>) -> Self {
-        let bytes = conversations.saturating_mul(CONVERSATION_BYTES).saturating_add(input.as_ref().map_or(0, bytes));
-        let longest = input.as_ref().map_or(0, longest);
-        Self { conversations, bytes, longest, input, steps: Steps::None }
+    pub(crate) fn new(conversations: usize, content: Result<Input, ItemError>) -> Self {
+        let text_bytes = content.as_ref().map_or(0, rendered_bytes);
+        Self {
+            conversations,
+            bytes: conversations.saturating_mul(CONVERSATION_BYTES).saturating_add(text_bytes),
+            longest_text_bytes: content.as_ref().map_or(0, longest_text_bytes),
+            content,
+            steps: Steps::None,
+        }
+    }
+
+    /// Creates an input that was parsed without an error.
+    pub(crate) fn valid(content: Input) -> Self {
+        Self::new(content.conversations(), Ok(content))
     }
 
     /// Reads scores after these numbers of tokens as well, if there are any.
@@ -38,14 +48,14 @@ impl ScoreInput {
     }
 
     /// Returns an error if a call has more conversations than fit into memory. Call it before parsing them.
-    pub(crate) fn check_room(conversations: usize) -> Result<(), Problem> {
-        let least = conversations.saturating_mul(CONVERSATION_BYTES);
-        if least > MEMORY_LIMIT { Err(Problem::too_large(least)) } else { Ok(()) }
+    pub(crate) fn check_memory(conversations: usize) -> Result<(), Problem> {
+        let min_bytes = conversations.saturating_mul(CONVERSATION_BYTES);
+        if min_bytes > MEMORY_LIMIT { Err(Problem::too_large(min_bytes)) } else { Ok(()) }
     }
 
     /// Returns true if there is nothing to tokenize.
     pub(super) fn is_tokenized(&self) -> bool {
-        matches!(self.input, Ok(Input::TokenIds(_)) | Err(_))
+        matches!(self.content, Ok(Input::TokenIds(_)) | Err(_))
     }
 }
 
@@ -54,7 +64,7 @@ fn message_bytes(messages: &[Message]) -> usize {
 }
 
 /// Returns the size of the rendered input. A group's prompt counts once for each response.
-fn bytes(input: &Input) -> usize {
+fn rendered_bytes(input: &Input) -> usize {
     match input {
         Input::Messages(messages) => message_bytes(messages),
         Input::Text(text) => text.len(),
@@ -67,7 +77,7 @@ fn bytes(input: &Input) -> usize {
 }
 
 /// Returns the size of the longest rendered text.
-fn longest(input: &Input) -> usize {
+fn longest_text_bytes(input: &Input) -> usize {
     match input {
         Input::Messages(messages) => message_bytes(messages),
         Input::Text(text) => text.len(),

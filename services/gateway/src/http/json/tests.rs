@@ -11,6 +11,6 @@ fn numbers_that_json_does_not_have_are_null() {
         (r#""NaN\"#, r#""NaN\"#),
     ];
     for (given, expected) in cases {
-        assert_eq!(String::from_utf8_lossy(&without_nan(given.as_bytes())), expected);
+        assert_eq!(String::from_utf8_lossy(&replace_non_finite(given.as_bytes())), expected);
     }
 }

@@ -13,8 +13,8 @@ fn a_group_costs_its_prompt_for_each_response() {
 
 #[test]
 fn too_many_conversations_for_the_memory_limit_are_refused() {
-    let most = MEMORY_LIMIT / CONVERSATION_BYTES;
-    assert_eq!(ScoreInput::check_room(most), Ok(()));
-    assert_eq!(ScoreInput::check_room(most + 1), Err(Problem::too_large(MEMORY_LIMIT + CONVERSATION_BYTES)));
-    assert!(ScoreInput::check_room(usize::MAX).is_err());
+    let max = MEMORY_LIMIT / CONVERSATION_BYTES;
+    assert_eq!(ScoreInput::check_memory(max), Ok(()));
+    assert_eq!(ScoreInput::check_memory(max + 1), Err(Problem::too_large(MEMORY_LIMIT + CONVERSATION_BYTES)));
+    assert!(ScoreInput::check_memory(usize::MAX).is_err());
 }

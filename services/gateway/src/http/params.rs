@@ -1,0 +1,79 @@
+//! The parameters of a request for scores. Each dialect converts its bodies to this one form.
+
+use super::fields::Truncation;
+use super::inputs::Inputs;
+use crate::problem::Problem;
+
+/// A request for scores, in a form that all dialects share.
+#[derive(Default)]
+pub(crate) struct ScoreParams {
+    /// Empty for the only model.
+    pub(crate) model: String,
+    pub(crate) encoding: prompt::Options,
+    /// Set if the body enables truncation without naming a side. That is an error, unless the address names the side.
+    pub(crate) missing_side: Option<MissingSide>,
+    pub(crate) part_limits: PartLimits,
+    pub(crate) activation: Activation,
+    pub(crate) inputs: Inputs,
+}
+
+/// The names of the fields in a body that enables truncation without naming a side.
+#[derive(Clone, Copy)]
+pub(crate) struct MissingSide {
+    /// The field that enables truncation.
+    pub(super) truncate_field: &'static str,
+    /// The field that should name the side.
+    pub(super) side_field: &'static str,
+}
+
+/// Maximum numbers of tokens of a question and of each of its answers, which are truncated separately. 0 is no limit.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct PartLimits {
+    pub(super) question: usize,
+    pub(super) answer: usize,
+}
+
+/// The form of scores that a request asks for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Activation {
+    /// The model's own: logits, or the probabilities of a process reward model.
+    #[default]
+    Unspecified,
+    Probabilities,
+    /// Logits, as the field with this name says.
+    Logits(&'static str),
+}
+
+// === impl ScoreParams ===
+
+impl ScoreParams {
+    /// Applies vLLM's fields for truncation: the maximum number of tokens, or -1 for the model's limit, and the side.
+    /// The side is required, as vLLM's default removes the response, and all scores would be equal.
+    pub(super) fn with_vllm_truncation(self, tokens: Option<i64>, side: Option<Truncation>) -> Result<Self, Problem> {
+        const FIELDS: MissingSide =
+            MissingSide { truncate_field: "truncate_prompt_tokens", side_field: "truncation_side" };
+
+        let negative = |_| Problem::bad_request(FIELDS.truncate_field, "expected -1 or more");
+        let max_length = match tokens {
+            None => return Ok(self),
+            Some(-1) => None,
+            Some(tokens) => Some(usize::try_from(tokens).map_err(negative)?),
+        };
+
+        let encoding = prompt::Options { max_length, truncate: side.unwrap_or_default().into(), ..self.encoding };
+        Ok(Self { encoding, missing_side: side.is_none().then_some(FIELDS), ..self })
+    }
+}
+
+// === impl Activation ===
+
+impl Activation {
+    /// Converts a field that is true for probabilities and false for logits.
+    pub(super) fn from_field(field: &'static str, wants_probabilities: Option<bool>) -> Self {
+        match wants_probabilities {
+            None => Self::Unspecified,
+            Some(true) => Self::Probabilities,
+            Some(false) => Self::Logits(field),
+        }
+    }
+}

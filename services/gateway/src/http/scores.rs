@@ -1,0 +1,96 @@
+//! The scores of a request as dialects get them, and the response headers that describe them.
+
+use std::collections::BTreeSet;
+
+use runtime::axum::http::header::{HeaderMap, HeaderName};
+
+use crate::scoring::{Answer, StageTimes};
+
+/// The scores of a request.
+pub(crate) struct ScoringResult {
+    /// Id of the request.
+    pub(crate) id: String,
+    pub(crate) model: String,
+    /// True if vLLM returns a row for each token of this model.
+    pub(crate) pools_tokens: bool,
+    /// Seconds since 1970.
+    pub(crate) created: u64,
+    /// One score for each conversation, in order.
+    pub(crate) conversations: Vec<ConversationScore>,
+    /// Response headers that describe the scores.
+    pub(crate) headers: HeaderMap,
+}
+
+/// The score of a conversation.
+pub(crate) struct ConversationScore {
+    /// All outputs of the model: raw logits, unless probabilities were requested. Never empty.
+    pub(crate) outputs: Vec<f32>,
+    /// The probability that each step is right, for models that score steps.
+    pub(crate) steps: Vec<f32>,
+    pub(crate) tokens: u32,
+}
+
+/// Header with the number of tokens that were scored.
+const TOKENS_HEADER: HeaderName = HeaderName::from_static("x-assay-tokens");
+/// Header with the number of scores that were computed for another request, and cost nothing.
+const CACHED_HEADER: HeaderName = HeaderName::from_static("x-assay-cached");
+/// Header with the generation of the weights.
+const GENERATION_HEADER: HeaderName = HeaderName::from_static("x-assay-generation");
+/// Header with the fingerprint of the weights.
+const FINGERPRINT_HEADER: HeaderName = HeaderName::from_static("x-assay-fingerprint");
+/// Header with the time in the queue and the time of computation.
+const TIMING_HEADER: HeaderName = HeaderName::from_static("server-timing");
+
+/// Returns the response headers that describe these answers.
+pub(super) fn score_headers<'a>(answers: impl Iterator<Item = &'a Answer>, times: StageTimes) -> HeaderMap {
+    let mut tokens = 0;
+    let mut cached = 0;
+    let mut generations = BTreeSet::new();
+    let mut fingerprints = BTreeSet::new();
+    for answer in answers {
+        cached += u32::from(answer.cached);
+        if let Ok(score) = &answer.result {
+            tokens += u64::from(answer.tokens);
+            generations.insert(score.stamp.generation);
+            fingerprints.insert(&*score.fingerprint);
+        }
+    }
+
+    let generations: Vec<_> = generations.iter().map(ToString::to_string).collect();
+    let queue_ms = times.queue_time().as_secs_f64() * 1e3;
+    let compute_ms = times.compute_time().as_secs_f64() * 1e3;
+    let headers = [
+        (TOKENS_HEADER, tokens.to_string()),
+        (CACHED_HEADER, cached.to_string()),
+        (GENERATION_HEADER, generations.join(", ")),
+        (FINGERPRINT_HEADER, Vec::from_iter(fingerprints).join(", ")),
+        (TIMING_HEADER, format!("queue;dur={queue_ms:.3}, compute;dur={compute_ms:.3}")),
+    ];
+    headers.into_iter().filter_map(|(name, value)| Some((name, value.try_into().ok()?))).collect()
+}
+
+// === impl ConversationScore ===
+
+impl ConversationScore {
+    /// Returns the first output.
+    pub(crate) fn score(&self) -> f32 {
+        self.outputs.first().copied().unwrap_or(f32::NAN)
+    }
+
+    /// Converts logits to probabilities: one by the sigmoid, several by the softmax. Returns the name of the function.
+    pub(super) fn activate(&mut self) -> &'static str {
+        if let [logit] = &mut self.outputs[..] {
+            *logit = (1.0 / (1.0 + (-f64::from(*logit)).exp())) as f32;
+            return "sigmoid";
+        }
+
+        let max = self.outputs.iter().copied().fold(f32::MIN, f32::max);
+        let exponentials: Vec<f64> = self.outputs.iter().map(|logit| f64::from(logit - max).exp()).collect();
+        let sum: f64 = exponentials.iter().sum();
+        self.outputs = exponentials.into_iter().map(|exponential| (exponential / sum) as f32).collect();
+        "softmax"
+    }
+}
+
+#[cfg(test)]
+mod tests;

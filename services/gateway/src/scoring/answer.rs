@@ -1,0 +1,119 @@
+//! The answers to a call: a score or a problem for each conversation, and the time that they took.
+
+use std::time::Duration;
+
+use dispatch::ComputedScore;
+use prompt::{ItemError, ItemErrorKind};
+use proto::v1;
+
+use super::cache::{CacheKey, Promise};
+use super::readout::ScorePlace;
+use super::saturating_u32;
+use crate::problem::Problem;
+use crate::tenants::ScoredConversation;
+
+/// The answers to a call.
+pub(crate) struct CallAnswers {
+    /// The answers for each input in order, one for each of its conversations.
+    pub(crate) answers: Vec<Vec<Answer>>,
+    pub(crate) times: StageTimes,
+}
+
+/// The answer for one conversation.
+#[derive(Debug, Clone)]
+pub(crate) struct Answer {
+    /// The score with its provenance, or the reason why there is none.
+    pub(crate) result: Result<ComputedScore, Problem>,
+    /// Number of tokens that were scored. For a conversation that is too long, its full length.
+    pub(crate) tokens: u32,
+    /// Number of tokens before truncation; 0 if nothing was cut.
+    pub(crate) truncated_from: u32,
+    /// True if the score was computed for another call of the tenant. It is not charged again.
+    pub(crate) cached: bool,
+}
+
+/// The destinations of a score that is not there yet: its answer in the call, and its entry in the cache.
+pub(super) struct AnswerPlace {
+    /// Index of the input in the call.
+    pub(super) input: usize,
+    /// Index of the conversation in that input.
+    pub(super) conversation: usize,
+    pub(super) score_place: ScorePlace,
+    /// The key of the conversation in the score cache; None if the call does not use the cache.
+    pub(super) cache_key: Option<CacheKey>,
+    /// The duty to compute the conversation for other calls as well.
+    pub(super) promise: Option<Promise>,
+}
+
+/// Durations of a call's stages.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct StageTimes {
+    /// Time until the request was admitted.
+    pub(super) until_admitted: Duration,
+    /// Time from admission until the last conversation was sent.
+    pub(super) in_queue: Duration,
+    pub(super) total: Duration,
+}
+
+// === impl Answer ===
+
+impl Answer {
+    /// Returns the answer for a conversation that was not processed.
+    pub(crate) fn failed(problem: Problem) -> Self {
+        Self { result: Err(problem), tokens: 0, truncated_from: 0, cached: false }
+    }
+
+    /// Returns the placeholder for an answer that is not there yet. It is an internal error if it is never filled in.
+    pub(super) fn pending() -> Self {
+        Self::failed(Problem::internal())
+    }
+
+    /// Returns the answer for a conversation that cannot be encoded.
+    pub(super) fn invalid(error: &ItemError) -> Self {
+        let tokens = match error.fault {
+            ItemErrorKind::TooLong { tokens, .. } => saturating_u32(tokens),
+            _ => 0,
+        };
+        Self { tokens, ..Self::failed(error.into()) }
+    }
+
+    /// Returns the score for the tenant's accounting; None for a failure or a cached score.
+    pub(super) fn accounted(&self) -> Option<ScoredConversation<'_>> {
+        if self.cached {
+            return None;
+        }
+
+        let score = self.result.as_ref().ok()?;
+        Some(ScoredConversation {
+            score: score.outputs.score,
+            tokens: self.tokens,
+            computed: score.tokens,
+            truncated: self.truncated_from > 0,
+            generation: score.stamp.generation,
+            fingerprint: &score.fingerprint,
+        })
+    }
+
+    /// Returns the status in terms of the protocol.
+    pub(crate) fn status(&self) -> v1::Status {
+        match &self.result {
+            Ok(_) if self.truncated_from > 0 => v1::Status::Truncated,
+            Ok(_) => v1::Status::Ok,
+            Err(problem) => problem.conversation_status(),
+        }
+    }
+}
+
+// === impl StageTimes ===
+
+impl StageTimes {
+    /// Returns the time until the last conversation was sent to a replica.
+    pub(crate) fn queue_time(self) -> Duration {
+        self.until_admitted + self.in_queue
+    }
+
+    /// Returns the time from then until the last answer.
+    pub(crate) fn compute_time(self) -> Duration {
+        self.total.saturating_sub(self.queue_time())
+    }
+}

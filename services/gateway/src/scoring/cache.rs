@@ -1,0 +1,189 @@
+//! A cache of recent scores, and of scores that are being computed. Trainers repeat a request when a connection breaks,
+//! or when one of many conversations has failed. Cached conversations are not computed or charged again, and their
+//! scores have the same bits.
+//!
+//! Each tenant has its own entries. Otherwise the response time would reveal what other tenants have scored.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use dispatch::{ComputedScore, TenantId, Version};
+use protocol::Readout;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::oneshot;
+
+/// A cache key: the digest of a tenant, a model and token ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct CacheKey([u8; 32]);
+
+/// The cache of recent scores, with a memory limit.
+pub(crate) struct ScoreCache {
+    /// Memory limit in bytes. With 0 nothing is cached, and no call waits for another.
+    max_bytes: usize,
+    table: Mutex<ScoreTable>,
+}
+
+#[derive(Default)]
+struct ScoreTable {
+    /// Conversations that are being computed.
+    in_flight: HashMap<CacheKey, Computation>,
+    /// Recent scores in two generations of half the memory each. When `recent` is full it replaces `older`.
+    recent: HashMap<CacheKey, ComputedScore>,
+    older: HashMap<CacheKey, ComputedScore>,
+    /// Bytes used by `recent`.
+    recent_bytes: usize,
+}
+
+/// A conversation that a call is computing.
+#[derive(Default)]
+struct Computation {
+    /// Number of conversations in that call.
+    call_size: usize,
+    /// The other calls that wait for the score.
+    waiters: Vec<oneshot::Sender<ComputedScore>>,
+}
+
+/// The result of a lookup.
+pub(crate) enum CacheLookup {
+    /// The score is cached.
+    Hit(ComputedScore),
+    /// Another call is computing the score. The channel closes if that fails.
+    InFlight(oneshot::Receiver<ComputedScore>),
+    /// There is no score, and the caller has to compute it. With a promise, other calls may wait for it.
+    Miss(Option<Promise>),
+}
+
+/// The duty to compute a conversation. Other calls wait for the score until this is dropped.
+pub(crate) struct Promise {
+    cache: Arc<ScoreCache>,
+    key: CacheKey,
+    /// Boxed, because most promises have no score for most of their time.
+    score: Option<Box<ComputedScore>>,
+}
+
+/// Memory in bytes for a score with its key, including unused slots of the hash table.
+const ENTRY_BYTES: usize = 2 * size_of::<(CacheKey, ComputedScore)>();
+/// Number of token ids that are hashed at a time.
+const HASH_BLOCK_IDS: usize = 64;
+
+// === impl CacheKey ===
+
+impl CacheKey {
+    pub(crate) fn new(tenant: &TenantId, model: &str, ids: &[u32]) -> Self {
+        let mut digest = Sha256::new();
+        for part in [tenant.as_str(), model] {
+            digest.update((part.len() as u64).to_le_bytes());
+            digest.update(part);
+        }
+
+        let mut bytes = [0; size_of::<u32>() * HASH_BLOCK_IDS];
+        for block in ids.chunks(HASH_BLOCK_IDS) {
+            for (slot, id) in bytes.as_chunks_mut().0.iter_mut().zip(block) {
+                *slot = id.to_le_bytes();
+            }
+            digest.update(&bytes[..size_of_val(block)]);
+        }
+        Self(digest.finalize().into())
+    }
+
+    /// Extends the key by what is read of the conversation.
+    pub(crate) fn with_readout(self, readout: &Readout) -> Self {
+        if *readout == Readout::default() {
+            return self;
+        }
+
+        let mut digest = Sha256::new_with_prefix(self.0);
+        digest.update([readout.kind as u8]);
+        for position in readout.positions.iter() {
+            digest.update(position.to_le_bytes());
+        }
+        Self(digest.finalize().into())
+    }
+}
+
+// === impl ScoreCache ===
+
+impl ScoreCache {
+    /// Creates a cache with this memory limit in bytes.
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self { max_bytes, table: Mutex::default() }
+    }
+
+    /// Returns true if the cache is enabled.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.max_bytes > 0
+    }
+
+    /// Looks up the score of a conversation for the weights that are served. `call_size` is the number of conversations
+    /// in the call.
+    ///
+    /// If another call is computing the score, the caller waits for it only if that call has at most `max_awaited_size`
+    /// conversations. The scores of larger calls arrive all at once, and late.
+    pub(crate) fn lookup(
+        self: &Arc<Self>,
+        key: CacheKey,
+        served: Option<&Version>,
+        call_size: usize,
+        max_awaited_size: usize,
+    ) -> CacheLookup {
+        let mut table = self.lock();
+        if let Some(score) = table.recent.get(&key).or_else(|| table.older.get(&key))
+            && let Some(served) = served
+            && score.stamp.generation == served.generation
+            && score.fingerprint == served.fingerprint
+        {
+            return CacheLookup::Hit(score.clone());
+        }
+
+        match table.in_flight.get_mut(&key) {
+            Some(computation) if computation.call_size <= max_awaited_size => {
+                let (sender, receiver) = oneshot::channel();
+                computation.waiters.push(sender);
+                CacheLookup::InFlight(receiver)
+            }
+            Some(_) => CacheLookup::Miss(None),
+            None => {
+                table.in_flight.insert(key, Computation { call_size, waiters: Vec::new() });
+                CacheLookup::Miss(Some(Promise { cache: Arc::clone(self), key, score: None }))
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ScoreTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+// === impl Promise ===
+
+impl Promise {
+    /// Sets the score. It is cached and sent to waiting calls when the promise is dropped.
+    pub(crate) fn fulfill(&mut self, score: &ComputedScore) {
+        self.score = Some(Box::new(score.clone()));
+    }
+}
+
+impl Drop for Promise {
+    fn drop(&mut self) {
+        let mut table = self.cache.lock();
+        let computation = table.in_flight.remove(&self.key).unwrap_or_default();
+        // without a score, the waiters see that their channels are closed
+        let Some(score) = self.score.take() else { return };
+        for waiter in computation.waiters {
+            // ignore callers that have gone
+            let _ = waiter.send((*score).clone());
+        }
+
+        let other_outputs_bytes = size_of_val(&*score.outputs.others) * (1 + score.reads.len());
+        let bytes = ENTRY_BYTES + other_outputs_bytes + size_of_val(&*score.reads);
+        if table.recent_bytes + bytes > self.cache.max_bytes / 2 {
+            table.older = std::mem::take(&mut table.recent);
+            table.recent_bytes = 0;
+        }
+        table.recent_bytes += bytes;
+        table.recent.insert(self.key, *score);
+    }
+}
+
+#[cfg(test)]
+mod tests;

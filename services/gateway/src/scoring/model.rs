@@ -1,0 +1,163 @@
+//! A model as clients name it: its encoder, its task, and the version of its weights that is served.
+
+use std::iter;
+use std::sync::Arc;
+
+use dispatch::{Serving, Version};
+use prompt::{Encoder, Normalization};
+use proto::v1::ProblemCode;
+use protocol::ReadoutKind;
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::time::{Instant, timeout_at};
+
+use super::samples::Sampler;
+use crate::options::ServedAdapter;
+use crate::problem::Problem;
+use crate::runner;
+
+/// A served model, or an adapter of one.
+#[derive(Clone)]
+pub(crate) struct Model {
+    pub(crate) name: String,
+    /// Other names that clients may use.
+    pub(crate) aliases: Vec<String>,
+    /// The name of the model whose replicas compute it: its own, or that of the adapter's base.
+    pub(crate) base: String,
+    /// The name of the adapter among those of the base; empty if it is none.
+    pub(crate) adapter: Arc<str>,
+    pub(crate) encoder: Arc<Encoder>,
+    /// The mean and the deviation of its scores. Those of a base do not hold for an adapter.
+    pub(crate) normalization: Option<Normalization>,
+    /// Such as `Gemma2ForSequenceClassification`.
+    pub(crate) architecture: String,
+    /// True if vLLM returns a row for each token of this model.
+    pub(crate) pools_tokens: bool,
+    pub(crate) max_length: usize,
+    pub(crate) runner: runner::Handle,
+    /// The samples of its traffic, without that of its adapters.
+    pub(crate) sampler: Arc<Sampler>,
+}
+
+/// The public description of a model.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+pub(crate) struct ModelListing {
+    pub(crate) name: String,
+    /// Generation of the weights; 0 until a replica was ready.
+    pub(crate) generation: u64,
+    /// Fingerprint of everything that determines the bits of a score; empty until a replica was ready.
+    pub(crate) fingerprint: String,
+    /// Maximum number of tokens in a conversation.
+    pub(crate) max_length: usize,
+    /// Number of replicas that accept work.
+    pub(crate) replicas_ready: usize,
+}
+
+// === impl Model ===
+
+impl Model {
+    /// Returns the model, and each of its adapters as a model of its own.
+    pub(crate) fn with_adapters(self, adapters: Vec<ServedAdapter>) -> impl Iterator<Item = Self> {
+        let adapted: Vec<_> = adapters.into_iter().map(|adapter| self.adapted_by(adapter)).collect();
+        iter::once(self).chain(adapted)
+    }
+
+    /// Returns an adapter of this model as a model. It is also known as `model:adapter`.
+    fn adapted_by(&self, adapter: ServedAdapter) -> Self {
+        let ServedAdapter { name, encoder, .. } = adapter;
+        let base_names = iter::once(&self.name).chain(&self.aliases);
+
+        Self {
+            aliases: base_names.map(|base| format!("{base}:{name}")).collect(),
+            adapter: name.as_str().into(),
+            name,
+            normalization: encoder.as_ref().and_then(Encoder::normalization),
+            encoder: encoder.map_or_else(|| Arc::clone(&self.encoder), Arc::new),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the current public description of the model.
+    pub(crate) fn listing(&self) -> ModelListing {
+        let serving = self.runner.serving();
+        let version = serving.version_of(&self.adapter);
+
+        ModelListing {
+            name: self.name.clone(),
+            generation: version.as_ref().map_or(0, |version| version.generation),
+            fingerprint: version.as_ref().map(|version| version.fingerprint.to_string()).unwrap_or_default(),
+            max_length: self.max_length,
+            replicas_ready: if version.is_some() { serving.ready } else { 0 },
+        }
+    }
+
+    /// Returns the fingerprints that earlier kernels gave to the served weights with this fingerprint.
+    pub(crate) fn earlier_fingerprints(&self, fingerprint: &str) -> Vec<String> {
+        let fingerprints = self.runner.serving().fingerprints;
+        fingerprints.map(|fingerprints| fingerprints.earlier_of(fingerprint)).unwrap_or_default()
+    }
+
+    /// Returns the kinds of readout that the model is served for; none until a replica has reported them.
+    pub(crate) fn offered_kinds(&self) -> Arc<[ReadoutKind]> {
+        self.runner.serving().offered_kinds
+    }
+
+    /// Returns the version that is served now.
+    pub(super) fn served_version(&self) -> Option<Version> {
+        self.runner.serving().version_of(&self.adapter)
+    }
+
+    /// Returns the version that is served, or an error if the replicas have no scores of this model or adapter.
+    pub(super) fn checked_version(&self, serving: &Serving) -> Result<Option<Version>, Problem> {
+        let Self { base, adapter, .. } = self;
+        if adapter.is_empty()
+            && let Some(fingerprints) = &serving.fingerprints
+            && fingerprints.is_only_a_base
+        {
+            let adapters = fingerprints.adapters.keys().cloned().collect::<Vec<_>>().join(", ");
+            let message = format!("{base:?} has no reward head: name one of its adapters: {adapters}");
+            return Err(Problem::bad_request("model", message));
+        }
+
+        let version = serving.version_of(adapter);
+        if serving.ready > 0 && version.is_none() {
+            let message = format!(
+                "the replicas of {base:?} do not have the adapter {adapter:?}: add it to their settings, with the same \
+                 files as in those of the gateway"
+            );
+            return Err(Problem::new(ProblemCode::Unavailable, message));
+        }
+        Ok(version)
+    }
+
+    /// Returns true if the served weights have this generation or a later one.
+    pub(super) fn has_generation(&self, min_generation: u64) -> bool {
+        min_generation == 0 || serves_generation(&self.runner.serving(), min_generation)
+    }
+
+    /// Waits until the served weights have this generation or a later one.
+    pub(super) async fn wait_for_generation(&self, min_generation: u64, deadline: Instant) -> Result<(), Problem> {
+        let mut changes = self.runner.watcher().changes();
+        let reached = changes.wait_for(|serving| serves_generation(serving, min_generation));
+        // the inner result is an error if the task of the model has ended with the gateway
+        if timeout_at(deadline, reached).await.is_ok_and(|result| result.is_ok()) {
+            return Ok(());
+        }
+
+        let served = self.runner.serving().version.map_or(0, |version| version.generation);
+        let message = format!("generation {min_generation} is not served yet; the served generation is {served}");
+        Err(Problem::new(ProblemCode::Unavailable, message))
+    }
+
+    /// Explains why no replica accepts work; None if one does.
+    pub(super) async fn explain_outage(&self) -> Option<String> {
+        if self.runner.serving().ready > 0 {
+            return None;
+        }
+        Some(self.runner.why_none(&self.base).await)
+    }
+}
+
+fn serves_generation(serving: &Serving, min_generation: u64) -> bool {
+    serving.version.as_ref().is_some_and(|version| version.generation >= min_generation)
+}

@@ -1,0 +1,135 @@
+//! The options of a call, checked against its model. Errors name the option that is wrong.
+
+use std::sync::Arc;
+
+use prompt::{Normalization, Steps};
+use protocol::ReadoutKind;
+
+use super::ScoringService;
+use super::model::Model;
+use crate::problem::Problem;
+
+/// The model of a call, the way its conversations are encoded, and the values that are read of them.
+#[derive(Clone)]
+pub(crate) struct CallOptions {
+    pub(super) model: Arc<Model>,
+    pub(super) encoding: prompt::Options,
+    pub(super) kind: ReadoutKind,
+    /// The normalization of scores, if the caller wants it.
+    pub(super) normalization: Option<Normalization>,
+    /// Positions at which scores are read in addition to that of the whole conversation.
+    pub(super) steps: Steps,
+    /// The call waits until the served weights have this generation or a later one.
+    pub(super) min_generation: u64,
+    /// The generation to score with, whether or not it is served.
+    pub(super) generation: Option<u64>,
+}
+
+/// Maximum number of characters of an unknown token that an error repeats.
+const MAX_QUOTED_TOKEN_CHARS: usize = 100;
+
+// === impl ScoringService ===
+
+impl ScoringService {
+    /// Looks up the model, and returns the options of a call for its raw scores.
+    pub(crate) fn call_options(&self, model: &str, encoding: prompt::Options) -> Result<CallOptions, Problem> {
+        let model = self.model(model)?;
+        let max_length = encoding.max_length.unwrap_or(model.max_length);
+        if max_length > model.max_length {
+            let message = format!("{max_length} exceeds the model's limit of {} tokens", model.max_length);
+            return Err(Problem::bad_request("max_length", message));
+        }
+
+        let steps = model.encoder.pooling().steps();
+        Ok(CallOptions {
+            model,
+            encoding: prompt::Options { max_length: Some(max_length), ..encoding },
+            kind: ReadoutKind::Score,
+            normalization: None,
+            steps,
+            min_generation: 0,
+            generation: None,
+        })
+    }
+}
+
+// === impl CallOptions ===
+
+impl CallOptions {
+    /// Returns the model.
+    pub(crate) fn model(&self) -> &Model {
+        &self.model
+    }
+
+    /// Returns the kind of readout.
+    pub(crate) fn kind(&self) -> ReadoutKind {
+        self.kind
+    }
+
+    /// Returns true if the model scores steps. Its scores are probabilities.
+    pub(crate) fn scores_steps(&self) -> bool {
+        self.model.encoder.pooling().steps() != Steps::None
+    }
+
+    /// Returns true if a comparison of versions may sample the call: it gets scores of the served weights, without an
+    /// adapter.
+    pub(super) fn is_sampled(&self) -> bool {
+        self.kind == ReadoutKind::Score && self.generation.is_none() && self.model.adapter.is_empty()
+    }
+
+    /// Sets the kind of readout.
+    pub(crate) fn with_kind(self, kind: ReadoutKind) -> Self {
+        let steps = if kind == ReadoutKind::Features { Steps::None } else { self.steps };
+        Self { kind, steps, ..self }
+    }
+
+    /// Adds scores after each `token`, or after these numbers of tokens. If both are empty, only models that score steps
+    /// have such scores.
+    pub(crate) fn with_steps(self, token: &str, positions: Vec<u32>) -> Result<Self, Problem> {
+        if token.is_empty() && positions.is_empty() {
+            return Ok(self);
+        }
+        if self.kind == ReadoutKind::Features {
+            return Err(steps_need_scores("output"));
+        }
+        if token.is_empty() {
+            return Ok(Self { steps: Steps::At(positions.into()), ..self });
+        }
+        if !positions.is_empty() {
+            return Err(Problem::bad_request("step_positions", "give either step_token or step_positions"));
+        }
+
+        let Some(id) = self.model.encoder.token_id(token) else {
+            let token: String = token.chars().take(MAX_QUOTED_TOKEN_CHARS).collect();
+            let message = format!("the model has no token {token:?}; its tokens are in tokenizer.json");
+            return Err(Problem::bad_request("step_token", message));
+        };
+        Ok(Self { steps: Steps::After(id), ..self })
+    }
+
+    /// Asks for weights of `min_generation` or a later one, or for exactly those of `generation`. Zero stands for any.
+    pub(crate) fn with_generations(self, min_generation: u64, generation: u64) -> Self {
+        Self { min_generation, generation: (generation > 0).then_some(generation), ..self }
+    }
+
+    /// Asks for normalized scores if `normalize` is true, otherwise for raw ones.
+    pub(crate) fn with_normalization(self, normalize: bool) -> Result<Self, Problem> {
+        if !normalize {
+            return Ok(Self { normalization: None, ..self });
+        }
+        if self.kind == ReadoutKind::Features {
+            return Err(Problem::bad_request("normalize", "only scores can be normalized, not features"));
+        }
+
+        let Some(normalization) = self.model.normalization else {
+            let message = "the model's config.json has no mean and std: omit this option to get raw scores";
+            return Err(Problem::bad_request("normalize", message));
+        };
+        Ok(Self { normalization: Some(normalization), ..self })
+    }
+}
+
+/// Returns the error for a call that wants steps of features. `option` is the one that is wrong.
+pub(super) fn steps_need_scores(option: &str) -> Problem {
+    Problem::bad_request(option, "steps are available only for scores, not for features")
+}

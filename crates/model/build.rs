@@ -12,13 +12,13 @@ fn main() {
     for path in ["build.rs", "build", "kernels"] {
         println!("cargo::rerun-if-changed={path}");
     }
-    if let Err(why) = kernels() {
+    if let Err(message) = compile_kernels() {
         // cargo prints these lines before it stops
-        why.lines().filter(|line| !line.is_empty()).for_each(|line| println!("cargo::error={line}"));
+        message.lines().filter(|line| !line.is_empty()).for_each(|line| println!("cargo::error={line}"));
     }
 }
 
-fn kernels() -> Result<(), String> {
+fn compile_kernels() -> Result<(), String> {
     #[cfg(feature = "cuda")]
     nvcc::compile("kernels/device.cu", "kernels.fatbin")?;
     #[cfg(feature = "host-kernels")]

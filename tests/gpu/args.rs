@@ -14,12 +14,12 @@ pub(crate) struct Args {
 // === impl Args ===
 
 impl Args {
-    pub(crate) fn parse(mut words: impl Iterator<Item = String>) -> Result<Self> {
-        let command = words.next().context("which command? see tests/gpu/main.rs")?;
+    pub(crate) fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Self> {
+        let command = arguments.next().context("which command? see tests/gpu/main.rs")?;
         let mut values = BTreeMap::new();
-        while let Some(word) = words.next() {
-            let Some(name) = word.strip_prefix("--") else { bail!("{word:?} is no option") };
-            values.insert(name.to_owned(), words.next().with_context(|| format!("--{name} without a value"))?);
+        while let Some(argument) = arguments.next() {
+            let Some(name) = argument.strip_prefix("--") else { bail!("{argument:?} is no option") };
+            values.insert(name.to_owned(), arguments.next().with_context(|| format!("--{name} without a value"))?);
         }
         Ok(Self { command, values })
     }

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use model::Config;
+use serde::Deserialize;
 use tests::GOLDEN;
 
 use crate::args::Args;
-use serde::Deserialize;
 
+/// The config and the weight files of a model in a folder.
 pub(crate) struct Checkpoint {
     pub(crate) config: Config,
     pub(crate) files: Vec<PathBuf>,

@@ -18,14 +18,15 @@ use crate::{report, work};
 const STEP_TOKENS: usize = 4096;
 const DTYPES: [Dtype; 2] = [Dtype::F32, Dtype::Bf16];
 
-pub(crate) fn alone(args: &Args) -> Result<()> {
+/// Computes the scores with one rank.
+pub(crate) fn one_rank(args: &Args) -> Result<()> {
     let device = args.device()?;
     for (name, checkpoint) in golden(args)? {
         let rows = checkpoint.rows(args.number("rows")?)?;
         for dtype in DTYPES {
             let trial = Trial::prepare(compute(device, dtype), &checkpoint.config, Arc::new(Solo))?;
             let scores = scores(&[partials(&trial.load(&checkpoint.files)?, &rows)?])?;
-            report::line(&finding((name, dtype), &rows, &scores))?;
+            report::line(&finding(name, dtype, &rows, &scores))?;
         }
     }
     Ok(())
@@ -37,8 +38,8 @@ pub(crate) fn two_ranks(args: &Args) -> Result<()> {
     for (name, checkpoint) in golden(args)? {
         let rows = checkpoint.rows(args.number("rows")?)?;
         for dtype in DTYPES {
-            let of_ranks = ranks(&devices, dtype, &checkpoint, &rows)?;
-            report::line(&finding((name, dtype), &rows, &scores(&of_ranks)?))?;
+            let rank_partials = run_ranks(&devices, dtype, &checkpoint, &rows)?;
+            report::line(&finding(name, dtype, &rows, &scores(&rank_partials)?))?;
         }
     }
     Ok(())
@@ -48,30 +49,35 @@ fn compute(device: Device, dtype: Dtype) -> Compute {
     Compute { device, dtype, step_tokens: STEP_TOKENS }
 }
 
-fn ranks(devices: &[Device], dtype: Dtype, checkpoint: &Checkpoint, rows: &[GoldenRow]) -> Result<Vec<Partials>> {
-    let seat = |(rank, end)| {
+/// Computes the partial results of the rows with one rank on each device.
+fn run_ranks(devices: &[Device], dtype: Dtype, checkpoint: &Checkpoint, rows: &[GoldenRow]) -> Result<Vec<Partials>> {
+    let seat = |(rank, endpoint)| {
         let seat = Seat::new(rank, devices.len());
-        seat.take(Arc::new(end));
+        seat.take(Arc::new(endpoint));
         Arc::new(seat)
     };
+
     // keep all seats until all ranks are done: a rank that leaves ends the work of the others
     let seats: Vec<_> = threads(devices.len()).into_iter().enumerate().map(seat).collect();
+
     std::thread::scope(|scope| {
         let start = |(seat, &device): (&Arc<Seat>, &Device)| {
             let seat = Arc::clone(seat);
             scope.spawn(move || {
-                let found = rank(compute(device, dtype), Arc::clone(&seat), checkpoint, rows);
-                found.inspect_err(|_| seat.leave())
+                let results = run_rank(compute(device, dtype), Arc::clone(&seat), checkpoint, rows);
+                results.inspect_err(|_| seat.leave())
             })
         };
+
         let started: Vec<_> = seats.iter().zip(devices).map(start).collect();
-        let join =
-            |rank: std::thread::ScopedJoinHandle<'_, Result<_>>| rank.join().map_err(|_| anyhow!("a rank panicked"))?;
+        let join = |thread: std::thread::ScopedJoinHandle<'_, Result<_>>| {
+            thread.join().map_err(|_| anyhow!("a rank panicked"))?
+        };
         started.into_iter().map(join).collect()
     })
 }
 
-fn rank(compute: Compute, seat: Arc<Seat>, checkpoint: &Checkpoint, rows: &[GoldenRow]) -> Result<Partials> {
+fn run_rank(compute: Compute, seat: Arc<Seat>, checkpoint: &Checkpoint, rows: &[GoldenRow]) -> Result<Partials> {
     let trial = Trial::prepare(compute, &checkpoint.config, seat as Arc<dyn Collective>)?.load(&checkpoint.files)?;
     partials(&trial, rows)
 }
@@ -79,32 +85,33 @@ fn rank(compute: Compute, seat: Arc<Seat>, checkpoint: &Checkpoint, rows: &[Gold
 fn partials(trial: &Trial, rows: &[GoldenRow]) -> Result<Partials> {
     let sequences: Vec<_> = rows.iter().map(|row| row.input_ids.as_slice().into()).collect();
     let steps = work::steps(&sequences, STEP_TOKENS);
-    let mut found = Partials::empty(1);
+    let mut results = Partials::empty(1);
     for step in steps {
-        trial.forward(&step)?.iter().for_each(|partial| found.push(partial));
+        trial.forward(&step)?.iter().for_each(|partial| results.push(partial));
     }
-    Ok(found)
+    Ok(results)
 }
 
 /// Returns the sums over the ranks, which must agree; NaN if a sum is not finite.
-fn scores(of_ranks: &[Partials]) -> Result<Vec<f64>> {
-    let score = |i: usize| match add_up(of_ranks, i) {
+fn scores(rank_partials: &[Partials]) -> Result<Vec<f64>> {
+    let score = |i: usize| match add_up(rank_partials, i) {
         Ok(outputs) => Ok(f64::from(outputs.score)),
         Err(Disagreement::NotFinite) => Ok(f64::NAN),
         Err(disagreement) => Err(disagreement).with_context(|| format!("sequence {i}")),
     };
-    (0..of_ranks.first().context("no ranks")?.len()).map(score).collect()
+    (0..rank_partials.first().context("no ranks")?.len()).map(score).collect()
 }
 
-fn finding((name, dtype): (&str, Dtype), rows: &[GoldenRow], scores: &[f64]) -> serde_json::Value {
+fn finding(name: &str, dtype: Dtype, rows: &[GoldenRow], scores: &[f64]) -> serde_json::Value {
     let rms = |errors: Vec<f64>| (errors.iter().map(|x| x * x).sum::<f64>() / errors.len().max(1) as f64).sqrt();
-    let apart = scores.iter().zip(rows).map(|(score, row)| (score - row.score).abs() / row.score.abs().max(1.0));
+    let relative_errors =
+        scores.iter().zip(rows).map(|(score, row)| (score - row.score).abs() / row.score.abs().max(1.0));
     json!({
         "checkpoint": name,
         "dtype": dtype.to_string(),
         "rows": rows.len(),
         // NaN must not count as an error of 0
-        "worst": apart.fold(0.0, |worst: f64, x| if x.is_nan() { f64::INFINITY } else { worst.max(x) }).min(f64::MAX),
+        "worst": relative_errors.fold(0.0, |worst: f64, x| if x.is_nan() { f64::INFINITY } else { worst.max(x) }).min(f64::MAX),
         "rms": rms(scores.iter().zip(rows).map(|(score, row)| score - row.score).collect()),
         "rms_bf16_cpu": rms(rows.iter().map(|row| row.score_bf16 - row.score).collect()),
     })

@@ -51,10 +51,10 @@ fn run() -> Result<()> {
         "device" => report::line(&trial::describe(args.device()?)?),
         "kernels" => kernels(&args),
         "algorithms" => algorithms(&args),
-        "golden" => golden::alone(&args),
+        "golden" => golden::one_rank(&args),
         "bits" => bits::run(&args),
         "tp2" => golden::two_ranks(&args),
-        "nccl" => report::line(&json!({ "one_rank": trial::communicator(args.device()?)? })),
+        "nccl" => report::line(&json!({ "one_rank": trial::check_nccl(args.device()?)? })),
         "load" => load(&args),
         "hash" => hash(&args),
         "speed" => speed::run(&args),
@@ -65,12 +65,12 @@ fn run() -> Result<()> {
 /// Checks every kernel. With a model's config, also checks matmuls of its shapes for a full step.
 fn kernels(args: &Args) -> Result<()> {
     let only = args.text("only").map_or_else(|_| Vec::new(), |only| only.split(',').collect());
-    checks(trial::kernels(args.device()?, &only)?)?;
+    report_checks(trial::check_kernels(args.device()?, &only)?)?;
     if let Ok(config) = args.path("config") {
         let config = checkpoint::config(&config)?;
         for dtype in [Dtype::Bf16, Dtype::F32] {
             let compute = Compute { device: args.device()?, dtype, step_tokens: args.number("step-tokens")? };
-            checks(trial::products(compute, &config)?)?;
+            report_checks(trial::check_products(compute, &config)?)?;
         }
     }
     Ok(())
@@ -80,20 +80,20 @@ fn kernels(args: &Args) -> Result<()> {
 fn algorithms(args: &Args) -> Result<()> {
     let config = checkpoint::config(&args.path("config")?)?;
     // in f32, which is not used in production, a trial takes seconds
-    let all =
+    let step_sizes =
         [(Dtype::Bf16, &[8192, 1, 16, 64, 128, 256, 512, 1024, 2048, 4096][..]), (Dtype::F32, &[8192, 1024, 128])];
-    for (dtype, rows) in all {
+    for (dtype, rows) in step_sizes {
         let compute = Compute { device: args.device()?, dtype, step_tokens: args.number("step-tokens")? };
-        let tell = &mut |algorithm: trial::AlgorithmTrial| {
+        let report_algorithm = &mut |algorithm: trial::AlgorithmTrial| {
             let line = report::line(&json!({ "dtype": dtype.to_string(), "algorithm": algorithm }));
             line.map_err(|error| model::Error::Device(format!("standard output: {error}")))
         };
-        trial::algorithms(compute, &config, rows, tell)?;
+        trial::try_algorithms(compute, &config, rows, report_algorithm)?;
     }
     Ok(())
 }
 
-fn checks(checks: Vec<trial::Check>) -> Result<()> {
+fn report_checks(checks: Vec<trial::Check>) -> Result<()> {
     for check in checks {
         report::line(&json!({
             "check": check.name,
@@ -109,7 +109,7 @@ fn checks(checks: Vec<trial::Check>) -> Result<()> {
 /// Prints the first random weights of a tensor, as the device generates them.
 fn hash(args: &Args) -> Result<()> {
     let name = args.text("name")?;
-    report::line(&json!({ "name": name, "numbers": trial::hashed(args.device()?, Dtype::Bf16, name, 64)? }))
+    report::line(&json!({ "name": name, "numbers": trial::random_weights(args.device()?, Dtype::Bf16, name, 64)? }))
 }
 
 /// Loads a checkpoint in bf16, as a server does, and measures the speed.
@@ -117,15 +117,17 @@ fn load(args: &Args) -> Result<()> {
     let checkpoint = Checkpoint::open(&args.path("model")?)?;
     let bytes = checkpoint.bytes()?;
     let compute = Compute { device: args.device()?, dtype: Dtype::Bf16, step_tokens: 512 };
+
     let start = Instant::now();
-    let opened = Trial::prepare(compute, &checkpoint.config, Arc::new(Solo))?;
-    let prepared = start.elapsed().as_secs_f64();
-    let loaded = opened.load(&checkpoint.files)?;
-    let seconds = start.elapsed().as_secs_f64() - prepared;
+    let prepared_device = Trial::prepare(compute, &checkpoint.config, Arc::new(Solo))?;
+    let prepare_seconds = start.elapsed().as_secs_f64();
+    let loaded = prepared_device.load(&checkpoint.files)?;
+    let seconds = start.elapsed().as_secs_f64() - prepare_seconds;
     drop(loaded);
+
     report::line(&json!({
         "bytes": bytes,
-        "prepared_in": prepared,
+        "prepared_in": prepare_seconds,
         "seconds": seconds,
         "gb_per_s": bytes as f64 / seconds / 1e9,
     }))

@@ -34,6 +34,7 @@ struct ModelWork {
     measures: Vec<Measure>,
 }
 
+/// One workload, and the findings to report for it.
 #[derive(Deserialize)]
 struct Measure {
     name: String,
@@ -43,6 +44,7 @@ struct Measure {
     /// Measures latency: submits one sequence at a time and waits for it.
     #[serde(default)]
     latency: bool,
+    /// Reports the scores.
     #[serde(default)]
     scores: bool,
     /// Profiles the first full step.
@@ -50,50 +52,54 @@ struct Measure {
     profile: bool,
 }
 
-const IN_FLIGHT: usize = 2;
+const MAX_STEPS_IN_FLIGHT: usize = 2;
 
 pub(crate) fn run(args: &Args) -> Result<()> {
     let file = args.path("work")?;
     let work: Workloads =
         serde_json::from_str(&checkpoint::read(&file)?).with_context(|| file.display().to_string())?;
-    for of_model in &work.models {
+    for model_work in &work.models {
         // another step size may need less memory
-        if let Err(error) = with_model(&work, of_model, args.device()?) {
-            report::line(&json!({ "step_tokens": of_model.step_tokens, "error": format!("{error:#}") }))?;
+        if let Err(error) = measure_model(&work, model_work, args.device()?) {
+            report::line(&json!({ "step_tokens": model_work.step_tokens, "error": format!("{error:#}") }))?;
         }
     }
     Ok(())
 }
 
-fn with_model(work: &Workloads, of_model: &ModelWork, device: Device) -> Result<()> {
-    let step_tokens = of_model.step_tokens;
+fn measure_model(work: &Workloads, model_work: &ModelWork, device: Device) -> Result<()> {
+    let step_tokens = model_work.step_tokens;
     let config = checkpoint::config(&work.config)?;
+
     let start = Instant::now();
-    let trial = Trial::random(Compute { device, dtype: Dtype::Bf16, step_tokens }, &config, of_model.adapters)?;
+    let trial = Trial::random(Compute { device, dtype: Dtype::Bf16, step_tokens }, &config, model_work.adapters)?;
     report::line(&json!({ "step_tokens": step_tokens, "opened_in": start.elapsed().as_secs_f64() }))?;
-    for measure in &of_model.measures {
-        let sequences = sequences(&trial, measure, of_model.adapters);
-        let found = match measure.latency {
-            true => latency(&trial, measure, &sequences),
-            false => throughput(&trial, measure, &sequences, step_tokens),
+
+    for measure in &model_work.measures {
+        let sequences = sequences(&trial, measure, model_work.adapters);
+        let result = if measure.latency {
+            latency(&trial, measure, &sequences)
+        } else {
+            throughput(&trial, measure, &sequences, step_tokens)
         };
-        let found = found.unwrap_or_else(|error| json!({ "error": format!("{error:#}") }));
-        report::line(&json!({ "step_tokens": step_tokens, "name": measure.name, "found": found }))?;
+        let result = result.unwrap_or_else(|error| json!({ "error": format!("{error:#}") }));
+        report::line(&json!({ "step_tokens": step_tokens, "name": measure.name, "found": result }))?;
     }
-    if of_model.matmul_seconds > 0.0 {
-        let rate = trial.matmul_rate(step_tokens, of_model.matmul_seconds)?;
+
+    if model_work.matmul_seconds > 0.0 {
+        let rate = trial.matmul_rate(step_tokens, model_work.matmul_seconds)?;
         report::line(&json!({ "step_tokens": step_tokens, "matmul_rate": rate }))?;
     }
     Ok(())
 }
 
 fn sequences(trial: &Trial, measure: &Measure, adapters: usize) -> Vec<Arc<[u32]>> {
-    let all = measure.sequences.iter().map(|pieces| sequence(pieces, trial.config().vocab));
+    let sequences = measure.sequences.iter().map(|runs| sequence(runs, trial.config().vocab));
     if adapters == 0 {
-        return all.collect();
+        return sequences.collect();
     }
-    let marks = (1..=adapters as u32).cycle().map(|adapter| ADAPTER + adapter);
-    all.zip(marks).map(|(sequence, mark)| [&[mark], &*sequence].concat().into()).collect()
+    let adapter_ids = (1..=adapters as u32).cycle().map(|adapter| ADAPTER + adapter);
+    sequences.zip(adapter_ids).map(|(sequence, adapter_id)| [&[adapter_id], &*sequence].concat().into()).collect()
 }
 
 fn throughput(trial: &Trial, measure: &Measure, sequences: &[Arc<[u32]>], budget: usize) -> Result<Value> {
@@ -101,14 +107,19 @@ fn throughput(trial: &Trial, measure: &Measure, sequences: &[Arc<[u32]>], budget
     let input: usize = sequences.iter().map(|sequence| tokens(sequence)).sum();
     let computed: usize = steps.iter().map(|step| step.tokens.len()).sum();
     let operations: f64 = steps.iter().map(|step| trial.matmul_operations(step)).sum();
+
     let first = steps.first().context("a measure without sequences")?;
     trial.forward(first)?; // warm-up
-    let (mut rounds, mut scores, start) = (Vec::new(), Vec::new(), Instant::now());
+
+    let mut rounds = Vec::new();
+    let mut scores = Vec::new();
+    let start = Instant::now();
     while rounds.is_empty() || start.elapsed().as_secs_f64() < measure.seconds {
         let round = Instant::now();
         scores = submit_all(trial, &steps)?;
         rounds.push(round.elapsed().as_secs_f64());
     }
+
     let seconds = rounds.iter().sum::<f64>() / rounds.len() as f64;
     rounds.sort_by(f64::total_cmp);
     let profile = measure.profile.then(|| trial.profile(first)).transpose()?;
@@ -132,38 +143,40 @@ fn throughput(trial: &Trial, measure: &Measure, sequences: &[Arc<[u32]>], budget
 
 /// Computes all steps, with two of them in flight.
 fn submit_all(trial: &Trial, steps: &[PackedBatch]) -> Result<Vec<f32>> {
-    let (mut flying, mut scores) = (VecDeque::new(), Vec::new());
+    let mut in_flight = VecDeque::new();
+    let mut scores = Vec::new();
     for step in steps {
-        if flying.len() == IN_FLIGHT {
-            land(&mut flying, &mut scores)?;
+        if in_flight.len() == MAX_STEPS_IN_FLIGHT {
+            finish_oldest(&mut in_flight, &mut scores)?;
         }
-        flying.push_back(trial.submit(step)?);
+        in_flight.push_back(trial.submit(step)?);
     }
-    while !flying.is_empty() {
-        land(&mut flying, &mut scores)?;
+    while !in_flight.is_empty() {
+        finish_oldest(&mut in_flight, &mut scores)?;
     }
     Ok(scores)
 }
 
-fn land(flying: &mut VecDeque<model::Pending>, scores: &mut Vec<f32>) -> Result<()> {
-    if let Some(step) = flying.pop_front() {
+fn finish_oldest(in_flight: &mut VecDeque<model::Pending>, scores: &mut Vec<f32>) -> Result<()> {
+    if let Some(step) = in_flight.pop_front() {
         scores.extend(step.wait()?.into_parts().0);
     }
     Ok(())
 }
 
 fn latency(trial: &Trial, measure: &Measure, sequences: &[Arc<[u32]>]) -> Result<Value> {
-    let mut taken = Vec::new();
+    let mut times = Vec::new();
     let start = Instant::now();
-    while taken.len() < 4 || start.elapsed().as_secs_f64() < measure.seconds {
-        for step in sequences.iter().flat_map(|one| steps(std::slice::from_ref(one), usize::MAX)) {
+    while times.len() < 4 || start.elapsed().as_secs_f64() < measure.seconds {
+        for step in sequences.iter().flat_map(|sequence| steps(std::slice::from_ref(sequence), usize::MAX)) {
             let start = Instant::now();
             trial.forward(&step)?;
-            taken.push(start.elapsed().as_secs_f64());
+            times.push(start.elapsed().as_secs_f64());
         }
     }
-    taken.remove(0); // warm-up
-    taken.sort_by(f64::total_cmp);
-    let at = |share: f64| taken.get(((taken.len() - 1) as f64 * share) as usize);
-    Ok(json!({ "median": at(0.5), "p95": at(0.95), "fastest": at(0.0), "times": taken.len() }))
+
+    times.remove(0); // warm-up
+    times.sort_by(f64::total_cmp);
+    let quantile = |fraction: f64| times.get(((times.len() - 1) as f64 * fraction) as usize);
+    Ok(json!({ "median": quantile(0.5), "p95": quantile(0.95), "fastest": quantile(0.0), "times": times.len() }))
 }

@@ -21,32 +21,37 @@ const FLAGS: &[&str] = &[
 
 /// Compiles `source` to `output` in OUT_DIR.
 pub(crate) fn compile(source: &str, output: &str) -> Result<(), String> {
-    let nvcc = find()?;
+    let nvcc = find_nvcc()?;
     println!("cargo::rerun-if-changed={}", nvcc.display());
+
     let output = Path::new(&env::var_os("OUT_DIR").unwrap_or_default()).join(output);
-    let ran = Command::new(&nvcc).args(FLAGS).arg("-o").arg(output).arg(source).output();
-    let ran = ran.map_err(|error| format!("cannot start {}: {error}", nvcc.display()))?;
-    let log = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
-    if !ran.status.success() {
-        return Err(format!("{log}\n{} does not compile {source}: {}", nvcc.display(), ran.status));
+    let result = Command::new(&nvcc).args(FLAGS).arg("-o").arg(output).arg(source).output();
+    let result = result.map_err(|error| format!("cannot start {}: {error}", nvcc.display()))?;
+    let log = String::from_utf8_lossy(&result.stdout) + String::from_utf8_lossy(&result.stderr);
+
+    if !result.status.success() {
+        return Err(format!("{log}\n{} does not compile {source}: {}", nvcc.display(), result.status));
     }
     for warning in log.lines().filter(|line| line.contains("warning")) {
         println!("cargo::warning={warning}");
     }
+
     // spilled registers are an error, because the kernels are limited by memory
     let spills: Vec<_> = ptxas::spills(&log).iter().map(ToString::to_string).collect();
     if spills.is_empty() { Ok(()) } else { Err(spills.join("\n")) }
 }
 
-fn find() -> Result<PathBuf, String> {
-    if let Some(nvcc) = variable("NVCC") {
+fn find_nvcc() -> Result<PathBuf, String> {
+    if let Some(nvcc) = env_var("NVCC") {
         let nvcc = PathBuf::from(nvcc);
         return nvcc.is_file().then(|| nvcc.clone()).ok_or(format!("$NVCC is {}: no such file", nvcc.display()));
     }
-    let homes = ["CUDA_HOME", "CUDA_PATH"].into_iter().filter_map(variable);
+
+    let homes = ["CUDA_HOME", "CUDA_PATH"].into_iter().filter_map(env_var);
     let mut folders: Vec<_> = homes.map(|home| Path::new(&home).join("bin")).collect();
     folders.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
     folders.push(PathBuf::from("/usr/local/cuda/bin"));
+
     let mut candidates = folders.into_iter().map(|folder| folder.join("nvcc"));
     candidates.find(|nvcc| nvcc.is_file()).ok_or_else(|| {
         "the feature `cuda` needs nvcc of CUDA 13, which is not in $NVCC, $CUDA_HOME/bin, $CUDA_PATH/bin, the PATH or \
@@ -56,7 +61,7 @@ fn find() -> Result<PathBuf, String> {
 }
 
 /// Returns an environment variable that is set and not empty. The build script runs again if it changes.
-fn variable(name: &str) -> Option<OsString> {
+fn env_var(name: &str) -> Option<OsString> {
     println!("cargo::rerun-if-env-changed={name}");
     env::var_os(name).filter(|value| !value.is_empty())
 }

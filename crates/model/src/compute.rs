@@ -37,11 +37,12 @@ impl Compute {
     /// # Errors
     /// [`Error::Device`] if the device does not support the dtype. It names those that are supported.
     pub fn new(device: Device, dtype: Option<Dtype>, step_tokens: usize) -> Result<Self> {
-        let usual = match device {
+        let default_dtype = match device {
             Device::Cpu => Dtype::F32,
             _ => Dtype::Bf16,
         };
-        let compute = Self { device, dtype: dtype.unwrap_or(usual), step_tokens };
+
+        let compute = Self { device, dtype: dtype.unwrap_or(default_dtype), step_tokens };
         compute.check_dtype()?;
         Ok(compute)
     }
@@ -52,15 +53,13 @@ impl Compute {
     /// [`Error::Device`], which names the supported dtypes.
     pub fn check(&self, config: &Config) -> Result<()> {
         self.check_dtype()?;
+
         let refused = config.blueprint.refused;
-        match refused.iter().find(|(dtype, _)| *dtype == self.dtype) {
-            Some((_, why)) => {
-                let fits = Dtype::ALL.iter().filter(|fit| refused.iter().all(|(dtype, _)| dtype != *fit));
-                let fits: Vec<_> = fits.map(Dtype::to_string).collect();
-                Err(Error::Device(format!("{why}: choose dtype {}", fits.join(" or "))))
-            }
-            None => Ok(()),
-        }
+        let Some((_, reason)) = refused.iter().find(|(dtype, _)| *dtype == self.dtype) else { return Ok(()) };
+
+        let is_supported = |candidate: &&Dtype| refused.iter().all(|(dtype, _)| dtype != *candidate);
+        let supported: Vec<_> = Dtype::ALL.iter().filter(is_supported).map(Dtype::to_string).collect();
+        Err(Error::Device(format!("{reason}: choose dtype {}", supported.join(" or "))))
     }
 
     fn check_dtype(&self) -> Result<()> {

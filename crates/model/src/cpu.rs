@@ -6,11 +6,11 @@ use collective::Activations;
 use protocol::checksum::of_embedded;
 use protocol::{Checksum, Partials};
 
-use crate::batch::{PackedBatch, along_paths};
+use crate::batch::{PackedBatch, path_checksums};
 use crate::error::Result;
 use crate::forward::{Forward, Pending};
 use crate::layers::{Block, Embedding, Loader, ScoreHeads, StepBuffers};
-use crate::ops::{self, DeltaRulePool, KvPool, Norm, PackedRows, RopeTable};
+use crate::ops::{self, DeltaRulePool, KvPool, Norm, OutputRows, PackedRows, RopeTable};
 use crate::plan::{RowBlock, StepPlan};
 
 /// One rank of a model on the CPU.
@@ -40,17 +40,18 @@ impl CpuModel {
     /// # Errors
     /// If a tensor is missing or invalid.
     pub(crate) fn load(loader: &Loader<'_>) -> Result<Self> {
-        let (share, config) = (&loader.share, &loader.share.config);
+        let shard = &loader.shard;
+        let config = &loader.shard.config;
         Ok(Self {
             embedding: loader.embedding()?,
-            layers: (0..config.layers.len()).map(|number| Block::load(loader, number)).collect::<Result<_>>()?,
-            final_norm: loader.norm(&share.final_norm())?,
+            layers: (0..config.layers.len()).map(|index| Block::load(loader, index)).collect::<Result<_>>()?,
+            final_norm: loader.norm(&shard.final_norm())?,
             heads: loader.heads()?,
             ropes: config.ropes.clone(),
             head_dim: config.head_dim,
-            delta_rule: share.delta_rule,
-            kv_heads: share.kv_heads,
-            block_rows: block_rows(share.intermediate),
+            delta_rule: shard.delta_rule,
+            kv_heads: shard.kv_heads,
+            block_rows: block_rows(shard.intermediate),
         })
     }
 
@@ -65,30 +66,35 @@ impl CpuModel {
             packed: PackedRows::default(),
             activated: PackedRows::default(),
         };
-        let tokens = |rows: &RowBlock| &batch.tokens[rows.first()..rows.first() + rows.positions.len()];
+
+        let tokens = |rows: &RowBlock| &batch.tokens[rows.first_row()..rows.first_row() + rows.positions.len()];
         let mut blocks: Vec<_> = plan.blocks.iter().map(|rows| self.embedding.forward(tokens(rows))).collect();
-        let paths = match checksum {
+        let checksums = match checksum {
             Checksum::Row => None,
-            Checksum::Path => Some(along_paths(&batch.segments, &batch.ends, &embedded_checksums(batch, &blocks))),
+            Checksum::Path => Some(path_checksums(&batch.segments, &batch.ends, &embedded_checksums(batch, &blocks))),
         };
-        let Some((last, inner)) = self.layers.split_last() else { return Ok(self.heads.no_partials()) };
-        for layer in inner {
-            layer.prepare(&blocks, &plan.blocks, &mut step, false)?;
-            for (h, rows) in blocks.iter_mut().zip(&plan.blocks) {
-                layer.forward(h, rows, &mut step)?;
+
+        let Some((last_layer, inner_layers)) = self.layers.split_last() else { return Ok(self.heads.empty_partials()) };
+        for layer in inner_layers {
+            // queries attend to keys of other blocks, so all keys are computed first
+            layer.prepare(&blocks, &plan.blocks, &mut step, OutputRows::All)?;
+            for (residual, rows) in blocks.iter_mut().zip(&plan.blocks) {
+                layer.forward(residual, rows, &mut step)?;
             }
         }
-        last.prepare(&blocks, &plan.blocks, &mut step, true)?;
-        let mut partials = self.heads.no_partials();
+
+        last_layer.prepare(&blocks, &plan.blocks, &mut step, OutputRows::Pooled)?;
+        let mut partials = self.heads.empty_partials();
         for rows in &plan.pooled {
-            let mut h = gather(&blocks, &plan.blocks, rows); // (pooled rows, hidden)
-            last.forward(&mut h, rows, &mut step)?;
-            ops::norm_runs(&mut h, &self.final_norm);
-            self.heads.forward(&h, &rows.adapters, &mut partials)?;
+            let mut residual = gather_pooled(&blocks, &plan.blocks, rows); // (pooled rows, hidden)
+            last_layer.forward(&mut residual, rows, &mut step)?;
+            ops::norm_runs(&mut residual, &self.final_norm);
+            self.heads.forward(&residual, &rows.adapters, &mut partials)?;
         }
-        let partials = partials.select(&plan.pooled_row);
-        Ok(match paths {
-            Some(paths) => partials.along(&paths),
+
+        let partials = partials.select(&plan.pooled_index);
+        Ok(match checksums {
+            Some(checksums) => partials.along(&checksums),
             None => partials,
         })
     }
@@ -109,17 +115,18 @@ fn embedded_checksums(batch: &PackedBatch, blocks: &[Activations]) -> Vec<u64> {
 /// Returns the number of rows in a block: few enough that the MLP's activations stay in the cache, many enough that the
 /// matmul runs at full speed.
 fn block_rows(intermediate: usize) -> usize {
-    const INTERMEDIATE_VALUES: usize = 4 << 20;
-    (INTERMEDIATE_VALUES / (2 * intermediate)).clamp(64, 512)
+    const MAX_INTERMEDIATE_VALUES: usize = 4 << 20;
+    (MAX_INTERMEDIATE_VALUES / (2 * intermediate)).clamp(64, 512)
 }
 
 /// Copies the pooled rows out of the residual stream: `[pooled rows, hidden]`.
-fn gather(blocks: &[Activations], plans: &[RowBlock], pooled: &RowBlock) -> Activations {
+fn gather_pooled(blocks: &[Activations], plans: &[RowBlock], pooled: &RowBlock) -> Activations {
     let hidden = blocks.first().map_or(0, Activations::columns);
+
     let row = |&source: &u32| {
         let source = source as usize;
-        let block = plans.partition_point(|rows| rows.first() <= source) - 1;
-        &blocks[block].values()[(source - plans[block].first()) * hidden..][..hidden]
+        let block = plans.partition_point(|rows| rows.first_row() <= source) - 1;
+        &blocks[block].values()[(source - plans[block].first_row()) * hidden..][..hidden]
     };
     Activations::new(pooled.sources.iter().flat_map(row).copied().collect(), hidden)
 }

@@ -12,14 +12,14 @@ pub struct Footprint {
     /// Weights of the adapters beside the model, and the buffer for their products.
     pub adapters: usize,
     /// Activations and other buffers of a step with the maximum number of tokens.
-    pub room: usize,
+    pub buffers: usize,
     /// Plans and results of the steps in flight.
     pub plans: usize,
     /// Maximum size of NCCL's buffers for the communication between ranks.
-    pub ranks: usize,
+    pub nccl: usize,
     /// Memory that the driver takes for code, alignment and stacks. Also covers biases, norms and the head, which are
     /// small.
-    pub spare: usize,
+    pub reserve: usize,
 }
 
 /// A value for each buffer between the kernels of a step: its size, or its address. Each field states the width of its
@@ -27,9 +27,9 @@ pub struct Footprint {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StepBuffers<T> {
     /// Residual stream, [rows, hidden].
-    pub(crate) h: T,
+    pub(crate) residual: T,
     /// Normed residual stream, [rows, hidden].
-    pub(crate) x: T,
+    pub(crate) normed: T,
     /// Output of attention or MLP, [rows, hidden].
     pub(crate) partial: T,
     /// Queries, keys, values, and what else the layer projects, side by side.
@@ -37,15 +37,15 @@ pub(crate) struct StepBuffers<T> {
     /// Output of attention or of a gated delta rule.
     pub(crate) context: T,
     /// Gate and up side by side, or the queries of the pooled rows.
-    pub(crate) wide: T,
+    pub(crate) gate_up: T,
     /// Input of the down projection, [rows, intermediate].
     pub(crate) activated: T,
     /// Partial results for this rank's rows from all ranks, each [own rows, hidden].
     pub(crate) received: T,
     /// Cosines and sines of each rotary embedding for all rows, [rows, head_dim], f32.
-    pub(crate) table: T,
+    pub(crate) rope_tables: T,
     /// Cosines and sines of each rotary embedding for the pooled rows, [pooled rows, head_dim], f32.
-    pub(crate) pooled_table: T,
+    pub(crate) pooled_rope_tables: T,
     /// Queries, keys and values of a gated delta rule.
     pub(crate) delta_inputs: T,
     /// Decay factors and strengths of a gated delta rule, f32.
@@ -55,27 +55,31 @@ pub(crate) struct StepBuffers<T> {
 }
 
 /// Number of steps that are planned, sent or computed at the same time.
-pub(crate) const IN_FLIGHT: usize = 2;
+pub(crate) const MAX_STEPS_IN_FLIGHT: usize = 2;
 /// Number of rows in a tile of a matmul. Inputs and outputs of matmuls are padded to a multiple of it.
 pub(crate) const MATMUL_ROWS: usize = 64;
 /// Number of words of a tile and of a segment in a plan, as in kernels/args.h.
-pub(crate) const RECORD: usize = 4;
+pub(crate) const RECORD_WORDS: usize = 4;
+
 /// Ranks of adapters are padded to a multiple of it, as in kernels/lora.h.
 pub(crate) const RANK_STEP: usize = 16;
 /// Maximum number of walks of a gated delta rule. They run in parallel, each through some of a step's prefix trees.
-pub(crate) const WALKS: usize = 8;
+pub(crate) const MAX_WALKS: usize = 8;
+
 /// Size of a row's checksum in bytes.
 pub(crate) const CHECKSUM_BYTES: usize = 8;
 
 /// Maximum number of a plan's words per token of a step. A step may have as many tiles, segments and pooled rows as
 /// tokens, as many tiles for adapters, and as many visits of segments.
-const MOST_WORDS: usize = 6 * RECORD + 5;
-const JOINING_BYTES: usize = 1 << 30;
-const SPARE_BYTES: usize = 256 << 20;
+const MAX_PLAN_WORDS: usize = 6 * RECORD_WORDS + 5;
+/// Upper limit of NCCL's buffers.
+const NCCL_BYTES: usize = 1 << 30;
+/// Reserve for the driver and for small tensors.
+const RESERVE_BYTES: usize = 256 << 20;
 /// Granularity of the driver's allocations.
-const PIECE_BYTES: usize = 2 << 20;
+const ALLOCATION_GRANULARITY: usize = 2 << 20;
 /// Alignment of matrices, as the fastest loads need it.
-pub(crate) const ALIGNMENT: usize = 256;
+pub(crate) const MATRIX_ALIGNMENT: usize = 256;
 
 // === impl Footprint ===
 
@@ -90,25 +94,26 @@ impl Footprint {
         step_tokens: usize,
         adapters: &[AdapterRanks],
     ) -> Self {
-        Self::of(&ModelShard::new(config, 0, world_size), dtype, step_tokens, adapters)
+        Self::for_shard(&ModelShard::new(config, 0, world_size), dtype, step_tokens, adapters)
     }
 
-    pub(crate) fn of(share: &ModelShard, dtype: Dtype, step_tokens: usize, adapters: &[AdapterRanks]) -> Self {
-        let [upload, download] = slot_bytes(step_tokens, share.config.hidden * dtype.size());
+    pub(crate) fn for_shard(shard: &ModelShard, dtype: Dtype, step_tokens: usize, adapters: &[AdapterRanks]) -> Self {
+        let SlotSizes { upload, download } = SlotSizes::new(step_tokens, shard.config.hidden * dtype.size());
         Self {
-            weights: weight_bytes(share, dtype.size()),
-            adapters: adapters_bytes(share, dtype.size(), step_tokens, adapters).next_multiple_of(PIECE_BYTES),
-            room: StepBuffers::sizes(share, dtype.size(), step_tokens).total(),
-            plans: IN_FLIGHT * (upload + download),
-            ranks: if share.world_size > 1 { JOINING_BYTES } else { 0 },
-            spare: SPARE_BYTES,
+            weights: weight_bytes(shard, dtype.size()),
+            adapters: adapters_bytes(shard, dtype.size(), step_tokens, adapters)
+                .next_multiple_of(ALLOCATION_GRANULARITY),
+            buffers: StepBuffers::sizes(shard, dtype.size(), step_tokens).total(),
+            plans: MAX_STEPS_IN_FLIGHT * (upload + download),
+            nccl: if shard.world_size > 1 { NCCL_BYTES } else { 0 },
+            reserve: RESERVE_BYTES,
         }
     }
 
     /// Returns the sum of all parts.
     pub fn total(&self) -> usize {
-        let Self { weights, adapters, room, plans, ranks, spare } = self;
-        weights + adapters + room + plans + ranks + spare
+        let Self { weights, adapters, buffers, plans, nccl, reserve } = self;
+        weights + adapters + buffers + plans + nccl + reserve
     }
 }
 
@@ -116,53 +121,55 @@ impl Footprint {
 
 impl<T> StepBuffers<T> {
     /// Converts each value, in the order of the fields.
-    pub(crate) fn map<U>(self, mut to: impl FnMut(T) -> U) -> StepBuffers<U> {
+    pub(crate) fn map<U>(self, mut convert: impl FnMut(T) -> U) -> StepBuffers<U> {
         StepBuffers {
-            h: to(self.h),
-            x: to(self.x),
-            partial: to(self.partial),
-            projected: to(self.projected),
-            context: to(self.context),
-            wide: to(self.wide),
-            activated: to(self.activated),
-            received: to(self.received),
-            table: to(self.table),
-            pooled_table: to(self.pooled_table),
-            delta_inputs: to(self.delta_inputs),
-            delta_rates: to(self.delta_rates),
-            delta_states: to(self.delta_states),
+            residual: convert(self.residual),
+            normed: convert(self.normed),
+            partial: convert(self.partial),
+            projected: convert(self.projected),
+            context: convert(self.context),
+            gate_up: convert(self.gate_up),
+            activated: convert(self.activated),
+            received: convert(self.received),
+            rope_tables: convert(self.rope_tables),
+            pooled_rope_tables: convert(self.pooled_rope_tables),
+            delta_inputs: convert(self.delta_inputs),
+            delta_rates: convert(self.delta_rates),
+            delta_states: convert(self.delta_states),
         }
     }
 }
 
 impl StepBuffers<usize> {
-    /// Returns the sizes for `rows` rows in bytes. `size` is that of a number.
-    pub(crate) fn sizes(share: &ModelShard, size: usize, rows: usize) -> Self {
-        let (config, rows) = (&share.config, rows.next_multiple_of(MATMUL_ROWS));
-        let hidden = rows * config.hidden * size;
+    /// Returns the sizes of the buffers for `rows` rows, in bytes.
+    pub(crate) fn sizes(shard: &ModelShard, element_bytes: usize, rows: usize) -> Self {
+        let config = &shard.config;
+        let rows = rows.next_multiple_of(MATMUL_ROWS);
+        let hidden = rows * config.hidden * element_bytes;
         let (projected, mixed): (Vec<_>, Vec<_>) =
-            config.layers.iter().map(|layer| share.mixer_widths(layer.kind)).unzip();
+            config.layers.iter().map(|layer| shard.mixer_widths(layer.kind)).unzip();
+
         let widest = |widths: &[usize]| widths.iter().max().copied().unwrap_or_default();
         let tables = config.ropes.len() * rope_table_bytes(config.head_dim, rows);
-        let [delta_inputs, delta_rates, delta_states] =
-            share.delta_rule.map_or([0; 3], |sizes| delta_rule_bytes(sizes, size, rows));
+        let delta = shard.delta_rule.map(|sizes| DeltaRuleBytes::new(sizes, element_bytes, rows)).unwrap_or_default();
+
         let sizes = Self {
-            h: hidden,
-            x: hidden,
+            residual: hidden,
+            normed: hidden,
             partial: hidden,
-            projected: rows * widest(&projected) * size,
-            context: rows * widest(&mixed) * size,
-            wide: rows * (2 * share.intermediate).max(share.query_width) * size,
-            activated: rows * share.intermediate * size,
+            projected: rows * widest(&projected) * element_bytes,
+            context: rows * widest(&mixed) * element_bytes,
+            gate_up: rows * (2 * shard.intermediate).max(shard.query_width) * element_bytes,
+            activated: rows * shard.intermediate * element_bytes,
             // the rows that this rank reduces: from each rank, at most one more than an even split
-            received: if share.world_size > 1 { (rows + share.world_size) * config.hidden * size } else { 0 },
-            table: tables,
-            pooled_table: tables,
-            delta_inputs,
-            delta_rates,
-            delta_states,
+            received: if shard.world_size > 1 { (rows + shard.world_size) * config.hidden * element_bytes } else { 0 },
+            rope_tables: tables,
+            pooled_rope_tables: tables,
+            delta_inputs: delta.inputs,
+            delta_rates: delta.rates,
+            delta_states: delta.states,
         };
-        sizes.map(|bytes| bytes.next_multiple_of(ALIGNMENT))
+        sizes.map(|bytes| bytes.next_multiple_of(MATRIX_ALIGNMENT))
     }
 
     /// Returns the size of all buffers together.
@@ -182,48 +189,65 @@ impl AdapterRanks {
     }
 }
 
-fn weight_bytes(share: &ModelShard, size: usize) -> usize {
-    let piece = |numbers: usize| (numbers * size).next_multiple_of(PIECE_BYTES);
-    let (hidden, mlp) = (share.config.hidden, share.intermediate);
-    let of_layer = |layer: &Layer| {
-        let (projected, mixed) = share.mixer_widths(layer.kind);
-        [projected, mixed, 2 * mlp, mlp].map(|width| piece(width * hidden)).iter().sum::<usize>()
+/// Returns the size of the matrices of a rank. Each one is an allocation of its own.
+fn weight_bytes(shard: &ModelShard, element_bytes: usize) -> usize {
+    let allocated = |elements: usize| (elements * element_bytes).next_multiple_of(ALLOCATION_GRANULARITY);
+    let hidden = shard.config.hidden;
+    let mlp = shard.intermediate;
+    let layer_bytes = |layer: &Layer| {
+        let (projected, mixed) = shard.mixer_widths(layer.kind);
+        [projected, mixed, 2 * mlp, mlp].map(|width| allocated(width * hidden)).iter().sum::<usize>()
     };
-    piece(share.embedding().elements()) + share.config.layers.iter().map(of_layer).sum::<usize>()
+    allocated(shard.embedding().elements()) + shard.config.layers.iter().map(layer_bytes).sum::<usize>()
 }
 
 /// Returns the size of the weights of all adapters and the buffer for their products. They are allocated at once.
-pub(crate) fn adapters_bytes(share: &ModelShard, size: usize, rows: usize, adapters: &[AdapterRanks]) -> usize {
-    let weights: usize = adapters.iter().map(|adapter| adapter_bytes(share, size, adapter)).sum();
-    weights + inner_bytes(size, rows, adapters)
+pub(crate) fn adapters_bytes(
+    shard: &ModelShard,
+    element_bytes: usize,
+    rows: usize,
+    adapters: &[AdapterRanks],
+) -> usize {
+    let weights: usize = adapters.iter().map(|adapter| adapter_bytes(shard, element_bytes, adapter)).sum();
+    weights + inner_bytes(element_bytes, rows, adapters)
 }
 
 /// Returns the size of the weights of an adapter. Each update has two matrices and a record, all of them aligned.
-fn adapter_bytes(share: &ModelShard, size: usize, adapter: &AdapterRanks) -> usize {
-    let aligned = |numbers: usize| (numbers * size).next_multiple_of(ALIGNMENT);
+fn adapter_bytes(shard: &ModelShard, element_bytes: usize, adapter: &AdapterRanks) -> usize {
+    let aligned = |elements: usize| (elements * element_bytes).next_multiple_of(MATRIX_ALIGNMENT);
     let update = |slice: &MatrixSlice| {
         let rank = adapter.rank(slice).next_multiple_of(RANK_STEP);
-        aligned(rank * slice.columns.len()) + aligned(slice.rows.count() * rank) + ALIGNMENT
+        aligned(rank * slice.columns.len()) + aligned(slice.rows.count() * rank) + MATRIX_ALIGNMENT
     };
-    let layers = (0..share.config.layers.len()).map(|number| share.layer(number));
+    let layers = (0..shard.config.layers.len()).map(|index| shard.layer(index));
     layers.map(|layer| layer.matrices().map(update).sum::<usize>()).sum()
 }
 
 /// Returns the size of the buffer for the products of `rows` rows with the matrices A of a matmul's projections: keys,
 /// values and gates at most, as wide as the highest rank.
-pub(crate) fn inner_bytes(size: usize, rows: usize, adapters: &[AdapterRanks]) -> usize {
-    let highest = adapters.iter().map(AdapterRanks::highest).max().unwrap_or_default();
-    (rows * 3 * highest.next_multiple_of(RANK_STEP) * size).next_multiple_of(ALIGNMENT)
+pub(crate) fn inner_bytes(element_bytes: usize, rows: usize, adapters: &[AdapterRanks]) -> usize {
+    let max_rank = adapters.iter().map(AdapterRanks::max_rank).max().unwrap_or_default();
+    (rows * 3 * max_rank.next_multiple_of(RANK_STEP) * element_bytes).next_multiple_of(MATRIX_ALIGNMENT)
 }
 
-/// Returns the sizes of the buffers for the inputs of a gated delta rule, their rates, and its states.
-fn delta_rule_bytes(sizes: DeltaRuleSizes, size: usize, rows: usize) -> [usize; 3] {
-    let state = sizes.value_width() * sizes.key_dim * 4;
-    [
-        rows * (2 * sizes.key_width() + sizes.value_width()) * size,
-        rows * sizes.value_heads * 2 * 4,
-        WALKS * state_slots(rows) * state,
-    ]
+/// The sizes of the buffers of a gated delta rule.
+#[derive(Default)]
+struct DeltaRuleBytes {
+    inputs: usize,
+    rates: usize,
+    states: usize,
+}
+
+impl DeltaRuleBytes {
+    fn new(sizes: DeltaRuleSizes, element_bytes: usize, rows: usize) -> Self {
+        let state_bytes = sizes.value_width() * sizes.key_dim * size_of::<f32>();
+        Self {
+            inputs: rows * (2 * sizes.key_width() + sizes.value_width()) * element_bytes,
+            // a decay and a strength for each value head
+            rates: rows * sizes.value_heads * 2 * size_of::<f32>(),
+            states: MAX_WALKS * state_slots(rows) * state_bytes,
+        }
+    }
 }
 
 /// Returns the number of states that a walk through a prefix tree of `rows` tokens keeps at most. The walk takes the
@@ -234,13 +258,24 @@ pub(crate) fn state_slots(rows: usize) -> usize {
 
 /// Returns the size of the table of a rotary embedding for `rows` rows.
 pub(crate) fn rope_table_bytes(head_dim: usize, rows: usize) -> usize {
-    rows.next_multiple_of(MATMUL_ROWS) * head_dim * 4
+    rows.next_multiple_of(MATMUL_ROWS) * head_dim * size_of::<f32>()
 }
 
-/// Returns the maximum number of bytes that a step of `tokens` tokens sends to a device and receives from it. Every row
-/// may be pooled, and has `row_bytes` bytes.
-pub(crate) fn slot_bytes(tokens: usize, row_bytes: usize) -> [usize; 2] {
-    [(tokens * MOST_WORDS + WALKS + 1) * 4, tokens * (row_bytes + CHECKSUM_BYTES)]
+/// Sizes of the buffers for the plan and the results of a step, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SlotSizes {
+    pub(crate) upload: usize,
+    pub(crate) download: usize,
+}
+
+impl SlotSizes {
+    /// Returns the maximum sizes for a step of `tokens` tokens. Every row may be pooled, and has `row_bytes` bytes.
+    pub(crate) fn new(tokens: usize, row_bytes: usize) -> Self {
+        Self {
+            upload: (tokens * MAX_PLAN_WORDS + MAX_WALKS + 1) * size_of::<u32>(),
+            download: tokens * (row_bytes + CHECKSUM_BYTES),
+        }
+    }
 }
 
 #[cfg(test)]

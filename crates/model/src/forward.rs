@@ -10,8 +10,8 @@ pub(crate) trait Forward: Send + Sync {
     /// Submits a step, which runs after those submitted before. `checksum` selects the data that the checksums cover.
     /// The batch must have been checked.
     ///
-    /// At most two steps are in flight. This blocks until the last but one is computed, even if nobody waits for its
-    /// result.
+    /// At most two steps are in flight. If there are two already, this blocks until the older one is computed, even if
+    /// nobody waits for its result.
     ///
     /// # Errors
     /// If the device fails, or another rank has left.
@@ -20,11 +20,11 @@ pub(crate) trait Forward: Send + Sync {
 
 /// The pending partial results of a submitted step.
 #[must_use = "call `wait` to get the partial logits"]
-pub struct Pending(Wait);
+pub struct Pending(PendingState);
 
-enum Wait {
+enum PendingState {
     Ready(Partials),
-    Later(Box<dyn FnOnce() -> Result<Partials> + Send>),
+    Running(Box<dyn FnOnce() -> Result<Partials> + Send>),
 }
 
 // === impl Pending ===
@@ -32,19 +32,19 @@ enum Wait {
 impl Pending {
     /// Creates the result of a step that is already computed.
     pub fn ready(partials: Partials) -> Self {
-        Self(Wait::Ready(partials))
+        Self(PendingState::Ready(partials))
     }
 
     /// Creates the result of a step that is still running. `wait` blocks until it is computed.
     pub fn later(wait: impl FnOnce() -> Result<Partials> + Send + 'static) -> Self {
-        Self(Wait::Later(Box::new(wait)))
+        Self(PendingState::Running(Box::new(wait)))
     }
 
     /// Applies a function to the results.
-    pub(crate) fn map(self, f: impl FnOnce(Partials) -> Partials + Send + 'static) -> Self {
+    pub(crate) fn map(self, convert: impl FnOnce(Partials) -> Partials + Send + 'static) -> Self {
         match self.0 {
-            Wait::Ready(partials) => Self::ready(f(partials)),
-            Wait::Later(wait) => Self::later(|| wait().map(f)),
+            PendingState::Ready(partials) => Self::ready(convert(partials)),
+            PendingState::Running(wait) => Self::later(|| wait().map(convert)),
         }
     }
 
@@ -55,8 +55,8 @@ impl Pending {
     /// If the device failed, or another rank has left.
     pub fn wait(self) -> Result<Partials> {
         match self.0 {
-            Wait::Ready(partials) => Ok(partials),
-            Wait::Later(wait) => wait(),
+            PendingState::Ready(partials) => Ok(partials),
+            PendingState::Running(wait) => wait(),
         }
     }
 }

@@ -91,19 +91,19 @@ impl Model {
         compute.check(config)?;
         compute.check_available()?;
 
-        let share = ModelShard::new(config, collective.rank(), collective.world_size());
-        let mut weights = Weights::of_model(&share, &files.base, files.merged())?;
-        let adapted = files.unmerged().map(|adapter| Weights::of_model(&share, &files.base, Some(adapter)));
+        let shard = ModelShard::new(config, collective.rank(), collective.world_size());
+        let mut weights = Weights::open_model(&shard, &files.base, files.merged())?;
+        let adapted = files.unmerged().map(|adapter| Weights::open_model(&shard, &files.base, Some(adapter)));
         let adapted = adapted.collect::<Result<Vec<_>>>()?;
 
         // the heads come first, so that a checkpoint without one fails before the other weights are read
-        weights.is_only_a_base = !adapted.is_empty() && weights.head().is_none();
-        let base = Some(&weights).filter(|base| !base.is_only_a_base);
-        if let Some(head) = share.head() {
+        weights.is_headless_base = !adapted.is_empty() && weights.head().is_none();
+        let base = Some(&weights).filter(|base| !base.is_headless_base);
+        if let Some(head) = shard.head() {
             base.into_iter().chain(&adapted).try_for_each(|weights| weights.check_head(&head))?;
         }
 
-        let loader = Loader { weights: &weights, adapted: &adapted, collective, share };
+        let loader = Loader { weights: &weights, adapted: &adapted, collective, shard };
         let forward: Box<dyn Forward> = match compute.device {
             Device::Cpu => Box::new(CpuModel::load(&loader)?),
             #[cfg(any(feature = "cuda", feature = "host-kernels"))]
@@ -111,13 +111,14 @@ impl Model {
             #[cfg(not(any(feature = "cuda", feature = "host-kernels")))]
             Device::Cuda(_) => return Err(Error::without_cuda()),
         };
+
         let unused = weights.unused().into_iter().map(|name| format!("tensor {name} is not used by this model"));
         let model = Self {
             config: config.clone(),
             step_tokens: compute.step_tokens,
             adapters: adapted.len(),
             has_default_adapter: files.has_default(),
-            weight_bytes: weights.bytes(&loader.share, compute)?,
+            weight_bytes: weights.shard_bytes(&loader.shard, compute)?,
             forward,
         };
         Ok((model, unused.collect()))
@@ -142,13 +143,12 @@ impl Model {
     /// # Errors
     /// If the batch exceeds the maximum size of a step, a token is outside the vocabulary, or another rank has left.
     pub fn submit(&self, batch: &PackedBatch, checksum: Checksum) -> Result<Pending> {
-        let batch = match self.has_default_adapter {
-            true => &batch.with_default_adapter(),
-            false => batch,
-        };
+        let batch = if self.has_default_adapter { &batch.with_default_adapter() } else { batch };
         self.check(batch)?;
+
         let Some(gate) = &self.config.gate else { return self.forward.submit(batch, checksum) };
-        let (gates, batch) = Gates::of(batch, &gate.response_start, self.config.outputs() - 1);
+        // a gated head also needs the row at which each prompt ends
+        let (gates, batch) = Gates::new(batch, &gate.response_start, self.config.outputs() - 1);
         Ok(self.forward.submit(&batch, checksum)?.map(move |rows| gates.combine(&rows)))
     }
 
@@ -162,16 +162,20 @@ impl Model {
     }
 
     fn check(&self, batch: &PackedBatch) -> Result<()> {
-        let (tokens, most) = (batch.tokens.len(), self.step_tokens);
-        if tokens > most {
-            return Err(Error::Sequence(format!("a step of {tokens} tokens exceeds the maximum of {most}")));
+        let tokens = batch.tokens.len();
+        let max_tokens = self.step_tokens;
+        if tokens > max_tokens {
+            return Err(Error::Sequence(format!("a step of {tokens} tokens exceeds the maximum of {max_tokens}")));
         }
+
         if let Some(token) = batch.tokens.iter().find(|&&token| token as usize >= self.config.vocab) {
             let vocab = self.config.vocab;
             return Err(Error::Sequence(format!("token id {token} is outside the vocabulary of {vocab}")));
         }
+
         if let Some(segment) = batch.segments.iter().find(|segment| segment.adapter > self.adapters) {
-            let (adapter, adapters) = (segment.adapter, self.adapters);
+            let adapter = segment.adapter;
+            let adapters = self.adapters;
             return Err(Error::Sequence(format!("adapter {adapter} is not loaded: there are {adapters}")));
         }
         Ok(())

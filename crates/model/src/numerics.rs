@@ -12,12 +12,12 @@ use crate::error::Error;
 use crate::error::Result;
 
 /// Version of the CPU kernels. Must grow with every change of the code that may change the bits of a score on the CPU.
-const KERNELS: u32 = 3;
+const KERNEL_VERSION: u32 = 3;
 /// Numbers of vector lanes that were part of the numerics in version 2 of the CPU kernels.
 const EARLIER_LANES: [usize; 3] = [4, 8, 16];
 
-/// Returns one line with the device kind, dtype and version of the kernels, and with the number of ranks if the bits depend
-/// on it. It ends with "features" if the output is features and not scores.
+/// Returns one line with the device kind, dtype and version of the kernels, and with the number of ranks if the bits
+/// depend on it. It ends with "features" if the output is features and not scores.
 ///
 /// No model needs to be loaded. The function may open the device.
 ///
@@ -26,41 +26,48 @@ const EARLIER_LANES: [usize; 3] = [4, 8, 16];
 pub fn numerics(config: &Config, compute: &Compute, world_size: usize) -> Result<String> {
     compute.check(config)?;
     compute.check_available()?;
+
     let line = match compute.device {
         Device::Cpu => {
             let ranks = if config.sums_in_tree(world_size) { String::new() } else { format!(" tp={world_size}") };
-            format!("cpu {}{ranks} kernels={KERNELS}", compute.dtype)
+            format!("cpu {}{ranks} kernels={KERNEL_VERSION}", compute.dtype)
         }
         #[cfg(feature = "cuda")]
         Device::Cuda(ordinal) => {
             let device = device::cuda::CudaDevice::open(ordinal, compute, std::sync::Arc::new(collective::Solo))?;
-            device.numerics(&ModelShard::new(config, 0, world_size).matrix_shapes(), world_size)?
+            device.numerics(&device::WeightShape::all(&ModelShard::new(config, 0, world_size)), world_size)?
         }
         #[cfg(not(feature = "cuda"))]
         Device::Cuda(_) => return Err(Error::without_cuda()),
         #[cfg(feature = "host-kernels")]
         Device::HostKernels => {
-            let (dtype, probe, version) = (compute.dtype, device::host::probe(), device::version(world_size));
-            let matmul = device::host::MATMUL;
+            let dtype = compute.dtype;
+            let probe = device::host::probe();
+            let version = device::kernel_version(world_size);
+            let matmul = device::host::MATMUL_VERSION;
             format!("host-kernels {dtype} libm={probe:08x} matmul={matmul} tp={world_size} kernels={version}")
         }
     };
-    Ok(line + kind_of_output(config))
+    Ok(line + output_suffix(config))
 }
 
 /// Returns the numerics that the previous version of the kernels had for the same weights, with any vector width and
-/// number of ranks. Whoever names one of them means these weights. Empty if the kernels of the device have not changed.
+/// number of ranks. Each of them stands for these weights. Empty if the kernels of the device have not changed.
 pub fn earlier_numerics(config: &Config, compute: &Compute) -> Vec<String> {
     if compute.device != Device::Cpu {
         return Vec::new();
     }
-    let (dtype, kind) = (compute.dtype, kind_of_output(config));
-    let ranks = (1..=config.kv_heads).filter(|&ranks| config.check_world_size(ranks).is_ok());
-    let line = |(ranks, lanes)| format!("cpu {dtype} lanes={lanes} tp={ranks} kernels=2{kind}");
-    ranks.flat_map(|ranks| EARLIER_LANES.map(|lanes| (ranks, lanes))).map(line).collect()
+
+    let dtype = compute.dtype;
+    let suffix = output_suffix(config);
+    let mut lines = Vec::new();
+    for ranks in (1..=config.kv_heads).filter(|&ranks| config.check_world_size(ranks).is_ok()) {
+        lines.extend(EARLIER_LANES.map(|lanes| format!("cpu {dtype} lanes={lanes} tp={ranks} kernels=2{suffix}")));
+    }
+    lines
 }
 
-fn kind_of_output(config: &Config) -> &'static str {
+fn output_suffix(config: &Config) -> &'static str {
     match config.output {
         Output::Score => "",
         Output::Features => " features",

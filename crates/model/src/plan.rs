@@ -18,10 +18,10 @@ pub(crate) struct KeyRun {
     pub(crate) len: usize,
 }
 
-/// Query rows of one joined segment, ordered by position. They attend to mostly the same keys. Only pooled rows have gaps
-/// between their positions.
+/// Query rows of one joined segment, ordered by position. They attend to mostly the same keys. Only pooled rows have
+/// gaps between their positions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Tile {
+pub(crate) struct QueryTile {
     /// Range of rows in the block.
     pub(crate) rows: Range<usize>,
     /// Position of the first row.
@@ -37,7 +37,7 @@ pub(crate) struct RowBlock {
     pub(crate) sources: Vec<u32>,
     /// Position of each row in its conversation.
     pub(crate) positions: Vec<u32>,
-    pub(crate) tiles: Vec<Tile>,
+    pub(crate) tiles: Vec<QueryTile>,
     /// All rows, in order, by the adapter that they are computed with.
     pub(crate) adapters: Vec<AdapterRows>,
 }
@@ -52,12 +52,12 @@ pub(crate) struct AdapterRows {
 
 impl RowBlock {
     /// Returns the index of the first row in the step's flat list of tokens. Not for pooled rows.
-    pub(crate) fn first(&self) -> usize {
+    pub(crate) fn first_row(&self) -> usize {
         self.sources.first().map_or(0, |&row| row as usize)
     }
 
     /// Adds the next tile.
-    fn push(&mut self, tile: Tile, segments: &[Segment]) {
+    fn push(&mut self, tile: QueryTile, segments: &[Segment]) {
         let adapter = segments[tile.segment].adapter;
         match self.adapters.last_mut().filter(|last| last.adapter == adapter) {
             Some(last) => last.rows.end = tile.rows.end,
@@ -70,14 +70,14 @@ impl RowBlock {
 /// The plan of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StepPlan {
-    /// The [`joined`] segments of the batch.
+    /// The segments of the batch after [`join_segments`].
     pub(crate) segments: Vec<Segment>,
     /// All tokens, in order.
     pub(crate) blocks: Vec<RowBlock>,
     /// The pooled rows: the last token of each segment in which a sequence ends. The last layer computes only these.
     pub(crate) pooled: Vec<RowBlock>,
     /// Index of each sequence's pooled row, counted over all pooled blocks.
-    pub(crate) pooled_row: Vec<usize>,
+    pub(crate) pooled_index: Vec<usize>,
     /// Number of positions: one more than the highest position.
     pub(crate) positions: usize,
 }
@@ -85,13 +85,13 @@ pub(crate) struct StepPlan {
 impl StepPlan {
     /// Plans a batch with at most `block_rows` rows in a block and `tile_rows` rows in a tile.
     pub(crate) fn new(batch: &PackedBatch, block_rows: usize, tile_rows: usize) -> Self {
-        let segments = joined(&batch.segments);
-        let (pooled, pooled_row) = pooled(batch, &segments, block_rows, tile_rows);
+        let segments = join_segments(&batch.segments);
+        let (pooled, pooled_index) = pooled_blocks(batch, &segments, block_rows, tile_rows);
 
         Self {
-            blocks: blocks(&segments, block_rows, tile_rows),
+            blocks: row_blocks(&segments, block_rows, tile_rows),
             pooled,
-            pooled_row,
+            pooled_index,
             positions: segments.iter().map(|segment| segment.position + segment.rows.len()).max().unwrap_or(0),
             segments,
         }
@@ -100,19 +100,20 @@ impl StepPlan {
 
 /// Joins each segment with its parent if their tokens are contiguous. The other children of that parent then branch off
 /// inside the joined segment, at their own position.
-pub(crate) fn joined(segments: &[Segment]) -> Vec<Segment> {
-    joined_if(segments, |_| true)
+pub(crate) fn join_segments(segments: &[Segment]) -> Vec<Segment> {
+    join_where(segments, |_| true)
 }
 
-/// Like [`joined`], but keeps the forks: every child follows the end of its parent. A gated delta rule needs this, because
-/// it has a state only there.
-pub(crate) fn joined_between_forks(segments: &[Segment]) -> Vec<Segment> {
+/// Like [`join_segments`], but keeps the forks: every child follows the end of its parent. A gated delta rule needs
+/// this, because it has a state only there.
+pub(crate) fn join_between_forks(segments: &[Segment]) -> Vec<Segment> {
     let mut children = vec![0usize; segments.len()];
     segments.iter().filter_map(|segment| segment.parent).for_each(|parent| children[parent] += 1);
-    joined_if(segments, |parent| children[parent] == 1)
+    join_where(segments, |parent| children[parent] == 1)
 }
 
-fn joined_if(segments: &[Segment], may_extend: impl Fn(usize) -> bool) -> Vec<Segment> {
+/// Joins each segment with its parent if their tokens are contiguous and `may_extend` is true for the parent.
+fn join_where(segments: &[Segment], may_extend: impl Fn(usize) -> bool) -> Vec<Segment> {
     let mut joined: Vec<Segment> = Vec::new();
     let mut joined_index: Vec<usize> = Vec::with_capacity(segments.len());
 
@@ -129,48 +130,50 @@ fn joined_if(segments: &[Segment], may_extend: impl Fn(usize) -> bool) -> Vec<Se
 }
 
 /// Splits all tokens of the segments into blocks, in order.
-fn blocks(segments: &[Segment], block_rows: usize, tile_rows: usize) -> Vec<RowBlock> {
+fn row_blocks(segments: &[Segment], block_rows: usize, tile_rows: usize) -> Vec<RowBlock> {
     let rows = 0..segments.last().map_or(0, |segment| segment.rows.end);
-    even_blocks(rows, block_rows).map(|rows| block(segments, rows, tile_rows)).collect()
+    split_evenly(rows, block_rows).map(|rows| row_block(segments, rows, tile_rows)).collect()
 }
 
 /// Returns the blocks of pooled rows, and the index of each sequence's pooled row. `segments` are the joined ones.
-pub(crate) fn pooled(
+pub(crate) fn pooled_blocks(
     batch: &PackedBatch,
     segments: &[Segment],
     block_rows: usize,
     tile_rows: usize,
 ) -> (Vec<RowBlock>, Vec<usize>) {
     let rows = batch.pooled_rows();
-    let parts = even_blocks(0..rows.len(), block_rows);
+    let parts = split_evenly(0..rows.len(), block_rows);
     let blocks = parts.map(|part| pooled_block(segments, &rows[part], tile_rows)).collect();
 
     let index = |&end: &usize| rows.binary_search(&(batch.segments[end].rows.end - 1)).unwrap_or_default();
     (blocks, batch.ends.iter().map(index).collect())
 }
 
-/// Splits a range into as few parts of at most `most` items as possible. Their lengths differ by at most one.
-fn even_blocks(range: Range<usize>, most: usize) -> impl Iterator<Item = Range<usize>> {
-    let parts = range.len().div_ceil(most.max(1));
+/// Splits a range into as few parts of at most `max_len` items as possible. Their lengths differ by at most one.
+fn split_evenly(range: Range<usize>, max_len: usize) -> impl Iterator<Item = Range<usize>> {
+    let parts = range.len().div_ceil(max_len.max(1));
     let len = range.len();
     (0..parts).map(move |part| range.start + len * part / parts..range.start + len * (part + 1) / parts)
 }
 
 /// Creates a block from a range of rows, in tiles of at most `tile_rows`.
-pub(crate) fn block(segments: &[Segment], rows: Range<usize>, tile_rows: usize) -> RowBlock {
+pub(crate) fn row_block(segments: &[Segment], rows: Range<usize>, tile_rows: usize) -> RowBlock {
     let mut block = RowBlock { sources: rows.clone().map(|row| row as u32).collect(), ..RowBlock::default() };
     let first = segments.partition_point(|segment| segment.rows.end <= rows.start);
-    for (number, segment) in segments.iter().enumerate().skip(first) {
-        let own = segment.rows.start.max(rows.start)..segment.rows.end.min(rows.end);
-        if own.is_empty() {
+
+    for (index, segment) in segments.iter().enumerate().skip(first) {
+        let overlap = segment.rows.start.max(rows.start)..segment.rows.end.min(rows.end);
+        if overlap.is_empty() {
             break;
         }
+
         let position = |row: usize| segment.position + row - segment.rows.start;
-        block.positions.extend(own.clone().map(|row| position(row) as u32));
-        for start in own.clone().step_by(tile_rows) {
-            let end = own.end.min(start + tile_rows);
+        block.positions.extend(overlap.clone().map(|row| position(row) as u32));
+        for start in overlap.clone().step_by(tile_rows) {
+            let end = overlap.end.min(start + tile_rows);
             let tile = start - rows.start..end - rows.start;
-            block.push(Tile { rows: tile, position: position(start), segment: number }, segments);
+            block.push(QueryTile { rows: tile, position: position(start), segment: index }, segments);
         }
     }
     block
@@ -179,17 +182,17 @@ pub(crate) fn block(segments: &[Segment], rows: Range<usize>, tile_rows: usize) 
 /// Creates a block from sorted rows, in tiles of at most `tile_rows`.
 fn pooled_block(segments: &[Segment], rows: &[usize], tile_rows: usize) -> RowBlock {
     let segment_of = |row: &usize| segments.partition_point(|segment| segment.rows.end <= *row);
-    let of_segments = rows.chunk_by(|one, next| segment_of(one) == segment_of(next));
+    let by_segment = rows.chunk_by(|row, next| segment_of(row) == segment_of(next));
 
     let mut block = RowBlock::default();
-    for sources in of_segments.flat_map(|rows| rows.chunks(tile_rows)) {
+    for sources in by_segment.flat_map(|rows| rows.chunks(tile_rows)) {
         let segment = segment_of(&sources[0]);
         let position = |row: usize| segments[segment].position + row - segments[segment].rows.start;
         let rows = block.sources.len()..block.sources.len() + sources.len();
 
         block.sources.extend(sources.iter().map(|&row| row as u32));
         block.positions.extend(sources.iter().map(|&row| position(row) as u32));
-        block.push(Tile { rows, position: position(sources[0]), segment }, segments);
+        block.push(QueryTile { rows, position: position(sources[0]), segment }, segments);
     }
     block
 }
@@ -197,8 +200,9 @@ fn pooled_block(segments: &[Segment], rows: &[usize], tile_rows: usize) -> RowBl
 /// Returns the runs of keys of a segment: those of its ancestors and its own, ordered by position.
 pub(crate) fn key_runs(segments: &[Segment], segment: usize) -> Vec<KeyRun> {
     let mut runs: Vec<KeyRun> = Vec::new();
-    for number in std::iter::successors(Some(segment), |&number| segments[number].parent) {
-        let Segment { rows, position, .. } = &segments[number];
+    for index in std::iter::successors(Some(segment), |&index| segments[index].parent) {
+        let Segment { rows, position, .. } = &segments[index];
+        // a child may branch off inside a joined segment, and does not see the keys after that point
         let len = runs.last().map_or(rows.len(), |child| child.position - position);
         runs.push(KeyRun { position: *position, row: rows.start, len });
     }

@@ -24,26 +24,34 @@ impl fmt::Display for Spill {
 /// The lines of a kernel follow the line with its name. This is also true for several threads, because nvcc prints the
 /// log of each architecture at once.
 pub(crate) fn spills(log: &str) -> Vec<Spill> {
-    let mut found = Vec::new();
-    let (mut kernel, mut architecture) = ("", "");
+    let mut spills = Vec::new();
+    let mut kernel = "";
+    let mut architecture = "";
+
     for line in log.lines() {
         if let Some((_, names)) = line.split_once("Compiling entry function '") {
             let mut names = names.split('\'');
             kernel = names.next().unwrap_or_default();
             architecture = names.nth(1).unwrap_or_default();
         }
-        let (stored_bytes, loaded_bytes) = (bytes(line, "spill stores"), bytes(line, "spill loads"));
+
+        let stored_bytes = parse_bytes(line, "spill stores");
+        let loaded_bytes = parse_bytes(line, "spill loads");
         if stored_bytes + loaded_bytes > 0 {
-            let (kernel, architecture) = (kernel.to_owned(), architecture.to_owned());
-            found.push(Spill { kernel, architecture, stored_bytes, loaded_bytes });
+            spills.push(Spill {
+                kernel: kernel.to_owned(),
+                architecture: architecture.to_owned(),
+                stored_bytes,
+                loaded_bytes,
+            });
         }
     }
-    found
+    spills
 }
 
-/// Returns the number in "`number` bytes `what`", or zero if the line does not contain it.
-fn bytes(line: &str, what: &str) -> u64 {
-    let counts = line.split(',').filter_map(|part| part.trim().strip_suffix(what)?.trim().strip_suffix("bytes"));
+/// Returns the number N in "N bytes `label`", or zero if the line does not contain it.
+fn parse_bytes(line: &str, label: &str) -> u64 {
+    let counts = line.split(',').filter_map(|part| part.trim().strip_suffix(label)?.trim().strip_suffix("bytes"));
     counts.filter_map(|count| count.trim().parse::<u64>().ok()).sum()
 }
 

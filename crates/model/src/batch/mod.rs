@@ -75,46 +75,47 @@ impl PackedBatch {
 
     /// Returns, for each sequence, the number of its tokens that no other sequence of the batch shares.
     pub fn unshared(&self) -> Vec<usize> {
-        let mut users = vec![0usize; self.segments.len()];
-        self.ends.iter().for_each(|&end| users[end] += 1);
-        for (number, segment) in self.segments.iter().enumerate().rev() {
+        let mut sequence_counts = vec![0usize; self.segments.len()];
+        self.ends.iter().for_each(|&end| sequence_counts[end] += 1);
+        for (index, segment) in self.segments.iter().enumerate().rev() {
             if let Some(parent) = segment.parent {
-                users[parent] += users[number];
+                sequence_counts[parent] += sequence_counts[index];
             }
         }
-        // all descendants of a segment with one user have one user too
-        let mut own = vec![0; self.segments.len()];
-        for (number, segment) in self.segments.iter().enumerate().filter(|(number, _)| users[*number] == 1) {
-            own[number] = segment.parent.map_or(0, |parent| own[parent]) + segment.rows.len();
+
+        // all descendants of a segment of only one sequence belong to that sequence too
+        let mut unshared_tokens = vec![0; self.segments.len()];
+        for (index, segment) in self.segments.iter().enumerate().filter(|(index, _)| sequence_counts[*index] == 1) {
+            unshared_tokens[index] = segment.parent.map_or(0, |parent| unshared_tokens[parent]) + segment.rows.len();
         }
-        self.ends.iter().map(|&end| own[end]).collect()
+        self.ends.iter().map(|&end| unshared_tokens[end]).collect()
     }
 }
 
-/// Folds the checksums in `rows` from the first to the last token of each sequence. `ends` holds the last segments of
+/// Folds the checksums of the rows from the first to the last token of each sequence. `ends` holds the last segments of
 /// the sequences.
-pub(crate) fn along_paths(segments: &[Segment], ends: &[usize], rows: &[u64]) -> Vec<u64> {
+pub(crate) fn path_checksums(segments: &[Segment], ends: &[usize], row_checksums: &[u64]) -> Vec<u64> {
     let mut folded: Vec<u64> = Vec::with_capacity(segments.len());
     for segment in segments {
         let before = segment.parent.map_or(0, |parent| folded[parent]);
-        folded.push(rows[segment.rows.clone()].iter().fold(before, |path, &row| fold(path, row)));
+        folded.push(row_checksums[segment.rows.clone()].iter().fold(before, |path, &row| fold(path, row)));
     }
     ends.iter().map(|&end| folded[end]).collect()
 }
 
 /// Returns the number of the adapter that a sequence names; 0 for none.
-fn adapter(sequence: &[u32]) -> usize {
+fn adapter_of(sequence: &[u32]) -> usize {
     sequence.first().and_then(|id| id.checked_sub(ADAPTER)).map_or(0, |adapter| adapter as usize)
 }
 
-/// Returns the number of tokens of a sequence. The id of an adapter is none.
+/// Returns the number of tokens of a sequence. The id of an adapter does not count.
 pub fn tokens(sequence: &[u32]) -> usize {
     tokens_after(sequence, 0)
 }
 
 /// Returns the number of tokens of a sequence after the first `shared` ids.
 pub fn tokens_after(sequence: &[u32], shared: usize) -> usize {
-    sequence.len() - shared.max(usize::from(adapter(sequence) > 0))
+    sequence.len() - shared.max(usize::from(adapter_of(sequence) > 0))
 }
 
 // === impl Packer ===
@@ -137,7 +138,7 @@ impl Packer {
 
     /// Returns the number of tokens that this sequence would add to the step.
     pub fn cost(&self, sequence: &[u32]) -> usize {
-        self.cost_at(self.place(sequence), sequence)
+        self.cost_at(self.insertion_index(sequence), sequence)
     }
 
     /// Returns true if the step computes at most `budget` tokens after adding this sequence.
@@ -151,39 +152,44 @@ impl Packer {
     /// Adds a sequence, which must not be empty.
     pub fn push(&mut self, sequence: Arc<[u32]>) {
         debug_assert!(tokens(&sequence) > 0, "an empty sequence has no last token to pool");
-        let place = self.place(&sequence);
-        self.tokens += self.cost_at(place, &sequence);
-        self.sorted.insert(place, self.sequences.len());
+        let sorted_index = self.insertion_index(&sequence);
+        self.tokens += self.cost_at(sorted_index, &sequence);
+        self.sorted.insert(sorted_index, self.sequences.len());
         self.sequences.push(sequence);
     }
 
     /// Builds the prefix tree of all sequences.
     pub fn pack(&self) -> PackedBatch {
         let batch = PackedBatch { tokens: Vec::new(), segments: Vec::new(), ends: vec![0; self.sequences.len()] };
-        let mut tree = Tree { packer: self, batch, pending: Vec::new() };
-        tree.split(0..self.sorted.len(), 0, None);
-        while let Some(branch) = tree.pending.pop() {
-            tree.grow(branch);
+        let mut builder = TreeBuilder { packer: self, batch, pending: Vec::new() };
+        builder.split(0..self.sorted.len(), 0, None);
+        while let Some(branch) = builder.pending.pop() {
+            builder.build_segment(branch);
         }
-        tree.batch
+        builder.batch
     }
 
-    fn at(&self, place: usize) -> &[u32] {
-        self.sorted.get(place).and_then(|&number| self.sequences.get(number)).map_or(&[], |sequence| sequence)
+    /// Returns the sequence at an index of the sorted order; an empty one beyond the end.
+    fn sorted_sequence(&self, sorted_index: usize) -> &[u32] {
+        self.sorted.get(sorted_index).and_then(|&index| self.sequences.get(index)).map_or(&[], |sequence| sequence)
     }
 
-    fn place(&self, sequence: &[u32]) -> usize {
-        self.sorted.partition_point(|&number| self.sequences.get(number).is_some_and(|other| **other < *sequence))
+    /// Returns the index that a new sequence would have in the sorted order.
+    fn insertion_index(&self, sequence: &[u32]) -> usize {
+        self.sorted.partition_point(|&index| self.sequences.get(index).is_some_and(|other| **other < *sequence))
     }
 
-    fn cost_at(&self, place: usize, sequence: &[u32]) -> usize {
-        let before = if place == 0 { 0 } else { shared_prefix(self.at(place - 1), sequence) };
-        tokens_after(sequence, before.max(shared_prefix(self.at(place), sequence)))
+    /// Returns the tokens that a sequence adds. Only its neighbors in the sorted order can share the longest prefix.
+    fn cost_at(&self, sorted_index: usize, sequence: &[u32]) -> usize {
+        let with_previous =
+            if sorted_index == 0 { 0 } else { shared_prefix(self.sorted_sequence(sorted_index - 1), sequence) };
+        let with_next = shared_prefix(self.sorted_sequence(sorted_index), sequence);
+        tokens_after(sequence, with_previous.max(with_next))
     }
 }
 
 /// A prefix tree under construction, from its roots.
-struct Tree<'a> {
+struct TreeBuilder<'a> {
     packer: &'a Packer,
     batch: PackedBatch,
     /// Branches that are not built yet. A stack instead of recursion, because a chain of prefixes can be thousands
@@ -191,42 +197,52 @@ struct Tree<'a> {
     pending: Vec<Branch>,
 }
 
-/// Sequences with the same tokens up to `depth` and the same next token. `places` are positions in the sorted order.
+/// Sequences with the same tokens up to `depth` and the same next token.
 struct Branch {
-    places: Range<usize>,
+    /// The sequences, as a range of the sorted order.
+    range: Range<usize>,
     depth: usize,
     parent: Option<usize>,
 }
 
-impl Tree<'_> {
+impl TreeBuilder<'_> {
     /// Creates the segment that all sequences of a branch share, and the branches that follow it.
-    fn grow(&mut self, Branch { places, depth, parent }: Branch) {
-        let (first, last) = (self.packer.at(places.start), self.packer.at(places.end - 1));
+    fn build_segment(&mut self, Branch { range, depth, parent }: Branch) {
+        let first = self.packer.sorted_sequence(range.start);
+        let last = self.packer.sorted_sequence(range.end - 1);
         // the sequences are sorted, so all of them share the common prefix of the first and the last
         let end = common_prefix(first, last);
-        let (start, adapter) = (self.batch.tokens.len(), adapter(first));
-        let before = usize::from(adapter > 0);
-        let position = depth.saturating_sub(before);
-        self.batch.tokens.extend_from_slice(&first[before + position..end]);
+
+        // the id of an adapter is not a token, and has no position
+        let adapter = adapter_of(first);
+        let adapter_ids = usize::from(adapter > 0);
+        let position = depth.saturating_sub(adapter_ids);
+        let start = self.batch.tokens.len();
+        self.batch.tokens.extend_from_slice(&first[adapter_ids + position..end]);
+
         let segment = self.batch.segments.len();
         self.batch.segments.push(Segment { rows: start..self.batch.tokens.len(), position, parent, adapter });
+
         // shorter sequences sort first
-        let ending = places.clone().take_while(|&place| self.packer.at(place).len() == end).count();
-        for place in places.start..places.start + ending {
-            self.batch.ends[self.packer.sorted[place]] = segment;
+        let ends_here = |&index: &usize| self.packer.sorted_sequence(index).len() == end;
+        let first_longer = range.start + range.clone().take_while(ends_here).count();
+        for &sequence in &self.packer.sorted[range.start..first_longer] {
+            self.batch.ends[sequence] = segment;
         }
-        self.split(places.start + ending..places.end, end, Some(segment));
+        self.split(first_longer..range.end, end, Some(segment));
     }
 
     /// Groups sequences into branches. All of them are longer than `depth` and equal up to there.
-    fn split(&mut self, places: Range<usize>, depth: usize, parent: Option<usize>) {
+    fn split(&mut self, range: Range<usize>, depth: usize, parent: Option<usize>) {
         // at a root, sequences are grouped only if they share enough tokens to be worth a segment
-        let together = if parent.is_none() { SHORTEST_SHARE } else { depth + 1 };
-        let mut start = places.start;
-        for place in places.start + 1..=places.end {
-            if place == places.end || common_prefix(self.packer.at(start), self.packer.at(place)) < together {
-                self.pending.push(Branch { places: start..place, depth, parent });
-                start = place;
+        let min_common = if parent.is_none() { SHORTEST_SHARE } else { depth + 1 };
+
+        let mut start = range.start;
+        for next in range.start + 1..=range.end {
+            let common = || common_prefix(self.packer.sorted_sequence(start), self.packer.sorted_sequence(next));
+            if next == range.end || common() < min_common {
+                self.pending.push(Branch { range: start..next, depth, parent });
+                start = next;
             }
         }
     }

@@ -1,14 +1,23 @@
-//! Reads sequences at several positions. A segment that contains such a position is split there, so that another sequence
-//! seems to end in it. The tokens, their positions and the keys that they see stay the same, and so do all bits.
+//! Reads sequences at several positions. A segment that contains such a position is split there, so that another
+//! sequence seems to end in it. The tokens, their positions and the keys that they see stay the same, and so do all
+//! bits.
 
 use super::{PackedBatch, Segment};
+
+/// The end of a segment after splitting: an index of an original segment, and a number of its tokens.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Cut {
+    segment: usize,
+    tokens: usize,
+}
 
 impl PackedBatch {
     /// Adds positions at which sequences are read besides their ends. Each has the index of a sequence and a number of
     /// its tokens, at least 1. `ends` gets an element for each of them, in order.
     #[must_use]
     pub fn with_reads(self, reads: &[(usize, usize)]) -> Self {
-        let rows: Vec<usize> = reads.iter().map(|&(sequence, tokens)| self.row(sequence, tokens)).collect();
+        let rows: Vec<usize> =
+            reads.iter().map(|&(sequence, tokens)| self.last_row_of_prefix(sequence, tokens)).collect();
         self.with_read_rows(&rows)
     }
 
@@ -18,30 +27,37 @@ impl PackedBatch {
             return self;
         }
 
-        // each position as a segment and a number of its tokens
-        let place = |&row: &usize| {
-            let number = self.segments.partition_point(|segment| segment.rows.end <= row);
-            (number, row + 1 - self.segments[number].rows.start)
+        let cut_after = |&row: &usize| {
+            let segment = self.segments.partition_point(|segment| segment.rows.end <= row);
+            Cut { segment, tokens: row + 1 - self.segments[segment].rows.start }
         };
-        let places: Vec<(usize, usize)> = rows.iter().map(place).collect();
-        let mut cuts = places.clone();
-        cuts.extend(self.segments.iter().enumerate().map(|(number, segment)| (number, segment.rows.len())));
+        let end_of = |segment: usize| Cut { segment, tokens: self.segments[segment].rows.len() };
+        let read_cuts: Vec<Cut> = rows.iter().map(cut_after).collect();
+
+        // each cut ends one new segment, so its index in this list is the index of that segment
+        let mut cuts = read_cuts.clone();
+        cuts.extend((0..self.segments.len()).map(end_of));
         cuts.sort_unstable();
         cuts.dedup();
-        let number = |place: &(usize, usize)| cuts.binary_search(place).unwrap_or_default();
-        let last = |segment: usize| number(&(segment, self.segments[segment].rows.len()));
+        let new_index = |cut: Cut| cuts.binary_search(&cut).unwrap_or_default();
+
         let mut segments: Vec<Segment> = Vec::with_capacity(cuts.len());
         let mut start = 0;
-        for &(number, end) in &cuts {
-            let whole = &self.segments[number];
-            let mut part = whole.clone();
-            part.rows = whole.rows.start + start..whole.rows.start + end;
-            part.position = whole.position + start;
-            part.parent = if start == 0 { whole.parent.map(last) } else { segments.len().checked_sub(1) };
-            segments.push(part);
-            start = if end == whole.rows.len() { 0 } else { end };
+        for cut in &cuts {
+            let original = &self.segments[cut.segment];
+            let parent =
+                if start == 0 { original.parent.map(end_of).map(new_index) } else { segments.len().checked_sub(1) };
+            segments.push(Segment {
+                rows: original.rows.start + start..original.rows.start + cut.tokens,
+                position: original.position + start,
+                parent,
+                adapter: original.adapter,
+            });
+            start = if cut.tokens == original.rows.len() { 0 } else { cut.tokens };
         }
-        let ends = self.ends.iter().map(|&end| last(end)).chain(places.iter().map(number)).collect();
+
+        let sequence_ends = self.ends.iter().copied().map(end_of);
+        let ends = sequence_ends.chain(read_cuts).map(new_index).collect();
         Self { tokens: self.tokens, segments, ends }
     }
 
@@ -49,29 +65,34 @@ impl PackedBatch {
     pub(crate) fn last_occurrences(&self, pattern: &[u32]) -> Vec<Option<usize>> {
         // for each row: the row before it, and the last occurrence up to it
         let mut previous: Vec<Option<usize>> = Vec::with_capacity(self.tokens.len());
-        let mut found: Vec<Option<usize>> = Vec::with_capacity(self.tokens.len());
+        let mut occurrences: Vec<Option<usize>> = Vec::with_capacity(self.tokens.len());
 
         for segment in &self.segments {
-            let mut before = segment.parent.map(|parent| self.segments[parent].rows.end - 1);
+            let mut previous_row = segment.parent.map(|parent| self.segments[parent].rows.end - 1);
             for row in segment.rows.clone() {
-                previous.push(before);
+                previous.push(previous_row);
+
                 let mut backwards = std::iter::successors(Some(row), |&row| previous[row]);
                 let matching = |_, token: &u32| backwards.next().filter(|&row| self.tokens[row] == *token);
                 let start = pattern.iter().rev().try_fold(row, matching);
-                found.push(start.or(before.and_then(|before| found[before])));
-                before = Some(row);
+
+                occurrences.push(start.or(previous_row.and_then(|previous_row| occurrences[previous_row])));
+                previous_row = Some(row);
             }
         }
-        self.ends.iter().map(|&end| found[self.segments[end].rows.end - 1]).collect()
+        self.ends.iter().map(|&end| occurrences[self.segments[end].rows.end - 1]).collect()
     }
 
-    /// Returns the row of the last of the first `tokens` tokens of a sequence.
-    fn row(&self, sequence: usize, tokens: usize) -> usize {
-        let mut number = self.ends[sequence];
-        while let (true, Some(parent)) = (self.segments[number].position >= tokens, self.segments[number].parent) {
-            number = parent;
+    /// Returns the row at which the first `tokens` tokens of a sequence end.
+    fn last_row_of_prefix(&self, sequence: usize, tokens: usize) -> usize {
+        let mut index = self.ends[sequence];
+        while self.segments[index].position >= tokens
+            && let Some(parent) = self.segments[index].parent
+        {
+            index = parent;
         }
-        let segment = &self.segments[number];
+
+        let segment = &self.segments[index];
         segment.rows.start + tokens.saturating_sub(segment.position).clamp(1, segment.rows.len()) - 1
     }
 }
@@ -84,8 +105,8 @@ mod tests {
 
     /// Returns the rows of the sequence that ends with a segment.
     fn rows(batch: &PackedBatch, end: usize) -> Vec<usize> {
-        let segments: Vec<usize> = std::iter::successors(Some(end), |&number| batch.segments[number].parent).collect();
-        segments.iter().rev().flat_map(|&number| batch.segments[number].rows.clone()).collect()
+        let segments: Vec<usize> = std::iter::successors(Some(end), |&index| batch.segments[index].parent).collect();
+        segments.iter().rev().flat_map(|&index| batch.segments[index].rows.clone()).collect()
     }
 
     fn path(batch: &PackedBatch, end: usize) -> Vec<u32> {
@@ -118,8 +139,10 @@ mod tests {
         let sequences = [[&prompt[..], &[1, 2, 3, 4]].concat(), [&prompt[..], &[1, 2, 7]].concat(), vec![5, 6, 7]];
         sequences.iter().for_each(|sequence| packer.push(Arc::from(&sequence[..])));
         let batch = packer.pack();
+
         let reads = [(0, 302), (0, 303), (1, 10), (0, 304), (1, 303), (2, 1), (0, 10)];
         let read = batch.clone().with_reads(&reads);
+
         assert_eq!(read.tokens, batch.tokens);
         for (sequence, end) in sequences.iter().zip(&read.ends) {
             assert_eq!(path(&read, *end), *sequence);
@@ -127,12 +150,15 @@ mod tests {
         for ((sequence, tokens), end) in reads.iter().zip(&read.ends[sequences.len()..]) {
             assert_eq!(path(&read, *end), sequences[*sequence][..*tokens], "{sequence}, {tokens}");
         }
+
         for segment in &read.segments {
             assert_eq!(segment.position, segment.parent.map_or(0, |parent| path(&read, parent).len()));
         }
         let rows: Vec<_> = read.segments.iter().flat_map(|segment| segment.rows.clone()).collect();
         assert_eq!(rows, (0..batch.tokens.len()).collect::<Vec<_>>(), "in order, each row once");
-        assert!(read.segments.iter().enumerate().all(|(number, it)| it.parent.is_none_or(|parent| parent < number)));
+        assert!(
+            read.segments.iter().enumerate().all(|(index, segment)| segment.parent.is_none_or(|parent| parent < index))
+        );
         assert_eq!(batch.clone().with_reads(&[]), batch);
     }
 }

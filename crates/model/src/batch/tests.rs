@@ -32,7 +32,7 @@ fn packer<'a>(sequences: impl IntoIterator<Item = &'a Arc<[u32]>>) -> Packer {
 }
 
 /// Returns the tokens from 0 to `len`. Two such sequences share only a prefix.
-fn counted(len: u32) -> Vec<u32> {
+fn ascending(len: u32) -> Vec<u32> {
     (0..len).collect()
 }
 
@@ -40,8 +40,8 @@ fn counted(len: u32) -> Vec<u32> {
 fn path(batch: &PackedBatch, end: usize) -> Vec<u32> {
     let mut tokens = Vec::new();
     let mut next = Some(end);
-    while let Some(number) = next {
-        let segment = &batch.segments[number];
+    while let Some(index) = next {
+        let segment = &batch.segments[index];
         tokens.splice(0..0, batch.tokens[segment.rows.clone()].iter().copied());
         next = segment.parent;
     }
@@ -52,19 +52,21 @@ fn path(batch: &PackedBatch, end: usize) -> Vec<u32> {
 fn check(sequences: &[Arc<[u32]>]) -> PackedBatch {
     let packer = packer(sequences);
     let batch = packer.pack();
+
     assert_eq!(packer.len(), sequences.len());
     assert_eq!(packer.tokens(), batch.tokens.len());
     assert_eq!(batch.ends.len(), sequences.len());
     for (sequence, &end) in sequences.iter().zip(&batch.ends) {
         assert_eq!(path(&batch, end), sequence[..]);
     }
+
     let mut row = 0;
-    for (number, segment) in batch.segments.iter().enumerate() {
-        assert!(!segment.rows.is_empty(), "segment {number} is empty");
-        assert_eq!(segment.rows.start, row, "segment {number} does not begin where the one before it ends");
+    for (index, segment) in batch.segments.iter().enumerate() {
+        assert!(!segment.rows.is_empty(), "segment {index} is empty");
+        assert_eq!(segment.rows.start, row, "segment {index} does not begin where the one before it ends");
         row = segment.rows.end;
         let parent = segment.parent.map(|parent| {
-            assert!(parent < number, "segment {number} comes before its parent");
+            assert!(parent < index, "segment {index} comes before its parent");
             &batch.segments[parent]
         });
         assert_eq!(segment.position, parent.map_or(0, |parent| parent.position + parent.rows.len()));
@@ -95,7 +97,8 @@ proptest! {
     fn the_cost_is_known_before_the_push(sequences in sequences()) {
         let mut packer = Packer::default();
         for sequence in &sequences {
-            let (before, cost) = (packer.tokens(), packer.cost(sequence));
+            let before = packer.tokens();
+            let cost = packer.cost(sequence);
             packer.push(Arc::clone(sequence));
             prop_assert_eq!(packer.tokens(), before + cost);
             prop_assert_eq!(packer.pack().tokens.len(), packer.tokens());
@@ -104,7 +107,7 @@ proptest! {
 
     #[test]
     fn the_order_of_pushes_changes_no_count(
-        (sequences, shuffled) in sequences().prop_flat_map(|s| (Just(s.clone()), Just(s).prop_shuffle())),
+        (sequences, shuffled) in sequences().prop_flat_map(|list| (Just(list.clone()), Just(list).prop_shuffle())),
     ) {
         prop_assert_eq!(check(&sequences).tokens, check(&shuffled).tokens);
     }
@@ -130,7 +133,7 @@ fn an_empty_packer_yields_an_empty_batch() {
 #[test]
 fn a_groups_prompt_is_computed_once() {
     for responses in [1, 2, 8, 64] {
-        let sequence = |response: u32| -> Arc<[u32]> { [counted(100), vec![1000 + response; 30]].concat().into() };
+        let sequence = |response: u32| -> Arc<[u32]> { [ascending(100), vec![1000 + response; 30]].concat().into() };
         let group: Vec<_> = (0..responses).map(sequence).collect();
         let batch = check(&group);
         assert_eq!(batch.tokens.len(), 100 + responses as usize * 30);
@@ -140,7 +143,7 @@ fn a_groups_prompt_is_computed_once() {
 
 #[test]
 fn a_common_prefix_of_responses_is_computed_once() {
-    let sequence = |tail: &[u32]| -> Arc<[u32]> { [counted(20), tail.to_vec()].concat().into() };
+    let sequence = |tail: &[u32]| -> Arc<[u32]> { [ascending(20), tail.to_vec()].concat().into() };
     // below a root, one common token is enough
     let batch = check(&[sequence(&[1, 2, 3]), sequence(&[1, 5]), sequence(&[9])]);
     assert_eq!(batch.tokens.len(), 20 + 1 + 2 + 1 + 1);
@@ -151,12 +154,12 @@ fn a_common_prefix_of_responses_is_computed_once() {
 fn prefixes_are_shared_from_sixteen_tokens() {
     for (shared, tokens, segments) in [(15, 50, 2), (16, 34, 3), (17, 33, 3)] {
         let sequence =
-            |token: u32| -> Arc<[u32]> { [counted(shared), vec![token; 25 - shared as usize]].concat().into() };
+            |token: u32| -> Arc<[u32]> { [ascending(shared), vec![token; 25 - shared as usize]].concat().into() };
         let batch = check(&[sequence(100), sequence(200)]);
         assert_eq!((batch.tokens.len(), batch.segments.len()), (tokens, segments), "{shared}");
         // a sequence that consists of the common prefix alone
-        let whole: Arc<[u32]> = counted(shared).into();
-        let batch = check(&[sequence(100), whole]);
+        let prefix_only: Arc<[u32]> = ascending(shared).into();
+        let batch = check(&[sequence(100), prefix_only]);
         let tokens = if shared < 16 { 25 + shared as usize } else { 25 };
         assert_eq!((batch.tokens.len(), batch.segments.len()), (tokens, 2), "{shared}");
     }
@@ -164,7 +167,8 @@ fn prefixes_are_shared_from_sixteen_tokens() {
 
 #[test]
 fn a_prefix_of_another_sequence_ends_inside_it() {
-    let (long, short): (Arc<[u32]>, Arc<[u32]>) = (counted(50).into(), counted(30).into());
+    let long: Arc<[u32]> = ascending(50).into();
+    let short: Arc<[u32]> = ascending(30).into();
     for order in [[&long, &short], [&short, &long]] {
         let batch = check(&order.map(Arc::clone));
         assert_eq!(batch.tokens.len(), 50);
@@ -175,14 +179,16 @@ fn a_prefix_of_another_sequence_ends_inside_it() {
 
 #[test]
 fn a_chain_of_thousands_of_prefixes_does_not_exhaust_the_stack() {
-    let longest = counted(4000);
+    let longest = ascending(4000);
     let sequences: Vec<Arc<[u32]>> = (16..=4000).rev().map(|len| longest[..len].into()).collect();
+
     let batch = std::thread::Builder::new()
         .stack_size(128 << 10)
         .spawn(move || packer(&sequences).pack())
         .unwrap()
         .join()
         .unwrap();
+
     assert_eq!(batch.tokens, longest);
     assert_eq!(batch.segments.len(), 3985);
     assert_eq!(batch.ends[0], 3984);
@@ -197,5 +203,6 @@ fn unshared_tokens_are_counted_for_each_sequence() {
         packer.push(sequence(tail));
     }
     packer.push((500..509).collect());
+
     assert_eq!(packer.pack().unshared(), [2, 1, 0, 0, 0, 9]);
 }

@@ -6,8 +6,7 @@ use std::sync::mpsc::channel;
 use protocol::Partials;
 
 use super::*;
-use crate::Pending;
-use crate::{Output, earlier_numerics, numerics};
+use crate::{Output, Pending, earlier_numerics, numerics};
 
 fn config(name: &str, model_type: &str) -> Config {
     let text = format!(
@@ -25,11 +24,12 @@ fn a_cpu_computes_in_f32_and_a_gpu_usually_in_bf16() {
     assert_eq!(dtype(Device::Cpu, Some(Dtype::F32)).unwrap(), Dtype::F32);
     assert_eq!(dtype(Device::Cuda(3), None).unwrap(), Dtype::Bf16);
     assert_eq!(dtype(Device::Cuda(3), Some(Dtype::F16)).unwrap(), Dtype::F16);
-    for wrong in [Dtype::Bf16, Dtype::F16] {
-        let said = format!("a CPU computes in f32 only, not in {wrong}: choose dtype f32, or device cuda");
-        assert_eq!(dtype(Device::Cpu, Some(wrong)).unwrap_err().to_string(), said);
-        let compute = Compute { dtype: wrong, ..Compute::default() };
-        assert_eq!(compute.check(&config("Llama", "llama")).unwrap_err().to_string(), said);
+
+    for unsupported in [Dtype::Bf16, Dtype::F16] {
+        let message = format!("a CPU computes in f32 only, not in {unsupported}: choose dtype f32, or device cuda");
+        assert_eq!(dtype(Device::Cpu, Some(unsupported)).unwrap_err().to_string(), message);
+        let compute = Compute { dtype: unsupported, ..Compute::default() };
+        assert_eq!(compute.check(&config("Llama", "llama")).unwrap_err().to_string(), message);
     }
 }
 
@@ -37,9 +37,12 @@ fn a_cpu_computes_in_f32_and_a_gpu_usually_in_bf16() {
 fn the_numerics_name_the_ranks_if_the_bits_depend_on_them() {
     let line = |intermediate, ranks| {
         let mut config = config("Llama", "llama");
-        (config.intermediate, config.heads, config.kv_heads) = (intermediate, 48, 48);
+        config.intermediate = intermediate;
+        config.heads = 48;
+        config.kv_heads = 48;
         numerics(&config, &Compute::default(), ranks).unwrap()
     };
+
     for ranks in [1, 2, 4, 8] {
         assert_eq!(line(96, ranks), "cpu f32 kernels=3");
         assert_eq!(line(48, ranks), format!("cpu f32 tp={ranks} kernels=3"));
@@ -55,8 +58,10 @@ fn earlier_numerics_list_all_lane_widths_and_rank_counts() {
     let lines = earlier_numerics(&config, &Compute::default());
     assert_eq!(lines.len(), 9);
     assert!(lines.contains(&"cpu f32 lanes=16 tp=2 kernels=2".to_owned()), "{lines:?}");
+
     let gpu = Compute::new(Device::Cuda(0), None, 8).unwrap();
     assert!(earlier_numerics(&config, &gpu).is_empty());
+
     config.output = Output::Features;
     let features = earlier_numerics(&config, &Compute::default());
     assert!(features.contains(&"cpu f32 lanes=8 tp=4 kernels=2 features".to_owned()), "{features:?}");
@@ -66,9 +71,9 @@ fn earlier_numerics_list_all_lane_widths_and_rank_counts() {
 #[test]
 fn a_build_without_cuda_says_how_to_get_one_with_it() {
     let compute = Compute::new(Device::Cuda(0), None, 8).unwrap();
-    let said = "this assay was built without CUDA: build it with `make cuda`";
-    assert_eq!(compute.check_available().unwrap_err().to_string(), said);
-    assert_eq!(numerics(&config("Llama", "llama"), &compute, 1).unwrap_err().to_string(), said);
+    let message = "this assay was built without CUDA: build it with `make cuda`";
+    assert_eq!(compute.check_available().unwrap_err().to_string(), message);
+    assert_eq!(numerics(&config("Llama", "llama"), &compute, 1).unwrap_err().to_string(), message);
 }
 
 #[test]
@@ -76,10 +81,11 @@ fn gemma2_is_beyond_the_range_of_f16() {
     let check = |dtype, name, model_type| {
         Compute::new(Device::Cuda(0), Some(dtype), 8).unwrap().check(&config(name, model_type))
     };
-    let said = check(Dtype::F16, "Gemma2", "gemma2").unwrap_err().to_string();
-    assert!(said.contains("Gemma-2") && said.contains("65504") && said.contains("bf16 or f32"), "{said}");
-    for fits in [check(Dtype::F16, "Llama", "llama"), check(Dtype::F16, "Qwen3", "qwen3")] {
-        fits.unwrap();
+    let message = check(Dtype::F16, "Gemma2", "gemma2").unwrap_err().to_string();
+    assert!(message.contains("Gemma-2") && message.contains("65504") && message.contains("bf16 or f32"), "{message}");
+
+    for result in [check(Dtype::F16, "Llama", "llama"), check(Dtype::F16, "Qwen3", "qwen3")] {
+        result.unwrap();
     }
     check(Dtype::Bf16, "Gemma2", "gemma2").unwrap();
 }
@@ -88,8 +94,9 @@ fn gemma2_is_beyond_the_range_of_f16() {
 fn a_pending_step_can_be_awaited_on_any_thread() {
     let logits = |logit| Partials::new(1, vec![logit], vec![7]).unwrap();
     assert_eq!(Pending::ready(logits(1.0)).wait().unwrap(), logits(1.0));
-    let (sender, inbox) = channel();
-    let pending = Pending::later(move || inbox.recv().map_err(|error| Error::Device(error.to_string())));
+
+    let (sender, receiver) = channel();
+    let pending = Pending::later(move || receiver.recv().map_err(|error| Error::Device(error.to_string())));
     let waiting = std::thread::spawn(|| pending.wait());
     sender.send(logits(2.0)).unwrap();
     assert_eq!(waiting.join().unwrap().unwrap(), logits(2.0));

@@ -5,22 +5,22 @@ use architecture::{LayerTensors, MatrixSlice, ModelShard};
 
 #[cfg(feature = "trial")]
 use super::kernels::Fill;
-use super::kernels::{Expand, Kernels, Shrink};
+use super::kernels::{AdapterTiles, Expand, Kernels, Shrink};
 #[cfg(feature = "trial")]
-use super::source::HASH_WIDTH;
+use super::source::RANDOM_WEIGHT_RANGE;
 use super::source::WeightSource;
-use super::{Device, DeviceAddress, Memory};
+use super::{Device, DeviceAddress, MatrixView, Memory};
 use crate::error::{Error, Result};
-use crate::footprint::{ALIGNMENT, RANK_STEP, adapters_bytes, inner_bytes};
+use crate::footprint::{MATRIX_ALIGNMENT, RANK_STEP, adapters_bytes, inner_bytes};
 use crate::numbers::to_bytes;
-use crate::weights::stored::StoredUpdate;
+use crate::weights::device_layout::StoredUpdate;
 use crate::weights::{AdapterRanks, Weights};
 
 /// The updates of a layer's projections.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct LayerUpdates {
     pub(crate) queries: Updates,
-    /// Those of keys, values and gates.
+    /// The updates of keys, values and gates.
     pub(crate) keys_values: Updates,
     pub(crate) output: Updates,
     pub(crate) gate_up: Updates,
@@ -45,40 +45,49 @@ pub(crate) struct Updates {
 
 /// Rank of random adapters, on all projections.
 #[cfg(feature = "trial")]
-const HASH_RANK: usize = 16;
+const RANDOM_RANK: usize = 16;
 
-/// Tiles of rows that are computed with adapters: their address and number.
-pub(crate) type AdapterTiles = (DeviceAddress, usize);
+/// The update of one matrix by one adapter, in a device's memory.
+struct DeviceUpdate {
+    /// A, [rank, in].
+    a: DeviceAddress,
+    /// B times the scale, [out, rank].
+    b: DeviceAddress,
+    /// 0 if the adapter does not change the matrix.
+    rank: usize,
+}
 
 /// Loads adapters into one range of a device's memory, because each allocation takes at least 2 MiB.
 pub(super) struct AdapterLoader<'a> {
     device: &'a dyn Device,
     source: WeightSource<'a>,
-    /// Number of adapters.
-    count: usize,
+    adapter_count: usize,
     memory: Memory,
-    /// Number of bytes that are in use.
-    used: usize,
+    used_bytes: usize,
 }
 
 // === impl Updates ===
 
 impl Updates {
-    /// Adds the updates to `out`, the projection of `x`, for the rows of `tiles`. The addresses are those of the step's
-    /// first row. `stride` is the width of a row of `out`.
-    pub(crate) fn add(
+    /// Adds the updates to `out`, the projection of `x`, for the rows of `tiles`. Both matrices begin at the step's
+    /// first row.
+    pub(crate) fn apply(
         &self,
         kernels: Kernels<'_>,
-        (tiles, count): AdapterTiles,
+        tiles: AdapterTiles,
         x: DeviceAddress,
-        (out, stride): (DeviceAddress, usize),
+        out: MatrixView,
     ) -> Result<()> {
         let Self { table: updates, parts, inputs, columns, rank, inner } = *self;
         if rank == 0 {
             return Ok(());
         }
-        kernels.shrink(&Shrink { x, inner, tiles, updates, parts, rank, inputs }, count)?;
-        kernels.expand(&Expand { inner, out, tiles, updates, parts, rank, stride }, (count, columns))
+
+        let shrink = Shrink { x, inner, tiles: tiles.address, updates, parts, rank, inputs };
+        kernels.shrink(&shrink, tiles.count)?;
+
+        let expand = Expand { inner, out: out.address, tiles: tiles.address, updates, parts, rank, stride: out.stride };
+        kernels.expand(&expand, tiles.count, columns)
     }
 }
 
@@ -87,119 +96,131 @@ impl Updates {
 impl<'a> AdapterLoader<'a> {
     /// Allocates the memory for all adapters. Returns None if there are none.
     pub(super) fn new(
-        share: &ModelShard,
+        shard: &ModelShard,
         source: WeightSource<'a>,
         device: &'a dyn Device,
         step_tokens: usize,
     ) -> Result<Option<Self>> {
-        let (ranks, size) = (ranks(source), device.dtype().size());
+        let ranks = adapter_ranks(source);
         if ranks.is_empty() {
             return Ok(None);
         }
-        if !share.query_width.is_multiple_of(8) || !share.key_width.is_multiple_of(8) {
+        if !shard.query_width.is_multiple_of(8) || !shard.key_width.is_multiple_of(8) {
             let problem =
                 "adapters beside a model require the width of the attention heads on each rank to be a multiple of 8";
             return Err(Error::Device(problem.to_owned()));
         }
-        let memory = device.allocate(adapters_bytes(share, size, step_tokens, &ranks))?;
-        let used = inner_bytes(size, step_tokens, &ranks);
-        Ok(Some(Self { device, source, count: ranks.len(), memory, used }))
+
+        let element_bytes = device.dtype().size();
+        let memory = device.allocate(adapters_bytes(shard, element_bytes, step_tokens, &ranks))?;
+        // the memory begins with the buffer for the products with the matrices A
+        let used_bytes = inner_bytes(element_bytes, step_tokens, &ranks);
+        Ok(Some(Self { device, source, adapter_count: ranks.len(), memory, used_bytes }))
     }
 
     /// Loads the updates of a layer.
-    pub(super) fn layer(&mut self, tensors: &LayerTensors) -> Result<LayerUpdates> {
+    pub(super) fn load_layer(&mut self, tensors: &LayerTensors) -> Result<LayerUpdates> {
         self.check_rates(tensors)?;
+
         let keys_values: Vec<_> = [&tensors.keys, &tensors.values].into_iter().chain(&tensors.output_gate).collect();
         Ok(LayerUpdates {
-            queries: self.projection(&[&tensors.queries])?,
-            keys_values: self.projection(&keys_values)?,
-            output: self.projection(&[&tensors.output])?,
-            gate_up: self.projection(&[&tensors.gate, &tensors.up])?,
-            down: self.projection(&[&tensors.down])?,
+            queries: self.load_projection(&[&tensors.queries])?,
+            keys_values: self.load_projection(&keys_values)?,
+            output: self.load_projection(&[&tensors.output])?,
+            gate_up: self.load_projection(&[&tensors.gate, &tensors.up])?,
+            down: self.load_projection(&[&tensors.down])?,
         })
     }
 
     /// Refuses adapters that change the rates of a gated delta rule, which have too few columns for the kernels.
     fn check_rates(&self, tensors: &LayerTensors) -> Result<()> {
         let adapted = match self.source {
-            WeightSource::Files(_, adapted) => adapted,
+            WeightSource::Files { adapted, .. } => adapted,
             #[cfg(feature = "trial")]
-            WeightSource::Hash { .. } => &[],
+            WeightSource::Random { .. } => &[],
         };
+
         let rates = tensors.delta_rule.iter().flat_map(|rule| [&rule.strength, &rule.decay]);
-        let changed = rates.filter(|slice| adapted.iter().any(|one| one.stored_update(slice, RANK_STEP).is_some()));
-        match changed.map(|slice| &slice.name).next() {
-            Some(name) => Err(Error::Device(format!(
-                "an adapter changes {name}, which GPUs support only in merged models: serve it alone with --adapter"
-            ))),
-            None => Ok(()),
+        for slice in rates {
+            if adapted.iter().any(|weights| weights.stored_update(slice, RANK_STEP).is_some()) {
+                let name = &slice.name;
+                return Err(Error::Device(format!(
+                    "an adapter changes {name}, which GPUs support only in merged models: serve it alone with --adapter"
+                )));
+            }
         }
+        Ok(())
     }
 
     /// Loads the updates of matrices whose outputs are side by side.
-    fn projection(&mut self, parts: &[&MatrixSlice]) -> Result<Updates> {
-        let (mut records, mut highest) = (Vec::new(), 0);
-        for adapter in 0..self.count {
-            let mut first = 0;
+    fn load_projection(&mut self, parts: &[&MatrixSlice]) -> Result<Updates> {
+        let mut records = Vec::new();
+        let mut max_rank = 0;
+        for adapter in 0..self.adapter_count {
+            let mut first_column = 0;
             for part in parts {
                 let columns = part.rows.count();
-                let (a, b, rank) = self.update(adapter, part)?;
-                records.extend([a.0, b.0, rank as u64, first as u64, columns as u64]);
-                highest = highest.max(rank);
-                first += columns;
+                let DeviceUpdate { a, b, rank } = self.load_update(adapter, part)?;
+                records.extend([a.0, b.0, rank as u64, first_column as u64, columns as u64]);
+                max_rank = max_rank.max(rank);
+                first_column += columns;
             }
         }
+
+        let table: Vec<u8> = records.into_iter().flat_map(u64::to_ne_bytes).collect();
         Ok(Updates {
-            table: self.put(&records.into_iter().flat_map(u64::to_ne_bytes).collect::<Vec<_>>())?,
+            table: self.upload_bytes(&table)?,
             parts: parts.len(),
             inputs: parts.first().map_or(0, |part| part.columns.len()),
             columns: parts.iter().map(|part| part.rows.count()).max().unwrap_or_default(),
-            rank: highest,
+            rank: max_rank,
             inner: self.memory.address(),
         })
     }
 
-    /// Loads the update of a matrix by an adapter. Returns the matrices A and B, and the rank, which is 0 if there is
-    /// no update.
-    fn update(&mut self, adapter: usize, slice: &MatrixSlice) -> Result<(DeviceAddress, DeviceAddress, usize)> {
+    /// Loads the update of a matrix by an adapter.
+    fn load_update(&mut self, adapter: usize, slice: &MatrixSlice) -> Result<DeviceUpdate> {
         match self.source {
-            WeightSource::Files(_, adapted) => match adapted[adapter].stored_update(slice, RANK_STEP) {
-                Some(StoredUpdate { a, b, rank }) => Ok((self.numbers(a)?, self.numbers(b)?, rank)),
-                None => Ok((DeviceAddress::NONE, DeviceAddress::NONE, 0)),
+            WeightSource::Files { adapted, .. } => match adapted[adapter].stored_update(slice, RANK_STEP) {
+                Some(StoredUpdate { a, b, rank }) => {
+                    Ok(DeviceUpdate { a: self.upload_values(a)?, b: self.upload_values(b)?, rank })
+                }
+                None => Ok(DeviceUpdate { a: DeviceAddress::NONE, b: DeviceAddress::NONE, rank: 0 }),
             },
             #[cfg(feature = "trial")]
-            WeightSource::Hash { .. } => {
-                let a = self.random(HASH_RANK * slice.columns.len())?;
-                Ok((a, self.random(slice.rows.count() * HASH_RANK)?, HASH_RANK))
+            WeightSource::Random { .. } => {
+                let a = self.fill_random(RANDOM_RANK * slice.columns.len())?;
+                let b = self.fill_random(slice.rows.count() * RANDOM_RANK)?;
+                Ok(DeviceUpdate { a, b, rank: RANDOM_RANK })
             }
         }
     }
 
-    /// Fills the next free place with random numbers. Its offset is their seed.
+    /// Fills the next free range with random numbers. Its offset is their seed.
     #[cfg(feature = "trial")]
-    fn random(&mut self, count: usize) -> Result<DeviceAddress> {
-        let seed = self.used;
-        let out = self.place(count * self.device.dtype().size());
-        Kernels { device: self.device }.fill(&Fill { out, count, seed, scale: HASH_WIDTH, offset: 0.0 })?;
+    fn fill_random(&mut self, count: usize) -> Result<DeviceAddress> {
+        let seed = self.used_bytes;
+        let out = self.reserve(count * self.device.dtype().size());
+        Kernels { device: self.device }.fill(&Fill { out, count, seed, scale: RANDOM_WEIGHT_RANGE, offset: 0.0 })?;
         Ok(out)
     }
 
-    fn numbers(&mut self, values: Vec<f32>) -> Result<DeviceAddress> {
-        self.put(&to_bytes(self.device.dtype(), values))
+    fn upload_values(&mut self, values: Vec<f32>) -> Result<DeviceAddress> {
+        self.upload_bytes(&to_bytes(self.device.dtype(), values))
     }
 
-    /// Copies bytes to the next free place.
-    fn put(&mut self, bytes: &[u8]) -> Result<DeviceAddress> {
-        let address = self.place(bytes.len());
+    /// Copies bytes to the next free range.
+    fn upload_bytes(&mut self, bytes: &[u8]) -> Result<DeviceAddress> {
+        let address = self.reserve(bytes.len());
         self.device.upload(address, bytes)?;
         Ok(address)
     }
 
-    /// Takes the next free place.
-    fn place(&mut self, bytes: usize) -> DeviceAddress {
-        let address = self.memory.address() + self.used;
-        self.used += bytes.next_multiple_of(ALIGNMENT);
-        debug_assert!(self.used <= self.memory.bytes(), "adapters exceed their memory");
+    /// Reserves the next free range of the memory.
+    fn reserve(&mut self, bytes: usize) -> DeviceAddress {
+        let address = self.memory.address() + self.used_bytes;
+        self.used_bytes += bytes.next_multiple_of(MATRIX_ALIGNMENT);
+        debug_assert!(self.used_bytes <= self.memory.bytes(), "adapters exceed their memory");
         address
     }
 
@@ -210,10 +231,10 @@ impl<'a> AdapterLoader<'a> {
 }
 
 /// Returns the ranks of each adapter, which determine its memory.
-pub(super) fn ranks(source: WeightSource<'_>) -> Vec<AdapterRanks> {
+pub(super) fn adapter_ranks(source: WeightSource<'_>) -> Vec<AdapterRanks> {
     match source {
-        WeightSource::Files(_, adapted) => adapted.iter().map(Weights::adapter_ranks).collect(),
+        WeightSource::Files { adapted, .. } => adapted.iter().map(Weights::adapter_ranks).collect(),
         #[cfg(feature = "trial")]
-        WeightSource::Hash { adapters } => vec![AdapterRanks::Same(HASH_RANK); adapters],
+        WeightSource::Random { adapters } => vec![AdapterRanks::Same(RANDOM_RANK); adapters],
     }
 }

@@ -10,19 +10,23 @@ pub struct AlgorithmTrial {
     /// Number of rows for which the algorithm is suggested.
     pub rows: usize,
     /// Position among the suggestions for this number of rows.
-    pub place: usize,
+    #[serde(rename = "place")]
+    pub position: usize,
     /// Attributes of the algorithm, with values from cublasLt.h.
-    pub made_of: Vec<(&'static str, Option<u32>)>,
+    #[serde(rename = "made_of")]
+    pub attributes: Vec<(&'static str, Option<u32>)>,
     /// Size of the workspace in bytes.
     pub workspace: usize,
     /// Number of waves of blocks on the GPU for this number of rows.
     pub waves: f32,
     /// Reason why the algorithm cannot be used, if any.
-    pub refused: Option<String>,
+    #[serde(rename = "refused")]
+    pub rejection: Option<String>,
     /// Hash of its result for a full step. Equal hashes mean the same order of additions.
     pub bits: Option<String>,
     /// Time of a full step in milliseconds.
     pub milliseconds: Option<f32>,
     /// Maximum number of rows of each range of steps for which the algorithm is selected.
-    pub taken_for: Vec<usize>,
+    #[serde(rename = "taken_for")]
+    pub selected_for: Vec<usize>,
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use architecture::Dtype;
 use collective::{Collective, RowSplit};
 
-use super::{Device, DeviceAddress, Launch, Matrix, Memory, Read, Slot, SlotSizes};
+use super::{Device, DeviceAddress, FillBuffer, Launch, Matrix, Memory, Slot, SlotSizes, WeightShape};
 use crate::error::{Error, Result};
 use crate::numbers::{from_bytes, to_bytes};
 
@@ -19,7 +19,7 @@ unsafe extern "C" {
 }
 
 /// Version of the matmul that replaces cuBLAS. Must grow with every change that may change the order of additions.
-pub(crate) const MATMUL: u32 = 2;
+pub(crate) const MATMUL_VERSION: u32 = 2;
 
 /// Returns a hash of results of this machine's math library.
 pub(crate) fn probe() -> u32 {
@@ -46,13 +46,12 @@ impl HostDevice {
         Self { dtype, collective }
     }
 
-    fn numbers(&self, from: DeviceAddress, count: usize) -> Vec<f32> {
+    fn read_values(&self, from: DeviceAddress, count: usize) -> Vec<f32> {
         from_bytes(self.dtype, bytes(from, count * self.dtype.size()))
     }
 
-    fn write(&self, to: DeviceAddress, numbers: &[f32]) {
-        bytes_mut(to, numbers.len() * self.dtype.size())
-            .copy_from_slice(&to_bytes(self.dtype, numbers.iter().copied()));
+    fn write_values(&self, to: DeviceAddress, values: &[f32]) {
+        bytes_mut(to, values.len() * self.dtype.size()).copy_from_slice(&to_bytes(self.dtype, values.iter().copied()));
     }
 }
 
@@ -85,7 +84,7 @@ impl Device for HostDevice {
         Ok(())
     }
 
-    fn upload_read(&self, to: DeviceAddress, len: usize, read: Read<'_>) -> Result<()> {
+    fn upload_read(&self, to: DeviceAddress, len: usize, read: FillBuffer<'_>) -> Result<()> {
         read(bytes_mut(to, len))
     }
 
@@ -103,8 +102,9 @@ impl Device for HostDevice {
         let no_kernel =
             || Error::Device(format!("no kernel {} that takes {} words", launch.kernel, launch.arguments.len()));
         let name = CString::new(launch.kernel).map_err(|_| no_kernel())?;
+
         let [x, y] = launch.grid;
-        let sizes = [x, y, launch.threads, launch.shared, launch.arguments.len()].map(|size| size as c_uint);
+        let sizes = [x, y, launch.threads, launch.shared_bytes, launch.arguments.len()].map(|size| size as c_uint);
         // SAFETY: the arguments are those that the kernel of this name reads (kernels.rs). Their addresses are in
         // allocated memory.
         let status = unsafe { assay_host_launch(name.as_ptr(), launch.arguments.as_ptr(), sizes.as_ptr()) };
@@ -125,7 +125,7 @@ impl Device for HostDevice {
         Ok(())
     }
 
-    fn prepare(&self, _shapes: &[(usize, usize)]) -> Result<()> {
+    fn prepare_matmuls(&self, _shapes: &[WeightShape]) -> Result<()> {
         Ok(())
     }
 
@@ -133,37 +133,43 @@ impl Device for HostDevice {
         Ok(None)
     }
 
-    fn slot(&self, sizes: SlotSizes) -> Result<Box<dyn Slot>> {
-        let (plan, results) = (self.allocate(sizes.upload)?, self.allocate(sizes.download)?);
+    fn allocate_slot(&self, sizes: SlotSizes) -> Result<Box<dyn Slot>> {
+        let plan = self.allocate(sizes.upload)?;
+        let results = self.allocate(sizes.download)?;
         Ok(Box::new(HostSlot { plan, results, received: Vec::new() }))
     }
 
-    fn place(&self) -> (usize, usize) {
-        (self.collective.rank(), self.collective.world_size())
+    fn rank(&self) -> usize {
+        self.collective.rank()
+    }
+
+    fn world_size(&self) -> usize {
+        self.collective.world_size()
     }
 
     fn exchange(&self, partial: DeviceAddress, received: DeviceAddress, split: RowSplit, width: usize) -> Result<()> {
-        let (rank, world_size) = self.place();
-        let own = split.range(rank);
-        for root in 0..world_size {
-            let mine = (root == rank).then(|| self.numbers(partial, split.rows() * width));
-            let whole = self.collective.broadcast(mine, root)?;
-            let part = &whole[own.start * width..own.end * width];
-            self.write(received + root * own.len() * width * self.dtype.size(), part);
+        let local_rows = split.range(self.rank());
+
+        // each rank broadcasts all of its rows, and every rank keeps its own
+        for root in 0..self.world_size() {
+            let sent = (root == self.rank()).then(|| self.read_values(partial, split.rows() * width));
+            let all_rows = self.collective.broadcast(sent, root)?;
+            let part = &all_rows[local_rows.start * width..local_rows.end * width];
+            self.write_values(received + root * local_rows.len() * width * self.dtype.size(), part);
         }
         Ok(())
     }
 
-    fn all_gather(&self, whole: DeviceAddress, split: RowSplit, width: usize) -> Result<()> {
-        let (rank, world_size) = self.place();
-        for root in 0..world_size {
-            let of_root = split.range(root);
-            if of_root.is_empty() {
+    fn all_gather(&self, gathered: DeviceAddress, split: RowSplit, width: usize) -> Result<()> {
+        for root in 0..self.world_size() {
+            let root_rows = split.range(root);
+            if root_rows.is_empty() {
                 continue;
             }
-            let at = whole + of_root.start * width * self.dtype.size();
-            let mine = (root == rank).then(|| self.numbers(at, of_root.len() * width));
-            self.write(at, &self.collective.broadcast(mine, root)?);
+
+            let address = gathered + root_rows.start * width * self.dtype.size();
+            let sent = (root == self.rank()).then(|| self.read_values(address, root_rows.len() * width));
+            self.write_values(address, &self.collective.broadcast(sent, root)?);
         }
         Ok(())
     }

@@ -8,29 +8,29 @@ use crate::footprint::RANK_STEP;
 
 /// A value that can be passed to a kernel as a field of 8 bytes.
 trait KernelWord {
-    fn word(self) -> u64;
+    fn to_word(self) -> u64;
 }
 
 impl KernelWord for DeviceAddress {
-    fn word(self) -> u64 {
+    fn to_word(self) -> u64 {
         self.0
     }
 }
 
 impl KernelWord for usize {
-    fn word(self) -> u64 {
+    fn to_word(self) -> u64 {
         self as u64
     }
 }
 
 impl KernelWord for bool {
-    fn word(self) -> u64 {
+    fn to_word(self) -> u64 {
         u64::from(self)
     }
 }
 
 impl KernelWord for f64 {
-    fn word(self) -> u64 {
+    fn to_word(self) -> u64 {
         self.to_bits()
     }
 }
@@ -46,7 +46,7 @@ macro_rules! arguments {
 
         impl $name {
             fn words(&self) -> Vec<u64> {
-                vec![$(self.$field.word()),+]
+                vec![$(self.$field.to_word()),+]
             }
         }
     };
@@ -55,7 +55,14 @@ macro_rules! arguments {
 arguments!(
     /// Looks up embeddings. Writes a checksum of each token's id and embedding, unless `checksums` is
     /// [`DeviceAddress::NONE`].
-    Embed { tokens: DeviceAddress, weight: DeviceAddress, out: DeviceAddress, hidden: usize, scale: f64, checksums: DeviceAddress }
+    Embed {
+        tokens: DeviceAddress,
+        weight: DeviceAddress,
+        out: DeviceAddress,
+        hidden: usize,
+        scale: f64,
+        checksums: DeviceAddress,
+    }
 );
 arguments!(
     /// Adds up `parts` of x. Then b = norm(x) with `branch_weight`, or x without; h = residual + b; out = norm(h) *
@@ -73,24 +80,33 @@ arguments!(
         eps: f64,
     }
 );
-arguments!(RopeTable {
-    positions: DeviceAddress,
-    inverse_frequencies: DeviceAddress,
-    table: DeviceAddress,
-    pairs: usize
-});
-arguments!(Rope {
-    x: DeviceAddress,
-    stride: usize,
-    table: DeviceAddress,
-    heads: usize,
-    head_dim: usize,
-    rotated: usize,
-    bias: DeviceAddress,
-    weight: DeviceAddress,
-    eps: f64,
-});
-arguments!(Gated { gate_up: DeviceAddress, out: DeviceAddress, width: usize, gelu: bool });
+arguments!(
+    /// Computes the cosines and sines of a rotary embedding for the position of each row.
+    RopeTable {
+        positions: DeviceAddress,
+        inverse_frequencies: DeviceAddress,
+        table: DeviceAddress,
+        pairs: usize,
+    }
+);
+arguments!(
+    /// Adds the bias and applies the norm of each head, if there are any. Then rotates the heads in place.
+    Rope {
+        x: DeviceAddress,
+        stride: usize,
+        table: DeviceAddress,
+        heads: usize,
+        head_dim: usize,
+        rotated: usize,
+        bias: DeviceAddress,
+        weight: DeviceAddress,
+        eps: f64,
+    }
+);
+arguments!(
+    /// Computes activation(gate) * up. The activation is GELU or SiLU.
+    Gated { gate_up: DeviceAddress, out: DeviceAddress, width: usize, gelu: bool }
+);
 arguments!(
     /// Applies a gate to each head of x, after the norm if `weight` is not [`DeviceAddress::NONE`].
     GateHeads {
@@ -164,23 +180,26 @@ arguments!(
         stride: usize,
     }
 );
-arguments!(Attention {
-    queries: DeviceAddress,
-    query_stride: usize,
-    keys: DeviceAddress,
-    values: DeviceAddress,
-    value_bias: DeviceAddress,
-    key_stride: usize,
-    out: DeviceAddress,
-    out_stride: usize,
-    tiles: DeviceAddress,
-    segments: DeviceAddress,
-    head_dim: usize,
-    group: usize,
-    scale: f64,
-    soft_cap: f64,
-    window: usize,
-});
+arguments!(
+    /// Computes attention for tiles of query rows, each over the keys of its segment and its ancestors.
+    Attention {
+        queries: DeviceAddress,
+        query_stride: usize,
+        keys: DeviceAddress,
+        values: DeviceAddress,
+        value_bias: DeviceAddress,
+        key_stride: usize,
+        out: DeviceAddress,
+        out_stride: usize,
+        tiles: DeviceAddress,
+        segments: DeviceAddress,
+        head_dim: usize,
+        group: usize,
+        scale: f64,
+        soft_cap: f64,
+        window: usize,
+    }
+);
 arguments!(
     /// Copies row `rows[i]` of `x` to row i of `out` if its index is in first .. end. Otherwise fills row i with zeros,
     /// or keeps it if `leave` is set.
@@ -195,35 +214,66 @@ arguments!(
         leave: bool,
     }
 );
-arguments!(Fill { out: DeviceAddress, count: usize, seed: usize, scale: f64, offset: f64 });
+arguments!(
+    /// Fills a buffer with random numbers: (uniform(seed, i) - 1/2) * scale + offset.
+    Fill { out: DeviceAddress, count: usize, seed: usize, scale: f64, offset: f64 }
+);
+
+/// The tiles of query rows that one launch of attention computes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct QueryTiles {
+    pub(crate) address: DeviceAddress,
+    pub(crate) count: usize,
+    /// Maximum number of rows in a tile.
+    pub(crate) max_rows: usize,
+    /// The segments of the prefix tree that the tiles refer to.
+    pub(crate) segments: DeviceAddress,
+}
+
+/// Tiles of rows that are computed with adapters.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AdapterTiles {
+    pub(crate) address: DeviceAddress,
+    pub(crate) count: usize,
+}
 
 /// Number of query rows in a short tile. Each warp takes 16 rows. Short tiles keep all warps busy when conversations
 /// are short.
-pub(crate) const SHORT_TILE: usize = 64;
+pub(crate) const SHORT_TILE_ROWS: usize = 64;
 /// Number of query rows in a long tile. Long tiles reuse loaded keys more often.
-pub(crate) const LONG_TILE: usize = 128;
+pub(crate) const LONG_TILE_ROWS: usize = 128;
+
 /// Number of rows in a tile of an adapter's rows.
 pub(crate) const LORA_ROWS: usize = 16;
 /// Number of columns that a warp computes in `lora_expand`.
 const LORA_COLUMNS: usize = 32;
+
 /// Threads of a block that processes one row.
-const ROW_THREADS: usize = 256;
+const ROW_BLOCK_THREADS: usize = 256;
 /// Threads of a block in which each warp processes a head or a row.
-const WARPS_THREADS: usize = 128;
-const WARP: usize = 32;
+const HEAD_BLOCK_THREADS: usize = 128;
+const WARP_THREADS: usize = 32;
 /// Query rows per warp.
 const WARP_ROWS: usize = 16;
 /// Number of bytes that a thread loads at a time.
-const PACK: usize = 16;
+const LOAD_BYTES: usize = 16;
 /// Number of elements that a thread fills.
-const FILL_EACH: usize = 16;
+const FILL_PER_THREAD: usize = 16;
+
+/// Shared memory of the norms: one sum for each warp, of 4 or 8 bytes.
+const NORM_SHARED_BYTES: usize = ROW_BLOCK_THREADS / WARP_THREADS * 8;
+
+/// Maximum width of a row in the norms, which keep it in registers: 48 numbers per thread.
+pub(crate) const MAX_HIDDEN: usize = ROW_BLOCK_THREADS * 48;
 /// Head sizes for which attention on tensor cores is compiled.
 const TENSOR_CORE_HEADS: [usize; 3] = [64, 128, 256];
 /// Largest head size that the kernels support.
-pub(crate) const WIDEST_HEAD: usize = 512;
-/// Limits of a gated delta rule, as in kernels/delta.h: widths of keys and values, and number of taps.
-const WIDEST_DELTA: [usize; 2] = [128, 256];
-const MOST_TAPS: usize = 4;
+pub(crate) const MAX_HEAD_DIM: usize = 512;
+
+// limits of a gated delta rule, as in kernels/delta.h
+const MAX_DELTA_KEY_DIM: usize = 128;
+const MAX_DELTA_VALUE_DIM: usize = 256;
+const MAX_TAPS: usize = 4;
 /// Numbers of value columns and of rows that a block of a gated delta rule computes together.
 const DELTA_COLUMNS: usize = 32;
 const DELTA_ROWS: usize = 16;
@@ -231,17 +281,19 @@ const DELTA_ROWS: usize = 16;
 /// Returns the names of all kernels for `dtype`.
 #[cfg(feature = "cuda")]
 pub(crate) fn names(dtype: Dtype) -> Vec<String> {
-    let plain =
+    let general =
         "embed gather fill norm rope gated gate_heads delta_inputs delta_rule lora_shrink lora_expand attention_plain";
-    let plain = plain.split(' ').map(str::to_owned);
-    let heads = if dtype == Dtype::F32 { &[][..] } else { &TENSOR_CORE_HEADS };
-    let names = plain.chain(heads.iter().map(|head_dim| format!("attention_{head_dim}")));
-    names.map(|name| format!("{name}_{dtype}")).chain(["rope_table".to_owned()]).collect()
+    let mut names: Vec<String> = general.split(' ').map(|name| format!("{name}_{dtype}")).collect();
+    if dtype != Dtype::F32 {
+        names.extend(TENSOR_CORE_HEADS.map(|head_dim| format!("attention_{head_dim}_{dtype}")));
+    }
+    names.push("rope_table".to_owned());
+    names
 }
 
 impl Norm {
     /// Creates arguments for one part without further operations. The caller sets the other fields.
-    pub(crate) fn of(x: DeviceAddress, hidden: usize, eps: f64) -> Self {
+    pub(crate) fn new(x: DeviceAddress, hidden: usize, eps: f64) -> Self {
         let none = DeviceAddress::NONE;
         Self {
             x,
@@ -258,6 +310,20 @@ impl Norm {
     }
 }
 
+/// The resources of a block of threads.
+#[derive(Clone, Copy)]
+struct BlockSize {
+    threads: usize,
+    shared_bytes: usize,
+}
+
+impl BlockSize {
+    /// Creates the size of a block without shared memory.
+    fn threads(threads: usize) -> Self {
+        Self { threads, shared_bytes: 0 }
+    }
+}
+
 /// Launches kernels on a device.
 #[derive(Clone, Copy)]
 pub(crate) struct Kernels<'a> {
@@ -268,68 +334,74 @@ pub(crate) struct Kernels<'a> {
 
 impl Kernels<'_> {
     pub(crate) fn embed(&self, arguments: &Embed, rows: usize) -> Result<()> {
-        self.launch("embed", [rows, 1], (self.row_threads(arguments.hidden), WARP * 8), &arguments.words())
+        let block = BlockSize { threads: self.row_threads(arguments.hidden), shared_bytes: WARP_THREADS * 8 };
+        self.launch("embed", [rows, 1], block, &arguments.words())
     }
 
     pub(crate) fn norm(&self, arguments: &Norm, rows: usize) -> Result<()> {
-        self.launch("norm", [rows, 1], (self.row_threads(arguments.hidden), SUMS), &arguments.words())
+        let block = BlockSize { threads: self.row_threads(arguments.hidden), shared_bytes: NORM_SHARED_BYTES };
+        self.launch("norm", [rows, 1], block, &arguments.words())
     }
 
     pub(crate) fn rope_table(&self, arguments: &RopeTable, rows: usize) -> Result<()> {
         let launch = Launch {
             kernel: "rope_table",
             grid: [rows, 1],
-            threads: arguments.pairs.next_multiple_of(WARP).min(ROW_THREADS),
-            shared: 0,
+            threads: arguments.pairs.next_multiple_of(WARP_THREADS).min(ROW_BLOCK_THREADS),
+            shared_bytes: 0,
             arguments: &arguments.words(),
         };
-        self.launch_exactly(&launch)
+        self.launch_unless_empty(&launch)
     }
 
     pub(crate) fn rope(&self, arguments: &Rope, rows: usize) -> Result<()> {
-        let groups = arguments.heads.div_ceil(WARPS_THREADS / WARP);
-        self.launch("rope", [rows, groups], (WARPS_THREADS, 0), &arguments.words())
+        let groups = arguments.heads.div_ceil(HEAD_BLOCK_THREADS / WARP_THREADS);
+        self.launch("rope", [rows, groups], BlockSize::threads(HEAD_BLOCK_THREADS), &arguments.words())
     }
 
     pub(crate) fn gated(&self, arguments: &Gated, rows: usize) -> Result<()> {
-        let each = ROW_THREADS * PACK / self.device.dtype().size();
-        self.launch("gated", [rows, arguments.width.div_ceil(each)], (ROW_THREADS, 0), &arguments.words())
+        let block_columns = ROW_BLOCK_THREADS * LOAD_BYTES / self.device.dtype().size();
+        let grid = [rows, arguments.width.div_ceil(block_columns)];
+        self.launch("gated", grid, BlockSize::threads(ROW_BLOCK_THREADS), &arguments.words())
     }
 
     pub(crate) fn gate_heads(&self, arguments: &GateHeads, rows: usize) -> Result<()> {
-        let groups = arguments.heads.div_ceil(WARPS_THREADS / WARP);
-        self.launch("gate_heads", [rows, groups], (WARPS_THREADS, 0), &arguments.words())
+        let groups = arguments.heads.div_ceil(HEAD_BLOCK_THREADS / WARP_THREADS);
+        self.launch("gate_heads", [rows, groups], BlockSize::threads(HEAD_BLOCK_THREADS), &arguments.words())
     }
 
     pub(crate) fn delta_inputs(&self, arguments: &DeltaInputs, rows: usize) -> Result<()> {
         // a warp for each head of queries, keys and values, and one for the rates
-        let groups = (2 * arguments.key_heads + arguments.value_heads + 1).div_ceil(WARPS_THREADS / WARP);
-        self.launch("delta_inputs", [rows, groups], (WARPS_THREADS, 0), &arguments.words())
+        let groups = (2 * arguments.key_heads + arguments.value_heads + 1).div_ceil(HEAD_BLOCK_THREADS / WARP_THREADS);
+        self.launch("delta_inputs", [rows, groups], BlockSize::threads(HEAD_BLOCK_THREADS), &arguments.words())
     }
 
     pub(crate) fn delta_rule(&self, arguments: &DeltaWalk, walks: usize) -> Result<()> {
-        let row = (2 * arguments.key_dim + DELTA_COLUMNS) * self.device.dtype().size() + 2 * 4;
+        // a query, a key, the block's columns of a value, and two rates
+        let row_bytes = (2 * arguments.key_dim + DELTA_COLUMNS) * self.device.dtype().size() + 2 * size_of::<f32>();
+        let block = BlockSize { threads: HEAD_BLOCK_THREADS, shared_bytes: 2 * DELTA_ROWS * row_bytes };
         let blocks = arguments.value_heads * arguments.value_dim / DELTA_COLUMNS;
-        self.launch("delta_rule", [walks, blocks], (WARPS_THREADS, 2 * DELTA_ROWS * row), &arguments.words())
+        self.launch("delta_rule", [walks, blocks], block, &arguments.words())
     }
 
     /// Computes the inner rows of `tiles` tiles.
     pub(crate) fn shrink(&self, arguments: &Shrink, tiles: usize) -> Result<()> {
         let sections = arguments.parts * arguments.rank / RANK_STEP;
-        let shared = ROW_THREADS / WARP * LORA_ROWS * RANK_STEP * 4; // the sums of each warp
-        self.launch("lora_shrink", [tiles, sections], (LORA_ROWS * RANK_STEP, shared), &arguments.words())
+        let shared_bytes = ROW_BLOCK_THREADS / WARP_THREADS * LORA_ROWS * RANK_STEP * 4; // the sums of each warp
+        let block = BlockSize { threads: LORA_ROWS * RANK_STEP, shared_bytes };
+        self.launch("lora_shrink", [tiles, sections], block, &arguments.words())
     }
 
     /// Adds the updates to `tiles` tiles. `columns` is the width of the widest part.
-    pub(crate) fn expand(&self, arguments: &Expand, (tiles, columns): (usize, usize)) -> Result<()> {
-        let sections = arguments.parts * columns.div_ceil(ROW_THREADS / WARP * LORA_COLUMNS);
-        self.launch("lora_expand", [tiles, sections], (ROW_THREADS, 0), &arguments.words())
+    pub(crate) fn expand(&self, arguments: &Expand, tiles: usize, columns: usize) -> Result<()> {
+        let sections = arguments.parts * columns.div_ceil(ROW_BLOCK_THREADS / WARP_THREADS * LORA_COLUMNS);
+        self.launch("lora_expand", [tiles, sections], BlockSize::threads(ROW_BLOCK_THREADS), &arguments.words())
     }
 
     /// Returns the maximum number of query rows in a tile for this head size.
-    pub(crate) fn longest_tile(&self, head_dim: usize) -> usize {
+    pub(crate) fn max_tile_rows(&self, head_dim: usize) -> usize {
         // with larger heads, long tiles would need more shared memory than smaller GPUs have
-        if self.on_tensor_cores(head_dim) && head_dim <= 128 { LONG_TILE } else { SHORT_TILE }
+        if self.on_tensor_cores(head_dim) && head_dim <= 128 { LONG_TILE_ROWS } else { SHORT_TILE_ROWS }
     }
 
     /// Returns true if attention runs on tensor cores, which depends on the dtype and the head size.
@@ -338,88 +410,84 @@ impl Kernels<'_> {
     }
 
     /// Computes attention for `tiles` tiles of at most `tile_rows` rows.
-    pub(crate) fn attention(
-        &self,
-        arguments: &Attention,
-        (tiles, tile_rows): (usize, usize),
-        heads: usize,
-    ) -> Result<()> {
+    pub(crate) fn attention(&self, arguments: &Attention, tiles: usize, tile_rows: usize, heads: usize) -> Result<()> {
         let head_dim = arguments.head_dim;
         if !self.on_tensor_cores(head_dim) {
             return self.attention_plain(arguments, tiles, heads);
         }
+
         let block_keys = if head_dim > 128 { 32 } else { 64 };
         // queries, two blocks of keys, two blocks of values, and the row indices of the keys
-        let shared = (tile_rows + 4 * block_keys) * head_dim * self.device.dtype().size() + 2 * block_keys * 8;
-        let (name, threads) = (format!("attention_{head_dim}"), tile_rows / WARP_ROWS * WARP);
-        self.launch(&name, [tiles, heads], (threads, shared), &arguments.words())
+        let shared_bytes = (tile_rows + 4 * block_keys) * head_dim * self.device.dtype().size() + 2 * block_keys * 8;
+        let block = BlockSize { threads: tile_rows / WARP_ROWS * WARP_THREADS, shared_bytes };
+        self.launch(&format!("attention_{head_dim}"), [tiles, heads], block, &arguments.words())
     }
 
+    /// Computes attention without tensor cores, for any dtype and head size.
     pub(crate) fn attention_plain(&self, arguments: &Attention, tiles: usize, heads: usize) -> Result<()> {
-        let shared = WARPS_THREADS * (4 + 8); // a weight and a row index for each lane
-        self.launch("attention_plain", [tiles, heads], (WARPS_THREADS, shared), &arguments.words())
+        let shared_bytes = HEAD_BLOCK_THREADS * (4 + 8); // a weight and a row index for each lane
+        let block = BlockSize { threads: HEAD_BLOCK_THREADS, shared_bytes };
+        self.launch("attention_plain", [tiles, heads], block, &arguments.words())
     }
 
     pub(crate) fn gather(&self, arguments: &Gather, count: usize) -> Result<()> {
-        self.launch("gather", [count, 1], (self.row_threads(arguments.width), 0), &arguments.words())
+        self.launch("gather", [count, 1], BlockSize::threads(self.row_threads(arguments.width)), &arguments.words())
     }
 
     pub(crate) fn fill(&self, arguments: &Fill) -> Result<()> {
-        let blocks = arguments.count.div_ceil(ROW_THREADS * FILL_EACH);
-        self.launch("fill", [blocks, 1], (ROW_THREADS, 0), &arguments.words())
+        let blocks = arguments.count.div_ceil(ROW_BLOCK_THREADS * FILL_PER_THREAD);
+        self.launch("fill", [blocks, 1], BlockSize::threads(ROW_BLOCK_THREADS), &arguments.words())
     }
 
     /// Returns the number of threads that process a row of `width` numbers: whole warps that need as few iterations as
-    /// `ROW_THREADS` would, with evenly distributed work.
+    /// `ROW_BLOCK_THREADS` would, with evenly distributed work.
     fn row_threads(&self, width: usize) -> usize {
-        let packs = width * self.device.dtype().size() / PACK;
-        let turns = packs.div_ceil(ROW_THREADS).max(1);
-        packs.div_ceil(turns).next_multiple_of(WARP).max(WARP)
+        let loads = width * self.device.dtype().size() / LOAD_BYTES;
+        let iterations = loads.div_ceil(ROW_BLOCK_THREADS).max(1);
+        loads.div_ceil(iterations).next_multiple_of(WARP_THREADS).max(WARP_THREADS)
     }
 
     /// Launches the variant of a kernel for the device's dtype.
-    fn launch(&self, name: &str, grid: [usize; 2], (threads, shared): (usize, usize), words: &[u64]) -> Result<()> {
+    fn launch(&self, name: &str, grid: [usize; 2], block: BlockSize, arguments: &[u64]) -> Result<()> {
+        let BlockSize { threads, shared_bytes } = block;
         let kernel = format!("{name}_{}", self.device.dtype());
-        self.launch_exactly(&Launch { kernel: &kernel, grid, threads, shared, arguments: words })
+        self.launch_unless_empty(&Launch { kernel: &kernel, grid, threads, shared_bytes, arguments })
     }
 
-    fn launch_exactly(&self, launch: &Launch<'_>) -> Result<()> {
+    fn launch_unless_empty(&self, launch: &Launch<'_>) -> Result<()> {
         if launch.grid.contains(&0) { Ok(()) } else { self.device.launch(launch) }
     }
 }
-
-/// Shared memory of the norms in bytes: one sum for each warp, of 4 or 8 bytes.
-const SUMS: usize = ROW_THREADS / WARP * 8;
-
-/// Maximum width of a row in the norms, which keep it in registers: 48 numbers per thread.
-pub(crate) const WIDEST_ROW: usize = ROW_THREADS * 48;
 
 /// Refuses models that the kernels do not support.
 ///
 /// # Errors
 /// [`Error::Device`] naming the size.
-pub(crate) fn check(share: &ModelShard) -> Result<()> {
-    let (hidden, head_dim) = (share.config.hidden, share.config.head_dim);
-    if hidden > WIDEST_ROW {
-        return Err(Error::Device(format!("hidden_size {hidden} exceeds the GPU kernels' limit of {WIDEST_ROW}")));
+pub(crate) fn check_model(shard: &ModelShard) -> Result<()> {
+    let hidden = shard.config.hidden;
+    let head_dim = shard.config.head_dim;
+    if hidden > MAX_HIDDEN {
+        return Err(Error::Device(format!("hidden_size {hidden} exceeds the GPU kernels' limit of {MAX_HIDDEN}")));
     }
-    if head_dim > WIDEST_HEAD || !head_dim.is_multiple_of(4) {
+
+    if head_dim > MAX_HEAD_DIM || !head_dim.is_multiple_of(4) {
         return Err(Error::Device(format!(
-            "head_dim {head_dim} does not fit the GPU kernels: expected a multiple of 4, at most {WIDEST_HEAD}"
+            "head_dim {head_dim} does not fit the GPU kernels: expected a multiple of 4, at most {MAX_HEAD_DIM}"
         )));
     }
-    if let Some(DeltaRuleSizes { key_dim, value_dim, kernel, .. }) = share.delta_rule {
-        let [keys, values] = WIDEST_DELTA;
-        let fits = key_dim.is_multiple_of(16) && value_dim.is_multiple_of(DELTA_COLUMNS) && kernel <= MOST_TAPS;
-        if !fits || key_dim > keys || value_dim > values {
+
+    if let Some(DeltaRuleSizes { key_dim, value_dim, kernel, .. }) = shard.delta_rule {
+        let fits = key_dim.is_multiple_of(16) && value_dim.is_multiple_of(DELTA_COLUMNS) && kernel <= MAX_TAPS;
+        if !fits || key_dim > MAX_DELTA_KEY_DIM || value_dim > MAX_DELTA_VALUE_DIM {
             return Err(Error::Device(format!(
                 "linear_key_head_dim {key_dim}, linear_value_head_dim {value_dim} and linear_conv_kernel_dim {kernel} \
-                 do not fit the GPU kernels: expected multiples of 16 up to {keys}, of {DELTA_COLUMNS} up to {values}, \
-                 and up to {MOST_TAPS}"
+                 do not fit the GPU kernels: expected multiples of 16 up to {MAX_DELTA_KEY_DIM}, of {DELTA_COLUMNS} \
+                 up to {MAX_DELTA_VALUE_DIM}, and up to {MAX_TAPS}"
             )));
         }
     }
-    let widths = [("hidden_size", hidden), ("intermediate_size", share.intermediate)];
+
+    let widths = [("hidden_size", hidden), ("intermediate_size", shard.intermediate)];
     match widths.iter().find(|(_, width)| !width.is_multiple_of(8)) {
         Some((name, width)) => Err(Error::Device(format!("{name} {width} is not a multiple of 8 on each rank"))),
         None => Ok(()),

@@ -29,8 +29,8 @@ pub(crate) enum DeviceMixer {
 /// The parameters of a layer's attention.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AttentionParameters {
-    pub(crate) queries: Heads,
-    pub(crate) keys: Heads,
+    pub(crate) queries: HeadParameters,
+    pub(crate) keys: HeadParameters,
     /// Bias of the values, f32, added by the attention kernel.
     pub(crate) value_bias: DeviceAddress,
     /// Scale of the query-key products.
@@ -57,7 +57,7 @@ pub(crate) struct DeltaRuleParameters {
 
 /// Parameters applied to query or key heads before attention, in f32.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Heads {
+pub(crate) struct HeadParameters {
     pub(crate) count: usize,
     pub(crate) bias: DeviceAddress,
     /// Weights of the norm of each head.
@@ -76,10 +76,10 @@ pub(crate) struct DeviceWeights {
 
 impl DeviceLayer {
     /// Splits the fused matrix into the first `query_width` rows, for queries, and the rest.
-    pub(crate) fn split_queries(&self, query_width: usize, number_bytes: usize) -> (Matrix, Matrix) {
-        let whole = self.queries_keys_values;
-        let queries = Matrix { output: query_width, ..whole };
-        let weight = whole.weight + query_width * whole.input * number_bytes;
-        (queries, Matrix { weight, output: whole.output - query_width, input: whole.input })
+    pub(crate) fn split_queries(&self, query_width: usize, element_bytes: usize) -> (Matrix, Matrix) {
+        let fused = self.queries_keys_values;
+        let queries = Matrix { output: query_width, ..fused };
+        let weight = fused.weight + query_width * fused.input * element_bytes;
+        (queries, Matrix { weight, output: fused.output - query_width, input: fused.input })
     }
 }

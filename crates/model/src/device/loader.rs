@@ -9,10 +9,13 @@ use super::adapters::AdapterLoader;
 use super::hash;
 #[cfg(feature = "trial")]
 use super::kernels::{Fill, Kernels};
-use super::layers::{AttentionParameters, DeltaRuleParameters, DeviceLayer, DeviceMixer, DeviceWeights, Heads};
+use super::layers::{
+    AttentionParameters, DeltaRuleParameters, DeviceLayer, DeviceMixer, DeviceWeights, HeadParameters,
+};
 #[cfg(feature = "trial")]
-use super::source::HASH_WIDTH;
-use super::{Device, DeviceAddress, Matrix, Memory, WeightSource};
+use super::source::RANDOM_WEIGHT_RANGE;
+use super::source::WeightSource;
+use super::{Device, DeviceAddress, FillBuffer, Matrix, Memory};
 use crate::error::{Error, Result};
 #[cfg(feature = "trial")]
 use crate::layers::ScoreHead;
@@ -21,11 +24,11 @@ use crate::ops;
 
 /// Loads weights to a device and collects their allocations.
 pub(crate) struct DeviceLoader<'a> {
-    share: &'a ModelShard,
+    shard: &'a ModelShard,
     source: WeightSource<'a>,
     device: &'a dyn Device,
     adapters: Option<AdapterLoader<'a>>,
-    memories: Vec<Memory>,
+    allocations: Vec<Memory>,
 }
 
 // === impl DeviceLoader ===
@@ -33,13 +36,13 @@ pub(crate) struct DeviceLoader<'a> {
 impl<'a> DeviceLoader<'a> {
     /// Allocates the memory for adapters, if there are any.
     pub(crate) fn new(
-        share: &'a ModelShard,
+        shard: &'a ModelShard,
         source: WeightSource<'a>,
         device: &'a dyn Device,
         step_tokens: usize,
     ) -> Result<Self> {
-        let adapters = AdapterLoader::new(share, source, device, step_tokens)?;
-        Ok(Self { share, source, device, adapters, memories: Vec::new() })
+        let adapters = AdapterLoader::new(shard, source, device, step_tokens)?;
+        Ok(Self { shard, source, device, adapters, allocations: Vec::new() })
     }
 
     /// Returns the weights and the memory that holds them.
@@ -47,34 +50,37 @@ impl<'a> DeviceLoader<'a> {
     /// # Errors
     /// If a tensor is missing or invalid, or the device's memory is too small.
     pub(crate) fn load(mut self) -> Result<(DeviceWeights, Vec<Memory>)> {
-        let (share, config) = (self.share, &self.share.config);
+        let shard = self.shard;
         let weights = DeviceWeights {
-            embedding: self.matrix(&[share.embedding()])?.weight,
-            layers: (0..config.layers.len()).map(|number| self.layer(number)).collect::<Result<_>>()?,
-            final_norm: self.norm(&share.final_norm())?,
-            inverse_frequencies: self.frequencies()?,
+            embedding: self.load_matrix(&[shard.embedding()])?.weight,
+            layers: (0..shard.config.layers.len()).map(|index| self.load_layer(index)).collect::<Result<_>>()?,
+            final_norm: self.load_norm(&shard.final_norm())?,
+            inverse_frequencies: self.load_frequencies()?,
         };
-        self.memories.extend(self.adapters.map(AdapterLoader::into_memory));
-        Ok((weights, self.memories))
+
+        self.allocations.extend(self.adapters.map(AdapterLoader::into_memory));
+        Ok((weights, self.allocations))
     }
 
-    fn layer(&mut self, number: usize) -> Result<DeviceLayer> {
-        let tensors = self.share.layer(number);
-        let norms = self.norms(number, &tensors.norms)?;
-        let updates = self.adapters.as_mut().map(|adapters| adapters.layer(&tensors)).transpose()?;
+    fn load_layer(&mut self, index: usize) -> Result<DeviceLayer> {
+        let tensors = self.shard.layer(index);
+        let norms = self.load_layer_norms(index, &tensors.norms)?;
+        let updates = self.adapters.as_mut().map(|adapters| adapters.load_layer(&tensors)).transpose()?;
         let mixer = match &tensors.delta_rule {
-            Some(rule) => DeviceMixer::DeltaRule(self.delta_rule(rule)?),
-            None => DeviceMixer::Attention(self.attention(number, &tensors, &norms)?),
+            Some(rule) => DeviceMixer::DeltaRule(self.load_delta_rule(rule)?),
+            None => DeviceMixer::Attention(self.load_attention(index, &tensors, &norms)?),
         };
+
         let inputs = [tensors.queries, tensors.keys, tensors.values].into_iter().chain(tensors.output_gate);
         let rates = tensors.delta_rule.into_iter().flat_map(|rule| [rule.strength, rule.decay]);
-        let (projected, _) = self.share.mixer_widths(self.share.config.layers[number].kind);
+        let fused: Vec<_> = inputs.chain(rates).collect();
+        let (projected_width, _) = self.shard.mixer_widths(self.shard.config.layers[index].kind);
         Ok(DeviceLayer {
-            queries_keys_values: self.padded_matrix(&inputs.chain(rates).collect::<Vec<_>>(), projected)?,
+            queries_keys_values: self.load_padded_matrix(&fused, projected_width)?,
             mixer,
-            output: self.matrix(&[tensors.output])?,
-            gate_up: self.matrix(&[tensors.gate, tensors.up])?,
-            down: self.matrix(&[tensors.down])?,
+            output: self.load_matrix(&[tensors.output])?,
+            gate_up: self.load_matrix(&[tensors.gate, tensors.up])?,
+            down: self.load_matrix(&[tensors.down])?,
             updates: updates.unwrap_or_default(),
             norms,
         })
@@ -82,26 +88,28 @@ impl<'a> DeviceLoader<'a> {
 
     /// Loads the norms of a layer.
     ///
-    /// The kernels have no attention factor of the rotary embedding. For whole heads it is part of the scale of attention.
-    /// If only a part of each head is rotated, it is part of the weights that the norms of queries and keys have there.
-    fn norms(&mut self, layer: usize, norms: &LayerNorms<VectorSlice>) -> Result<LayerNorms<DeviceAddress>> {
-        let config = &self.share.config;
+    /// The kernels have no attention factor of the rotary embedding. For whole heads it is part of the scale of
+    /// attention. If only a part of each head is rotated, it is part of the weights that the norms of queries and keys
+    /// have there.
+    fn load_layer_norms(&mut self, layer: usize, norms: &LayerNorms<VectorSlice>) -> Result<LayerNorms<DeviceAddress>> {
+        let config = &self.shard.config;
         let rope = &config.ropes[config.layers[layer].rope];
         let rotated = rope.width(config.head_dim);
-        let offset = self.share.blueprint().norm_weight.offset();
-        let mut weights = norms.try_map(|part| self.numbers(part, offset, 1.0))?;
+        let offset = self.shard.blueprint().norm_weight.offset();
+
+        let mut weights = norms.try_map(|slice| self.read_vector(slice, offset, 1.0))?;
 
         if rotated < config.head_dim {
             for weights in [&mut weights.queries, &mut weights.keys].into_iter().flatten() {
                 weights[..rotated].iter_mut().for_each(|weight| *weight *= rope.attention_factor() as f32);
             }
         }
-        weights.try_map(|weights| self.floats(weights))
+        weights.try_map(|weights| self.upload_f32(weights))
     }
 
-    /// Returns the scale of a layer's query-key products. See [`norms`](Self::norms) for the attention factor.
+    /// Returns the scale of a layer's query-key products. See [`Self::load_layer_norms`] for the attention factor.
     fn attention_scale(&self, layer: usize, norms: &LayerNorms<DeviceAddress>) -> Result<f64> {
-        let config = &self.share.config;
+        let config = &self.shard.config;
         let rope = &config.ropes[config.layers[layer].rope];
         let factor = rope.attention_factor();
 
@@ -114,23 +122,25 @@ impl<'a> DeviceLoader<'a> {
         }
     }
 
-    fn attention(
+    fn load_attention(
         &mut self,
         layer: usize,
         tensors: &LayerTensors,
         norms: &LayerNorms<DeviceAddress>,
     ) -> Result<AttentionParameters> {
         // the only kind that the kernel `rope` implements
-        let RopePairs::Halves = self.share.blueprint().rope_pairs;
+        let RopePairs::Halves = self.shard.blueprint().rope_pairs;
+
         let [query_bias, key_bias, value_bias] = match &tensors.biases {
             None => [DeviceAddress::NONE; 3],
-            Some([q, k, v]) => [self.vector(q, 0.0, 0.0)?, self.vector(k, 0.0, 0.0)?, self.vector(v, 0.0, 0.0)?],
+            Some([queries, keys, values]) => [self.load_bias(queries)?, self.load_bias(keys)?, self.load_bias(values)?],
         };
+
         let norm = |norm: Option<DeviceAddress>| norm.unwrap_or(DeviceAddress::NONE);
-        let Layer { window, rope, .. } = self.share.config.layers[layer];
+        let Layer { window, rope, .. } = self.shard.config.layers[layer];
         Ok(AttentionParameters {
-            queries: Heads { count: self.share.heads, bias: query_bias, norm: norm(norms.queries) },
-            keys: Heads { count: self.share.kv_heads, bias: key_bias, norm: norm(norms.keys) },
+            queries: HeadParameters { count: self.shard.heads, bias: query_bias, norm: norm(norms.queries) },
+            keys: HeadParameters { count: self.shard.kv_heads, bias: key_bias, norm: norm(norms.keys) },
             value_bias,
             scale: self.attention_scale(layer, norms)?,
             window: window.unwrap_or(0),
@@ -139,119 +149,132 @@ impl<'a> DeviceLoader<'a> {
         })
     }
 
-    fn delta_rule(&mut self, tensors: &DeltaRuleTensors) -> Result<DeltaRuleParameters> {
+    fn load_delta_rule(&mut self, tensors: &DeltaRuleTensors) -> Result<DeltaRuleParameters> {
         let mut filters = Vec::new();
-        for part in &tensors.convolutions {
+        for slice in &tensors.convolutions {
             filters.extend(match self.source {
-                WeightSource::Files(weights, _) => weights.filters(part)?,
+                WeightSource::Files { weights, .. } => weights.filters(slice)?,
                 #[cfg(feature = "trial")]
-                WeightSource::Hash { .. } => vec![1.0 / part.columns.len() as f32; part.elements()],
+                WeightSource::Random { .. } => vec![1.0 / slice.columns.len() as f32; slice.elements()],
             });
         }
-        let rates = self.numbers(&tensors.decay_rate, 0.0, 0.0)?.into_iter().map(|rate| -rate.exp());
+
+        let rates: Vec<f32> =
+            self.read_vector(&tensors.decay_rate, 0.0, 0.0)?.into_iter().map(|rate| -rate.exp()).collect();
         Ok(DeltaRuleParameters {
-            filters: self.floats(&filters)?,
-            decay_bias: self.vector(&tensors.decay_bias, 0.0, 0.0)?,
-            decay_rate: self.floats(&rates.collect::<Vec<_>>())?,
-            norm: self.vector(&tensors.norm, 0.0, 1.0)?,
+            filters: self.upload_f32(&filters)?,
+            decay_bias: self.load_bias(&tensors.decay_bias)?,
+            decay_rate: self.upload_f32(&rates)?,
+            norm: self.load_vector(&tensors.norm, 0.0, 1.0)?,
         })
     }
 
     /// Loads slices of stored matrices into one matrix, one below the other.
-    fn matrix(&mut self, slices: &[MatrixSlice]) -> Result<Matrix> {
-        self.padded_matrix(slices, slices.iter().map(|slice| slice.rows.count()).sum())
+    fn load_matrix(&mut self, slices: &[MatrixSlice]) -> Result<Matrix> {
+        self.load_padded_matrix(slices, slices.iter().map(|slice| slice.rows.count()).sum())
     }
 
-    /// Loads slices like [`matrix`](Self::matrix), into a matrix with `output` rows. Rows after the last slice may have
+    /// Loads slices like [`Self::load_matrix`], into a matrix with `output` rows. Rows after the last slice may have
     /// any content.
-    fn padded_matrix(&mut self, slices: &[MatrixSlice], output: usize) -> Result<Matrix> {
+    fn load_padded_matrix(&mut self, slices: &[MatrixSlice], output: usize) -> Result<Matrix> {
         let input = slices.first().map_or(0, |slice| slice.columns.len());
         let dtype = self.device.dtype();
         let memory = self.device.allocate(output * input * dtype.size())?;
+
         let mut to = memory.address();
         for slice in slices {
-            self.stored(slice, to)?;
+            self.load_slice(slice, to)?;
             to = to + slice.rows.count() * input * dtype.size();
         }
+
         let weight = memory.address();
-        self.memories.push(memory);
+        self.allocations.push(memory);
         Ok(Matrix { weight, output, input })
     }
 
     /// Loads a slice to an address.
-    fn stored(&self, slice: &MatrixSlice, to: DeviceAddress) -> Result<()> {
+    fn load_slice(&self, slice: &MatrixSlice, to: DeviceAddress) -> Result<()> {
         let device = self.device;
         match self.source {
-            WeightSource::Files(weights, _) => weights
-                .stored(slice, device.dtype(), &mut |offset, len, read| device.upload_read(to + offset, len, read)),
+            WeightSource::Files { weights, .. } => {
+                let mut upload = |offset, len, read: FillBuffer<'_>| device.upload_read(to + offset, len, read);
+                weights.read_for_device(slice, device.dtype(), &mut upload)
+            }
             #[cfg(feature = "trial")]
-            WeightSource::Hash { .. } if device.place().1 > 1 => {
+            WeightSource::Random { .. } if device.world_size() > 1 => {
                 Err(Error::Device("random weights support a single rank only".into()))
             }
             #[cfg(feature = "trial")]
-            WeightSource::Hash { .. } => {
+            WeightSource::Random { .. } => {
                 let count = slice.elements();
-                let seed = hash::seed(&slice.name) as usize;
-                Kernels { device }.fill(&Fill { out: to, count, seed, scale: HASH_WIDTH, offset: 0.0 })
+                let seed = hash::tensor_seed(&slice.name) as usize;
+                Kernels { device }.fill(&Fill { out: to, count, seed, scale: RANDOM_WEIGHT_RANGE, offset: 0.0 })
             }
         }
     }
 
     /// Loads the score heads, which the host computes.
-    pub(crate) fn heads(&self) -> Result<ScoreHeads> {
+    pub(crate) fn load_heads(&self) -> Result<ScoreHeads> {
         match self.source {
-            WeightSource::Files(weights, adapted) => {
-                ScoreHeads::load(self.share, &self.share.own(self.share.config.hidden), weights, adapted)
+            WeightSource::Files { weights, adapted } => {
+                ScoreHeads::load(self.shard, &self.shard.own(self.shard.config.hidden), weights, adapted)
             }
             #[cfg(feature = "trial")]
-            WeightSource::Hash { adapters } => Ok((0..=adapters).map(|_| self.random_head()).collect()),
+            WeightSource::Random { adapters } => Ok((0..=adapters).map(|_| self.random_head()).collect()),
         }
     }
 
     #[cfg(feature = "trial")]
     fn random_head(&self) -> ScoreHead {
-        let hidden = self.share.config.hidden;
-        let Some(slice) = self.share.head() else {
-            return ScoreHead::features(hidden, self.share.own(hidden));
+        let hidden = self.shard.config.hidden;
+        let Some(slice) = self.shard.head() else {
+            return ScoreHead::features(hidden, self.shard.own(hidden));
         };
-        let (dtype, seed) = (self.device.dtype(), hash::seed(&slice.name));
-        let number = |i| dtype.round((hash::uniform(seed, i) - 0.5) * HASH_WIDTH as f32);
-        let weight: Vec<f32> = (0..(slice.shape[0] * slice.shape[1]) as u64).map(number).collect();
+
+        let dtype = self.device.dtype();
+        let seed = hash::tensor_seed(&slice.name);
+        let random_weight = |i| dtype.round((hash::uniform(seed, i) - 0.5) * RANDOM_WEIGHT_RANGE as f32);
+        let weight: Vec<f32> = (0..(slice.shape[0] * slice.shape[1]) as u64).map(random_weight).collect();
         ScoreHead::linear(&weight, slice.shape[0], slice.columns)
     }
 
     /// Loads the frequencies of each rotary embedding.
-    fn frequencies(&mut self) -> Result<Vec<DeviceAddress>> {
-        let config = &self.share.config;
-        config.ropes.iter().map(|rope| self.floats(&ops::inverse_frequencies(rope, config.head_dim))).collect()
+    fn load_frequencies(&mut self) -> Result<Vec<DeviceAddress>> {
+        let config = &self.shard.config;
+        config.ropes.iter().map(|rope| self.upload_f32(&ops::inverse_frequencies(rope, config.head_dim))).collect()
     }
 
-    fn norm(&mut self, part: &VectorSlice) -> Result<DeviceAddress> {
-        self.vector(part, self.share.blueprint().norm_weight.offset(), 1.0)
+    fn load_norm(&mut self, slice: &VectorSlice) -> Result<DeviceAddress> {
+        self.load_vector(slice, self.shard.blueprint().norm_weight.offset(), 1.0)
     }
 
-    /// Loads a vector like [`numbers`](Self::numbers), to the device.
-    fn vector(&mut self, part: &VectorSlice, offset: f32, made: f32) -> Result<DeviceAddress> {
-        let numbers = self.numbers(part, offset, made)?;
-        self.floats(&numbers)
+    fn load_bias(&mut self, slice: &VectorSlice) -> Result<DeviceAddress> {
+        self.load_vector(slice, 0.0, 0.0)
     }
 
-    /// Reads a stored vector and adds `offset` to it. For random weights, all elements are `made`.
+    /// Reads a vector like [`Self::read_vector`], and copies it to the device.
+    fn load_vector(&mut self, slice: &VectorSlice, offset: f32, random_fill: f32) -> Result<DeviceAddress> {
+        let values = self.read_vector(slice, offset, random_fill)?;
+        self.upload_f32(&values)
+    }
+
+    /// Reads a stored vector and adds `offset` to it. For random weights, all elements are `random_fill`.
     #[cfg_attr(not(feature = "trial"), expect(unused_variables, reason = "only trials generate random weights"))]
-    fn numbers(&self, part: &VectorSlice, offset: f32, made: f32) -> Result<Vec<f32>> {
+    fn read_vector(&self, slice: &VectorSlice, offset: f32, random_fill: f32) -> Result<Vec<f32>> {
         match self.source {
-            WeightSource::Files(weights, _) => Ok(weights.vector(part)?.into_iter().map(|w| w + offset).collect()),
+            WeightSource::Files { weights, .. } => Ok(weights.vector(slice)?.into_iter().map(|w| w + offset).collect()),
             #[cfg(feature = "trial")]
-            WeightSource::Hash { .. } => Ok(vec![made; part.own.len()]),
+            WeightSource::Random { .. } => Ok(vec![random_fill; slice.own.len()]),
         }
     }
 
-    fn floats(&mut self, values: &[f32]) -> Result<DeviceAddress> {
+    fn upload_f32(&mut self, values: &[f32]) -> Result<DeviceAddress> {
         let bytes: Vec<u8> = values.iter().flat_map(|value| value.to_ne_bytes()).collect();
         let memory = self.device.allocate(bytes.len())?;
         self.device.upload(memory.address(), &bytes)?;
+
         let address = memory.address();
-        self.memories.push(memory);
+        self.allocations.push(memory);
         Ok(address)
     }
 }

@@ -14,6 +14,18 @@ pub(crate) struct Memory {
     _owner: Box<dyn Send + Sync>,
 }
 
+/// A row-major matrix in a device's memory. It may be some columns of a wider matrix.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MatrixView {
+    /// Address of the first element.
+    pub(crate) address: DeviceAddress,
+    /// Distance between two rows, in elements.
+    pub(crate) stride: usize,
+    pub(crate) element_bytes: usize,
+}
+
+// === impl DeviceAddress ===
+
 impl DeviceAddress {
     /// Tells a kernel that an optional argument is absent.
     pub(crate) const NONE: Self = Self(0);
@@ -27,6 +39,22 @@ impl Add<usize> for DeviceAddress {
         Self(self.0 + bytes as u64)
     }
 }
+
+// === impl MatrixView ===
+
+impl MatrixView {
+    /// Returns the address of a row.
+    pub(crate) fn row(self, row: usize) -> DeviceAddress {
+        self.address + row * self.stride * self.element_bytes
+    }
+
+    /// Returns the matrix without its first `count` columns.
+    pub(crate) fn skip_columns(self, count: usize) -> Self {
+        Self { address: self.address + count * self.element_bytes, ..self }
+    }
+}
+
+// === impl Memory ===
 
 impl Memory {
     pub(crate) fn new(address: DeviceAddress, bytes: usize, owner: Box<dyn Send + Sync>) -> Self {

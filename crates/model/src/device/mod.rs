@@ -9,13 +9,14 @@
 mod adapters;
 #[cfg(feature = "trial")]
 pub(crate) mod algorithm_trial;
+mod buffers;
 #[cfg(feature = "cuda")]
 pub(crate) mod cuda;
-mod flight;
 #[cfg(feature = "trial")]
 pub(crate) mod hash;
 #[cfg(feature = "host-kernels")]
 pub(crate) mod host;
+mod in_flight;
 pub(crate) mod kernels;
 pub(crate) mod layers;
 pub(crate) mod loader;
@@ -23,27 +24,27 @@ mod memory;
 mod model;
 pub(crate) mod plan;
 mod reduce;
-mod room;
 pub(crate) mod source;
 mod walks;
 
 use std::sync::Arc;
 
-use architecture::Dtype;
+use architecture::{Dtype, ModelShard};
 use collective::RowSplit;
 
-pub(crate) use self::memory::{DeviceAddress, Memory};
+pub(crate) use self::memory::{DeviceAddress, MatrixView, Memory};
 pub(crate) use self::model::DeviceModel;
 pub(crate) use self::source::WeightSource;
-use crate::compute::{Compute, Device as Place};
+use crate::compute::{Compute, Device as DeviceKind};
 use crate::error::{Error, Result};
+pub(crate) use crate::footprint::SlotSizes;
 use crate::forward::Forward;
 use crate::layers::Loader;
-pub(crate) use crate::weights::stored::Read;
+pub(crate) use crate::weights::device_layout::FillBuffer;
 
 /// Returns the version of the device code for a replica of `world_size` ranks. Must grow with every change that may
 /// change the bits of a score on a device.
-pub(crate) fn version(world_size: usize) -> u32 {
+pub(crate) fn kernel_version(world_size: usize) -> u32 {
     // the rounding of sums over two ranks has changed once more (docs/design/gpu.md)
     if world_size == 2 { 3 } else { 2 }
 }
@@ -56,13 +57,14 @@ pub(crate) fn load(loader: &Loader<'_>, compute: &Compute) -> Result<Box<dyn For
     let collective = Arc::clone(&loader.collective);
     let device: Box<dyn Device> = match compute.device {
         #[cfg(feature = "cuda")]
-        Place::Cuda(ordinal) => Box::new(cuda::CudaDevice::open(ordinal, compute, collective)?),
+        DeviceKind::Cuda(ordinal) => Box::new(cuda::CudaDevice::open(ordinal, compute, collective)?),
         #[cfg(feature = "host-kernels")]
-        Place::HostKernels => Box::new(host::HostDevice::new(compute.dtype, collective)),
+        DeviceKind::HostKernels => Box::new(host::HostDevice::new(compute.dtype, collective)),
         _ => return Err(Error::without_cuda()),
     };
-    let source = WeightSource::Files(loader.weights, loader.adapted);
-    let model = DeviceModel::load(&loader.share.config, source, device, compute.step_tokens)?;
+
+    let source = WeightSource::Files { weights: loader.weights, adapted: loader.adapted };
+    let model = DeviceModel::load(&loader.shard.config, source, device, compute.step_tokens)?;
     Ok(Box::new(Arc::new(model)))
 }
 
@@ -74,6 +76,20 @@ pub(crate) struct Matrix {
     pub(crate) input: usize,
 }
 
+/// The shape of a weight matrix.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct WeightShape {
+    pub(crate) output: usize,
+    pub(crate) input: usize,
+}
+
+impl WeightShape {
+    /// Returns the shapes of the matrices in the layers of a shard.
+    pub(crate) fn all(shard: &ModelShard) -> Vec<Self> {
+        shard.matrix_shapes().into_iter().map(|(output, input)| Self { output, input }).collect()
+    }
+}
+
 /// A function that enqueues operations.
 pub(crate) type Enqueue<'a> = &'a mut dyn FnMut() -> Result<()>;
 
@@ -82,8 +98,7 @@ pub(crate) struct Launch<'a> {
     pub(crate) kernel: &'a str,
     pub(crate) grid: [usize; 2],
     pub(crate) threads: usize,
-    /// Size of the shared memory in bytes.
-    pub(crate) shared: usize,
+    pub(crate) shared_bytes: usize,
     /// The fields of the kernel's arguments, in order.
     pub(crate) arguments: &'a [u64],
 }
@@ -101,7 +116,7 @@ pub(crate) trait Device: Send + Sync {
 
     /// Copies `len` bytes to the device. `read` writes them to a buffer of the device's choice. Used for weights from
     /// files.
-    fn upload_read(&self, to: DeviceAddress, len: usize, read: Read<'_>) -> Result<()>;
+    fn upload_read(&self, to: DeviceAddress, len: usize, read: FillBuffer<'_>) -> Result<()>;
 
     /// Waits for all enqueued operations, then copies from the device.
     fn download(&self, from: DeviceAddress, bytes: &mut [u8]) -> Result<()>;
@@ -118,18 +133,19 @@ pub(crate) trait Device: Send + Sync {
     /// The padding of `out` is overwritten.
     fn matmul(&self, matrix: &Matrix, x: DeviceAddress, rows: usize, out: DeviceAddress) -> Result<()>;
 
-    /// Selects the algorithms for matrices of these shapes, [output, input]. Must be called before most of the memory
-    /// is allocated.
-    fn prepare(&self, shapes: &[(usize, usize)]) -> Result<()>;
+    /// Selects the algorithms for matrices of these shapes. Must be called before most of the memory is allocated.
+    fn prepare_matmuls(&self, shapes: &[WeightShape]) -> Result<()>;
 
     /// Returns the free memory in bytes, if it is known.
     fn free_memory(&self) -> Result<Option<usize>>;
 
     /// Allocates the buffers for the input and output of a step.
-    fn slot(&self, sizes: SlotSizes) -> Result<Box<dyn Slot>>;
+    fn allocate_slot(&self, sizes: SlotSizes) -> Result<Box<dyn Slot>>;
 
-    /// Returns this rank and the number of ranks.
-    fn place(&self) -> (usize, usize);
+    fn rank(&self) -> usize;
+
+    /// Returns the number of ranks.
+    fn world_size(&self) -> usize;
 
     /// Enqueues the communication between ranks for a part of a step. `work` may enqueue kernels, exchanges and gathers
     /// only. They start after everything that was enqueued before, and run in parallel to what is enqueued next.
@@ -138,7 +154,7 @@ pub(crate) trait Device: Send + Sync {
     }
 
     /// Makes all operations that are enqueued next wait for the last communication between ranks for a part.
-    fn join_collective(&self, _part: usize) -> Result<()> {
+    fn wait_for_collective(&self, _part: usize) -> Result<()> {
         Ok(())
     }
 
@@ -147,16 +163,9 @@ pub(crate) trait Device: Send + Sync {
     /// [`Self::enqueue_collective`].
     fn exchange(&self, partial: DeviceAddress, received: DeviceAddress, split: RowSplit, width: usize) -> Result<()>;
 
-    /// Sends this rank's rows of `whole` [split.rows(), width] to all ranks and receives theirs. May only be called
+    /// Sends this rank's rows of `gathered` [split.rows(), width] to all ranks and receives theirs. May only be called
     /// within [`Self::enqueue_collective`].
-    fn all_gather(&self, whole: DeviceAddress, split: RowSplit, width: usize) -> Result<()>;
-}
-
-/// Sizes of a slot's buffers in bytes.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SlotSizes {
-    pub(crate) upload: usize,
-    pub(crate) download: usize,
+    fn all_gather(&self, gathered: DeviceAddress, split: RowSplit, width: usize) -> Result<()>;
 }
 
 /// Buffers for the plan and the results of one step, on the host and on the device.
@@ -179,9 +188,9 @@ pub(crate) trait Slot: Send {
 
 /// Timestamps on a device's queue.
 #[cfg(feature = "trial")]
-pub(crate) trait Marks: Send + Sync {
+pub(crate) trait Timestamps: Send + Sync {
     /// Enqueues a timestamp.
-    fn mark(&self) -> Result<()>;
+    fn record(&self) -> Result<()>;
 
     /// Waits for the last timestamp. Returns the seconds from the first timestamp to each one, and removes all of them.
     fn take(&self) -> Result<Vec<f64>>;

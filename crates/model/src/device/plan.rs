@@ -5,13 +5,12 @@ use std::ops::Range;
 
 use protocol::Checksum;
 
-use super::adapters::AdapterTiles;
-use super::kernels::{LORA_ROWS, SHORT_TILE};
+use super::DeviceAddress;
+use super::kernels::{AdapterTiles, LORA_ROWS, QueryTiles, SHORT_TILE_ROWS};
 use super::walks::Walks;
-use super::{DeviceAddress, SlotSizes};
 use crate::batch::{PackedBatch, Segment};
-use crate::footprint::{CHECKSUM_BYTES, MATMUL_ROWS, RECORD, slot_bytes};
-use crate::plan::{self, AdapterRows, RowBlock, Tile};
+use crate::footprint::{CHECKSUM_BYTES, MATMUL_ROWS, RECORD_WORDS};
+use crate::plan::{self, AdapterRows, QueryTile, RowBlock};
 
 /// Limits for splitting a step into parts and tiles. They do not affect the bits of scores, because each row is
 /// computed independently.
@@ -33,9 +32,14 @@ pub(crate) struct Part {
 }
 
 /// Maximum number of parts of a step. With two, the ranks reduce one part while they compute the other.
-pub(crate) const PARTS: usize = 2;
+pub(crate) const MAX_PARTS: usize = 2;
 /// Approximate minimum number of rows in a part. Matmuls with fewer rows would not fill a device.
-const PART_ROWS: usize = 2048;
+const MIN_PART_ROWS: usize = 2048;
+
+/// Size of a word of a plan.
+const WORD_BYTES: usize = size_of::<u32>();
+/// Size of a tile or a segment in a plan.
+const RECORD_BYTES: usize = RECORD_WORDS * WORD_BYTES;
 
 /// The plan of a step for a device.
 #[derive(Debug)]
@@ -43,8 +47,10 @@ pub(crate) struct DevicePlan {
     words: Vec<u32>,
     /// Offsets of the lists in words.
     starts: PlanLists<usize>,
+    /// Number of rows.
     pub(crate) rows: usize,
-    pub(crate) pooled: usize,
+    /// Number of pooled rows.
+    pub(crate) pooled_rows: usize,
     /// Number of tiles of the pooled rows.
     pub(crate) pooled_tiles: usize,
     /// The parts of the step, which cover all rows in order.
@@ -52,7 +58,7 @@ pub(crate) struct DevicePlan {
     /// Maximum number of query rows in a tile.
     pub(crate) tile_rows: usize,
     /// Index of each sequence's pooled row.
-    pub(crate) pooled_row: Vec<usize>,
+    pub(crate) pooled_index: Vec<usize>,
     /// All pooled rows, in order, by the adapter that they are computed with.
     pub(crate) pooled_adapters: Vec<AdapterRows>,
     /// Number of tiles of the pooled rows that are computed with adapters.
@@ -86,55 +92,102 @@ pub(crate) struct PlanLists<T> {
 /// Addresses of a plan's lists on the device.
 pub(crate) type PlanAddresses = PlanLists<DeviceAddress>;
 
-// === impl PlanAddresses ===
+/// A step whose plan is in a device's memory.
+pub(crate) struct DeviceStep<'a> {
+    pub(crate) plan: &'a DevicePlan,
+    pub(crate) lists: PlanAddresses,
+    /// The buffer for the step's results.
+    pub(crate) results: DeviceAddress,
+}
 
-impl PlanAddresses {
+/// The rows of a step, split into parts and tiles.
+#[derive(Default)]
+struct SplitRows {
+    parts: Vec<Part>,
+    /// Position of each row in its conversation.
+    positions: Vec<u32>,
+    tiles: Vec<QueryTile>,
+    /// Tiles of the rows that are computed with adapters.
+    adapter_tiles: Vec<AdapterRows>,
+}
+
+// === impl DeviceStep ===
+
+impl DeviceStep<'_> {
+    /// Returns the tiles of a part's query rows.
+    pub(crate) fn query_tiles(&self, part: &Part) -> QueryTiles {
+        QueryTiles {
+            address: self.lists.tiles + part.tiles.start * RECORD_BYTES,
+            count: part.tiles.len(),
+            max_rows: self.plan.tile_rows,
+            segments: self.lists.segments,
+        }
+    }
+
+    /// Returns the tiles of the pooled query rows.
+    pub(crate) fn pooled_query_tiles(&self) -> QueryTiles {
+        QueryTiles {
+            address: self.lists.pooled_tiles,
+            count: self.plan.pooled_tiles,
+            max_rows: SHORT_TILE_ROWS,
+            segments: self.lists.segments,
+        }
+    }
+
     /// Returns the tiles of a part's rows that are computed with adapters.
     pub(crate) fn adapter_tiles(&self, part: &Part) -> AdapterTiles {
-        (self.adapter_tiles + part.adapter_tiles.start * RECORD * 4, part.adapter_tiles.len())
+        let address = self.lists.adapter_tiles + part.adapter_tiles.start * RECORD_BYTES;
+        AdapterTiles { address, count: part.adapter_tiles.len() }
+    }
+
+    /// Returns the tiles of the pooled rows that are computed with adapters.
+    pub(crate) fn pooled_adapter_tiles(&self) -> AdapterTiles {
+        AdapterTiles { address: self.lists.pooled_adapter_tiles, count: self.plan.pooled_adapter_tiles }
     }
 }
 
 // === impl DevicePlan ===
 
 impl DevicePlan {
-    pub(crate) fn new(batch: &PackedBatch, checksum: Checksum, cut: SplitLimits) -> Self {
-        let runs = plan::joined(&batch.segments);
-        let tile_rows = tile_rows(&runs, cut.tile_rows);
-        let (all, adapted, parts) = parts(&runs, SplitLimits { tile_rows, ..cut });
-        let (pooled, pooled_row) = plan::pooled(batch, &runs, usize::MAX, SHORT_TILE);
-        let last = pooled.into_iter().next().unwrap_or_default();
-        let pooled_tiles = tiles_without_gaps(&last);
-        let (rows, pooled) = (all.positions.len(), last.positions.len());
-        let record = |(number, segment): (usize, &Segment)| -> [u32; RECORD] {
-            let parent = segment.parent.unwrap_or(number);
-            [segment.rows.start as u32, segment.position as u32, parent as u32, 0]
-        };
-        let pooled_adapted = adapter_tiles(&last.adapters, 0);
+    pub(crate) fn new(batch: &PackedBatch, checksum: Checksum, limits: SplitLimits) -> Self {
+        let segments = plan::join_segments(&batch.segments);
+        let tile_rows = choose_tile_rows(&segments, limits.tile_rows);
+        let split = split_rows(&segments, SplitLimits { tile_rows, ..limits });
+        let rows = split.positions.len();
+
+        // without a limit of rows, all pooled rows are in one block
+        let (pooled_blocks, pooled_index) = plan::pooled_blocks(batch, &segments, usize::MAX, SHORT_TILE_ROWS);
+        let pooled = pooled_blocks.into_iter().next().unwrap_or_default();
+        let pooled_rows = pooled.positions.len();
+        let pooled_tiles = tiles_without_gaps(&pooled);
+        let pooled_adapter_tiles = adapter_tiles(&pooled.adapters, 0);
+
         let mut words = Vec::new();
+        let segment_records = segments.iter().enumerate().flat_map(|(index, segment)| encode_segment(index, segment));
         let starts = PlanLists {
-            tiles: append(&mut words, all.tiles.iter().flat_map(tile)),
-            pooled_tiles: append(&mut words, pooled_tiles.iter().flat_map(tile)),
-            segments: append(&mut words, runs.iter().enumerate().flat_map(record)),
+            tiles: append(&mut words, split.tiles.iter().flat_map(encode_tile)),
+            pooled_tiles: append(&mut words, pooled_tiles.iter().flat_map(encode_tile)),
+            segments: append(&mut words, segment_records),
             tokens: append(&mut words, batch.tokens.iter().copied()),
-            positions: append(&mut words, all.positions),
-            pooled_rows: append(&mut words, last.sources),
-            pooled_positions: append(&mut words, last.positions),
-            adapter_tiles: append(&mut words, adapted.iter().flat_map(adapter_tile)),
-            pooled_adapter_tiles: append(&mut words, pooled_adapted.iter().flat_map(adapter_tile)),
+            positions: append(&mut words, split.positions),
+            pooled_rows: append(&mut words, pooled.sources),
+            pooled_positions: append(&mut words, pooled.positions),
+            adapter_tiles: append(&mut words, split.adapter_tiles.iter().flat_map(encode_adapter_tile)),
+            pooled_adapter_tiles: append(&mut words, pooled_adapter_tiles.iter().flat_map(encode_adapter_tile)),
             ..PlanLists::default()
         };
+
         Self {
             words,
             starts,
             rows,
-            pooled,
+            pooled_rows,
             pooled_tiles: pooled_tiles.len(),
-            parts,
+            parts: split.parts,
             tile_rows,
-            pooled_row,
-            pooled_adapters: last.adapters,
-            pooled_adapter_tiles: pooled_adapted.len(),
+            pooled_index,
+            pooled_adapters: pooled.adapters,
+            pooled_adapter_tiles: pooled_adapter_tiles.len(),
             walks: 0,
             checksum,
             segments: batch.segments.clone(),
@@ -144,7 +197,7 @@ impl DevicePlan {
 
     /// Adds the walks of gated delta rules.
     pub(crate) fn with_walks(mut self) -> Self {
-        let Walks { previous, visits, starts } = Walks::new(&plan::joined_between_forks(&self.segments));
+        let Walks { previous, visits, starts } = Walks::new(&plan::join_between_forks(&self.segments));
         self.walks = starts.len() - 1;
         self.starts.previous = append(&mut self.words, previous);
         self.starts.visits = append(&mut self.words, visits.into_iter().flatten());
@@ -153,17 +206,18 @@ impl DevicePlan {
     }
 
     /// Returns the words as bytes.
-    pub(crate) fn bytes(&self) -> Vec<u8> {
-        let mut bytes = vec![0; self.words.len() * 4];
-        let places = bytes.as_chunks_mut::<4>().0;
-        places.iter_mut().zip(&self.words).for_each(|(place, word)| *place = word.to_ne_bytes());
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = vec![0; self.words.len() * WORD_BYTES];
+        for (chunk, word) in bytes.as_chunks_mut::<WORD_BYTES>().0.iter_mut().zip(&self.words) {
+            *chunk = word.to_ne_bytes();
+        }
         bytes
     }
 
     /// Returns the addresses of the lists for a plan that is stored at `start`.
-    pub(crate) fn at(&self, start: DeviceAddress) -> PlanAddresses {
+    pub(crate) fn addresses(&self, start: DeviceAddress) -> PlanAddresses {
         let starts = &self.starts;
-        let address = |word: usize| start + word * 4;
+        let address = |word: usize| start + word * WORD_BYTES;
         PlanLists {
             tiles: address(starts.tiles),
             pooled_tiles: address(starts.pooled_tiles),
@@ -181,7 +235,7 @@ impl DevicePlan {
     }
 
     /// Returns the size of the embeddings' checksums.
-    fn embedded_bytes(&self) -> usize {
+    fn checksum_bytes(&self) -> usize {
         match self.checksum {
             Checksum::Row => 0,
             Checksum::Path => self.rows * CHECKSUM_BYTES,
@@ -190,18 +244,12 @@ impl DevicePlan {
 
     /// Returns the size of the pooled rows, which come first in the results. `row_bytes` is the size of a row.
     pub(crate) fn pooled_bytes(&self, row_bytes: usize) -> usize {
-        self.pooled * row_bytes
+        self.pooled_rows * row_bytes
     }
 
     /// Returns the size of all results: the pooled rows, then checksums of the embeddings if requested.
     pub(crate) fn result_bytes(&self, row_bytes: usize) -> usize {
-        self.pooled_bytes(row_bytes) + self.embedded_bytes()
-    }
-
-    /// Returns the maximum sizes of a plan for `tokens` tokens and of its results. Every row may be pooled.
-    pub(crate) fn most_bytes(tokens: usize, row_bytes: usize) -> SlotSizes {
-        let [upload, download] = slot_bytes(tokens, row_bytes);
-        SlotSizes { upload, download }
+        self.pooled_bytes(row_bytes) + self.checksum_bytes()
     }
 }
 
@@ -213,12 +261,12 @@ fn append(words: &mut Vec<u32>, list: impl IntoIterator<Item = u32>) -> usize {
 }
 
 /// Returns the tiles of a block, split so that each has consecutive positions, as the kernel requires.
-fn tiles_without_gaps(block: &RowBlock) -> Vec<Tile> {
+fn tiles_without_gaps(block: &RowBlock) -> Vec<QueryTile> {
     let mut tiles = Vec::new();
     for tile in &block.tiles {
         let mut row = tile.rows.start;
-        for positions in block.positions[tile.rows.clone()].chunk_by(|one, next| one + 1 == *next) {
-            tiles.push(Tile {
+        for positions in block.positions[tile.rows.clone()].chunk_by(|position, next| position + 1 == *next) {
+            tiles.push(QueryTile {
                 rows: row..row + positions.len(),
                 position: positions[0] as usize,
                 segment: tile.segment,
@@ -231,50 +279,67 @@ fn tiles_without_gaps(block: &RowBlock) -> Vec<Tile> {
 
 /// Selects the length of tiles. Long tiles reuse loaded keys, but would be half empty where most conversations are
 /// short.
-fn tile_rows(runs: &[Segment], most: usize) -> usize {
-    let tiles = |rows: usize| runs.iter().map(|run| run.rows.len().div_ceil(rows)).sum::<usize>();
-    if 3 * tiles(most) <= 2 * tiles(SHORT_TILE) { most } else { SHORT_TILE }
+fn choose_tile_rows(segments: &[Segment], max_rows: usize) -> usize {
+    let tile_count = |rows: usize| segments.iter().map(|segment| segment.rows.len().div_ceil(rows)).sum::<usize>();
+    let saves_a_third = 3 * tile_count(max_rows) <= 2 * tile_count(SHORT_TILE_ROWS);
+    if saves_a_third { max_rows } else { SHORT_TILE_ROWS }
 }
 
-/// Splits all rows into parts and tiles. Also returns the tiles of the rows that are computed with adapters. Parts begin
-/// at a tile of a matmul, because a matmul writes whole tiles.
-fn parts(runs: &[Segment], cut: SplitLimits) -> (RowBlock, Vec<AdapterRows>, Vec<Part>) {
-    let rows = runs.last().map_or(0, |run| run.rows.end);
-    let len = rows.div_ceil((rows / PART_ROWS).clamp(1, cut.parts)).next_multiple_of(MATMUL_ROWS);
-    let (mut all, mut adapted, mut parts) = (RowBlock::default(), Vec::new(), Vec::new());
-    for start in (0..rows).step_by(len.max(1)) {
-        let rows = start..rows.min(start + len);
-        let mut part = plan::block(runs, rows.clone(), cut.tile_rows);
+/// Splits all rows into parts and tiles.
+fn split_rows(segments: &[Segment], limits: SplitLimits) -> SplitRows {
+    let row_count = segments.last().map_or(0, |segment| segment.rows.end);
+    let part_count = (row_count / MIN_PART_ROWS).clamp(1, limits.parts);
+    // a part begins at a tile of a matmul, because a matmul writes whole tiles
+    let part_rows = row_count.div_ceil(part_count).next_multiple_of(MATMUL_ROWS);
+
+    let mut split = SplitRows::default();
+    for start in (0..row_count).step_by(part_rows.max(1)) {
+        let rows = start..row_count.min(start + part_rows);
+        let mut block = plan::row_block(segments, rows.clone(), limits.tile_rows);
         // longest first, so that the blocks that start last finish soon
-        part.tiles.sort_by_key(|tile| Reverse(tile.position + tile.rows.len()));
-        let tiles = all.tiles.len()..all.tiles.len() + part.tiles.len();
-        let of_step = |tile: Tile| Tile { rows: start + tile.rows.start..start + tile.rows.end, ..tile };
-        all.tiles.extend(part.tiles.into_iter().map(of_step));
-        all.positions.extend(part.positions);
-        let before = adapted.len();
-        adapted.extend(adapter_tiles(&part.adapters, start));
-        parts.push(Part { rows, tiles, adapter_tiles: before..adapted.len() });
+        block.tiles.sort_by_key(|tile| Reverse(tile.position + tile.rows.len()));
+
+        let first_tile = split.tiles.len();
+        let first_adapter_tile = split.adapter_tiles.len();
+        let relative_to_step =
+            |tile: QueryTile| QueryTile { rows: start + tile.rows.start..start + tile.rows.end, ..tile };
+        split.tiles.extend(block.tiles.into_iter().map(relative_to_step));
+        split.positions.extend(block.positions);
+        split.adapter_tiles.extend(adapter_tiles(&block.adapters, start));
+
+        split.parts.push(Part {
+            rows,
+            tiles: first_tile..split.tiles.len(),
+            adapter_tiles: first_adapter_tile..split.adapter_tiles.len(),
+        });
     }
-    (all, adapted, parts)
+    split
 }
 
-/// Returns the tiles of the rows that are computed with adapters. `rows` are relative to the row `first` of the step.
-fn adapter_tiles(rows: &[AdapterRows], first: usize) -> Vec<AdapterRows> {
-    let tiles = |&AdapterRows { ref rows, adapter }: &AdapterRows| {
-        let (start, end) = (first + rows.start, first + rows.end);
-        let tile = move |start: usize| AdapterRows { rows: start..end.min(start + LORA_ROWS), adapter };
-        (start..end).step_by(LORA_ROWS).map(tile)
-    };
-    rows.iter().filter(|rows| rows.adapter > 0).flat_map(tiles).collect()
+/// Returns the tiles of the rows that are computed with adapters. `runs` are relative to `first_row` of the step.
+fn adapter_tiles(runs: &[AdapterRows], first_row: usize) -> Vec<AdapterRows> {
+    let mut tiles = Vec::new();
+    for run in runs.iter().filter(|run| run.adapter > 0) {
+        let end = first_row + run.rows.end;
+        for start in (first_row + run.rows.start..end).step_by(LORA_ROWS) {
+            tiles.push(AdapterRows { rows: start..end.min(start + LORA_ROWS), adapter: run.adapter });
+        }
+    }
+    tiles
+}
+
+/// Encodes a segment as in kernels/args.h. A root is its own parent.
+fn encode_segment(index: usize, segment: &Segment) -> [u32; RECORD_WORDS] {
+    [segment.rows.start, segment.position, segment.parent.unwrap_or(index), 0].map(|word| word as u32)
 }
 
 /// Encodes a tile as in kernels/args.h.
-fn tile(tile: &Tile) -> [u32; RECORD] {
+fn encode_tile(tile: &QueryTile) -> [u32; RECORD_WORDS] {
     [tile.rows.start, tile.rows.len(), tile.position, tile.segment].map(|word| word as u32)
 }
 
 /// Encodes a tile of an adapter's rows as in kernels/args.h.
-fn adapter_tile(AdapterRows { rows, adapter }: &AdapterRows) -> [u32; RECORD] {
+fn encode_adapter_tile(AdapterRows { rows, adapter }: &AdapterRows) -> [u32; RECORD_WORDS] {
     [rows.start, rows.len(), adapter - 1, 0].map(|word| word as u32)
 }
 

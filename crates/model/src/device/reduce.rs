@@ -18,7 +18,7 @@ use super::kernels::{Kernels, Norm};
 use crate::error::Result;
 
 /// Sums the partial results of the ranks.
-pub(crate) struct Reduction<'a> {
+pub(crate) struct Reducer<'a> {
     pub(crate) kernels: Kernels<'a>,
     pub(crate) hidden: usize,
     pub(crate) eps: f64,
@@ -26,10 +26,11 @@ pub(crate) struct Reduction<'a> {
     pub(crate) received: DeviceAddress,
 }
 
-/// A sum over the ranks and the operations after it: `h` [own rows] += norm(sum) or sum, then `out` [rows] = norm(h).
+/// A sum over the ranks and the operations after it. `residual_out` = `residual` + sum, for this rank's rows, with a
+/// norm of the sum if there is a `branch_weight`. Then `out` = norm(`residual_out`) with `weight`, for all rows.
 /// Both results are optional. All addresses are those of a step's first row.
 #[derive(Debug, Clone)]
-pub(crate) struct Join {
+pub(crate) struct Reduction {
     pub(crate) rows: Range<usize>,
     pub(crate) partial: DeviceAddress,
     pub(crate) residual: DeviceAddress,
@@ -39,11 +40,11 @@ pub(crate) struct Join {
     pub(crate) out: DeviceAddress,
 }
 
-// === impl Reduction ===
+// === impl Reducer ===
 
-impl Reduction<'_> {
+impl Reducer<'_> {
     fn world_size(&self) -> usize {
-        self.kernels.device.place().1
+        self.kernels.device.world_size()
     }
 
     /// Returns true if the rows of the residual stream are split over the ranks.
@@ -56,67 +57,71 @@ impl Reduction<'_> {
     }
 
     /// Returns the part of `rows` whose residual stream this rank holds.
-    pub(crate) fn own(&self, rows: &Range<usize>) -> Range<usize> {
-        let own = self.split(rows).range(self.kernels.device.place().0);
-        rows.start + own.start..rows.start + own.end
+    pub(crate) fn local_rows(&self, rows: &Range<usize>) -> Range<usize> {
+        let local = self.split(rows).range(self.kernels.device.rank());
+        rows.start + local.start..rows.start + local.end
     }
 
     /// Returns the address of a row, or [`DeviceAddress::NONE`] if the matrix is absent.
-    fn row(&self, rows: DeviceAddress, row: usize) -> DeviceAddress {
-        match rows {
-            DeviceAddress::NONE => rows,
-            _ => rows + row * self.hidden * self.kernels.device.dtype().size(),
+    fn row(&self, matrix: DeviceAddress, row: usize) -> DeviceAddress {
+        match matrix {
+            DeviceAddress::NONE => matrix,
+            _ => matrix + row * self.hidden * self.kernels.device.dtype().size(),
         }
     }
 
     /// Sums the partial results. Afterwards every rank has all rows of `out`.
-    pub(crate) fn join(&self, join: &Join) -> Result<()> {
-        let norm = self.sum(join)?;
-        self.kernels.norm(&norm, self.own(&join.rows).len())?;
-        match self.splits_rows() && join.weight != DeviceAddress::NONE {
-            true => self.share(join.out, &join.rows),
-            false => Ok(()),
+    pub(crate) fn reduce(&self, reduction: &Reduction) -> Result<()> {
+        let norm = self.exchange(reduction)?;
+        self.kernels.norm(&norm, self.local_rows(&reduction.rows).len())?;
+
+        let has_output = reduction.weight != DeviceAddress::NONE;
+        if self.splits_rows() && has_output {
+            self.gather_rows(reduction.out, &reduction.rows)?;
         }
+        Ok(())
     }
 
     /// Sends this rank's rows to all ranks and receives theirs.
-    fn share(&self, whole: DeviceAddress, rows: &Range<usize>) -> Result<()> {
-        self.kernels.device.all_gather(self.row(whole, rows.start), self.split(rows), self.hidden)
+    fn gather_rows(&self, gathered: DeviceAddress, rows: &Range<usize>) -> Result<()> {
+        self.kernels.device.all_gather(self.row(gathered, rows.start), self.split(rows), self.hidden)
     }
 
     /// Exchanges the partial results. Returns the arguments with which the norm kernel sums them for this rank's rows.
-    fn sum(&self, join: &Join) -> Result<Norm> {
-        let own = self.own(&join.rows);
+    fn exchange(&self, reduction: &Reduction) -> Result<Norm> {
+        let local_rows = self.local_rows(&reduction.rows);
         let mut norm = Norm {
-            x: self.row(join.partial, own.start),
+            x: self.row(reduction.partial, local_rows.start),
             parts: 1,
             part_stride: 0,
-            residual: self.row(join.residual, own.start),
-            residual_out: self.row(join.residual_out, own.start),
-            branch_weight: join.branch_weight,
-            weight: join.weight,
-            out: self.row(join.out, own.start),
+            residual: self.row(reduction.residual, local_rows.start),
+            residual_out: self.row(reduction.residual_out, local_rows.start),
+            branch_weight: reduction.branch_weight,
+            weight: reduction.weight,
+            out: self.row(reduction.out, local_rows.start),
             hidden: self.hidden,
             eps: self.eps,
         };
+
         if self.splits_rows() {
-            let partial = self.row(join.partial, join.rows.start);
-            self.kernels.device.exchange(partial, self.received, self.split(&join.rows), self.hidden)?;
+            let partial = self.row(reduction.partial, reduction.rows.start);
+            self.kernels.device.exchange(partial, self.received, self.split(&reduction.rows), self.hidden)?;
             norm.x = self.received;
-            (norm.parts, norm.part_stride) = (self.world_size(), own.len() * self.hidden);
+            norm.parts = self.world_size();
+            norm.part_stride = local_rows.len() * self.hidden;
         }
         Ok(norm)
     }
 
-    /// Sums the last partial results and returns the arguments of the final norm over all rows. `whole` is a buffer for
-    /// all rows.
-    pub(crate) fn join_whole(&self, join: &Join, whole: DeviceAddress) -> Result<Norm> {
+    /// Sums the last partial results and returns the arguments of the final norm over all rows. `gathered` is a buffer
+    /// for all rows.
+    pub(crate) fn reduce_for_final_norm(&self, reduction: &Reduction, gathered: DeviceAddress) -> Result<Norm> {
         if !self.splits_rows() {
-            return self.sum(join);
+            return self.exchange(reduction);
         }
-        let last = Join { residual_out: whole, weight: DeviceAddress::NONE, ..join.clone() };
-        self.join(&last)?;
-        self.share(whole, &join.rows)?;
-        Ok(Norm { weight: join.weight, ..Norm::of(whole, self.hidden, self.eps) })
+
+        self.reduce(&Reduction { residual_out: gathered, weight: DeviceAddress::NONE, ..reduction.clone() })?;
+        self.gather_rows(gathered, &reduction.rows)?;
+        Ok(Norm { weight: reduction.weight, ..Norm::new(gathered, self.hidden, self.eps) })
     }
 }

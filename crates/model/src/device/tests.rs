@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use architecture::Dtype;
-use architecture::{Config, Output};
+use architecture::{Config, Dtype, Output};
 use collective::Solo;
 use protocol::Checksum;
 use serde_json::Value;
@@ -17,7 +16,7 @@ use crate::trial::checks;
 use crate::weights::Weights;
 
 /// Number of tokens in a full step, as on servers.
-const FULL: usize = 8192;
+const FULL_STEP_TOKENS: usize = 8192;
 
 #[test]
 fn every_kernel_agrees_with_float64() {
@@ -43,9 +42,11 @@ impl Golden {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden").join(name);
         let text = |file: &str| std::fs::read_to_string(folder.join(file)).unwrap();
         let config = Config::parse(&folder.join("config.json"), &text("config.json")).unwrap();
+
         let mut files: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
         files.retain(|path| path.extension().is_some_and(|extension| extension == "safetensors"));
         files.sort();
+
         let expected: Vec<Value> = serde_json::from_str(&text("expected.json")).unwrap();
         let ids = |row: &Value| {
             let ids = row["input_ids"].as_array().unwrap();
@@ -55,23 +56,23 @@ impl Golden {
     }
 
     /// Loads the model with a single rank.
-    fn rank(&self, dtype: Dtype) -> Arc<DeviceModel> {
+    fn load(&self, dtype: Dtype) -> Arc<DeviceModel> {
         let device: Box<dyn Device> = Box::new(HostDevice::new(dtype, Arc::new(Solo)));
         let weights = Weights::open(&self.files).unwrap();
-        let model = DeviceModel::load(&self.config, &weights, device, FULL).unwrap();
+        let model = DeviceModel::load(&self.config, &weights, device, FULL_STEP_TOKENS).unwrap();
         assert_eq!(weights.unused(), Vec::<String>::new());
         Arc::new(model)
     }
 }
 
-fn step(sequences: &[Arc<[u32]>]) -> crate::PackedBatch {
+fn pack(sequences: &[Arc<[u32]>]) -> crate::PackedBatch {
     let mut packer = Packer::default();
     sequences.iter().for_each(|sequence| packer.push(Arc::clone(sequence)));
     packer.pack()
 }
 
-fn scores(rank: &Arc<DeviceModel>, sequences: &[Arc<[u32]>]) -> Vec<u32> {
-    let partials = rank.submit(&step(sequences), Checksum::Path).unwrap().wait().unwrap();
+fn scores(model: &Arc<DeviceModel>, sequences: &[Arc<[u32]>]) -> Vec<u32> {
+    let partials = model.submit(&pack(sequences), Checksum::Path).unwrap().wait().unwrap();
     partials.iter().map(|partial| partial.values[0].to_bits()).collect()
 }
 
@@ -79,14 +80,15 @@ fn scores(rank: &Arc<DeviceModel>, sequences: &[Arc<[u32]>]) -> Vec<u32> {
 fn a_score_has_the_same_bits_in_any_batch() {
     for dtype in [Dtype::F32, Dtype::Bf16] {
         let golden = Golden::open("gemma2-v4");
-        let rank = golden.rank(dtype);
+        let model = golden.load(dtype);
         let prompt = &golden.rows[0];
         let longer: Vec<Arc<[u32]>> = (0..4u32).map(|i| [prompt, &[7 + i, 9, 11][..]].concat().into()).collect();
-        let mut all = golden.rows[..4].to_vec();
-        all.extend(longer);
-        let together = scores(&rank, &all);
-        for (sequence, score) in all.iter().zip(&together) {
-            let alone = scores(&rank, std::slice::from_ref(sequence));
+        let mut sequences = golden.rows[..4].to_vec();
+        sequences.extend(longer);
+
+        let together = scores(&model, &sequences);
+        for (sequence, score) in sequences.iter().zip(&together) {
+            let alone = scores(&model, std::slice::from_ref(sequence));
             assert_eq!(alone[0], *score, "{dtype}");
         }
     }
@@ -95,13 +97,14 @@ fn a_score_has_the_same_bits_in_any_batch() {
 /// Checks the first, a middle and the last sequence of a full step.
 #[test]
 fn a_score_has_the_same_bits_in_a_full_step() {
-    let rank = Golden::open("llama-sharded").rank(Dtype::Bf16);
+    let model = Golden::open("llama-sharded").load(Dtype::Bf16);
     let tokens = |seed: u32, len: u32| (0..len).map(|i| 3 + (i * i + 31 * seed) % 700).collect::<Arc<[u32]>>();
-    let all: Vec<_> = (0..127).map(|seed| tokens(seed, 64)).chain([tokens(127, 63), tokens(128, 1)]).collect();
-    assert_eq!(step(&all).tokens.len(), FULL);
-    let together = scores(&rank, &all);
-    for place in [0, 63, 127, 128] {
-        assert_eq!(scores(&rank, &all[place..=place]), [together[place]], "{place}");
+    let sequences: Vec<_> = (0..127).map(|seed| tokens(seed, 64)).chain([tokens(127, 63), tokens(128, 1)]).collect();
+    assert_eq!(pack(&sequences).tokens.len(), FULL_STEP_TOKENS);
+
+    let together = scores(&model, &sequences);
+    for index in [0, 63, 127, 128] {
+        assert_eq!(scores(&model, &sequences[index..=index]), [together[index]], "{index}");
     }
 }
 
@@ -111,14 +114,16 @@ fn features_times_head_weights_equal_the_score() {
     for dtype in [Dtype::F32, Dtype::Bf16] {
         let mut golden = Golden::open("qwen3");
         let rows = golden.rows[..3].to_vec();
-        let expected = golden.rank(dtype).submit(&step(&rows), Checksum::Path).unwrap().wait().unwrap();
+        let expected = golden.load(dtype).submit(&pack(&rows), Checksum::Path).unwrap().wait().unwrap();
         let head = Weights::open(&golden.files).unwrap().matrix("score.weight", [1, golden.config.hidden]).unwrap();
+
         golden.config.output = Output::Features;
         let device: Box<dyn Device> = Box::new(HostDevice::new(dtype, Arc::new(Solo)));
         let weights = Weights::open(&golden.files).unwrap();
-        let model = Arc::new(DeviceModel::load(&golden.config, &weights, device, FULL).unwrap());
-        let features = model.submit(&step(&rows), Checksum::Path).unwrap().wait().unwrap();
+        let model = Arc::new(DeviceModel::load(&golden.config, &weights, device, FULL_STEP_TOKENS).unwrap());
+        let features = model.submit(&pack(&rows), Checksum::Path).unwrap().wait().unwrap();
         assert_eq!((features.len(), features.outputs()), (3, golden.config.hidden));
+
         for (expected, features) in expected.iter().zip(features.iter()) {
             let score: f32 = features.values.iter().zip(&head).map(|(x, w)| x * w).sum();
             assert!((score - expected.values[0]).abs() < 1e-5 * expected.values[0].abs().max(1.0), "{dtype}: {score}");
@@ -130,11 +135,13 @@ fn features_times_head_weights_equal_the_score() {
 #[test]
 fn steps_in_flight_do_not_disturb_each_other() {
     let golden = Golden::open("llama-sharded");
-    let rank = golden.rank(Dtype::F32);
-    let batches: Vec<_> = golden.rows[..5].iter().map(|one| step(std::slice::from_ref(one))).collect();
+    let model = golden.load(Dtype::F32);
+    let batches: Vec<_> = golden.rows[..5].iter().map(|sequence| pack(std::slice::from_ref(sequence))).collect();
+
     let alone: Vec<_> =
-        batches.iter().map(|batch| rank.submit(batch, Checksum::Path).unwrap().wait().unwrap()).collect();
-    let flying: Vec<_> = batches.iter().map(|batch| rank.submit(batch, Checksum::Path).unwrap()).collect();
-    let together: Vec<_> = flying.into_iter().map(|pending| pending.wait().unwrap()).collect();
+        batches.iter().map(|batch| model.submit(batch, Checksum::Path).unwrap().wait().unwrap()).collect();
+    let in_flight: Vec<_> = batches.iter().map(|batch| model.submit(batch, Checksum::Path).unwrap()).collect();
+    let together: Vec<_> = in_flight.into_iter().map(|pending| pending.wait().unwrap()).collect();
+
     assert_eq!(alone, together);
 }

@@ -29,11 +29,11 @@ fn gemma_27b() -> Config {
 #[test]
 fn weights_are_counted_in_whole_pieces_of_memory() {
     for (ranks, layer) in [(1, 72 + 36 + 648 + 324), (8, 10 + 6 + 82 + 42)] {
-        let share = ModelShard::new(&gemma_27b(), 0, ranks);
-        let bytes = weight_bytes(&share, 2);
+        let shard = ModelShard::new(&gemma_27b(), 0, ranks);
+        let bytes = weight_bytes(&shard, 2);
         assert_eq!(bytes, (2250 + 46 * layer) * MIB, "{ranks} ranks");
-        // the vectors, which `spare` covers
-        let vectors = (share.parameters() * 2).saturating_sub(bytes);
+        // the vectors, which `reserve` covers
+        let vectors = (shard.parameters() * 2).saturating_sub(bytes);
         assert!(vectors < 8 * MIB, "{vectors}");
     }
 }
@@ -50,15 +50,16 @@ fn weights_are_counted_in_whole_pieces_of_memory() {
 #[test]
 fn the_footprint_counts_all_memory_of_a_rank() {
     let plans = 2 * (8192 * (29 * 4 + 8 + 2 * 4608) + 9 * 4);
-    let alone = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[]);
-    let room = (3 * 72 + 128 + 64 + 1152 + 576 + 2 * 4) * MIB;
-    assert_eq!(alone, Footprint { weights: 51_930 * MIB, adapters: 0, room, plans, ranks: 0, spare: 256 * MIB });
-    assert_eq!(alone.total(), (51_930 + 2144 + 256) * MIB + plans);
-    let half = Footprint::new(&gemma_27b(), 2, Dtype::Bf16, 8192, &[]);
-    let room = (3 * 72 + 64 + 32 + 576 + 288 + 2 * 4) * MIB + (8192 + 2) * 4608 * 2;
+    let one_rank = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[]);
+    let buffers = (3 * 72 + 128 + 64 + 1152 + 576 + 2 * 4) * MIB;
+    assert_eq!(one_rank, Footprint { weights: 51_930 * MIB, adapters: 0, buffers, plans, nccl: 0, reserve: 256 * MIB });
+    assert_eq!(one_rank.total(), (51_930 + 2144 + 256) * MIB + plans);
+
+    let two_ranks = Footprint::new(&gemma_27b(), 2, Dtype::Bf16, 8192, &[]);
+    let buffers = (3 * 72 + 64 + 32 + 576 + 288 + 2 * 4) * MIB + (8192 + 2) * 4608 * 2;
     assert_eq!(
-        half,
-        Footprint { weights: 27_090 * MIB, adapters: 0, room, plans, ranks: 1024 * MIB, spare: 256 * MIB }
+        two_ranks,
+        Footprint { weights: 27_090 * MIB, adapters: 0, buffers, plans, nccl: 1024 * MIB, reserve: 256 * MIB }
     );
 }
 
@@ -66,18 +67,22 @@ fn the_footprint_counts_all_memory_of_a_rank() {
 /// products have 2 x 16 numbers for each row.
 #[test]
 fn adapters_are_counted_with_their_products() {
-    let (inputs, outputs) = (5 * 4608 + 4096 + 36_864, 4096 + 2 * 2048 + 2 * 4608 + 2 * 36_864);
+    let inputs = 5 * 4608 + 4096 + 36_864;
+    let outputs = 4096 + 2 * 2048 + 2 * 4608 + 2 * 36_864;
     let weights = 46 * (16 * (inputs + outputs) * 2 + 7 * 256);
     let footprint = |ranks: &[AdapterRanks]| Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, ranks).adapters;
+
     assert_eq!(AdapterRanks::Same(16).gpu_bytes(&gemma_27b(), 1, Dtype::Bf16), weights);
     assert_eq!(
         footprint(&vec![AdapterRanks::Same(16); 3]),
         (3 * weights + 8192 * 2 * 16 * 2).next_multiple_of(2 * MIB)
     );
+
     // lower ranks are padded
     assert_eq!(footprint(&[AdapterRanks::Same(9)]), footprint(&[AdapterRanks::Same(16)]));
+
     // an adapter that changes one matrix
     let name = "layers.3.mlp.down_proj.weight".to_owned();
-    let one = AdapterRanks::Each([(name, 64)].into()).gpu_bytes(&gemma_27b(), 2, Dtype::Bf16);
-    assert_eq!(one, 64 * (36_864 / 2 + 4608) * 2 + 46 * 7 * 256);
+    let single_update = AdapterRanks::Each([(name, 64)].into()).gpu_bytes(&gemma_27b(), 2, Dtype::Bf16);
+    assert_eq!(single_update, 64 * (36_864 / 2 + 4608) * 2 + 46 * 7 * 256);
 }

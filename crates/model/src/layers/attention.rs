@@ -13,8 +13,10 @@ pub(crate) struct AttentionHeads {
     queries: Linear,
     keys: Linear,
     values: Linear,
-    /// Norms of each query and key head.
-    norms: [Option<Norm>; 2],
+    /// Norm of each query head.
+    query_norm: Option<Norm>,
+    /// Norm of each key head.
+    key_norm: Option<Norm>,
     attention: Attention,
     /// Index of the layer's rotary embedding.
     rope: usize,
@@ -26,36 +28,40 @@ pub(crate) struct AttentionHeads {
 // === impl AttentionHeads ===
 
 impl AttentionHeads {
-    /// Loads the attention of layer `number`.
+    /// Loads the attention of the layer with this index.
     ///
     /// # Errors
     /// If a tensor is missing or invalid.
     pub(crate) fn load(
         loader: &Loader<'_>,
-        number: usize,
+        layer: usize,
         tensors: LayerTensors,
         norms: &LayerNorms<Norm>,
     ) -> Result<Self> {
-        let (share, config) = (&loader.share, &loader.share.config);
+        let shard = &loader.shard;
+        let config = &loader.shard.config;
+
         // the only kind that `RopeTable::rotate` implements
-        let RopePairs::Halves = share.blueprint().rope_pairs;
+        let RopePairs::Halves = shard.blueprint().rope_pairs;
         let [query_bias, key_bias, value_bias] = tensors.biases.map_or([None, None, None], |biases| biases.map(Some));
+
         Ok(Self {
-            queries: loader.own(&tensors.queries, query_bias)?,
-            keys: loader.own(&tensors.keys, key_bias)?,
-            values: loader.own(&tensors.values, value_bias)?,
-            norms: [norms.queries.clone(), norms.keys.clone()],
+            queries: loader.output_split(&tensors.queries, query_bias)?,
+            keys: loader.output_split(&tensors.keys, key_bias)?,
+            values: loader.output_split(&tensors.values, value_bias)?,
+            query_norm: norms.queries.clone(),
+            key_norm: norms.keys.clone(),
             attention: Attention {
-                heads: share.heads,
-                kv_heads: share.kv_heads,
+                heads: shard.heads,
+                kv_heads: shard.kv_heads,
                 head_dim: config.head_dim,
                 scale: config.attention_scale as f32,
                 soft_cap: config.soft_cap.map(|cap| cap as f32),
-                window: config.layers[number].window,
+                window: config.layers[layer].window,
             },
-            rope: config.layers[number].rope,
-            gate: tensors.output_gate.map(|gate| loader.own(&gate, None)).transpose()?,
-            output: loader.summed(&tensors.output)?,
+            rope: config.layers[layer].rope,
+            gate: tensors.output_gate.map(|gate| loader.output_split(&gate, None)).transpose()?,
+            output: loader.input_split(&tensors.output)?,
         })
     }
 
@@ -63,13 +69,15 @@ impl AttentionHeads {
     ///
     /// # Errors
     /// If another rank has left.
-    pub(crate) fn keys_values(&self, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
+    pub(crate) fn write_keys_values(&self, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
         let StepBuffers { ropes, pool, y, packed, .. } = step;
+
         self.keys.forward(packed, &rows.adapters, y)?; // (rows, kv_heads x head_dim)
-        apply_rope(y, self.norms[1].as_ref(), rows, &ropes[self.rope]);
-        pool.write_keys(rows.first(), y);
+        apply_rope(y, self.key_norm.as_ref(), rows, &ropes[self.rope]);
+        pool.write_keys(rows.first_row(), y);
+
         self.values.forward(packed, &rows.adapters, y)?;
-        pool.write_values(rows.first(), y);
+        pool.write_values(rows.first_row(), y);
         Ok(())
     }
 
@@ -79,9 +87,11 @@ impl AttentionHeads {
     /// If another rank has left.
     pub(crate) fn forward(&self, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
         let StepBuffers { ropes, pool, x, y, packed, .. } = step;
+
         self.queries.forward(packed, &rows.adapters, y)?; // (rows, heads x head_dim)
-        apply_rope(y, self.norms[0].as_ref(), rows, &ropes[self.rope]);
+        apply_rope(y, self.query_norm.as_ref(), rows, &ropes[self.rope]);
         ops::attention(&self.attention, y, pool, rows, x); // (rows, heads x head_dim)
+
         if let Some(gate) = &self.gate {
             gate.forward(packed, &rows.adapters, y)?;
             ops::gate_attention(x, y);

@@ -6,14 +6,15 @@ use collective::Activations;
 
 use super::{AttentionHeads, DeltaRuleHeads, Linear, Loader, StepBuffers};
 use crate::error::Result;
-use crate::ops::{self, Norm};
+use crate::ops::{self, Norm, OutputRows};
 use crate::plan::RowBlock;
 
 /// One rank's shard of a transformer block.
 pub(crate) struct Block {
     norms: LayerNorms<Norm>,
     mixer: TokenMixer,
-    gate_up: [Linear; 2],
+    gate: Linear,
+    up: Linear,
     activation: Activation,
     down: Linear,
 }
@@ -27,30 +28,32 @@ enum TokenMixer {
 // === impl Block ===
 
 impl Block {
-    /// Loads layer `number`.
+    /// Loads the layer with this index.
     ///
     /// # Errors
     /// If a tensor is missing or invalid.
-    pub(crate) fn load(loader: &Loader<'_>, number: usize) -> Result<Self> {
-        let share = &loader.share;
-        let tensors = share.layer(number);
-        let norms = tensors.norms.try_map(|part| loader.norm(part))?;
+    pub(crate) fn load(loader: &Loader<'_>, layer: usize) -> Result<Self> {
+        let shard = &loader.shard;
+        let tensors = shard.layer(layer);
+        let norms = tensors.norms.try_map(|slice| loader.norm(slice))?;
+
         Ok(Self {
-            gate_up: [loader.own(&tensors.gate, None)?, loader.own(&tensors.up, None)?],
-            activation: share.blueprint().activation,
-            down: loader.summed(&tensors.down)?,
-            mixer: match (share.delta_rule, &tensors.delta_rule) {
-                (Some(sizes), Some(own)) => {
-                    TokenMixer::DeltaRule(Box::new(DeltaRuleHeads::load(loader, sizes, &tensors, own)?))
+            gate: loader.output_split(&tensors.gate, None)?,
+            up: loader.output_split(&tensors.up, None)?,
+            activation: shard.blueprint().activation,
+            down: loader.input_split(&tensors.down)?,
+            mixer: match (shard.delta_rule, &tensors.delta_rule) {
+                (Some(sizes), Some(rule)) => {
+                    TokenMixer::DeltaRule(Box::new(DeltaRuleHeads::load(loader, sizes, &tensors, rule)?))
                 }
-                _ => TokenMixer::Attention(Box::new(AttentionHeads::load(loader, number, tensors, &norms)?)),
+                _ => TokenMixer::Attention(Box::new(AttentionHeads::load(loader, layer, tensors, &norms)?)),
             },
             norms,
         })
     }
 
-    /// Computes what later tokens need of each range of rows, `h` [rows, hidden]: keys and values, or the states of a
-    /// gated delta rule. `only_ends` is true if [`forward`](Self::forward) follows for pooled rows only.
+    /// Computes what later tokens need of each block of the residual stream, [rows, hidden]: keys and values, or the
+    /// states of a gated delta rule. `outputs` are the rows for which [`forward`](Self::forward) follows.
     ///
     /// # Errors
     /// If another rank has left.
@@ -59,47 +62,56 @@ impl Block {
         blocks: &[Activations],
         plans: &[RowBlock],
         step: &mut StepBuffers,
-        only_ends: bool,
+        outputs: OutputRows,
     ) -> Result<()> {
-        for (h, rows) in blocks.iter().zip(plans) {
-            step.packed.fill(h, |h, x| ops::rms_norm(h, &self.norms.before_attention, x));
+        for (residual, rows) in blocks.iter().zip(plans) {
+            step.packed.fill(residual, |row, normed| ops::rms_norm(row, &self.norms.before_attention, normed));
             match &self.mixer {
-                TokenMixer::Attention(heads) => heads.keys_values(rows, step)?,
-                TokenMixer::DeltaRule(heads) => heads.inputs(rows, step)?,
+                TokenMixer::Attention(heads) => heads.write_keys_values(rows, step)?,
+                TokenMixer::DeltaRule(heads) => heads.write_inputs(rows, step)?,
             }
         }
+
         match &self.mixer {
             TokenMixer::Attention(_) => {}
-            TokenMixer::DeltaRule(heads) => heads.run(step, only_ends),
+            TokenMixer::DeltaRule(heads) => heads.run(step, outputs),
         }
         Ok(())
     }
 
-    /// Applies this layer to a range of rows of the residual stream, `h` [rows, hidden], after [`prepare`](Self::prepare).
+    /// Applies this layer to a range of rows of the residual stream, `residual` [rows, hidden], after
+    /// [`prepare`](Self::prepare).
     ///
     /// # Errors
     /// If another rank has left.
-    pub(crate) fn forward(&self, h: &mut Activations, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
-        let norms = &self.norms;
-        step.packed.fill(h, |h, x| ops::rms_norm(h, &norms.before_attention, x));
+    pub(crate) fn forward(&self, residual: &mut Activations, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
+        step.packed.fill(residual, |row, normed| ops::rms_norm(row, &self.norms.before_attention, normed));
         match &self.mixer {
             TokenMixer::Attention(heads) => heads.forward(rows, step)?,
             TokenMixer::DeltaRule(heads) => heads.forward(rows, step)?,
-        } // (rows, hidden)
+        }
+        ops::add_residual(residual, &mut step.y, self.norms.after_attention.as_ref());
+
+        step.packed.fill(residual, |row, normed| ops::rms_norm(row, &self.norms.before_mlp, normed));
+        self.feed_forward(rows, step)?;
+        ops::add_residual(residual, &mut step.y, self.norms.after_mlp.as_ref());
+        Ok(())
+    }
+
+    /// Computes the MLP for the rows in `step.packed`. The result is in `step.y`, [rows, hidden].
+    fn feed_forward(&self, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
         let StepBuffers { x, y, packed, activated, .. } = step;
-        ops::add(h, y, norms.after_attention.as_ref());
-        packed.fill(h, |h, x| ops::rms_norm(h, &norms.before_mlp, x));
-        let [gate, up] = &self.gate_up;
-        match (gate.unadapted(&rows.adapters), up.unadapted(&rows.adapters)) {
-            (Some(gate), Some(up)) => ops::gated([gate, up], self.activation, packed, activated),
+
+        match (self.gate.unadapted(&rows.adapters), self.up.unadapted(&rows.adapters)) {
+            (Some(gate), Some(up)) => ops::gated_matmul([gate, up], self.activation, packed, activated),
+            // the updates of adapters must be added before the activation, so it cannot be fused with the matmuls
             _ => {
-                gate.forward(packed, &rows.adapters, x)?;
-                up.forward(packed, &rows.adapters, y)?;
-                ops::gate(self.activation, x, y, activated);
+                self.gate.forward(packed, &rows.adapters, x)?;
+                self.up.forward(packed, &rows.adapters, y)?;
+                ops::gate_and_pack(self.activation, x, y, activated);
             }
         } // (rows, intermediate)
-        self.down.forward(activated, &rows.adapters, y)?; // (rows, hidden)
-        ops::add(h, y, norms.after_mlp.as_ref());
-        Ok(())
+
+        self.down.forward(activated, &rows.adapters, y)
     }
 }

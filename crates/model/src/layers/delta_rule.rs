@@ -4,7 +4,7 @@ use architecture::{Activation, DeltaRuleSizes, DeltaRuleTensors, LayerTensors};
 
 use super::{Linear, Loader, StepBuffers};
 use crate::error::Result;
-use crate::ops::{self, DeltaHeads, Norm, RecordPart};
+use crate::ops::{self, DeltaHeads, Norm, OutputRows, RecordPart};
 use crate::plan::RowBlock;
 
 /// One rank's heads of a layer's gated delta rule.
@@ -33,21 +33,31 @@ impl DeltaRuleHeads {
         loader: &Loader<'_>,
         sizes: DeltaRuleSizes,
         tensors: &LayerTensors,
-        own: &DeltaRuleTensors,
+        rule: &DeltaRuleTensors,
     ) -> Result<Self> {
         let LayerTensors { queries, keys, values, output, .. } = tensors;
-        let input = |slice| loader.own(slice, None);
-        let [of_queries, of_keys, of_values] = &own.convolutions;
+        let projection = |slice| loader.output_split(slice, None);
+        let [query_convolution, key_convolution, value_convolution] = &rule.convolutions;
         let filters = |slice| loader.weights.filters(slice);
         let gate = tensors.output_gate.as_ref().unwrap_or(values);
+
         Ok(Self {
-            inputs: [input(queries)?, input(keys)?, input(values)?, input(&own.strength)?, input(&own.decay)?],
-            decay_bias: loader.weights.vector(&own.decay_bias)?,
-            decay_rate: loader.weights.vector(&own.decay_rate)?.into_iter().map(|rate| -rate.exp()).collect(),
-            heads: DeltaHeads::new(sizes, &[filters(of_queries)?, filters(of_keys)?, filters(of_values)?]),
-            norm: Norm { weight: loader.weights.vector(&own.norm)?, eps: loader.share.config.norm_eps },
-            gate: input(gate)?,
-            output: loader.summed(output)?,
+            inputs: [
+                projection(queries)?,
+                projection(keys)?,
+                projection(values)?,
+                projection(&rule.strength)?,
+                projection(&rule.decay)?,
+            ],
+            decay_bias: loader.weights.vector(&rule.decay_bias)?,
+            decay_rate: loader.weights.vector(&rule.decay_rate)?.into_iter().map(|rate| -rate.exp()).collect(),
+            heads: DeltaHeads::new(
+                sizes,
+                &[filters(query_convolution)?, filters(key_convolution)?, filters(value_convolution)?],
+            ),
+            norm: Norm { weight: loader.weights.vector(&rule.norm)?, eps: loader.shard.config.norm_eps },
+            gate: projection(gate)?,
+            output: loader.input_split(output)?,
         })
     }
 
@@ -55,30 +65,31 @@ impl DeltaRuleHeads {
     ///
     /// # Errors
     /// If another rank has left.
-    pub(crate) fn inputs(&self, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
+    pub(crate) fn write_inputs(&self, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
         let StepBuffers { states, y, packed, .. } = step;
         let parts = [RecordPart::Query, RecordPart::Key, RecordPart::Values, RecordPart::Strengths, RecordPart::Decays];
-        for (input, part) in self.inputs.iter().zip(parts) {
-            input.forward(packed, &rows.adapters, y)?;
+
+        for (projection, part) in self.inputs.iter().zip(parts) {
+            projection.forward(packed, &rows.adapters, y)?;
             match part {
                 RecordPart::Query | RecordPart::Key | RecordPart::Values => {}
-                RecordPart::Strengths => y.values_mut().iter_mut().for_each(|x| *x = strength(*x)),
+                RecordPart::Strengths => y.values_mut().iter_mut().for_each(|x| *x = sigmoid(*x)),
                 RecordPart::Decays => {
                     let parameters = self.decay_bias.iter().zip(&self.decay_rate).cycle();
-                    y.values_mut()
-                        .iter_mut()
-                        .zip(parameters)
-                        .for_each(|(x, (bias, rate))| *x = rate * softplus(*x + bias));
+                    for (x, (bias, rate)) in y.values_mut().iter_mut().zip(parameters) {
+                        *x = rate * softplus(*x + bias);
+                    }
                 }
             }
-            states.write(rows.first(), part, y);
+
+            states.write(rows.first_row(), part, y);
         }
         Ok(())
     }
 
-    /// Computes the outputs of the rule in the step's pool: those of all tokens, or those at which sequences end.
-    pub(crate) fn run(&self, step: &mut StepBuffers, only_ends: bool) {
-        self.heads.run(&mut step.states, only_ends);
+    /// Computes the outputs of the rule in the step's pool.
+    pub(crate) fn run(&self, step: &mut StepBuffers, outputs: OutputRows) {
+        self.heads.run(&mut step.states, outputs);
     }
 
     /// Computes the rest of the layer's first half for the rows in `step.packed`. The result is in `step.y`, [rows,
@@ -90,14 +101,15 @@ impl DeltaRuleHeads {
         let StepBuffers { states, x, y, packed, .. } = step;
         states.read(&rows.sources, x); // (rows, value_heads x value_dim)
         ops::norm_runs(x, &self.norm);
+
         self.gate.forward(packed, &rows.adapters, y)?;
-        ops::gate(Activation::Silu, y, x, packed);
+        ops::gate_and_pack(Activation::Silu, y, x, packed);
         self.output.forward(packed, &rows.adapters, y)
     }
 }
 
 /// Returns 1 / (1 + e^-x), rounded once.
-fn strength(x: f32) -> f32 {
+fn sigmoid(x: f32) -> f32 {
     (1.0 / (1.0 + f64::from(-x).exp())) as f32
 }
 

@@ -25,13 +25,15 @@ impl Embedding {
     /// Looks up the embeddings of `tokens`: `[tokens, hidden]`. All ids must be in the vocabulary.
     pub(crate) fn forward(&self, tokens: &[u32]) -> Activations {
         let Self { weight, hidden, scale } = self;
+
         let mut rows = Vec::with_capacity(tokens.len() * hidden);
-        let mut wide = vec![0.0; *hidden];
+        let mut row_buffer = vec![0.0; *hidden];
         // adding 0.0 turns -0.0 into 0.0, which checksums distinguish
         let scaled = |value: &f32| if *scale == 1.0 { *value } else { value * scale + 0.0 };
+
         for &token in tokens {
             let row = token as usize * hidden..(token as usize + 1) * hidden;
-            rows.extend(weight.widened(row, &mut wide).iter().map(scaled));
+            rows.extend(weight.widened(row, &mut row_buffer).iter().map(scaled));
         }
         Activations::new(rows, *hidden)
     }

@@ -1,8 +1,8 @@
 //! The score head. It is computed on the host for every device, from the pooled rows after the final norm.
 //!
 //! On GPUs, each rank computes a partial score of a linear head, from its columns. On CPUs, rank 0 computes all columns
-//! and the others none, so that any number of ranks has the same bits. Partial results of other heads cannot be added up,
-//! so rank 0 always computes them alone. Each of their formulas has a file in `head/`.
+//! and the others none, so that any number of ranks has the same bits. Partial results of other heads cannot be added
+//! up, so rank 0 always computes them alone. Each of their formulas has a file in `head/`.
 
 mod gated;
 mod probability;
@@ -23,27 +23,27 @@ use crate::weights::Weights;
 
 /// One rank's part of a head. The outputs are the sums of all ranks' partial results.
 pub(crate) struct ScoreHead {
-    kind: Kind,
+    kind: HeadKind,
     outputs: usize,
     /// Index of the score, which becomes the first output.
-    score: usize,
+    score_index: usize,
     /// The rank's columns of a row.
     columns: Range<usize>,
 }
 
-enum Kind {
+enum HeadKind {
     /// The rank's columns of the row, and zeros elsewhere.
     Features,
     /// The rank's columns of the weight, [outputs, columns], and the bias on rank 0.
-    Linear(Vec<f32>, f32),
+    Linear { weight: Vec<f32>, bias: f32 },
     /// A head that rank 0 computes alone.
-    Whole(Box<dyn WholeHead>),
+    Nonlinear(Box<dyn NonlinearHead>),
     /// Zeros: rank 0 computes the whole score, or there is none.
-    Elsewhere,
+    Zero,
 }
 
-/// A head that is computed from whole rows.
-trait WholeHead: Send + Sync {
+/// A head whose partial results cannot be added up, so it is computed from whole rows.
+trait NonlinearHead: Send + Sync {
     /// Computes the outputs of each row, [rows, outputs].
     fn outputs(&self, rows: &Activations) -> Result<Vec<f32>>;
 }
@@ -57,10 +57,11 @@ impl ScoreHead {
         let Some(MatrixSlice { shape, .. }) = shard.head() else {
             return Ok(Self::features(hidden, columns));
         };
-        let score = shard.config.score;
-        if weights.is_only_a_base {
-            return Ok(Self { kind: Kind::Elsewhere, outputs: shape[0], score, columns });
+        let score_index = shard.config.score;
+        if weights.is_headless_base {
+            return Ok(Self { kind: HeadKind::Zero, outputs: shape[0], score_index, columns });
         }
+
         let head = weights.head().unwrap_or(&heads::LINEAR);
         // some tensors are for rank 0 only
         head.tensors().iter().for_each(|tensor| weights.ignore(tensor));
@@ -69,44 +70,46 @@ impl ScoreHead {
             HeadFormula::Gated(_) => 2 * (shape[0] - 1),
             _ => shape[0],
         };
-        let whole: Box<dyn WholeHead> = match head.formula {
+
+        let nonlinear: Box<dyn NonlinearHead> = match head.formula {
             HeadFormula::Linear { weight, bias } => {
-                let mut head = Self { score, ..Self::linear(&weights.matrix(weight, shape)?, shape[0], columns) };
-                if let (Kind::Linear(_, own), Some(bias), 0) = (&mut head.kind, bias, shard.rank) {
-                    *own = weights.tensor(bias, &[1])?[0];
-                }
-                return Ok(head);
+                let weight = select_columns(&weights.matrix(weight, shape)?, outputs, &columns);
+                // the sum over the ranks must contain the bias once
+                let bias = match bias {
+                    Some(name) if shard.rank == 0 => weights.tensor(name, &[1])?[0],
+                    _ => 0.0,
+                };
+                return Ok(Self { kind: HeadKind::Linear { weight, bias }, outputs, score_index, columns });
             }
             HeadFormula::FirstRow { weight } => {
                 let row = weights.first_rows(weight, [shard.config.vocab, hidden], 1)?;
                 return Ok(Self::linear(&row, shape[0], columns));
             }
-            _ if shard.rank > 0 => return Ok(Self { kind: Kind::Elsewhere, outputs, score, columns }),
+            _ if shard.rank > 0 => return Ok(Self { kind: HeadKind::Zero, outputs, score_index, columns }),
             HeadFormula::Gated(tensors) => {
                 let gate = shard.config.gate.clone().unwrap_or_default();
-                Box::new(Gated::load(weights, [outputs / 2, hidden], &gate, tensors)?)
+                Box::new(Gated::load(weights, outputs / 2, hidden, &gate, tensors)?)
             }
             HeadFormula::TwoLayers { first, second } => {
-                Box::new(TwoLayers::load(weights, hidden, [first, second], outputs)?)
+                Box::new(TwoLayers::load(weights, hidden, first, second, outputs)?)
             }
             HeadFormula::Probability { first, second } => {
-                Box::new(Probability(TwoLayers::load(weights, hidden, [first, second], 2)?))
+                Box::new(Probability(TwoLayers::load(weights, hidden, first, second, 2)?))
             }
         };
-        Ok(Self { kind: Kind::Whole(whole), outputs, score, columns })
+        Ok(Self { kind: HeadKind::Nonlinear(nonlinear), outputs, score_index, columns })
     }
 
     /// Creates a linear head from a rank's columns of `weight` [outputs, hidden].
     pub(crate) fn linear(weight: &[f32], outputs: usize, columns: Range<usize>) -> Self {
-        let hidden = weight.len() / outputs.max(1);
-        let own = weight.chunks_exact(hidden).flat_map(|row| &row[columns.clone()]);
-        Self { kind: Kind::Linear(own.copied().collect(), 0.0), outputs, score: 0, columns }
+        let kind = HeadKind::Linear { weight: select_columns(weight, outputs, &columns), bias: 0.0 };
+        Self { kind, outputs, score_index: 0, columns }
     }
 
     /// Creates a head for features: it returns the rank's columns of a row, and zeros elsewhere. The sum over the ranks
     /// is exact.
     pub(crate) fn features(hidden: usize, columns: Range<usize>) -> Self {
-        Self { kind: Kind::Features, outputs: hidden, score: 0, columns }
+        Self { kind: HeadKind::Features, outputs: hidden, score_index: 0, columns }
     }
 
     pub(crate) fn outputs(&self) -> usize {
@@ -118,22 +121,26 @@ impl ScoreHead {
     /// # Errors
     /// None in practice: no other rank takes part.
     pub(crate) fn forward(&self, rows: &Activations, partials: &mut Partials) -> Result<()> {
-        let whole = match &self.kind {
-            Kind::Whole(head) => head.outputs(rows)?,
+        let nonlinear = match &self.kind {
+            HeadKind::Nonlinear(head) => head.outputs(rows)?,
             _ => Vec::new(),
         };
+
         let mut values = vec![0.0; self.outputs];
-        for (number, row) in rows.values().chunks_exact(rows.columns()).enumerate() {
+        for (index, row) in rows.values().chunks_exact(rows.columns()).enumerate() {
             match &self.kind {
-                Kind::Features => values[self.columns.clone()].copy_from_slice(&row[self.columns.clone()]),
-                Kind::Linear(weight, bias) => {
-                    let weights = weight.chunks_exact(self.columns.len().max(1));
-                    values.iter_mut().zip(weights).for_each(|(value, weight)| *value = self.part(row, weight, *bias));
+                HeadKind::Features => values[self.columns.clone()].copy_from_slice(&row[self.columns.clone()]),
+                HeadKind::Linear { weight, bias } => {
+                    for (value, weight) in values.iter_mut().zip(weight.chunks_exact(self.columns.len().max(1))) {
+                        *value = self.partial_score(row, weight, *bias);
+                    }
                 }
-                Kind::Whole(_) => values.copy_from_slice(&whole[number * self.outputs..][..self.outputs]),
-                Kind::Elsewhere => {}
+                HeadKind::Nonlinear(_) => values.copy_from_slice(&nonlinear[index * self.outputs..][..self.outputs]),
+                HeadKind::Zero => {}
             }
-            values[..=self.score].rotate_right(1);
+
+            // the score becomes the first output, and the others keep their order
+            values[..=self.score_index].rotate_right(1);
             partials.push(Partial { values: &values, checksum: checksum(row) });
         }
         Ok(())
@@ -141,9 +148,15 @@ impl ScoreHead {
 
     /// Computes the dot product over the rank's columns in f64 and in a fixed order. This costs little, because there
     /// are few rows.
-    fn part(&self, row: &[f32], weight: &[f32], bias: f32) -> f32 {
+    fn partial_score(&self, row: &[f32], weight: &[f32], bias: f32) -> f32 {
         (dot(&row[self.columns.clone()], weight) + f64::from(bias)) as f32
     }
+}
+
+/// Returns some columns of `weight` [outputs, hidden].
+fn select_columns(weight: &[f32], outputs: usize, columns: &Range<usize>) -> Vec<f32> {
+    let hidden = weight.len() / outputs.max(1);
+    weight.chunks_exact(hidden).flat_map(|row| &row[columns.clone()]).copied().collect()
 }
 
 /// Computes a dot product in f64 and in a fixed order.
@@ -153,9 +166,9 @@ fn dot(row: &[f32], weight: &[f32]) -> f64 {
 
 /// Returns the FNV-1a hash of the bits of a row, with one step per number.
 fn checksum(row: &[f32]) -> u64 {
-    const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
-    const PRIME: u64 = 0x0000_0100_0000_01b3;
-    row.iter().fold(OFFSET, |hash, x| (hash ^ u64::from(x.to_bits())).wrapping_mul(PRIME))
+    const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
+    const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
+    row.iter().fold(FNV_OFFSET, |hash, x| (hash ^ u64::from(x.to_bits())).wrapping_mul(FNV_PRIME))
 }
 
 #[cfg(test)]

@@ -22,12 +22,12 @@ impl ScoreHeads {
         model: &Weights,
         adapted: &[Weights],
     ) -> Result<Self> {
-        let all = std::iter::once(model).chain(adapted);
-        all.map(|weights| ScoreHead::load(shard, columns.clone(), weights)).collect()
+        let variants = std::iter::once(model).chain(adapted);
+        variants.map(|weights| ScoreHead::load(shard, columns.clone(), weights)).collect()
     }
 
     /// Returns an empty list of results.
-    pub(crate) fn no_partials(&self) -> Partials {
+    pub(crate) fn empty_partials(&self) -> Partials {
         Partials::empty(self.0[0].outputs())
     }
 
@@ -37,10 +37,11 @@ impl ScoreHeads {
     /// Those of [`ScoreHead::forward`].
     pub(crate) fn forward(&self, rows: &Activations, adapters: &[AdapterRows], partials: &mut Partials) -> Result<()> {
         let width = rows.columns();
-        adapters.iter().try_for_each(|AdapterRows { rows: own, adapter }| {
-            let own = rows.values()[own.start * width..own.end * width].to_vec();
-            self.0[*adapter].forward(&Activations::new(own, width), partials)
-        })
+        for run in adapters {
+            let values = rows.values()[run.rows.start * width..run.rows.end * width].to_vec();
+            self.0[run.adapter].forward(&Activations::new(values, width), partials)?;
+        }
+        Ok(())
     }
 }
 

@@ -14,34 +14,34 @@ pub(crate) struct Linear {
     weight: Arc<PackedWeights>,
     /// The updates by adapters 1, 2, ...; None for an adapter that leaves this projection as it is.
     adapters: Vec<Option<LowRankWeights>>,
-    then: Epilogue,
+    epilogue: Epilogue,
 }
 
 /// The operation that follows the matmul.
 enum Epilogue {
-    Nothing,
+    None,
     /// Adds a bias, `[out]`.
     Bias(Vec<f32>),
     /// Sums the partial results of all ranks, for a projection that is split by input.
-    Sum(Arc<dyn Collective>),
+    AllReduce(Arc<dyn Collective>),
 }
 
 // === impl Linear ===
 
 impl Linear {
     /// Creates a projection whose result stays on this rank: a whole projection, or one that is split by output.
-    pub(crate) fn own(weight: impl Into<Arc<PackedWeights>>) -> Self {
-        Self { weight: weight.into(), adapters: Vec::new(), then: Epilogue::Nothing }
+    pub(crate) fn local(weight: impl Into<Arc<PackedWeights>>) -> Self {
+        Self { weight: weight.into(), adapters: Vec::new(), epilogue: Epilogue::None }
     }
 
-    /// Creates a projection like [`own`](Self::own), with a bias `[out]`.
+    /// Creates a projection like [`local`](Self::own), with a bias `[out]`.
     pub(crate) fn biased(weight: impl Into<Arc<PackedWeights>>, bias: Vec<f32>) -> Self {
-        Self { weight: weight.into(), adapters: Vec::new(), then: Epilogue::Bias(bias) }
+        Self { weight: weight.into(), adapters: Vec::new(), epilogue: Epilogue::Bias(bias) }
     }
 
     /// Creates a projection that is split by input. Its results are summed over the ranks.
     pub(crate) fn summed(weight: impl Into<Arc<PackedWeights>>, collective: Arc<dyn Collective>) -> Self {
-        Self { weight: weight.into(), adapters: Vec::new(), then: Epilogue::Sum(collective) }
+        Self { weight: weight.into(), adapters: Vec::new(), epilogue: Epilogue::AllReduce(collective) }
     }
 
     /// Adds the updates by adapters 1, 2, ...
@@ -65,23 +65,28 @@ impl Linear {
     /// If another rank has left.
     pub(crate) fn forward(&self, x: &PackedRows, adapters: &[AdapterRows], to: &mut Activations) -> Result<()> {
         self.weight.multiply(x, to);
-        let updates = adapters.iter().filter_map(|own| Some((self.adapter(own.adapter)?, &own.rows)));
-        let inner = updates.clone().flat_map(|(update, rows)| update.inner(x, rows));
+
+        // the products x A of all adapters share one buffer, so that one all-reduce covers them
+        let updates = adapters.iter().filter_map(|run| Some((self.adapter(run.adapter)?, &run.rows)));
+        let inner = updates.clone().flat_map(|(update, rows)| update.multiply_a(x, rows));
         let mut inner = Activations::new(inner.collect(), 1);
-        if let Epilogue::Sum(collective) = &self.then {
+        if let Epilogue::AllReduce(collective) = &self.epilogue {
             collective.all_reduce(to)?;
             if inner.rows() > 0 {
                 collective.all_reduce(&mut inner)?;
             }
         }
-        let mut inner = inner.values();
+
+        let mut remaining = inner.values();
         for (update, rows) in updates {
-            let own = inner.split_off(..rows.len() * update.rank()).unwrap_or_default();
-            update.add(own, rows, to);
+            let inner = remaining.split_off(..rows.len() * update.rank()).unwrap_or_default();
+            update.add_times_b(inner, rows, to);
         }
-        if let Epilogue::Bias(bias) = &self.then {
-            let rows = to.values_mut().chunks_exact_mut(bias.len());
-            rows.for_each(|row| row.iter_mut().zip(bias).for_each(|(x, bias)| *x += bias));
+
+        if let Epilogue::Bias(bias) = &self.epilogue {
+            for row in to.values_mut().chunks_exact_mut(bias.len()) {
+                row.iter_mut().zip(bias).for_each(|(x, bias)| *x += bias);
+            }
         }
         Ok(())
     }

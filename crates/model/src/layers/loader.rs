@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use architecture::Dtype;
-use architecture::ModelShard;
-use architecture::{MatrixSlice, VectorSlice};
+use architecture::{Dtype, MatrixSlice, ModelShard, VectorSlice};
 use collective::Collective;
 
 use super::{Embedding, Linear, ScoreHeads};
@@ -14,7 +12,7 @@ use crate::weights::Weights;
 
 /// A checkpoint and the shard that a rank loads of it.
 pub(crate) struct Loader<'a> {
-    pub(crate) share: ModelShard,
+    pub(crate) shard: ModelShard,
     pub(crate) weights: &'a Weights,
     /// The checkpoint with each adapter that is computed beside it.
     pub(crate) adapted: &'a [Weights],
@@ -25,23 +23,24 @@ pub(crate) struct Loader<'a> {
 
 impl Loader<'_> {
     /// Loads a projection that is split by output.
-    pub(crate) fn own(&self, slice: &MatrixSlice, bias: Option<VectorSlice>) -> Result<Linear> {
+    pub(crate) fn output_split(&self, slice: &MatrixSlice, bias: Option<VectorSlice>) -> Result<Linear> {
         let weight = self.weights.shared_packed(slice, 1)?;
         let linear = match bias {
-            None => Linear::own(weight),
-            Some(part) => Linear::biased(weight, self.weights.vector(&part)?),
+            None => Linear::local(weight),
+            Some(bias) => Linear::biased(weight, self.weights.vector(&bias)?),
         };
         Ok(linear.with_adapters(self.updates(slice)))
     }
 
     /// Loads a projection that is split by input.
-    pub(crate) fn summed(&self, slice: &MatrixSlice) -> Result<Linear> {
-        let leaves = self.share.leaves(slice).unwrap_or(1);
+    pub(crate) fn input_split(&self, slice: &MatrixSlice) -> Result<Linear> {
+        let leaves = self.shard.leaves(slice).unwrap_or(1);
         let weight = self.weights.shared_packed(slice, leaves)?;
-        let linear = match self.share.world_size {
-            1 => Linear::own(weight),
+        let linear = match self.shard.world_size {
+            1 => Linear::local(weight),
             _ => Linear::summed(weight, Arc::clone(&self.collective)),
         };
+
         let updates = self.updates(slice).into_iter();
         Ok(linear.with_adapters(updates.map(|update| Some(update?.with_leaves(leaves))).collect()))
     }
@@ -51,22 +50,23 @@ impl Loader<'_> {
         self.adapted.iter().map(|weights| weights.update_of(slice)).collect()
     }
 
-    pub(crate) fn norm(&self, part: &VectorSlice) -> Result<Norm> {
-        let (stored, offset) = (self.weights.vector(part)?, self.share.blueprint().norm_weight.offset());
-        Ok(Norm { weight: stored.into_iter().map(|w| w + offset).collect(), eps: self.share.config.norm_eps })
+    pub(crate) fn norm(&self, slice: &VectorSlice) -> Result<Norm> {
+        let stored = self.weights.vector(slice)?;
+        let offset = self.shard.blueprint().norm_weight.offset();
+        Ok(Norm { weight: stored.into_iter().map(|w| w + offset).collect(), eps: self.shard.config.norm_eps })
     }
 
     pub(crate) fn embedding(&self) -> Result<Embedding> {
-        let slice = self.share.embedding();
+        let slice = self.shard.embedding();
         let hidden = slice.shape[1];
-        let scale = self.share.blueprint().embedding_scale.factor(hidden, Dtype::F32) as f32;
+        let scale = self.shard.blueprint().embedding_scale.factor(hidden, Dtype::F32) as f32;
         Ok(Embedding::new(self.weights.shared_as_stored(&slice)?, hidden, scale))
     }
 
-    /// Loads the head of the model, and the one of each adapter. Rank 0 computes all columns, so that the number of ranks
-    /// changes no bit.
+    /// Loads the head of the model, and the one of each adapter. Rank 0 computes all columns, so that the number of
+    /// ranks changes no bit.
     pub(crate) fn heads(&self) -> Result<ScoreHeads> {
-        let columns = if self.share.rank == 0 { 0..self.share.config.hidden } else { 0..0 };
-        ScoreHeads::load(&self.share, &columns, self.weights, self.adapted)
+        let columns = if self.shard.rank == 0 { 0..self.shard.config.hidden } else { 0..0 };
+        ScoreHeads::load(&self.shard, &columns, self.weights, self.adapted)
     }
 }

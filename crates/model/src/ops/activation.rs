@@ -10,8 +10,8 @@ use super::{task_rows, vectorised};
 
 /// Multiplies `x` by sigmoid(gate). Both have the same shape.
 pub(crate) fn gate_attention(x: &mut Activations, gate: &Activations) {
-    let task = task_rows(gate.columns()) * gate.columns();
-    x.values_mut().par_chunks_mut(task).zip(gate.values().par_chunks(task)).for_each(|(x, gate)| {
+    let task_len = task_rows(gate.columns()) * gate.columns();
+    x.values_mut().par_chunks_mut(task_len).zip(gate.values().par_chunks(task_len)).for_each(|(x, gate)| {
         vectorised(
             #[inline(always)]
             || {

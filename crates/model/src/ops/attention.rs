@@ -1,9 +1,9 @@
 //! Attention of query rows to the keys of their conversation, which may be in several places of the pool.
 //!
-//! Keys are processed in blocks that begin at multiples of [`BLOCK`] positions. Each query has a running maximum and
-//! sum (the online softmax of FlashAttention, Dao et al. 2022). A query is part of exactly the blocks that contain keys
-//! it attends to, and executes the same instructions in them. So its result depends only on its own keys, and not on
-//! the other rows of its tile or on the boundaries of segments.
+//! Keys are processed in blocks that begin at multiples of [`KEY_BLOCK`] positions. Each query has a running maximum
+//! and sum (the online softmax of FlashAttention, Dao et al. 2022). A query is part of exactly the blocks that contain
+//! keys it attends to, and executes the same instructions in them. So its result depends only on its own keys, and not
+//! on the other rows of its tile or on the boundaries of segments.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -12,15 +12,15 @@ use collective::Activations;
 use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
-use super::math::{exp, largest, sum, tanh_all};
-use super::pool::PAGE;
-use super::product::{PADDING, Product};
-use super::tile::{VECTORS, copy};
+use super::math::{exp, max_lane, sum_lanes, tanh_all};
+use super::pool::PAGE_TOKENS;
+use super::product::{Product, WIDTH_MULTIPLE};
+use super::tile::{STRIP_VECTORS, copy};
 use super::{KvPool, dispatch};
-use crate::plan::{KeyRun, RowBlock, key_runs};
+use crate::plan::{KeyRun, QueryTile, RowBlock, key_runs};
 
 /// Number of keys in a block. Blocks begin at multiples of it.
-const BLOCK: usize = 64;
+const KEY_BLOCK: usize = 64;
 
 /// The attention parameters of one rank.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -39,28 +39,40 @@ pub(crate) struct Attention {
 /// Computes attention of `queries` [rows, heads x head_dim] to the keys in the pool that belong to their tiles.
 pub(crate) fn attention(spec: &Attention, queries: &Activations, pool: &KvPool, rows: &RowBlock, to: &mut Activations) {
     let width = spec.heads * spec.head_dim;
+
+    // one task for each tile and key/value head, which owns its part of the output
     let mut tasks = Vec::with_capacity(rows.tiles.len() * spec.kv_heads);
     let mut outputs = to.reshape(queries.rows(), width).chunks_exact_mut(width);
     for tile in &rows.tiles {
-        let mut of_heads: Vec<_> = (0..spec.kv_heads).map(|kv_head| (tile, kv_head, Vec::new())).collect();
+        let mut head_tasks: Vec<_> =
+            (0..spec.kv_heads).map(|kv_head| HeadTask { tile, kv_head, output: Vec::new() }).collect();
         for row in outputs.by_ref().take(tile.rows.len()) {
-            let groups = row.chunks_exact_mut(width / spec.kv_heads);
-            of_heads.iter_mut().zip(groups).for_each(|((_, _, output), group)| output.push(group));
+            for (task, group) in head_tasks.iter_mut().zip(row.chunks_exact_mut(width / spec.kv_heads)) {
+                task.output.push(group);
+            }
         }
-        tasks.extend(of_heads);
+        tasks.extend(head_tasks);
     }
-    tasks.into_par_iter().with_max_len(1).for_each(|(tile, kv_head, output)| {
+
+    tasks.into_par_iter().with_max_len(1).for_each(|HeadTask { tile, kv_head, output }| {
         let queries = &queries.values()[tile.rows.start * width..tile.rows.end * width];
         let positions = &rows.positions[tile.rows.clone()];
         let runs = &key_runs(&pool.segments, tile.segment);
         SCRATCH.with_borrow_mut(|scratch| {
-            dispatch(TileTask { spec, positions, runs, kv_head, queries, pool, output, scratch });
+            dispatch(TileKernel { spec, positions, runs, kv_head, queries, pool, output, scratch });
         });
     });
 }
 
+/// A tile of queries and a key/value head, before a thread takes them.
+struct HeadTask<'a> {
+    tile: &'a QueryTile,
+    kv_head: usize,
+    output: Vec<&'a mut [f32]>,
+}
+
 /// Attention of one tile of queries for the query heads that share a key/value head.
-struct TileTask<'a> {
+struct TileKernel<'a> {
     spec: &'a Attention,
     /// Position of each row, in ascending order.
     positions: &'a [u32],
@@ -81,9 +93,9 @@ struct Scratch {
     queries: Activations,
     /// `[strip of keys][head_dim][keys of a strip]`. A strip is the width of the innermost loop.
     keys: Activations,
-    /// `[strip of columns][BLOCK][columns of a strip]`.
+    /// `[strip of columns][KEY_BLOCK][columns of a strip]`.
     values: Activations,
-    /// `[query vectors, BLOCK]`: scores, later their exponentials.
+    /// `[query vectors, KEY_BLOCK]`: scores, later their exponentials.
     scores: Activations,
     /// `[query vectors, padded head_dim]`.
     sums: Activations,
@@ -98,43 +110,45 @@ thread_local! {
 /// The running state of one query vector's softmax.
 #[derive(Clone, Copy)]
 struct Softmax {
-    largest: f32,
+    max: f32,
     total: f32,
 }
 
 // === impl Scratch ===
 
 impl Scratch {
-    fn begin(&mut self, vectors: usize, head_dim: usize) {
-        let padded = head_dim.next_multiple_of(PADDING);
+    /// Sizes the buffers for a number of query vectors, and resets the sums.
+    fn reset(&mut self, vectors: usize, head_dim: usize) {
+        let padded = head_dim.next_multiple_of(WIDTH_MULTIPLE);
         self.queries.reshape(vectors, head_dim);
-        self.keys.reshape(head_dim, BLOCK);
-        self.values.reshape(BLOCK, padded);
-        self.scores.reshape(vectors, BLOCK);
+        self.keys.reshape(head_dim, KEY_BLOCK);
+        self.values.reshape(KEY_BLOCK, padded);
+        self.scores.reshape(vectors, KEY_BLOCK);
         self.sums.reshape(vectors, padded).fill(0.0);
         self.softmax.clear();
-        self.softmax.resize(vectors, Softmax { largest: f32::NEG_INFINITY, total: 0.0 });
+        self.softmax.resize(vectors, Softmax { max: f32::NEG_INFINITY, total: 0.0 });
     }
 }
 
-// === impl TileTask ===
+// === impl TileKernel ===
 
-impl WithSimd for TileTask<'_> {
+impl WithSimd for TileKernel<'_> {
     type Output = ();
 
     #[inline(always)]
     fn with_simd<S: Simd>(mut self, simd: S) {
-        let (Some(&first), Some(&last)) = (self.positions.first(), self.positions.last()) else { return };
+        let Some(&first) = self.positions.first() else { return };
+        let Some(&last) = self.positions.last() else { return };
 
-        self.begin();
-        for block in self.lowest_key(first as usize) / BLOCK..=last as usize / BLOCK {
-            self.take_block(simd, block * BLOCK);
+        self.load_queries();
+        for block in self.lowest_key(first as usize) / KEY_BLOCK..=last as usize / KEY_BLOCK {
+            self.add_block(simd, block * KEY_BLOCK);
         }
         self.finish();
     }
 }
 
-impl TileTask<'_> {
+impl TileKernel<'_> {
     /// Returns the number of query heads that share a key/value head.
     fn group(&self) -> usize {
         self.spec.heads / self.spec.kv_heads
@@ -147,10 +161,11 @@ impl TileTask<'_> {
 
     /// Copies the queries of the group into the buffer.
     #[inline(always)]
-    fn begin(&mut self) {
+    fn load_queries(&mut self) {
         let Attention { heads, head_dim, .. } = *self.spec;
         let group = self.group();
-        self.scratch.begin(self.positions.len() * group, head_dim);
+        self.scratch.reset(self.positions.len() * group, head_dim);
+
         let start = self.kv_head * group * head_dim;
         let rows = self.queries.chunks_exact(heads * head_dim);
         for (to, row) in self.scratch.queries.values_mut().chunks_exact_mut(group * head_dim).zip(rows) {
@@ -158,48 +173,55 @@ impl TileTask<'_> {
         }
     }
 
-    /// Adds the contribution of the keys at positions `start .. start + BLOCK` to the sums of the queries.
+    /// Adds the contribution of the keys at positions `start .. start + KEY_BLOCK` to the sums of the queries.
     #[inline(always)]
-    fn take_block<S: Simd>(&mut self, simd: S, start: usize) {
+    fn add_block<S: Simd>(&mut self, simd: S, start: usize) {
         let Attention { head_dim, window, .. } = *self.spec;
-        let padded = head_dim.next_multiple_of(PADDING);
+        let padded = head_dim.next_multiple_of(WIDTH_MULTIPLE);
         let positions = self.positions;
 
         // the rows that attend to a key of this block: not before its start, and not after the window has passed its
         // end
         let first_row = positions.partition_point(|&position| (position as usize) < start);
-        let rows = first_row..positions.partition_point(|&position| self.lowest_key(position as usize) < start + BLOCK);
+        let rows =
+            first_row..positions.partition_point(|&position| self.lowest_key(position as usize) < start + KEY_BLOCK);
         let Some(&last) = positions[rows.clone()].last() else { return };
-        let end = (start + BLOCK).min(last as usize + 1);
-        self.gather::<S>(start..end);
+        let end = (start + KEY_BLOCK).min(last as usize + 1);
+        self.gather_keys_values::<S>(start..end);
 
         let group = self.group();
         let vectors = rows.start * group..rows.end * group;
         let Scratch { queries, keys, values, scores, sums, softmax } = &mut *self.scratch;
-        let (scores, sums) = (scores.values_mut(), sums.values_mut());
+        let scores = scores.values_mut();
+        let sums = sums.values_mut();
+
+        // scores = queries x keys
         Product {
             a: &queries.values()[vectors.start * head_dim..vectors.end * head_dim],
             a_width: head_dim,
             depth: head_dim,
             b: keys.values(),
             b_depth: head_dim,
-            b_width: BLOCK,
+            b_width: KEY_BLOCK,
         }
-        .set(simd, &mut scores[vectors.start * BLOCK..vectors.end * BLOCK]);
+        .set(simd, &mut scores[vectors.start * KEY_BLOCK..vectors.end * KEY_BLOCK]);
+
         for vector in vectors.clone() {
             let position = positions[vector / group] as usize;
             let lowest = window.map_or(0, |window| (position + 1).saturating_sub(window));
-            let visible = lowest.saturating_sub(start)..(position + 1 - start).min(BLOCK);
-            let scores = &mut scores[vector * BLOCK..(vector + 1) * BLOCK];
+            let visible = lowest.saturating_sub(start)..(position + 1 - start).min(KEY_BLOCK);
+            let scores = &mut scores[vector * KEY_BLOCK..(vector + 1) * KEY_BLOCK];
             let sums = &mut sums[vector * padded..(vector + 1) * padded];
-            softmax[vector].take(self.spec, scores, visible, sums);
+            softmax[vector].update(self.spec, scores, visible, sums);
         }
+
+        // sums += exponentials x values
         Product {
-            a: &scores[vectors.start * BLOCK..vectors.end * BLOCK],
-            a_width: BLOCK,
+            a: &scores[vectors.start * KEY_BLOCK..vectors.end * KEY_BLOCK],
+            a_width: KEY_BLOCK,
             depth: end - start,
             b: values.values(),
-            b_depth: BLOCK,
+            b_depth: KEY_BLOCK,
             b_width: padded,
         }
         .add(simd, &mut sums[vectors.start * padded..vectors.end * padded]);
@@ -207,22 +229,25 @@ impl TileTask<'_> {
 
     /// Copies the keys and values of a range of positions from their segments in the pool.
     #[inline(always)]
-    fn gather<S: Simd>(&mut self, positions: Range<usize>) {
-        let strip = VECTORS * S::F32_LANES;
-        let (head_dim, Scratch { keys, values, .. }) = (self.spec.head_dim, &mut *self.scratch);
+    fn gather_keys_values<S: Simd>(&mut self, positions: Range<usize>) {
+        let strip = STRIP_VECTORS * S::F32_LANES;
+        let head_dim = self.spec.head_dim;
+        let Scratch { keys, values, .. } = &mut *self.scratch;
         for part in self.pool.read(self.runs, self.kv_head, positions.clone()) {
-            let own = part.positions.start - positions.start..part.positions.end - positions.start;
-            for (to, start) in keys.values_mut().chunks_exact_mut(head_dim * strip).zip((0..BLOCK).step_by(strip)) {
-                let columns = own.start.max(start)..own.end.min(start + strip);
+            let block_columns = part.positions.start - positions.start..part.positions.end - positions.start;
+            for (to, start) in keys.values_mut().chunks_exact_mut(head_dim * strip).zip((0..KEY_BLOCK).step_by(strip)) {
+                let columns = block_columns.start.max(start)..block_columns.end.min(start + strip);
                 if columns.is_empty() {
                     continue;
                 }
-                for (to, from) in to.chunks_exact_mut(strip).zip(part.keys[columns.start - own.start..].chunks(PAGE)) {
+                let dimensions = part.keys[columns.start - block_columns.start..].chunks(PAGE_TOKENS);
+                for (to, from) in to.chunks_exact_mut(strip).zip(dimensions) {
                     copy::<S>(&mut to[columns.start - start..][..columns.len()], &from[..columns.len()]);
                 }
             }
-            for (row, from) in own.zip(part.values.chunks_exact(head_dim)) {
-                for (to, from) in values.values_mut().chunks_exact_mut(BLOCK * strip).zip(from.chunks(strip)) {
+
+            for (row, from) in block_columns.zip(part.values.chunks_exact(head_dim)) {
+                for (to, from) in values.values_mut().chunks_exact_mut(KEY_BLOCK * strip).zip(from.chunks(strip)) {
                     copy::<S>(&mut to[row * strip..][..from.len()], from);
                 }
             }
@@ -233,7 +258,7 @@ impl TileTask<'_> {
     #[inline(always)]
     fn finish(&mut self) {
         let head_dim = self.spec.head_dim;
-        let padded = head_dim.next_multiple_of(PADDING);
+        let padded = head_dim.next_multiple_of(WIDTH_MULTIPLE);
         let heads = self.output.iter_mut().flat_map(|row| row.chunks_exact_mut(head_dim));
         let vectors = self.scratch.sums.values().chunks_exact(padded).zip(&self.scratch.softmax);
         for (output, (sums, softmax)) in heads.zip(vectors) {
@@ -249,8 +274,8 @@ impl TileTask<'_> {
 impl Softmax {
     /// Converts the products of a block to exponentials. Rescales the earlier sums if the maximum has grown.
     #[inline(always)]
-    fn take(&mut self, spec: &Attention, scores: &mut [f32], visible: Range<usize>, sums: &mut [f32]) {
-        let Some((scores, _)) = scores.split_first_chunk_mut::<BLOCK>() else { return };
+    fn update(&mut self, spec: &Attention, scores: &mut [f32], visible: Range<usize>, sums: &mut [f32]) {
+        let Some((scores, _)) = scores.split_first_chunk_mut::<KEY_BLOCK>() else { return };
         let scale = spec.soft_cap.map_or(spec.scale, |cap| spec.scale / cap);
         for score in scores.iter_mut() {
             *score *= scale;
@@ -261,30 +286,34 @@ impl Softmax {
                 *score *= cap;
             }
         }
+
         scores[..visible.start].fill(f32::NEG_INFINITY);
         scores[visible.end..].fill(f32::NEG_INFINITY);
+
         let mut lanes = [f32::NEG_INFINITY; 16];
         for chunk in scores.as_chunks::<16>().0 {
             for (lane, &score) in lanes.iter_mut().zip(chunk) {
                 *lane = if score > *lane { score } else { *lane };
             }
         }
-        let largest = self.largest.max(largest(lanes));
-        if largest > self.largest {
-            let shrink = exp(self.largest - largest);
-            self.total *= shrink;
+
+        let max = self.max.max(max_lane(lanes));
+        if max > self.max {
+            let correction = exp(self.max - max);
+            self.total *= correction;
             for sum in sums {
-                *sum *= shrink;
+                *sum *= correction;
             }
-            self.largest = largest;
+            self.max = max;
         }
+
         let mut totals = [0.0f32; 16];
         for chunk in scores.as_chunks_mut::<16>().0 {
             for (total, score) in totals.iter_mut().zip(chunk) {
-                *score = exp(*score - largest);
+                *score = exp(*score - max);
                 *total += *score;
             }
         }
-        self.total += sum(totals);
+        self.total += sum_lanes(totals);
     }
 }

@@ -7,13 +7,13 @@
 //! S = exp(g) S;   u = beta (v - S^T k);   S = S + k u^T;   output = S^T q
 //! ```
 //!
-//! Tokens are computed in chunks, which begin at multiples of [`CHUNK`] positions ([`chunk`]). The result of a token
-//! depends on the state at the start of its chunk and on the earlier tokens of the chunk, in order. So it has the same
-//! bits in every batch, wherever segments begin and end.
+//! Tokens are computed in chunks, which begin at multiples of [`CHUNK_TOKENS`] positions ([`chunk`]). The result of a
+//! token depends on the state at the start of its chunk and on the earlier tokens of the chunk, in order. So it has the
+//! same bits in every batch, wherever segments begin and end.
 //!
-//! A segment passes its state on to the segments that follow. If there are several, the smaller branches of the tree get
-//! a copy first, and the largest continues with the state itself. So there are never more than log2(tokens) copies of a
-//! head's state for each thread.
+//! A segment passes its state on to the segments that follow. If there are several, the smaller branches of the tree
+//! get a copy first, and the largest continues with the state itself. So there are never more than log2(tokens) copies
+//! of a head's state for each thread.
 
 mod chunk;
 
@@ -26,10 +26,10 @@ use rayon::prelude::*;
 use self::chunk::{ChunkBuffers, HeadState};
 use super::Norm;
 use crate::batch::{PackedBatch, Segment};
-use crate::plan::joined_between_forks;
+use crate::plan::join_between_forks;
 
 /// Number of tokens in a chunk.
-const CHUNK: usize = 64;
+const CHUNK_TOKENS: usize = 64;
 /// Number that is added to the sum of squares of a query or key before its root.
 const EPSILON: f32 = 1e-6;
 
@@ -66,6 +66,14 @@ pub(crate) enum RecordPart {
     Decays,
 }
 
+/// The rows whose outputs a gated delta rule computes. The state passes through all rows in any case.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum OutputRows {
+    All,
+    /// The rows at which sequences end.
+    Pooled,
+}
+
 /// A segment and those that follow it.
 struct Subtree<'a> {
     /// Records of the segment's tokens.
@@ -74,7 +82,7 @@ struct Subtree<'a> {
     outputs: Range<usize>,
     /// Number of tokens of all segments.
     tokens: usize,
-    next: Vec<Self>,
+    children: Vec<Self>,
 }
 
 // === impl RecordPart ===
@@ -89,43 +97,57 @@ impl RecordPart {
     }
 }
 
+/// Returns the number of columns of a record.
+fn record_width(sizes: &DeltaRuleSizes) -> usize {
+    RecordPart::Decays.range(sizes).end
+}
+
+/// Returns the number of columns that pass through the convolution: the query, key and values that a record begins
+/// with.
+fn convolved_width(sizes: &DeltaRuleSizes) -> usize {
+    RecordPart::Values.range(sizes).end
+}
+
 // === impl DeltaHeads ===
 
 impl DeltaHeads {
     /// Creates the parameters from the weights of the convolution for queries, keys and values, each [columns, kernel].
     pub(crate) fn new(sizes: DeltaRuleSizes, convolutions: &[Vec<f32>; 3]) -> Self {
         let DeltaRuleSizes { key_heads, key_dim, kernel, .. } = sizes;
-        let columns = |head: usize| {
-            let of_head = move |all: &Vec<f32>| {
-                let len = all.len() / key_heads;
-                all[head * len..(head + 1) * len].to_vec()
-            };
-            convolutions.iter().flat_map(of_head).collect::<Vec<_>>()
-        };
-        let transposed = |columns: Vec<f32>| {
-            (0..kernel).flat_map(move |tap| columns.iter().skip(tap).step_by(kernel).copied().collect::<Vec<_>>())
-        };
+
+        let mut filters = Vec::new();
+        for head in 0..key_heads {
+            // the head's columns of queries, keys and values, [columns, kernel]
+            let mut weights = Vec::new();
+            for convolution in convolutions {
+                let len = convolution.len() / key_heads;
+                weights.extend_from_slice(&convolution[head * len..(head + 1) * len]);
+            }
+            for tap in 0..kernel {
+                filters.extend(weights.iter().skip(tap).step_by(kernel));
+            }
+        }
+
         // a vector is divided by its length, and a query also by the root of its width
         let norm = |factor: f32| Norm { weight: vec![factor; key_dim], eps: EPSILON / key_dim as f32 };
         let root = (key_dim as f32).sqrt();
-        Self {
-            sizes,
-            filters: (0..key_heads).flat_map(|head| transposed(columns(head))).collect(),
-            norms: [norm(1.0 / key_dim as f32), norm(1.0 / root)],
-        }
+        Self { sizes, filters, norms: [norm(1.0 / key_dim as f32), norm(1.0 / root)] }
     }
 
-    /// Computes the outputs of all tokens of a step, or of those at which sequences end.
-    pub(crate) fn run(&self, pool: &mut DeltaRulePool, only_ends: bool) {
+    /// Computes the outputs of a step, which replace the values in the pool.
+    pub(crate) fn run(&self, pool: &mut DeltaRulePool, outputs: OutputRows) {
         let DeltaRulePool { sizes, records, segments, pooled_rows } = pool;
-        let len = records.len() / sizes.key_heads;
-        records.par_chunks_mut(len.max(1)).enumerate().for_each(|(head, records)| {
-            let roots = subtrees(records, segments, |rows| match only_ends {
-                true => pooled_span(pooled_rows, rows),
-                false => 0..rows.len(),
+        let head_len = records.len() / sizes.key_heads;
+
+        records.par_chunks_mut(head_len.max(1)).enumerate().for_each(|(head, records)| {
+            let roots = subtrees(records, segments, |rows| match outputs {
+                OutputRows::Pooled => pooled_span(pooled_rows, rows),
+                OutputRows::All => 0..rows.len(),
             });
-            let start = || ChunkBuffers::new(self, head);
-            roots.into_par_iter().for_each_init(start, |buffers, root| follow(buffers, root, HeadState::new(*sizes)));
+            let new_buffers = || ChunkBuffers::new(self, head);
+            roots
+                .into_par_iter()
+                .for_each_init(new_buffers, |buffers, root| run_subtree(buffers, root, HeadState::new(*sizes)));
         });
     }
 }
@@ -148,17 +170,18 @@ fn subtrees<'a>(
 ) -> Vec<Subtree<'a>> {
     let width = records.len() / segments.last().map_or(1, |last| last.rows.end);
     let mut roots = Vec::new();
-    let mut next: Vec<Vec<Subtree<'a>>> = segments.iter().map(|_| Vec::new()).collect();
+    let mut children: Vec<Vec<Subtree<'a>>> = segments.iter().map(|_| Vec::new()).collect();
     let mut rest = records;
+
     // segments come after those that they follow
-    for (number, segment) in segments.iter().enumerate().rev() {
+    for (index, segment) in segments.iter().enumerate().rev() {
         let (before, records) = rest.split_at_mut(segment.rows.start * width);
         rest = before;
-        let next_ones = std::mem::take(&mut next[number]);
-        let tokens = segment.rows.len() + next_ones.iter().map(|one| one.tokens).sum::<usize>();
-        let subtree = Subtree { records, outputs: outputs(&segment.rows), tokens, next: next_ones };
+        let own_children = std::mem::take(&mut children[index]);
+        let tokens = segment.rows.len() + own_children.iter().map(|child| child.tokens).sum::<usize>();
+        let subtree = Subtree { records, outputs: outputs(&segment.rows), tokens, children: own_children };
         match segment.parent {
-            Some(parent) => next[parent].push(subtree),
+            Some(parent) => children[parent].push(subtree),
             None => roots.push(subtree),
         }
     }
@@ -166,14 +189,17 @@ fn subtrees<'a>(
 }
 
 /// Computes a subtree from the state before it.
-fn follow(buffers: &mut ChunkBuffers<'_>, mut tree: Subtree<'_>, mut state: HeadState) {
+fn run_subtree(buffers: &mut ChunkBuffers<'_>, mut tree: Subtree<'_>, mut state: HeadState) {
     loop {
         buffers.advance(&mut state, tree.records, &tree.outputs);
-        let Some(largest) = (0..tree.next.len()).max_by_key(|&one| tree.next[one].tokens) else { return };
-        let last = tree.next.swap_remove(largest);
-        let start = || buffers.empty();
-        tree.next.into_par_iter().for_each_init(start, |buffers, one| follow(buffers, one, state.clone()));
-        tree = last;
+
+        let Some(largest) = (0..tree.children.len()).max_by_key(|&child| tree.children[child].tokens) else { return };
+        let largest_child = tree.children.swap_remove(largest);
+        let new_buffers = || buffers.for_other_thread();
+        tree.children
+            .into_par_iter()
+            .for_each_init(new_buffers, |buffers, child| run_subtree(buffers, child, state.clone()));
+        tree = largest_child;
     }
 }
 
@@ -182,36 +208,41 @@ fn follow(buffers: &mut ChunkBuffers<'_>, mut tree: Subtree<'_>, mut state: Head
 impl DeltaRulePool {
     /// Creates a pool for the tokens of a batch.
     pub(crate) fn new(sizes: DeltaRuleSizes, batch: &PackedBatch) -> Self {
-        let width = RecordPart::Decays.range(&sizes).end;
+        let width = record_width(&sizes);
         let records = vec![0.0; sizes.key_heads * batch.tokens.len() * width];
-        Self { sizes, records, segments: joined_between_forks(&batch.segments), pooled_rows: batch.pooled_rows() }
+        Self { sizes, records, segments: join_between_forks(&batch.segments), pooled_rows: batch.pooled_rows() }
     }
 
-    /// Returns the number of tokens, and the width of a record.
-    fn shape(&self) -> (usize, usize) {
-        let width = RecordPart::Decays.range(&self.sizes).end;
-        (self.records.len() / self.sizes.key_heads / width, width)
+    fn tokens(&self) -> usize {
+        self.records.len() / self.sizes.key_heads / record_width(&self.sizes)
     }
 
     /// Writes a part of the records of all key heads for the tokens from row `first` on. `from` is `[rows, columns]`.
     pub(crate) fn write(&mut self, first: usize, part: RecordPart, from: &Activations) {
-        let (own, (tokens, width)) = (part.range(&self.sizes), self.shape());
-        self.records.par_chunks_mut((tokens * width).max(1)).enumerate().for_each(|(head, records)| {
+        let columns = part.range(&self.sizes);
+        let width = record_width(&self.sizes);
+        let head_len = self.tokens() * width;
+
+        self.records.par_chunks_mut(head_len.max(1)).enumerate().for_each(|(head, records)| {
             let rows = from.values().chunks_exact(from.columns());
             for (to, row) in records[first * width..].chunks_exact_mut(width).zip(rows) {
-                to[own.clone()].copy_from_slice(&row[head * own.len()..(head + 1) * own.len()]);
+                to[columns.clone()].copy_from_slice(&row[head * columns.len()..(head + 1) * columns.len()]);
             }
         });
     }
 
     /// Copies the outputs of the tokens in the rows `sources` to `to`: [rows, value heads x value_dim].
     pub(crate) fn read(&self, sources: &[u32], to: &mut Activations) {
-        let (own, (tokens, width)) = (RecordPart::Values.range(&self.sizes), self.shape());
-        let columns = self.sizes.value_width();
-        to.reshape(sources.len(), columns).par_chunks_exact_mut(columns).zip(sources).for_each(|(to, &row)| {
-            let heads = self.records.chunks_exact(tokens * width);
-            for (to, records) in to.chunks_exact_mut(own.len()).zip(heads) {
-                to.copy_from_slice(&records[row as usize * width..][own.clone()]);
+        let columns = RecordPart::Values.range(&self.sizes);
+        let width = record_width(&self.sizes);
+        let head_len = self.tokens() * width;
+        let output_width = self.sizes.value_width();
+
+        let rows = to.reshape(sources.len(), output_width).par_chunks_exact_mut(output_width);
+        rows.zip(sources).for_each(|(to, &row)| {
+            let heads = self.records.chunks_exact(head_len);
+            for (to, records) in to.chunks_exact_mut(columns.len()).zip(heads) {
+                to.copy_from_slice(&records[row as usize * width..][columns.clone()]);
             }
         });
     }

@@ -14,14 +14,14 @@ pub(super) fn widen(from: &[u16], to: &mut [f32]) {
 
 /// The processor's instruction. A value proves that the processor has it, and AVX2 with fused multiply-adds too.
 #[derive(Clone, Copy)]
-pub(super) struct Conversion(());
+pub(super) struct F16Instruction(());
 
-// === impl Conversion ===
+// === impl F16Instruction ===
 
 #[cfg(target_arch = "x86_64")]
-impl Conversion {
+impl F16Instruction {
     #[inline(always)]
-    pub(super) fn of_processor() -> Option<Self> {
+    pub(super) fn detect() -> Option<Self> {
         use std::arch::is_x86_feature_detected as has;
         (has!("f16c") && has!("fma") && has!("avx2")).then_some(Self(()))
     }
@@ -33,6 +33,7 @@ impl Conversion {
         fn with_avx2<S: Simd, W: WithSimd>(simd: S, work: W) -> W::Output {
             work.with_simd(simd)
         }
+
         // AVX-512 includes the instruction
         if const { S::F32_LANES > 8 } {
             return simd.vectorize(work);
@@ -58,14 +59,14 @@ fn widen_eight(bits: [u16; 8]) -> [f32; 8] {
     use std::arch::x86_64::{__m128i, __m256, _mm256_cvtph_ps};
     use std::mem::transmute;
 
-    // SAFETY: vectors have the layout of arrays. Checked loads and stores would take longer than the conversion in builds
-    // with assertions.
+    // SAFETY: vectors have the layout of arrays. Checked loads and stores would take longer than the conversion in
+    // builds with assertions.
     unsafe { transmute::<__m256, [f32; 8]>(_mm256_cvtph_ps(transmute::<[u16; 8], __m128i>(bits))) }
 }
 
 #[cfg(not(target_arch = "x86_64"))]
-impl Conversion {
-    pub(super) fn of_processor() -> Option<Self> {
+impl F16Instruction {
+    pub(super) fn detect() -> Option<Self> {
         None
     }
 

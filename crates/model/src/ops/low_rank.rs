@@ -21,14 +21,14 @@ pub(crate) struct LowRankWeights {
 }
 
 /// Number of columns that are added up at a time. Their sums stay in registers.
-const COLUMNS: usize = 32;
+const BLOCK_COLUMNS: usize = 32;
 
 // === impl LowRankWeights ===
 
 impl LowRankWeights {
     /// Creates an update from A [in, rank] and B [rank, out].
     pub(crate) fn new(a: &[f32], b: Vec<f32>, rank: usize) -> Self {
-        Self { a: PackedWeights::of(a, a.len() / rank, rank), b, rank }
+        Self { a: PackedWeights::from_f32(a, a.len() / rank, rank), b, rank }
     }
 
     /// Divides the depth of x A into leaves, like [`PackedWeights::with_leaves`].
@@ -37,8 +37,8 @@ impl LowRankWeights {
     }
 
     /// Computes x A [rows, rank] for a range of rows of `x` [rows, in].
-    pub(crate) fn inner(&self, x: &PackedRows, rows: &Range<usize>) -> Vec<f32> {
-        self.a.multiply_some(x, rows)
+    pub(crate) fn multiply_a(&self, x: &PackedRows, rows: &Range<usize>) -> Vec<f32> {
+        self.a.multiply_rows(x, rows)
     }
 
     /// Returns the number of columns of A.
@@ -46,13 +46,13 @@ impl LowRankWeights {
         self.rank
     }
 
-    /// Adds the product of `inner` [rows, rank] and B to the same range of rows of `to` [rows, out]. The bits of a row do
-    /// not depend on the others.
-    pub(crate) fn add(&self, inner: &[f32], rows: &Range<usize>, to: &mut Activations) {
+    /// Adds the product of `inner` [rows, rank] and B to the same range of rows of `to` [rows, out]. The bits of a row
+    /// do not depend on the others.
+    pub(crate) fn add_times_b(&self, inner: &[f32], rows: &Range<usize>, to: &mut Activations) {
         let width = to.columns();
-        let task = task_rows(width);
-        let to = to.values_mut()[rows.start * width..rows.end * width].par_chunks_mut(task * width);
-        to.zip(inner.par_chunks(task * self.rank)).for_each(|(to, inner)| {
+        let rows_per_task = task_rows(width);
+        let to = to.values_mut()[rows.start * width..rows.end * width].par_chunks_mut(rows_per_task * width);
+        to.zip(inner.par_chunks(rows_per_task * self.rank)).for_each(|(to, inner)| {
             vectorised(
                 #[inline(always)]
                 || self.add_rows(inner, to, width),
@@ -63,10 +63,10 @@ impl LowRankWeights {
     /// Adds the products of `inner` [rows, rank] and B to `to` [rows, width].
     #[inline(always)]
     fn add_rows(&self, inner: &[f32], to: &mut [f32], width: usize) {
-        for start in (0..width).step_by(COLUMNS) {
-            let columns = start..width.min(start + COLUMNS);
+        for start in (0..width).step_by(BLOCK_COLUMNS) {
+            let columns = start..width.min(start + BLOCK_COLUMNS);
             for (inner, to) in inner.chunks_exact(self.rank).zip(to.chunks_exact_mut(width)) {
-                let mut sums = [0.0f32; COLUMNS];
+                let mut sums = [0.0f32; BLOCK_COLUMNS];
                 for (&x, b) in inner.iter().zip(self.b.chunks_exact(width)) {
                     for (sum, &b) in sums.iter_mut().zip(&b[columns.clone()]) {
                         *sum = x.mul_add(b, *sum);

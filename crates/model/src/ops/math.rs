@@ -5,23 +5,26 @@
 //! units in the last place.
 
 /// 1.5 x 2^23. Adding it to a number rounds it to an integer, which is then in the low bits.
-const ROUND: f32 = 12_582_912.0;
+const ROUNDING_OFFSET: f32 = 12_582_912.0;
 const LN_2_HIGH: f32 = 0.693_359_4;
 const LN_2_LOW: f32 = -2.121_944_4e-4;
 /// Lower limit of the exponent. The result is 0 below it, because it would not be a normal number.
-const LOWEST: f32 = -87.3;
+const MIN_EXPONENT: f32 = -87.3;
 /// Upper limit of the exponent. The result is e^88.3 above it, because it would not be finite.
-const HIGHEST: f32 = 88.3;
+const MAX_EXPONENT: f32 = 88.3;
 /// Limit of the polynomial for the hyperbolic tangent.
-const NEAR: f32 = 0.625;
+const TANH_POLYNOMIAL_LIMIT: f32 = 0.625;
 
 /// Returns e^x: 0 below e^-87.3, at most e^88.3, NaN for NaN.
 #[inline(always)]
 pub(super) fn exp(x: f32) -> f32 {
-    let held = x.clamp(LOWEST, HIGHEST);
-    let rounded = held.mul_add(std::f32::consts::LOG2_E, ROUND);
-    let n = rounded - ROUND;
-    let r = n.mul_add(-LN_2_LOW, n.mul_add(-LN_2_HIGH, held));
+    let clamped = x.clamp(MIN_EXPONENT, MAX_EXPONENT);
+
+    // x = n ln 2 + r, so e^x = 2^n e^r
+    let rounded = clamped.mul_add(std::f32::consts::LOG2_E, ROUNDING_OFFSET);
+    let n = rounded - ROUNDING_OFFSET;
+    let r = n.mul_add(-LN_2_LOW, n.mul_add(-LN_2_HIGH, clamped));
+
     let p = 1.987_569_1e-4_f32
         .mul_add(r, 1.398_199_9e-3)
         .mul_add(r, 8.333_452e-3)
@@ -29,24 +32,26 @@ pub(super) fn exp(x: f32) -> f32 {
         .mul_add(r, 1.666_666_5e-1)
         .mul_add(r, 0.5);
     let e_r = p.mul_add(r * r, r) + 1.0;
+
     // converts the integer in the low bits of `rounded` to the exponent of a float
-    let power = f32::from_bits(rounded.to_bits().wrapping_sub(ROUND.to_bits()).wrapping_add(127) << 23);
-    if x < LOWEST { 0.0 } else { e_r * power }
+    let power = f32::from_bits(rounded.to_bits().wrapping_sub(ROUNDING_OFFSET.to_bits()).wrapping_add(127) << 23);
+    if x < MIN_EXPONENT { 0.0 } else { e_r * power }
 }
 
-/// Replaces the numbers by their hyperbolic tangents. Numbers near 0 alone take a fraction of the time.
+/// Replaces the numbers by their hyperbolic tangents. This is much faster if all of them are near 0.
 #[inline(always)]
-pub(super) fn tanh_all(numbers: &mut [f32]) {
-    let mut near = true;
-    for x in numbers.iter() {
-        near &= x.abs() < NEAR;
+pub(super) fn tanh_all(values: &mut [f32]) {
+    let mut all_near_zero = true;
+    for x in values.iter() {
+        all_near_zero &= x.abs() < TANH_POLYNOMIAL_LIMIT;
     }
-    if near {
-        for x in numbers {
+
+    if all_near_zero {
+        for x in values {
             *x = tanh_near_zero(*x);
         }
     } else {
-        for x in numbers {
+        for x in values {
             *x = tanh(*x);
         }
     }
@@ -55,12 +60,12 @@ pub(super) fn tanh_all(numbers: &mut [f32]) {
 /// Returns the hyperbolic tangent.
 #[inline(always)]
 pub(super) fn tanh(x: f32) -> f32 {
-    let size = x.abs();
-    let large = 1.0 - 2.0 / (exp(2.0 * size) + 1.0);
-    if size < NEAR { tanh_near_zero(x) } else { large.copysign(x) }
+    let magnitude = x.abs();
+    let large = 1.0 - 2.0 / (exp(2.0 * magnitude) + 1.0);
+    if magnitude < TANH_POLYNOMIAL_LIMIT { tanh_near_zero(x) } else { large.copysign(x) }
 }
 
-/// Returns the hyperbolic tangent of a number between -[`NEAR`] and [`NEAR`].
+/// Returns the hyperbolic tangent of a number between -[`TANH_POLYNOMIAL_LIMIT`] and [`TANH_POLYNOMIAL_LIMIT`].
 #[inline(always)]
 fn tanh_near_zero(x: f32) -> f32 {
     let z = x * x;
@@ -80,13 +85,13 @@ pub(super) fn sigmoid(x: f32) -> f32 {
 
 /// Returns the sum of the lanes, added pairwise.
 #[inline(always)]
-pub(super) fn sum(lanes: [f32; 16]) -> f32 {
+pub(super) fn sum_lanes(lanes: [f32; 16]) -> f32 {
     pairwise(lanes, |a, b| a + b)
 }
 
 /// Returns the largest lane. None may be NaN.
 #[inline(always)]
-pub(super) fn largest(lanes: [f32; 16]) -> f32 {
+pub(super) fn max_lane(lanes: [f32; 16]) -> f32 {
     pairwise(lanes, |a, b| if a > b { a } else { b })
 }
 

@@ -25,10 +25,10 @@ use pulp::{Simd, WithSimd};
 
 pub(crate) use self::activation::gate_attention;
 pub(crate) use self::attention::{Attention, attention};
-pub(crate) use self::delta_rule::{DeltaHeads, DeltaRulePool, RecordPart};
+pub(crate) use self::delta_rule::{DeltaHeads, DeltaRulePool, OutputRows, RecordPart};
 pub(crate) use self::low_rank::LowRankWeights;
-pub(crate) use self::matmul::{PackedRows, PackedWeights, Strip, Strips, gate, gated};
-pub(crate) use self::norm::{Norm, add, norm_runs, rms_norm};
+pub(crate) use self::matmul::{PackedRows, PackedWeights, Strip, Strips, gate_and_pack, gated_matmul};
+pub(crate) use self::norm::{Norm, add_residual, norm_runs, rms_norm};
 pub(crate) use self::pool::KvPool;
 pub(crate) use self::rope::{RopeTable, inverse_frequencies};
 pub(crate) use self::values::WeightValues;
@@ -66,6 +66,7 @@ fn vectorised(work: impl FnMut()) {
             (self.0)();
         }
     }
+
     dispatch(SimdClosure(work));
 }
 
@@ -85,6 +86,7 @@ fn lanes() -> usize {
             S::F32_LANES
         }
     }
+
     dispatch(Lanes)
 }
 

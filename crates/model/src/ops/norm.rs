@@ -16,7 +16,7 @@ pub(crate) struct Norm {
 }
 
 /// Number of partial sums, the same on every processor.
-const LANES: usize = 16;
+const PARTIAL_SUMS: usize = 16;
 
 /// Writes the RMS norm of `row` to `to`: the row divided by its root mean square, times the weights.
 pub(crate) fn rms_norm(row: &[f32], norm: &Norm, to: &mut [f32]) {
@@ -26,8 +26,8 @@ pub(crate) fn rms_norm(row: &[f32], norm: &Norm, to: &mut [f32]) {
 
 /// Applies the RMS norm in place to each run of as many elements as there are weights: whole rows, or heads.
 pub(crate) fn norm_runs(x: &mut Activations, norm: &Norm) {
-    let task = task_rows(norm.weight.len()) * norm.weight.len();
-    x.values_mut().par_chunks_mut(task).for_each(|x| norm_each(x, norm));
+    let task_len = task_rows(norm.weight.len()) * norm.weight.len();
+    x.values_mut().par_chunks_mut(task_len).for_each(|x| norm_each(x, norm));
 }
 
 fn norm_each(runs: &mut [f32], norm: &Norm) {
@@ -41,18 +41,19 @@ fn norm_each(runs: &mut [f32], norm: &Norm) {
     );
 }
 
-/// Adds the output of attention or MLP to the residual stream: `h + branch`, or `h + after(branch)` with a norm
+/// Adds the output of attention or MLP to the residual stream: `h + branch`, or `h + norm(branch)` with a `branch_norm`
 /// (Gemma-2). Overwrites `branch`.
-pub(crate) fn add(h: &mut Activations, branch: &mut Activations, after: Option<&Norm>) {
+pub(crate) fn add_residual(h: &mut Activations, branch: &mut Activations, branch_norm: Option<&Norm>) {
     let hidden = h.columns();
-    let task = task_rows(hidden) * hidden;
-    let tasks = h.values_mut().par_chunks_mut(task).zip(branch.values_mut().par_chunks_mut(task));
+    let task_len = task_rows(hidden) * hidden;
+
+    let tasks = h.values_mut().par_chunks_mut(task_len).zip(branch.values_mut().par_chunks_mut(task_len));
     tasks.for_each(|(h, branch)| {
         vectorised(
             #[inline(always)]
             || {
                 for (h, branch) in h.chunks_exact_mut(hidden).zip(branch.chunks_exact_mut(hidden)) {
-                    add_row(h, branch, after);
+                    add_row(h, branch, branch_norm);
                 }
             },
         );
@@ -60,8 +61,8 @@ pub(crate) fn add(h: &mut Activations, branch: &mut Activations, after: Option<&
 }
 
 #[inline(always)]
-fn add_row(h: &mut [f32], branch: &mut [f32], after: Option<&Norm>) {
-    if let Some(norm) = after {
+fn add_row(h: &mut [f32], branch: &mut [f32], branch_norm: Option<&Norm>) {
+    if let Some(norm) = branch_norm {
         norm_row(branch, norm);
     }
     for (h, branch) in h.iter_mut().zip(branch) {
@@ -79,8 +80,9 @@ pub(super) fn norm_row(row: &mut [f32], norm: &Norm) {
 
 #[inline(always)]
 fn sum_of_squares(row: &[f32]) -> f32 {
-    let (chunks, rest) = row.as_chunks::<LANES>();
-    let mut sums = [0.0f32; LANES];
+    let (chunks, rest) = row.as_chunks::<PARTIAL_SUMS>();
+    let mut sums = [0.0f32; PARTIAL_SUMS];
+
     for chunk in chunks {
         for (sum, x) in sums.iter_mut().zip(chunk) {
             *sum = x.mul_add(*x, *sum);
@@ -89,5 +91,5 @@ fn sum_of_squares(row: &[f32]) -> f32 {
     for (sum, x) in sums.iter_mut().zip(rest) {
         *sum = x.mul_add(*x, *sum);
     }
-    super::math::sum(sums)
+    super::math::sum_lanes(sums)
 }

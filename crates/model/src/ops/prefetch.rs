@@ -7,6 +7,13 @@ use collective::LINE_BYTES;
 #[derive(Clone, Copy)]
 pub(super) struct Prefetcher(*const u8);
 
+/// Consecutive cache lines.
+#[derive(Clone, Copy)]
+pub(super) struct CacheLines {
+    pub(super) start: Prefetcher,
+    pub(super) count: usize,
+}
+
 impl Prefetcher {
     /// Starts at an index of `values`, which may be beyond their end.
     #[inline(always)]
@@ -16,7 +23,7 @@ impl Prefetcher {
 
     /// Skips lines.
     #[inline(always)]
-    pub(super) fn after(self, lines: usize) -> Self {
+    pub(super) fn skip(self, lines: usize) -> Self {
         Self(self.0.wrapping_add(lines * LINE_BYTES))
     }
 
@@ -29,7 +36,7 @@ impl Prefetcher {
             unsafe {
                 std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T1 }>(self.0.cast());
             }
-            *self = self.after(1);
+            *self = self.skip(1);
         }
     }
 }

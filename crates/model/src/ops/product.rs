@@ -2,10 +2,10 @@
 
 use pulp::{Simd, WithSimd};
 
-use super::tile::{ROWS, UNROLL, VECTORS, add_products};
+use super::tile::{STRIP_ROWS, STRIP_VECTORS, UNROLL, add_products};
 
-/// Alignment of the width of `b`: two of the longest vectors.
-pub(super) const PADDING: usize = 32;
+/// The width of `b` is a multiple of this: two of the longest vectors.
+pub(super) const WIDTH_MULTIPLE: usize = 32;
 
 /// A product of small matrices: `a` [rows, depth] times `b` [depth, b_width]. The rows of `a` are `a_width` apart. `b`
 /// is stored in strips of columns with space for `b_depth` rows each. A strip stays in the L1 cache while all rows of
@@ -26,6 +26,12 @@ pub(super) struct Product<'a> {
 struct Addition<'a> {
     product: &'a Product<'a>,
     c: &'a mut [f32],
+}
+
+/// Rows of a matrix that are `stride` elements apart.
+struct StridedRows<T> {
+    values: T,
+    stride: usize,
 }
 
 // === impl Product ===
@@ -54,45 +60,48 @@ impl WithSimd for Addition<'_> {
     fn with_simd<S: Simd>(self, simd: S) {
         let Self { product, c } = self;
         let Product { a, a_width, depth, b, b_depth, b_width } = *product;
-        let strip = VECTORS * S::F32_LANES;
-        for (number, b) in b.chunks_exact(b_depth * strip).enumerate() {
-            let b = S::as_simd_f32s(&b[..depth * strip]).0.as_chunks::<VECTORS>().0;
-            for (c, a) in c.chunks_mut(ROWS * b_width).zip(a.chunks(ROWS * a_width)) {
+        let strip = STRIP_VECTORS * S::F32_LANES;
+
+        for (strip_index, b) in b.chunks_exact(b_depth * strip).enumerate() {
+            let b = S::as_simd_f32s(&b[..depth * strip]).0.as_chunks::<STRIP_VECTORS>().0;
+            for (c, a) in c.chunks_mut(STRIP_ROWS * b_width).zip(a.chunks(STRIP_ROWS * a_width)) {
                 let rows = c.len() / b_width;
-                let (a, c) = ((a, a_width), (&mut c[number * strip..], b_width));
+                let a = StridedRows { values: a, stride: a_width };
+                let c = StridedRows { values: &mut c[strip_index * strip..], stride: b_width };
                 match rows {
                     1 => add_rows::<S, 1>(simd, a, b, c),
                     2 => add_rows::<S, 2>(simd, a, b, c),
                     3 => add_rows::<S, 3>(simd, a, b, c),
                     4 => add_rows::<S, 4>(simd, a, b, c),
                     5 => add_rows::<S, 5>(simd, a, b, c),
-                    _ => add_rows::<S, ROWS>(simd, a, b, c),
+                    _ => add_rows::<S, STRIP_ROWS>(simd, a, b, c),
                 }
             }
         }
     }
 }
 
-/// Adds the product of N rows of `a` and one strip of columns to `c`. Each matrix has the distance of its rows.
+/// Adds the product of N rows of `a` and one strip of columns to `c`.
 #[inline(always)]
 fn add_rows<S: Simd, const N: usize>(
     simd: S,
-    (a, a_width): (&[f32], usize),
-    b: &[[S::f32s; VECTORS]],
-    (c, c_width): (&mut [f32], usize),
+    a: StridedRows<&[f32]>,
+    b: &[[S::f32s; STRIP_VECTORS]],
+    c: StridedRows<&mut [f32]>,
 ) {
     // in chunks, so that bounds are checked once for each chunk and not for each number
     let mut rows: [(&[[f32; UNROLL]], &[f32]); N] = [(&[], &[]); N];
-    let mut sums = [[simd.splat_f32s(0.0); VECTORS]; N];
+    let mut sums = [[simd.splat_f32s(0.0); STRIP_VECTORS]; N];
     // not `from_fn`: it would be a call, whose result is in memory and not in registers
-    for (row, (of_a, sums)) in rows.iter_mut().zip(&mut sums).enumerate() {
-        *of_a = a[row * a_width..][..b.len()].as_chunks();
-        let vectors = S::as_simd_f32s(&c[row * c_width..][..VECTORS * S::F32_LANES]).0;
+    for (row, (a_row, sums)) in rows.iter_mut().zip(&mut sums).enumerate() {
+        *a_row = a.values[row * a.stride..][..b.len()].as_chunks();
+        let vectors = S::as_simd_f32s(&c.values[row * c.stride..][..STRIP_VECTORS * S::F32_LANES]).0;
         *sums = [vectors[0], vectors[1]];
     }
-    let (turns, rest) = b.as_chunks::<UNROLL>();
-    for (turn, b) in turns.iter().enumerate() {
-        let a: [&[f32; UNROLL]; N] = rows.map(|(turns, _)| &turns[turn]);
+
+    let (chunks, rest) = b.as_chunks::<UNROLL>();
+    for (chunk, b) in chunks.iter().enumerate() {
+        let a: [&[f32; UNROLL]; N] = rows.map(|(chunks, _)| &chunks[chunk]);
         for k in 0..UNROLL {
             add_products(simd, |row| a[row][k], b[k], &mut sums);
         }
@@ -100,8 +109,10 @@ fn add_rows<S: Simd, const N: usize>(
     for (k, &b) in rest.iter().enumerate() {
         add_products(simd, |row| rows[row].1[k], b, &mut sums);
     }
+
     for (row, [first, second]) in sums.into_iter().enumerate() {
-        let c = S::as_mut_simd_f32s(&mut c[row * c_width..][..VECTORS * S::F32_LANES]).0;
-        (c[0], c[1]) = (first, second);
+        let vectors = S::as_mut_simd_f32s(&mut c.values[row * c.stride..][..STRIP_VECTORS * S::F32_LANES]).0;
+        vectors[0] = first;
+        vectors[1] = second;
     }
 }

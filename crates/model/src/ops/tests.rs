@@ -4,8 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use architecture::Activation;
-use architecture::{Llama3Scaling, Rope, RopeScaling};
+use architecture::{Activation, Llama3Scaling, Rope, RopeScaling};
 use collective::Activations;
 use proptest::prelude::*;
 
@@ -37,32 +36,32 @@ fn rows_of(x: &Activations) -> Vec<Vec<f32>> {
 }
 
 /// Returns a range of rows.
-fn part(x: &Activations, rows: &Range<usize>) -> Activations {
+fn slice_rows(x: &Activations, rows: &Range<usize>) -> Activations {
     let columns = x.columns();
     Activations::new(x.values()[rows.start * columns..rows.end * columns].to_vec(), columns)
 }
 
 /// Applies `write` to each row and returns the outputs, which have the given number of columns.
-fn written(x: &Activations, columns: usize, write: impl Fn(&[f32], &mut [f32])) -> Activations {
+fn map_rows(x: &Activations, columns: usize, write: impl Fn(&[f32], &mut [f32])) -> Activations {
     let mut to = vec![f32::NAN; x.rows() * columns];
     x.values().chunks_exact(x.columns()).zip(to.chunks_exact_mut(columns)).for_each(|(x, to)| write(x, to));
     Activations::new(to, columns)
 }
 
 fn normed(x: &Activations, norm: &Norm) -> Activations {
-    written(x, x.columns(), |x, to| rms_norm(x, norm, to))
+    map_rows(x, x.columns(), |x, to| rms_norm(x, norm, to))
 }
 
 fn added(h: &Activations, branch: &Activations, after: Option<&Norm>) -> Activations {
     let mut sum = h.clone();
-    add(&mut sum, &mut branch.clone(), after);
+    add_residual(&mut sum, &mut branch.clone(), after);
     sum
 }
 
-fn turned(table: &RopeTable, x: &Activations, positions: &[u32]) -> Activations {
-    let mut turned = x.clone();
-    table.rotate(&mut turned, positions);
-    turned
+fn rotated(table: &RopeTable, x: &Activations, positions: &[u32]) -> Activations {
+    let mut rotated = x.clone();
+    table.rotate(&mut rotated, positions);
+    rotated
 }
 
 fn bits(rows: &[Vec<f32>]) -> Vec<Vec<u32>> {
@@ -75,45 +74,48 @@ fn on_threads<T: Send>(count: usize, work: impl FnOnce() -> T + Send) -> T {
 
 /// Checks that each of `rows` rows has the same bits when computed alone, and on 1, 2 and 3 threads. `work` computes a
 /// range of rows.
-fn check_rows(what: &str, rows: usize, work: impl Fn(Range<usize>) -> Vec<Activations> + Sync) {
+fn check_rows(context: &str, rows: usize, work: impl Fn(Range<usize>) -> Vec<Activations> + Sync) {
     let compute = |range: Range<usize>| -> Vec<_> { work(range).iter().map(|x| bits(&rows_of(x))).collect() };
     let all = on_threads(1, || compute(0..rows));
     for threads in [2, 3] {
-        assert!(on_threads(threads, || compute(0..rows)) == all, "{what}: {threads} threads differ from one");
+        assert!(on_threads(threads, || compute(0..rows)) == all, "{context}: {threads} threads differ from one");
     }
+
     for row in 0..rows {
         let alone: Vec<_> = all.iter().map(|output| vec![output[row].clone()]).collect();
-        assert!(compute(row..row + 1) == alone, "{what}: row {row} alone differs from the same row of {rows}");
+        assert!(compute(row..row + 1) == alone, "{context}: row {row} alone differs from the same row of {rows}");
     }
-    let part: Vec<_> = all.iter().map(|output| output[3..rows - 2].to_vec()).collect();
-    assert!(compute(3..rows - 2) == part, "{what}: some rows differ from the same rows among others");
+
+    let subset: Vec<_> = all.iter().map(|output| output[3..rows - 2].to_vec()).collect();
+    assert!(compute(3..rows - 2) == subset, "{context}: some rows differ from the same rows among others");
 }
 
-const WIDTHS: [usize; 8] = [1, 5, 16, 33, 64, 100, 1000, 4608];
+const ROW_WIDTHS: [usize; 8] = [1, 5, 16, 33, 64, 100, 1000, 4608];
 
 // exponentials
 
 /// Returns the error of a result in units in the last place of the exact value.
-fn ulps(got: f32, want: f64) -> f64 {
-    let unit = (want.abs().max(f64::from(f32::MIN_POSITIVE)).log2().floor() - 23.0).exp2();
-    (f64::from(got) - want).abs() / unit
+fn ulps(actual: f32, expected: f64) -> f64 {
+    let unit = (expected.abs().max(f64::from(f32::MIN_POSITIVE)).log2().floor() - 23.0).exp2();
+    (f64::from(actual) - expected).abs() / unit
 }
 
 /// Returns the largest error over a grid and over numbers of every magnitude within the range.
-fn worst(range: Range<f32>, got: impl Fn(f32) -> f32, want: impl Fn(f64) -> f64) -> f64 {
+fn max_ulps_over(range: Range<f32>, actual: impl Fn(f32) -> f32, expected: impl Fn(f64) -> f64) -> f64 {
     let steps = 300_000;
     let grid = (0..=steps).map(|i| range.start + (range.end - range.start) * (i as f32 / steps as f32));
     let sizes = (-149..7).flat_map(|power| (0..64).map(move |i| 2f64.powi(power) * (1.0 + f64::from(i) / 64.0)));
     let sizes = sizes.flat_map(|size| [size as f32, -size as f32]).filter(|x| range.contains(x));
-    grid.chain(sizes).map(|x| ulps(got(x), want(f64::from(x)))).fold(0.0, f64::max)
+    grid.chain(sizes).map(|x| ulps(actual(x), expected(f64::from(x)))).fold(0.0, f64::max)
 }
 
 #[test]
 fn exp_is_within_two_units_in_the_last_place() {
-    let error = worst(-87.3..88.3, exp, f64::exp);
+    let error = max_ulps_over(-87.3..88.3, exp, f64::exp);
     assert!(error <= 2.0, "{error} ulp");
-    for (x, want) in [(0.0, 1.0), (-0.0, 1.0), (1e-45, 1.0), (-1e-45, 1.0)] {
-        assert_eq!(exp(x), want, "{x}");
+
+    for (x, expected) in [(0.0, 1.0), (-0.0, 1.0), (1e-45, 1.0), (-1e-45, 1.0)] {
+        assert_eq!(exp(x), expected, "{x}");
     }
     for x in [-87.4, -100.0, -1e30, f32::MIN, f32::NEG_INFINITY] {
         assert_eq!(exp(x).to_bits(), 0, "{x}");
@@ -126,11 +128,11 @@ fn exp_is_within_two_units_in_the_last_place() {
 
 #[test]
 fn tanh_is_within_two_units_in_the_last_place() {
-    let error = worst(-1.0..1.0, tanh, f64::tanh).max(worst(-100.0..100.0, tanh, f64::tanh));
+    let error = max_ulps_over(-1.0..1.0, tanh, f64::tanh).max(max_ulps_over(-100.0..100.0, tanh, f64::tanh));
     assert!(error <= 2.0, "{error} ulp");
-    for (x, want) in [(0.0, 0.0), (1e-45, 1e-45), (1e-30, 1e-30), (20.0, 1.0), (1e30, 1.0), (f32::INFINITY, 1.0)] {
-        assert_eq!(tanh(x), want, "{x}");
-        assert_eq!(tanh(-x), -want, "-{x}");
+    for (x, expected) in [(0.0, 0.0), (1e-45, 1e-45), (1e-30, 1e-30), (20.0, 1.0), (1e30, 1.0), (f32::INFINITY, 1.0)] {
+        assert_eq!(tanh(x), expected, "{x}");
+        assert_eq!(tanh(-x), -expected, "-{x}");
     }
     assert!(tanh(f32::NAN).is_nan());
 }
@@ -138,17 +140,17 @@ fn tanh_is_within_two_units_in_the_last_place() {
 #[test]
 fn tanh_has_the_same_bits_beside_any_numbers() {
     let near: Vec<f32> = (-100..=100).map(|i| i as f32 / 161.0).collect();
-    for beside in [0.6, 0.7, -30.0, f32::INFINITY, f32::NAN] {
-        let mut all = [&near[..], &[beside]].concat();
+    for neighbor in [0.6, 0.7, -30.0, f32::INFINITY, f32::NAN] {
+        let mut all = [&near[..], &[neighbor]].concat();
         tanh_all(&mut all);
-        assert!(near.iter().zip(&all).all(|(x, found)| tanh(*x).to_bits() == found.to_bits()), "beside {beside}");
-        assert_eq!(all[near.len()].is_nan(), beside.is_nan());
+        assert!(near.iter().zip(&all).all(|(x, found)| tanh(*x).to_bits() == found.to_bits()), "beside {neighbor}");
+        assert_eq!(all[near.len()].is_nan(), neighbor.is_nan());
     }
 }
 
 #[test]
 fn sigmoid_is_within_four_units_in_the_last_place() {
-    let error = worst(-87.0..100.0, sigmoid, |x| 1.0 / (1.0 + (-x).exp()));
+    let error = max_ulps_over(-87.0..100.0, sigmoid, |x| 1.0 / (1.0 + (-x).exp()));
     assert!(error <= 4.0, "{error} ulp");
     assert_eq!((sigmoid(0.0), sigmoid(1e30), sigmoid(f32::INFINITY)), (0.5, 1.0, 1.0));
     for x in [-100.0, -1e30, f32::NEG_INFINITY] {
@@ -174,20 +176,19 @@ fn gelu_and_silu_match_their_formulas() {
     let ones = vec![1.0; gate.len()];
     let gelu = activated(&gate, &ones, Activation::GeluTanh);
     let silu = activated(&gate, &ones, Activation::Silu);
+
     for ((&x, gelu), silu) in gate.iter().zip(gelu).zip(silu) {
-        let wide = f64::from(x);
-        let u = (2.0 / std::f64::consts::PI).sqrt() * (wide + 0.044715 * wide.powi(3));
-        let textbook = 0.5 * wide * (1.0 + u.tanh());
-        assert!(
-            (f64::from(gelu) - textbook).abs() <= 4e-7 * wide.abs().max(1e-3),
-            "gelu({x}) = {gelu}, not {textbook}"
-        );
+        let x64 = f64::from(x);
+        let u = (2.0 / std::f64::consts::PI).sqrt() * (x64 + 0.044715 * x64.powi(3));
+        let textbook = 0.5 * x64 * (1.0 + u.tanh());
+        assert!((f64::from(gelu) - textbook).abs() <= 4e-7 * x64.abs().max(1e-3), "gelu({x}) = {gelu}, not {textbook}");
+
         // relative error near 0, where an error of the argument grows with its size
-        let precise = wide / (1.0 + (-2.0 * u).exp());
+        let precise = x64 / (1.0 + (-2.0 * u).exp());
         if u > -40.0 {
             assert!(ulps(gelu, precise) <= 6.0 + 8.0 * u.abs(), "gelu({x}) = {gelu}, not {precise}");
         }
-        let precise = wide / (1.0 + (-wide).exp());
+        let precise = x64 / (1.0 + (-x64).exp());
         assert!(ulps(silu, precise) <= 5.0, "silu({x}) = {silu}, not {precise}");
     }
 }
@@ -200,6 +201,7 @@ fn activations_multiply_and_let_nan_through() {
         let plain = activated(&gate, &[1.0; 77], activation);
         let products: Vec<f32> = plain.iter().zip(&up).map(|(a, b)| a * b).collect();
         assert_eq!(activated(&gate, &up, activation), products);
+
         let special = |gate, up| activated(&[gate], &[up], activation)[0];
         assert!(special(f32::NAN, 1.0).is_nan() && special(1.0, f32::NAN).is_nan());
         assert_eq!(special(f32::INFINITY, 1.0), f32::INFINITY);
@@ -224,35 +226,38 @@ fn naive_norm(row: &[f64], norm: &Norm) -> Vec<f64> {
     row.iter().zip(&norm.weight).map(|(x, &w)| x * scale * f64::from(w)).collect()
 }
 
-fn wide(row: &[f32]) -> Vec<f64> {
+fn to_f64(row: &[f32]) -> Vec<f64> {
     row.iter().map(|&x| f64::from(x)).collect()
 }
 
 /// Checks that the error is within `tolerance`, relative for values above 1.
-fn check_close(what: &str, got: &[f32], want: &[f64], tolerance: f64) {
-    assert_eq!(got.len(), want.len());
-    for (i, (&got, want)) in got.iter().zip(want).enumerate() {
-        let error = (f64::from(got) - want).abs();
-        assert!(error <= tolerance * want.abs().max(1.0), "{what}, column {i}: {got} and not {want}");
+fn check_close(context: &str, actual: &[f32], expected: &[f64], tolerance: f64) {
+    assert_eq!(actual.len(), expected.len());
+    for (i, (&actual, expected)) in actual.iter().zip(expected).enumerate() {
+        let error = (f64::from(actual) - expected).abs();
+        assert!(error <= tolerance * expected.abs().max(1.0), "{context}, column {i}: {actual} and not {expected}");
     }
 }
 
 #[test]
 fn norms_and_residuals_match_f64() {
-    for width in WIDTHS {
+    for width in ROW_WIDTHS {
         for (size, eps) in [(1.0, 1e-6), (1e-3, 1e-3), (3e4, 1e-5)] {
-            let (h, branch) = (noise(1, 5, width, size), noise(2, 5, width, size));
-            let (before, after) = (norm(3, width, eps), norm(4, width, eps));
-            let of_h = rows_of(&normed(&h, &before));
+            let h = noise(1, 5, width, size);
+            let branch = noise(2, 5, width, size);
+            let before = norm(3, width, eps);
+            let after = norm(4, width, eps);
+            let normed_h = rows_of(&normed(&h, &before));
             let summed = rows_of(&added(&h, &branch, None));
             let summed_after = rows_of(&added(&h, &branch, Some(&after)));
+
             for (row, (h, branch)) in rows_of(&h).iter().zip(&rows_of(&branch)).enumerate() {
-                let what = format!("width {width}, size {size}, row {row}");
-                check_close(&what, &of_h[row], &naive_norm(&wide(h), &before), 1e-6);
+                let context = format!("width {width}, size {size}, row {row}");
+                check_close(&context, &normed_h[row], &naive_norm(&to_f64(h), &before), 1e-6);
                 let exact: Vec<f32> = h.iter().zip(branch).map(|(h, branch)| h + branch).collect();
-                assert_eq!(summed[row], exact, "{what}");
-                let sums = wide(h).into_iter().zip(naive_norm(&wide(branch), &after));
-                check_close(&what, &summed_after[row], &sums.map(|(h, x)| h + x).collect::<Vec<_>>(), 2e-6);
+                assert_eq!(summed[row], exact, "{context}");
+                let sums = to_f64(h).into_iter().zip(naive_norm(&to_f64(branch), &after));
+                check_close(&context, &summed_after[row], &sums.map(|(h, x)| h + x).collect::<Vec<_>>(), 2e-6);
             }
         }
     }
@@ -262,11 +267,14 @@ fn norms_and_residuals_match_f64() {
 fn norms_handle_zeros_nan_and_per_head_widths() {
     let plain = Norm { weight: vec![1.0; 20], eps: 1e-6 };
     assert_eq!(normed(&Activations::new(vec![0.0; 40], 20), &plain).values(), [0.0; 40]);
+
     let mut row = vec![1.0; 20];
     row[19] = f32::NAN;
     assert!(normed(&Activations::new(row, 20), &plain).values().iter().all(|x| x.is_nan()));
+
     // heads of queries and keys, each with its own norm
-    let (mut x, narrow) = (noise(1, 3, 20, 1.0), norm(2, 4, 1e-6));
+    let mut x = noise(1, 3, 20, 1.0);
+    let narrow = norm(2, 4, 1e-6);
     let heads = normed(&Activations::new(x.values().to_vec(), 4), &narrow);
     norm_runs(&mut x, &narrow);
     assert_eq!((x.values(), x.columns()), (heads.values(), 20));
@@ -275,12 +283,16 @@ fn norms_handle_zeros_nan_and_per_head_widths() {
 #[test]
 fn norms_and_residuals_have_the_same_bits_in_any_batch() {
     const ROWS: usize = 41;
-    for width in WIDTHS {
-        let (h, branch) = (noise(1, ROWS, width, 1.0), noise(2, ROWS, width, 1.0));
-        let (before, after) = (norm(3, width, 1e-6), norm(4, width, 1e-6));
-        let what = format!("width {width}");
-        check_rows(&what, ROWS, |rows| vec![normed(&part(&h, &rows), &before)]);
-        check_rows(&what, ROWS, |rows| vec![added(&part(&h, &rows), &part(&branch, &rows), Some(&after))]);
+    for width in ROW_WIDTHS {
+        let h = noise(1, ROWS, width, 1.0);
+        let branch = noise(2, ROWS, width, 1.0);
+        let before = norm(3, width, 1e-6);
+        let after = norm(4, width, 1e-6);
+        let context = format!("width {width}");
+        check_rows(&context, ROWS, |rows| vec![normed(&slice_rows(&h, &rows), &before)]);
+        check_rows(&context, ROWS, |rows| {
+            vec![added(&slice_rows(&h, &rows), &slice_rows(&branch, &rows), Some(&after))]
+        });
     }
 }
 
@@ -302,7 +314,8 @@ fn naive_frequencies(rope: &Rope, head_dim: usize) -> Vec<f64> {
         let plain = 1.0 / rope.theta.powf(2.0 * pair as f64 / head_dim as f64);
         let RopeScaling::Llama3(scaling) = &rope.scaling else { return plain };
         let turns = scaling.original_max_position_embeddings * plain / (2.0 * std::f64::consts::PI);
-        let (low, high) = (scaling.low_freq_factor, scaling.high_freq_factor);
+        let low = scaling.low_freq_factor;
+        let high = scaling.high_freq_factor;
         let blend = ((turns - low) / (high - low)).clamp(0.0, 1.0);
         plain * blend + plain / scaling.factor * (1.0 - blend)
     };
@@ -317,6 +330,7 @@ fn rope_frequencies_match_the_formula() {
         high_freq_factor: 3.0,
         original_max_position_embeddings: 64.0,
     };
+
     for rope in [
         Rope { theta: 1e4, scaling: RopeScaling::None, part: 1.0 },
         Rope { theta: 1e6, scaling: RopeScaling::None, part: 1.0 },
@@ -324,14 +338,17 @@ fn rope_frequencies_match_the_formula() {
         Rope { theta: 1e4, scaling: RopeScaling::Llama3(other), part: 1.0 },
     ] {
         for head_dim in [2, 16, 64, 80, 128, 256] {
-            let got = inverse_frequencies(&rope, head_dim);
-            let want = naive_frequencies(&rope, head_dim);
+            let actual = inverse_frequencies(&rope, head_dim);
+            let expected = naive_frequencies(&rope, head_dim);
             // the scaling starts from the rounded frequency, as in transformers, and the blend amplifies the rounding
             // error
-            let most = if rope.scaling == RopeScaling::None { 3.0 } else { 32.0 };
-            assert_eq!(got.len(), want.len());
-            for (pair, (&got, want)) in got.iter().zip(want).enumerate() {
-                assert!(ulps(got, want) <= most, "{rope:?}, {head_dim}, pair {pair}: {got} and not {want}");
+            let max_ulps = if rope.scaling == RopeScaling::None { 3.0 } else { 32.0 };
+            assert_eq!(actual.len(), expected.len());
+            for (pair, (&actual, expected)) in actual.iter().zip(expected).enumerate() {
+                assert!(
+                    ulps(actual, expected) <= max_ulps,
+                    "{rope:?}, {head_dim}, pair {pair}: {actual} and not {expected}"
+                );
             }
         }
     }
@@ -359,9 +376,10 @@ fn rope_frequencies_match_transformers() {
         (50, 4.411534519022098e-06),
         (63, 3.068925877869333e-07),
     ];
+
     let frequencies = inverse_frequencies(&llama3(), 128);
-    for (pair, want) in transformers {
-        assert!(ulps(frequencies[pair], want) <= 2.0, "pair {pair}: {} and not {want}", frequencies[pair]);
+    for (pair, expected) in transformers {
+        assert!(ulps(frequencies[pair], expected) <= 2.0, "pair {pair}: {} and not {expected}", frequencies[pair]);
     }
 }
 
@@ -372,22 +390,25 @@ fn rope_rotates_rows_by_their_positions() {
         let frequencies = inverse_frequencies(&llama3(), head_dim);
         let table = RopeTable::new(&llama3(), 8192, head_dim);
         let x = noise(1, positions.len(), heads * head_dim, 1.0);
-        let all = rows_of(&turned(&table, &x, &positions));
-        for ((row, got), position) in rows_of(&x).iter().zip(&all).zip(positions) {
-            let want = naive_turn(row, head_dim, |pair| f64::from(position as f32 * frequencies[pair]));
-            check_close(&format!("position {position}"), got, &want, 5e-7);
+        let all = rows_of(&rotated(&table, &x, &positions));
+
+        for ((row, actual), position) in rows_of(&x).iter().zip(&all).zip(positions) {
+            let expected = naive_rope(row, head_dim, |pair| f64::from(position as f32 * frequencies[pair]));
+            check_close(&format!("position {position}"), actual, &expected, 5e-7);
             if position <= 100 {
                 // the f32 rounding of the angle is negligible for small positions
                 let precise = naive_frequencies(&llama3(), head_dim);
-                let want = naive_turn(row, head_dim, |pair| f64::from(position) * precise[pair]);
-                check_close(&format!("position {position}"), got, &want, 3e-5);
+                let expected = naive_rope(row, head_dim, |pair| f64::from(position) * precise[pair]);
+                check_close(&format!("position {position}"), actual, &expected, 3e-5);
             }
         }
+
         assert_eq!(bits(&all[..1]), bits(&rows_of(&x)[..1]), "position 0 turns nothing");
-        check_rows("rope", positions.len(), |rows| vec![turned(&table, &part(&x, &rows), &positions[rows])]);
+        check_rows("rope", positions.len(), |rows| vec![rotated(&table, &slice_rows(&x, &rows), &positions[rows])]);
+
         // the result does not depend on the length of the table
         let shorter = RopeTable::new(&llama3(), 101, head_dim);
-        assert_eq!(bits(&rows_of(&turned(&shorter, &part(&x, &(0..7)), &positions[..7]))), bits(&all[..7]));
+        assert_eq!(bits(&rows_of(&rotated(&shorter, &slice_rows(&x, &(0..7)), &positions[..7]))), bits(&all[..7]));
     }
 }
 
@@ -396,29 +417,32 @@ fn partial_rope_rotates_only_the_start_of_a_head() {
     let rope = Rope { theta: 1e4, scaling: RopeScaling::None, part: 0.25 };
     let frequencies = inverse_frequencies(&rope, 64);
     assert_eq!(frequencies, inverse_frequencies(&Rope { part: 1.0, ..rope.clone() }, 16));
+
     let x = noise(2, 3, 2 * 64, 1.0);
-    let turned_all = rows_of(&turned(&RopeTable::new(&rope, 9, 64), &x, &[0, 5, 8]));
-    for ((row, got), position) in rows_of(&x).iter().zip(turned_all).zip([0, 5, 8]) {
-        for (head, got) in row.chunks_exact(64).zip(got.chunks_exact(64)) {
-            let want = naive_turn(&head[..16], 16, |pair| f64::from(position as f32 * frequencies[pair]));
-            check_close("start", &got[..16], &want, 5e-7);
-            assert_eq!(got[16..], head[16..]);
+    let rotated_rows = rows_of(&rotated(&RopeTable::new(&rope, 9, 64), &x, &[0, 5, 8]));
+    for ((row, actual), position) in rows_of(&x).iter().zip(rotated_rows).zip([0, 5, 8]) {
+        for (head, actual) in row.chunks_exact(64).zip(actual.chunks_exact(64)) {
+            let expected = naive_rope(&head[..16], 16, |pair| f64::from(position as f32 * frequencies[pair]));
+            check_close("start", &actual[..16], &expected, 5e-7);
+            assert_eq!(actual[16..], head[16..]);
         }
     }
 }
 
 /// Applies the rotary embedding as `rotate_half` of transformers does, in f64.
-fn naive_turn(row: &[f32], head_dim: usize, angle: impl Fn(usize) -> f64) -> Vec<f64> {
+fn naive_rope(row: &[f32], head_dim: usize, angle: impl Fn(usize) -> f64) -> Vec<f64> {
     let half = head_dim / 2;
-    let number = |i: usize| {
-        let (head, k) = (i / head_dim * head_dim, i % head_dim);
+    let element = |i: usize| {
+        let head = i / head_dim * head_dim;
+        let k = i % head_dim;
         let (sine, cosine) = angle(k % half).sin_cos();
-        match k < half {
-            true => f64::from(row[head + k]) * cosine - f64::from(row[head + k + half]) * sine,
-            false => f64::from(row[head + k]) * cosine + f64::from(row[head + k - half]) * sine,
+        if k < half {
+            f64::from(row[head + k]) * cosine - f64::from(row[head + k + half]) * sine
+        } else {
+            f64::from(row[head + k]) * cosine + f64::from(row[head + k - half]) * sine
         }
     };
-    (0..row.len()).map(number).collect()
+    (0..row.len()).map(element).collect()
 }
 
 // the key/value pool
@@ -427,25 +451,29 @@ fn naive_turn(row: &[f32], head_dim: usize, angle: impl Fn(usize) -> f64) -> Vec
 fn the_pool_returns_the_keys_and_values_of_any_positions() {
     for (rows, kv_heads, head_dim, first) in [(1, 1, 1, 0), (5, 1, 3, 2), (64, 2, 8, 64), (200, 3, 10, 30)] {
         // the second half of the rows comes first in the conversation
-        let (half, width) = (rows / 2, kv_heads * head_dim);
+        let half = rows / 2;
+        let width = kv_heads * head_dim;
         let runs = [
             KeyRun { position: 0, row: first + half, len: rows - half },
             KeyRun { position: rows - half, row: first, len: half },
         ];
         let mut pool = KvPool::new(first + rows, kv_heads, head_dim, Vec::new());
-        let (keys, values) = (noise(1, rows, width, 1.0), noise(2, rows, width, 1.0));
+        let keys = noise(1, rows, width, 1.0);
+        let values = noise(2, rows, width, 1.0);
         pool.write_keys(first, &keys);
         pool.write_values(first, &values);
+
         for (kv_head, positions) in (0..kv_heads).flat_map(|head| [(head, 0..rows), (head, rows / 3..rows * 2 / 3)]) {
             let mut read = [Vec::<f32>::new(), Vec::new()];
-            for part in pool.read(&runs, kv_head, positions.clone()) {
-                let key = |token: usize| part.keys[token..].iter().step_by(pool::PAGE);
-                read[0].extend((0..part.positions.len()).flat_map(key));
-                read[1].extend(part.values);
+            for page_part in pool.read(&runs, kv_head, positions.clone()) {
+                let key = |token: usize| page_part.keys[token..].iter().step_by(pool::PAGE_TOKENS);
+                read[0].extend((0..page_part.positions.len()).flat_map(key));
+                read[1].extend(page_part.values);
             }
+
             let expected: [Vec<f32>; 2] = [&keys, &values].map(|x| {
                 let start = |position: usize| (position + half) % rows * width + kv_head * head_dim;
-                positions.clone().flat_map(|at| &x.values()[start(at)..][..head_dim]).copied().collect()
+                positions.clone().flat_map(|position| &x.values()[start(position)..][..head_dim]).copied().collect()
             });
             assert!(read == expected, "{rows} rows, head {kv_head}, positions {positions:?}");
         }
@@ -468,7 +496,7 @@ fn hashes(batch: &PackedBatch) -> Vec<u64> {
 }
 
 /// Returns a row of numbers in [-size, size) for a hash. `kind` distinguishes queries, keys and values.
-fn numbers(hash: u64, kind: u64, width: usize, size: f32) -> Vec<f32> {
+fn hashed_row(hash: u64, kind: u64, width: usize, size: f32) -> Vec<f32> {
     (0..width).map(|i| size * unit(mix(hash, kind << 32 | i as u64))).collect()
 }
 
@@ -477,7 +505,7 @@ const KEY: u64 = 2;
 const VALUE: u64 = 3;
 
 fn matrix_of(hashes: &[u64], kind: u64, width: usize, size: f32) -> Activations {
-    Activations::new(hashes.iter().flat_map(|&hash| numbers(hash, kind, width, size)).collect(), width)
+    Activations::new(hashes.iter().flat_map(|&hash| hashed_row(hash, kind, width, size)).collect(), width)
 }
 
 /// The attention output for every row of a batch, and for the pooled rows.
@@ -491,14 +519,17 @@ struct Attended {
 fn attend(spec: &Attention, batch: &PackedBatch, block_rows: usize, size: f32) -> Attended {
     let plan = StepPlan::new(batch, block_rows, 32);
     let hashes = hashes(batch);
-    let (width, key_width) = (spec.heads * spec.head_dim, spec.kv_heads * spec.head_dim);
+    let width = spec.heads * spec.head_dim;
+    let key_width = spec.kv_heads * spec.head_dim;
     let mut pool = KvPool::new(batch.tokens.len(), spec.kv_heads, spec.head_dim, plan.segments.clone());
     let hashes_of = |rows: &RowBlock| rows.sources.iter().map(|&row| hashes[row as usize]).collect::<Vec<_>>();
+
     for rows in &plan.blocks {
-        let own = hashes_of(rows);
-        pool.write_keys(rows.first(), &matrix_of(&own, KEY, key_width, 1.0));
-        pool.write_values(rows.first(), &matrix_of(&own, VALUE, key_width, 1.0));
+        let block_hashes = hashes_of(rows);
+        pool.write_keys(rows.first_row(), &matrix_of(&block_hashes, KEY, key_width, 1.0));
+        pool.write_values(rows.first_row(), &matrix_of(&block_hashes, VALUE, key_width, 1.0));
     }
+
     let block = |rows: &RowBlock| {
         let queries = matrix_of(&hashes_of(rows), QUERY, width, size);
         let mut to = Activations::new(vec![f32::NAN; 7], 7);
@@ -512,7 +543,7 @@ fn attend(spec: &Attention, batch: &PackedBatch, block_rows: usize, size: f32) -
 
 impl Attended {
     /// Returns the rows of a sequence, ordered by position.
-    fn of(&self, batch: &PackedBatch, end: usize) -> Vec<Vec<f32>> {
+    fn sequence_rows(&self, batch: &PackedBatch, end: usize) -> Vec<Vec<f32>> {
         key_runs(&batch.segments, end).iter().flat_map(|run| self.rows[run.row..run.row + run.len].to_vec()).collect()
     }
 }
@@ -521,26 +552,29 @@ impl Attended {
 fn naive_attention(spec: &Attention, hashes: &[u64], position: usize, size: f32) -> Vec<f64> {
     let Attention { heads, kv_heads, head_dim, .. } = *spec;
     let first = spec.window.map_or(0, |window| (position + 1).saturating_sub(window));
-    let of_key = |kind| {
-        let row = move |&hash: &u64| wide(&numbers(hash, kind, kv_heads * head_dim, 1.0));
+    let rows_of_kind = |kind| {
+        let row = move |&hash: &u64| to_f64(&hashed_row(hash, kind, kv_heads * head_dim, 1.0));
         hashes[first..=position].iter().map(row).collect::<Vec<_>>()
     };
-    let (keys, values) = (of_key(KEY), of_key(VALUE));
-    let queries = wide(&numbers(hashes[position], QUERY, heads * head_dim, size));
+    let keys = rows_of_kind(KEY);
+    let values = rows_of_kind(VALUE);
+    let queries = to_f64(&hashed_row(hashes[position], QUERY, heads * head_dim, size));
+
     let head = |head: usize| {
         let query = &queries[head * head_dim..][..head_dim];
-        let own = head / (heads / kv_heads) * head_dim..(head / (heads / kv_heads) + 1) * head_dim;
+        let kv_columns = head / (heads / kv_heads) * head_dim..(head / (heads / kv_heads) + 1) * head_dim;
         let score = |key: &Vec<f64>| {
-            let product: f64 = query.iter().zip(&key[own.clone()]).map(|(q, k)| q * k).sum();
+            let product: f64 = query.iter().zip(&key[kv_columns.clone()]).map(|(q, k)| q * k).sum();
             let score = product * f64::from(spec.scale);
             spec.soft_cap.map_or(score, |cap| f64::from(cap) * (score / f64::from(cap)).tanh())
         };
+
         let scores: Vec<f64> = keys.iter().map(score).collect();
         let largest = scores.iter().copied().fold(f64::NEG_INFINITY, f64::max);
         let weights: Vec<f64> = scores.iter().map(|score| (score - largest).exp()).collect();
         let total: f64 = weights.iter().sum();
         let column = |k: usize| weights.iter().zip(&values).map(|(w, value)| w * value[k]).sum::<f64>() / total;
-        own.map(column).collect::<Vec<_>>()
+        kv_columns.map(column).collect::<Vec<_>>()
     };
     (0..heads).flat_map(head).collect()
 }
@@ -579,23 +613,29 @@ fn specs() -> impl Strategy<Value = Attention> {
 
 /// Size of the queries. It leads to scores of a few units, so that the softmax is neither flat nor dominated by one
 /// key.
-const SIZE: f32 = 4.0;
+const QUERY_SIZE: f32 = 4.0;
 
-/// Compares some rows of each sequence with f64.
-fn check_attention(spec: &Attention, sequences: &[Arc<[u32]>], (block_rows, step): (usize, usize), tolerance: f64) {
+/// Compares every `step`th row of each sequence with f64.
+fn check_attention(spec: &Attention, sequences: &[Arc<[u32]>], block_rows: usize, step: usize, tolerance: f64) {
     let batch = pack(sequences);
-    let attended = attend(spec, &batch, block_rows, SIZE);
+    let attended = attend(spec, &batch, block_rows, QUERY_SIZE);
     let hashes = hashes(&batch);
+
     for &end in &batch.ends {
-        let rows = attended.of(&batch, end);
-        let own: Vec<u64> = key_runs(&batch.segments, end)
+        let rows = attended.sequence_rows(&batch, end);
+        let sequence_hashes: Vec<u64> = key_runs(&batch.segments, end)
             .iter()
             .flat_map(|run| &hashes[run.row..run.row + run.len])
             .copied()
             .collect();
         for position in (0..rows.len()).rev().step_by(step) {
-            let want = naive_attention(spec, &own, position, SIZE);
-            check_close(&format!("{spec:?}, position {position} of {}", rows.len()), &rows[position], &want, tolerance);
+            let expected = naive_attention(spec, &sequence_hashes, position, QUERY_SIZE);
+            check_close(
+                &format!("{spec:?}, position {position} of {}", rows.len()),
+                &rows[position],
+                &expected,
+                tolerance,
+            );
         }
     }
 }
@@ -604,28 +644,28 @@ fn check_attention(spec: &Attention, sequences: &[Arc<[u32]>], (block_rows, step
 fn pooled_rows_with_gaps_have_the_bits_of_all_rows() {
     let whole = pack(&[(0..400).collect()]);
     for spec in [GEMMA, Attention { window: None, ..GEMMA }, Attention { window: Some(70), ..GEMMA }] {
-        let all = attend(&spec, &whole, 512, SIZE).rows;
+        let all = attend(&spec, &whole, 512, QUERY_SIZE).rows;
         for distance in [1, 3, 64, 190] {
             let reads: Vec<_> = (1..400).step_by(distance).map(|tokens| (0, tokens)).collect();
             let batch = whole.clone().with_reads(&reads);
 
             let expected: Vec<_> = batch.pooled_rows().into_iter().map(|row| all[row].clone()).collect();
-            assert!(bits(&attend(&spec, &batch, 100, SIZE).pooled) == bits(&expected), "{spec:?}, {distance}");
+            assert!(bits(&attend(&spec, &batch, 100, QUERY_SIZE).pooled) == bits(&expected), "{spec:?}, {distance}");
         }
     }
 }
 
 /// Checks that every query has the same bits as when its sequence is alone in the batch.
-fn check_company(spec: &Attention, sequences: &[Arc<[u32]>], block_rows: usize) {
+fn check_same_bits_as_alone(spec: &Attention, sequences: &[Arc<[u32]>], block_rows: usize) {
     let batch = pack(sequences);
-    let together = attend(spec, &batch, block_rows, SIZE);
-    for (number, sequence) in sequences.iter().enumerate() {
-        let alone = attend(spec, &pack(std::slice::from_ref(sequence)), 512, SIZE);
-        let rows = together.of(&batch, batch.ends[number]);
-        assert!(bits(&rows) == bits(&alone.rows), "{spec:?}: sequence {number} differs in blocks of {block_rows}");
-        let pooled = &together.pooled[together.plan.pooled_row[number]];
+    let together = attend(spec, &batch, block_rows, QUERY_SIZE);
+    for (index, sequence) in sequences.iter().enumerate() {
+        let alone = attend(spec, &pack(std::slice::from_ref(sequence)), 512, QUERY_SIZE);
+        let rows = together.sequence_rows(&batch, batch.ends[index]);
+        assert!(bits(&rows) == bits(&alone.rows), "{spec:?}: sequence {index} differs in blocks of {block_rows}");
+        let pooled = &together.pooled[together.plan.pooled_index[index]];
         assert!(bits(&alone.pooled)[0] == bits(&alone.rows)[sequence.len() - 1], "{spec:?}: a pooled row differs");
-        assert!(bits(std::slice::from_ref(pooled)) == bits(&alone.pooled), "{spec:?}: sequence {number}, pooled");
+        assert!(bits(std::slice::from_ref(pooled)) == bits(&alone.pooled), "{spec:?}: sequence {index}, pooled");
     }
 }
 
@@ -634,12 +674,12 @@ proptest! {
 
     #[test]
     fn attention_matches_f64(spec in specs(), sequences in sequences(), block_rows in 1usize..120) {
-        check_attention(&spec, &sequences, (block_rows, 11), 1e-5);
+        check_attention(&spec, &sequences, block_rows, 11, 1e-5);
     }
 
     #[test]
     fn attention_has_the_same_bits_in_any_batch(spec in specs(), sequences in sequences(), block_rows in 1usize..300) {
-        check_company(&spec, &sequences, block_rows);
+        check_same_bits_as_alone(&spec, &sequences, block_rows);
     }
 }
 
@@ -653,10 +693,11 @@ fn a_long_sequence_in_many_segments_is_one_sequence() {
     let mut sequences: Vec<Arc<[u32]>> =
         [16, 63, 64, 65, 127, 128, 130, 500, 513, 1024].map(|len| whole[..len].into()).into();
     sequences.push(whole);
+
     for window in [None, Some(1), Some(64), Some(200), Some(1099), Some(5000)] {
         let spec = Attention { heads: 2, kv_heads: 1, head_dim: 64, scale: 0.125, window, ..GEMMA };
-        check_company(&spec, &sequences, 200);
-        check_attention(&spec, &sequences[10..], (512, 97), 1e-5);
+        check_same_bits_as_alone(&spec, &sequences, 200);
+        check_attention(&spec, &sequences[10..], 512, 97, 1e-5);
     }
 }
 
@@ -666,16 +707,18 @@ fn a_window_sees_its_own_position_and_those_before() {
     let batch = pack(&[sequence]);
     let spec = Attention { window: Some(1), ..GEMMA };
     let values = matrix_of(&hashes(&batch), VALUE, spec.kv_heads * spec.head_dim, 1.0);
-    for (row, values) in attend(&spec, &batch, 64, SIZE).rows.iter().zip(rows_of(&values)) {
+    for (row, values) in attend(&spec, &batch, 64, QUERY_SIZE).rows.iter().zip(rows_of(&values)) {
         // two query heads share a key/value head
         let (first, second) = values.split_at(128);
         assert_eq!(*row, [first, first, second, second].concat());
     }
+
     // a window as long as the sequence has no effect
-    let all = attend(&GEMMA, &batch, 64, SIZE).rows;
+    let all = attend(&GEMMA, &batch, 64, QUERY_SIZE).rows;
     let long = Attention { window: Some(150), ..GEMMA };
-    assert_eq!(bits(&attend(&long, &batch, 64, SIZE).rows), bits(&all));
-    let shorter = attend(&Attention { window: Some(149), ..GEMMA }, &batch, 64, SIZE).rows;
+    assert_eq!(bits(&attend(&long, &batch, 64, QUERY_SIZE).rows), bits(&all));
+
+    let shorter = attend(&Attention { window: Some(149), ..GEMMA }, &batch, 64, QUERY_SIZE).rows;
     assert_eq!(bits(&shorter[..149]), bits(&all[..149]));
     assert_ne!(bits(&shorter[149..]), bits(&all[149..]));
 }
@@ -689,6 +732,7 @@ fn attention_is_stable_for_very_large_logits() {
             let rows = attend(&spec, &batch, 64, size).rows;
             assert!(rows.iter().flatten().all(|x| x.abs() <= 1.0 + 1e-5), "{size}: not a mean of values");
         }
+
         let rows = attend(&spec, &batch, 64, 30.0).rows;
         for position in [0, 63, 64, 150, 199] {
             check_close("far apart", &rows[position], &naive_attention(&spec, &hashes(&batch), position, 30.0), 1e-3);
@@ -703,9 +747,9 @@ fn attention_has_the_same_bits_on_any_number_of_threads() {
     let batch = pack(&sequences);
     for window in [None, Some(70)] {
         let spec = Attention { window, ..GEMMA };
-        let on = |threads| on_threads(threads, || bits(&attend(&spec, &batch, 100, SIZE).rows));
-        let one = on(1);
-        assert!(on(2) == one && on(3) == one);
+        let run_on = |threads| on_threads(threads, || bits(&attend(&spec, &batch, 100, QUERY_SIZE).rows));
+        let single_thread = run_on(1);
+        assert!(run_on(2) == single_thread && run_on(3) == single_thread);
     }
 }
 

@@ -6,16 +6,16 @@ use std::ops::Range;
 use collective::LINE_BYTES;
 use pulp::{Simd, WithSimd};
 
-use super::prefetch::Prefetcher;
+use super::prefetch::{CacheLines, Prefetcher};
 
 /// Number of rows in a strip. With two vectors of columns each, their sums fill the 16 registers of AVX2.
-pub(super) const ROWS: usize = 6;
+pub(super) const STRIP_ROWS: usize = 6;
 /// Number of vectors in a strip of columns.
-pub(super) const VECTORS: usize = 2;
+pub(super) const STRIP_VECTORS: usize = 2;
 /// Unroll factor of the innermost loop. The loop counter is costly where two threads share a core.
 pub(super) const UNROLL: usize = 4;
 /// Number of f32 lanes in the longest supported vectors, those of AVX-512.
-pub(super) const MOST_LANES: usize = 16;
+pub(super) const MAX_LANES: usize = 16;
 
 /// The inputs and sums of a tile.
 pub(super) struct MatmulTile<'a> {
@@ -27,8 +27,8 @@ pub(super) struct MatmulTile<'a> {
     /// Range of the depth.
     pub(super) chain: &'a Range<usize>,
     pub(super) sums: SumSlots<'a>,
-    /// The weights that will be multiplied next, and the number of their cache lines that this tile prefetches.
-    pub(super) ahead: (Prefetcher, usize),
+    /// The weights that this tile prefetches: its part of those that will be multiplied next.
+    pub(super) ahead: CacheLines,
 }
 
 /// The sums of some rows and a strip of columns, to which a chain is added.
@@ -36,26 +36,26 @@ pub(super) struct SumSlots<'a> {
     /// The sums in the first slot, `[row][columns]`, and everything behind them.
     pub(super) values: &'a mut [f32],
     /// Distance between two slots.
-    pub(super) distance: usize,
+    pub(super) slot_len: usize,
     /// The slots that are added to the chain. The first one receives the sum, also if there are none.
     pub(super) added: Range<usize>,
 }
 
-/// The first tile for weights of 16 bits: one strip of rows. Multiplies them and writes the weights in f32 to `wide`.
-/// The processor converts the next weights while it multiplies. This is a function of its own, because the loop of
-/// the other tiles needs all registers.
+/// The first tile for weights of 16 bits: one strip of rows. Multiplies them and writes the weights in f32 to
+/// `widened`. The processor converts the next weights while it multiplies. This is a function of its own, because the
+/// loop of the other tiles needs all registers.
 pub(super) struct FirstTile<'a, W> {
     pub(super) tile: MatmulTile<'a>,
     /// The bits of the weights.
     pub(super) weights: &'a [u16],
-    pub(super) wide: &'a mut [f32],
+    pub(super) widened: &'a mut [f32],
     /// Converts the bits of weights to f32.
     pub(super) widen: W,
 }
 
 /// Returns the number of rows in a full tile. AVX-512 has 32 registers, which hold the sums of two strips.
 pub(super) const fn tile_rows(lanes: usize) -> usize {
-    if lanes == MOST_LANES { 2 * ROWS } else { ROWS }
+    if lanes == MAX_LANES { 2 * STRIP_ROWS } else { STRIP_ROWS }
 }
 
 // === impl MatmulTile ===
@@ -63,27 +63,29 @@ pub(super) const fn tile_rows(lanes: usize) -> usize {
 impl<'a> MatmulTile<'a> {
     /// Returns the tile that begins at a row of this one. Each call passes on the next lines to prefetch.
     #[inline(always)]
-    pub(super) fn next<S: Simd>(&mut self, row: usize) -> MatmulTile<'_> {
-        let ahead @ (prefetcher, lines) = self.ahead;
-        self.ahead.0 = prefetcher.after(lines);
-        let (x, sums) = (&self.x[row * self.depth..], self.sums.behind(row * VECTORS * S::F32_LANES));
+    pub(super) fn tile_at<S: Simd>(&mut self, row: usize) -> MatmulTile<'_> {
+        let ahead = self.ahead;
+        self.ahead.start = ahead.start.skip(ahead.count);
+
+        let x = &self.x[row * self.depth..];
+        let sums = self.sums.skip(row * STRIP_VECTORS * S::F32_LANES);
         MatmulTile { x, rows: self.rows - row, depth: self.depth, chain: self.chain, sums, ahead }
     }
 
     /// Adds the products with the weights of the chain to the sums. Returns the number of rows that it has computed.
     #[inline(always)]
     pub(super) fn add<S: Simd>(self, simd: S, weights: &[f32]) -> usize {
-        let weights = S::as_simd_f32s(weights).0.as_chunks::<VECTORS>().0;
+        let weights = S::as_simd_f32s(weights).0.as_chunks::<STRIP_VECTORS>().0;
         match self.rows {
             1 => self.add_strips::<S, 1, 1>(simd, weights),
             2 => self.add_strips::<S, 2, 1>(simd, weights),
             3 => self.add_strips::<S, 3, 1>(simd, weights),
             4 => self.add_strips::<S, 4, 1>(simd, weights),
             5 => self.add_strips::<S, 5, 1>(simd, weights),
-            rows if const { tile_rows(S::F32_LANES) > ROWS } && rows >= 2 * ROWS => {
-                self.add_strips::<S, ROWS, 2>(simd, weights)
+            rows if const { tile_rows(S::F32_LANES) > STRIP_ROWS } && rows >= 2 * STRIP_ROWS => {
+                self.add_strips::<S, STRIP_ROWS, 2>(simd, weights)
             }
-            _ => self.add_strips::<S, ROWS, 1>(simd, weights),
+            _ => self.add_strips::<S, STRIP_ROWS, 1>(simd, weights),
         }
     }
 
@@ -92,15 +94,16 @@ impl<'a> MatmulTile<'a> {
     fn add_strips<S: Simd, const N: usize, const STRIPS: usize>(
         mut self,
         simd: S,
-        weights: &[[S::f32s; VECTORS]],
+        weights: &[[S::f32s; STRIP_VECTORS]],
     ) -> usize {
         let (weights, weights_rest) = weights.as_chunks::<UNROLL>();
         let mut strips = [(&[][..], &[][..]); STRIPS];
-        for (number, strip) in strips.iter_mut().enumerate() {
-            *strip = self.strip::<N>(number, weights.len());
+        for (index, strip) in strips.iter_mut().enumerate() {
+            *strip = self.strip::<N>(index, weights.len());
         }
         let (mut prefetcher, lines) = self.start_prefetching::<S>(weights.len(), STRIPS);
-        let mut chains = [[[simd.splat_f32s(0.0); VECTORS]; N]; STRIPS];
+
+        let mut chains = [[[simd.splat_f32s(0.0); STRIP_VECTORS]; N]; STRIPS];
         for (turn, weights) in weights.iter().enumerate() {
             prefetcher.fetch(lines);
             for (k, &weights) in weights.iter().enumerate() {
@@ -109,33 +112,37 @@ impl<'a> MatmulTile<'a> {
                 }
             }
         }
+
         for (k, &weights) in weights_rest.iter().enumerate() {
             for ((_, x), chains) in strips.iter().zip(&mut chains) {
                 add_products(simd, |row| x[k][row], weights, chains);
             }
         }
-        for (number, chains) in chains.into_iter().enumerate() {
-            self.sums.behind(number * N * VECTORS * S::F32_LANES).add(simd, chains);
+
+        for (index, chains) in chains.into_iter().enumerate() {
+            self.sums.skip(index * N * STRIP_VECTORS * S::F32_LANES).add(simd, chains);
         }
         STRIPS * N
     }
 
     /// Returns the chain's part of a strip of N rows: the chunks of all turns of the unrolled loop, and the rest.
     #[inline(always)]
-    fn strip<const N: usize>(&self, number: usize, turns: usize) -> (&'a [[[f32; UNROLL]; N]], &'a [[f32; N]]) {
-        let x = &self.x[number * N * self.depth..][self.chain.start * N..self.chain.end * N];
+    fn strip<const N: usize>(&self, index: usize, turns: usize) -> (&'a [[[f32; UNROLL]; N]], &'a [[f32; N]]) {
+        let x = &self.x[index * N * self.depth..][self.chain.start * N..self.chain.end * N];
         (&x.as_chunks().0.as_chunks().0[..turns], x[turns * UNROLL * N..].as_chunks().0)
     }
 
-    /// Returns the prefetcher for a loop, and the number of lines for each of its turns. Prefetches the other lines now.
+    /// Returns the prefetcher for a loop, and the number of lines for each of its turns. Prefetches the other lines
+    /// now.
     ///
     /// The processor stalls if it gets many lines at once. But with 16 registers all are prefetched now: a prefetch in
     /// the loop makes the compiler reorder the loads and spill sums, which halves the speed.
     #[inline(always)]
-    fn start_prefetching<S: Simd>(&self, turns: usize, each: usize) -> (Prefetcher, usize) {
-        let ((mut prefetcher, lines), each) = (self.ahead, if S::F32_LANES == MOST_LANES { each } else { 0 });
-        prefetcher.fetch(lines.saturating_sub(turns * each));
-        (prefetcher, each)
+    fn start_prefetching<S: Simd>(&self, turns: usize, lines_per_turn: usize) -> (Prefetcher, usize) {
+        let lines_per_turn = if S::F32_LANES == MAX_LANES { lines_per_turn } else { 0 };
+        let CacheLines { start: mut prefetcher, count } = self.ahead;
+        prefetcher.fetch(count.saturating_sub(turns * lines_per_turn));
+        (prefetcher, lines_per_turn)
     }
 }
 
@@ -152,7 +159,7 @@ impl<W: Fn(&[u16], &mut [f32])> WithSimd for FirstTile<'_, W> {
             3 => self.add::<S, 3>(simd),
             4 => self.add::<S, 4>(simd),
             5 => self.add::<S, 5>(simd),
-            _ => self.add::<S, ROWS>(simd),
+            _ => self.add::<S, STRIP_ROWS>(simd),
         }
     }
 }
@@ -160,27 +167,31 @@ impl<W: Fn(&[u16], &mut [f32])> WithSimd for FirstTile<'_, W> {
 impl<W: Fn(&[u16], &mut [f32])> FirstTile<'_, W> {
     #[inline(always)]
     fn add<S: Simd, const N: usize>(self, simd: S) {
-        let Self { tile, weights, wide, widen } = self;
-        let columns = VECTORS * S::F32_LANES;
-        let turn = UNROLL * columns;
-        let turns = weights.len() / turn;
+        let Self { tile, weights, widened, widen } = self;
+        let columns = STRIP_VECTORS * S::F32_LANES;
+        let turn_len = UNROLL * columns;
+        let turns = weights.len() / turn_len;
         let (x, x_rest) = tile.strip::<N>(0, turns);
-        let (weights, weights_rest) = weights.split_at(turns * turn);
-        let (wide, wide_rest) = wide.split_at_mut(weights.len());
+        let (weights, weights_rest) = weights.split_at(turns * turn_len);
+        let (widened, widened_rest) = widened.split_at_mut(weights.len());
+
         // as many lines as a turn reads
-        let (mut prefetcher, lines) = tile.start_prefetching::<S>(turns, turn * size_of::<u16>() / LINE_BYTES);
-        let mut chains = [[simd.splat_f32s(0.0); VECTORS]; N];
-        for (x, (weights, wide)) in x.iter().zip(weights.chunks_exact(turn).zip(wide.chunks_exact_mut(turn))) {
+        let (mut prefetcher, lines) = tile.start_prefetching::<S>(turns, turn_len * size_of::<u16>() / LINE_BYTES);
+        let mut chains = [[simd.splat_f32s(0.0); STRIP_VECTORS]; N];
+        for (x, (weights, widened)) in
+            x.iter().zip(weights.chunks_exact(turn_len).zip(widened.chunks_exact_mut(turn_len)))
+        {
             prefetcher.fetch(lines);
             for k in 0..UNROLL {
-                let wide = &mut wide[k * columns..(k + 1) * columns];
-                widen(&weights[k * columns..(k + 1) * columns], wide);
-                let weights = S::as_simd_f32s(wide).0.as_chunks::<VECTORS>().0[0];
+                let widened = &mut widened[k * columns..(k + 1) * columns];
+                widen(&weights[k * columns..(k + 1) * columns], widened);
+                let weights = S::as_simd_f32s(widened).0.as_chunks::<STRIP_VECTORS>().0[0];
                 add_products(simd, |row| x[row][k], weights, &mut chains);
             }
         }
-        widen(weights_rest, wide_rest);
-        let weights = S::as_simd_f32s(wide_rest).0.as_chunks::<VECTORS>().0;
+
+        widen(weights_rest, widened_rest);
+        let weights = S::as_simd_f32s(widened_rest).0.as_chunks::<STRIP_VECTORS>().0;
         for (x, &weights) in x_rest.iter().zip(weights) {
             add_products(simd, |row| x[row], weights, &mut chains);
         }
@@ -191,25 +202,26 @@ impl<W: Fn(&[u16], &mut [f32])> FirstTile<'_, W> {
 // === impl SumSlots ===
 
 impl SumSlots<'_> {
-    /// Returns the sums without the first ones.
+    /// Returns the sums without the first `count` of each slot.
     #[inline(always)]
-    fn behind(&mut self, first: usize) -> SumSlots<'_> {
-        SumSlots { values: &mut self.values[first..], distance: self.distance, added: self.added.clone() }
+    fn skip(&mut self, count: usize) -> SumSlots<'_> {
+        SumSlots { values: &mut self.values[count..], slot_len: self.slot_len, added: self.added.clone() }
     }
 
     /// Adds the results of one chain for N rows.
     #[inline(always)]
-    fn add<S: Simd, const N: usize>(self, simd: S, mut chains: [[S::f32s; VECTORS]; N]) {
-        let Self { values, distance, added } = self;
-        let place = |slot: usize| slot * distance..slot * distance + N * VECTORS * S::F32_LANES;
+    fn add<S: Simd, const N: usize>(self, simd: S, mut chains: [[S::f32s; STRIP_VECTORS]; N]) {
+        let Self { values, slot_len, added } = self;
+        let slot_range = |slot: usize| slot * slot_len..slot * slot_len + N * STRIP_VECTORS * S::F32_LANES;
         for slot in added.clone().rev() {
-            let sums = S::as_simd_f32s(&values[place(slot)]).0.as_chunks::<VECTORS>().0;
+            let sums = S::as_simd_f32s(&values[slot_range(slot)]).0.as_chunks::<STRIP_VECTORS>().0;
             for (chains, sums) in chains.iter_mut().zip(sums) {
                 chains[0] = simd.add_f32s(sums[0], chains[0]);
                 chains[1] = simd.add_f32s(sums[1], chains[1]);
             }
         }
-        let sums = S::as_mut_simd_f32s(&mut values[place(added.start)]).0.as_chunks_mut::<VECTORS>().0;
+
+        let sums = S::as_mut_simd_f32s(&mut values[slot_range(added.start)]).0.as_chunks_mut::<STRIP_VECTORS>().0;
         for (sums, chains) in sums.iter_mut().zip(chains) {
             *sums = chains;
         }
@@ -221,8 +233,8 @@ impl SumSlots<'_> {
 pub(super) fn add_products<S: Simd, const N: usize>(
     simd: S,
     x: impl Fn(usize) -> f32,
-    weights: [S::f32s; VECTORS],
-    chains: &mut [[S::f32s; VECTORS]; N],
+    weights: [S::f32s; STRIP_VECTORS],
+    chains: &mut [[S::f32s; STRIP_VECTORS]; N],
 ) {
     for (row, chains) in chains.iter_mut().enumerate() {
         let x = simd.splat_f32s(x(row));
@@ -236,9 +248,9 @@ pub(super) fn add_products<S: Simd, const N: usize>(
 #[inline(always)]
 pub(super) fn copy<S: Simd>(to: &mut [f32], from: &[f32]) {
     match (S::as_mut_simd_f32s(to), S::as_simd_f32s(from)) {
-        (([first, second], []), ([one, other], [])) => {
-            *first = *one;
-            *second = *other;
+        (([first, second], []), ([from_first, from_second], [])) => {
+            *first = *from_first;
+            *second = *from_second;
         }
         _ => to.copy_from_slice(from),
     }

@@ -10,7 +10,7 @@ use architecture::Dtype;
 use collective::LINE_BYTES;
 
 use super::f16;
-use super::prefetch::Prefetcher;
+use super::prefetch::{CacheLines, Prefetcher};
 
 /// The numbers of a weight matrix.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl WeightValues {
     }
 
     /// Returns the number of elements before the first one that begins a cache line.
-    pub(super) fn before_line(&self) -> usize {
+    pub(super) fn align_offset(&self) -> usize {
         match self {
             Self::F32(values) => values.as_ptr().align_offset(LINE_BYTES),
             Self::F16(bits) | Self::Bf16(bits) => bits.as_ptr().align_offset(LINE_BYTES),
@@ -53,14 +53,14 @@ impl WeightValues {
         buffer
     }
 
-    /// Returns a prefetcher at the start of a range, and the number of cache lines in the range.
+    /// Returns the cache lines that hold a range.
     #[inline(always)]
-    pub(super) fn lines(&self, range: Range<usize>) -> (Prefetcher, usize) {
-        let (start, bytes) = match self {
+    pub(super) fn cache_lines(&self, range: Range<usize>) -> CacheLines {
+        let (start, element_bytes) = match self {
             Self::F32(values) => (Prefetcher::at(values, range.start), size_of::<f32>()),
             Self::F16(bits) | Self::Bf16(bits) => (Prefetcher::at(bits, range.start), size_of::<u16>()),
         };
-        (start, (range.len() * bytes).div_ceil(LINE_BYTES))
+        CacheLines { start, count: (range.len() * element_bytes).div_ceil(LINE_BYTES) }
     }
 }
 

@@ -1,5 +1,5 @@
-//! Runs operations with vectors of any width, to test that it changes no bit. Widths that the processor does not have are
-//! emulated with numbers one by one.
+//! Runs operations with vectors of any width, to test that it changes no bit. Widths that the processor does not have
+//! are emulated with numbers one by one.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ enum Width {
     /// Eight numbers, on processors that also have sixteen.
     #[cfg(target_arch = "x86_64")]
     Avx2(pulp::x86::V3),
-    /// This number of numbers.
+    /// Vectors with this number of lanes, computed one lane at a time.
     Emulated(usize),
 }
 
@@ -43,22 +43,23 @@ pub(super) fn dispatch<W: WithSimd>(work: W) -> W::Output {
 /// Checks that `work` has the same result at every width.
 #[track_caller]
 pub(crate) fn check_widths<T: PartialEq + Send>(name: &str, work: impl Fn() -> T + Sync) {
-    let at = |width| {
+    let run_at = |width| {
         let pool = ThreadPoolBuilder::new().num_threads(2).start_handler(move |_| WIDTH.set(width)).build().unwrap();
         pool.install(&work)
     };
-    let native = at(Width::Native);
+
+    let native = run_at(Width::Native);
     #[cfg(target_arch = "x86_64")]
     if let Some(simd) = pulp::x86::V3::try_new() {
-        assert!(at(Width::Avx2(simd)) == native, "{name}: other bits with AVX2");
+        assert!(run_at(Width::Avx2(simd)) == native, "{name}: other bits with AVX2");
     }
     for lanes in [4, 16] {
-        assert!(at(Width::Emulated(lanes)) == native, "{name}: other bits with vectors of {lanes} numbers");
+        assert!(run_at(Width::Emulated(lanes)) == native, "{name}: other bits with vectors of {lanes} numbers");
     }
 }
 
 /// Returns the safetensors files in a folder.
-fn weights(folder: &Path) -> Vec<PathBuf> {
+fn weight_files(folder: &Path) -> Vec<PathBuf> {
     let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|path| path.extension().is_some_and(|extension| extension == "safetensors"));
     files.sort();
@@ -79,10 +80,11 @@ fn scores_have_the_same_bits_at_every_width() {
     ] {
         let file = golden.join(name).join("config.json");
         let config = Config::parse(&file, &std::fs::read_to_string(&file).unwrap()).unwrap();
-        let mut files = crate::WeightFiles::from(weights(&golden.join(name)));
+        let mut files = crate::WeightFiles::from(weight_files(&golden.join(name)));
         if let Some(name) = adapter {
             files = files.with_adapter(&golden.join("adapters").join(name), crate::AdapterMode::Named(name.to_owned()));
         }
+
         let mut packer = Packer::default();
         for response in 0..3 {
             packer.push(prompt.iter().copied().chain([60 + response; 5]).collect::<Arc<[u32]>>());
@@ -91,6 +93,7 @@ fn scores_have_the_same_bits_at_every_width() {
             packer.push([ADAPTER + 1].into_iter().chain(prompt.iter().copied()).collect::<Arc<[u32]>>());
         }
         let batch = packer.pack();
+
         check_widths(name, || {
             let compute = Compute { step_tokens: 1000, ..Compute::default() };
             let (model, _) = Model::load(&config, &files, Arc::new(Solo), &compute).unwrap();

@@ -48,14 +48,15 @@ fn check_tiles(plan: &StepPlan, block: &RowBlock) {
     assert_eq!(row, block.positions.len());
 }
 
-fn check_blocks(batch: &PackedBatch, plan: &StepPlan, most: usize) {
+fn check_blocks(batch: &PackedBatch, plan: &StepPlan, max_rows: usize) {
     let sources: Vec<u32> = plan.blocks.iter().flat_map(|block| block.sources.clone()).collect();
     assert_eq!(sources, (0..batch.tokens.len() as u32).collect::<Vec<_>>());
-    let found: Vec<u32> = plan.blocks.iter().flat_map(|block| block.positions.clone()).collect();
-    assert_eq!(found, positions(batch));
+    let actual: Vec<u32> = plan.blocks.iter().flat_map(|block| block.positions.clone()).collect();
+    assert_eq!(actual, positions(batch));
     assert_eq!(plan.positions, positions(batch).into_iter().max().unwrap() as usize + 1);
+
     for block in &plan.blocks {
-        assert!((1..=most).contains(&block.positions.len()));
+        assert!((1..=max_rows).contains(&block.positions.len()));
         check_tiles(plan, block);
         // a tile is full, or ends with its segment or block
         for (tile, next) in block.tiles.iter().zip(block.tiles.iter().skip(1)) {
@@ -64,19 +65,21 @@ fn check_blocks(batch: &PackedBatch, plan: &StepPlan, most: usize) {
     }
 }
 
-fn check_pooled(batch: &PackedBatch, plan: &StepPlan, most: usize) {
+fn check_pooled(batch: &PackedBatch, plan: &StepPlan, max_rows: usize) {
     let sources: Vec<u32> = plan.pooled.iter().flat_map(|block| block.sources.clone()).collect();
     let mut unique = sources.clone();
     unique.sort_unstable();
     unique.dedup();
     assert_eq!(unique.len(), sources.len(), "a row is pooled twice");
-    assert_eq!(plan.pooled_row.len(), batch.ends.len());
-    for (&row, &end) in plan.pooled_row.iter().zip(&batch.ends) {
+
+    assert_eq!(plan.pooled_index.len(), batch.ends.len());
+    for (&row, &end) in plan.pooled_index.iter().zip(&batch.ends) {
         assert_eq!(sources[row] as usize, batch.segments[end].rows.end - 1);
     }
+
     let positions = positions(batch);
     for block in &plan.pooled {
-        assert!((1..=most).contains(&block.sources.len()));
+        assert!((1..=max_rows).contains(&block.sources.len()));
         check_tiles(plan, block);
         for (&source, &position) in block.sources.iter().zip(&block.positions) {
             assert_eq!(position, positions[source as usize]);
@@ -87,12 +90,13 @@ fn check_pooled(batch: &PackedBatch, plan: &StepPlan, most: usize) {
 /// Checks that each of the joined `segments` has the keys that its last token has in the batch.
 fn check_runs(batch: &PackedBatch, segments: &[Segment]) {
     let positions = positions(batch);
-    for (number, segment) in segments.iter().enumerate() {
+    for (index, segment) in segments.iter().enumerate() {
         let last = batch.segments.iter().find(|last| last.rows.end == segment.rows.end);
-        let path: Vec<&Segment> = std::iter::successors(last, |one| Some(&batch.segments[one.parent?])).collect();
-        let expected: Vec<usize> = path.iter().rev().flat_map(|one| one.rows.clone()).collect();
+        let path: Vec<&Segment> =
+            std::iter::successors(last, |segment| Some(&batch.segments[segment.parent?])).collect();
+        let expected: Vec<usize> = path.iter().rev().flat_map(|segment| segment.rows.clone()).collect();
 
-        let runs = key_runs(segments, number);
+        let runs = key_runs(segments, index);
         assert_eq!(runs.iter().flat_map(|run| run.row..run.row + run.len).collect::<Vec<_>>(), expected);
         assert!(runs.iter().all(|run| positions[run.row] as usize == run.position));
     }
@@ -100,21 +104,21 @@ fn check_runs(batch: &PackedBatch, segments: &[Segment]) {
 
 proptest! {
     #[test]
-    fn a_plan_covers_its_batch(batch in batches(), most in 1usize..200) {
-        let plan = StepPlan::new(&batch, most, TILE_ROWS);
-        check_blocks(&batch, &plan, most);
-        check_pooled(&batch, &plan, most);
+    fn a_plan_covers_its_batch(batch in batches(), max_rows in 1usize..200) {
+        let plan = StepPlan::new(&batch, max_rows, TILE_ROWS);
+        check_blocks(&batch, &plan, max_rows);
+        check_pooled(&batch, &plan, max_rows);
         check_runs(&batch, &plan.segments);
-        check_runs(&batch, &joined_between_forks(&batch.segments));
+        check_runs(&batch, &join_between_forks(&batch.segments));
     }
 
     #[test]
-    fn even_blocks_splits_into_the_fewest_balanced_parts(start in 0usize..50, len in 0usize..500, most in 0usize..70) {
-        let parts: Vec<_> = even_blocks(start..start + len, most).collect();
-        prop_assert_eq!(parts.len(), len.div_ceil(most.max(1)));
+    fn a_range_is_split_into_the_fewest_even_parts(start in 0usize..50, len in 0usize..500, max_rows in 0usize..70) {
+        let parts: Vec<_> = split_evenly(start..start + len, max_rows).collect();
+        prop_assert_eq!(parts.len(), len.div_ceil(max_rows.max(1)));
         let lengths = || parts.iter().map(|part| part.len());
-        if let (Some(shortest), Some(longest)) = (lengths().min(), lengths().max()) {
-            prop_assert!(shortest >= 1 && longest <= most.max(1) && longest - shortest <= 1);
+        if let Some((shortest, longest)) = lengths().min().zip(lengths().max()) {
+            prop_assert!(shortest >= 1 && longest <= max_rows.max(1) && longest - shortest <= 1);
         }
         let rows: Vec<_> = parts.into_iter().flatten().collect();
         prop_assert_eq!(rows, (start..start + len).collect::<Vec<_>>());
@@ -130,14 +134,17 @@ fn the_plan_of_a_small_group_matches_a_hand_computed_one() {
     packer.push(prompt().chain([100, 101]).collect());
     let batch = packer.pack();
     let plan = StepPlan::new(&batch, 64, TILE_ROWS);
-    let tile = |rows, position, segment| Tile { rows, position, segment };
+
+    let tile = |rows, position, segment| QueryTile { rows, position, segment };
     // segments are numbered in the order of the stack, which returns the last response first
     assert_eq!(batch.ends, [2, 1, 2]);
     assert_eq!(plan.blocks.len(), 1);
     assert_eq!(plan.blocks[0].tiles, [tile(0..32, 0, 0), tile(32..41, 32, 0), tile(41..43, 40, 1)]);
+
     let run = |position, row, len| KeyRun { position, row, len };
     assert_eq!(key_runs(&plan.segments, 1), [run(0, 0, 40), run(40, 41, 2)]);
-    assert_eq!(plan.pooled_row, [1, 0, 1]);
+
+    assert_eq!(plan.pooled_index, [1, 0, 1]);
     assert_eq!(plan.pooled[0].sources, [40, 42]);
     assert_eq!(plan.pooled[0].positions, [40, 41]);
     assert_eq!(plan.positions, 42);
@@ -146,8 +153,14 @@ fn the_plan_of_a_small_group_matches_a_hand_computed_one() {
 #[test]
 fn an_empty_batch_has_an_empty_plan() {
     let plan = StepPlan::new(&Packer::default().pack(), 64, TILE_ROWS);
-    let (blocks, pooled) = (Vec::new(), Vec::new());
-    assert_eq!(plan, StepPlan { segments: Vec::new(), blocks, pooled, pooled_row: Vec::new(), positions: 0 });
+    let empty = StepPlan {
+        segments: Vec::new(),
+        blocks: Vec::new(),
+        pooled: Vec::new(),
+        pooled_index: Vec::new(),
+        positions: 0,
+    };
+    assert_eq!(plan, empty);
 }
 
 #[test]
@@ -157,12 +170,12 @@ fn a_segment_is_joined_only_with_its_adjacent_parent() {
     // a root with two children; the second child comes first and has a child of its own
     let tree =
         [segment(0..4, 0, None), segment(4..6, 4, Some(0)), segment(6..9, 6, Some(1)), segment(9..12, 4, Some(0))];
-    assert_eq!(joined(&tree), [segment(0..9, 0, None), segment(9..12, 4, Some(0))]);
-    assert_eq!(joined_between_forks(&tree), [tree[0].clone(), segment(4..9, 4, Some(0)), tree[3].clone()]);
+    assert_eq!(join_segments(&tree), [segment(0..9, 0, None), segment(9..12, 4, Some(0))]);
+    assert_eq!(join_between_forks(&tree), [tree[0].clone(), segment(4..9, 4, Some(0)), tree[3].clone()]);
 
     // another conversation after the last row of the first one is not joined with it
-    let apart = [segment(0..4, 0, None), segment(4..8, 0, None)];
-    assert_eq!(joined(&apart), apart);
+    let unrelated = [segment(0..4, 0, None), segment(4..8, 0, None)];
+    assert_eq!(join_segments(&unrelated), unrelated);
 }
 
 #[test]
@@ -178,7 +191,7 @@ fn read_positions_add_only_pooled_rows_to_a_plan() {
         let plan = StepPlan::new(&batch, 512, TILE_ROWS);
 
         assert_eq!((&plan.segments, &plan.blocks), (&plain.segments, &plain.blocks));
-        assert_eq!(joined_between_forks(&batch.segments), plain.segments);
+        assert_eq!(join_between_forks(&batch.segments), plain.segments);
         assert_eq!(plan.pooled.iter().map(|block| block.tiles.len()).sum::<usize>(), reads.len() / TILE_ROWS);
     }
 }

@@ -3,21 +3,20 @@
 
 use std::sync::Arc;
 
-use architecture::Config;
-use architecture::ModelShard;
+use architecture::{Config, ModelShard};
 use collective::Solo;
 
 use super::checks::{self, Check};
-use super::timed::Timed;
+use super::timed_device::TimedDevice;
 use super::{AlgorithmTrial, Trial, open};
 use crate::compute::Compute;
 #[cfg(feature = "cuda")]
-use crate::compute::Device as Place;
+use crate::compute::Device as DeviceKind;
 #[cfg(feature = "cuda")]
 use crate::device::cuda::CudaDevice;
 use crate::device::kernels::{Fill, Kernels};
 use crate::device::layers::DeviceLayer;
-use crate::device::{Device, Matrix, Memory, hash};
+use crate::device::{Device, Matrix, Memory, WeightShape, hash};
 use crate::error::{Error, Result};
 use crate::footprint::MATMUL_ROWS;
 use crate::numbers::from_bytes;
@@ -49,15 +48,15 @@ pub struct RowTrial {
 }
 
 /// Number of rows that are compared at the start, in the middle and at the end of a product.
-const COMPARED: usize = 64;
+const COMPARED_ROWS: usize = 64;
 /// Number of copies that are timed together.
-const COPIES: usize = 10;
+const TIMED_COPIES: usize = 10;
 /// Number of elements of a product that are compared with float64.
-const SAMPLED: u64 = 64;
-/// Seeds of the random weights and rows.
-const SEEDS: [usize; 2] = [3, 4];
+const SAMPLED_ELEMENTS: u64 = 64;
+const WEIGHT_SEED: usize = 3;
+const ROW_SEED: usize = 4;
 /// Width of a uniform distribution with a standard deviation of one.
-const WIDTH: f64 = 3.464_101_615_137_754_6;
+const UNIT_VARIANCE_RANGE: f64 = 3.464_101_615_137_754_6;
 
 impl Trial {
     /// Measures the speed of the layers' matmuls on random rows, with the layers' weights. First runs all four matmuls
@@ -66,32 +65,40 @@ impl Trial {
     /// # Errors
     /// If the memory is too small or the device fails.
     pub fn matmul_rate(&self, rows: usize, seconds: f64) -> Result<MatmulRate> {
-        let (device, layers) = (&self.device, self.model.layers());
+        let device = &self.device;
+        let layers = self.model.layers();
         let shapes = layers.first().map_or_else(Vec::new, |layer| matrices(layer).into());
         let widest = |width: fn(&Matrix) -> usize| shapes.iter().map(width).max().unwrap_or(0);
-        let whole = rows.next_multiple_of(MATMUL_ROWS);
-        let x = random(device, 2, whole * widest(|matrix| matrix.input))?;
-        let out = device.allocate(whole * widest(|matrix| matrix.output) * device.dtype().size())?;
+
+        let padded_rows = rows.next_multiple_of(MATMUL_ROWS);
+        let x = random(device, 2, padded_rows * widest(|matrix| matrix.input))?;
+        let out = device.allocate(padded_rows * widest(|matrix| matrix.output) * device.dtype().size())?;
         let multiply = |matrix: Matrix| device.matmul(&matrix, x.address(), rows, out.address());
         let pass = || device.elapsed(|| layers.iter().flat_map(matrices).try_for_each(multiply));
+
         pass()?; // warmup
-        let (mut taken, mut passes) = (pass()?, 1);
-        while taken < seconds {
-            taken += pass()?;
+        let mut total_seconds = pass()?;
+        let mut passes = 1;
+        while total_seconds < seconds {
+            total_seconds += pass()?;
             passes += 1;
         }
-        let work = |matrix: &Matrix| 2.0 * (rows * layers.len()) as f64 * matrix.output as f64 * matrix.input as f64;
-        let mut each = Vec::new();
+
+        let flops = |matrix: &Matrix| 2.0 * (rows * layers.len()) as f64 * matrix.output as f64 * matrix.input as f64;
+        let mut shape_rates = Vec::new();
         for (i, matrix) in shapes.iter().enumerate() {
             let alone = device.elapsed(|| layers.iter().map(|layer| matrices(layer)[i]).try_for_each(multiply))?;
-            each.push((matrix.output, matrix.input, work(matrix) / alone));
+            shape_rates.push((matrix.output, matrix.input, flops(matrix) / alone));
         }
-        let all: f64 = shapes.iter().map(work).sum();
-        let bytes = whole * widest(|matrix| matrix.input).min(widest(|matrix| matrix.output)) * device.dtype().size();
-        let copy = || device.elapsed(|| (0..COPIES).try_for_each(|_| device.copy(x.address(), out.address(), bytes)));
+
+        let total_flops: f64 = shapes.iter().map(flops).sum();
+        let bytes =
+            padded_rows * widest(|matrix| matrix.input).min(widest(|matrix| matrix.output)) * device.dtype().size();
+        let copy =
+            || device.elapsed(|| (0..TIMED_COPIES).try_for_each(|_| device.copy(x.address(), out.address(), bytes)));
         copy()?; // warmup
-        let memory = (2 * COPIES * bytes) as f64 / copy()?;
-        Ok(MatmulRate { rows, rate: f64::from(passes) * all / taken, shapes: each, memory })
+        let memory = (2 * TIMED_COPIES * bytes) as f64 / copy()?;
+        Ok(MatmulRate { rows, rate: f64::from(passes) * total_flops / total_seconds, shapes: shape_rates, memory })
     }
 }
 
@@ -100,58 +107,56 @@ fn matrices(layer: &DeviceLayer) -> [Matrix; 4] {
 }
 
 /// Allocates random numbers with a standard deviation of one.
-fn random(device: &Arc<Timed>, seed: usize, count: usize) -> Result<Memory> {
+fn random(device: &Arc<TimedDevice>, seed: usize, count: usize) -> Result<Memory> {
     let memory = device.allocate(count * device.dtype().size())?;
-    let fill = Fill { out: memory.address(), count, seed, scale: WIDTH, offset: 0.0 };
+    let fill = Fill { out: memory.address(), count, seed, scale: UNIT_VARIANCE_RANGE, offset: 0.0 };
     Kernels { device }.fill(&fill)?;
     Ok(memory)
 }
 
 /// Multiplies parts of a full step with each shape of the model's matrices. Compares their bits with the same rows of
-/// the full step. The parts have the sizes `numbers` and are taken from the start, the middle and the end.
+/// the full step. The parts have the sizes `step_sizes` and are taken from the start, the middle and the end.
 ///
 /// # Errors
 /// If the memory is too small or the device fails.
-pub fn rows(compute: Compute, config: &Config, numbers: &[usize]) -> Result<Vec<RowTrial>> {
+pub fn check_row_counts(compute: Compute, config: &Config, step_sizes: &[usize]) -> Result<Vec<RowTrial>> {
     let device = Arc::new(open(&compute, Arc::new(Solo))?);
-    let shapes = ModelShard::new(config, 0, 1).matrix_shapes();
-    device.prepare(&shapes)?;
-    shapes.iter().map(|&shape| Sweep::new(&device, shape, compute.step_tokens)?.run(numbers)).collect()
+    let shapes = WeightShape::all(&ModelShard::new(config, 0, 1));
+    device.prepare_matmuls(&shapes)?;
+    shapes.iter().map(|&shape| Sweep::new(&device, shape, compute.step_tokens)?.compare_steps(step_sizes)).collect()
 }
 
 /// Multiplies a full step with each shape of the model's matrices, and compares a sample of the results with float64.
 ///
 /// # Errors
 /// If the memory is too small or the device fails.
-pub fn products(compute: Compute, config: &Config) -> Result<Vec<Check>> {
+pub fn check_products(compute: Compute, config: &Config) -> Result<Vec<Check>> {
     let device = Arc::new(open(&compute, Arc::new(Solo))?);
-    let shapes = ModelShard::new(config, 0, 1).matrix_shapes();
-    device.prepare(&shapes)?;
-    shapes.iter().map(|&shape| Sweep::new(&device, shape, compute.step_tokens)?.product()).collect()
+    let shapes = WeightShape::all(&ModelShard::new(config, 0, 1));
+    device.prepare_matmuls(&shapes)?;
+    shapes.iter().map(|&shape| Sweep::new(&device, shape, compute.step_tokens)?.check_product()).collect()
 }
 
 /// Tries every algorithm that the device's matmul library suggests for the model's matrices and these numbers of rows.
-/// Passes each result to `tell` as soon as it is available.
+/// Passes each result to `report` as soon as it is available.
 ///
 /// # Errors
 /// If the device has no such library, or fails.
-pub fn algorithms(
+pub fn try_algorithms(
     compute: Compute,
     config: &Config,
     rows: &[usize],
-    tell: &mut dyn FnMut(AlgorithmTrial) -> Result<()>,
+    report: &mut dyn FnMut(AlgorithmTrial) -> Result<()>,
 ) -> Result<()> {
     match compute.device {
         #[cfg(feature = "cuda")]
-        Place::Cuda(ordinal) => {
+        DeviceKind::Cuda(ordinal) => {
             let device = CudaDevice::open(ordinal, &compute, Arc::new(Solo))?;
-            ModelShard::new(config, 0, 1)
-                .matrix_shapes()
-                .iter()
-                .try_for_each(|&shape| device.algorithms(shape, rows, tell))
+            let shapes = WeightShape::all(&ModelShard::new(config, 0, 1));
+            shapes.into_iter().try_for_each(|shape| device.algorithms(shape, rows, report))
         }
         device => {
-            let _ = (config, rows, tell);
+            let _ = (config, rows, report);
             Err(Error::Device(format!("{device} has no matmul library with selectable algorithms")))
         }
     }
@@ -159,33 +164,40 @@ pub fn algorithms(
 
 /// Random weights of one shape, random rows, and buffers for two products.
 struct Sweep<'a> {
-    device: &'a Arc<Timed>,
+    device: &'a Arc<TimedDevice>,
     matrix: Matrix,
-    most: usize,
+    max_rows: usize,
     _weight: Memory,
     x: Memory,
-    whole: Memory,
-    part: Memory,
+    full_step: Memory,
+    partial_step: Memory,
 }
 
 impl<'a> Sweep<'a> {
-    fn new(device: &'a Arc<Timed>, (output, input): (usize, usize), most: usize) -> Result<Self> {
+    /// Generates the inputs, and computes the product of a full step.
+    fn new(device: &'a Arc<TimedDevice>, shape: WeightShape, max_rows: usize) -> Result<Self> {
+        let WeightShape { output, input } = shape;
         // the last part is padded to a whole tile
-        let whole = most.next_multiple_of(MATMUL_ROWS) + MATMUL_ROWS;
-        let (weight, x) = (random(device, SEEDS[0], output * input)?, random(device, SEEDS[1], whole * input)?);
-        let room = || device.allocate(whole * output * device.dtype().size());
-        let (whole, part) = (room()?, room()?);
+        let padded_rows = max_rows.next_multiple_of(MATMUL_ROWS) + MATMUL_ROWS;
+        let weight = random(device, WEIGHT_SEED, output * input)?;
+        let x = random(device, ROW_SEED, padded_rows * input)?;
+        let allocate_product = || device.allocate(padded_rows * output * device.dtype().size());
+        let full_step = allocate_product()?;
+        let partial_step = allocate_product()?;
+
         let matrix = Matrix { weight: weight.address(), output, input };
-        device.matmul(&matrix, x.address(), most, whole.address())?;
-        Ok(Self { device, matrix, most, _weight: weight, x, whole, part })
+        device.matmul(&matrix, x.address(), max_rows, full_step.address())?;
+        Ok(Self { device, matrix, max_rows, _weight: weight, x, full_step, partial_step })
     }
 
-    fn run(&self, numbers: &[usize]) -> Result<RowTrial> {
-        let (most, mut tried, mut differing) = (self.most, 0, Vec::new());
-        for &rows in numbers.iter().filter(|&&rows| 0 < rows && rows <= most) {
-            for first in [0, (most - rows) / 2, most - rows] {
+    fn compare_steps(&self, step_sizes: &[usize]) -> Result<RowTrial> {
+        let max_rows = self.max_rows;
+        let mut tried = 0;
+        let mut differing = Vec::new();
+        for &rows in step_sizes.iter().filter(|&&rows| 0 < rows && rows <= max_rows) {
+            for first in [0, (max_rows - rows) / 2, max_rows - rows] {
                 tried += 1;
-                if !self.agrees(first, rows)? {
+                if !self.has_same_bits(first, rows)? {
                     differing.push((first, rows));
                 }
             }
@@ -193,12 +205,13 @@ impl<'a> Sweep<'a> {
         Ok(RowTrial { output: self.matrix.output, input: self.matrix.input, tried, differing })
     }
 
-    fn agrees(&self, first: usize, rows: usize) -> Result<bool> {
+    fn has_same_bits(&self, first: usize, rows: usize) -> Result<bool> {
         let x = self.x.address() + first * self.matrix.input * self.device.dtype().size();
-        self.device.matmul(&self.matrix, x, rows, self.part.address())?;
-        let compared = rows.min(COMPARED);
-        for at in [0, (rows - compared) / 2, rows - compared] {
-            if self.read(&self.whole, first + at, compared)? != self.read(&self.part, at, compared)? {
+        self.device.matmul(&self.matrix, x, rows, self.partial_step.address())?;
+        let compared = rows.min(COMPARED_ROWS);
+        for offset in [0, (rows - compared) / 2, rows - compared] {
+            let expected = self.read_rows(&self.full_step, first + offset, compared)?;
+            if self.read_rows(&self.partial_step, offset, compared)? != expected {
                 return Ok(false);
             }
         }
@@ -206,36 +219,41 @@ impl<'a> Sweep<'a> {
     }
 
     /// Compares a sample of the product's elements with float64.
-    fn product(&self) -> Result<Check> {
-        let (dtype, Matrix { output, input, .. }) = (self.device.dtype(), self.matrix);
+    fn check_product(&self) -> Result<Check> {
+        let dtype = self.device.dtype();
+        let Matrix { output, input, .. } = self.matrix;
         // the same numbers as in kernels/rows.h
-        let number = |seed: usize, i: usize| -> f64 {
-            dtype.round((hash::uniform(seed as u64, i as u64) - 0.5) * WIDTH as f32).into()
+        let element = |seed: usize, i: usize| -> f64 {
+            dtype.round((hash::uniform(seed as u64, i as u64) - 0.5) * UNIT_VARIANCE_RANGE as f32).into()
         };
-        let (mut worst, mut largest) = (0.0f64, 0.0f64);
-        for sample in 0..SAMPLED {
-            let at = |of: u64, most: usize| (hash::mixed(of, sample) % most as u64) as usize;
+        let mut worst = 0.0f64;
+        let mut largest = 0.0f64;
+
+        for sample in 0..SAMPLED_ELEMENTS {
+            let pick = |seed: u64, count: usize| (hash::random_bits(seed, sample) % count as u64) as usize;
             // the first sample is the last row and column
-            let (row, column) =
-                if sample == 0 { (self.most - 1, output - 1) } else { (at(5, self.most), at(6, output)) };
+            let row = if sample == 0 { self.max_rows - 1 } else { pick(5, self.max_rows) };
+            let column = if sample == 0 { output - 1 } else { pick(6, output) };
+
             let mut bytes = vec![0; dtype.size()];
-            let place = self.whole.address() + (row * output + column) * dtype.size();
-            self.device.download(place, &mut bytes)?;
-            let found = from_bytes(dtype, &bytes).first().copied().map_or(f64::NAN, f64::from);
-            let product = |i| number(SEEDS[1], row * input + i) * number(SEEDS[0], column * input + i);
-            let wanted: f64 = (0..input).map(product).sum();
-            let apart = (found - wanted).abs();
-            worst = if apart.is_finite() { worst.max(apart) } else { f64::INFINITY };
-            largest = largest.max(wanted.abs());
+            let address = self.full_step.address() + (row * output + column) * dtype.size();
+            self.device.download(address, &mut bytes)?;
+            let computed = from_bytes(dtype, &bytes).first().copied().map_or(f64::NAN, f64::from);
+
+            let product = |i| element(ROW_SEED, row * input + i) * element(WEIGHT_SEED, column * input + i);
+            let expected: f64 = (0..input).map(product).sum();
+            let difference = (computed - expected).abs();
+            worst = if difference.is_finite() { worst.max(difference) } else { f64::INFINITY };
+            largest = largest.max(expected.abs());
         }
-        let name = format!("matmul of {} rows with [{output}, {input}], {dtype}", self.most);
+        let name = format!("matmul of {} rows with [{output}, {input}], {dtype}", self.max_rows);
         Ok(Check { name, worst, largest, tolerance: checks::tolerance(dtype) })
     }
 
-    fn read(&self, memory: &Memory, first: usize, rows: usize) -> Result<Vec<u8>> {
-        let row = self.matrix.output * self.device.dtype().size();
-        let mut bytes = vec![0; rows * row];
-        self.device.download(memory.address() + first * row, &mut bytes)?;
+    fn read_rows(&self, memory: &Memory, first: usize, rows: usize) -> Result<Vec<u8>> {
+        let row_bytes = self.matrix.output * self.device.dtype().size();
+        let mut bytes = vec![0; rows * row_bytes];
+        self.device.download(memory.address() + first * row_bytes, &mut bytes)?;
         Ok(bytes)
     }
 }

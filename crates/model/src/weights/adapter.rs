@@ -2,23 +2,23 @@
 //! tensors that replace one: a reward head, or an embedding with more tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use architecture::{AdapterConfig, LANGUAGE_HEAD, MERGE_ADVICE, ModelShard, SCORE_WEIGHT, heads};
 
-use super::file::{Stored, WeightFile};
+use super::file::{TensorHeader, WeightFile};
 use super::low_rank::LowRank;
 use super::names::{TensorNames, plain};
-use super::{Weights, read_rows};
+use super::reader::TensorReader;
+use super::{TensorEntry, Weights};
 use crate::error::{Error, Result};
 use crate::weight_files::{AdapterFiles, AdapterMode};
 
 /// Prefix that PEFT adds to the names of tensors.
-const PREFIX: &str = "base_model.model.";
+const PEFT_PREFIX: &str = "base_model.model.";
 /// Parts of names that PEFT adds to a module that it wraps. Adapters that it has not saved itself keep them.
 const WRAPPERS: [&str; 3] = [".modules_to_save.default", ".modules_to_save", ".base_layer"];
 /// Part of the name of a copy that PEFT keeps of a module that it has replaced.
-const REPLACED: &str = ".original_module.";
+const ORIGINAL_MODULE: &str = ".original_module.";
 /// Number of values of two tensors that are compared at a time.
 const COMPARED_VALUES: usize = 1 << 20;
 
@@ -26,9 +26,9 @@ const COMPARED_VALUES: usize = 1 << 20;
 pub(super) struct AdapterTensors {
     files: Vec<WeightFile>,
     /// The tensors that replace those of the base.
-    pub(super) whole: BTreeMap<String, AdapterTensor>,
+    pub(super) replacements: BTreeMap<String, AdapterTensor>,
     /// The matrices that update those of the base.
-    pub(super) pairs: BTreeMap<String, Pair>,
+    pub(super) pairs: BTreeMap<String, LoraPair>,
 }
 
 /// A tensor in the files of an adapter.
@@ -37,11 +37,11 @@ pub(super) struct AdapterTensor {
     name: String,
     /// The index of the file.
     file: usize,
-    pub(super) stored: Stored,
+    pub(super) stored: TensorHeader,
 }
 
 /// The matrices of one update.
-pub(super) struct Pair {
+pub(super) struct LoraPair {
     /// The module as the trainer has named it.
     module: String,
     /// A, [rank, in].
@@ -55,7 +55,7 @@ pub(super) struct Pair {
 enum Role {
     A,
     B,
-    Whole,
+    Replacement,
 }
 
 // === impl AdapterTensors ===
@@ -67,14 +67,15 @@ impl AdapterTensors {
         let mut by_target = BTreeMap::<String, BTreeMap<Role, AdapterTensor>>::new();
         for path in &adapter.weights {
             let (file, tensors) = WeightFile::open(path)?;
-            for (name, stored) in tensors.into_iter().filter(|(name, _)| !name.contains(REPLACED)) {
+            for (name, stored) in tensors.into_iter().filter(|(name, _)| !name.contains(ORIGINAL_MODULE)) {
                 let not_implemented =
                     || file.tensor_error(&name, format!("is not implemented for adapters: {MERGE_ADVICE}"));
-                let (target, role) = target(&name).ok_or_else(not_implemented)?;
+                let (target, role) = parse_name(&name).ok_or_else(not_implemented)?;
                 by_target.entry(target).or_default().insert(role, AdapterTensor { name, file: files.len(), stored });
             }
             files.push(file);
         }
+
         if by_target.is_empty() {
             return Err(Error::File {
                 file: adapter.config.clone(),
@@ -82,27 +83,31 @@ impl AdapterTensors {
             });
         }
 
-        let names = TensorNames::of(by_target.keys());
-        let mut tensors = Self { files, whole: BTreeMap::new(), pairs: BTreeMap::new() };
+        let names = TensorNames::new(by_target.keys());
+        let mut tensors = Self { files, replacements: BTreeMap::new(), pairs: BTreeMap::new() };
         for (target, mut roles) in by_target {
             let name = names.plain_name(&target);
-            tensors.whole.extend(roles.remove(&Role::Whole).map(|tensor| (name.clone(), tensor)));
+            tensors.replacements.extend(roles.remove(&Role::Replacement).map(|tensor| (name.clone(), tensor)));
             match (roles.remove(&Role::A), roles.remove(&Role::B)) {
                 (None, None) => {}
                 (Some(a), Some(b)) => {
                     let module = target.trim_end_matches(".weight").to_owned();
-                    tensors.pairs.insert(name, Pair { module, a, b });
+                    tensors.pairs.insert(name, LoraPair { module, a, b });
                 }
-                (Some(one), None) | (None, Some(one)) => {
-                    return Err(tensors.error(&one, "has only one of lora_A and lora_B"));
+                (Some(tensor), None) | (None, Some(tensor)) => {
+                    return Err(tensors.error(&tensor, "has only one of lora_A and lora_B"));
                 }
             }
         }
         Ok(tensors)
     }
 
+    fn reader<'a>(&'a self, tensor: &'a AdapterTensor) -> TensorReader<'a> {
+        TensorReader { file: &self.files[tensor.file], name: &tensor.name, stored: &tensor.stored }
+    }
+
     fn read(&self, tensor: &AdapterTensor) -> Result<Vec<f32>> {
-        read_range(&self.files[tensor.file], &tensor.name, &tensor.stored, &(0..tensor.stored.shape.iter().product()))
+        self.reader(tensor).read_range(0..tensor.stored.elements())
     }
 
     fn error(&self, tensor: &AdapterTensor, problem: impl Into<String>) -> Error {
@@ -110,27 +115,19 @@ impl AdapterTensors {
     }
 }
 
-/// Reads a range of a tensor's values.
-fn read_range(file: &WeightFile, name: &str, stored: &Stored, range: &Range<usize>) -> Result<Vec<f32>> {
-    let start = stored.start + (range.start * stored.dtype.bitsize() / 8) as u64;
-    let mut values = vec![0.0; range.len()];
-    read_rows(file, name, &Stored { start, ..stored.clone() }, &mut values)?;
-    Ok(values)
-}
-
 /// Returns the name of the base's tensor that a tensor of an adapter belongs to, and its role. None if it is of a kind
 /// that is not implemented.
-fn target(name: &str) -> Option<(String, Role)> {
-    let name = name.strip_prefix(PREFIX).unwrap_or(name).to_owned();
+fn parse_name(name: &str) -> Option<(String, Role)> {
+    let name = name.strip_prefix(PEFT_PREFIX).unwrap_or(name).to_owned();
     let name = WRAPPERS.iter().fold(name, |name, wrapper| name.replace(wrapper, ""));
     let name = name.replace(".default.weight", ".weight");
 
-    for (end, role) in [(".lora_A.weight", Role::A), (".lora_B.weight", Role::B)] {
-        if let Some(module) = name.strip_suffix(end) {
+    for (suffix, role) in [(".lora_A.weight", Role::A), (".lora_B.weight", Role::B)] {
+        if let Some(module) = name.strip_suffix(suffix) {
             return Some((format!("{module}.weight"), role));
         }
     }
-    (!name.contains("lora_")).then_some((name, Role::Whole))
+    (!name.contains("lora_")).then_some((name, Role::Replacement))
 }
 
 // === impl Weights ===
@@ -138,10 +135,9 @@ fn target(name: &str) -> Option<(String, Role)> {
 impl Weights {
     /// Applies an adapter: replaces whole tensors, and records the updates of matrices.
     pub(super) fn adapt(&mut self, shard: &ModelShard, adapter: &AdapterFiles) -> Result<()> {
-        let file_error =
-            |problem: std::io::Error| Error::File { file: adapter.config.clone(), problem: problem.to_string() };
-        let config =
-            AdapterConfig::parse(&adapter.config, &std::fs::read_to_string(&adapter.config).map_err(file_error)?)?;
+        let config_text = std::fs::read_to_string(&adapter.config)
+            .map_err(|error| Error::File { file: adapter.config.clone(), problem: error.to_string() })?;
+        let config = AdapterConfig::parse(&adapter.config, &config_text)?;
         let mut tensors = AdapterTensors::open(adapter)?;
 
         let reads_language_head = self.head.is_some_and(|head| head.first_tensor() == LANGUAGE_HEAD);
@@ -149,34 +145,33 @@ impl Weights {
             let is_ignored = shard.blueprint().ignored_tensors.iter().any(|prefix| name.starts_with(prefix));
             !is_ignored && (reads_language_head || name != LANGUAGE_HEAD)
         };
-        tensors.whole.retain(|name, _| has_effect(name));
+        tensors.replacements.retain(|name, _| has_effect(name));
         tensors.pairs.retain(|name, _| has_effect(name));
-        if let Some(head) = shard.config.other_head.as_ref().and_then(|name| tensors.whole.remove(name)) {
-            tensors.whole.insert(SCORE_WEIGHT.to_owned(), head);
+        if let Some(head) = shard.config.other_head.as_ref().and_then(|name| tensors.replacements.remove(name)) {
+            tensors.replacements.insert(SCORE_WEIGHT.to_owned(), head);
         }
 
         let head_tensors: BTreeSet<String> = heads::ALL.iter().flat_map(|head| head.tensors()).collect();
-        if tensors.whole.keys().any(|name| head_tensors.contains(name)) {
+        if tensors.replacements.keys().any(|name| head_tensors.contains(name)) {
             // a head of the base is no longer read, whatever its tensors are
             self.ignore_heads();
         }
-        for (name, tensor) in &tensors.whole {
-            match (head_tensors.contains(name), &adapter.mode) {
-                (true, _) => self.replace(name, tensor),
-                (false, _) if self.names.stored(name).is_empty() => {
-                    return Err(
-                        tensors.error(tensor, "is neither a tensor of the base nor a reward head that is implemented")
-                    );
-                }
-                (false, AdapterMode::Merged) => self.replace(name, tensor),
-                (false, AdapterMode::Default | AdapterMode::Named(_)) => {
-                    self.check_unchanged(name, &tensors, tensor)?
-                }
+        for (name, tensor) in &tensors.replacements {
+            if head_tensors.contains(name) {
+                self.replace(name, tensor);
+            } else if self.names.stored(name).is_empty() {
+                return Err(
+                    tensors.error(tensor, "is neither a tensor of the base nor a reward head that is implemented")
+                );
+            } else if adapter.mode == AdapterMode::Merged {
+                self.replace(name, tensor);
+            } else {
+                self.check_unchanged(name, &tensors, tensor)?;
             }
         }
 
         for (name, pair) in &tensors.pairs {
-            let update = self.update(name, &tensors, pair, &config)?;
+            let update = self.read_update(name, &tensors, pair, &config)?;
             self.updates.insert(name.clone(), update);
         }
         self.files.append(&mut tensors.files);
@@ -189,33 +184,41 @@ impl Weights {
             self.tensors.remove(&old);
         }
         self.used().remove(&tensor.name);
-        self.tensors.insert(tensor.name.clone(), (self.files.len() + tensor.file, tensor.stored.clone()));
+        let entry = TensorEntry { file: self.files.len() + tensor.file, stored: tensor.stored.clone() };
+        self.tensors.insert(tensor.name.clone(), entry);
     }
 
-    /// Refuses a whole tensor of an adapter beside its base, unless it begins with the tensor of the base. PEFT saves such
-    /// an embedding if a token was added.
+    /// Refuses a whole tensor of an adapter beside its base, unless it begins with the tensor of the base. PEFT saves
+    /// such an embedding if a token was added.
     fn check_unchanged(&self, name: &str, tensors: &AdapterTensors, tensor: &AdapterTensor) -> Result<()> {
-        let (base_file, base) = self.find(name, self.shape(name).unwrap_or_default())?;
-        let count = |stored: &Stored| stored.shape.iter().product::<usize>();
-        let common = count(base).min(count(&tensor.stored));
+        let base = self.find(name, self.shape(name).unwrap_or_default())?;
+        let common = base.stored.elements().min(tensor.stored.elements());
 
-        let mut is_same = base.shape.get(1..) == tensor.stored.shape.get(1..);
+        let mut is_same = base.stored.shape.get(1..) == tensor.stored.shape.get(1..);
         for first in (0..common).step_by(COMPARED_VALUES) {
             let range = first..common.min(first + COMPARED_VALUES);
-            let own = read_range(&tensors.files[tensor.file], &tensor.name, &tensor.stored, &range)?;
-            is_same = is_same && own == read_range(base_file, name, base, &range)?;
+            let values = tensors.reader(tensor).read_range(range.clone())?;
+            is_same = is_same && values == base.read_range(range)?;
         }
+
         let problem = "differs from that of the base, which other adapters share: serve it alone with --adapter";
         if is_same { Ok(()) } else { Err(tensors.error(tensor, problem)) }
     }
 
     /// Reads the update of the matrix `name`. Refuses one that does not fit the base.
-    fn update(&self, name: &str, tensors: &AdapterTensors, pair: &Pair, config: &AdapterConfig) -> Result<LowRank> {
-        let shape = self.shape(name).ok_or_else(|| self.missing(plain(name)))?;
-        let (&[rank, inputs], &[outputs, other]) = (&pair.a.stored.shape[..], &pair.b.stored.shape[..]) else {
-            return Err(tensors.error(&pair.a, "is not a matrix"));
-        };
-        if rank == 0 || rank != other || shape != [outputs, inputs] {
+    fn read_update(
+        &self,
+        name: &str,
+        tensors: &AdapterTensors,
+        pair: &LoraPair,
+        config: &AdapterConfig,
+    ) -> Result<LowRank> {
+        let shape = self.shape(name).ok_or_else(|| self.missing_error(plain(name)))?;
+        let not_a_matrix = || tensors.error(&pair.a, "is not a matrix");
+        let &[rank, inputs] = &pair.a.stored.shape[..] else { return Err(not_a_matrix()) };
+        let &[outputs, b_rank] = &pair.b.stored.shape[..] else { return Err(not_a_matrix()) };
+
+        if rank == 0 || rank != b_rank || shape != [outputs, inputs] {
             let problem =
                 format!("has a shape that does not fit {name}, which is {shape:?}: the adapter has another base");
             return Err(tensors.error(&pair.b, problem));
@@ -237,13 +240,16 @@ mod tests {
         for (name, expected) in [
             ("model.layers.0.mlp.up_proj.lora_A.weight", Some((matrix, Role::A))),
             ("model.layers.0.mlp.up_proj.lora_B.default.weight", Some((matrix, Role::B))),
-            ("model.layers.0.mlp.up_proj.base_layer.weight", Some((matrix, Role::Whole))),
-            ("score.weight", Some(("score.weight", Role::Whole))),
-            ("score.modules_to_save.default.weight", Some(("score.weight", Role::Whole))),
+            ("model.layers.0.mlp.up_proj.base_layer.weight", Some((matrix, Role::Replacement))),
+            ("score.weight", Some(("score.weight", Role::Replacement))),
+            ("score.modules_to_save.default.weight", Some(("score.weight", Role::Replacement))),
             ("model.embed_tokens.lora_embedding_A", None),
             ("model.layers.0.mlp.up_proj.lora_magnitude_vector", None),
         ] {
-            assert_eq!(target(&format!("{PREFIX}{name}")), expected.map(|(name, role)| (name.to_owned(), role)));
+            assert_eq!(
+                parse_name(&format!("{PEFT_PREFIX}{name}")),
+                expected.map(|(name, role)| (name.to_owned(), role))
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Converts the numbers of a file.
+//! Converts the little-endian numbers of a file, and checks that they are finite.
 
 use half::{bf16, f16};
 use safetensors::Dtype;
@@ -18,29 +18,29 @@ impl WeightNumber for f32 {
 impl WeightNumber for u16 {
     /// The numbers must have the same format in the file.
     fn read(dtype: Dtype, bytes: &[u8], values: &mut [Self]) -> bool {
-        fill(bytes, values, Self::from_le_bytes, |_| true) && all_finite(dtype, bytes)
+        decode_all(bytes, values, Self::from_le_bytes, |_| true) && all_finite(dtype, bytes)
     }
 }
 
 /// Converts little-endian numbers to f32. Returns false if one of them is not finite.
 pub(super) fn convert(dtype: Dtype, bytes: &[u8], values: &mut [f32]) -> bool {
     match dtype {
-        Dtype::BF16 => fill(bytes, values, |b: [u8; 2]| bf16::from_le_bytes(b).to_f32(), f32::is_finite),
-        Dtype::F16 => fill(bytes, values, |b: [u8; 2]| f16::from_le_bytes(b).to_f32(), f32::is_finite),
-        _ => fill(bytes, values, f32::from_le_bytes, f32::is_finite),
+        Dtype::BF16 => decode_all(bytes, values, |b: [u8; 2]| bf16::from_le_bytes(b).to_f32(), f32::is_finite),
+        Dtype::F16 => decode_all(bytes, values, |b: [u8; 2]| f16::from_le_bytes(b).to_f32(), f32::is_finite),
+        _ => decode_all(bytes, values, f32::from_le_bytes, f32::is_finite),
     }
 }
 
 /// Converts numbers. Returns false if `is_valid` is false for one of them.
-fn fill<T: Copy, const SIZE: usize>(
+fn decode_all<T: Copy, const SIZE: usize>(
     bytes: &[u8],
     values: &mut [T],
-    number: impl Fn([u8; SIZE]) -> T,
+    decode: impl Fn([u8; SIZE]) -> T,
     is_valid: impl Fn(T) -> bool,
 ) -> bool {
     let mut valid = true;
     for (value, &bytes) in values.iter_mut().zip(bytes.as_chunks::<SIZE>().0) {
-        *value = number(bytes);
+        *value = decode(bytes);
         valid &= is_valid(*value);
     }
     valid
@@ -49,14 +49,14 @@ fn fill<T: Copy, const SIZE: usize>(
 /// Returns true if no number has an exponent of all ones.
 pub(super) fn all_finite(dtype: Dtype, bytes: &[u8]) -> bool {
     match dtype {
-        Dtype::BF16 => none(bytes, |b| u16::from_le_bytes(b) & 0x7f80 == 0x7f80),
-        Dtype::F16 => none(bytes, |b| u16::from_le_bytes(b) & 0x7c00 == 0x7c00),
-        _ => none(bytes, |b| u32::from_le_bytes(b) & 0x7f80_0000 == 0x7f80_0000),
+        Dtype::BF16 => none_matches(bytes, |b| u16::from_le_bytes(b) & 0x7f80 == 0x7f80),
+        Dtype::F16 => none_matches(bytes, |b| u16::from_le_bytes(b) & 0x7c00 == 0x7c00),
+        _ => none_matches(bytes, |b| u32::from_le_bytes(b) & 0x7f80_0000 == 0x7f80_0000),
     }
 }
 
-/// Returns true if `is_wrong` is false for all numbers. Checks all of them without an early exit, because this is
+/// Returns true if `predicate` is false for all numbers. Checks all of them without an early exit, because this is
 /// faster.
-fn none<const SIZE: usize>(bytes: &[u8], is_wrong: impl Fn([u8; SIZE]) -> bool) -> bool {
-    !bytes.as_chunks().0.iter().fold(false, |wrong, &number| wrong | is_wrong(number))
+fn none_matches<const SIZE: usize>(bytes: &[u8], predicate: impl Fn([u8; SIZE]) -> bool) -> bool {
+    !bytes.as_chunks().0.iter().fold(false, |found, &bytes| found | predicate(bytes))
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use safetensors::Dtype;
-use safetensors::tensor::Metadata;
+use safetensors::tensor::{Metadata, TensorInfo};
 
 use crate::error::{Error, Result};
 
@@ -21,14 +21,16 @@ pub(super) struct WeightFile {
 /// Device, inode, length and time of change of a file. They differ if its content does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct FileStamp {
-    inode: [u64; 2],
+    device: u64,
+    inode: u64,
     length: u64,
-    changed: [i64; 2],
+    modified_seconds: i64,
+    modified_nanoseconds: i64,
 }
 
 /// The dtype, shape and position of a tensor in its file.
 #[derive(Clone)]
-pub(super) struct Stored {
+pub(super) struct TensorHeader {
     pub(super) dtype: Dtype,
     pub(super) shape: Vec<usize>,
     /// Position of the first byte, from the start of the file.
@@ -36,49 +38,91 @@ pub(super) struct Stored {
 }
 
 /// Maximum length of a header, the same as in the safetensors crate.
-const LONGEST_HEADER: u64 = 100_000_000;
+const MAX_HEADER_BYTES: u64 = 100_000_000;
+/// Size of the number at the start of a file that gives the length of the header.
+const LENGTH_BYTES: u64 = 8;
+
+// === impl TensorHeader ===
+
+impl TensorHeader {
+    pub(super) fn elements(&self) -> usize {
+        self.shape.iter().product()
+    }
+
+    pub(super) fn element_bytes(&self) -> usize {
+        self.dtype.bitsize() / 8
+    }
+}
+
+// === impl WeightFile ===
 
 impl WeightFile {
     /// Opens a file and returns the tensors that its header lists.
-    pub(super) fn open(path: &Path) -> Result<(Self, Vec<(String, Stored)>)> {
-        let error = |problem: String| Error::File { file: path.to_owned(), problem };
-        let file = File::open(path).map_err(|e| error(format!("cannot be opened: {e}")))?;
-        let about = file.metadata().map_err(|e| error(format!("cannot be examined: {e}")))?;
-        let (length, changed) = (about.len(), [about.mtime(), about.mtime_nsec()]);
-        let stamp = FileStamp { inode: [about.dev(), about.ino()], length, changed };
-        let mut header_length = [0; 8];
-        file.read_exact_at(&mut header_length, 0).map_err(|e| error(format!("no safetensors header: {e}")))?;
-        let header_length = u64::from_le_bytes(header_length);
-        if header_length > LONGEST_HEADER || header_length.saturating_add(8) > length {
-            return Err(error(format!("the header claims {header_length} bytes, but the file has {length}")));
-        }
-        let mut header = vec![0; header_length as usize];
-        file.read_exact_at(&mut header, 8).map_err(|e| error(format!("the header cannot be read: {e}")))?;
+    pub(super) fn open(path: &Path) -> Result<(Self, Vec<(String, TensorHeader)>)> {
+        let file_error = |problem: String| Error::File { file: path.to_owned(), problem };
+        let file = File::open(path).map_err(|error| file_error(format!("cannot be opened: {error}")))?;
+        let status = file.metadata().map_err(|error| file_error(format!("cannot be examined: {error}")))?;
+        let stamp = FileStamp {
+            device: status.dev(),
+            inode: status.ino(),
+            length: status.len(),
+            modified_seconds: status.mtime(),
+            modified_nanoseconds: status.mtime_nsec(),
+        };
+        let file = Self { path: path.to_owned(), file, stamp };
+
+        let header = file.read_header().map_err(file_error)?;
         let metadata: Metadata =
-            serde_json::from_slice(&header).map_err(|e| error(format!("malformed header: {e}")))?;
-        let opened = Self { path: path.to_owned(), file, stamp };
-        let data = 8 + header_length;
-        let mut tensors = Vec::new();
+            serde_json::from_slice(&header).map_err(|error| file_error(format!("malformed header: {error}")))?;
+        let data_start = LENGTH_BYTES + header.len() as u64;
+
         // in the order of the file, so that the same file always gives the same error
         let mut listed: Vec<_> = metadata.tensors().into_iter().collect();
         listed.sort_unstable_by_key(|(_, info)| info.data_offsets);
+
+        let mut tensors = Vec::new();
         for (name, info) in listed {
-            let (from, to) = info.data_offsets;
-            let bits = info.shape.iter().try_fold(info.dtype.bitsize(), |product, &size| product.checked_mul(size));
-            if to.checked_sub(from).and_then(|bytes| bytes.checked_mul(8)) != bits {
-                let problem = format!("bytes {from} to {to} do not match shape {:?} of {}", info.shape, info.dtype);
-                return Err(opened.tensor_error(&name, problem));
-            }
-            let end = data.saturating_add(to as u64);
-            if end > length {
-                return Err(opened.tensor_error(
-                    &name,
-                    format!("ends at byte {end}, but the file ends at {length}: the file is truncated"),
-                ));
-            }
-            tensors.push((name, Stored { dtype: info.dtype, shape: info.shape.clone(), start: data + from as u64 }));
+            let stored = file.locate(&name, info, data_start)?;
+            tensors.push((name, stored));
         }
-        Ok((opened, tensors))
+        Ok((file, tensors))
+    }
+
+    /// Reads the JSON of the header. The error is the problem of the file.
+    fn read_header(&self) -> Result<Vec<u8>, String> {
+        let mut length_bytes = [0; LENGTH_BYTES as usize];
+        self.file.read_exact_at(&mut length_bytes, 0).map_err(|error| format!("no safetensors header: {error}"))?;
+
+        let header_length = u64::from_le_bytes(length_bytes);
+        let file_length = self.stamp.length;
+        if header_length > MAX_HEADER_BYTES || header_length.saturating_add(LENGTH_BYTES) > file_length {
+            return Err(format!("the header claims {header_length} bytes, but the file has {file_length}"));
+        }
+
+        let mut header = vec![0; header_length as usize];
+        self.file
+            .read_exact_at(&mut header, LENGTH_BYTES)
+            .map_err(|error| format!("the header cannot be read: {error}"))?;
+        Ok(header)
+    }
+
+    /// Checks that the bytes of a tensor match its shape and lie within the file, and returns its position.
+    fn locate(&self, name: &str, info: &TensorInfo, data_start: u64) -> Result<TensorHeader> {
+        let (from, to) = info.data_offsets;
+        let bits = info.shape.iter().try_fold(info.dtype.bitsize(), |product, &size| product.checked_mul(size));
+        if to.checked_sub(from).and_then(|bytes| bytes.checked_mul(8)) != bits {
+            let problem = format!("bytes {from} to {to} do not match shape {:?} of {}", info.shape, info.dtype);
+            return Err(self.tensor_error(name, problem));
+        }
+
+        let end = data_start.saturating_add(to as u64);
+        let file_length = self.stamp.length;
+        if end > file_length {
+            let problem = format!("ends at byte {end}, but the file ends at {file_length}: the file is truncated");
+            return Err(self.tensor_error(name, problem));
+        }
+
+        Ok(TensorHeader { dtype: info.dtype, shape: info.shape.clone(), start: data_start + from as u64 })
     }
 
     pub(super) fn path(&self) -> &Path {

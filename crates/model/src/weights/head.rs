@@ -13,10 +13,11 @@ impl Weights {
         self.head
     }
 
-    /// Returns the head that the tensors alone speak for.
+    /// Returns the head that the names of the tensors indicate, without other clues.
     pub(super) fn head_by_tensors(&self) -> Option<&'static Head> {
         let clues = HeadClues { tensors: Some(self.names.plain_names().cloned().collect()), ..HeadClues::default() };
-        Some(SelectedHead::select(&clues).ok()??.head)
+        let selected = SelectedHead::select(&clues).ok()??;
+        Some(selected.head)
     }
 
     /// Marks the tensors of all heads as used.
@@ -33,24 +34,25 @@ impl Weights {
         };
 
         let [labels, hidden] = slice.shape;
-        let stored = self.names.stored(name).first().and_then(|name| Some((name, self.tensors.get(name)?)));
-        if let Some((name, (file, stored))) = stored
-            && let [rows, columns] = stored.shape[..]
+        let found = self.names.stored(name).first().and_then(|stored_name| self.tensors.get_key_value(stored_name));
+        if let Some((stored_name, entry)) = found
+            && let [rows, columns] = entry.stored.shape[..]
             && (rows != labels && columns == hidden)
         {
             let problem = format!(
                 "shape is [{rows}, {columns}], for {rows} labels: a reward model has {labels}; choose the label of the \
                  score with --score-label, such as LABEL_1"
             );
-            return Err(self.error(*file, name, problem));
+            return Err(self.tensor_error(entry.file, stored_name, problem));
         }
         self.find(name, &slice.shape).map(drop)
     }
 
     /// Returns the name of a head's formula, followed by its tensors as they are stored.
     pub(crate) fn describe_head(&self, head: &Head) -> Result<String> {
-        let stored = |name: &String| self.names.stored(name).first().cloned().ok_or_else(|| self.missing(name));
-        let tensors = head.tensors().iter().map(stored).collect::<Result<Vec<_>>>()?;
+        let stored_name =
+            |name: &String| self.names.stored(name).first().cloned().ok_or_else(|| self.missing_error(name));
+        let tensors = head.tensors().iter().map(stored_name).collect::<Result<Vec<_>>>()?;
         Ok(format!("{}: {}", head.name, tensors.join(", ")))
     }
 }

@@ -15,7 +15,8 @@ const OTHER_STACKS: [&str; 4] = ["mtp", "visual", "vision_tower", "gating"];
 /// The part of a layer's name that directly follows the prefix of the backbone.
 const LAYERS: &str = "layers.";
 
-/// Stored names by plain names. More than one stored name for a plain name is an error.
+/// The stored names of tensors by their plain names, which are those of transformers without the prefix of the
+/// backbone. More than one stored name for a plain name is an error.
 #[derive(Default)]
 pub(super) struct TensorNames {
     /// The prefix of the backbone in the stored names.
@@ -27,10 +28,12 @@ pub(super) struct TensorNames {
 
 impl TensorNames {
     /// Maps the names of all tensors of a checkpoint.
-    pub(super) fn of<'a>(stored: impl Iterator<Item = &'a String> + Clone) -> Self {
+    pub(super) fn new<'a>(stored: impl Iterator<Item = &'a String> + Clone) -> Self {
         let is_of_backbone = |name: &&String| !name.split('.').any(|part| OTHER_STACKS.contains(&part));
-        let backbones = stored.clone().filter(is_of_backbone).filter_map(|name| backbone(&unwrapped(name)));
+        let backbones =
+            stored.clone().filter(is_of_backbone).filter_map(|name| backbone_prefix(&without_wrappers(name)));
         let mut backbones: BTreeSet<String> = backbones.collect();
+        // the layers tell the prefix only if they agree on it
         let backbone = backbones.pop_first().filter(|_| backbones.is_empty()).unwrap_or_else(|| BACKBONE.to_owned());
 
         let mut names = Self { backbone, by_plain_name: BTreeMap::new() };
@@ -42,10 +45,10 @@ impl TensorNames {
 
     /// Returns the name in transformers of a stored tensor, without the prefix of the backbone.
     pub(super) fn plain_name(&self, stored: &str) -> String {
-        within(&self.backbone, &unwrapped(stored))
+        strip_backbone(&self.backbone, &without_wrappers(stored))
     }
 
-    /// Iterates over these names of all tensors.
+    /// Iterates over the plain names of all tensors.
     pub(super) fn plain_names(&self) -> impl Iterator<Item = &String> {
         self.by_plain_name.keys()
     }
@@ -56,11 +59,11 @@ impl TensorNames {
     }
 
     /// Returns the stored names that begin with a prefix, without the prefix of the backbone.
-    pub(super) fn starting(&self, prefix: &str) -> impl Iterator<Item = &String> {
+    pub(super) fn stored_with_prefix(&self, prefix: &str) -> impl Iterator<Item = &String> {
         self.by_plain_name.iter().filter(move |(name, _)| name.starts_with(prefix)).flat_map(|(_, stored)| stored)
     }
 
-    /// Uses the stored tensor `other` for `name`, whatever is stored under that name.
+    /// Uses the stored tensor `other` for `name`. Returns the stored names that it replaces.
     pub(super) fn replace(&mut self, name: &str, other: &str) -> Vec<String> {
         self.by_plain_name.insert(plain(name).to_owned(), vec![other.to_owned()]).unwrap_or_default()
     }
@@ -75,14 +78,14 @@ impl TensorNames {
     }
 
     /// Returns true if `name` belongs to a reward head, and the checkpoint holds only a language model.
-    pub(super) fn lack_any_head(&self, name: &str) -> bool {
-        let of_language = |name: &str| {
+    pub(super) fn is_missing_head(&self, name: &str) -> bool {
+        let is_of_language_model = |name: &str| {
             let modules = ["embed_tokens", "layers", "norm", "rotary_emb", "lm_head", "multi_modal_projector"];
             name.split_once('.').is_some_and(|(module, _)| modules.contains(&module) || OTHER_STACKS.contains(&module))
         };
-        !of_language(plain(name))
+        !is_of_language_model(plain(name))
             && !self.by_plain_name.is_empty()
-            && self.by_plain_name.keys().all(|name| of_language(name))
+            && self.by_plain_name.keys().all(|name| is_of_language_model(name))
     }
 }
 
@@ -91,19 +94,19 @@ pub(super) fn plain(name: &str) -> &str {
     name.strip_prefix(BACKBONE).unwrap_or(name)
 }
 
-fn unwrapped(name: &str) -> String {
+fn without_wrappers(name: &str) -> String {
     name.split('.').filter(|part| !WRAPPERS.contains(part)).collect::<Vec<_>>().join(".")
 }
 
 /// Returns the prefix of the backbone, if `name` is a tensor of one of its layers.
-fn backbone(name: &str) -> Option<String> {
-    let mut places = name.match_indices(LAYERS).map(|(place, _)| &name[..place]);
-    places.find(|before| before.is_empty() || before.ends_with('.')).map(str::to_owned)
+fn backbone_prefix(name: &str) -> Option<String> {
+    let mut prefixes = name.match_indices(LAYERS).map(|(index, _)| &name[..index]);
+    prefixes.find(|prefix| prefix.is_empty() || prefix.ends_with('.')).map(str::to_owned)
 }
 
 /// Removes the prefix of the backbone, or the prefix that the backbone and the head share.
-fn within(backbone: &str, name: &str) -> String {
-    let around = backbone.trim_end_matches('.').rfind('.').map_or("", |dot| &backbone[..=dot]);
-    let name = name.strip_prefix(backbone).or_else(|| name.strip_prefix(around)).unwrap_or(name);
+fn strip_backbone(backbone: &str, name: &str) -> String {
+    let shared_prefix = backbone.trim_end_matches('.').rfind('.').map_or("", |dot| &backbone[..=dot]);
+    let name = name.strip_prefix(backbone).or_else(|| name.strip_prefix(shared_prefix)).unwrap_or(name);
     plain(name).to_owned()
 }

@@ -29,7 +29,7 @@ impl AdapterRanks {
     }
 
     /// Returns the highest rank.
-    pub(crate) fn highest(&self) -> usize {
+    pub(crate) fn max_rank(&self) -> usize {
         match self {
             Self::Same(rank) => *rank,
             Self::Each(ranks) => ranks.values().copied().max().unwrap_or_default(),

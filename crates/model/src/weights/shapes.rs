@@ -26,7 +26,7 @@ impl TensorShapes {
 
     /// Lists the tensors that an index names. Their shapes are empty.
     pub fn of_index(stored: &[String]) -> Self {
-        Self(TensorNames::of(stored.iter()).plain_names().map(|name| (name.clone(), Vec::new())).collect())
+        Self(TensorNames::new(stored.iter()).plain_names().map(|name| (name.clone(), Vec::new())).collect())
     }
 
     /// Reads the whole tensors of an adapter, which replace those of its base.
@@ -34,8 +34,8 @@ impl TensorShapes {
     /// # Errors
     /// If a header cannot be read, or has a tensor of a kind that is not implemented.
     pub fn of_adapter(adapter: &AdapterFiles) -> Result<Self> {
-        let whole = AdapterTensors::open(adapter)?.whole.into_iter();
-        Ok(Self(whole.map(|(name, tensor)| (name, tensor.stored.shape)).collect()))
+        let replacements = AdapterTensors::open(adapter)?.replacements.into_iter();
+        Ok(Self(replacements.map(|(name, tensor)| (name, tensor.stored.shape)).collect()))
     }
 
     /// Returns the number of rows of a tensor, which has its name in transformers.

@@ -21,19 +21,26 @@ static PACKED: SharedMatrices<PackedWeights> = LazyLock::new(Mutex::default);
 /// Matrices in stored order.
 static STORED: SharedMatrices<WeightValues> = LazyLock::new(Mutex::default);
 
-/// Matrices by their place. The inner lock is held while a matrix is read, so that others wait for it.
-type SharedMatrices<T> = LazyLock<Mutex<HashMap<MatrixPlace, Arc<Mutex<Weak<T>>>>>>;
+/// Matrices by their keys. The inner lock is held while a matrix is read, so that others wait for it.
+type SharedMatrices<T> = LazyLock<Mutex<HashMap<MatrixKey, Arc<Mutex<Weak<T>>>>>>;
 
-/// The place of a matrix: its file, its first byte there, and the rank's rows and columns.
-type MatrixPlace = (FileStamp, u64, Rows, Range<usize>);
+/// The identity of a slice of a stored matrix.
+#[derive(PartialEq, Eq, Hash)]
+struct MatrixKey {
+    file: FileStamp,
+    /// Position of the matrix in the file.
+    start: u64,
+    rows: Rows,
+    columns: Range<usize>,
+}
 
 impl Weights {
-    /// Returns a slice as [`packed`](Self::packed) does, with this number of leaves, which the place of a slice determines.
-    /// Reads it only if no model in this process has it.
+    /// Returns a slice as [`packed`](Self::packed) does, with this number of leaves. A slice always has the same
+    /// number. Reads it only if no model in this process has it.
     pub(crate) fn shared_packed(&self, slice: &MatrixSlice, leaves: usize) -> Result<Arc<PackedWeights>> {
         let read = || self.packed(slice).map(|weights| weights.with_leaves(leaves));
-        match self.place(slice)? {
-            Some(place) => share(&PACKED, place, read),
+        match self.key(slice)? {
+            Some(key) => get_or_read(&PACKED, key, read),
             None => read().map(Arc::new),
         }
     }
@@ -42,45 +49,56 @@ impl Weights {
     /// process has it.
     pub(crate) fn shared_as_stored(&self, slice: &MatrixSlice) -> Result<Arc<WeightValues>> {
         let read = || self.matrix_as_stored(&slice.name, slice.shape);
-        match self.place(slice)? {
-            Some(place) => share(&STORED, place, read),
+        match self.key(slice)? {
+            Some(key) => get_or_read(&STORED, key, read),
             None => read().map(Arc::new),
         }
     }
 
     /// Returns true if a model in this process has this slice.
     pub(super) fn is_loaded(&self, slice: &MatrixSlice) -> Result<bool> {
-        let Some(place) = self.place(slice)? else { return Ok(false) };
-        Ok(has(&PACKED, &place) || has(&STORED, &place))
+        let Some(key) = self.key(slice)? else { return Ok(false) };
+        Ok(is_in_use(&PACKED, &key) || is_in_use(&STORED, &key))
     }
 
-    /// Returns the place of a slice; None if an adapter is merged into the matrix.
-    fn place(&self, slice: &MatrixSlice) -> Result<Option<MatrixPlace>> {
-        let (file, stored) = self.find(&slice.name, &slice.shape)?;
-        let is_merged = self.updates.contains_key(plain(&slice.name));
-        Ok((!is_merged).then(|| (file.stamp(), stored.start, slice.rows.clone(), slice.columns.clone())))
+    /// Returns the key of a slice; None if an adapter is merged into the matrix.
+    fn key(&self, slice: &MatrixSlice) -> Result<Option<MatrixKey>> {
+        let tensor = self.find(&slice.name, &slice.shape)?;
+        if self.updates.contains_key(plain(&slice.name)) {
+            return Ok(None);
+        }
+
+        let file = tensor.file.stamp();
+        Ok(Some(MatrixKey {
+            file,
+            start: tensor.stored.start,
+            rows: slice.rows.clone(),
+            columns: slice.columns.clone(),
+        }))
     }
 }
 
-/// Returns the matrix at a place, and reads it if no model has it.
-fn share<T>(all: &SharedMatrices<T>, place: MatrixPlace, read: impl FnOnce() -> Result<T>) -> Result<Arc<T>> {
+/// Returns the matrix with this key, and reads it if no model has it.
+fn get_or_read<T>(matrices: &SharedMatrices<T>, key: MatrixKey, read: impl FnOnce() -> Result<T>) -> Result<Arc<T>> {
     let entry = {
-        let mut all = lock(all);
-        // those that somebody reads now are kept
-        all.retain(|_, entry| Arc::strong_count(entry) > 1 || lock(entry).strong_count() > 0);
-        Arc::clone(all.entry(place).or_default())
+        let mut matrices = lock(matrices);
+        // forget matrices that are neither in use nor being read
+        matrices.retain(|_, entry| Arc::strong_count(entry) > 1 || lock(entry).strong_count() > 0);
+        Arc::clone(matrices.entry(key).or_default())
     };
+
     let mut entry = lock(&entry);
     if let Some(loaded) = entry.upgrade() {
         return Ok(loaded);
     }
+
     let loaded = Arc::new(read()?);
     *entry = Arc::downgrade(&loaded);
     Ok(loaded)
 }
 
-fn has<T>(all: &SharedMatrices<T>, place: &MatrixPlace) -> bool {
-    let entry = lock(all).get(place).cloned();
+fn is_in_use<T>(matrices: &SharedMatrices<T>, key: &MatrixKey) -> bool {
+    let entry = lock(matrices).get(key).cloned();
     entry.is_some_and(|entry| lock(&entry).strong_count() > 0)
 }
 

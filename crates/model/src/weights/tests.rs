@@ -1,6 +1,7 @@
 //! Tests of reading tensors in every dtype and slice, and of damaged, incomplete and invalid files.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use safetensors::tensor::TensorView;
 use tempfile::TempDir;
 
 use super::*;
+use crate::error::Error;
 
 /// Writes a file with the safetensors crate.
 fn write(path: &Path, tensors: &[(&str, Dtype, &[usize], Vec<u8>)]) -> PathBuf {
@@ -30,7 +32,7 @@ fn checkpoint(tensors: &[(&str, Dtype, &[usize], Vec<u8>)]) -> (TempDir, Weights
 }
 
 /// Writes a file with the given header and zeros as data.
-fn made_up(header: impl AsRef<[u8]>, length: u64, data: usize) -> (TempDir, PathBuf) {
+fn write_raw(header: impl AsRef<[u8]>, length: u64, data: usize) -> (TempDir, PathBuf) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("made-up.safetensors");
     let bytes = [&length.to_le_bytes(), header.as_ref(), &vec![0; data]].concat();
@@ -39,7 +41,7 @@ fn made_up(header: impl AsRef<[u8]>, length: u64, data: usize) -> (TempDir, Path
 }
 
 /// Returns a small number that differs between neighbors and is exact in every dtype.
-fn number(i: usize) -> f32 {
+fn sample_value(i: usize) -> f32 {
     ((i * 7919) % 251) as f32 - 125.0
 }
 
@@ -62,12 +64,13 @@ fn bits(values: &[f32]) -> Vec<u32> {
 fn every_finite_half_is_converted_exactly() {
     // f16: sign, 5 bits of exponent with a bias of 15, 10 bits of fraction; bf16: the upper half of an f32
     let f16_value = |bits: u16| {
-        let (exponent, fraction) = (i32::from(bits >> 10 & 31), f64::from(bits & 1023));
-        let size = match exponent {
+        let exponent = i32::from(bits >> 10 & 31);
+        let fraction = f64::from(bits & 1023);
+        let magnitude = match exponent {
             0 => fraction * 2f64.powi(-24),
             _ => (1024.0 + fraction) * 2f64.powi(exponent - 25),
         };
-        (if bits >> 15 == 1 { -size } else { size }) as f32
+        (if bits >> 15 == 1 { -magnitude } else { magnitude }) as f32
     };
     let bf16_value = |bits: u16| f32::from_bits(u32::from(bits) << 16);
     check_all(Dtype::F16, &f16_value, 31 << 10);
@@ -77,13 +80,16 @@ fn every_finite_half_is_converted_exactly() {
         let finite: Vec<u16> = (0..=u16::MAX).filter(|bits| bits & exponent != exponent).collect();
         let bytes: Vec<u8> = finite.iter().flat_map(|bits| bits.to_le_bytes()).collect();
         let expected: Vec<f32> = finite.iter().map(|&bits| value(bits)).collect();
-        let (len, shape) = (finite.len(), [finite.len() / 64, 64]);
+        let len = finite.len();
+        let shape = [finite.len() / 64, 64];
         let (_folder, weights) = checkpoint(&[("v", dtype, &[len], bytes.clone()), ("m", dtype, &shape, bytes)]);
+
         assert_eq!(bits(&weights.vector(&VectorSlice::whole("v", len)).unwrap()), bits(&expected), "{dtype}");
         assert_eq!(bits(&weights.matrix("m", shape).unwrap()), bits(&expected), "{dtype}");
         let stored = weights.matrix_as_stored("m", shape).unwrap();
         assert!(!matches!(stored, WeightValues::F32(_)));
         assert_eq!(bits(stored.widened(0..len, &mut vec![0.0; len])), bits(&expected), "{dtype}");
+
         let slice = MatrixSlice { name: "m".into(), shape, rows: (0..shape[0]).into(), columns: 0..64 };
         let transposed = weights.packed(&slice).unwrap().unpacked();
         for (i, value) in expected.iter().enumerate() {
@@ -103,30 +109,35 @@ fn f32_is_kept_as_it_is() {
 fn a_matrix_longer_than_one_read_is_read_in_order() {
     for dtype in DTYPES {
         let shape = [700, 1001];
-        let values: Vec<f32> = (0..shape[0] * shape[1]).map(number).collect();
+        let values: Vec<f32> = (0..shape[0] * shape[1]).map(sample_value).collect();
         let (_folder, weights) = checkpoint(&[("m", dtype, &shape, encode(dtype, values.iter().copied()))]);
+
         assert!(weights.matrix("m", shape).unwrap() == values, "{dtype}");
     }
 }
 
 /// Checks that some rows and columns of a stored matrix are transposed correctly.
-fn check_transposed(dtype: Dtype, [rows, columns]: [usize; 2], own_rows: Range<usize>, own_columns: Range<usize>) {
+fn check_transposed(dtype: Dtype, shape: [usize; 2], slice_rows: Range<usize>, slice_columns: Range<usize>) {
+    let [rows, columns] = shape;
     // NaN in the slices of other ranks shows reads outside of the own slice
     let stored = |i: usize| match (i / columns, i % columns) {
-        (row, column) if own_rows.contains(&row) && own_columns.contains(&column) => number(i),
+        (row, column) if slice_rows.contains(&row) && slice_columns.contains(&column) => sample_value(i),
         _ => f32::NAN,
     };
     let bytes = encode(dtype, (0..rows * columns).map(stored));
     let (_folder, weights) = checkpoint(&[("m", dtype, &[rows, columns], bytes)]);
-    let of_column = |column: usize| own_rows.clone().map(move |row| number(row * columns + column));
-    let expected: Vec<f32> = own_columns.clone().flat_map(of_column).collect();
-    let slice = MatrixSlice { name: "m".into(), shape: [rows, columns], rows: own_rows.into(), columns: own_columns };
-    let got = weights.packed(&slice).unwrap().unpacked();
-    assert!(got == expected, "{dtype}, {slice:?}");
+
+    let of_column = |column: usize| slice_rows.clone().map(move |row| sample_value(row * columns + column));
+    let expected: Vec<f32> = slice_columns.clone().flat_map(of_column).collect();
+
+    let slice =
+        MatrixSlice { name: "m".into(), shape: [rows, columns], rows: slice_rows.into(), columns: slice_columns };
+    let actual = weights.packed(&slice).unwrap().unpacked();
+    assert!(actual == expected, "{dtype}, {slice:?}");
 }
 
-fn range_within(most: usize) -> impl Strategy<Value = (usize, Range<usize>)> {
-    (1..=most).prop_flat_map(|size| {
+fn range_within(max_size: usize) -> impl Strategy<Value = (usize, Range<usize>)> {
+    (1..=max_size).prop_flat_map(|size| {
         let range = (0..size).prop_flat_map(move |start| (Just(start), start + 1..=size));
         (Just(size), range.prop_map(|(start, end)| start..end))
     })
@@ -138,10 +149,10 @@ proptest! {
     #[test]
     fn slices_are_transposed(
         dtype in prop::sample::select(DTYPES.to_vec()),
-        (rows, own_rows) in range_within(70),
-        (columns, own_columns) in range_within(70),
+        (rows, slice_rows) in range_within(70),
+        (columns, slice_columns) in range_within(70),
     ) {
-        check_transposed(dtype, [rows, columns], own_rows, own_columns);
+        check_transposed(dtype, [rows, columns], slice_rows, slice_columns);
     }
 }
 
@@ -157,20 +168,24 @@ fn slices_of_several_panels_are_transposed() {
 
 #[test]
 fn rows_may_be_runs_at_equal_distances() {
-    let (rows, columns) = (40, 3);
-    let values: Vec<f32> = (0..rows * columns).map(number).collect();
+    let rows = 40;
+    let columns = 3;
+    let values: Vec<f32> = (0..rows * columns).map(sample_value).collect();
     let (_folder, weights) = checkpoint(&[("m", Dtype::F32, &[rows, columns], encode(Dtype::F32, values))]);
+
     let rows = Rows::strided(5, 3, 10, 3);
     let slice = MatrixSlice { name: "m".into(), shape: [40, columns], rows, columns: 0..columns };
     let stored = [5, 6, 7, 15, 16, 17, 25, 26, 27];
-    let of_column = |column: usize| stored.map(|row| number(row * columns + column));
+    let of_column = |column: usize| stored.map(|row| sample_value(row * columns + column));
+
     assert_eq!(weights.packed(&slice).unwrap().unpacked(), (0..columns).flat_map(of_column).collect::<Vec<_>>());
 }
 
 #[test]
 fn the_ranks_slices_make_up_the_whole() {
-    let (rows, columns) = (24, 40);
-    let values: Vec<f32> = (0..rows * columns).map(number).collect();
+    let rows = 24;
+    let columns = 40;
+    let values: Vec<f32> = (0..rows * columns).map(sample_value).collect();
     let (_folder, weights) = checkpoint(&[("m", Dtype::F16, &[rows, columns], encode(Dtype::F16, values))]);
     let read = |rows: Range<usize>, columns: Range<usize>| {
         weights
@@ -179,13 +194,15 @@ fn the_ranks_slices_make_up_the_whole() {
             .unpacked()
     };
     let whole = read(0..rows, 0..columns);
+
     // split by input: the ranks' rows of the transposed matrix, one after another
     let by_input: Vec<f32> = (0..4).flat_map(|rank| read(0..rows, rank * 10..(rank + 1) * 10)).collect();
     assert_eq!(by_input, whole);
+
     // split by output: the ranks' columns, side by side
     let by_output: Vec<_> = (0..4).map(|rank| read(rank * 6..(rank + 1) * 6, 0..columns)).collect();
     let joined: Vec<f32> =
-        (0..columns).flat_map(|row| by_output.iter().flat_map(move |o| o[row * 6..][..6].to_vec())).collect();
+        (0..columns).flat_map(|row| by_output.iter().flat_map(move |output| output[row * 6..][..6].to_vec())).collect();
     assert_eq!(joined, whole);
 }
 
@@ -202,16 +219,18 @@ fn tensor_problem(error: Error, name: &str) -> String {
 
 #[test]
 fn numbers_that_are_not_finite_are_refused_wherever_they_are() {
-    let (rows, columns) = (37, 50);
+    let rows = 37;
+    let columns = 50;
     let len = rows * columns;
     for dtype in DTYPES {
         for bad in [f32::NAN, f32::INFINITY, f32::NEG_INFINITY] {
-            for at in [0, 15, 16 * columns + 17, len - columns, len - 1] {
-                let values = || (0..len).map(|i| if i == at { bad } else { number(i) });
+            for position in [0, 15, 16 * columns + 17, len - columns, len - 1] {
+                let values = || (0..len).map(|i| if i == position { bad } else { sample_value(i) });
                 let (_folder, weights) = checkpoint(&[
                     ("v", dtype, &[len], encode(dtype, values())),
                     ("m", dtype, &[rows, columns], encode(dtype, values())),
                 ]);
+
                 let problem = "holds a number that is not finite (NaN or infinite)";
                 assert_eq!(tensor_problem(weights.vector(&VectorSlice::whole("v", len)).unwrap_err(), "v"), problem);
                 assert_eq!(tensor_problem(weights.matrix("m", [rows, columns]).unwrap_err(), "m"), problem);
@@ -221,7 +240,7 @@ fn numbers_that_are_not_finite_are_refused_wherever_they_are() {
                     rows: (0..rows).into(),
                     columns: 0..columns,
                 };
-                assert_eq!(tensor_problem(weights.packed(&slice).unwrap_err(), "m"), problem, "{dtype} {at}");
+                assert_eq!(tensor_problem(weights.packed(&slice).unwrap_err(), "m"), problem, "{dtype} {position}");
             }
         }
     }
@@ -229,13 +248,16 @@ fn numbers_that_are_not_finite_are_refused_wherever_they_are() {
 
 #[test]
 fn a_nan_in_the_last_panel_is_detected() {
-    let (rows, columns) = (2200, 2000);
+    let rows = 2200;
+    let columns = 2000;
     let len = rows * columns;
     let values = (0..len).map(|i| if i == len - 1 { f32::NAN } else { 1.0 });
     let (_folder, weights) = checkpoint(&[("m", Dtype::BF16, &[rows, columns], encode(Dtype::BF16, values))]);
+
     assert!(weights.matrix("m", [rows, columns]).is_err());
     let slice =
         |rows: Range<usize>, columns| MatrixSlice { name: "m".into(), shape: [2200, 2000], rows: rows.into(), columns };
+
     assert!(weights.packed(&slice(0..rows, 0..columns)).is_err());
     assert!(weights.packed(&slice(0..rows, 1000..columns)).is_err());
     assert!(weights.packed(&slice(0..rows, 0..1000)).is_ok());
@@ -249,6 +271,7 @@ fn unfit_tensors_are_refused_by_name() {
         ("integers", Dtype::I32, &[2, 2], vec![0; 16]),
         ("double", Dtype::F64, &[2], vec![0; 16]),
     ]);
+
     let square = |shape| tensor_problem(weights.matrix("square", shape).unwrap_err(), "square");
     assert_eq!(square([4, 1]), "shape is [2, 2], expected [4, 1]");
     assert_eq!(square([2, 3]), "shape is [2, 2], expected [2, 3]");
@@ -258,8 +281,10 @@ fn unfit_tensors_are_refused_by_name() {
     assert_eq!(integers, "dtype is I32, expected F32, F16 or BF16");
     let double = tensor_problem(weights.vector(&VectorSlice::whole("double", 2)).unwrap_err(), "double");
     assert_eq!(double, "dtype is F64, expected F32, F16 or BF16");
+
     let slice = MatrixSlice { name: "square".into(), shape: [2, 3], rows: (0..1).into(), columns: 0..3 };
     assert!(matches!(weights.packed(&slice), Err(Error::Tensor { .. })));
+
     let missing = weights.vector(&VectorSlice::whole("absent", 2)).unwrap_err().to_string();
     assert!(missing.starts_with("tensor absent is in none of the checkpoint's 1 safetensors file(s) ("), "{missing}");
     assert!(missing.contains("model.safetensors"), "{missing}");
@@ -268,22 +293,23 @@ fn unfit_tensors_are_refused_by_name() {
 #[test]
 fn tensors_are_found_in_every_file_and_only_once() {
     let folder = tempfile::tempdir().unwrap();
-    let tensor = |value: f32| (Dtype::F32, &[1usize][..], encode(Dtype::F32, [value]));
     let file = |name: &str, tensors: &[(&str, f32)]| {
-        let tensors: Vec<_> = tensors.iter().map(|&(name, value)| (name, tensor(value))).collect();
-        let tensors: Vec<_> = tensors.into_iter().map(|(name, (d, s, b))| (name, d, s, b)).collect();
+        let tensor = |&(name, value)| (name, Dtype::F32, &[1usize][..], encode(Dtype::F32, [value]));
+        let tensors: Vec<_> = tensors.iter().map(tensor).collect();
         write(&folder.path().join(name), &tensors)
     };
     let first = file("model-1.safetensors", &[("a", 1.0), ("b", 2.0)]);
     let second = file("model-2.safetensors", &[("c", 3.0), ("d", 4.0)]);
     let weights = Weights::open(&[first.clone(), second.clone()]).unwrap();
+
     assert_eq!(weights.unused(), ["a", "b", "c", "d"]);
     assert_eq!(weights.vector(&VectorSlice::whole("c", 1)).unwrap(), [3.0]);
     assert_eq!(weights.vector(&VectorSlice::whole("a", 1)).unwrap(), [1.0]);
     assert!(weights.vector(&VectorSlice::whole("d", 2)).is_err());
     assert_eq!(weights.unused(), ["b", "d"]);
-    let again = file("model-3.safetensors", &[("b", 5.0)]);
-    let error = Weights::open(&[first, second, again]).err().unwrap().to_string();
+
+    let duplicate = file("model-3.safetensors", &[("b", 5.0)]);
+    let error = Weights::open(&[first, second, duplicate]).err().unwrap().to_string();
     for part in ["model-3.safetensors: tensor b: is also in ", "model-1.safetensors"] {
         assert!(error.contains(part), "{error}");
     }
@@ -296,22 +322,26 @@ fn a_tensor_in_two_shards_is_taken_from_the_one_that_the_index_names() {
         write(&folder.path().join(name), &[("b", Dtype::F32, &[1], encode(Dtype::F32, [value]))])
     };
     let files = [file("model-1.safetensors", 1.0), file("model-2.safetensors", 2.0)];
-    let named = |shard: &str| {
-        std::fs::write(folder.path().join(INDEX), format!(r#"{{"weight_map": {{"b": "{shard}"}}}}"#)).unwrap();
+
+    let read_with_index = |shard: &str| {
+        std::fs::write(folder.path().join(INDEX_FILE), format!(r#"{{"weight_map": {{"b": "{shard}"}}}}"#)).unwrap();
         Weights::open(&files).map(|weights| weights.vector(&VectorSlice::whole("b", 1)).unwrap()[0])
     };
-    assert_eq!(named("model-1.safetensors").unwrap(), 1.0);
-    assert_eq!(named("model-2.safetensors").unwrap(), 2.0);
-    assert!(named("model-3.safetensors").unwrap_err().to_string().contains("does not say which"));
+
+    assert_eq!(read_with_index("model-1.safetensors").unwrap(), 1.0);
+    assert_eq!(read_with_index("model-2.safetensors").unwrap(), 2.0);
+    assert!(read_with_index("model-3.safetensors").unwrap_err().to_string().contains("does not say which"));
 }
 
 #[test]
 fn tensors_are_found_with_and_without_the_prefix_of_the_base() {
     let folder = tempfile::tempdir().unwrap();
-    let one = |name: &'static str, value: f32| (name, Dtype::F32, &[1usize][..], encode(Dtype::F32, [value]));
+    let scalar = |name: &'static str, value: f32| (name, Dtype::F32, &[1usize][..], encode(Dtype::F32, [value]));
     let path = folder.path().join("model.safetensors");
-    let names = [one("model.score.weight", 1.0), one("norm.weight", 2.0), one("x", 3.0), one("model.x", 4.0)];
+    let names =
+        [scalar("model.score.weight", 1.0), scalar("norm.weight", 2.0), scalar("x", 3.0), scalar("model.x", 4.0)];
     let weights = Weights::open(&[write(&path, &names)]).unwrap();
+
     let vector = |name: &str| weights.vector(&VectorSlice::whole(name, 1)).map(|values| values[0]);
     assert_eq!(vector("score.weight").unwrap(), 1.0);
     assert_eq!(vector("model.norm.weight").unwrap(), 2.0);
@@ -362,15 +392,24 @@ fn a_missing_tensor_error_lists_the_tensors_present() {
         let weights = Weights::open(&[write(&path, &tensors)]).unwrap();
         weights.vector(&VectorSlice::whole(wanted, 1)).unwrap_err().to_string()
     };
+
     let language_model =
         ["lm_head.weight", "model.embed_tokens.weight", "model.layers.0.a", "model.layers.0.b", "model.norm.weight"];
-    let said = missing(&language_model, "score.weight");
-    assert!(said.contains("; there are lm_head.weight, model.embed_tokens.weight, model.norm.weight, "), "{said}");
-    assert!(said.contains("a language model without a reward head") && said.contains("assay fit"), "{said}");
-    let said = missing(&language_model, "model.layers.0.c");
-    assert!(said.contains("there are model.layers.0.a, model.layers.0.b, ") && !said.contains("assay fit"), "{said}");
-    let said = missing(&["a", "b", "c", "d", "e", "f", "g", "h", "score.0.weight"], "score.weight");
-    assert!(said.contains("there are score.0.weight, a, b, c, d, e and 3 more"), "{said}");
+    let message = missing(&language_model, "score.weight");
+    assert!(
+        message.contains("; there are lm_head.weight, model.embed_tokens.weight, model.norm.weight, "),
+        "{message}"
+    );
+    assert!(message.contains("a language model without a reward head") && message.contains("assay fit"), "{message}");
+
+    let message = missing(&language_model, "model.layers.0.c");
+    assert!(
+        message.contains("there are model.layers.0.a, model.layers.0.b, ") && !message.contains("assay fit"),
+        "{message}"
+    );
+
+    let message = missing(&["a", "b", "c", "d", "e", "f", "g", "h", "score.0.weight"], "score.weight");
+    assert!(message.contains("there are score.0.weight, a, b, c, d, e and 3 more"), "{message}");
 }
 
 #[test]
@@ -406,6 +445,7 @@ fn a_file_that_was_cut_off_is_refused_wherever_it_was_cut() {
         &[("a", Dtype::F32, &[3], vec![0; 12]), ("b", Dtype::BF16, &[2, 2], vec![0; 8])],
     );
     let whole = std::fs::read(&path).unwrap();
+
     for length in 0..whole.len() {
         std::fs::write(&path, &whole[..length]).unwrap();
         let error = Weights::open(std::slice::from_ref(&path)).err().unwrap().to_string();
@@ -414,8 +454,10 @@ fn a_file_that_was_cut_off_is_refused_wherever_it_was_cut() {
             assert!(error.contains("the file is truncated") && error.contains("tensor b"), "{length}: {error}");
         }
     }
+
     std::fs::write(&path, &whole).unwrap();
     let weights = Weights::open(std::slice::from_ref(&path)).unwrap();
+
     // truncated while it is open
     std::fs::write(&path, &whole[..whole.len() - 1]).unwrap();
     assert!(weights.vector(&VectorSlice::whole("a", 3)).is_ok());
@@ -425,46 +467,49 @@ fn a_file_that_was_cut_off_is_refused_wherever_it_was_cut() {
 
 #[test]
 fn malformed_and_inconsistent_headers_are_refused() {
-    let refused = |header: &str, length: Option<u64>, words: &str| {
-        let (_folder, path) = made_up(header, length.unwrap_or(header.len() as u64), 64);
+    let check_refused = |header: &str, length: Option<u64>, expected: &str| {
+        let (_folder, path) = write_raw(header, length.unwrap_or(header.len() as u64), 64);
         let error = Weights::open(std::slice::from_ref(&path)).err().unwrap_or_else(|| panic!("{header} was taken"));
         let message = error.to_string();
-        assert!(message.starts_with(&path.display().to_string()) && message.contains(words), "{header}: {message}");
+        assert!(message.starts_with(&path.display().to_string()) && message.contains(expected), "{header}: {message}");
     };
+
     for length in [u64::MAX, u64::MAX - 7, 1 << 63, 1 << 40, 100_000_001, 67] {
-        refused("{}", Some(length), "the header claims");
+        check_refused("{}", Some(length), "the header claims");
     }
     for text in ["", "{", "[]", "3", "\u{0}\u{0}", "{\"a\": 1}", "{\"a\": {}}"] {
-        refused(text, None, "malformed header");
+        check_refused(text, None, "malformed header");
     }
+
     let tensor = |dtype: &str, shape: &str, offsets: &str| {
         format!(r#"{{"dtype":"{dtype}","shape":{shape},"data_offsets":{offsets}}}"#)
     };
-    let one = |tensor: String| format!(r#"{{"a":{tensor}}}"#);
-    let two = |a: String, b: String| format!(r#"{{"a":{a},"b":{b}}}"#);
+    let with_one = |tensor: String| format!(r#"{{"a":{tensor}}}"#);
+    let with_two = |a: String, b: String| format!(r#"{{"a":{a},"b":{b}}}"#);
     let good = tensor("F32", "[2]", "[0,8]");
+
     for header in [
-        one(tensor("F99", "[2]", "[0,8]")),
-        one(tensor("F32", "[-2]", "[0,8]")),
-        one(tensor("F32", "[2.5]", "[0,8]")),
-        one(tensor("F32", "[2]", "[-8,0]")),
-        one(tensor("F32", "[2]", "[0,9]")),
-        one(tensor("F32", "[2]", "[8,0]")),
-        one(tensor("F32", "[2]", "[0]")),
-        one(tensor("F32", "[3]", "[0,8]")),
-        one(tensor("F4", "[3]", "[0,2]")),
-        one(tensor("F32", "[4294967296,4294967296]", "[0,0]")),
-        one(tensor("F32", "[4294967296,4294967296]", "[8,0]")),
-        one(tensor("F32", "[9223372036854775808,2]", "[0,18446744073709551615]")),
-        one(tensor("BF16", "[9223372036854775807]", "[0,18446744073709551614]")),
-        one(tensor("F32", "[18446744073709551616]", "[0,8]")),
-        two(good.clone(), good.clone()),
-        two(good.clone(), tensor("F32", "[2]", "[4,12]")),
-        two(good.clone(), tensor("F32", "[2]", "[16,24]")),
+        with_one(tensor("F99", "[2]", "[0,8]")),
+        with_one(tensor("F32", "[-2]", "[0,8]")),
+        with_one(tensor("F32", "[2.5]", "[0,8]")),
+        with_one(tensor("F32", "[2]", "[-8,0]")),
+        with_one(tensor("F32", "[2]", "[0,9]")),
+        with_one(tensor("F32", "[2]", "[8,0]")),
+        with_one(tensor("F32", "[2]", "[0]")),
+        with_one(tensor("F32", "[3]", "[0,8]")),
+        with_one(tensor("F4", "[3]", "[0,2]")),
+        with_one(tensor("F32", "[4294967296,4294967296]", "[0,0]")),
+        with_one(tensor("F32", "[4294967296,4294967296]", "[8,0]")),
+        with_one(tensor("F32", "[9223372036854775808,2]", "[0,18446744073709551615]")),
+        with_one(tensor("BF16", "[9223372036854775807]", "[0,18446744073709551614]")),
+        with_one(tensor("F32", "[18446744073709551616]", "[0,8]")),
+        with_two(good.clone(), good.clone()),
+        with_two(good.clone(), tensor("F32", "[2]", "[4,12]")),
+        with_two(good.clone(), tensor("F32", "[2]", "[16,24]")),
     ] {
-        refused(&header, None, "");
+        check_refused(&header, None, "");
     }
-    refused(&two(good, tensor("F32", "[15]", "[8,68]")), None, "tensor b: ends at byte");
+    check_refused(&with_two(good, tensor("F32", "[15]", "[8,68]")), None, "tensor b: ends at byte");
 }
 
 #[test]
@@ -479,12 +524,12 @@ fn files_that_cannot_be_read_are_named() {
 }
 
 /// Checks that any header results in readable tensors, or in an error that names the file.
-fn survives(header: &[u8], length: u64) {
-    let (_folder, path) = made_up(header, length, 40);
+fn check_no_panic(header: &[u8], length: u64) {
+    let (_folder, path) = write_raw(header, length, 40);
     match Weights::open(std::slice::from_ref(&path)) {
         Ok(weights) => {
-            for (name, (_, stored)) in &weights.tensors {
-                match stored.shape[..] {
+            for (name, entry) in &weights.tensors {
+                match entry.stored.shape[..] {
                     [len] => drop(weights.vector(&VectorSlice::whole(name, len))),
                     [rows, columns] => drop(weights.matrix(name, [rows, columns])),
                     _ => {}
@@ -498,19 +543,19 @@ fn survives(header: &[u8], length: u64) {
 proptest! {
     #[test]
     fn arbitrary_headers_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..60), length in any::<u64>()) {
-        survives(&bytes, bytes.len() as u64);
-        survives(&bytes, length);
+        check_no_panic(&bytes, bytes.len() as u64);
+        check_no_panic(&bytes, length);
     }
 
     #[test]
     fn bad_headers_do_not_panic(damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6)) {
         let mut header = br#"{"a":{"dtype":"F32","shape":[2,3],"data_offsets":[0,24]},"b":{"dtype":"BF16","shape":[8],"data_offsets":[24,40]}}"#.to_vec();
         for (index, byte) in damage {
-            let at = index.index(header.len());
+            let position = index.index(header.len());
             // usually replaces a digit with another digit
-            header[at] = if header[at].is_ascii_digit() && byte < 200 { b'0' + byte % 10 } else { byte };
+            header[position] = if header[position].is_ascii_digit() && byte < 200 { b'0' + byte % 10 } else { byte };
         }
-        survives(&header, header.len() as u64);
+        check_no_panic(&header, header.len() as u64);
     }
 
     #[test]
@@ -520,7 +565,7 @@ proptest! {
         (from, to) in (prop_oneof![0u64..50, any::<u64>()], prop_oneof![0u64..50, any::<u64>()]),
     ) {
         let header = format!(r#"{{"a":{{"dtype":"{dtype}","shape":{shape:?},"data_offsets":[{from},{to}]}}}}"#);
-        survives(header.as_bytes(), header.len() as u64);
+        check_no_panic(header.as_bytes(), header.len() as u64);
     }
 }
 
@@ -529,19 +574,24 @@ fn an_adapter_may_update_the_reward_head() {
     let data = |values: &[f32]| encode(Dtype::F32, values.iter().copied());
     let stored = encode(Dtype::BF16, [1.0, 2.0, 3.0]);
     let (folder, mut weights) = checkpoint(&[("score.weight", Dtype::BF16, &[1, 3], stored)]);
+
     let name = |part: &str| format!("base_model.model.score.lora_{part}.weight");
-    let (a, b) = (name("A"), name("B"));
+    let a = name("A");
+    let b = name("B");
     let tensors: [(&str, Dtype, &[usize], _); 2] = [
         (&a, Dtype::F32, &[2, 3], data(&[1.0, 0.0, 1.0, 0.0, 1.0, 1.0])),
         (&b, Dtype::F32, &[1, 2], data(&[1.0, 4.0])),
     ];
     write(&folder.path().join("adapter_model.safetensors"), &tensors);
+
     let config = r#"{"peft_type": "LORA", "lora_alpha": 4}"#;
     std::fs::write(folder.path().join("adapter_config.json"), config).unwrap();
     let files = crate::WeightFiles::default().with_adapter(folder.path(), crate::AdapterMode::Merged);
     let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/qwen3/config.json");
     let config = crate::Config::parse(&config, &std::fs::read_to_string(&config).unwrap()).unwrap();
+
     weights.adapt(&ModelShard::new(&config, 0, 1), &files.adapters[0]).unwrap();
+
     // the scale is 4 / 2
     assert_eq!(weights.matrix("score.weight", [1, 3]).unwrap(), [3.0, 10.0, 13.0]);
     // a sum may need more than 16 bits
@@ -551,17 +601,20 @@ fn an_adapter_may_update_the_reward_head() {
 
 #[test]
 fn a_loaded_matrix_is_shared_while_in_use() {
-    let one = || vec![("m", Dtype::F32, &[2usize, 2][..], encode(Dtype::F32, [1.0, 2.0, 3.0, 4.0]))];
-    let (folder, weights) = checkpoint(&one());
-    let again = Weights::open(&[folder.path().join("model.safetensors")]).unwrap();
+    let tensors = || vec![("m", Dtype::F32, &[2usize, 2][..], encode(Dtype::F32, [1.0, 2.0, 3.0, 4.0]))];
+    let (folder, weights) = checkpoint(&tensors());
+    let reopened = Weights::open(&[folder.path().join("model.safetensors")]).unwrap();
     let slice = |rows: Range<usize>| MatrixSlice { name: "m".into(), shape: [2, 2], rows: rows.into(), columns: 0..2 };
+
     assert!(!weights.is_loaded(&slice(0..2)).unwrap());
     let first = weights.shared_packed(&slice(0..2), 1).unwrap();
-    assert!(Arc::ptr_eq(&first, &again.shared_packed(&slice(0..2), 1).unwrap()));
-    assert!(again.is_loaded(&slice(0..2)).unwrap() && !again.is_loaded(&slice(0..1)).unwrap());
+    assert!(Arc::ptr_eq(&first, &reopened.shared_packed(&slice(0..2), 1).unwrap()));
+    assert!(reopened.is_loaded(&slice(0..2)).unwrap() && !reopened.is_loaded(&slice(0..1)).unwrap());
+
     // another file with the same name and content
-    let (_folder, other) = checkpoint(&one());
+    let (_folder, other) = checkpoint(&tensors());
     assert!(!Arc::ptr_eq(&first, &other.shared_packed(&slice(0..2), 1).unwrap()));
+
     drop(first);
     assert!(!weights.is_loaded(&slice(0..2)).unwrap());
 }

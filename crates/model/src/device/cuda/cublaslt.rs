@@ -7,20 +7,20 @@ use std::sync::OnceLock;
 
 use architecture::Dtype;
 
-use super::super::DeviceAddress;
+use crate::device::DeviceAddress;
 use crate::error::{Error, Result};
 
 /// Names of the library. Only the versioned name, because the plain one may point to another version of a development
 /// package.
-const NAMES: [&str; 1] = ["libcublasLt.so.13"];
+const LIBRARY_NAMES: [&str; 1] = ["libcublasLt.so.13"];
 /// Major version that the declarations are written for. cublasLtGetVersion returns 130100 for 13.1.0.
-const MAJOR: usize = 13;
+const MAJOR_VERSION: usize = 13;
 /// Number of algorithms that are requested at a time.
-const SUGGESTIONS: usize = 16;
+const MAX_SUGGESTIONS: usize = 16;
 /// Size of the workspace in bytes, as NVIDIA recommends for Hopper (cuBLAS, cublasSetWorkspace).
-pub(super) const WORKSPACE: usize = 32 << 20;
+pub(super) const WORKSPACE_BYTES: usize = 32 << 20;
 /// Minimum alignment of a matrix in bytes. Weights may begin at any row, and the size of a row is a multiple of it.
-const ALIGNMENT: u32 = 16;
+const MIN_ALIGNMENT: u32 = 16;
 
 // cublas_api.h, library_types.h, cublasLt.h
 const SUCCESS: c_int = 0;
@@ -79,11 +79,17 @@ pub(super) struct Suggestion {
     reserved: [c_int; 4],
 }
 
-/// A property of an algorithm: its number in cublasLtMatmulAlgoConfigAttributes_t, and the size of its value in bytes.
-pub(super) type Attribute = (c_int, usize);
+/// A property of an algorithm.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Attribute {
+    /// Its number in cublasLtMatmulAlgoConfigAttributes_t.
+    pub(super) id: c_int,
+    /// Size of its value.
+    pub(super) bytes: usize,
+}
 
-const SPLIT_K: Attribute = (2, 4);
-const REDUCTION_SCHEME: Attribute = (3, 4);
+const SPLIT_K: Attribute = Attribute { id: 2, bytes: 4 };
+const REDUCTION_SCHEME: Attribute = Attribute { id: 3, bytes: 4 };
 
 /// A handle of the library for the GPU that was current when it was created.
 pub(super) struct CublasLt {
@@ -105,7 +111,7 @@ pub(super) struct MatmulShape {
     pub(super) rows: usize,
 }
 
-/// Addresses of the matrices of a [`MatmulShape`], and of the workspace of `WORKSPACE` bytes.
+/// Addresses of the matrices of a [`MatmulShape`], and of the workspace of `WORKSPACE_BYTES` bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MatmulAddresses {
     pub(super) weight: DeviceAddress,
@@ -115,35 +121,37 @@ pub(super) struct MatmulAddresses {
 }
 
 /// Checks that the library is installed in the supported version.
-pub(super) fn check() -> Result<()> {
+pub(super) fn check_installed() -> Result<()> {
     library().map(drop)
 }
 
 fn library() -> Result<&'static CublasLtLibrary> {
     static LIBRARY: OnceLock<Result<CublasLtLibrary, String>> = OnceLock::new();
     let library = LIBRARY.get_or_init(|| {
-        let library = CublasLtLibrary::load(&NAMES).map_err(|problem| {
+        let library = CublasLtLibrary::load(&LIBRARY_NAMES).map_err(|problem| {
             format!(
                 "libcublasLt.so.13 is not found: install CUDA 13's cuBLAS, or the PyPI package nvidia-cublas and add \
                  its lib folder to LD_LIBRARY_PATH ({problem})"
             )
         })?;
+
         // SAFETY: the function takes no arguments.
         let version = unsafe { (library.get_version)() };
-        match version / 10_000 == MAJOR {
-            true => Ok(library),
-            false => {
-                Err(format!("libcublasLt.so.13 reports version {version} instead of {MAJOR}: reinstall cuBLAS 13"))
-            }
+        if version / 10_000 != MAJOR_VERSION {
+            return Err(format!(
+                "libcublasLt.so.13 reports version {version} instead of {MAJOR_VERSION}: reinstall cuBLAS 13"
+            ));
         }
+        Ok(library)
     });
     library.as_ref().map_err(|problem| Error::Device(problem.clone()))
 }
 
-fn done(what: &str, status: c_int) -> Result<()> {
+/// Converts a status of the library. `operation` begins the message of the error.
+fn check_status(operation: &str, status: c_int) -> Result<()> {
     match status {
         SUCCESS => Ok(()),
-        _ => Err(Error::Device(format!("{what}: cuBLASLt returned status {status} (cublasStatus_t)"))),
+        _ => Err(Error::Device(format!("{operation}: cuBLASLt returned status {status} (cublasStatus_t)"))),
     }
 }
 
@@ -155,7 +163,7 @@ impl CublasLt {
         let library = library()?;
         let mut handle = null_mut();
         // SAFETY: the pointer is valid for writing the handle.
-        done("cannot initialize cuBLASLt", unsafe { (library.create)(&raw mut handle) })?;
+        check_status("cannot initialize cuBLASLt", unsafe { (library.create)(&raw mut handle) })?;
         Ok(Self { library, handle })
     }
 
@@ -170,47 +178,61 @@ impl CublasLt {
     ///
     /// # Errors
     /// If the library has no algorithm or does not support the matmul.
-    pub(super) fn suggestions(&self, problem: &MatmulShape) -> Result<Vec<Suggestion>> {
-        let call = MatmulDescriptors::new(self.library, problem)?;
+    pub(super) fn suggestions(&self, shape: &MatmulShape) -> Result<Vec<Suggestion>> {
+        let descriptors = MatmulDescriptors::new(self.library, shape)?;
         let preference = Preference::new(self.library)?;
+
         let empty =
             Suggestion { algorithm: Algorithm([0; 8]), workspace: 0, state: SUCCESS, waves: 0.0, reserved: [0; 4] };
-        let (mut results, mut count) = ([empty; SUGGESTIONS], 0);
+        let mut results = [empty; MAX_SUGGESTIONS];
+        let mut count = 0;
         // SAFETY: all descriptors live until the call returns. The array has space for the requested number of results.
         let status = unsafe {
             (self.library.heuristic)(
                 self.handle,
-                call.operation,
-                call.weight,
-                call.x,
-                call.out,
-                call.out,
+                descriptors.operation,
+                descriptors.weight,
+                descriptors.x,
+                descriptors.out,
+                descriptors.out,
                 preference.handle,
-                SUGGESTIONS as c_int,
+                MAX_SUGGESTIONS as c_int,
                 results.as_mut_ptr(),
                 &raw mut count,
             )
         };
-        done("cannot list matmul algorithms", status)?;
-        let found = results.iter().take(usize::try_from(count).unwrap_or(0));
-        let usable = found.filter(|found| found.state == SUCCESS && found.workspace <= WORKSPACE);
-        Ok(usable.filter(|found| self.adds_in_one_piece(&found.algorithm)).copied().collect())
+        check_status("cannot list matmul algorithms", status)?;
+
+        let suggestions = results.iter().take(usize::try_from(count).unwrap_or(0));
+        let usable = suggestions.filter(|suggestion| {
+            suggestion.state == SUCCESS
+                && suggestion.workspace <= WORKSPACE_BYTES
+                && self.adds_in_one_piece(&suggestion.algorithm)
+        });
+        Ok(usable.copied().collect())
     }
 
     /// Returns true if the algorithm does not split the depth and has no separate reduction. Attributes that it does
     /// not report count as fine, because the trial tests the results.
     fn adds_in_one_piece(&self, algorithm: &Algorithm) -> bool {
-        let at_most = |attribute, most| self.attribute(algorithm, attribute).is_none_or(|value| value <= most);
+        let at_most = |attribute, max| self.attribute(algorithm, attribute).is_none_or(|value| value <= max);
         at_most(SPLIT_K, 1) && at_most(REDUCTION_SCHEME, 0)
     }
 
     /// Returns an attribute of an algorithm if it is available. The value is a number of the library's enumerations.
-    pub(super) fn attribute(&self, algorithm: &Algorithm, (attribute, bytes): Attribute) -> Option<u32> {
-        let (mut value, mut written) = (0u32, 0);
-        let bytes = bytes.min(size_of_val(&value));
+    pub(super) fn attribute(&self, algorithm: &Algorithm, attribute: Attribute) -> Option<u32> {
+        let mut value = 0u32;
+        let mut written = 0;
+        let bytes = attribute.bytes.min(size_of_val(&value));
         // SAFETY: the value has space for `bytes` bytes. The supported machines are little-endian.
         let status = unsafe {
-            (self.library.attribute)(from_ref(algorithm), attribute, (&raw mut value).cast(), bytes, &raw mut written)
+            (self.library.attribute)(
+                from_ref(algorithm),
+                attribute.id,
+                (&raw mut value).cast(),
+                bytes,
+                &raw mut written,
+            )
         };
         (status == SUCCESS).then_some(value)
     }
@@ -222,37 +244,41 @@ impl CublasLt {
     /// is done.
     pub(super) unsafe fn multiply(
         &self,
-        problem: &MatmulShape,
-        places: &MatmulAddresses,
+        shape: &MatmulShape,
+        addresses: &MatmulAddresses,
         algorithm: &Algorithm,
         stream: *mut c_void,
     ) -> Result<()> {
-        let call = MatmulDescriptors::new(self.library, problem)?;
-        let (one, zero) = (1.0f32, 0.0f32);
-        let at = |address: DeviceAddress| address.0 as *mut c_void;
+        let descriptors = MatmulDescriptors::new(self.library, shape)?;
+
+        // out = alpha * product + beta * out
+        let alpha = 1.0f32;
+        let beta = 0.0f32;
+        let pointer = |address: DeviceAddress| address.0 as *mut c_void;
         // SAFETY: guaranteed by the caller. The descriptors live until the call returns.
         let status = unsafe {
             (self.library.matmul)(
                 self.handle,
-                call.operation,
-                from_ref(&one).cast(),
-                at(places.weight),
-                call.weight,
-                at(places.x),
-                call.x,
-                from_ref(&zero).cast(),
-                at(places.out),
-                call.out,
-                at(places.out),
-                call.out,
+                descriptors.operation,
+                from_ref(&alpha).cast(),
+                pointer(addresses.weight),
+                descriptors.weight,
+                pointer(addresses.x),
+                descriptors.x,
+                from_ref(&beta).cast(),
+                pointer(addresses.out),
+                descriptors.out,
+                pointer(addresses.out),
+                descriptors.out,
                 from_ref(algorithm),
-                at(places.workspace),
-                WORKSPACE,
+                pointer(addresses.workspace),
+                WORKSPACE_BYTES,
                 stream,
             )
         };
-        let MatmulShape { rows, output, input, .. } = problem;
-        done(&format!("cannot multiply {rows} rows with weights [{output}, {input}]"), status)
+
+        let MatmulShape { rows, output, input, .. } = shape;
+        check_status(&format!("cannot multiply {rows} rows with weights [{output}, {input}]"), status)
     }
 }
 
@@ -273,32 +299,42 @@ struct MatmulDescriptors {
 }
 
 impl MatmulDescriptors {
-    fn new(library: &'static CublasLtLibrary, problem: &MatmulShape) -> Result<Self> {
-        let MatmulShape { dtype, output, input, rows } = *problem;
-        let kind = match dtype {
+    fn new(library: &'static CublasLtLibrary, shape: &MatmulShape) -> Result<Self> {
+        let MatmulShape { dtype, output, input, rows } = *shape;
+        let data_type = match dtype {
             Dtype::F32 => R_32F,
             Dtype::F16 => R_16F,
             Dtype::Bf16 => R_16BF,
         };
-        let mut call = Self { library, operation: null_mut(), weight: null_mut(), x: null_mut(), out: null_mut() };
+
+        let mut descriptors =
+            Self { library, operation: null_mut(), weight: null_mut(), x: null_mut(), out: null_mut() };
         // SAFETY: the pointers are valid for writing the handles, here and below.
-        done("cannot describe a matmul", unsafe {
-            (library.desc_create)(&raw mut call.operation, COMPUTE_32F, R_32F)
+        check_status("cannot describe a matmul", unsafe {
+            (library.desc_create)(&raw mut descriptors.operation, COMPUTE_32F, R_32F)
         })?;
-        let (transposed, bytes) = (from_ref(&TRANSPOSED).cast(), size_of_val(&TRANSPOSED));
+
+        let transposed = from_ref(&TRANSPOSED).cast();
+        let bytes = size_of_val(&TRANSPOSED);
         // SAFETY: the attribute is a cublasOperation_t of 32 bits.
-        done("cannot describe a matmul", unsafe {
-            (library.desc_set)(call.operation, DESC_TRANSA, transposed, bytes)
+        check_status("cannot describe a matmul", unsafe {
+            (library.desc_set)(descriptors.operation, DESC_TRANSA, transposed, bytes)
         })?;
-        let layouts = [(&mut call.weight, input, output), (&mut call.x, input, rows), (&mut call.out, output, rows)];
+
+        let layouts = [
+            (&mut descriptors.weight, input, output),
+            (&mut descriptors.x, input, rows),
+            (&mut descriptors.out, output, rows),
+        ];
         for (layout, rows, columns) in layouts {
-            let (to, gapless) = (&raw mut *layout, rows as i64);
+            let handle = &raw mut *layout;
+            let leading_dimension = rows as i64;
             // SAFETY: as above.
-            done("cannot create a layout", unsafe {
-                (library.layout_create)(to, kind, rows as u64, columns as u64, gapless)
+            check_status("cannot create a layout", unsafe {
+                (library.layout_create)(handle, data_type, rows as u64, columns as u64, leading_dimension)
             })?;
         }
-        Ok(call)
+        Ok(descriptors)
     }
 }
 
@@ -327,19 +363,20 @@ impl Preference {
     fn new(library: &'static CublasLtLibrary) -> Result<Self> {
         let mut handle = null_mut();
         // SAFETY: the pointer is valid for writing the handle.
-        done("cannot create a preference", unsafe { (library.preference_create)(&raw mut handle) })?;
+        check_status("cannot create a preference", unsafe { (library.preference_create)(&raw mut handle) })?;
         let preference = Self { library, handle };
-        preference.set(PREF_MAX_WORKSPACE_BYTES, &(WORKSPACE as u64))?;
+
+        preference.set(PREF_MAX_WORKSPACE_BYTES, &(WORKSPACE_BYTES as u64))?;
         preference.set(PREF_REDUCTION_SCHEME_MASK, &0u32)?;
-        PREF_MIN_ALIGNMENT_BYTES.iter().try_for_each(|&matrix| preference.set(matrix, &ALIGNMENT))?;
+        PREF_MIN_ALIGNMENT_BYTES.iter().try_for_each(|&matrix| preference.set(matrix, &MIN_ALIGNMENT))?;
         Ok(preference)
     }
 
     fn set<T>(&self, attribute: c_int, value: &T) -> Result<()> {
         // SAFETY: the value has the attribute's type (cublasLt.h).
-        let set =
+        let status =
             unsafe { (self.library.preference_set)(self.handle, attribute, from_ref(value).cast(), size_of::<T>()) };
-        done("cannot set a preference", set)
+        check_status("cannot set a preference", status)
     }
 }
 

@@ -12,17 +12,18 @@
 
 #[cfg(feature = "trial")]
 mod algorithms;
-mod trial;
+mod tester;
 
 use std::collections::HashMap;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use architecture::Dtype;
 
-use self::trial::AlgorithmTester;
-use super::super::{DeviceAddress, Matrix, Memory};
-use super::cublaslt::{Algorithm, CublasLt, MatmulAddresses, MatmulShape, Suggestion, WORKSPACE};
+use self::tester::AlgorithmTester;
+use super::cublaslt::{Algorithm, CublasLt, MatmulAddresses, MatmulShape, Suggestion, WORKSPACE_BYTES};
 use super::{CudaDevice, Gpu};
+use crate::device::{DeviceAddress, Matrix, Memory, WeightShape};
 use crate::error::{Error, Result};
 use crate::footprint::MATMUL_ROWS;
 
@@ -32,16 +33,30 @@ pub(super) struct Matmuls {
     workspace: Memory,
     dtype: Dtype,
     /// Maximum number of rows in the trial of algorithms.
-    rows: usize,
-    choices: Arc<Choices>,
+    max_rows: usize,
+    choices: Arc<ChoiceCache>,
 }
 
 /// The selected algorithms on one GPU, shared by all ranks and models of the process.
 #[derive(Default)]
-pub(super) struct Choices(Mutex<HashMap<ChoiceKey, Choice>>);
+pub(super) struct ChoiceCache(Mutex<HashMap<ChoiceKey, Choice>>);
 
-/// The key of a selection: dtype, shape of the weights [output, input], and maximum number of rows.
-type ChoiceKey = (Dtype, (usize, usize), usize);
+/// Everything that the selection of algorithms depends on.
+#[derive(PartialEq, Eq, Hash)]
+struct ChoiceKey {
+    dtype: Dtype,
+    shape: WeightShape,
+    max_rows: usize,
+}
+
+/// The operands of a matmul: `out` [rows, output] = `x` [rows, input] times the transposed weights [output, input].
+#[derive(Clone, Copy)]
+pub(super) struct Operands {
+    pub(super) matrix: Matrix,
+    pub(super) x: DeviceAddress,
+    pub(super) rows: usize,
+    pub(super) out: DeviceAddress,
+}
 
 /// The selected algorithms for a shape of weights.
 #[derive(Debug, Clone, Copy)]
@@ -58,18 +73,19 @@ struct Choice {
 /// passes. They do not depend on the budget of steps, because a change of the budget must not change the bits.
 const CHOICE_ROWS: [usize; 3] = [8192, 1024, 128];
 /// Minimum number of rows of the step with which other numbers of rows are compared.
-const TRIAL_ROWS: usize = 8192;
+const MIN_TRIAL_ROWS: usize = 8192;
+
 /// Maximum numbers of rows of the small steps that have their own algorithms. Each range begins after the previous one.
 const SMALL_STEPS: [usize; 5] = [128, 256, 512, 1024, 2048];
 /// Number of suggested algorithms that are tried for a small step. The library returns the fastest first.
-const SMALL_SUGGESTIONS: usize = 4;
+const SMALL_STEP_CANDIDATES: usize = 4;
 
 // === impl Choice ===
 
 impl Choice {
     /// Returns the algorithm for a number of rows.
     fn algorithm(&self, rows: usize) -> &Algorithm {
-        let small = self.small.iter().zip(SMALL_STEPS).find(|&(_, most)| rows <= most);
+        let small = self.small.iter().zip(SMALL_STEPS).find(|&(_, max_rows)| rows <= max_rows);
         small.map_or(&self.reference, |(algorithm, _)| algorithm)
     }
 }
@@ -79,9 +95,13 @@ impl Choice {
 impl Matmuls {
     pub(super) fn new(gpu: &Gpu, dtype: Dtype, step_tokens: usize) -> Result<Self> {
         gpu.bind()?;
-        let (library, workspace) = (CublasLt::new()?, gpu.allocate(WORKSPACE)?);
-        let rows = step_tokens.max(TRIAL_ROWS).next_multiple_of(MATMUL_ROWS);
-        Ok(Self { library, workspace, dtype, rows, choices: gpu.choices() })
+        Ok(Self {
+            library: CublasLt::new()?,
+            workspace: gpu.allocate(WORKSPACE_BYTES)?,
+            dtype,
+            max_rows: step_tokens.max(MIN_TRIAL_ROWS).next_multiple_of(MATMUL_ROWS),
+            choices: gpu.choices(),
+        })
     }
 
     /// Returns the library's version as a single number.
@@ -89,64 +109,68 @@ impl Matmuls {
         self.library.version()
     }
 
-    /// Sets `out` [rows, output] to `x` [rows, input] times the transposed weights [output, input]. Both buffers must
-    /// be padded to whole tiles of rows. The content of the padding does not matter.
-    pub(super) fn multiply(
-        &self,
-        device: &CudaDevice,
-        matrix: &Matrix,
-        (x, rows): (DeviceAddress, usize),
-        out: DeviceAddress,
-    ) -> Result<()> {
+    /// Enqueues a matmul. `x` and `out` must be padded to whole tiles of rows. The content of the padding does not
+    /// matter.
+    pub(super) fn multiply(&self, device: &CudaDevice, operands: Operands) -> Result<()> {
+        let Operands { matrix: Matrix { output, input, .. }, rows, .. } = operands;
         if rows == 0 {
             return Ok(());
         }
-        let choice = self.choice(device, (matrix.output, matrix.input))?;
-        self.run(device, matrix, (x, rows), (out, choice.algorithm(rows)))
+
+        let choice = self.choice(device, WeightShape { output, input })?;
+        self.run(device, operands, choice.algorithm(rows))
     }
 
     /// Returns a hash of the results for these shapes of weights. Machines with the same hash use the same order of
     /// additions.
-    pub(super) fn fingerprint(&self, device: &CudaDevice, shapes: &[(usize, usize)]) -> Result<u32> {
-        let bits = shapes.iter().map(|&shape| self.choice(device, shape).map(|choice| choice.bits.to_le_bytes()));
-        Ok(hashed(bits.collect::<Result<Vec<_>>>()?.as_flattened()))
+    pub(super) fn fingerprint(&self, device: &CudaDevice, shapes: &[WeightShape]) -> Result<u32> {
+        let mut bytes = Vec::new();
+        for &shape in shapes {
+            bytes.extend(self.choice(device, shape)?.bits.to_le_bytes());
+        }
+        Ok(fnv1a_32(&bytes))
     }
 
     /// Returns the algorithms for a shape. The first call selects them while other ranks on the GPU wait, because a
     /// trial needs memory.
-    fn choice(&self, device: &CudaDevice, shape: (usize, usize)) -> Result<Choice> {
+    fn choice(&self, device: &CudaDevice, shape: WeightShape) -> Result<Choice> {
         let mut choices = self.choices.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let question = (self.dtype, shape, self.rows);
-        if let Some(choice) = choices.get(&question) {
+        let key = ChoiceKey { dtype: self.dtype, shape, max_rows: self.max_rows };
+        if let Some(choice) = choices.get(&key) {
             return Ok(*choice);
         }
+
         let choice = self.choose(device, shape)?;
-        choices.insert(question, choice);
+        choices.insert(key, choice);
         Ok(choice)
     }
 
-    fn choose(&self, device: &CudaDevice, shape: (usize, usize)) -> Result<Choice> {
-        let trial = AlgorithmTester::new(self, device, shape)?;
-        let reference = self.reference(&trial, shape)?;
-        let bits = trial.bits()?;
-        let (mut small, mut least) = ([reference; SMALL_STEPS.len()], 1);
-        for (algorithm, most) in small.iter_mut().zip(SMALL_STEPS) {
-            *algorithm = self.fastest(&trial, shape, (reference, least, most))?;
-            least = most + 1;
+    fn choose(&self, device: &CudaDevice, shape: WeightShape) -> Result<Choice> {
+        let tester = AlgorithmTester::new(self, device, shape)?;
+        let reference = self.find_reference(&tester, shape)?;
+        let bits = tester.bits()?;
+
+        let mut small = [reference; SMALL_STEPS.len()];
+        let mut min_rows = 1;
+        for (algorithm, max_rows) in small.iter_mut().zip(SMALL_STEPS) {
+            *algorithm = self.find_fastest(&tester, shape, reference, min_rows..=max_rows)?;
+            min_rows = max_rows + 1;
         }
+
         Ok(Choice { reference, small, bits })
     }
 
-    /// Returns the first suggested algorithm that gives a row the same bits in steps of any size. The trial keeps its
+    /// Returns the first suggested algorithm that gives a row the same bits in steps of any size. The tester keeps its
     /// results for a full step.
-    fn reference(&self, trial: &AlgorithmTester<'_>, (output, input): (usize, usize)) -> Result<Algorithm> {
-        let (mut tried, mut objections) = (Vec::new(), Vec::new());
+    fn find_reference(&self, tester: &AlgorithmTester<'_>, shape: WeightShape) -> Result<Algorithm> {
+        let mut tried = Vec::new();
+        let mut rejections = Vec::new();
         for rows in CHOICE_ROWS {
-            let suggestions = match self.suggestions((output, input), rows) {
+            let suggestions = match self.suggestions(shape, rows) {
                 Ok(suggestions) => suggestions,
                 // there may be algorithms for fewer rows
                 Err(Error::Device(problem)) => {
-                    objections.push(format!("for {rows} rows: {problem}"));
+                    rejections.push(format!("for {rows} rows: {problem}"));
                     continue;
                 }
                 Err(error) => return Err(error),
@@ -155,73 +179,81 @@ impl Matmuls {
                 if tried.contains(&algorithm) {
                     continue;
                 }
+
                 tried.push(algorithm);
-                match trial.rejection(&algorithm)? {
+                match tester.rejection(&algorithm)? {
                     None => return Ok(algorithm),
-                    Some(rejection) => objections.push(rejection),
+                    Some(rejection) => rejections.push(rejection),
                 }
             }
         }
+
+        let WeightShape { output, input } = shape;
         Err(Error::Device(format!(
             "none of cuBLASLt's {} algorithms for weights [{output}, {input}] in {} gives a row the same bits whatever \
              the number of rows ({})",
             tried.len(),
             self.dtype,
-            objections.join("; ")
+            rejections.join("; ")
         )))
     }
 
-    /// Returns the fastest algorithm for steps of `least` to `most` rows that has the same bits as the reference.
-    fn fastest(
+    /// Returns the fastest algorithm for steps of these sizes that has the same bits as the reference.
+    fn find_fastest(
         &self,
-        trial: &AlgorithmTester<'_>,
-        shape: (usize, usize),
-        (reference, least, most): (Algorithm, usize, usize),
+        tester: &AlgorithmTester<'_>,
+        shape: WeightShape,
+        reference: Algorithm,
+        rows: RangeInclusive<usize>,
     ) -> Result<Algorithm> {
-        let suggestions = match self.suggestions(shape, most) {
+        let (min_rows, max_rows) = rows.into_inner();
+        let suggestions = match self.suggestions(shape, max_rows) {
             Ok(suggestions) => suggestions,
             Err(Error::Device(_)) => return Ok(reference),
             Err(error) => return Err(error),
         };
-        let (mut fastest, mut shortest) = (reference, trial.milliseconds(&reference, most)?);
-        for Suggestion { algorithm, .. } in suggestions.into_iter().take(SMALL_SUGGESTIONS) {
-            if algorithm == reference || trial.differs(&algorithm, &[least, least.midpoint(most), most])?.is_some() {
+
+        let compared_sizes = [min_rows, min_rows.midpoint(max_rows), max_rows];
+        let mut fastest = reference;
+        let mut shortest_time = tester.milliseconds(&reference, max_rows)?;
+        for Suggestion { algorithm, .. } in suggestions.into_iter().take(SMALL_STEP_CANDIDATES) {
+            if algorithm == reference || tester.find_difference(&algorithm, &compared_sizes)?.is_some() {
                 continue;
             }
-            let taken = trial.milliseconds(&algorithm, most)?;
-            if taken < shortest {
-                (fastest, shortest) = (algorithm, taken);
+
+            let time = tester.milliseconds(&algorithm, max_rows)?;
+            if time < shortest_time {
+                fastest = algorithm;
+                shortest_time = time;
             }
         }
         Ok(fastest)
     }
 
     /// Returns the suggested algorithms for a number of rows.
-    fn suggestions(&self, (output, input): (usize, usize), rows: usize) -> Result<Vec<Suggestion>> {
+    fn suggestions(&self, shape: WeightShape, rows: usize) -> Result<Vec<Suggestion>> {
+        let WeightShape { output, input } = shape;
         let rows = rows.next_multiple_of(MATMUL_ROWS);
         self.library.suggestions(&MatmulShape { dtype: self.dtype, output, input, rows })
     }
 
-    fn run(
-        &self,
-        device: &CudaDevice,
-        matrix: &Matrix,
-        (x, rows): (DeviceAddress, usize),
-        (out, algorithm): (DeviceAddress, &Algorithm),
-    ) -> Result<()> {
+    /// Enqueues a matmul with this algorithm.
+    fn run(&self, device: &CudaDevice, operands: Operands, algorithm: &Algorithm) -> Result<()> {
         device.gpu().bind()?;
-        let Matrix { weight, output, input } = *matrix;
-        let problem = MatmulShape { dtype: self.dtype, output, input, rows: rows.next_multiple_of(MATMUL_ROWS) };
-        let places = MatmulAddresses { weight, x, out, workspace: self.workspace.address() };
+
+        let Operands { matrix: Matrix { weight, output, input }, x, rows, out } = operands;
+        let shape = MatmulShape { dtype: self.dtype, output, input, rows: rows.next_multiple_of(MATMUL_ROWS) };
+        let addresses = MatmulAddresses { weight, x, out, workspace: self.workspace.address() };
         // SAFETY: the three matrices are in this device's memory and have these shapes. Only this stream uses the
         // workspace.
-        let done = unsafe { self.library.multiply(&problem, &places, algorithm, device.gpu().stream.as_ptr()) };
+        let result = unsafe { self.library.multiply(&shape, &addresses, algorithm, device.gpu().stream.as_ptr()) };
+
         // the library's status does not distinguish a lost GPU from an unsuitable algorithm
-        done.or_else(|error| device.gpu().check_alive().and(Err(error)))
+        result.or_else(|error| device.gpu().check_alive().and(Err(error)))
     }
 }
 
 /// Returns the FNV-1a hash with 32 bits.
-fn hashed(bytes: &[u8]) -> u32 {
+fn fnv1a_32(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0x811c_9dc5, |hash, &byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }

@@ -7,15 +7,15 @@
 //! CUDA libraries are not linked. They are loaded when a GPU is opened.
 #![allow(unsafe_code, reason = "the CUDA API consists of C functions that take raw addresses")]
 
+mod collective_stream;
 mod cublaslt;
-#[cfg(feature = "trial")]
-pub(crate) mod marks;
 mod matmul;
 #[cfg(feature = "trial")]
-pub(crate) mod one_rank;
-mod rank_queue;
+pub(crate) mod nccl_check;
 mod slot;
 mod staging;
+#[cfg(feature = "trial")]
+pub(crate) mod timestamps;
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::CString;
@@ -27,34 +27,38 @@ use collective::driver::{
 };
 use collective::{Collective, Nccl, RowFormat, RowSplit};
 
-use self::matmul::{Choices, Matmuls};
-use self::rank_queue::RankQueue;
+use self::collective_stream::CollectiveStream;
+use self::matmul::{ChoiceCache, Matmuls, Operands};
 use self::slot::CudaSlot;
 use self::staging::Staging;
-use super::{Device, DeviceAddress, Enqueue, Launch, Matrix, Memory, Read, Slot, SlotSizes, kernels, version};
+use super::{
+    Device, DeviceAddress, Enqueue, FillBuffer, Launch, Matrix, Memory, Slot, SlotSizes, WeightShape, kernel_version,
+    kernels,
+};
 use crate::compute::Compute;
 #[cfg(feature = "trial")]
 use crate::device::algorithm_trial::AlgorithmTrial;
 use crate::error::{Error, Result};
 
 /// The compiled kernels: machine code for sm_80 and sm_90, PTX for newer GPUs.
-static KERNELS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kernels.fatbin"));
+static KERNEL_IMAGE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kernels.fatbin"));
 /// Minimum compute capability: Ampere, for bf16 on tensor cores and cp.async.
-const OLDEST: (i32, i32) = (8, 0);
+const MIN_COMPUTE_CAPABILITY: (i32, i32) = (8, 0);
 /// Size of the shared memory that a kernel may use without setting an attribute.
-const PLAIN_SHARED: usize = 48 << 10;
+const DEFAULT_SHARED_BYTES: usize = 48 << 10;
 
 /// Errors of the driver after which the GPU cannot be used again in this process (cuda.h, CUresult). A failed kernel
 /// invalidates the context. Failed hardware needs an administrator.
-const LOST: [u32; 17] = [46, 214, 220, 226, 700, 702, 709, 710, 714, 715, 716, 717, 718, 719, 721, 810, 999];
+const FATAL_ERROR_CODES: [u32; 17] =
+    [46, 214, 220, 226, 700, 702, 709, 710, 714, 715, 716, 717, 718, 719, 721, 810, 999];
 
 /// One rank's GPU.
 pub(crate) struct CudaDevice {
     dtype: Dtype,
     collective: Arc<dyn Collective>,
     /// None for a single rank.
-    ranks: Option<RankQueue>,
-    joined: CurrentNccl,
+    collective_stream: Option<CollectiveStream>,
+    current_nccl: CurrentNccl,
     matmuls: Matmuls,
     staging: Mutex<Option<Staging>>,
     module: Module,
@@ -69,7 +73,7 @@ type CurrentNccl = Arc<Mutex<Option<Arc<Nccl>>>>;
 pub(crate) struct Gpu {
     pub(crate) context: Arc<CudaContext>,
     pub(crate) stream: Arc<CudaStream>,
-    choices: Arc<Choices>,
+    choices: Arc<ChoiceCache>,
 }
 
 /// The state of a GPU that a process keeps until it exits. Opening a context takes half a second, and libraries store
@@ -77,7 +81,7 @@ pub(crate) struct Gpu {
 #[derive(Clone)]
 struct OpenGpu {
     context: Arc<CudaContext>,
-    choices: Arc<Choices>,
+    choices: Arc<ChoiceCache>,
 }
 
 static OPEN_GPUS: Mutex<BTreeMap<usize, OpenGpu>> = Mutex::new(BTreeMap::new());
@@ -85,15 +89,21 @@ static OPEN_GPUS: Mutex<BTreeMap<usize, OpenGpu>> = Mutex::new(BTreeMap::new());
 /// The loaded kernels.
 struct Module {
     module: Arc<CudaModule>,
-    /// Each function with the size of the shared memory that it may use.
-    functions: Mutex<HashMap<String, (CudaFunction, usize)>>,
+    functions: Mutex<HashMap<String, LoadedKernel>>,
 }
 
-/// Converts an error of the driver, also an unknown one. `what` names the failed operation.
-pub(super) fn failed(what: &str) -> impl Fn(DriverError) -> Error + '_ {
-    move |error| match LOST.contains(&error.0) {
-        true => Error::DeviceLost(format!("{what}: {error}")),
-        false => Error::Device(format!("{what}: {error}")),
+/// A kernel that has been launched.
+struct LoadedKernel {
+    function: CudaFunction,
+    /// Size of the shared memory that it may use.
+    max_shared_bytes: usize,
+}
+
+/// Converts an error of the driver, also an unknown one. `operation` names the failed operation.
+pub(super) fn failed(operation: &str) -> impl Fn(DriverError) -> Error + '_ {
+    move |error| {
+        let message = format!("{operation}: {error}");
+        if FATAL_ERROR_CODES.contains(&error.0) { Error::DeviceLost(message) } else { Error::Device(message) }
     }
 }
 
@@ -111,24 +121,28 @@ impl Gpu {
                  can access it): {problem}"
             ))
         })?;
-        cublaslt::check()?;
+        cublaslt::check_installed()?;
+
         let count = driver.start().map_err(failed("cannot initialize the NVIDIA driver"))?;
         if ordinal >= count {
             return Err(Error::Device(format!("there is no GPU {ordinal}: this machine has {count}")));
         }
+
         let OpenGpu { context, choices } = OpenGpu::get(driver, ordinal)?;
         let capability = context.compute_capability().map_err(failed("cannot query the GPU's compute capability"))?;
-        if capability < OLDEST {
-            let ((major, minor), (oldest, _)) = (capability, OLDEST);
+        if capability < MIN_COMPUTE_CAPABILITY {
+            let (major, minor) = capability;
+            let (oldest, _) = MIN_COMPUTE_CAPABILITY;
             return Err(Error::Device(format!(
                 "GPU {ordinal} has compute capability {major}.{minor}: {oldest}.0 (Ampere) or newer is needed"
             )));
         }
+
         let stream = context.new_stream(0).map_err(failed("cannot create a stream"))?;
         Ok(Self { context, stream: Arc::new(stream), choices })
     }
 
-    fn choices(&self) -> Arc<Choices> {
+    fn choices(&self) -> Arc<ChoiceCache> {
         Arc::clone(&self.choices)
     }
 
@@ -143,17 +157,21 @@ impl Gpu {
     /// Measures the time that the stream needs for the operations that `work` enqueues.
     fn milliseconds(&self, work: impl FnOnce() -> Result<()>) -> Result<f32> {
         let event = || self.context.new_event(EventKind::Timed).map_err(failed("cannot create an event"));
-        let (from, to) = (event()?, event()?);
-        from.record(&self.stream).map_err(failed("cannot record an event"))?;
+        let start = event()?;
+        let end = event()?;
+
+        start.record(&self.stream).map_err(failed("cannot record an event"))?;
         work()?;
-        to.record(&self.stream).map_err(failed("cannot record an event"))?;
+        end.record(&self.stream).map_err(failed("cannot record an event"))?;
+
         self.check_alive()?;
-        from.elapsed_ms(&to).map_err(failed("cannot read the time between events"))
+        start.elapsed_ms(&end).map_err(failed("cannot read the time between events"))
     }
 
     /// Returns the free memory in bytes.
     pub(crate) fn free_memory(&self) -> Result<usize> {
-        Ok(self.context.memory().map_err(failed("cannot query the GPU's memory"))?.0)
+        let (free, _total) = self.context.memory().map_err(failed("cannot query the GPU's memory"))?;
+        Ok(free)
     }
 
     /// Returns the name and architecture, such as "NVIDIA H200, sm_90".
@@ -164,12 +182,13 @@ impl Gpu {
         Ok(format!("{name}, sm_{major}{minor}"))
     }
 
+    /// Makes the GPU current on this thread.
     pub(crate) fn bind(&self) -> Result<()> {
         self.context.bind().map_err(failed("the GPU cannot be used on this thread"))
     }
 
     pub(crate) fn allocate(&self, bytes: usize) -> Result<Memory> {
-        let memory = self.context.allocate(bytes).map_err(|error| self.no_memory(bytes, error))?;
+        let memory = self.context.allocate(bytes).map_err(|error| self.allocation_error(bytes, error))?;
         Ok(Memory::new(DeviceAddress(memory.address()), bytes, Box::new(memory)))
     }
 
@@ -177,7 +196,7 @@ impl Gpu {
         self.context.allocate_pinned(bytes).map_err(failed(&format!("cannot allocate {bytes} bytes of pinned memory")))
     }
 
-    fn no_memory(&self, bytes: usize, error: DriverError) -> Error {
+    fn allocation_error(&self, bytes: usize, error: DriverError) -> Error {
         let ordinal = self.context.ordinal();
         let gib = |bytes: usize| bytes as f64 / f64::from(1 << 30);
         match self.context.memory() {
@@ -195,15 +214,17 @@ impl Gpu {
 // === impl OpenGpu ===
 
 impl OpenGpu {
+    /// Returns the state of a GPU. The first call for the GPU opens it.
     fn get(driver: CudaDriver, ordinal: usize) -> Result<Self> {
-        let mut opened = OPEN_GPUS.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(opened) = opened.get(&ordinal) {
-            return Ok(opened.clone());
+        let mut open_gpus = OPEN_GPUS.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(gpu) = open_gpus.get(&ordinal) {
+            return Ok(gpu.clone());
         }
+
         let context = driver.open(ordinal).map_err(failed(&format!("GPU {ordinal} cannot be opened")))?;
-        let new = Self { context: Arc::new(context), choices: Arc::default() };
-        opened.insert(ordinal, new.clone());
-        Ok(new)
+        let gpu = Self { context: Arc::new(context), choices: Arc::default() };
+        open_gpus.insert(ordinal, gpu.clone());
+        Ok(gpu)
     }
 }
 
@@ -216,19 +237,29 @@ impl CudaDevice {
     /// Those of [`Gpu::open`]. Also if the kernels do not run on the GPU, or if there are several ranks and NCCL is
     /// missing.
     pub(crate) fn open(ordinal: usize, compute: &Compute, collective: Arc<dyn Collective>) -> Result<Self> {
-        let (gpu, dtype) = (Gpu::open(ordinal)?, compute.dtype);
-        let ranks = match collective.world_size() {
+        let gpu = Gpu::open(ordinal)?;
+        let dtype = compute.dtype;
+        let collective_stream = match collective.world_size() {
             1 => None,
             _ => {
                 // checked before the weights are read, not at the first step
                 Nccl::available()?;
-                Some(RankQueue::new(&gpu)?)
+                Some(CollectiveStream::new(&gpu)?)
             }
         };
+
         let module = Module::load(&gpu, dtype)?;
         let matmuls = Matmuls::new(&gpu, dtype, compute.step_tokens)?;
-        let (joined, staging) = (CurrentNccl::default(), Mutex::new(None));
-        Ok(Self { dtype, collective, ranks, joined, matmuls, staging, module, gpu })
+        Ok(Self {
+            dtype,
+            collective,
+            collective_stream,
+            current_nccl: CurrentNccl::default(),
+            matmuls,
+            staging: Mutex::new(None),
+            module,
+            gpu,
+        })
     }
 
     /// Returns one line with the GPU, the dtype, the versions of libraries and kernels, and a hash of the matmuls'
@@ -236,35 +267,39 @@ impl CudaDevice {
     ///
     /// # Errors
     /// If a matmul with such a matrix cannot be computed.
-    pub(crate) fn numerics(&self, shapes: &[(usize, usize)], world_size: usize) -> Result<String> {
-        let (version, algorithms) = (version(world_size), self.matmuls.fingerprint(self, shapes)?);
-        let (name, dtype, lt) = (self.gpu.name()?, self.dtype, self.matmuls.version());
-        Ok(format!("cuda {name} {dtype} cublaslt={lt} matmul={algorithms:08x} kernels={version} tp={world_size}"))
+    pub(crate) fn numerics(&self, shapes: &[WeightShape], world_size: usize) -> Result<String> {
+        let algorithms = self.matmuls.fingerprint(self, shapes)?;
+        let name = self.gpu.name()?;
+        let dtype = self.dtype;
+        let library = self.matmuls.version();
+        let kernels = kernel_version(world_size);
+        Ok(format!("cuda {name} {dtype} cublaslt={library} matmul={algorithms:08x} kernels={kernels} tp={world_size}"))
     }
 
     /// Runs [`Matmuls::trials`].
     #[cfg(feature = "trial")]
     pub(crate) fn algorithms(
         &self,
-        shape: (usize, usize),
+        shape: WeightShape,
         rows: &[usize],
-        tell: &mut dyn FnMut(AlgorithmTrial) -> Result<()>,
+        report: &mut dyn FnMut(AlgorithmTrial) -> Result<()>,
     ) -> Result<()> {
-        self.matmuls.trials(self, shape, rows, tell)
+        self.matmuls.trials(self, shape, rows, report)
     }
 
     pub(crate) fn gpu(&self) -> &Gpu {
         &self.gpu
     }
 
+    /// Returns the communicator, and remembers it so that the slot of the step can check it.
     fn nccl(&self) -> Result<Arc<Nccl>> {
-        let stream = self.ranks.as_ref().map_or(&self.gpu.stream, RankQueue::stream);
+        let stream = self.collective_stream.as_ref().map_or(&self.gpu.stream, CollectiveStream::stream);
         let nccl = self.collective.nccl(stream)?;
-        *self.joined.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&nccl));
+        *self.current_nccl.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&nccl));
         Ok(nccl)
     }
 
-    fn row(&self, width: usize) -> RowFormat {
+    fn row_format(&self, width: usize) -> RowFormat {
         RowFormat { width, dtype: nccl_dtype(self.dtype) }
     }
 }
@@ -293,7 +328,7 @@ impl Device for CudaDevice {
         self.gpu.check_alive()
     }
 
-    fn upload_read(&self, to: DeviceAddress, len: usize, read: Read<'_>) -> Result<()> {
+    fn upload_read(&self, to: DeviceAddress, len: usize, read: FillBuffer<'_>) -> Result<()> {
         let mut staging = self.staging.lock().unwrap_or_else(PoisonError::into_inner);
         let staging = match &mut *staging {
             Some(staging) => staging,
@@ -315,13 +350,14 @@ impl Device for CudaDevice {
 
     fn launch(&self, launch: &Launch<'_>) -> Result<()> {
         let function = self.module.function(launch)?;
-        let size = |size: usize| u32::try_from(size).unwrap_or(u32::MAX);
+        let to_u32 = |size: usize| u32::try_from(size).unwrap_or(u32::MAX);
         let config = LaunchConfig {
-            grid: launch.grid.map(size),
-            threads: size(launch.threads),
-            shared_bytes: size(launch.shared),
+            grid: launch.grid.map(to_u32),
+            threads: to_u32(launch.threads),
+            shared_bytes: to_u32(launch.shared_bytes),
         };
-        let stream = self.ranks.as_ref().map_or(&*self.gpu.stream, RankQueue::current);
+        let stream = self.collective_stream.as_ref().map_or(&*self.gpu.stream, CollectiveStream::current);
+
         // SAFETY: the only parameter of each kernel is a struct with these words as fields (kernels.rs). Its pointers
         // refer to memory of this device.
         let launched = unsafe { stream.launch(&function, config, launch.arguments) };
@@ -329,10 +365,10 @@ impl Device for CudaDevice {
     }
 
     fn matmul(&self, matrix: &Matrix, x: DeviceAddress, rows: usize, out: DeviceAddress) -> Result<()> {
-        self.matmuls.multiply(self, matrix, (x, rows), out)
+        self.matmuls.multiply(self, Operands { matrix: *matrix, x, rows, out })
     }
 
-    fn prepare(&self, shapes: &[(usize, usize)]) -> Result<()> {
+    fn prepare_matmuls(&self, shapes: &[WeightShape]) -> Result<()> {
         self.matmuls.fingerprint(self, shapes).map(drop)
     }
 
@@ -340,35 +376,39 @@ impl Device for CudaDevice {
         self.gpu.free_memory().map(Some)
     }
 
-    fn slot(&self, sizes: SlotSizes) -> Result<Box<dyn Slot>> {
-        Ok(Box::new(CudaSlot::new(&self.gpu, sizes, Arc::clone(&self.joined))?))
+    fn allocate_slot(&self, sizes: SlotSizes) -> Result<Box<dyn Slot>> {
+        Ok(Box::new(CudaSlot::new(&self.gpu, sizes, Arc::clone(&self.current_nccl))?))
     }
 
-    fn place(&self) -> (usize, usize) {
-        (self.collective.rank(), self.collective.world_size())
+    fn rank(&self) -> usize {
+        self.collective.rank()
+    }
+
+    fn world_size(&self) -> usize {
+        self.collective.world_size()
     }
 
     fn enqueue_collective(&self, part: usize, work: Enqueue<'_>) -> Result<()> {
-        match &self.ranks {
-            Some(ranks) => ranks.enqueue(part, work),
+        match &self.collective_stream {
+            Some(stream) => stream.enqueue(part, work),
             None => work(),
         }
     }
 
-    fn join_collective(&self, part: usize) -> Result<()> {
-        self.ranks.as_ref().map_or(Ok(()), |ranks| ranks.wait_for(part))
+    fn wait_for_collective(&self, part: usize) -> Result<()> {
+        self.collective_stream.as_ref().map_or(Ok(()), |stream| stream.wait_for(part))
     }
 
     fn exchange(&self, partial: DeviceAddress, received: DeviceAddress, split: RowSplit, width: usize) -> Result<()> {
         // SAFETY: both ranges are memory of this device and do not overlap. The other stream does not use them before
         // it has waited for this part. All ranks run the same step.
-        Ok(unsafe { self.nccl()?.exchange(partial.0, received.0, split, self.row(width)) }?)
+        Ok(unsafe { self.nccl()?.exchange(partial.0, received.0, split, self.row_format(width)) }?)
     }
 
-    fn all_gather(&self, whole: DeviceAddress, split: RowSplit, width: usize) -> Result<()> {
-        let own = whole + split.range(self.place().0).start * width * self.dtype.size();
-        // SAFETY: as `exchange`. The rank's own slice is at its place in `whole`.
-        Ok(unsafe { self.nccl()?.all_gather(own.0, whole.0, split, self.row(width)) }?)
+    fn all_gather(&self, gathered: DeviceAddress, split: RowSplit, width: usize) -> Result<()> {
+        let local_rows = gathered + split.range(self.rank()).start * width * self.dtype.size();
+        // SAFETY: as `exchange`. The rank's own slice is at its place in `gathered`.
+        Ok(unsafe { self.nccl()?.all_gather(local_rows.0, gathered.0, split, self.row_format(width)) }?)
     }
 }
 
@@ -379,10 +419,11 @@ impl Module {
     /// waiting for another rank.
     fn load(gpu: &Gpu, dtype: Dtype) -> Result<Self> {
         // an allocation is aligned, unlike the static slice
-        let image = KERNELS.to_vec();
+        let image = KERNEL_IMAGE.to_vec();
         // SAFETY: the build script creates a complete image
         let module = unsafe { gpu.context.load_module(&image) };
         let module = module.map_err(failed("cannot load the kernels (driver 580 or newer is required)"))?;
+
         let loaded = Self { module: Arc::new(module), functions: Mutex::default() };
         kernels::names(dtype).iter().try_for_each(|name| loaded.find(name).map(drop))?;
         Ok(loaded)
@@ -396,17 +437,21 @@ impl Module {
     /// Returns the kernel of a launch. Raises its limit of shared memory if necessary.
     fn function(&self, launch: &Launch<'_>) -> Result<CudaFunction> {
         let mut functions = self.functions.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((function, shared)) = functions.get(launch.kernel)
-            && launch.shared <= *shared
+        if let Some(loaded) = functions.get(launch.kernel)
+            && launch.shared_bytes <= loaded.max_shared_bytes
         {
-            return Ok(function.clone());
+            return Ok(loaded.function.clone());
         }
+
         let function = self.find(launch.kernel)?;
-        if launch.shared > PLAIN_SHARED {
-            let what = format!("cannot reserve {} bytes of shared memory for {}", launch.shared, launch.kernel);
-            function.set_max_shared(launch.shared).map_err(failed(&what))?;
+        if launch.shared_bytes > DEFAULT_SHARED_BYTES {
+            let operation =
+                format!("cannot reserve {} bytes of shared memory for {}", launch.shared_bytes, launch.kernel);
+            function.set_max_shared(launch.shared_bytes).map_err(failed(&operation))?;
         }
-        functions.insert(launch.kernel.to_owned(), (function.clone(), launch.shared.max(PLAIN_SHARED)));
+
+        let max_shared_bytes = launch.shared_bytes.max(DEFAULT_SHARED_BYTES);
+        functions.insert(launch.kernel.to_owned(), LoadedKernel { function: function.clone(), max_shared_bytes });
         Ok(function)
     }
 }

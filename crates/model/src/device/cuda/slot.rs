@@ -5,39 +5,43 @@ use std::sync::{Arc, PoisonError};
 use collective::Nccl;
 use collective::driver::{CudaEvent, EventKind, PinnedMemory};
 
-use super::super::{DeviceAddress, Memory, Slot, SlotSizes};
 use super::{CurrentNccl, Gpu, failed};
+use crate::device::{DeviceAddress, Memory, Slot, SlotSizes};
 use crate::error::{Error, Result};
 
+/// The buffers of one step, on the GPU and in pinned memory.
 pub(super) struct CudaSlot {
     gpu: Gpu,
     plan: Memory,
     results: Memory,
-    sent: PinnedMemory,
-    received: PinnedMemory,
-    bytes: usize,
+    host_plan: PinnedMemory,
+    host_results: PinnedMemory,
+    /// Number of bytes of `host_results` that the step fills.
+    result_bytes: usize,
+    /// Event after the copy of the results.
     done: CudaEvent,
-    /// The current communicator, shared with the device, and the one that this step used.
-    joined: CurrentNccl,
-    nccl: Option<Arc<Nccl>>,
+    /// The current communicator, shared with the device.
+    current_nccl: CurrentNccl,
+    /// The communicator that this step used.
+    step_nccl: Option<Arc<Nccl>>,
 }
 
 // === impl CudaSlot ===
 
 impl CudaSlot {
-    pub(super) fn new(gpu: &Gpu, sizes: SlotSizes, joined: CurrentNccl) -> Result<Self> {
+    pub(super) fn new(gpu: &Gpu, sizes: SlotSizes, current_nccl: CurrentNccl) -> Result<Self> {
         // a blocking event, so that a waiting thread does not occupy a core
         let done = gpu.context.new_event(EventKind::Blocking);
         Ok(Self {
             plan: gpu.allocate(sizes.upload)?,
             results: gpu.allocate(sizes.download)?,
-            sent: gpu.allocate_pinned(sizes.upload)?,
-            received: gpu.allocate_pinned(sizes.download)?,
-            bytes: 0,
+            host_plan: gpu.allocate_pinned(sizes.upload)?,
+            host_results: gpu.allocate_pinned(sizes.download)?,
+            result_bytes: 0,
             done: done.map_err(failed("cannot create an event"))?,
             gpu: gpu.clone(),
-            joined,
-            nccl: None,
+            current_nccl,
+            step_nccl: None,
         })
     }
 }
@@ -53,30 +57,32 @@ impl Slot for CudaSlot {
 
     fn send(&mut self, plan: &[u8]) -> Result<()> {
         let too_long = || Error::Device("a step's plan is larger than its buffer".into());
-        let sent = self.sent.get_mut(..plan.len()).ok_or_else(too_long)?;
-        sent.copy_from_slice(plan);
+        let host_plan = self.host_plan.get_mut(..plan.len()).ok_or_else(too_long)?;
+        host_plan.copy_from_slice(plan);
+
         // SAFETY: both ranges belong to this slot. They are written again only after the step has ended.
-        let copied = unsafe { self.gpu.stream.copy_to_device(self.plan.address().0, sent) };
+        let copied = unsafe { self.gpu.stream.copy_to_device(self.plan.address().0, host_plan) };
         copied.map_err(failed("cannot copy a plan to the GPU"))
     }
 
     fn receive(&mut self, bytes: usize) -> Result<()> {
         let too_long = || Error::Device("a step's results are larger than their buffer".into());
-        let received = self.received.get_mut(..bytes).ok_or_else(too_long)?;
-        self.bytes = bytes;
-        self.nccl = self.joined.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let host_results = self.host_results.get_mut(..bytes).ok_or_else(too_long)?;
+        self.result_bytes = bytes;
+        self.step_nccl = self.current_nccl.lock().unwrap_or_else(PoisonError::into_inner).clone();
+
         // SAFETY: both ranges belong to this slot. They are read only after `done`.
-        let copied = unsafe { self.gpu.stream.copy_to_host(received, self.results.address().0) };
+        let copied = unsafe { self.gpu.stream.copy_to_host(host_results, self.results.address().0) };
         copied.map_err(failed("cannot copy the results from the GPU"))?;
         self.done.record(&self.gpu.stream).map_err(failed("cannot record an event"))
     }
 
     fn wait(&mut self) -> Result<&[u8]> {
         self.done.synchronize().map_err(failed("the GPU could not compute a step"))?;
-        if let Some(nccl) = self.nccl.take() {
+        if let Some(nccl) = self.step_nccl.take() {
             // after an abort of the communicator, its kernels end early and leave invalid results
             nccl.check()?;
         }
-        Ok(self.received.get(..self.bytes).unwrap_or_default())
+        Ok(self.host_results.get(..self.result_bytes).unwrap_or_default())
     }
 }

@@ -2,40 +2,41 @@
 
 use architecture::DeltaRuleSizes;
 
-use super::super::kernels::{DeltaInputs, DeltaWalk, GateHeads};
-use super::super::layers::{DeltaRuleParameters, DeviceLayer};
-use super::super::plan::{DevicePlan, PlanAddresses};
 use super::DeviceModel;
+use crate::device::kernels::{DeltaInputs, DeltaWalk, GateHeads};
+use crate::device::layers::{DeltaRuleParameters, DeviceLayer};
+use crate::device::plan::DeviceStep;
 use crate::error::Result;
 use crate::footprint::state_slots;
 
 impl DeviceModel {
-    /// Computes the gated delta rule of a layer for all rows, up to the input of the output projection. Unlike attention,
-    /// it cannot begin with one part of a step before the others are projected: a walk passes through all of them.
+    /// Computes the gated delta rule of a layer for all rows, up to the input of the output projection. Unlike
+    /// attention, it cannot begin with one part of a step before the others are projected: a walk passes through all of
+    /// them.
     pub(super) fn delta_rule(
         &self,
         layer: &DeviceLayer,
         rule: &DeltaRuleParameters,
-        plan: &DevicePlan,
-        at: &PlanAddresses,
+        step: &DeviceStep<'_>,
     ) -> Result<()> {
-        let (share, room) = (&self.share, &self.room);
-        let Some(sizes) = share.delta_rule else { return Ok(()) };
+        let Some(sizes) = self.shard.delta_rule else { return Ok(()) };
         let DeltaRuleSizes { key_heads, value_heads, key_dim, value_dim, kernel: taps } = sizes;
-        let (x, stride) = (room.projected, layer.queries_keys_values.output);
-        for (number, part) in plan.parts.iter().enumerate() {
-            self.device.join_collective(number)?;
-            self.project(layer, sizes.key_width(), &part.rows, at.adapter_tiles(part))?;
+        let buffers = &self.buffers;
+        let projected = self.view(buffers.projected, layer.queries_keys_values.output);
+
+        for (index, part) in step.plan.parts.iter().enumerate() {
+            self.device.wait_for_collective(index)?;
+            self.project_input(layer, sizes.key_width(), &part.rows, step.adapter_tiles(part))?;
             let inputs = DeltaInputs {
-                x,
-                stride,
-                previous: at.previous,
+                x: projected.address,
+                stride: projected.stride,
+                previous: step.lists.previous,
                 filters: rule.filters,
                 taps,
                 decay_bias: rule.decay_bias,
                 decay_rate: rule.decay_rate,
-                out: room.delta_inputs,
-                rates: room.delta_rates,
+                out: buffers.delta_inputs,
+                rates: buffers.delta_rates,
                 first: part.rows.start,
                 key_heads,
                 key_dim,
@@ -44,46 +45,52 @@ impl DeviceModel {
             };
             self.kernels().delta_inputs(&inputs, part.rows.len())?;
         }
+
         let walk = DeltaWalk {
-            inputs: room.delta_inputs,
-            rates: room.delta_rates,
-            out: room.context,
-            visits: at.visits,
-            walks: at.walks,
-            states: room.delta_states,
+            inputs: buffers.delta_inputs,
+            rates: buffers.delta_rates,
+            out: buffers.context,
+            visits: step.lists.visits,
+            walks: step.lists.walks,
+            states: buffers.delta_states,
             slots: state_slots(self.step_tokens),
             key_heads,
             key_dim,
             value_heads,
             value_dim,
         };
-        self.kernels().delta_rule(&walk, plan.walks)?;
+        self.kernels().delta_rule(&walk, step.plan.walks)?;
+
+        // the gates are the columns after the queries, keys and values
+        let gates = projected.skip_columns(2 * sizes.key_width() + sizes.value_width());
         let gate = GateHeads {
-            x: room.context,
+            x: buffers.context,
             stride: sizes.value_width(),
-            gate: self.column(x, 2 * sizes.key_width() + sizes.value_width()),
-            gate_stride: stride,
+            gate: gates.address,
+            gate_stride: gates.stride,
             weight: rule.norm,
             heads: value_heads,
             head_dim: value_dim,
-            eps: f64::from(share.config.norm_eps),
+            eps: self.norm_eps(),
             silu: true,
         };
-        self.kernels().gate_heads(&gate, plan.rows)
+        self.kernels().gate_heads(&gate, step.plan.rows)
     }
 
     /// Computes the gated delta rule of the last layer, and keeps the pooled rows.
-    pub(super) fn pool_delta_rule(
+    pub(super) fn delta_rule_pooled(
         &self,
         layer: &DeviceLayer,
         rule: &DeltaRuleParameters,
-        plan: &DevicePlan,
-        at: &PlanAddresses,
+        step: &DeviceStep<'_>,
     ) -> Result<()> {
-        self.delta_rule(layer, rule, plan, at)?;
+        self.delta_rule(layer, rule, step)?;
+
         // the inputs of the rule are not needed any more
-        let (room, width) = (&self.room, layer.output.input);
-        self.gather_pooled((room.context, width), (room.delta_inputs, width), plan, at)?;
-        self.device.copy(room.delta_inputs, room.context, plan.pooled * width * self.device.dtype().size())
+        let width = layer.output.input;
+        let context = self.view(self.buffers.context, width);
+        let pooled = self.view(self.buffers.delta_inputs, width);
+        self.gather_pooled(context, pooled, step)?;
+        self.device.copy(pooled.address, context.address, step.plan.pooled_rows * width * self.device.dtype().size())
     }
 }

@@ -4,13 +4,13 @@ use super::*;
 use crate::footprint::state_slots;
 
 /// Returns a random tree of segments, each with up to 40 rows.
-fn tree(random: &mut fastrand::Rng, count: usize) -> Vec<Segment> {
+fn random_tree(rng: &mut fastrand::Rng, count: usize) -> Vec<Segment> {
     let mut segments: Vec<Segment> = Vec::new();
-    for number in 0..count {
-        let parent = (number > 0 && random.u8(..) > 20).then(|| random.usize(..number));
+    for index in 0..count {
+        let parent = (index > 0 && rng.u8(..) > 20).then(|| rng.usize(..index));
         let start = segments.last().map_or(0, |last| last.rows.end);
         let position = parent.map_or(0, |parent| segments[parent].position + segments[parent].rows.len());
-        segments.push(Segment { rows: start..start + random.usize(1..40), position, parent, adapter: 0 });
+        segments.push(Segment { rows: start..start + rng.usize(1..40), position, parent, adapter: 0 });
     }
     segments
 }
@@ -24,16 +24,18 @@ fn path(segments: &[Segment], end: usize) -> Vec<u32> {
 
 #[test]
 fn every_row_is_computed_once_with_the_state_of_the_tokens_before_it() {
-    let mut random = fastrand::Rng::with_seed(1);
+    let mut rng = fastrand::Rng::with_seed(1);
     for count in (1..60).chain([400]) {
-        let segments = tree(&mut random, count);
+        let segments = random_tree(&mut rng, count);
         let rows = segments.last().unwrap().rows.end;
         let walks = Walks::new(&segments);
-        assert!(walks.starts.len() <= WALKS + 1);
+        assert!(walks.starts.len() <= MAX_WALKS + 1);
+
         let mut computed = 0;
         for visits in walks.starts.windows(2) {
             // a state is the list of rows that it has seen
-            let (mut state, mut slots) = (Vec::new(), vec![Vec::new(); state_slots(rows)]);
+            let mut state = Vec::new();
+            let mut slots = vec![Vec::new(); state_slots(rows)];
             for &[row, len, from, keep] in &walks.visits[visits[0] as usize..visits[1] as usize] {
                 match from {
                     NONE => state = Vec::new(),
@@ -44,6 +46,7 @@ fn every_row_is_computed_once_with_the_state_of_the_tokens_before_it() {
                 if keep != NONE {
                     slots[keep as usize] = state.clone();
                 }
+
                 let segment = segments.iter().position(|segment| segment.rows.start == row as usize).unwrap();
                 assert_eq!(state, path(&segments, segment));
                 for pair in state.windows(2) {

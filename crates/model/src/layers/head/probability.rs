@@ -3,17 +3,19 @@
 
 use collective::Activations;
 
-use super::WholeHead;
+use super::NonlinearHead;
 use super::two_layers::TwoLayers;
 use crate::error::Result;
 
 /// The layers that compute the logits of both labels.
 pub(super) struct Probability(pub(super) TwoLayers);
 
-impl WholeHead for Probability {
+impl NonlinearHead for Probability {
     fn outputs(&self, rows: &Activations) -> Result<Vec<f32>> {
         let logits = self.0.outputs(rows)?;
-        let (labels, _) = logits.as_chunks();
-        Ok(labels.iter().map(|&[wrong, right]| (1.0 / (1.0 + f64::from(wrong - right).exp())) as f32).collect())
+        let (pairs, _) = logits.as_chunks();
+        let probability =
+            |&[incorrect, correct]: &[f32; 2]| (1.0 / (1.0 + f64::from(incorrect - correct).exp())) as f32;
+        Ok(pairs.iter().map(probability).collect())
     }
 }

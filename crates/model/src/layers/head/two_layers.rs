@@ -3,7 +3,7 @@
 use architecture::MatrixSlice;
 use collective::Activations;
 
-use super::WholeHead;
+use super::NonlinearHead;
 use crate::error::Result;
 use crate::layers::Linear;
 use crate::ops::PackedRows;
@@ -23,7 +23,7 @@ pub(super) struct TwoLayers {
 
 impl TwoLayers {
     /// Loads the modules `first` and `second`, for this number of outputs.
-    pub(super) fn load(weights: &Weights, hidden: usize, [first, second]: [&str; 2], outputs: usize) -> Result<Self> {
+    pub(super) fn load(weights: &Weights, hidden: usize, first: &str, second: &str, outputs: usize) -> Result<Self> {
         let name = format!("{first}.weight");
         let inner = weights.rows(&name);
         let slice = MatrixSlice { name, shape: [inner, hidden], rows: (0..inner).into(), columns: 0..hidden };
@@ -35,16 +35,19 @@ impl TwoLayers {
     }
 }
 
-impl WholeHead for TwoLayers {
+impl NonlinearHead for TwoLayers {
     fn outputs(&self, rows: &Activations) -> Result<Vec<f32>> {
-        let (mut packed, mut inner) = (PackedRows::default(), Activations::default());
+        let mut packed = PackedRows::default();
+        let mut inner = Activations::default();
         self.first.forward(packed.pack(rows), &[], &mut inner)?; // (rows, inner)
-        let output = |row: &[f32], weights: &[f32], bias: f32| {
-            let products = row.iter().zip(weights).map(|(&x, &w)| f64::from(x.max(0.0)) * f64::from(w));
-            (products.sum::<f64>() + f64::from(bias)) as f32
-        };
-        let weights = || self.second.chunks_exact(inner.columns()).zip(&self.bias);
-        let rows = inner.values().chunks_exact(inner.columns());
-        Ok(rows.flat_map(|row| weights().map(|(weights, bias)| output(row, weights, *bias))).collect())
+
+        let mut outputs = Vec::new();
+        for row in inner.values().chunks_exact(inner.columns()) {
+            for (weights, &bias) in self.second.chunks_exact(inner.columns()).zip(&self.bias) {
+                let products = row.iter().zip(weights).map(|(&x, &w)| f64::from(x.max(0.0)) * f64::from(w));
+                outputs.push((products.sum::<f64>() + f64::from(bias)) as f32);
+            }
+        }
+        Ok(outputs)
     }
 }

@@ -50,11 +50,11 @@ fn noise(seed: u32, rows: usize, columns: usize) -> Activations {
 }
 
 fn packed(weight: &Activations) -> PackedWeights {
-    PackedWeights::of(weight.values(), weight.rows(), weight.columns())
+    PackedWeights::from_f32(weight.values(), weight.rows(), weight.columns())
 }
 
 /// Returns the given rows and columns of `x`.
-fn part(x: &Activations, rows: Range<usize>, columns: Range<usize>) -> Activations {
+fn submatrix(x: &Activations, rows: Range<usize>, columns: Range<usize>) -> Activations {
     let rows = x.values().chunks_exact(x.columns()).skip(rows.start).take(rows.len());
     Activations::new(rows.flat_map(|row| &row[columns.clone()]).copied().collect(), columns.len())
 }
@@ -76,13 +76,14 @@ fn on_threads<T: Send>(count: usize, work: impl FnOnce() -> T + Send) -> T {
 #[test]
 fn a_row_has_the_same_bits_in_any_number_of_rows() {
     for (depth, width) in SHAPES {
-        let linear = Linear::own(packed(&noise(1, depth, width)));
+        let linear = Linear::local(packed(&noise(1, depth, width)));
         let x = noise(2, 640, depth);
-        let all = bits(&forward(&linear, &x));
+        let all_rows = bits(&forward(&linear, &x));
+
         for rows in ROWS {
             for offset in [0, 1, 128] {
-                let some = bits(&forward(&linear, &part(&x, offset..offset + rows, 0..depth)));
-                let same = some == all[offset..offset + rows];
+                let subset = bits(&forward(&linear, &submatrix(&x, offset..offset + rows, 0..depth)));
+                let same = subset == all_rows[offset..offset + rows];
                 assert!(same, "{depth} to {width}: {rows} rows from {offset} differ from the same rows of 640");
             }
         }
@@ -92,18 +93,23 @@ fn a_row_has_the_same_bits_in_any_number_of_rows() {
 #[test]
 fn linear_matches_the_f64_product() {
     for (depth, width) in SHAPES {
-        let (weight, x) = (noise(3, depth, width), noise(4, 5, depth));
+        let weight = noise(3, depth, width);
+        let x = noise(4, 5, depth);
         let leaves = if depth.is_multiple_of(32) { 8 } else { 1 };
-        let product = forward(&Linear::own(packed(&weight).with_leaves(leaves)), &x);
+        let product = forward(&Linear::local(packed(&weight).with_leaves(leaves)), &x);
+
         for (x, product) in x.values().chunks_exact(depth).zip(product.values().chunks_exact(width)) {
-            for (column, &got) in product.iter().enumerate() {
+            for (column, &actual) in product.iter().enumerate() {
                 let products = x
                     .iter()
                     .zip(weight.values().chunks_exact(width))
                     .map(|(&x, row)| f64::from(x) * f64::from(row[column]));
-                let (want, size) =
-                    products.fold((0.0, 0.0), |(sum, size), product| (sum + product, size + product.abs()));
-                assert!((f64::from(got) - want).abs() <= 1e-6 * size, "{depth} to {width}: {got} and not {want}");
+                let (expected, magnitude) =
+                    products.fold((0.0, 0.0), |(sum, magnitude), product| (sum + product, magnitude + product.abs()));
+                assert!(
+                    (f64::from(actual) - expected).abs() <= 1e-6 * magnitude,
+                    "{depth} to {width}: {actual} and not {expected}"
+                );
             }
         }
     }
@@ -112,12 +118,12 @@ fn linear_matches_the_f64_product() {
 #[test]
 fn the_number_of_threads_changes_no_bit() {
     for (depth, width) in SHAPES {
-        let linear = Linear::own(packed(&noise(5, depth, width)));
+        let linear = Linear::local(packed(&noise(5, depth, width)));
         for rows in [1, 7, 65, 300] {
             let x = noise(6, rows, depth);
-            let on = |threads| on_threads(threads, || bits(&forward(&linear, &x)));
-            let one = on(1);
-            assert!(on(2) == one && on(3) == one, "{depth} to {width}, {rows} rows");
+            let run_on = |threads| on_threads(threads, || bits(&forward(&linear, &x)));
+            let single_thread = run_on(1);
+            assert!(run_on(2) == single_thread && run_on(3) == single_thread, "{depth} to {width}, {rows} rows");
         }
     }
 }
@@ -129,9 +135,9 @@ fn a_product_has_the_same_bits_at_every_width() {
         for rows in [1, 7, 100] {
             let x = noise(10, rows, depth);
             check_widths(&format!("{rows} rows, {depth} to {width}"), || {
-                let whole = bits(&forward(&Linear::own(packed(&weight)), &x));
+                let reference = bits(&forward(&Linear::local(packed(&weight)), &x));
                 let in_leaves = depth.is_multiple_of(32).then(|| packed(&weight).with_leaves(8));
-                (whole, in_leaves.map(|weight| bits(&forward(&Linear::own(weight), &x))))
+                (reference, in_leaves.map(|weight| bits(&forward(&Linear::local(weight), &x))))
             });
         }
     }
@@ -142,22 +148,29 @@ fn any_number_of_ranks_that_split_the_input_has_the_same_bits() {
     for (depth, width) in [(64, 64), (192, 64), (1024, 96), (3584, 80), (4096, 256)] {
         let weight = noise(7, depth, width);
         for world_size in [2, 4, 8] {
-            let own = depth / world_size;
-            let of_rank = |end: collective::Threads, rows: usize| {
-                let (own, end) = (end.rank() * own..(end.rank() + 1) * own, Arc::new(end));
-                let weight = packed(&part(&weight, own.clone(), 0..width)).with_leaves(8 / world_size);
-                let linear = Linear::summed(weight, end);
-                forward(&linear, &part(&noise(8, rows, depth), 0..rows, own))
+            let rank_depth = depth / world_size;
+            let rank_output = |endpoint: collective::Threads, rows: usize| {
+                let inputs = endpoint.rank() * rank_depth..(endpoint.rank() + 1) * rank_depth;
+                let weight = packed(&submatrix(&weight, inputs.clone(), 0..width)).with_leaves(8 / world_size);
+                let linear = Linear::summed(weight, Arc::new(endpoint));
+                forward(&linear, &submatrix(&noise(8, rows, depth), 0..rows, inputs))
             };
+
             for rows in [1, 3, 70] {
                 let sums: Vec<Activations> = thread::scope(|scope| {
-                    let ranks: Vec<_> =
-                        threads(world_size).into_iter().map(|end| scope.spawn(|| of_rank(end, rows))).collect();
+                    let ranks: Vec<_> = threads(world_size)
+                        .into_iter()
+                        .map(|endpoint| scope.spawn(|| rank_output(endpoint, rows)))
+                        .collect();
                     ranks.into_iter().map(|rank| rank.join().unwrap()).collect()
                 });
-                let whole = bits(&forward(&Linear::own(packed(&weight).with_leaves(8)), &noise(8, rows, depth)));
+
+                let reference = bits(&forward(&Linear::local(packed(&weight).with_leaves(8)), &noise(8, rows, depth)));
                 for sum in sums {
-                    assert!(bits(&sum) == whole, "{depth} to {width}, {world_size} ranks: other bits than one rank");
+                    assert!(
+                        bits(&sum) == reference,
+                        "{depth} to {width}, {world_size} ranks: other bits than one rank"
+                    );
                 }
             }
         }

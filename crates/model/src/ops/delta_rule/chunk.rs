@@ -18,13 +18,13 @@ use std::ops::Range;
 use architecture::DeltaRuleSizes;
 use pulp::{Simd, WithSimd};
 
-use super::super::activation::silu;
-use super::super::dispatch;
-use super::super::math::exp;
-use super::super::norm::norm_row;
-use super::super::product::{PADDING, Product};
-use super::super::tile::{ROWS, VECTORS};
-use super::{CHUNK, DeltaHeads, RecordPart};
+use super::{CHUNK_TOKENS, DeltaHeads, RecordPart, convolved_width, record_width};
+use crate::ops::activation::silu;
+use crate::ops::dispatch;
+use crate::ops::math::exp;
+use crate::ops::norm::norm_row;
+use crate::ops::product::{Product, WIDTH_MULTIPLE};
+use crate::ops::tile::{STRIP_ROWS, STRIP_VECTORS};
 
 /// The state of a key head before a token.
 #[derive(Clone)]
@@ -32,9 +32,10 @@ pub(super) struct HeadState {
     /// Number of tokens of the current chunk so far.
     filled: usize,
     /// Queries, keys and values of the last tokens before the convolution, `[kernel - 1, columns]`.
-    last: Vec<f32>,
+    history: Vec<f32>,
     /// Keys of the chunk, `[strip of keys][key_dim][keys of a strip]`.
     keys: Vec<f32>,
+    /// The state of each value head that shares the key.
     values: Vec<ValueState>,
 }
 
@@ -43,10 +44,10 @@ pub(super) struct HeadState {
 struct ValueState {
     /// S at the start of the chunk, `[strip of columns][key_dim][columns of a strip]`.
     matrix: Vec<f32>,
-    /// The updates u of the chunk, `[strip of columns][CHUNK][columns of a strip]`.
+    /// The updates u of the chunk, `[strip of columns][CHUNK_TOKENS][columns of a strip]`.
     updates: Vec<f32>,
     /// G for each token of the chunk. In f64, because differences of large sums would be imprecise.
-    decays: [f64; CHUNK],
+    decays: [f64; CHUNK_TOKENS],
 }
 
 /// Buffers of a thread for one key head.
@@ -57,9 +58,11 @@ pub(super) struct ChunkBuffers<'a> {
     input: Vec<f32>,
     /// Queries, keys and values, `[rows, columns]`.
     columns: Vec<f32>,
-    /// Products with the keys of the chunk: those of the keys and those of the queries, `[rows, CHUNK]`.
-    products: [Vec<f32>; 2],
-    /// Factors of the updates, `[rows, CHUNK]`.
+    /// Products of the keys with the keys of the chunk, `[rows, CHUNK_TOKENS]`.
+    key_products: Vec<f32>,
+    /// Products of the queries with the keys of the chunk, `[rows, CHUNK_TOKENS]`.
+    query_products: Vec<f32>,
+    /// Factors of the updates, `[rows, CHUNK_TOKENS]`.
     factors: Vec<f32>,
     /// `[rows, padded value_dim]`.
     sums: Vec<f32>,
@@ -70,6 +73,7 @@ struct ChunkPart<'a, 'b> {
     buffers: &'a mut ChunkBuffers<'b>,
     state: &'a mut HeadState,
     records: &'a mut [f32],
+    /// The tokens whose outputs are computed.
     outputs: Range<usize>,
 }
 
@@ -78,16 +82,16 @@ struct ChunkPart<'a, 'b> {
 impl HeadState {
     /// Creates the state before the first token.
     pub(super) fn new(sizes: DeltaRuleSizes) -> Self {
-        let padded = sizes.value_dim.next_multiple_of(PADDING);
+        let padded = sizes.value_dim.next_multiple_of(WIDTH_MULTIPLE);
         let value = ValueState {
             matrix: vec![0.0; sizes.key_dim * padded],
-            updates: vec![0.0; CHUNK * padded],
-            decays: [0.0; CHUNK],
+            updates: vec![0.0; CHUNK_TOKENS * padded],
+            decays: [0.0; CHUNK_TOKENS],
         };
         Self {
             filled: 0,
-            last: vec![0.0; (sizes.kernel - 1) * RecordPart::Values.range(&sizes).end],
-            keys: vec![0.0; CHUNK * sizes.key_dim],
+            history: vec![0.0; (sizes.kernel - 1) * convolved_width(&sizes)],
+            keys: vec![0.0; CHUNK_TOKENS * sizes.key_dim],
             values: vec![value; sizes.value_heads / sizes.key_heads],
         }
     }
@@ -98,23 +102,33 @@ impl HeadState {
 impl<'a> ChunkBuffers<'a> {
     /// Creates empty buffers.
     pub(super) fn new(rule: &'a DeltaHeads, key_head: usize) -> Self {
-        let (input, columns, products, factors, sums) = Default::default();
-        Self { rule, key_head, input, columns, products, factors, sums }
+        Self {
+            rule,
+            key_head,
+            input: Vec::new(),
+            columns: Vec::new(),
+            key_products: Vec::new(),
+            query_products: Vec::new(),
+            factors: Vec::new(),
+            sums: Vec::new(),
+        }
     }
 
     /// Creates buffers of another thread for the same head.
-    pub(super) fn empty(&self) -> Self {
+    pub(super) fn for_other_thread(&self) -> Self {
         Self::new(self.rule, self.key_head)
     }
 
     /// Computes the next tokens from their records. Replaces the values of the tokens `outputs` by their outputs.
     pub(super) fn advance(&mut self, state: &mut HeadState, records: &mut [f32], outputs: &Range<usize>) {
-        let width = RecordPart::Decays.range(&self.rule.sizes).end;
-        let (mut first, tokens) = (0, records.len() / width);
+        let width = record_width(&self.rule.sizes);
+        let tokens = records.len() / width;
+
+        let mut first = 0;
         while first < tokens {
-            let end = tokens.min(first + CHUNK - state.filled);
-            let own = |token: usize| token.clamp(first, end) - first;
-            let outputs = own(outputs.start)..own(outputs.end);
+            let end = tokens.min(first + CHUNK_TOKENS - state.filled);
+            let within_part = |token: usize| token.clamp(first, end) - first;
+            let outputs = within_part(outputs.start)..within_part(outputs.end);
             let records = &mut records[first * width..end * width];
             dispatch(ChunkPart { buffers: self, state, records, outputs });
             first = end;
@@ -132,15 +146,16 @@ impl WithSimd for ChunkPart<'_, '_> {
         let rows = self.convolve();
         self.multiply_keys(simd, rows);
         for head in 0..self.state.values.len() {
-            self.update(simd, rows, head);
+            self.compute_updates(simd, rows, head);
             if !self.outputs.is_empty() {
-                self.output(simd, head);
+                self.compute_outputs(simd, head);
             }
         }
+
         self.state.filled += rows;
-        if self.state.filled == CHUNK {
+        if self.state.filled == CHUNK_TOKENS {
             for head in 0..self.state.values.len() {
-                self.complete(simd, head);
+                self.advance_state(simd, head);
             }
             self.state.filled = 0;
         }
@@ -157,14 +172,17 @@ impl ChunkPart<'_, '_> {
     fn convolve(&mut self) -> usize {
         let sizes = self.buffers.rule.sizes;
         let ChunkBuffers { rule, key_head, input, columns, .. } = &mut *self.buffers;
-        let (width, record) = (RecordPart::Values.range(&sizes).end, RecordPart::Decays.range(&sizes).end);
-        let rows = self.records.len() / record;
+        let width = convolved_width(&sizes);
+        let record_len = record_width(&sizes);
+        let rows = self.records.len() / record_len;
+
         input.clear();
-        input.extend_from_slice(&self.state.last);
-        for record in self.records.chunks_exact(record) {
+        input.extend_from_slice(&self.state.history);
+        for record in self.records.chunks_exact(record_len) {
             input.extend_from_slice(&record[..width]);
         }
-        self.state.last.copy_from_slice(&input[rows * width..]);
+        self.state.history.copy_from_slice(&input[rows * width..]);
+
         columns.clear();
         columns.resize(rows * width, 0.0);
         let filters = &rule.filters[*key_head * sizes.kernel * width..][..sizes.kernel * width];
@@ -175,6 +193,7 @@ impl ChunkPart<'_, '_> {
                     *to = from.mul_add(*filter, *to);
                 }
             }
+
             for to in to.iter_mut() {
                 *to = silu(*to);
             }
@@ -189,90 +208,125 @@ impl ChunkPart<'_, '_> {
     #[inline(always)]
     fn multiply_keys<S: Simd>(&mut self, simd: S, rows: usize) {
         let sizes = self.buffers.rule.sizes;
-        let (dim, width, strip) = (sizes.key_dim, RecordPart::Values.range(&sizes).end, VECTORS * S::F32_LANES);
-        let ChunkBuffers { columns, products, .. } = &mut *self.buffers;
+        let key_dim = sizes.key_dim;
+        let width = convolved_width(&sizes);
+        let strip = STRIP_VECTORS * S::F32_LANES;
+        let ChunkBuffers { columns, key_products, query_products, .. } = &mut *self.buffers;
+
         for (row, columns) in columns.chunks_exact(width).enumerate() {
-            let at = self.state.filled + row;
-            let to = &mut self.state.keys[at / strip * strip * dim..];
-            for (to, key) in to.chunks_exact_mut(strip).zip(&columns[dim..2 * dim]) {
-                to[at % strip] = *key;
+            let token = self.state.filled + row;
+            let to = &mut self.state.keys[token / strip * strip * key_dim..];
+            for (to, key) in to.chunks_exact_mut(strip).zip(&columns[key_dim..2 * key_dim]) {
+                to[token % strip] = *key;
             }
         }
-        let parts = [(dim, 0..rows), (0, self.outputs.clone())];
-        for (products, (first, rows)) in products.iter_mut().zip(parts) {
-            products.resize(rows.len() * CHUNK, 0.0);
+
+        // a row begins with its query, and its key follows
+        let parts = [(key_products, key_dim, 0..rows), (query_products, 0, self.outputs.clone())];
+        for (products, first_column, rows) in parts {
+            products.resize(rows.len() * CHUNK_TOKENS, 0.0);
             if !rows.is_empty() {
-                let a = &columns[rows.start * width + first..rows.end * width];
+                let a = &columns[rows.start * width + first_column..rows.end * width];
                 let b = &self.state.keys;
-                Product { a, a_width: width, depth: dim, b, b_depth: dim, b_width: CHUNK }.set(simd, products);
+                Product { a, a_width: width, depth: key_dim, b, b_depth: key_dim, b_width: CHUNK_TOKENS }
+                    .set(simd, products);
             }
         }
     }
 
     /// Computes the updates of a value head.
     #[inline(always)]
-    fn update<S: Simd>(&mut self, simd: S, rows: usize, head: usize) {
+    fn compute_updates<S: Simd>(&mut self, simd: S, rows: usize, head: usize) {
         let sizes = self.buffers.rule.sizes;
-        let (dim, width, record) =
-            (sizes.key_dim, RecordPart::Values.range(&sizes).end, RecordPart::Decays.range(&sizes).end);
-        let (padded, filled) = (sizes.value_dim.next_multiple_of(PADDING), self.state.filled);
+        let key_dim = sizes.key_dim;
+        let width = convolved_width(&sizes);
+        let record_len = record_width(&sizes);
+        let padded = sizes.value_dim.next_multiple_of(WIDTH_MULTIPLE);
+        let filled = self.state.filled;
         let ValueState { matrix, updates, decays } = &mut self.state.values[head];
-        let ChunkBuffers { columns, products: [products, _], factors, sums, .. } = &mut *self.buffers;
-        let of_head = |part: RecordPart| part.range(&sizes).start + head;
-        for (row, record) in self.records.chunks_exact(record).enumerate() {
-            let at = filled + row;
-            let before = if at == 0 { 0.0 } else { decays[at - 1] };
-            decays[at] = before + f64::from(record[of_head(RecordPart::Decays)]);
+        let ChunkBuffers { columns, key_products, factors, sums, .. } = &mut *self.buffers;
+        let head_column = |part: RecordPart| part.range(&sizes).start + head;
+
+        // decays = G_t
+        for (row, record) in self.records.chunks_exact(record_len).enumerate() {
+            let token = filled + row;
+            let before = if token == 0 { 0.0 } else { decays[token - 1] };
+            decays[token] = before + f64::from(record[head_column(RecordPart::Decays)]);
         }
-        decay(factors, products, decays, filled..filled + rows);
+
+        apply_decays(factors, key_products, decays, filled..filled + rows);
+
+        // sums = exp(G_t) S^T k_t
         sums.resize(rows * padded, 0.0);
-        let (a, b) = (&columns[dim..], &*matrix);
-        Product { a, a_width: width, depth: dim, b, b_depth: dim, b_width: padded }.set(simd, sums);
-        scale(sums, padded, &decays[filled..]);
-        for (block, sums) in sums.chunks_mut(ROWS * padded).enumerate() {
-            let (first, count) = (block * ROWS, sums.len() / padded);
-            let a = &factors[first * CHUNK..(first + count) * CHUNK];
-            let (depth, b) = (filled + first, &*updates);
-            // the updates of earlier blocks
-            Product { a, a_width: CHUNK, depth, b, b_depth: CHUNK, b_width: padded }.add(simd, sums);
+        let keys = &columns[key_dim..];
+        Product { a: keys, a_width: width, depth: key_dim, b: matrix, b_depth: key_dim, b_width: padded }
+            .set(simd, sums);
+        scale_by_decay(sums, padded, &decays[filled..]);
+
+        // each update depends on the earlier ones: a product covers those of earlier blocks, a loop those of this block
+        for (block, sums) in sums.chunks_mut(STRIP_ROWS * padded).enumerate() {
+            let first = block * STRIP_ROWS;
+            let count = sums.len() / padded;
+            let a = &factors[first * CHUNK_TOKENS..(first + count) * CHUNK_TOKENS];
+            let depth = filled + first;
+            Product { a, a_width: CHUNK_TOKENS, depth, b: updates, b_depth: CHUNK_TOKENS, b_width: padded }
+                .add(simd, sums);
+
             for row in 0..count {
                 let (before, sum) = sums.split_at_mut(row * padded);
-                let factors = &a[row * CHUNK + depth..][..row];
+                let factors = &a[row * CHUNK_TOKENS + depth..][..row];
                 let sum = &mut sum[..sizes.value_dim];
                 for (update, &factor) in before.chunks_exact(padded).zip(factors) {
                     for (sum, update) in sum.iter_mut().zip(update) {
                         *sum = factor.mul_add(*update, *sum);
                     }
                 }
-                let strength = self.records[(first + row) * record + of_head(RecordPart::Strengths)];
-                let value = &columns[(first + row) * width + 2 * dim + head * sizes.value_dim..];
+
+                // u_t = beta_t (v_t - sum)
+                let strength = self.records[(first + row) * record_len + head_column(RecordPart::Strengths)];
+                let value = &columns[(first + row) * width + 2 * key_dim + head * sizes.value_dim..];
                 for (sum, value) in sum.iter_mut().zip(value) {
                     *sum = strength * (value - *sum);
                 }
-                write_row::<S>(updates, CHUNK, depth + row, sum);
+                write_row::<S>(updates, CHUNK_TOKENS, depth + row, sum);
             }
         }
     }
 
     /// Computes the outputs of a value head, which replace its values.
     #[inline(always)]
-    fn output<S: Simd>(&mut self, simd: S, head: usize) {
+    fn compute_outputs<S: Simd>(&mut self, simd: S, head: usize) {
         let sizes = self.buffers.rule.sizes;
-        let (dim, width, record) =
-            (sizes.key_dim, RecordPart::Values.range(&sizes).end, RecordPart::Decays.range(&sizes).end);
-        let (padded, filled) = (sizes.value_dim.next_multiple_of(PADDING), self.state.filled);
+        let key_dim = sizes.key_dim;
+        let width = convolved_width(&sizes);
+        let padded = sizes.value_dim.next_multiple_of(WIDTH_MULTIPLE);
+        let filled = self.state.filled;
         let ValueState { matrix, updates, decays } = &self.state.values[head];
-        let ChunkBuffers { columns, products: [_, products], factors, sums, .. } = &mut *self.buffers;
+        let ChunkBuffers { columns, query_products, factors, sums, .. } = &mut *self.buffers;
+
         let rows = filled + self.outputs.start..filled + self.outputs.end;
-        decay(factors, products, decays, rows.clone());
+        apply_decays(factors, query_products, decays, rows.clone());
+
+        // sums = exp(G_t) S^T q_t
         sums.resize(rows.len() * padded, 0.0);
-        let (a, b) = (&columns[self.outputs.start * width..self.outputs.end * width], matrix);
-        Product { a, a_width: width, depth: dim, b, b_depth: dim, b_width: padded }.set(simd, sums);
-        scale(sums, padded, &decays[rows.start..]);
-        let (a, b) = (&factors[..], updates);
-        Product { a, a_width: CHUNK, depth: rows.end, b, b_depth: CHUNK, b_width: padded }.add(simd, sums);
+        let queries = &columns[self.outputs.start * width..self.outputs.end * width];
+        Product { a: queries, a_width: width, depth: key_dim, b: matrix, b_depth: key_dim, b_width: padded }
+            .set(simd, sums);
+        scale_by_decay(sums, padded, &decays[rows.start..]);
+
+        // sums += the updates of the chunk so far, times their factors
+        Product {
+            a: factors,
+            a_width: CHUNK_TOKENS,
+            depth: rows.end,
+            b: updates,
+            b_depth: CHUNK_TOKENS,
+            b_width: padded,
+        }
+        .add(simd, sums);
+
         let first = RecordPart::Values.range(&sizes).start + head * sizes.value_dim;
-        let records = self.records.chunks_exact_mut(record).skip(self.outputs.start);
+        let records = self.records.chunks_exact_mut(record_width(&sizes)).skip(self.outputs.start);
         for (record, sums) in records.zip(sums.chunks_exact(padded)) {
             record[first..first + sizes.value_dim].copy_from_slice(&sums[..sizes.value_dim]);
         }
@@ -280,16 +334,20 @@ impl ChunkPart<'_, '_> {
 
     /// Computes the state of a value head after a complete chunk.
     #[inline(always)]
-    fn complete<S: Simd>(&mut self, simd: S, head: usize) {
+    fn advance_state<S: Simd>(&mut self, simd: S, head: usize) {
         let sizes = *self.sizes();
-        let (dim, strip, padded) = (sizes.key_dim, VECTORS * S::F32_LANES, sizes.value_dim.next_multiple_of(PADDING));
+        let key_dim = sizes.key_dim;
+        let strip = STRIP_VECTORS * S::F32_LANES;
+        let padded = sizes.value_dim.next_multiple_of(WIDTH_MULTIPLE);
         let ValueState { matrix, updates, decays } = &mut self.state.values[head];
         let ChunkBuffers { factors, sums, .. } = &mut *self.buffers;
-        let last = decays[CHUNK - 1];
+
+        // factors = exp(G_last - G_i) k_i, transposed
+        let last = decays[CHUNK_TOKENS - 1];
         let decays = decays.map(|decay| exp((last - decay) as f32));
-        factors.resize(dim * CHUNK, 0.0);
-        for (row, factors) in factors.chunks_exact_mut(CHUNK).enumerate() {
-            let keys = self.state.keys.chunks_exact(strip).skip(row).step_by(dim);
+        factors.resize(key_dim * CHUNK_TOKENS, 0.0);
+        for (row, factors) in factors.chunks_exact_mut(CHUNK_TOKENS).enumerate() {
+            let keys = self.state.keys.chunks_exact(strip).skip(row).step_by(key_dim);
             let strips = factors.chunks_exact_mut(strip).zip(decays.chunks_exact(strip));
             for ((factors, decays), keys) in strips.zip(keys) {
                 for ((factor, decay), key) in factors.iter_mut().zip(decays).zip(keys) {
@@ -297,30 +355,42 @@ impl ChunkPart<'_, '_> {
                 }
             }
         }
-        sums.resize(dim * padded, 0.0);
-        let whole = exp(last as f32);
+
+        // sums = exp(G_last) S
+        sums.resize(key_dim * padded, 0.0);
+        let chunk_decay = exp(last as f32);
         for (row, sums) in sums.chunks_exact_mut(padded).enumerate() {
-            let columns = matrix.chunks_exact(strip).skip(row).step_by(dim);
+            let columns = matrix.chunks_exact(strip).skip(row).step_by(key_dim);
             for (sums, columns) in sums.chunks_exact_mut(strip).zip(columns) {
                 for (sum, column) in sums.iter_mut().zip(columns) {
-                    *sum = whole * column;
+                    *sum = chunk_decay * column;
                 }
             }
         }
-        let (a, b) = (&factors[..], &*updates);
-        Product { a, a_width: CHUNK, depth: CHUNK, b, b_depth: CHUNK, b_width: padded }.add(simd, sums);
+
+        Product {
+            a: factors,
+            a_width: CHUNK_TOKENS,
+            depth: CHUNK_TOKENS,
+            b: updates,
+            b_depth: CHUNK_TOKENS,
+            b_width: padded,
+        }
+        .add(simd, sums);
         for (row, sums) in sums.chunks_exact(padded).enumerate() {
-            write_row::<S>(matrix, dim, row, sums);
+            write_row::<S>(matrix, key_dim, row, sums);
         }
     }
 }
 
-/// Sets `factors` to the products of the tokens `rows` of a chunk with its keys, times the decay between the two tokens.
-/// They are 0 for later keys.
+/// Sets `factors` to the products of the tokens `rows` of a chunk with its keys, times the decay between the two
+/// tokens. They are 0 for later keys.
 #[inline(always)]
-fn decay(factors: &mut Vec<f32>, products: &[f32], decays: &[f64; CHUNK], rows: Range<usize>) {
-    factors.resize(rows.len() * CHUNK, 0.0);
-    for ((row, factors), products) in rows.zip(factors.chunks_exact_mut(CHUNK)).zip(products.chunks_exact(CHUNK)) {
+fn apply_decays(factors: &mut Vec<f32>, products: &[f32], decays: &[f64; CHUNK_TOKENS], rows: Range<usize>) {
+    factors.resize(rows.len() * CHUNK_TOKENS, 0.0);
+    for ((row, factors), products) in
+        rows.zip(factors.chunks_exact_mut(CHUNK_TOKENS)).zip(products.chunks_exact(CHUNK_TOKENS))
+    {
         let (factors, later) = factors.split_at_mut(row + 1);
         for ((factor, product), decay) in factors.iter_mut().zip(products).zip(decays) {
             *factor = product * exp((decays[row] - decay) as f32);
@@ -331,7 +401,7 @@ fn decay(factors: &mut Vec<f32>, products: &[f32], decays: &[f64; CHUNK], rows: 
 
 /// Multiplies each row of `sums` by the exponential of its decay.
 #[inline(always)]
-fn scale(sums: &mut [f32], width: usize, decays: &[f64]) {
+fn scale_by_decay(sums: &mut [f32], width: usize, decays: &[f64]) {
     for (sums, decay) in sums.chunks_exact_mut(width).zip(decays) {
         let factor = exp(*decay as f32);
         for sum in sums {
@@ -343,7 +413,7 @@ fn scale(sums: &mut [f32], width: usize, decays: &[f64]) {
 /// Writes a row of a matrix that is stored in strips of columns with `depth` rows.
 #[inline(always)]
 fn write_row<S: Simd>(matrix: &mut [f32], depth: usize, row: usize, from: &[f32]) {
-    let strip = VECTORS * S::F32_LANES;
+    let strip = STRIP_VECTORS * S::F32_LANES;
     for (to, from) in matrix.chunks_exact_mut(strip).skip(row).step_by(depth).zip(from.chunks(strip)) {
         to[..from.len()].copy_from_slice(from);
     }

@@ -27,25 +27,26 @@ fn unit(seed: usize) -> f32 {
 /// Returns the columns of a part for the token at a position.
 fn input(sizes: &DeltaRuleSizes, part: RecordPart, token: u32, position: usize) -> Vec<f32> {
     let width = part.range(sizes).len() * sizes.key_heads;
-    let number = |column: usize| unit(((token as usize * 1000 + position) * 8 + part as usize) * 4096 + column);
-    let map = |x: f32| match part {
+    let noise = |column: usize| unit(((token as usize * 1000 + position) * 8 + part as usize) * 4096 + column);
+    let to_range = |x: f32| match part {
         RecordPart::Query | RecordPart::Key | RecordPart::Values => 2.0 * x,
         RecordPart::Strengths => 0.5 + 0.5 * x,
         // from states that last for a token to states that last for several chunks
         RecordPart::Decays => -(6.0 * x - 1.0).exp(),
     };
-    (0..width).map(|column| map(number(column))).collect()
+    (0..width).map(|column| to_range(noise(column))).collect()
 }
 
 fn convolutions(sizes: &DeltaRuleSizes) -> [Vec<f32>; 3] {
     [sizes.key_width(), sizes.key_width(), sizes.value_width()]
-        .map(|width| (0..width * sizes.kernel).map(|number| unit(number * 3 + width)).collect())
+        .map(|width| (0..width * sizes.kernel).map(|index| unit(index * 3 + width)).collect())
 }
 
 /// Returns the output of each row of the sequences, in the order of a batch's tokens.
-fn outputs(sizes: DeltaRuleSizes, batch: &PackedBatch, only_ends: bool) -> Vec<Vec<f32>> {
+fn outputs(sizes: DeltaRuleSizes, batch: &PackedBatch, selection: OutputRows) -> Vec<Vec<f32>> {
     let heads = DeltaHeads::new(sizes, &convolutions(&sizes));
     let mut pool = DeltaRulePool::new(sizes, batch);
+
     for part in PARTS {
         let rows = batch.segments.iter().flat_map(|segment| {
             let position = move |row: usize| segment.position + row - segment.rows.start;
@@ -55,14 +56,15 @@ fn outputs(sizes: DeltaRuleSizes, batch: &PackedBatch, only_ends: bool) -> Vec<V
         let values = rows.flat_map(|(token, position)| input(&sizes, part, token, position)).collect();
         pool.write(0, part, &Activations::new(values, width));
     }
-    heads.run(&mut pool, only_ends);
+
+    heads.run(&mut pool, selection);
     let mut to = Activations::default();
     pool.read(&(0..batch.tokens.len() as u32).collect::<Vec<_>>(), &mut to);
     to.values().chunks_exact(to.columns()).map(<[f32]>::to_vec).collect()
 }
 
 /// Returns the outputs along a sequence that ends with a segment.
-fn along(batch: &PackedBatch, rows: &[Vec<f32>], end: usize) -> Vec<Vec<f32>> {
+fn outputs_along(batch: &PackedBatch, rows: &[Vec<f32>], end: usize) -> Vec<Vec<f32>> {
     let path: Vec<usize> = std::iter::successors(Some(end), |&segment| batch.segments[segment].parent).collect();
     path.iter().rev().flat_map(|&segment| rows[batch.segments[segment].rows.clone()].to_vec()).collect()
 }
@@ -70,44 +72,49 @@ fn along(batch: &PackedBatch, rows: &[Vec<f32>], end: usize) -> Vec<Vec<f32>> {
 /// Computes the recurrence token by token, in f64: the outputs of all value heads for each token.
 fn recurrence(sizes: &DeltaRuleSizes, tokens: &[u32]) -> Vec<Vec<f64>> {
     let convolutions = convolutions(sizes);
-    let wide = |part, position: usize| -> Vec<f64> {
+    let input_f64 = |part, position: usize| -> Vec<f64> {
         input(sizes, part, tokens[position], position).into_iter().map(f64::from).collect()
     };
     let convolved = |part: RecordPart, position: usize| -> Vec<f64> {
         let mut sums = vec![0.0; part.range(sizes).len() * sizes.key_heads];
         for before in 0..sizes.kernel.min(position + 1) {
-            for (column, (sum, x)) in sums.iter_mut().zip(wide(part, position - before)).enumerate() {
+            for (column, (sum, x)) in sums.iter_mut().zip(input_f64(part, position - before)).enumerate() {
                 *sum += x * f64::from(convolutions[part as usize][(column + 1) * sizes.kernel - 1 - before]);
             }
         }
         sums.into_iter().map(|x| x / (1.0 + (-x).exp())).collect()
     };
-    let unit = |x: &[f64]| -> Vec<f64> {
+    let normalized = |x: &[f64]| -> Vec<f64> {
         let length = (x.iter().map(|x| x * x).sum::<f64>() + 1e-6).sqrt();
         x.iter().map(|x| x / length).collect()
     };
+
     let mut states = vec![vec![vec![0.0; sizes.value_dim]; sizes.key_dim]; sizes.value_heads];
     let mut step = |position: usize| {
         let [queries, keys, values] = [0, 1, 2].map(|part| convolved(PARTS[part], position));
-        let [strengths, decays] = [3, 4].map(|part| wide(PARTS[part], position));
-        let mut all = Vec::new();
+        let [strengths, decays] = [3, 4].map(|part| input_f64(PARTS[part], position));
+        let mut outputs = Vec::new();
+
         for (head, state) in states.iter_mut().enumerate() {
             let key_head = head / (sizes.value_heads / sizes.key_heads) * sizes.key_dim;
-            let (query, key) = (unit(&queries[key_head..][..sizes.key_dim]), unit(&keys[key_head..][..sizes.key_dim]));
+            let query = normalized(&queries[key_head..][..sizes.key_dim]);
+            let key = normalized(&keys[key_head..][..sizes.key_dim]);
             let value = &values[head * sizes.value_dim..][..sizes.value_dim];
             state.iter_mut().flatten().for_each(|x| *x *= decays[head].exp());
             let product = |state: &[Vec<f64>], x: &[f64], column: usize| -> f64 {
                 state.iter().zip(x).map(|(row, x)| row[column] * x).sum()
             };
+
             let update: Vec<f64> =
                 (0..sizes.value_dim).map(|i| strengths[head] * (value[i] - product(state, &key, i))).collect();
             for (row, key) in state.iter_mut().zip(&key) {
                 row.iter_mut().zip(&update).for_each(|(x, update)| *x += key * update);
             }
+
             let root = (sizes.key_dim as f64).sqrt();
-            all.extend((0..sizes.value_dim).map(|i| product(state, &query, i) / root));
+            outputs.extend((0..sizes.value_dim).map(|i| product(state, &query, i) / root));
         }
-        all
+        outputs
     };
     (0..tokens.len()).map(&mut step).collect()
 }
@@ -130,13 +137,14 @@ fn conversation(tokens: usize) -> Vec<u32> {
 fn chunks_are_as_exact_as_the_recurrence() {
     for sizes in SIZES {
         let tokens = conversation(if sizes.key_dim == 128 { 140 } else { 400 });
-        let found = outputs(sizes, &packed(std::slice::from_ref(&tokens)), false);
+        let actual = outputs(sizes, &packed(std::slice::from_ref(&tokens)), OutputRows::All);
         let expected = recurrence(&sizes, &tokens);
+
         let size = expected.iter().flatten().fold(0.0f64, |size, x| size.max(x.abs()));
-        for (position, (found, expected)) in found.iter().zip(&expected).enumerate() {
-            for (found, expected) in found.iter().zip(expected) {
-                let error = (f64::from(*found) - expected).abs() / size;
-                assert!(error < 3e-6, "{sizes:?}, position {position}: {found}, expected {expected}");
+        for (position, (actual, expected)) in actual.iter().zip(&expected).enumerate() {
+            for (actual, expected) in actual.iter().zip(expected) {
+                let error = (f64::from(*actual) - expected).abs() / size;
+                assert!(error < 3e-6, "{sizes:?}, position {position}: {actual}, expected {expected}");
             }
         }
     }
@@ -144,24 +152,35 @@ fn chunks_are_as_exact_as_the_recurrence() {
 
 #[test]
 fn a_conversation_has_the_same_bits_wherever_it_is_split() {
-    let (sizes, tokens) = (SIZES[0], conversation(200));
-    let whole = packed(std::slice::from_ref(&tokens));
-    let expected = bits(&outputs(sizes, &whole, false));
-    // at every place of a chunk
-    for place in 60..=130 {
-        let batch = whole.clone().with_reads(&[(0, place), (0, 7)]);
-        assert_eq!(bits(&outputs(sizes, &batch, false)), expected, "{place}");
+    let sizes = SIZES[0];
+    let tokens = conversation(200);
+    let unsplit = packed(std::slice::from_ref(&tokens));
+    let expected = bits(&outputs(sizes, &unsplit, OutputRows::All));
 
-        let pooled = |rows: Vec<Vec<f32>>| bits(&[6, place - 1, 199].map(|row| rows[row].clone()));
-        assert_eq!(pooled(outputs(sizes, &batch, true)), pooled(outputs(sizes, &whole, false)), "{place}");
+    // at every place of a chunk
+    for tokens_before in 60..=130 {
+        let batch = unsplit.clone().with_reads(&[(0, tokens_before), (0, 7)]);
+        assert_eq!(bits(&outputs(sizes, &batch, OutputRows::All)), expected, "{tokens_before}");
+
+        let pooled = |rows: Vec<Vec<f32>>| bits(&[6, tokens_before - 1, 199].map(|row| rows[row].clone()));
+        assert_eq!(
+            pooled(outputs(sizes, &batch, OutputRows::Pooled)),
+            pooled(outputs(sizes, &unsplit, OutputRows::All)),
+            "{tokens_before}"
+        );
 
         // segments are joined unless they fork
-        let forked = packed(&[tokens.clone(), [&tokens[..place], &[100]].concat()]);
-        assert_eq!(bits(&along(&forked, &outputs(sizes, &forked, false), forked.ends[0])), expected, "{place}");
+        let forked = packed(&[tokens.clone(), [&tokens[..tokens_before], &[100]].concat()]);
+        assert_eq!(
+            bits(&outputs_along(&forked, &outputs(sizes, &forked, OutputRows::All), forked.ends[0])),
+            expected,
+            "{tokens_before}"
+        );
     }
+
     // into segments of one token
-    let all: Vec<_> = (1..tokens.len()).map(|place| (0, place)).collect();
-    assert_eq!(bits(&outputs(sizes, &whole.with_reads(&all), false)), expected);
+    let reads: Vec<_> = (1..tokens.len()).map(|tokens_before| (0, tokens_before)).collect();
+    assert_eq!(bits(&outputs(sizes, &unsplit.with_reads(&reads), OutputRows::All)), expected);
 }
 
 proptest! {
@@ -173,12 +192,14 @@ proptest! {
         let tail = |&(shared, more, token): &(usize, usize, u32)| [&prompt[..shared], &vec![token; more][..]].concat();
         let sequences: Vec<Vec<u32>> = tails.iter().map(tail).collect();
         let batch = packed(&sequences);
-        let (all, ends) = (outputs(SIZES[0], &batch, false), outputs(SIZES[0], &batch, true));
+        let all_rows = outputs(SIZES[0], &batch, OutputRows::All);
+        let pooled_rows = outputs(SIZES[0], &batch, OutputRows::Pooled);
+
         for (sequence, &end) in sequences.iter().zip(&batch.ends) {
-            let alone = outputs(SIZES[0], &packed(std::slice::from_ref(sequence)), false);
-            prop_assert_eq!(bits(&along(&batch, &all, end)), bits(&alone));
+            let alone = outputs(SIZES[0], &packed(std::slice::from_ref(sequence)), OutputRows::All);
+            prop_assert_eq!(bits(&outputs_along(&batch, &all_rows, end)), bits(&alone));
             let last = batch.segments[end].rows.end - 1;
-            prop_assert_eq!(bits(&ends[last..=last]), bits(&alone[alone.len() - 1..]));
+            prop_assert_eq!(bits(&pooled_rows[last..=last]), bits(&alone[alone.len() - 1..]));
         }
     }
 }
@@ -186,9 +207,9 @@ proptest! {
 #[test]
 fn thousands_of_nested_prefixes_need_no_stack() {
     let tokens = conversation(3000);
-    let prefixes: Vec<Vec<u32>> = (1..=60).map(|number| tokens[..number * 50].to_vec()).collect();
-    let reads: Vec<_> = (1..3000).map(|place| (59, place)).collect();
+    let prefixes: Vec<Vec<u32>> = (1..=60).map(|index| tokens[..index * 50].to_vec()).collect();
+    let reads: Vec<_> = (1..3000).map(|tokens_before| (59, tokens_before)).collect();
     let batch = packed(&prefixes).with_reads(&reads);
-    let alone = outputs(SIZES[1], &packed(std::slice::from_ref(&tokens)), false);
-    assert_eq!(bits(&outputs(SIZES[1], &batch, false)), bits(&alone));
+    let alone = outputs(SIZES[1], &packed(std::slice::from_ref(&tokens)), OutputRows::All);
+    assert_eq!(bits(&outputs(SIZES[1], &batch, OutputRows::All)), bits(&alone));
 }

@@ -3,9 +3,9 @@
 use collective::Activations;
 use rayon::prelude::*;
 
-use crate::ops::tile::{ROWS, UNROLL};
+use crate::ops::tile::{STRIP_ROWS, UNROLL};
 
-/// Input of a matmul, in strips of [`ROWS`] rows. The last strip may have fewer rows. Each strip holds chunks of
+/// Input of a matmul, in strips of [`STRIP_ROWS`] rows. The last strip may have fewer rows. Each strip holds chunks of
 /// [`UNROLL`] columns, `[chunk][row][column of the chunk]`, followed by the remaining columns, `[column][row]`.
 #[derive(Debug, Default)]
 pub(crate) struct PackedRows(pub(super) Activations);
@@ -23,26 +23,26 @@ impl PackedRows {
     /// else.
     pub(crate) fn fill(&mut self, x: &Activations, write: impl Fn(&[f32], &mut [f32]) + Sync) -> &Self {
         let depth = x.columns();
-        self.strips(x).for_each_init(Vec::new, |made, (packed, rows)| {
-            made.resize(rows.len(), 0.0);
-            rows.chunks_exact(depth).zip(made.chunks_exact_mut(depth)).for_each(|(row, to)| write(row, to));
-            pack_strip(made, depth, packed);
+        self.strips(x).for_each_init(Vec::new, |written, (packed, rows)| {
+            written.resize(rows.len(), 0.0);
+            rows.chunks_exact(depth).zip(written.chunks_exact_mut(depth)).for_each(|(row, to)| write(row, to));
+            pack_strip(written, depth, packed);
         });
         self
     }
 
-    /// Returns all strips.
+    /// Returns all strips, after checking their depth.
     ///
     /// # Panics
     /// If the rows have another depth.
-    pub(super) fn all(&self, depth: usize) -> &[f32] {
+    pub(super) fn values_checked(&self, depth: usize) -> &[f32] {
         assert_eq!(self.0.columns(), depth, "rows that do not fit the weights");
         self.0.values()
     }
 
     /// Resizes the buffer to the shape of `x`. Iterates over the strips of both.
     fn strips<'a>(&'a mut self, x: &'a Activations) -> impl IndexedParallelIterator<Item = (&'a mut [f32], &'a [f32])> {
-        let strip = (ROWS * x.columns()).max(1);
+        let strip = (STRIP_ROWS * x.columns()).max(1);
         self.0.reshape(x.rows(), x.columns()).par_chunks_mut(strip).zip(x.values().par_chunks(strip))
     }
 }
@@ -52,13 +52,15 @@ impl PackedRows {
 pub(super) fn pack_strip(rows: &[f32], width: usize, to: &mut [f32]) {
     let count = rows.len() / width;
     let depth = to.len() / count;
-    let (turns, rest) = to.split_at_mut(depth / UNROLL * UNROLL * count);
-    for (turn, to) in turns.as_chunks_mut::<UNROLL>().0.chunks_exact_mut(count).enumerate() {
+
+    let (chunks, rest) = to.split_at_mut(depth / UNROLL * UNROLL * count);
+    for (chunk, to) in chunks.as_chunks_mut::<UNROLL>().0.chunks_exact_mut(count).enumerate() {
         for (to, row) in to.iter_mut().zip(rows.chunks_exact(width)) {
-            to.copy_from_slice(&row[turn * UNROLL..][..UNROLL]);
+            to.copy_from_slice(&row[chunk * UNROLL..][..UNROLL]);
         }
     }
-    for (number, to) in rest.chunks_exact_mut(count).enumerate() {
-        to.iter_mut().zip(rows.chunks_exact(width)).for_each(|(to, row)| *to = row[depth / UNROLL * UNROLL + number]);
+
+    for (column, to) in rest.chunks_exact_mut(count).enumerate() {
+        to.iter_mut().zip(rows.chunks_exact(width)).for_each(|(to, row)| *to = row[depth / UNROLL * UNROLL + column]);
     }
 }

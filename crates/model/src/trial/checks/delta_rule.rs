@@ -1,21 +1,21 @@
-//! Compares the kernels for gated delta rules with float64, over a prefix tree: the inputs of the rule, its outputs from
-//! the same inputs, and the gate of the outputs.
+//! Compares the kernels for gated delta rules with float64, over a prefix tree: the inputs of the rule, its outputs
+//! from the same inputs, and the gate of the outputs.
 
 use architecture::{DeltaRuleSizes, Dtype};
 use protocol::Checksum;
 
-use super::{KernelComparison, Sample, TestDevice, normed, tree};
+use super::{KernelComparison, Sample, TestDevice, rms_norm, sample_tree};
 use crate::batch::PackedBatch;
+use crate::device::Memory;
 use crate::device::kernels::{DeltaInputs, DeltaWalk, GateHeads};
 use crate::device::plan::{DevicePlan, SplitLimits};
 use crate::error::Result;
-use crate::footprint::{WALKS, state_slots};
-use crate::numbers::from_bytes;
+use crate::footprint::{MAX_WALKS, state_slots};
 
 const TAPS: usize = 4;
 
 /// Random inputs of a gated delta rule.
-struct Inputs {
+struct DeltaRuleInputs {
     sizes: DeltaRuleSizes,
     batch: PackedBatch,
     /// Queries, keys, values, gates, strengths and decays side by side, `[rows, stride]`.
@@ -26,9 +26,9 @@ struct Inputs {
     decay_rate: Vec<f32>,
 }
 
-// === impl Inputs ===
+// === impl DeltaRuleInputs ===
 
-impl Inputs {
+impl DeltaRuleInputs {
     /// Returns the number of columns of queries, keys and values.
     fn columns(&self) -> usize {
         2 * self.sizes.key_width() + self.sizes.value_width()
@@ -41,11 +41,13 @@ impl Inputs {
     /// Returns the rows of the last tokens up to `row`, itself first.
     fn last_rows(&self, row: usize) -> Vec<usize> {
         let mut segment = self.batch.segments.iter().find(|segment| segment.rows.contains(&row));
-        let (mut rows, mut next) = (Vec::new(), row);
-        while let Some(own) = segment {
-            rows.extend((own.rows.start..=next).rev());
-            segment = own.parent.map(|parent| &self.batch.segments[parent]);
-            next = segment.map_or(0, |segment| segment.rows.end - 1);
+        let mut rows = Vec::new();
+        let mut last_row = row;
+
+        while let Some(current) = segment {
+            rows.extend((current.rows.start..=last_row).rev());
+            segment = current.parent.map(|parent| &self.batch.segments[parent]);
+            last_row = segment.map_or(0, |segment| segment.rows.end - 1);
         }
         rows.truncate(TAPS);
         rows
@@ -59,9 +61,11 @@ impl Inputs {
             let sum: f64 = rows.iter().enumerate().map(|(age, &row)| filter(column, age) * self.row(row)[column]).sum();
             sum / (1.0 + (-sum).exp())
         };
+
         let mut columns: Vec<f64> = (0..self.columns()).map(column).collect();
-        let (keys, key_dim) = (self.sizes.key_width(), self.sizes.key_dim);
-        for (head, columns) in columns[..2 * keys].chunks_exact_mut(key_dim).enumerate() {
+        let key_width = self.sizes.key_width();
+        let key_dim = self.sizes.key_dim;
+        for (head, columns) in columns[..2 * key_width].chunks_exact_mut(key_dim).enumerate() {
             let length = (columns.iter().map(|x| x * x).sum::<f64>() + 1e-6).sqrt();
             let scale = if head < self.sizes.key_heads { (key_dim as f64).sqrt() } else { 1.0 };
             columns.iter_mut().for_each(|x| *x /= length * scale);
@@ -71,19 +75,22 @@ impl Inputs {
 
     /// Returns the expected decay factor and strength of each value head.
     fn rates(&self, row: usize) -> Vec<f64> {
-        let (heads, rates) = (self.sizes.value_heads, &self.row(row)[self.columns() + self.sizes.value_width()..]);
-        let of_head = |head: usize| {
+        let heads = self.sizes.value_heads;
+        let rates = &self.row(row)[self.columns() + self.sizes.value_width()..];
+        let head_rates = |head: usize| {
             let softplus = (rates[heads + head] + self.decay_bias.values[head]).exp().ln_1p();
             [(f64::from(self.decay_rate[head]) * softplus).exp(), 1.0 / (1.0 + (-rates[head]).exp())]
         };
-        (0..heads).flat_map(of_head).collect()
+        (0..heads).flat_map(head_rates).collect()
     }
 
     /// Returns the outputs of the recurrence for these inputs and rates of all rows.
     fn outputs(&self, inputs: &[f64], rates: &[f64]) -> Vec<f64> {
         let DeltaRuleSizes { key_heads, value_heads, key_dim, value_dim, .. } = self.sizes;
-        let (columns, keys) = (self.columns(), self.sizes.key_width());
+        let columns = self.columns();
+        let key_width = self.sizes.key_width();
         let mut outputs = vec![0.0; self.batch.tokens.len() * self.sizes.value_width()];
+
         for head in 0..value_heads {
             let first_key = head * key_heads / value_heads * key_dim;
             let mut states: Vec<Vec<f64>> = Vec::new();
@@ -92,12 +99,13 @@ impl Inputs {
                     segment.parent.map_or_else(|| vec![0.0; key_dim * value_dim], |parent| states[parent].clone());
                 for row in segment.rows.clone() {
                     let input = &inputs[row * columns..][..columns];
-                    let (query, key) = (&input[first_key..][..key_dim], &input[keys + first_key..][..key_dim]);
+                    let query = &input[first_key..][..key_dim];
+                    let key = &input[key_width + first_key..][..key_dim];
                     let rates = &rates[(row * value_heads + head) * 2..][..2];
                     for (column, state) in state.chunks_exact_mut(key_dim).enumerate() {
                         state.iter_mut().for_each(|x| *x *= rates[0]);
-                        let seen: f64 = state.iter().zip(key).map(|(x, k)| x * k).sum();
-                        let update = rates[1] * (input[2 * keys + head * value_dim + column] - seen);
+                        let prediction: f64 = state.iter().zip(key).map(|(x, k)| x * k).sum();
+                        let update = rates[1] * (input[2 * key_width + head * value_dim + column] - prediction);
                         state.iter_mut().zip(key).for_each(|(x, k)| *x += k * update);
                         outputs[(row * value_heads + head) * value_dim + column] =
                             state.iter().zip(query).map(|(x, q)| x * q).sum();
@@ -111,54 +119,58 @@ impl Inputs {
 }
 
 impl TestDevice<'_> {
-    pub(super) fn delta_rule(&self, key_dim: usize, value_dim: usize) -> Result<Vec<KernelComparison>> {
+    pub(super) fn check_delta_rule(&self, key_dim: usize, value_dim: usize) -> Result<Vec<KernelComparison>> {
         let sizes = DeltaRuleSizes { key_heads: 2, value_heads: 4, key_dim, value_dim, kernel: TAPS };
-        let (batch, heads) = (tree(), sizes.value_heads);
-        let (rows, columns) = (batch.tokens.len(), 2 * sizes.key_width() + sizes.value_width());
+        let batch = sample_tree();
+        let heads = sizes.value_heads;
+        let rows = batch.tokens.len();
+        let columns = 2 * sizes.key_width() + sizes.value_width();
         let stride = columns + sizes.value_width() + 2 * heads;
-        let inputs = Inputs {
+
+        let inputs = DeltaRuleInputs {
             sizes,
-            x: self.draw(40, rows * stride, 2.0)?,
+            x: self.random(40, rows * stride, 2.0)?,
             stride,
-            filters: self.draw_f32(41, columns * TAPS)?,
-            decay_bias: self.draw_f32(42, heads)?,
+            filters: self.random_f32(41, columns * TAPS)?,
+            decay_bias: self.random_f32(42, heads)?,
             decay_rate: (1..=heads).map(|head| -0.05 * head as f32).collect(),
             batch,
         };
-        let (out, rates) = (self.room(rows * columns)?, self.words(&vec![0; rows * heads * 2])?);
-        let outputs = self.room(rows * sizes.value_width())?;
+
+        let out = self.allocate(rows * columns)?;
+        let rates = self.upload_f32(&vec![0.0; rows * heads * 2])?;
+        let outputs = self.allocate(rows * sizes.value_width())?;
         let plan = DevicePlan::new(&inputs.batch, Checksum::Path, SplitLimits { parts: 1, tile_rows: 64 }).with_walks();
-        let sent = self.device.allocate(plan.bytes().len())?;
-        self.device.upload(sent.address(), &plan.bytes())?;
-        let at = plan.at(sent.address());
-        let decay_rate = self.words(&inputs.decay_rate.iter().map(|x| x.to_bits()).collect::<Vec<_>>())?;
-        self.kernels().delta_inputs(
-            &DeltaInputs {
-                x: inputs.x.address(),
-                stride,
-                previous: at.previous,
-                filters: inputs.filters.address(),
-                taps: TAPS,
-                decay_bias: inputs.decay_bias.address(),
-                decay_rate: decay_rate.address(),
-                out: out.address(),
-                rates: rates.address(),
-                first: 0,
-                key_heads: sizes.key_heads,
-                key_dim,
-                value_heads: heads,
-                value_dim,
-            },
-            rows,
-        )?;
+        let plan_memory = self.upload(&plan.to_bytes())?;
+        let lists = plan.addresses(plan_memory.address());
+        let decay_rate = self.upload_f32(&inputs.decay_rate)?;
+
+        let delta_inputs = DeltaInputs {
+            x: inputs.x.address(),
+            stride,
+            previous: lists.previous,
+            filters: inputs.filters.address(),
+            taps: TAPS,
+            decay_bias: inputs.decay_bias.address(),
+            decay_rate: decay_rate.address(),
+            out: out.address(),
+            rates: rates.address(),
+            first: 0,
+            key_heads: sizes.key_heads,
+            key_dim,
+            value_heads: heads,
+            value_dim,
+        };
+        self.kernels().delta_inputs(&delta_inputs, rows)?;
+
         let slots = state_slots(rows);
-        let states = self.words(&vec![0; WALKS * slots * sizes.value_width() * key_dim])?;
+        let states = self.upload_f32(&vec![0.0; MAX_WALKS * slots * sizes.value_width() * key_dim])?;
         let walk = DeltaWalk {
             inputs: out.address(),
             rates: rates.address(),
             out: outputs.address(),
-            visits: at.visits,
-            walks: at.walks,
+            visits: lists.visits,
+            walks: lists.walks,
             states: states.address(),
             slots,
             key_heads: sizes.key_heads,
@@ -167,33 +179,55 @@ impl TestDevice<'_> {
             value_dim,
         };
         self.kernels().delta_rule(&walk, plan.walks)?;
-        let (made, computed) = (self.read(&out, rows * columns)?, self.read(&outputs, rows * sizes.value_width())?);
-        let mut bytes = vec![0; rows * heads * 2 * 4];
-        self.device.download(rates.address(), &mut bytes)?;
-        let rates: Vec<f64> = from_bytes(Dtype::F32, &bytes).into_iter().map(f64::from).collect();
-        let expected = inputs.outputs(&made, &rates);
-        let name = |what: &str| format!("of {key_dim} and {value_dim}, {what}");
-        let mut all = Self::outcome(name("inputs"), made, (0..rows).flat_map(|row| inputs.convolved(row)).collect());
-        all.extend(Self::outcome(name("rates"), rates, (0..rows).flat_map(|row| inputs.rates(row)).collect()));
-        all.extend(Self::outcome(name("outputs"), computed.clone(), expected));
-        all.extend(self.gated_heads(&inputs, (&outputs, computed), name("gated"))?);
-        Ok(all)
+
+        let name = format!("of {key_dim} and {value_dim}");
+        let mut comparisons = self.compare_delta_rule(&inputs, &name, &walk)?;
+        comparisons.extend(self.check_gate_heads(&inputs, &outputs, format!("{name}, gated"))?);
+        Ok(comparisons)
+    }
+
+    /// Compares the inputs, the rates and the outputs of a walk that has been launched.
+    fn compare_delta_rule(
+        &self,
+        inputs: &DeltaRuleInputs,
+        name: &str,
+        walk: &DeltaWalk,
+    ) -> Result<Vec<KernelComparison>> {
+        let rows = inputs.batch.tokens.len();
+        let dtype = self.device.dtype();
+        let convolved = self.download_as(dtype, walk.inputs, rows * inputs.columns())?;
+        let rates = self.download_as(Dtype::F32, walk.rates, rows * walk.value_heads * 2)?;
+        let outputs = self.download_as(dtype, walk.out, rows * inputs.sizes.value_width())?;
+
+        let expected_inputs = (0..rows).flat_map(|row| inputs.convolved(row)).collect();
+        let expected_rates = (0..rows).flat_map(|row| inputs.rates(row)).collect();
+        // from the inputs that the kernel has computed, so that their errors do not count twice
+        let expected_outputs = inputs.outputs(&convolved, &rates);
+        Ok(vec![
+            KernelComparison::new(format!("{name}, inputs"), convolved, expected_inputs),
+            KernelComparison::new(format!("{name}, rates"), rates, expected_rates),
+            KernelComparison::new(format!("{name}, outputs"), outputs, expected_outputs),
+        ])
     }
 
     /// Checks the norm and the gate of the rule's outputs.
-    fn gated_heads(
+    fn check_gate_heads(
         &self,
-        inputs: &Inputs,
-        (outputs, before): (&crate::device::Memory, Vec<f64>),
+        inputs: &DeltaRuleInputs,
+        outputs: &Memory,
         name: String,
     ) -> Result<Vec<KernelComparison>> {
-        let (sizes, first) = (inputs.sizes, inputs.columns());
-        let weight = self.draw_f32(43, sizes.value_dim)?;
-        let (width, rows) = (sizes.value_width(), inputs.batch.tokens.len());
+        let sizes = inputs.sizes;
+        let first_gate = inputs.columns();
+        let weight = self.random_f32(43, sizes.value_dim)?;
+        let width = sizes.value_width();
+        let rows = inputs.batch.tokens.len();
+
+        let before = self.download(outputs, rows * width)?;
         let gate = GateHeads {
             x: outputs.address(),
             stride: width,
-            gate: inputs.x.address() + first * self.device.dtype().size(),
+            gate: inputs.x.address() + first_gate * self.device.dtype().size(),
             gate_stride: inputs.stride,
             weight: weight.address(),
             heads: sizes.value_heads,
@@ -202,12 +236,13 @@ impl TestDevice<'_> {
             silu: true,
         };
         self.kernels().gate_heads(&gate, rows)?;
-        let row = |row: usize| {
-            let gates = &inputs.row(row)[first..][..width];
+
+        let expected_row = |row: usize| {
+            let gates = &inputs.row(row)[first_gate..][..width];
             let heads = before[row * width..][..width].chunks_exact(sizes.value_dim);
-            let values = heads.flat_map(|head| normed(head, &weight.values)).collect::<Vec<_>>();
+            let values = heads.flat_map(|head| rms_norm(head, &weight.values)).collect::<Vec<_>>();
             values.into_iter().zip(gates).map(|(x, gate)| x * gate / (1.0 + (-gate).exp())).collect::<Vec<_>>()
         };
-        Ok(Self::outcome(name, self.read(outputs, rows * width)?, (0..rows).flat_map(row).collect()))
+        self.compare(name, outputs, (0..rows).flat_map(expected_row).collect())
     }
 }

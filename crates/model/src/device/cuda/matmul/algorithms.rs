@@ -1,7 +1,9 @@
 //! Trials of cuBLASLt's algorithms: lists the suggested ones, checks whether they may be used, and measures their
 //! speed.
 
-use super::{AlgorithmTester, Choice, Matmuls, SMALL_STEPS};
+use super::tester::AlgorithmTester;
+use super::{Choice, Matmuls, SMALL_STEPS};
+use crate::device::WeightShape;
 use crate::device::algorithm_trial::AlgorithmTrial;
 use crate::device::cuda::CudaDevice;
 use crate::device::cuda::cublaslt::{Algorithm, Attribute, Suggestion};
@@ -9,13 +11,13 @@ use crate::error::{Error, Result};
 
 /// The reported attributes of an algorithm, from cublasLtMatmulAlgoConfigAttributes_t.
 const ATTRIBUTES: [(&str, Attribute); 7] = [
-    ("id", (0, 4)),
-    ("tile", (1, 4)),
-    ("split", (2, 4)),
-    ("reduction", (3, 4)),
-    ("custom", (5, 4)),
-    ("stages", (6, 4)),
-    ("cluster", (8, 2)),
+    ("id", Attribute { id: 0, bytes: 4 }),
+    ("tile", Attribute { id: 1, bytes: 4 }),
+    ("split", Attribute { id: 2, bytes: 4 }),
+    ("reduction", Attribute { id: 3, bytes: 4 }),
+    ("custom", Attribute { id: 5, bytes: 4 }),
+    ("stages", Attribute { id: 6, bytes: 4 }),
+    ("cluster", Attribute { id: 8, bytes: 2 }),
 ];
 
 // === impl Matmuls ===
@@ -26,40 +28,43 @@ impl Matmuls {
     pub(in super::super) fn trials(
         &self,
         device: &CudaDevice,
-        shape: (usize, usize),
-        rows: &[usize],
-        tell: &mut dyn FnMut(AlgorithmTrial) -> Result<()>,
+        shape: WeightShape,
+        step_sizes: &[usize],
+        report: &mut dyn FnMut(AlgorithmTrial) -> Result<()>,
     ) -> Result<()> {
         let choice = match self.choice(device, shape) {
             Ok(choice) => Some(choice),
             Err(Error::Device(_)) => None,
             Err(error) => return Err(error),
         };
-        let trial = AlgorithmTester::new(self, device, shape)?;
-        let (mut seen, (output, input)) = (Vec::new(), shape);
-        for &rows in rows {
-            for (place, suggestion) in self.suggestions(shape, rows)?.into_iter().enumerate() {
+        let tester = AlgorithmTester::new(self, device, shape)?;
+
+        let mut seen = Vec::new();
+        for &rows in step_sizes {
+            for (position, suggestion) in self.suggestions(shape, rows)?.into_iter().enumerate() {
                 let Suggestion { algorithm, workspace, waves, .. } = suggestion;
                 if seen.contains(&algorithm) {
                     continue;
                 }
                 seen.push(algorithm);
-                let refused = trial.rejection(&algorithm)?;
-                let computes = trial.computes_all(&algorithm)?;
-                let made_of = ATTRIBUTES.map(|(name, attribute)| (name, self.library.attribute(&algorithm, attribute)));
-                let milliseconds = computes.then(|| trial.milliseconds(&algorithm, self.rows)).transpose()?;
-                tell(AlgorithmTrial {
-                    output,
-                    input,
+
+                let rejection = tester.rejection(&algorithm)?;
+                let is_supported = tester.compute_full_step(&algorithm)?;
+                let attributes =
+                    ATTRIBUTES.map(|(name, attribute)| (name, self.library.attribute(&algorithm, attribute)));
+                let milliseconds = is_supported.then(|| tester.milliseconds(&algorithm, self.max_rows)).transpose()?;
+                report(AlgorithmTrial {
+                    output: shape.output,
+                    input: shape.input,
                     rows,
-                    place,
-                    made_of: made_of.into(),
+                    position,
+                    attributes: attributes.into(),
                     workspace,
                     waves,
-                    refused,
-                    bits: computes.then(|| trial.bits().map(|bits| format!("{bits:08x}"))).transpose()?,
+                    rejection,
+                    bits: is_supported.then(|| tester.bits().map(|bits| format!("{bits:08x}"))).transpose()?,
                     milliseconds,
-                    taken_for: choice.map_or_else(Vec::new, |choice| choice.taken_for(&algorithm, self.rows)),
+                    selected_for: choice.map_or_else(Vec::new, |choice| choice.selected_for(&algorithm, self.max_rows)),
                 })?;
             }
         }
@@ -70,10 +75,10 @@ impl Matmuls {
 // === impl Choice ===
 
 impl Choice {
-    /// Returns the maximum number of rows of each range for which an algorithm is selected. `full` stands for any
-    /// number of rows.
-    fn taken_for(&self, algorithm: &Algorithm, full: usize) -> Vec<usize> {
-        let steps = self.small.iter().zip(SMALL_STEPS).chain([(&self.reference, full)]);
-        steps.filter(|(taken, _)| *taken == algorithm).map(|(_, most)| most).collect()
+    /// Returns the maximum number of rows of each range for which an algorithm is selected. `full_step_rows` stands for
+    /// any number of rows.
+    fn selected_for(&self, algorithm: &Algorithm, full_step_rows: usize) -> Vec<usize> {
+        let steps = self.small.iter().zip(SMALL_STEPS).chain([(&self.reference, full_step_rows)]);
+        steps.filter(|(selected, _)| *selected == algorithm).map(|(_, max_rows)| max_rows).collect()
     }
 }

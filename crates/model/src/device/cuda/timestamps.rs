@@ -5,37 +5,41 @@ use std::sync::{Mutex, PoisonError};
 use collective::driver::{CudaEvent, EventKind};
 
 use super::{Gpu, failed};
-use crate::device::Marks;
+use crate::device::Timestamps;
 use crate::error::Result;
 
-pub(crate) struct CudaMarks {
+/// The timestamps of one GPU.
+pub(crate) struct CudaTimestamps {
     gpu: Gpu,
     events: Mutex<Events>,
 }
 
-/// Events are reused, because creating one takes longer than recording it.
+/// A pool of events. They are reused, because creating one takes longer than recording it.
 #[derive(Default)]
 struct Events {
-    made: Vec<CudaEvent>,
+    created: Vec<CudaEvent>,
+    /// Number of the events that hold a timestamp.
     used: usize,
 }
 
-// === impl CudaMarks ===
+// === impl CudaTimestamps ===
 
-impl CudaMarks {
+impl CudaTimestamps {
     pub(crate) fn new(gpu: &Gpu) -> Self {
         Self { gpu: gpu.clone(), events: Mutex::default() }
     }
 }
 
-impl Marks for CudaMarks {
-    fn mark(&self) -> Result<()> {
+impl Timestamps for CudaTimestamps {
+    fn record(&self) -> Result<()> {
         let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        if events.used == events.made.len() {
-            events.made.push(self.gpu.context.new_event(EventKind::Timed).map_err(failed("cannot create an event"))?);
+        if events.used == events.created.len() {
+            let event = self.gpu.context.new_event(EventKind::Timed).map_err(failed("cannot create an event"))?;
+            events.created.push(event);
         }
+
         let used = events.used;
-        if let Some(event) = events.made.get(used) {
+        if let Some(event) = events.created.get(used) {
             event.record(&self.gpu.stream).map_err(failed("cannot record an event"))?;
         }
         events.used += 1;
@@ -44,13 +48,14 @@ impl Marks for CudaMarks {
 
     fn take(&self) -> Result<Vec<f64>> {
         let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        let marked = std::mem::take(&mut events.used);
+        let used = std::mem::take(&mut events.used);
         self.gpu.check_alive()?;
-        let Some(first) = events.made.first() else { return Ok(Vec::new()) };
+
+        let Some(first) = events.created.first() else { return Ok(Vec::new()) };
         let seconds = |event: &CudaEvent| {
             let elapsed = first.elapsed_ms(event).map_err(failed("cannot read the time between events"));
             elapsed.map(|milliseconds| f64::from(milliseconds) / 1e3)
         };
-        events.made.iter().take(marked).map(seconds).collect()
+        events.created.iter().take(used).map(seconds).collect()
     }
 }

@@ -15,7 +15,7 @@ use crate::weight_files::{AdapterFiles, WeightFiles};
 /// If a file cannot be read, or a matrix is missing.
 pub fn weight_bytes(config: &Config, files: &WeightFiles, compute: &Compute, world_size: usize) -> Result<usize> {
     let shard = ModelShard::new(config, 0, world_size);
-    Weights::of_model(&shard, &files.base, files.merged())?.bytes(&shard, compute)
+    Weights::open_model(&shard, &files.base, files.merged())?.shard_bytes(&shard, compute)
 }
 
 /// Returns the number of bytes that a process allocates to load `ranks` of a model on CPUs, with its adapters.
@@ -27,9 +27,10 @@ pub fn bytes_to_load(config: &Config, files: &WeightFiles, ranks: Range<usize>, 
     let mut bytes = 0;
     for rank in ranks.clone() {
         let shard = ModelShard::new(config, rank, world_size);
-        let weights = Weights::of_model(&shard, &files.base, files.merged())?;
-        bytes += weights.bytes(&shard, &Compute::default())?;
-        for slice in matrices(&shard) {
+        let weights = Weights::open_model(&shard, &files.base, files.merged())?;
+        bytes += weights.shard_bytes(&shard, &Compute::default())?;
+
+        for slice in large_matrices(&shard) {
             // all ranks of a process share the embedding
             let is_shared = rank > ranks.start && slice.name == shard.embedding().name;
             if is_shared || weights.is_loaded(&slice)? {
@@ -37,6 +38,7 @@ pub fn bytes_to_load(config: &Config, files: &WeightFiles, ranks: Range<usize>, 
             }
         }
     }
+
     Ok(bytes + files.unmerged().map(adapter_bytes).sum::<Result<usize>>()?)
 }
 
@@ -46,13 +48,13 @@ pub fn bytes_to_load(config: &Config, files: &WeightFiles, ranks: Range<usize>, 
 /// If a file cannot be read.
 pub fn adapter_bytes(adapter: &AdapterFiles) -> Result<usize> {
     let weights = Weights::open(&adapter.weights)?;
-    let elements = weights.tensors.values().map(|(_, stored)| stored.shape.iter().product::<usize>());
+    let elements = weights.tensors.values().map(|entry| entry.stored.elements());
     Ok(size_of::<f32>() * elements.sum::<usize>())
 }
 
 /// Returns the large matrices of a rank.
-fn matrices(shard: &ModelShard) -> Vec<MatrixSlice> {
-    let layers = (0..shard.config.layers.len()).map(|number| shard.layer(number));
+fn large_matrices(shard: &ModelShard) -> Vec<MatrixSlice> {
+    let layers = (0..shard.config.layers.len()).map(|index| shard.layer(index));
     let layers = layers.flat_map(|layer| layer.matrices().cloned().collect::<Vec<_>>());
     layers.chain([shard.embedding()]).collect()
 }
@@ -60,21 +62,22 @@ fn matrices(shard: &ModelShard) -> Vec<MatrixSlice> {
 // === impl Weights ===
 
 impl Weights {
-    /// Returns the number of bytes that a rank's share takes. A CPU keeps matrices in the format of the files, and all other
-    /// tensors in f32.
-    pub(crate) fn bytes(&self, shard: &ModelShard, compute: &Compute) -> Result<usize> {
+    /// Returns the number of bytes that a rank's shard takes. A CPU keeps matrices in the format of the files, and all
+    /// other tensors in f32.
+    pub(crate) fn shard_bytes(&self, shard: &ModelShard, compute: &Compute) -> Result<usize> {
         if compute.device != Device::Cpu {
             return Ok(shard.parameters() * compute.dtype.size());
         }
-        let matrices = matrices(shard);
-        let others = shard.parameters() - matrices.iter().map(MatrixSlice::elements).sum::<usize>();
-        let matrices = matrices.iter().map(|slice| self.matrix_bytes(slice)).sum::<Result<usize>>()?;
-        Ok(others * 4 + matrices)
+
+        let matrices = large_matrices(shard);
+        let other_elements = shard.parameters() - matrices.iter().map(MatrixSlice::elements).sum::<usize>();
+        let matrix_bytes = matrices.iter().map(|slice| self.matrix_bytes(slice)).sum::<Result<usize>>()?;
+        Ok(other_elements * size_of::<f32>() + matrix_bytes)
     }
 
     /// Returns the number of bytes of a slice on the CPU.
     fn matrix_bytes(&self, slice: &MatrixSlice) -> Result<usize> {
-        let (_, stored) = self.find(&slice.name, &slice.shape)?;
-        Ok(slice.elements() * self.memory_dtype(&slice.name, stored).size())
+        let tensor = self.find(&slice.name, &slice.shape)?;
+        Ok(slice.elements() * self.memory_dtype(tensor).size())
     }
 }

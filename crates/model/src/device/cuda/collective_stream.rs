@@ -6,35 +6,41 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use collective::driver::{CudaEvent, CudaStream, EventKind};
 
-use super::super::Enqueue;
-use super::super::plan::PARTS;
 use super::{Gpu, failed};
+use crate::device::Enqueue;
+use crate::device::plan::MAX_PARTS;
 use crate::error::Result;
 
 /// The stream for the communication between ranks. NCCL is bound to one stream.
-pub(super) struct RankQueue {
+pub(super) struct CollectiveStream {
     stream: Arc<CudaStream>,
     /// The rank's stream for computation.
-    computing: Arc<CudaStream>,
+    compute_stream: Arc<CudaStream>,
     /// True while operations are enqueued on this stream. A step is enqueued by one thread.
-    open: AtomicBool,
+    is_enqueuing: AtomicBool,
     /// Event after the last computation before the communication.
     computed: CudaEvent,
     /// Event after the last communication for each part of a step.
-    done: [CudaEvent; PARTS],
+    done: [CudaEvent; MAX_PARTS],
 }
 
-// === impl RankQueue ===
+// === impl CollectiveStream ===
 
-impl RankQueue {
+impl CollectiveStream {
     pub(super) fn new(gpu: &Gpu) -> Result<Self> {
         // highest priority, because other ranks wait for this stream: its blocks run before those of matmuls that were
         // enqueued earlier
-        let first = gpu.context.highest_priority().map_err(failed("cannot query stream priorities"))?;
-        let stream = Arc::new(gpu.context.new_stream(first).map_err(failed("cannot create a stream"))?);
+        let priority = gpu.context.highest_priority().map_err(failed("cannot query stream priorities"))?;
+        let stream = Arc::new(gpu.context.new_stream(priority).map_err(failed("cannot create a stream"))?);
+
         let event = || gpu.context.new_event(EventKind::Untimed).map_err(failed("cannot create an event"));
-        let (open, computed, done) = (AtomicBool::new(false), event()?, [event()?, event()?]);
-        Ok(Self { stream, computing: Arc::clone(&gpu.stream), open, computed, done })
+        Ok(Self {
+            stream,
+            compute_stream: Arc::clone(&gpu.stream),
+            is_enqueuing: AtomicBool::new(false),
+            computed: event()?,
+            done: [event()?, event()?],
+        })
     }
 
     /// Returns the stream that NCCL is bound to.
@@ -44,23 +50,25 @@ impl RankQueue {
 
     /// Returns the stream on which operations are currently enqueued.
     pub(super) fn current(&self) -> &CudaStream {
-        if self.open.load(Ordering::Relaxed) { &self.stream } else { &self.computing }
+        if self.is_enqueuing.load(Ordering::Relaxed) { &self.stream } else { &self.compute_stream }
     }
 
     /// Enqueues the operations of `work` on this stream, after everything that has been enqueued on both streams.
     pub(super) fn enqueue(&self, part: usize, work: Enqueue<'_>) -> Result<()> {
-        self.computed.record(&self.computing).map_err(failed("cannot record an event"))?;
+        self.computed.record(&self.compute_stream).map_err(failed("cannot record an event"))?;
         self.stream.wait(&self.computed).map_err(failed("cannot wait for an event"))?;
-        self.open.store(true, Ordering::Relaxed);
-        let worked = work();
-        self.open.store(false, Ordering::Relaxed);
+
+        self.is_enqueuing.store(true, Ordering::Relaxed);
+        let result = work();
+        self.is_enqueuing.store(false, Ordering::Relaxed);
+
         // also after an error, because the next step must wait for the operations that were enqueued
         self.done[part].record(&self.stream).map_err(failed("cannot record an event"))?;
-        worked
+        result
     }
 
     /// Makes the computation wait for the last communication for a part.
     pub(super) fn wait_for(&self, part: usize) -> Result<()> {
-        self.computing.wait(&self.done[part]).map_err(failed("cannot wait for an event"))
+        self.compute_stream.wait(&self.done[part]).map_err(failed("cannot wait for an event"))
     }
 }

@@ -9,17 +9,17 @@ use collective::Activations;
 use protocol::{Checksum, Partials};
 
 use super::plan::DevicePlan;
-use super::{Device, Slot};
-use crate::batch::along_paths;
+use super::{Device, Slot, SlotSizes};
+use crate::batch::path_checksums;
 use crate::error::{Error, Result};
-use crate::footprint::IN_FLIGHT;
+use crate::footprint::MAX_STEPS_IN_FLIGHT;
 use crate::layers::ScoreHeads;
 use crate::numbers::from_bytes;
 
 /// The slots of a device and its steps in flight.
 pub(super) struct StepsInFlight {
     queue: Mutex<StepQueue>,
-    /// Compute the scores from the pooled rows.
+    /// The heads, which compute the scores from the pooled rows.
     heads: ScoreHeads,
     /// Width of a pooled row.
     hidden: usize,
@@ -28,7 +28,7 @@ pub(super) struct StepsInFlight {
 
 /// Free slots, and steps that are not completed.
 struct StepQueue {
-    free: Vec<Box<dyn Slot>>,
+    free_slots: Vec<Box<dyn Slot>>,
     /// Oldest first.
     running: VecDeque<Arc<StepInFlight>>,
 }
@@ -48,9 +48,9 @@ impl StepsInFlight {
     /// Allocates the slots.
     pub(super) fn new(device: &dyn Device, step_tokens: usize, hidden: usize, heads: ScoreHeads) -> Result<Self> {
         let dtype = device.dtype();
-        let sizes = DevicePlan::most_bytes(step_tokens, hidden * dtype.size());
-        let free = (0..IN_FLIGHT).map(|_| device.slot(sizes)).collect::<Result<_>>()?;
-        Ok(Self { queue: Mutex::new(StepQueue { free, running: VecDeque::new() }), heads, hidden, dtype })
+        let sizes = SlotSizes::new(step_tokens, hidden * dtype.size());
+        let free_slots = (0..MAX_STEPS_IN_FLIGHT).map(|_| device.allocate_slot(sizes)).collect::<Result<_>>()?;
+        Ok(Self { queue: Mutex::new(StepQueue { free_slots, running: VecDeque::new() }), heads, hidden, dtype })
     }
 
     fn queue(&self) -> MutexGuard<'_, StepQueue> {
@@ -63,65 +63,71 @@ impl StepsInFlight {
         plan: DevicePlan,
         enqueue: impl FnOnce(&DevicePlan, &mut dyn Slot) -> Result<()>,
     ) -> Result<Arc<StepInFlight>> {
-        let mut slot = self.slot()?;
+        let mut slot = self.acquire_slot()?;
         if let Err(error) = enqueue(&plan, &mut *slot) {
             // kernels that are already enqueued may still read the slot; their result does not matter
             let _ = slot.receive(0).and_then(|()| slot.wait().map(drop));
-            self.queue().free.push(slot);
+            self.queue().free_slots.push(slot);
             return Err(error);
         }
-        let flight = Arc::new(StepInFlight(Mutex::new(State::Running { slot, plan: Box::new(plan) })));
-        self.queue().running.push_back(Arc::clone(&flight));
-        Ok(flight)
+
+        let step = Arc::new(StepInFlight(Mutex::new(State::Running { slot, plan: Box::new(plan) })));
+        self.queue().running.push_back(Arc::clone(&step));
+        Ok(step)
     }
 
     /// Waits for a step and returns its result.
-    pub(super) fn finish(&self, flight: &Arc<StepInFlight>) -> Result<Partials> {
-        self.complete(flight);
-        self.queue().running.retain(|other| !Arc::ptr_eq(other, flight));
-        flight.take()
+    pub(super) fn finish(&self, step: &Arc<StepInFlight>) -> Result<Partials> {
+        self.complete(step);
+        self.queue().running.retain(|other| !Arc::ptr_eq(other, step));
+        step.take_result()
     }
 
     /// Waits for all steps, because the device must not write to memory that has been freed.
     pub(super) fn finish_all(&self) {
         loop {
             let oldest = self.queue().running.pop_front();
-            let Some(flight) = oldest else { return };
-            self.complete(&flight);
+            let Some(step) = oldest else { return };
+            self.complete(&step);
         }
     }
 
     /// Waits for a step, stores its result and frees its slot. Does nothing if this has already happened.
-    fn complete(&self, flight: &StepInFlight) {
-        let mut state = flight.state();
+    fn complete(&self, step: &StepInFlight) {
+        let mut state = step.state();
         let State::Running { slot, plan } = &mut *state else { return };
-        let completed = slot.wait().and_then(|results| self.partials(results, plan));
-        if let State::Running { slot, .. } = std::mem::replace(&mut *state, State::Completed(completed)) {
-            self.queue().free.push(slot);
+
+        let result = slot.wait().and_then(|results| self.read_partials(results, plan));
+        if let State::Running { slot, .. } = std::mem::replace(&mut *state, State::Completed(result)) {
+            self.queue().free_slots.push(slot);
         }
     }
 
     /// Computes the heads for the pooled rows, and returns the results of the sequences.
-    fn partials(&self, results: &[u8], plan: &DevicePlan) -> Result<Partials> {
-        let (pooled, embedded) = results.split_at(plan.pooled_bytes(self.hidden * self.dtype.size()));
-        let (mut partials, pooled) = (self.heads.no_partials(), from_bytes(self.dtype, pooled));
-        self.heads.forward(&Activations::new(pooled, self.hidden), &plan.pooled_adapters, &mut partials)?;
-        let partials = partials.select(&plan.pooled_row);
+    fn read_partials(&self, results: &[u8], plan: &DevicePlan) -> Result<Partials> {
+        let (pooled, checksums) = results.split_at(plan.pooled_bytes(self.hidden * self.dtype.size()));
+        let pooled = Activations::new(from_bytes(self.dtype, pooled), self.hidden);
+
+        let mut partials = self.heads.empty_partials();
+        self.heads.forward(&pooled, &plan.pooled_adapters, &mut partials)?;
+        let partials = partials.select(&plan.pooled_index);
+
         Ok(match plan.checksum {
             Checksum::Row => partials,
             Checksum::Path => {
-                let embedded = embedded.as_chunks().0.iter().map(|bytes| u64::from_ne_bytes(*bytes));
-                partials.along(&along_paths(&plan.segments, &plan.ends, &embedded.collect::<Vec<_>>()))
+                let checksums: Vec<u64> =
+                    checksums.as_chunks().0.iter().map(|bytes| u64::from_ne_bytes(*bytes)).collect();
+                partials.along(&path_checksums(&plan.segments, &plan.ends, &checksums))
             }
         })
     }
 
     /// Returns a free slot. Waits for the oldest step if there is none.
-    fn slot(&self) -> Result<Box<dyn Slot>> {
+    fn acquire_slot(&self) -> Result<Box<dyn Slot>> {
         loop {
             let oldest = {
                 let mut queue = self.queue();
-                if let Some(slot) = queue.free.pop() {
+                if let Some(slot) = queue.free_slots.pop() {
                     return Ok(slot);
                 }
                 queue.running.pop_front()
@@ -140,7 +146,7 @@ impl StepInFlight {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take(&self) -> Result<Partials> {
+    fn take_result(&self) -> Result<Partials> {
         match std::mem::replace(&mut *self.state(), State::Taken) {
             State::Completed(result) => result,
             State::Running { .. } | State::Taken => Err(Error::Device("a step's results were taken twice".into())),

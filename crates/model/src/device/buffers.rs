@@ -9,12 +9,13 @@ use crate::weights::AdapterRanks;
 
 /// Allocates the buffers for steps of `rows` rows.
 pub(super) fn allocate(
-    share: &ModelShard,
+    shard: &ModelShard,
     device: &dyn Device,
     rows: usize,
 ) -> Result<(StepBuffers<DeviceAddress>, Memory)> {
-    let sizes = StepBuffers::sizes(share, device.dtype().size(), rows);
+    let sizes = StepBuffers::sizes(shard, device.dtype().size(), rows);
     let memory = device.allocate(sizes.total())?;
+
     let mut end = memory.address();
     let addresses = sizes.map(|bytes| {
         let start = end;
@@ -26,28 +27,30 @@ pub(super) fn allocate(
 
 /// Refuses a model that does not fit in the free memory, before its weights are read.
 pub(super) fn check_memory(
-    share: &ModelShard,
+    shard: &ModelShard,
     adapters: &[AdapterRanks],
     device: &dyn Device,
     step_tokens: usize,
 ) -> Result<()> {
     let Some(free) = device.free_memory()? else { return Ok(()) };
-    let needed = Footprint::of(share, device.dtype(), step_tokens, adapters);
+    let needed = Footprint::for_shard(shard, device.dtype(), step_tokens, adapters);
     if needed.total() <= free {
         return Ok(());
     }
+
     let gib = |bytes: usize| bytes as f64 / (1u64 << 30) as f64;
-    let beside = match adapters.len() {
+    let adapters_text = match adapters.len() {
         0 => String::new(),
         count => format!(", adapters {:.1} GiB ({count})", gib(needed.adapters)),
     };
     Err(Error::Device(format!(
-        "this rank needs {:.1} GiB of the GPU's memory, {:.1} GiB are free: weights {:.1} GiB in {}{beside}, room for steps \
-         of {step_tokens} tokens {:.1} GiB; more ranks (--tensor-parallel) or smaller steps (--max-batch-tokens) need less",
+        "this rank needs {:.1} GiB of the GPU's memory, {:.1} GiB are free: weights {:.1} GiB in {}{adapters_text}, \
+         room for steps of {step_tokens} tokens {:.1} GiB; more ranks (--tensor-parallel) or smaller steps \
+         (--max-batch-tokens) need less",
         gib(needed.total()),
         gib(free),
         gib(needed.weights),
         device.dtype(),
-        gib(needed.room)
+        gib(needed.buffers)
     )))
 }

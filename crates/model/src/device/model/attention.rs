@@ -1,0 +1,157 @@
+//! Attention on a device (kernels/attention.h). It reads queries, keys and values where the input projection wrote
+//! them.
+
+use std::ops::Range;
+
+use super::DeviceModel;
+use crate::device::kernels::{Attention, GateHeads, QueryTiles, Rope};
+use crate::device::layers::{AttentionParameters, DeviceLayer, HeadParameters};
+use crate::device::plan::{DeviceStep, Part};
+use crate::device::{DeviceAddress, MatrixView};
+use crate::error::Result;
+
+/// Rows of the table of a rotary embedding.
+struct RopeRows {
+    /// The buffer with the tables of all rotary embeddings.
+    tables: DeviceAddress,
+    /// Index of the rotary embedding.
+    rope: usize,
+    rows: Range<usize>,
+}
+
+impl DeviceModel {
+    /// Computes attention for a part of the rows. The keys of earlier rows must have been computed.
+    pub(super) fn attend(
+        &self,
+        layer: &DeviceLayer,
+        attention: &AttentionParameters,
+        part: &Part,
+        step: &DeviceStep<'_>,
+    ) -> Result<()> {
+        let rows = &part.rows;
+        let queries = self.project_input(layer, self.shard.query_width, rows, step.adapter_tiles(part))?;
+        let keys = queries.skip_columns(self.shard.query_width);
+
+        let rope_rows = RopeRows { tables: self.buffers.rope_tables, rope: attention.rope, rows: rows.clone() };
+        self.apply_rope(&attention.queries, queries, &rope_rows)?;
+        self.apply_rope(&attention.keys, keys, &rope_rows)?;
+        self.launch_attention(attention, queries, keys, step.query_tiles(part))?;
+
+        if attention.is_gated {
+            self.gate_context(self.gates_after(keys), rows)?;
+        }
+        Ok(())
+    }
+
+    /// Computes the attention of the last layer: keys and values for all rows, everything else for the pooled rows.
+    pub(super) fn attend_pooled(
+        &self,
+        layer: &DeviceLayer,
+        attention: &AttentionParameters,
+        step: &DeviceStep<'_>,
+    ) -> Result<()> {
+        let buffers = &self.buffers;
+        let plan = step.plan;
+        let (query_weights, key_value_weights) =
+            layer.split_queries(self.shard.query_width, self.device.dtype().size());
+
+        let keys = self.view(buffers.projected, key_value_weights.output);
+        self.device.matmul(&key_value_weights, buffers.normed, plan.rows, keys.address)?;
+        for part in &plan.parts {
+            layer.updates.keys_values.apply(self.kernels(), step.adapter_tiles(part), buffers.normed, keys)?;
+        }
+        let all_rows = RopeRows { tables: buffers.rope_tables, rope: attention.rope, rows: 0..plan.rows };
+        self.apply_rope(&attention.keys, keys, &all_rows)?;
+
+        // the buffers of the MLP and of partial results are free during attention
+        let pooled_input = self.hidden_view(buffers.partial);
+        let queries = self.view(buffers.gate_up, self.shard.query_width);
+        self.gather_pooled(self.hidden_view(buffers.normed), pooled_input, step)?;
+        self.device.matmul(&query_weights, pooled_input.address, plan.pooled_rows, queries.address)?;
+        layer.updates.queries.apply(self.kernels(), step.pooled_adapter_tiles(), pooled_input.address, queries)?;
+        let pooled = RopeRows { tables: buffers.pooled_rope_tables, rope: attention.rope, rows: 0..plan.pooled_rows };
+        self.apply_rope(&attention.queries, queries, &pooled)?;
+
+        self.launch_attention(attention, queries, keys, step.pooled_query_tiles())?;
+
+        if attention.is_gated {
+            // the queries are not needed any more
+            let pooled_gates = queries;
+            self.gather_pooled(self.gates_after(keys), pooled_gates, step)?;
+            self.gate_context(pooled_gates, &pooled.rows)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the bias to queries or keys, applies the norm of the heads if there is one, and applies the rotary
+    /// embedding.
+    fn apply_rope(&self, heads: &HeadParameters, matrix: MatrixView, rope_rows: &RopeRows) -> Result<()> {
+        let RopeRows { tables, rope, ref rows } = *rope_rows;
+        let head_dim = self.shard.config.head_dim;
+        let rotated = self.shard.config.ropes[rope].width(head_dim);
+
+        let arguments = Rope {
+            x: matrix.row(rows.start),
+            stride: matrix.stride,
+            table: self.rope_table(tables, rope) + rows.start * rotated * size_of::<f32>(),
+            heads: heads.count,
+            head_dim,
+            rotated,
+            bias: heads.bias,
+            weight: heads.norm,
+            eps: self.norm_eps(),
+        };
+        self.kernels().rope(&arguments, rows.len())
+    }
+
+    /// Computes attention into the buffer `context`. The values are the columns after the keys.
+    fn launch_attention(
+        &self,
+        attention: &AttentionParameters,
+        queries: MatrixView,
+        keys: MatrixView,
+        tiles: QueryTiles,
+    ) -> Result<()> {
+        let shard = &self.shard;
+        let arguments = Attention {
+            queries: queries.address,
+            query_stride: queries.stride,
+            keys: keys.address,
+            values: keys.skip_columns(shard.key_width).address,
+            value_bias: attention.value_bias,
+            key_stride: keys.stride,
+            out: self.buffers.context,
+            out_stride: shard.query_width,
+            tiles: tiles.address,
+            segments: tiles.segments,
+            head_dim: shard.config.head_dim,
+            group: shard.heads / shard.kv_heads,
+            scale: attention.scale,
+            soft_cap: shard.config.soft_cap.unwrap_or(0.0),
+            window: attention.window,
+        };
+        self.kernels().attention(&arguments, tiles.count, tiles.max_rows, shard.heads)
+    }
+
+    /// Returns the gates of the output, which are the columns after the keys and values.
+    fn gates_after(&self, keys: MatrixView) -> MatrixView {
+        keys.skip_columns(2 * self.shard.key_width)
+    }
+
+    /// Multiplies rows of the output of attention by the sigmoid of their gates.
+    fn gate_context(&self, gates: MatrixView, rows: &Range<usize>) -> Result<()> {
+        let context = self.view(self.buffers.context, self.shard.query_width);
+        let arguments = GateHeads {
+            x: context.row(rows.start),
+            stride: context.stride,
+            gate: gates.row(rows.start),
+            gate_stride: gates.stride,
+            weight: DeviceAddress::NONE,
+            heads: self.shard.heads,
+            head_dim: self.shard.config.head_dim,
+            eps: 0.0,
+            silu: false,
+        };
+        self.kernels().gate_heads(&arguments, rows.len())
+    }
+}

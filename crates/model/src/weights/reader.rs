@@ -1,0 +1,177 @@
+//! Reads the numbers of one tensor from its file, in parallel: in stored order, or transposed and packed for the
+//! matmul.
+
+use std::ops::Range;
+
+use architecture::MatrixSlice;
+use collective::LINE_BYTES;
+use rayon::prelude::*;
+use safetensors::Dtype;
+
+use super::convert::{WeightNumber, convert};
+use super::file::{TensorHeader, WeightFile};
+use super::low_rank::LowRank;
+use crate::error::{Error, Result};
+use crate::ops::{PackedWeights, Strip, Strips};
+
+/// Size of a positioned read. The reads of a panel run in parallel.
+pub(super) const READ_BYTES: usize = 1 << 20;
+/// Number of bytes that are read from a file before they are converted. Large enough to keep a disk busy, small
+/// compared to a model.
+const PANEL_BYTES: usize = 8 << 20;
+/// Side of the square that is transposed at a time: one cache line of f32.
+const SQUARE_SIDE: usize = LINE_BYTES / size_of::<f32>();
+
+/// A tensor in an open file.
+#[derive(Clone, Copy)]
+pub(super) struct TensorReader<'a> {
+    pub(super) file: &'a WeightFile,
+    /// The name of the tensor in errors.
+    pub(super) name: &'a str,
+    pub(super) stored: &'a TensorHeader,
+}
+
+/// Rows of a stored matrix, `[rows, depth]`, and the range of columns that they become in the transposed matrix.
+struct Panel<'a> {
+    bytes: &'a [u8],
+    dtype: Dtype,
+    depth: usize,
+    columns: Range<usize>,
+}
+
+// === impl TensorReader ===
+
+impl TensorReader<'_> {
+    /// Fills `values` with the tensor's elements from the index `first` on, in stored order.
+    pub(super) fn read_into<T: WeightNumber>(self, first: usize, values: &mut [T]) -> Result<()> {
+        let element_bytes = self.stored.element_bytes();
+        let start = self.stored.start + (first * self.stored.dtype.bitsize() / 8) as u64;
+
+        values.par_chunks_mut(READ_BYTES / element_bytes).enumerate().try_for_each(|(chunk, values)| {
+            let mut bytes = vec![0; values.len() * element_bytes];
+            self.file.read(self.name, start + (chunk * READ_BYTES) as u64, &mut bytes)?;
+
+            let is_finite = T::read(self.stored.dtype, &bytes, values);
+            if is_finite { Ok(()) } else { Err(self.not_finite()) }
+        })
+    }
+
+    /// Reads a range of the tensor's elements in f32.
+    pub(super) fn read_range(self, range: Range<usize>) -> Result<Vec<f32>> {
+        let mut values = vec![0.0; range.len()];
+        self.read_into(range.start, &mut values)?;
+        Ok(values)
+    }
+
+    /// Reads a slice in panels of whole rows, adds the update of an adapter if there is one, and writes the rows as
+    /// columns of `packed`.
+    pub(super) fn pack(self, slice: &MatrixSlice, update: Option<&LowRank>, packed: &mut PackedWeights) -> Result<()> {
+        let depth = slice.columns.len();
+        let row_bytes = depth * self.stored.element_bytes();
+        let panel_rows = (PANEL_BYTES / row_bytes.max(1)).next_multiple_of(SQUARE_SIDE);
+
+        let mut bytes = Vec::new();
+        for (rows, first_column) in slice.rows.pieces(panel_rows) {
+            bytes.resize(rows.len() * row_bytes, 0);
+            // the numbers are checked below, while they are converted
+            self.read_panel(slice, rows.start, &mut bytes, |_| true)?;
+
+            let columns = first_column..first_column + rows.len();
+            let merged = update.map(|update| self.merge(update, &bytes, &rows, &slice.columns));
+            let panel = match &merged {
+                Some(merged) => Panel { bytes: merged, dtype: Dtype::F32, depth, columns },
+                None => Panel { bytes: &bytes, dtype: self.stored.dtype, depth, columns },
+            };
+
+            let is_finite = match packed.strips() {
+                Strips::F32(strips) => panel.write_strips(strips),
+                Strips::Half(strips) => panel.write_strips(strips),
+            };
+            if !is_finite {
+                return Err(self.not_finite());
+            }
+        }
+        Ok(())
+    }
+
+    /// Fills `panel` with rows of a slice, from `first_row` on. Checks each chunk with `is_finite` directly after it is
+    /// read, while it is in the cache.
+    pub(super) fn read_panel(
+        self,
+        slice: &MatrixSlice,
+        first_row: usize,
+        panel: &mut [u8],
+        is_finite: impl Fn(&[u8]) -> bool + Sync,
+    ) -> Result<()> {
+        let element_bytes = self.stored.element_bytes();
+        let [_, stored_columns] = slice.shape;
+        let position =
+            |row: usize| self.stored.start + ((row * stored_columns + slice.columns.start) * element_bytes) as u64;
+
+        // whole rows are contiguous in the file, so one read can take several
+        let row_bytes = slice.columns.len() * element_bytes;
+        let has_whole_rows = slice.columns.len() == stored_columns;
+        let chunk_bytes = if has_whole_rows { READ_BYTES.next_multiple_of(row_bytes) } else { row_bytes };
+        let chunk_rows = chunk_bytes / row_bytes;
+
+        panel.par_chunks_mut(chunk_bytes).enumerate().try_for_each(|(chunk, bytes)| {
+            self.file.read(self.name, position(first_row + chunk * chunk_rows), bytes)?;
+            if is_finite(bytes) { Ok(()) } else { Err(self.not_finite()) }
+        })
+    }
+
+    /// Adds an update to stored numbers, which are these rows and columns of the matrix. Returns the bytes of f32
+    /// numbers.
+    pub(super) fn merge(self, update: &LowRank, bytes: &[u8], rows: &Range<usize>, columns: &Range<usize>) -> Vec<u8> {
+        let mut values = vec![0.0; rows.len() * columns.len()];
+        // numbers that are not finite stay so, and are found later
+        convert(self.stored.dtype, bytes, &mut values);
+        update.add_to(rows, columns, &mut values);
+        values.into_iter().flat_map(f32::to_le_bytes).collect()
+    }
+
+    /// Returns the error for a number that is not finite.
+    pub(super) fn not_finite(self) -> Error {
+        self.file.tensor_error(self.name, "holds a number that is not finite (NaN or infinite)")
+    }
+}
+
+// === impl Panel ===
+
+impl Panel<'_> {
+    /// Writes the panel to the strips that it overlaps. Returns false if a number is not finite.
+    fn write_strips<'a, T: WeightNumber + 'a>(&self, strips: impl ParallelIterator<Item = Strip<'a, T>>) -> bool {
+        strips.map(|strip| self.write_strip(strip.columns, strip.values)).reduce(|| true, |a, b| a && b)
+    }
+
+    /// Writes the overlap of the panel and a strip `[depth, columns]` to the strip. Returns false if a number is not
+    /// finite.
+    fn write_strip<T: WeightNumber>(&self, columns: Range<usize>, strip: &mut [T]) -> bool {
+        let element_bytes = self.dtype.bitsize() / 8;
+        let row_bytes = self.depth * element_bytes;
+        let width = strip.len() / self.depth;
+        let overlap = columns.start.max(self.columns.start)..columns.end.min(self.columns.end);
+
+        let mut is_finite = true;
+        for start in overlap.clone().step_by(SQUARE_SIDE) {
+            let count = SQUARE_SIDE.min(overlap.end - start);
+            let rows = &self.bytes[(start - self.columns.start) * row_bytes..][..count * row_bytes];
+
+            for (part, strip) in strip.chunks_mut(width * SQUARE_SIDE).enumerate() {
+                let height = strip.len() / width;
+                let mut square = [[T::default(); SQUARE_SIDE]; SQUARE_SIDE];
+                for (values, row) in square.iter_mut().zip(rows.chunks_exact(row_bytes)) {
+                    let bytes = &row[part * SQUARE_SIDE * element_bytes..][..height * element_bytes];
+                    is_finite &= T::read(self.dtype, bytes, &mut values[..height]);
+                }
+
+                // column k of the square becomes row k of the strip
+                for (k, to) in strip.chunks_exact_mut(width).enumerate() {
+                    let to = to[start - columns.start..].iter_mut();
+                    to.zip(&square[..count]).for_each(|(to, values)| *to = values[k]);
+                }
+            }
+        }
+        is_finite
+    }
+}

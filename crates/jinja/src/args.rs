@@ -3,108 +3,118 @@
 use minijinja::Value;
 use minijinja::value::{Kwargs, Rest};
 
-use super::value::{Result, as_int, defined, fail, kind};
+use crate::error::{Result, invalid_operation};
+use crate::value::{as_int, check_defined, py_type};
 
-/// Positional and keyword arguments.
+/// The arguments of a call of a filter, test, method or function.
 #[derive(Clone, Default)]
-pub(super) struct Args {
-    list: Vec<Value>,
-    named: Vec<(String, Value)>,
+pub(crate) struct Arguments {
+    pub(crate) positional: Vec<Value>,
+    pub(crate) keyword: Vec<(String, Value)>,
 }
 
-// === impl Args ===
+// === impl Arguments ===
 
-impl Args {
-    pub(super) fn new(list: Rest<Value>, kwargs: &Kwargs) -> Result<Self> {
-        let named = kwargs.args().map(|name| Ok((name.to_owned(), kwargs.get::<Value>(name)?)));
-        Ok(Self { named: named.collect::<Result<_>>()?, list: list.0 })
+impl Arguments {
+    pub(crate) fn new(positional: Rest<Value>, kwargs: &Kwargs) -> Result<Self> {
+        let keyword = kwargs.args().map(|name| Ok((name.to_owned(), kwargs.get::<Value>(name)?)));
+        Ok(Self { positional: positional.0, keyword: keyword.collect::<Result<_>>()? })
     }
 
     /// Creates keyword arguments from the pairs whose key is a string.
-    pub(super) fn named(pairs: Vec<(Value, Value)>) -> Self {
-        let named = pairs.into_iter().filter_map(|(name, value)| Some((name.as_str()?.to_owned(), value)));
-        Self { list: Vec::new(), named: named.collect() }
-    }
-
-    pub(super) fn split(self) -> (Vec<Value>, Vec<(String, Value)>) {
-        (self.list, self.named)
+    pub(crate) fn from_pairs(pairs: Vec<(Value, Value)>) -> Self {
+        let keyword = pairs.into_iter().filter_map(|(name, value)| Some((name.as_str()?.to_owned(), value)));
+        Self { positional: Vec::new(), keyword: keyword.collect() }
     }
 
     /// Returns the arguments of a function that takes any number of them, but no keyword arguments.
-    pub(super) fn positional(self, function: &str) -> Result<Vec<Value>> {
-        match self.named.first() {
-            Some((name, _)) => Err(fail(format!("{function}() got an unexpected keyword argument '{name}'"))),
-            None => Ok(self.list),
+    pub(crate) fn into_positional(self, function: &str) -> Result<Vec<Value>> {
+        match self.keyword.first() {
+            Some((name, _)) => Err(unexpected_keyword(function, name)),
+            None => Ok(self.positional),
         }
     }
 
     /// Takes the first positional argument.
-    pub(super) fn shift(&mut self) -> Option<Value> {
-        if self.list.is_empty() { None } else { Some(self.list.remove(0)) }
+    pub(crate) fn pop_front(&mut self) -> Option<Value> {
+        if self.positional.is_empty() { None } else { Some(self.positional.remove(0)) }
     }
 
-    /// Binds the arguments to these parameters. The first `required` have no default.
-    pub(super) fn bind<const N: usize>(
+    /// Returns the argument for each parameter. The first `required` parameters must have one.
+    pub(crate) fn bind<const N: usize>(
         self,
         function: &str,
         parameters: [&str; N],
         required: usize,
     ) -> Result<[Option<Value>; N]> {
-        if self.list.len() > N {
-            return Err(fail(format!("{function}() takes at most {N} arguments, {} are given", self.list.len())));
+        let count = self.positional.len();
+        if count > N {
+            return Err(invalid_operation(format!("{function}() takes at most {N} arguments, {count} are given")));
         }
-        let mut bound = [const { None }; N];
-        for (place, value) in bound.iter_mut().zip(self.list) {
-            *place = Some(value);
+
+        let mut slots = [const { None }; N];
+        for (slot, value) in slots.iter_mut().zip(self.positional) {
+            *slot = Some(value);
         }
-        for (name, value) in self.named {
-            let Some(at) = parameters.iter().position(|parameter| **parameter == name) else {
-                return Err(fail(format!("{function}() got an unexpected keyword argument '{name}'")));
+        for (name, value) in self.keyword {
+            let Some(index) = parameters.iter().position(|parameter| **parameter == name) else {
+                return Err(unexpected_keyword(function, &name));
             };
-            if bound[at].replace(value).is_some() {
-                return Err(fail(format!("{function}() got multiple values for argument '{name}'")));
+            if slots[index].replace(value).is_some() {
+                return Err(invalid_operation(format!("{function}() got multiple values for argument '{name}'")));
             }
         }
-        match bound.iter().take(required).position(Option::is_none) {
-            Some(at) => Err(fail(format!("{function}() missing required argument '{}'", parameters[at]))),
-            None => Ok(bound),
+
+        if let Some(index) = slots.iter().take(required).position(Option::is_none) {
+            return Err(invalid_operation(format!("{function}() missing required argument '{}'", parameters[index])));
         }
+        Ok(slots)
     }
 
     /// Checks that there are no arguments.
-    pub(super) fn none(self, function: &str) -> Result<()> {
+    pub(crate) fn expect_empty(self, function: &str) -> Result<()> {
         self.bind::<0>(function, [], 0).map(|_| ())
     }
 }
 
-/// Returns the value of an integer.
-pub(super) fn integer(value: &Value) -> Result<i128> {
-    as_int(value).ok_or_else(|| wrong("an integer", value))
+/// Returns the value of an argument that must be an integer.
+pub(crate) fn expect_int(value: &Value) -> Result<i128> {
+    as_int(value).ok_or_else(|| type_error("an integer", value))
+}
+
+/// Returns the value of an argument that must be a string.
+pub(crate) fn expect_str(value: &Value) -> Result<&str> {
+    value.as_str().ok_or_else(|| type_error("a string", value))
 }
 
 /// Returns an integer argument, or its default.
-pub(super) fn int(value: Option<Value>, default: i128) -> Result<i128> {
-    value.map_or(Ok(default), |value| integer(&value))
-}
-
-/// Returns the value of a string.
-pub(super) fn text(value: &Value) -> Result<&str> {
-    value.as_str().ok_or_else(|| wrong("a string", value))
-}
-
-/// Returns a string argument; `None` if it is missing or none.
-pub(super) fn optional_text(value: Option<Value>) -> Result<Option<String>> {
-    value.filter(|value| !value.is_none()).map(|value| text(&value).map(str::to_owned)).transpose()
+pub(crate) fn int_or(argument: Option<Value>, default: i128) -> Result<i128> {
+    argument.map_or(Ok(default), |value| expect_int(&value))
 }
 
 /// Returns the truth value of an argument, or its default.
-pub(super) fn flag(value: Option<Value>, default: bool) -> bool {
-    value.map_or(default, |value| value.is_true())
+pub(crate) fn bool_or(argument: Option<Value>, default: bool) -> bool {
+    argument.map_or(default, |value| value.is_true())
 }
 
-pub(super) fn wrong(expected: &str, found: &Value) -> minijinja::Error {
-    match defined(found) {
+/// Returns a string argument; `None` if it is missing or `none`.
+pub(crate) fn optional_str(argument: Option<Value>) -> Result<Option<String>> {
+    non_none(argument).map(|value| expect_str(&value).map(str::to_owned)).transpose()
+}
+
+/// Treats an argument that is `none` as missing.
+pub(crate) fn non_none(argument: Option<Value>) -> Option<Value> {
+    argument.filter(|value| !value.is_none())
+}
+
+/// Creates the error for an argument of the wrong type.
+pub(crate) fn type_error(expected: &str, found: &Value) -> minijinja::Error {
+    match check_defined(found) {
         Err(error) => error,
-        Ok(()) => fail(format!("expected {expected}, got '{}'", kind(found).name())),
+        Ok(()) => invalid_operation(format!("expected {expected}, got '{}'", py_type(found).name())),
     }
+}
+
+fn unexpected_keyword(function: &str, name: &str) -> minijinja::Error {
+    invalid_operation(format!("{function}() got an unexpected keyword argument '{name}'"))
 }

@@ -1,6 +1,10 @@
 //! Errors of compiling and of rendering a template.
 
+use std::borrow::Cow;
 use std::error::Error as _;
+
+/// The result of an operation inside a template.
+pub(crate) type Result<T> = std::result::Result<T, minijinja::Error>;
 
 /// A template is invalid, too large, or uses a construct that is not supported. The message says which.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,6 +26,11 @@ pub enum RenderError {
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct RaisedException(pub(crate) String);
+
+/// Creates the error for an operation that raises an exception in Python.
+pub(crate) fn invalid_operation(message: impl Into<Cow<'static, str>>) -> minijinja::Error {
+    minijinja::Error::new(minijinja::ErrorKind::InvalidOperation, message)
+}
 
 // === impl CompileError ===
 

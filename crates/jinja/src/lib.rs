@@ -12,20 +12,21 @@
 //! - Templates come with checkpoints, so they may be wrong or hostile. Their time, memory and stack are limited.
 
 mod args;
+mod builtins;
 mod date;
 mod environment;
 mod error;
 mod filter;
-mod format;
-mod json;
+mod function;
+mod limits;
 mod method;
 mod number;
-mod object;
 mod operator;
+mod percent;
+mod predicate;
 mod source;
 mod strings;
 mod template;
-mod test;
 mod translate;
 mod value;
 

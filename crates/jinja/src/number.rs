@@ -1,135 +1,102 @@
-//! Parses, rounds and formats numbers like Python.
-
-use std::cmp::Ordering;
+//! Parses, truncates and rounds numbers like Python.
 
 use minijinja::Value;
 
-use super::strings::is_space;
-use super::value::{Kind, Result, as_float, as_int, fail, int, kind};
+use crate::error::{Result, invalid_operation};
+use crate::limits::MAX_FLOAT_AS_INT;
+use crate::strings::is_space;
+use crate::value::{as_float, as_int, float_repr, int_value, py_type};
 
-/// Returns the shortest text that parses to the same number, in the format of Python's `repr`.
-pub(super) fn float_text(number: f64) -> String {
-    if number.is_nan() {
-        return "nan".to_owned();
-    }
-    if number.is_infinite() {
-        return if number > 0.0 { "inf" } else { "-inf" }.to_owned();
-    }
-    // Rust uses the same digits and the same range for exponents, but writes exponents differently
-    let text = format!("{number:?}");
-    match text.split_once('e') {
-        Some((digits, exponent)) => {
-            let (sign, exponent) = exponent.strip_prefix('-').map_or(('+', exponent), |rest| ('-', rest));
-            format!("{digits}e{sign}{exponent:0>2}")
-        }
-        None => text,
-    }
-}
+/// Rounding to more decimal places than this leaves a float unchanged.
+const MAX_ROUNDED_DIGITS: i128 = 322;
 
-/// Compares two numbers. The outer `None` means that one of them is not a number, the inner one that one is NaN.
-pub(super) fn compare_floats(a: Kind<'_>, b: Kind<'_>) -> Option<Option<Ordering>> {
-    let whole = |number: &Kind<'_>| match number {
-        Kind::Bool(value) => Some(i128::from(*value)),
-        Kind::Int(number) => Some(*number),
-        _ => None,
-    };
-    match (&a, &b) {
-        (Kind::Float(a), Kind::Float(b)) => Some(a.partial_cmp(b)),
-        (Kind::Float(a), b) => Some(compare_int(whole(b)?, *a).map(Ordering::reverse)),
-        (a, Kind::Float(b)) => Some(compare_int(whole(a)?, *b)),
-        (a, b) => Some(Some(whole(a)?.cmp(&whole(b)?))),
-    }
-}
-
-/// Compares an integer with a float without rounding the integer.
-fn compare_int(a: i128, b: f64) -> Option<Ordering> {
-    if b.is_nan() {
-        return None;
-    }
-    if b.abs() >= 1e38 {
-        return Some(if b > 0.0 { Ordering::Less } else { Ordering::Greater });
-    }
-    let whole = b.trunc() as i128;
-    Some(a.cmp(&whole).then(0.0f64.partial_cmp(&b.fract())?))
-}
-
-/// `int(value)` of a float.
-pub(super) fn truncate(number: f64) -> Result<i128> {
-    if number.is_finite() && number.abs() < 1e38 {
+/// `int(number)`.
+pub(crate) fn truncate(number: f64) -> Result<i128> {
+    if number.is_finite() && number.abs() < MAX_FLOAT_AS_INT {
         Ok(number.trunc() as i128)
     } else {
-        Err(fail(format!("cannot convert float {} to an integer", float_text(number))))
+        Err(invalid_operation(format!("cannot convert float {} to an integer", float_repr(number))))
     }
 }
 
 /// `int(text, base)`. Accepts surrounding whitespace, a sign, underscores between digits, and a prefix if the base
-/// allows one.
-pub(super) fn parse_int(text: &str, base: u32) -> Option<i128> {
+/// allows one. With base 0, the prefix selects the base.
+pub(crate) fn parse_int(text: &str, base: u32) -> Option<i128> {
     let text = text.trim_matches(is_space);
-    let (negative, text) = match text.strip_prefix(['-', '+']) {
-        Some(rest) => (text.starts_with('-'), rest),
-        None => (false, text),
-    };
-    let lower = text.get(..2).map(str::to_ascii_lowercase);
-    let prefixed = match (base, lower.as_deref()) {
-        (0 | 16, Some("0x")) => Some(16),
-        (0 | 8, Some("0o")) => Some(8),
-        (0 | 2, Some("0b")) => Some(2),
-        _ => None,
-    };
-    let zeros = base == 0 && text.len() > 1 && text.starts_with('0') && text.contains(|c| c != '0' && c != '_');
-    let (base, digits) = match prefixed {
-        Some(base) => (base, text[2..].strip_prefix('_').unwrap_or(&text[2..])),
-        None if zeros => return None,
-        None => (if base == 0 { 10 } else { base }, text),
-    };
-    let groups = digits.split('_').all(|group| !group.is_empty());
-    let digits: String = digits.chars().filter(|c| *c != '_').collect();
-    if !groups || digits.starts_with(['+', '-']) || !(2..=36).contains(&base) {
+    let is_negative = text.starts_with('-');
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let (base, digits) = split_base_prefix(unsigned, base)?;
+
+    let has_stray_underscore = digits.split('_').any(str::is_empty);
+    if has_stray_underscore || digits.starts_with(['+', '-']) || !(2..=36).contains(&base) {
         return None;
     }
-    let number = i128::from_str_radix(&digits, base).ok()?;
-    Some(if negative { -number } else { number })
+
+    let magnitude = i128::from_str_radix(&digits.replace('_', ""), base).ok()?;
+    Some(if is_negative { -magnitude } else { magnitude })
 }
 
-/// `float(text)`.
-pub(super) fn parse_float(text: &str) -> Option<f64> {
-    let text = text.trim_matches(is_space);
-    let groups = text.split('_').collect::<Vec<_>>();
-    let digit = |c: char| c.is_ascii_digit();
-    if !groups.windows(2).all(|pair| pair[0].ends_with(digit) && pair[1].starts_with(digit)) {
+/// Returns the base of an unsigned number, and its digits without a prefix such as `0x`.
+fn split_base_prefix(text: &str, base: u32) -> Option<(u32, &str)> {
+    let prefix = text.get(..2).map(str::to_ascii_lowercase);
+    let after_prefix = || text[2..].strip_prefix('_').unwrap_or(&text[2..]);
+
+    match (base, prefix.as_deref()) {
+        (0 | 16, Some("0x")) => Some((16, after_prefix())),
+        (0 | 8, Some("0o")) => Some((8, after_prefix())),
+        (0 | 2, Some("0b")) => Some((2, after_prefix())),
+        // Python refuses leading zeros, as in `010`, unless the number is zero
+        (0, _) if text.starts_with('0') && text.contains(|c| c != '0' && c != '_') => None,
+        (0, _) => Some((10, text)),
+        _ => Some((base, text)),
+    }
+}
+
+/// `float(text)`. Accepts surrounding whitespace, and underscores between digits.
+pub(crate) fn parse_float(text: &str) -> Option<f64> {
+    let groups: Vec<&str> = text.trim_matches(is_space).split('_').collect();
+    let is_digit = |c: char| c.is_ascii_digit();
+    if !groups.windows(2).all(|pair| pair[0].ends_with(is_digit) && pair[1].starts_with(is_digit)) {
         return None;
     }
     groups.concat().parse().ok()
 }
 
-/// `round(number, digits)`: rounds the exact decimal value half to even.
-pub(super) fn round(value: &Value, digits: i128) -> Result<Value> {
+/// `round(value, digits)`: rounds the exact decimal value half to even.
+pub(crate) fn round(value: &Value, digits: i128) -> Result<Value> {
     if let Some(number) = as_int(value) {
-        if digits >= 0 {
-            return Ok(int(number));
-        }
-        let Some(unit) = u32::try_from(-digits).ok().and_then(|digits| 10i128.checked_pow(digits)) else {
-            return Ok(int(0));
-        };
-        let (floor, rest) = (number.div_euclid(unit), number.rem_euclid(unit));
-        let up = rest * 2 > unit || (rest * 2 == unit && floor % 2 != 0);
-        return Ok(int((floor + i128::from(up)) * unit));
+        return Ok(int_value(round_int(number, digits)));
     }
-    let Some(number) = as_float(value) else {
-        return Err(fail(format!("type {} cannot be rounded", kind(value).name())));
-    };
-    if !number.is_finite() || digits > 322 {
-        return Ok(Value::from(number));
+    match as_float(value) {
+        Some(number) => Ok(Value::from(round_float(number, digits))),
+        None => Err(invalid_operation(format!("type {} cannot be rounded", py_type(value).name()))),
     }
+}
+
+fn round_int(number: i128, digits: i128) -> i128 {
     if digits >= 0 {
-        // the standard library formats the exact value of a float, rounded half to even
-        let text = format!("{number:.*}", usize::try_from(digits).unwrap_or(0));
-        return Ok(Value::from(text.parse().unwrap_or(number)));
+        return number;
     }
+    let Some(unit) = u32::try_from(-digits).ok().and_then(|exponent| 10i128.checked_pow(exponent)) else { return 0 };
+
+    let quotient = number.div_euclid(unit);
+    let remainder = number.rem_euclid(unit);
+    let rounds_up = remainder * 2 > unit || (remainder * 2 == unit && quotient % 2 != 0);
+    (quotient + i128::from(rounds_up)) * unit
+}
+
+fn round_float(number: f64, digits: i128) -> f64 {
+    if !number.is_finite() || digits > MAX_ROUNDED_DIGITS {
+        return number;
+    }
+    if let Ok(digits) = usize::try_from(digits) {
+        // the standard library formats the exact value of a float, rounded half to even
+        return format!("{number:.digits$}").parse().unwrap_or(number);
+    }
+
     let unit = 10f64.powi(i32::try_from(-digits).unwrap_or(400).min(400));
     if unit.is_infinite() {
-        return Ok(Value::from(0f64.copysign(number)));
+        return 0f64.copysign(number);
     }
-    Ok(Value::from((number / unit).round_ties_even() * unit))
+    (number / unit).round_ties_even() * unit
 }

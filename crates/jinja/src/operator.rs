@@ -1,234 +1,244 @@
-//! Operators that the engine implements differently than Python.
+//! Operators that minijinja implements differently than Python.
+
+use std::cmp::Ordering;
 
 use minijinja::Value;
 use minijinja::value::Tuple;
 
-use super::args;
-use super::filter::escape;
-use super::format;
-use super::method;
-use super::object::{BoundMethod, Range};
-use super::value::{Kind, MAX_TEXT, Result, as_float, as_int, compare, defined, fail, int, items, kind, length, text};
+use crate::args::expect_int;
+use crate::error::{Result, invalid_operation};
+use crate::limits::{MAX_ITEMS, MAX_TEXT_BYTES, check_text_size};
+use crate::percent;
+use crate::strings::escape_html;
+use crate::value::{
+    PyType, Range, as_float, as_int, check_defined, check_hashable, check_iterable, compare, int_value, items, length,
+    py_type, to_str,
+};
 
-/// Maximum number of items that one operator can create.
-const MAX_ITEMS: usize = 1 << 20;
+// === arithmetic ===
 
-/// `a + b`.
-pub(super) fn add(a: &Value, b: &Value) -> Result<Value> {
-    match (kind(a), kind(b)) {
-        (Kind::Str(x), Kind::Str(y)) if a.is_safe() || b.is_safe() => {
-            let [x, y] = [(a, x), (b, y)].map(|(of, text)| if of.is_safe() { text.to_owned() } else { escape(text) });
-            Ok(Value::from_safe_string(x + &y))
+/// `left + right`.
+pub(crate) fn add(left: &Value, right: &Value) -> Result<Value> {
+    match (py_type(left), py_type(right)) {
+        // Jinja's `Markup` escapes the plain strings that are added to it
+        (PyType::Str(left_text), PyType::Str(right_text)) if left.is_safe() || right.is_safe() => {
+            let markup = |value: &Value, text: &str| if value.is_safe() { text.to_owned() } else { escape_html(text) };
+            Ok(Value::from_safe_string(markup(left, left_text) + &markup(right, right_text)))
         }
-        (Kind::Str(x), Kind::Str(y)) => Ok(Value::from([x, y].concat())),
-        (Kind::List, Kind::List) => Ok(Value::from([items(a)?, items(b)?].concat())),
-        (Kind::Tuple, Kind::Tuple) => Ok(Value::from(Tuple::from([items(a)?, items(b)?].concat()))),
-        _ => numbers("+", [a, b], i128::checked_add, |a, b| a + b),
+        (PyType::Str(left), PyType::Str(right)) => Ok(Value::from([left, right].concat())),
+        (PyType::List, PyType::List) => Ok(Value::from([items(left)?, items(right)?].concat())),
+        (PyType::Tuple, PyType::Tuple) => Ok(Value::from(Tuple::from([items(left)?, items(right)?].concat()))),
+        _ => apply_to_numbers("+", left, right, i128::checked_add, |left, right| left + right),
     }
 }
 
-/// `a * b`.
-pub(super) fn multiply(a: &Value, b: &Value) -> Result<Value> {
-    let (of, times) = match (kind(a), kind(b)) {
-        (Kind::Str(_) | Kind::List | Kind::Tuple, _) => (a, b),
-        (_, Kind::Str(_) | Kind::List | Kind::Tuple) => (b, a),
-        _ => return numbers("*", [a, b], i128::checked_mul, |a, b| a * b),
-    };
-    let times = usize::try_from(args::integer(times)?.max(0)).unwrap_or(usize::MAX);
-    let (size, most) = match of.as_str() {
-        Some(text) => (text.len(), MAX_TEXT),
-        None => (length(of).unwrap_or(0), MAX_ITEMS),
-    };
-    if size.saturating_mul(times) > most {
-        return Err(fail("an operator makes something too large"));
+/// `a + b + c`.
+pub(crate) fn sum(operands: &[Value]) -> Result<Value> {
+    let is_plain_string = |operand: &Value| matches!(py_type(operand), PyType::Str(_)) && !operand.is_safe();
+    if operands.iter().all(is_plain_string) {
+        return concat(operands);
     }
+
+    let (first, rest) = operands.split_first().ok_or_else(|| invalid_operation("nothing to add"))?;
+    rest.iter().try_fold(first.clone(), |sum, operand| add(&sum, operand))
+}
+
+/// `a ~ b ~ c`.
+pub(crate) fn concat(operands: &[Value]) -> Result<Value> {
+    let mut out = String::new();
+    for operand in operands {
+        out.push_str(&to_str(operand)?);
+        check_text_size(out.len())?;
+    }
+    Ok(Value::from(out))
+}
+
+/// `left * right`.
+pub(crate) fn multiply(left: &Value, right: &Value) -> Result<Value> {
+    match (py_type(left), py_type(right)) {
+        (PyType::Str(_) | PyType::List | PyType::Tuple, _) => repeat(left, right),
+        (_, PyType::Str(_) | PyType::List | PyType::Tuple) => repeat(right, left),
+        _ => apply_to_numbers("*", left, right, i128::checked_mul, |left, right| left * right),
+    }
+}
+
+/// Repeats a string, a list or a tuple.
+fn repeat(sequence: &Value, times: &Value) -> Result<Value> {
+    let times = usize::try_from(expect_int(times)?.max(0)).unwrap_or(usize::MAX);
+    let (size, max_size) = match sequence.as_str() {
+        Some(text) => (text.len(), MAX_TEXT_BYTES),
+        None => (length(sequence).unwrap_or(0), MAX_ITEMS),
+    };
+    if size.saturating_mul(times) > max_size {
+        return Err(invalid_operation("an operator makes something too large"));
+    }
+
     let times = if size == 0 { 0 } else { times };
-    if let Some(text) = of.as_str() {
+    if let Some(text) = sequence.as_str() {
         return Ok(Value::from(text.repeat(times)));
     }
-    let repeated: Vec<Value> = items(of)?.iter().cycle().take(size * times).cloned().collect();
-    Ok(if matches!(kind(of), Kind::Tuple) { Tuple::from(repeated).into() } else { repeated.into() })
+
+    let repeated: Vec<Value> = items(sequence)?.iter().cycle().take(size * times).cloned().collect();
+    Ok(if matches!(py_type(sequence), PyType::Tuple) { Tuple::from(repeated).into() } else { repeated.into() })
 }
 
-/// `a % b`.
-pub(super) fn modulo(a: &Value, b: &Value) -> Result<Value> {
-    if let Kind::Str(format) = kind(a) {
-        return format::percent(format, b).map(Value::from);
+/// `left % right`. The remainder has the sign of the divisor. With a string on the left, this formats.
+pub(crate) fn modulo(left: &Value, right: &Value) -> Result<Value> {
+    if let PyType::Str(format) = py_type(left) {
+        return percent::format(format, right).map(Value::from);
     }
-    if as_float(b) == Some(0.0) && as_float(a).is_some() {
-        return Err(fail("modulo by zero"));
+    if as_float(right) == Some(0.0) && as_float(left).is_some() {
+        return Err(invalid_operation("modulo by zero"));
     }
-    let whole = |a: i128, b: i128| {
-        let rest = a.checked_rem(b)?;
-        Some(if rest != 0 && (rest < 0) != (b < 0) { rest + b } else { rest })
-    };
-    numbers("%", [a, b], whole, |a, b| {
-        let rest = a % b;
-        if rest == 0.0 {
-            return 0f64.copysign(b);
-        }
-        if (rest < 0.0) == (b < 0.0) { rest } else { rest + b }
-    })
+    apply_to_numbers("%", left, right, int_modulo, float_modulo)
 }
 
-/// Applies an operator to two numbers.
-fn numbers(
-    op: &str,
-    [a, b]: [&Value; 2],
-    whole: fn(i128, i128) -> Option<i128>,
-    float: fn(f64, f64) -> f64,
+fn int_modulo(dividend: i128, divisor: i128) -> Option<i128> {
+    let remainder = dividend.checked_rem(divisor)?;
+    Some(if remainder != 0 && (remainder < 0) != (divisor < 0) { remainder + divisor } else { remainder })
+}
+
+fn float_modulo(dividend: f64, divisor: f64) -> f64 {
+    let remainder = dividend % divisor;
+    if remainder == 0.0 {
+        return 0f64.copysign(divisor);
+    }
+    if (remainder < 0.0) == (divisor < 0.0) { remainder } else { remainder + divisor }
+}
+
+/// `-value`.
+pub(crate) fn negate(value: &Value) -> Result<Value> {
+    match py_type(value) {
+        PyType::Float(number) => Ok(Value::from(-number)),
+        _ => expect_int(value).map(|number| int_value(-number)),
+    }
+}
+
+/// Applies `int_op` to two integers, and `float_op` to any other two numbers. `symbol` names the operator in errors.
+fn apply_to_numbers(
+    symbol: &str,
+    left: &Value,
+    right: &Value,
+    int_op: fn(i128, i128) -> Option<i128>,
+    float_op: fn(f64, f64) -> f64,
 ) -> Result<Value> {
-    if let (Some(x), Some(y)) = (as_int(a), as_int(b)) {
-        return whole(x, y).map(int).ok_or_else(|| fail("an integer beyond 128 bits"));
+    if let (Some(left), Some(right)) = (as_int(left), as_int(right)) {
+        return int_op(left, right).map(int_value).ok_or_else(|| invalid_operation("an integer beyond 128 bits"));
     }
-    if let (Some(x), Some(y)) = (as_float(a), as_float(b)) {
-        return Ok(Value::from(float(x, y)));
+    if let (Some(left), Some(right)) = (as_float(left), as_float(right)) {
+        return Ok(Value::from(float_op(left, right)));
     }
-    defined(a)?;
-    defined(b)?;
-    Err(fail(format!("unsupported operand types for {op}: '{}' and '{}'", kind(a).name(), kind(b).name())))
+
+    check_defined(left)?;
+    check_defined(right)?;
+    let left = py_type(left).name();
+    let right = py_type(right).name();
+    Err(invalid_operation(format!("unsupported operand types for {symbol}: '{left}' and '{right}'")))
 }
 
-/// Evaluates a comparison, such as `a < b`.
-pub(super) fn holds(op: &str, a: &Value, b: &Value) -> Result<bool> {
-    Ok(match op {
-        "==" => a == b,
-        "!=" => a != b,
-        "<" => compare(a, b)?.is_some_and(std::cmp::Ordering::is_lt),
-        "<=" => compare(a, b)?.is_some_and(std::cmp::Ordering::is_le),
-        ">" => compare(a, b)?.is_some_and(std::cmp::Ordering::is_gt),
-        ">=" => compare(a, b)?.is_some_and(std::cmp::Ordering::is_ge),
-        "in" => contains(b, a)?,
-        _ => !contains(b, a)?,
+// === comparisons ===
+
+/// Evaluates a comparison, such as `left < right`.
+pub(crate) fn compare_with(symbol: &str, left: &Value, right: &Value) -> Result<bool> {
+    Ok(match symbol {
+        "==" => left == right,
+        "!=" => left != right,
+        "<" => compare(left, right)?.is_some_and(Ordering::is_lt),
+        "<=" => compare(left, right)?.is_some_and(Ordering::is_le),
+        ">" => compare(left, right)?.is_some_and(Ordering::is_gt),
+        ">=" => compare(left, right)?.is_some_and(Ordering::is_ge),
+        "in" => contains(right, left)?,
+        // "not in"
+        _ => !contains(right, left)?,
     })
+}
+
+/// Evaluates a chain of comparisons, as in `a < b < c`. `rest` alternates the symbols of operators and their operands.
+pub(crate) fn compare_chain(first: &Value, rest: &[Value]) -> Result<bool> {
+    let mut left = first;
+    for [symbol, right] in rest.as_chunks().0 {
+        if !compare_with(symbol.as_str().unwrap_or_default(), left, right)? {
+            return Ok(false);
+        }
+        left = right;
+    }
+    Ok(true)
 }
 
 /// `item in container`.
-pub(super) fn contains(container: &Value, item: &Value) -> Result<bool> {
-    match kind(container) {
-        Kind::Str(text) => match item.as_str() {
-            Some(part) => Ok(text.contains(part)),
-            None => Err(fail(format!("'in <string>' requires string as left operand, not {}", kind(item).name()))),
+fn contains(container: &Value, item: &Value) -> Result<bool> {
+    match py_type(container) {
+        PyType::Str(text) => match item.as_str() {
+            Some(substring) => Ok(text.contains(substring)),
+            None => {
+                let item_type = py_type(item).name();
+                Err(invalid_operation(format!("'in <string>' requires string as left operand, not {item_type}")))
+            }
         },
-        Kind::Dict => {
-            super::value::check_key(item)?;
+        PyType::Dict => {
+            check_hashable(item)?;
             Ok(items(container)?.contains(item))
         }
         _ => Ok(items(container)?.contains(item)),
     }
 }
 
-/// `value.name`, if `name` is a method of any type. Attributes take precedence over items.
-pub(super) fn attribute(of: &Value, name: &str) -> Result<Value> {
-    defined(of)?;
-    if let Some(name) = method::named(of, name) {
-        return Ok(Value::from_object(BoundMethod { of: of.clone(), name }));
-    }
-    of.get_attr(name)
-}
-
-/// `value[key]`. Items take precedence over attributes.
-pub(super) fn item(of: &Value, key: &Value) -> Result<Value> {
-    defined(of)?;
-    let found = match (kind(of), kind(key)) {
-        (Kind::List | Kind::Tuple | Kind::Range(_) | Kind::Str(_), _) => match as_int(key) {
-            Some(index) => of.get_item(&int(index))?,
-            None => Value::UNDEFINED,
-        },
-        (Kind::Dict, Kind::List | Kind::Dict) => Value::UNDEFINED,
-        (Kind::Dict | Kind::Namespace | Kind::Other, _) => of.get_item(key)?,
-        _ => Value::UNDEFINED,
-    };
-    match key.as_str().and_then(|name| method::named(of, name)) {
-        Some(name) if found.is_undefined() => Ok(Value::from_object(BoundMethod { of: of.clone(), name })),
-        _ => Ok(found),
-    }
-}
+// === sequences ===
 
 /// Returns the value to iterate over in a loop.
-pub(super) fn iterable(value: &Value) -> Result<Value> {
-    match kind(value) {
-        Kind::None | Kind::Bool(_) | Kind::Int(_) | Kind::Float(_) | Kind::Namespace => {
-            Err(fail(format!("'{}' object is not iterable", kind(value).name())))
-        }
+pub(crate) fn iterable(value: &Value) -> Result<Value> {
+    check_iterable(value)?;
+    match py_type(value) {
         // the loop needs the length, which a list has
-        Kind::Str(_) => items(value).map(Value::from),
+        PyType::Str(_) => items(value).map(Value::from),
         _ => Ok(value.clone()),
     }
 }
 
-/// `-value`.
-pub(super) fn negate(value: &Value) -> Result<Value> {
-    match kind(value) {
-        Kind::Float(number) => Ok(Value::from(-number)),
-        _ => args::integer(value).map(|number| int(-number)),
-    }
-}
-
-/// `value[start:stop:step]`.
-pub(super) fn slice(of: &Value, bounds: &[Value]) -> Result<Value> {
-    defined(of)?;
-    let mut numbers = [None; 3];
-    for (number, bound) in numbers.iter_mut().zip(bounds).filter(|(_, bound)| !bound.is_none()) {
-        *number = Some(as_int(bound).ok_or_else(|| fail("slice indices must be integers or None"))?);
-    }
-    let [start, stop, step] = numbers;
-    let step = step.unwrap_or(1);
+/// `sequence[start:stop:step]`.
+pub(crate) fn slice(sequence: &Value, bounds: &[Value]) -> Result<Value> {
+    check_defined(sequence)?;
+    let start = slice_bound(bounds.first())?;
+    let stop = slice_bound(bounds.get(1))?;
+    let step = slice_bound(bounds.get(2))?.unwrap_or(1);
     if step == 0 {
-        return Err(fail("slice step cannot be zero"));
+        return Err(invalid_operation("slice step cannot be zero"));
     }
-    let all = match kind(of) {
-        Kind::Str(text) => text.chars().map(|c| Value::from(c.to_string())).collect(),
-        Kind::List | Kind::Tuple | Kind::Range(_) => items(of)?,
-        other => return Err(fail(format!("'{}' object is not subscriptable", other.name()))),
+
+    let elements = match py_type(sequence) {
+        PyType::Str(text) => text.chars().map(|c| Value::from(c.to_string())).collect(),
+        PyType::List | PyType::Tuple | PyType::Range(_) => items(sequence)?,
+        other => return Err(invalid_operation(format!("'{}' object is not subscriptable", other.name()))),
     };
-    // like Python's slice.indices
-    let length = all.len() as i128;
-    let (lowest, highest) = if step > 0 { (0, length) } else { (-1, length - 1) };
-    let clamp = |bound: i128| (if bound < 0 { bound + length } else { bound }).clamp(lowest, highest);
-    let (first, last) = if step > 0 { (lowest, highest) } else { (highest, lowest) };
-    let range = Range { start: start.map_or(first, clamp), stop: stop.map_or(last, clamp), step };
-    let indices = (0..range.len()).filter_map(|at| usize::try_from(range.get(at)?).ok());
-    let parts = indices.filter_map(|at| all.get(at));
-    Ok(match kind(of) {
-        Kind::Str(_) => parts.filter_map(Value::as_str).collect::<String>().into(),
-        Kind::Tuple => Tuple::from(parts.cloned().collect::<Vec<_>>()).into(),
-        Kind::Range(of) => {
-            let value = |at: i128| of.start + of.step * at;
-            let sliced = Range { start: value(range.start), stop: value(range.stop), step: of.step * step };
-            Value::from_object(sliced)
+    let indices = slice_indices(elements.len(), start, stop, step);
+    let selected =
+        (0..indices.len()).filter_map(|position| elements.get(usize::try_from(indices.get(position)?).ok()?));
+
+    Ok(match py_type(sequence) {
+        PyType::Str(_) => selected.filter_map(Value::as_str).collect::<String>().into(),
+        PyType::Tuple => Tuple::from(selected.cloned().collect::<Vec<_>>()).into(),
+        PyType::Range(range) => {
+            let number_at = |index: i128| range.start + range.step * index;
+            let start = number_at(indices.start);
+            let stop = number_at(indices.stop);
+            Value::from_object(Range { start, stop, step: range.step * step })
         }
-        _ => parts.cloned().collect(),
+        _ => selected.cloned().collect(),
     })
 }
 
-/// `a ~ b ~ c`.
-pub(super) fn concat(items: &[Value]) -> Result<Value> {
-    let mut out = String::new();
-    for item in items {
-        out.push_str(&text(item)?);
-        method::bounded(out.len())?;
-    }
-    Ok(Value::from(out))
+/// Returns the start, stop or step of a slice; `None` if it is missing or `none`.
+pub(crate) fn slice_bound(bound: Option<&Value>) -> Result<Option<i128>> {
+    let Some(bound) = bound.filter(|bound| !bound.is_none()) else { return Ok(None) };
+    as_int(bound).map(Some).ok_or_else(|| invalid_operation("slice indices must be integers or None"))
 }
 
-/// `a + b + c`.
-pub(super) fn sum(items: &[Value]) -> Result<Value> {
-    if items.iter().all(|item| matches!(kind(item), Kind::Str(_)) && !item.is_safe()) {
-        return concat(items);
-    }
-    let (first, others) = items.split_first().ok_or_else(|| fail("nothing to add"))?;
-    others.iter().try_fold(first.clone(), |sum, item| add(&sum, item))
-}
+/// Returns the indices that a slice selects from a sequence of this length, like Python's `slice.indices`.
+fn slice_indices(length: usize, start: Option<i128>, stop: Option<i128>, step: i128) -> Range {
+    let length = length as i128;
+    let (min, max) = if step > 0 { (0, length) } else { (-1, length - 1) };
+    let (default_start, default_stop) = if step > 0 { (min, max) } else { (max, min) };
 
-/// Evaluates a chain of comparisons, as in `a < b < c`. `others` alternates operators and values.
-pub(super) fn chain(first: &Value, others: &[Value]) -> Result<bool> {
-    let mut left = first;
-    for pair in others.chunks_exact(2) {
-        if !holds(pair[0].as_str().unwrap_or_default(), left, &pair[1])? {
-            return Ok(false);
-        }
-        left = &pair[1];
-    }
-    Ok(true)
+    let clamp = |bound: i128| (if bound < 0 { bound + length } else { bound }).clamp(min, max);
+    Range { start: start.map_or(default_start, clamp), stop: stop.map_or(default_stop, clamp), step }
 }

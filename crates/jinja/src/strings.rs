@@ -1,5 +1,4 @@
-//! Python's string functions: whitespace, case, printable characters, splitting and padding. Positions count
-//! characters.
+//! Python's string functions: whitespace, case, escapes, splitting and padding. Positions count characters.
 
 /// True for whitespace in the sense of `str.isspace` and `str.strip`, which is Unicode's property and four more control
 /// characters.
@@ -8,14 +7,15 @@ pub fn is_space(c: char) -> bool {
 }
 
 /// `str.isprintable` for one character.
-pub(super) fn is_printable(c: char) -> bool {
+pub(crate) fn is_printable(c: char) -> bool {
     // escape_debug treats combining characters specially at the start of a text, so test the character after another
     c == ' ' || matches!(c, '\'' | '"' | '\\') || format!("a{c}").escape_debug().count() == 2
 }
 
 /// `repr(text)`.
-pub(super) fn quote(text: &str, out: &mut String) {
+pub(crate) fn write_quoted(out: &mut String, text: &str) {
     let quote = if text.contains('\'') && !text.contains('"') { '"' } else { '\'' };
+
     out.push(quote);
     for c in text.chars() {
         match c {
@@ -28,14 +28,14 @@ pub(super) fn quote(text: &str, out: &mut String) {
                 out.push(c);
             }
             c if is_printable(c) => out.push(c),
-            c => out.push_str(&escape(c)),
+            c => out.push_str(&numeric_escape(c)),
         }
     }
     out.push(quote);
 }
 
 /// Returns the shortest of Python's numeric escapes for a character.
-pub(super) fn escape(c: char) -> String {
+fn numeric_escape(c: char) -> String {
     match u32::from(c) {
         code @ 0..=0xff => format!("\\x{code:02x}"),
         code @ 0x100..=0xffff => format!("\\u{code:04x}"),
@@ -43,63 +43,102 @@ pub(super) fn escape(c: char) -> String {
     }
 }
 
-/// `ascii(value)`, from the result of `repr`.
-pub(super) fn ascii(repr: &str) -> String {
-    repr.chars().map(|c| if c.is_ascii() { c.to_string() } else { escape(c) }).collect()
+/// `escape_non_ascii(value)`, from the result of `repr`.
+pub(crate) fn escape_non_ascii(repr: &str) -> String {
+    repr.chars().map(|c| if c.is_ascii() { c.to_string() } else { numeric_escape(c) }).collect()
 }
 
-/// Removes characters of a set, or whitespace, from the ends of a text.
-pub(super) fn strip<'a>(text: &'a str, chars: Option<&str>, start: bool, end: bool) -> &'a str {
-    let wanted = |c: char| chars.map_or_else(|| is_space(c), |chars| chars.contains(c));
-    let text = if start { text.trim_start_matches(wanted) } else { text };
-    if end { text.trim_end_matches(wanted) } else { text }
-}
-
-/// `str.split`, and `str.rsplit` if `from_end` is set. A negative limit means no limit. The separator must not be
-/// empty.
-pub(super) fn split<'a>(text: &'a str, separator: Option<&str>, limit: i128, from_end: bool) -> Vec<&'a str> {
-    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let parts = limit.saturating_add(1);
-    let mut found: Vec<&str> = match separator {
-        Some(separator) if from_end => text.rsplitn(parts, separator).collect(),
-        Some(separator) => text.splitn(parts, separator).collect(),
-        None => split_words(text, limit, from_end),
-    };
-    if from_end {
-        found.reverse();
+/// Escapes a text for HTML.
+pub(crate) fn escape_html(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '&' => out.push_str("&amp;"),
+            '<' => out.push_str("&lt;"),
+            '>' => out.push_str("&gt;"),
+            '\'' => out.push_str("&#39;"),
+            '"' => out.push_str("&#34;"),
+            c => out.push(c),
+        }
     }
-    found
+    out
 }
 
-/// Splits a text at whitespace, in the order of the search. Once the limit is reached, the last item contains the rest.
-fn split_words(text: &str, limit: usize, from_end: bool) -> Vec<&str> {
+/// `str.strip`: removes the characters in `chars`, or whitespace, from both ends of a text.
+pub(crate) fn strip<'a>(text: &'a str, chars: Option<&str>) -> &'a str {
+    strip_end(strip_start(text, chars), chars)
+}
+
+/// `str.lstrip`.
+pub(crate) fn strip_start<'a>(text: &'a str, chars: Option<&str>) -> &'a str {
+    text.trim_start_matches(|c| is_stripped(c, chars))
+}
+
+/// `str.rstrip`.
+pub(crate) fn strip_end<'a>(text: &'a str, chars: Option<&str>) -> &'a str {
+    text.trim_end_matches(|c| is_stripped(c, chars))
+}
+
+fn is_stripped(c: char, chars: Option<&str>) -> bool {
+    chars.map_or_else(|| is_space(c), |chars| chars.contains(c))
+}
+
+/// `str.split`. Without a separator, it splits at runs of whitespace. The separator must not be empty.
+pub(crate) fn split<'a>(text: &'a str, separator: Option<&str>, max_splits: usize) -> Vec<&'a str> {
+    if let Some(separator) = separator {
+        return text.splitn(max_splits.saturating_add(1), separator).collect();
+    }
+
     let mut words = Vec::new();
-    let mut rest = strip(text, None, !from_end, from_end);
-    while !rest.is_empty() {
-        let cut = if from_end { rest.rfind(is_space) } else { rest.find(is_space) };
-        let Some(cut) = cut.filter(|_| words.len() < limit) else {
-            words.push(rest);
-            break;
-        };
-        let width = rest[cut..].chars().next().map_or(1, char::len_utf8);
-        let (head, tail) = (&rest[..cut], &rest[cut + width..]);
-        words.push(if from_end { tail } else { head });
-        rest = strip(if from_end { head } else { tail }, None, !from_end, from_end);
+    let mut rest = strip_start(text, None);
+    while words.len() < max_splits
+        && let Some((word, tail)) = rest.split_once(is_space)
+    {
+        words.push(word);
+        rest = strip_start(tail, None);
+    }
+    if !rest.is_empty() {
+        words.push(rest);
     }
     words
 }
 
+/// `str.rsplit`: like [`split`], but counts the splits from the end.
+pub(crate) fn rsplit<'a>(text: &'a str, separator: Option<&str>, max_splits: usize) -> Vec<&'a str> {
+    let mut parts = Vec::new();
+    if let Some(separator) = separator {
+        parts.extend(text.rsplitn(max_splits.saturating_add(1), separator));
+    } else {
+        let mut rest = strip_end(text, None);
+        while parts.len() < max_splits
+            && let Some((head, word)) = rest.rsplit_once(is_space)
+        {
+            parts.push(word);
+            rest = strip_end(head, None);
+        }
+        if !rest.is_empty() {
+            parts.push(rest);
+        }
+    }
+
+    parts.reverse();
+    parts
+}
+
 /// `str.splitlines`.
-pub(super) fn split_lines(text: &str, keep: bool) -> Vec<&str> {
-    const BREAKS: [char; 10] = ['\n', '\r', '\x0b', '\x0c', '\x1c', '\x1d', '\x1e', '\u{85}', '\u{2028}', '\u{2029}'];
+pub(crate) fn split_lines(text: &str, keep_ends: bool) -> Vec<&str> {
+    const LINE_BREAKS: [char; 10] =
+        ['\n', '\r', '\x0b', '\x0c', '\x1c', '\x1d', '\x1e', '\u{85}', '\u{2028}', '\u{2029}'];
+
     let mut lines = Vec::new();
     let mut rest = text;
-    while let Some(at) = rest.find(BREAKS) {
-        let width = rest[at..].chars().next().map_or(1, char::len_utf8);
-        let end = if rest[at..].starts_with("\r\n") { at + 2 } else { at + width };
-        lines.push(&rest[..if keep { end } else { at }]);
+    while let Some(offset) = rest.find(LINE_BREAKS) {
+        let break_len = rest[offset..].chars().next().map_or(1, char::len_utf8);
+        let end = if rest[offset..].starts_with("\r\n") { offset + 2 } else { offset + break_len };
+        lines.push(&rest[..if keep_ends { end } else { offset }]);
         rest = &rest[end..];
     }
+
     if !rest.is_empty() {
         lines.push(rest);
     }
@@ -107,29 +146,29 @@ pub(super) fn split_lines(text: &str, keep: bool) -> Vec<&str> {
 }
 
 /// `str.title`: a letter becomes lower case after another letter, otherwise upper case.
-pub(super) fn title(text: &str) -> String {
+pub(crate) fn title(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    let mut inside = false;
+    let mut in_word = false;
     for c in text.chars() {
-        if inside {
+        if in_word {
             out.extend(c.to_lowercase());
         } else {
-            out.extend(upper_first(c));
+            out.extend(to_title_case(c));
         }
-        inside = is_cased(c);
+        in_word = is_cased(c);
     }
     out
 }
 
 /// `str.capitalize`.
-pub(super) fn capitalize(text: &str) -> String {
+pub(crate) fn capitalize(text: &str) -> String {
     let mut chars = text.chars();
     let Some(first) = chars.next() else { return String::new() };
-    upper_first(first).into_iter().collect::<String>() + &chars.as_str().to_lowercase()
+    to_title_case(first).into_iter().collect::<String>() + &chars.as_str().to_lowercase()
 }
 
 /// Converts a character to title case. It differs from upper case only for digraphs and ligatures.
-fn upper_first(c: char) -> Vec<char> {
+fn to_title_case(c: char) -> Vec<char> {
     match c {
         '\u{1c4}'..='\u{1c6}' => vec!['\u{1c5}'],
         '\u{1c7}'..='\u{1c9}' => vec!['\u{1c8}'],
@@ -149,24 +188,39 @@ fn is_cased(c: char) -> bool {
 }
 
 /// `str.islower` and `str.isupper`: at least one letter has this case, and none has the other.
-pub(super) fn is_case(text: &str, wanted: fn(char) -> bool) -> bool {
-    text.chars().any(wanted) && text.chars().all(|c| wanted(c) || !is_cased(c))
+pub(crate) fn has_only_case(text: &str, has_case: fn(char) -> bool) -> bool {
+    text.chars().any(has_case) && text.chars().all(|c| has_case(c) || !is_cased(c))
+}
+
+/// `str.isidentifier`.
+pub(crate) fn is_identifier(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_alphabetic() || c == '_') && text.chars().all(|c| c.is_alphanumeric() || c == '_')
+}
+
+/// `str.isdecimal` for one character.
+pub(crate) fn is_decimal(c: char) -> bool {
+    c.is_numeric() && !is_non_decimal_number(c)
+}
+
+/// `str.isdigit` for one character.
+pub(crate) fn is_digit(c: char) -> bool {
+    is_decimal(c) || (c.is_numeric() && is_script_digit(c))
 }
 
 /// True for superscript, subscript and circled digits. Python counts them as digits, but not as decimals.
-pub(super) fn is_script_digit(c: char) -> bool {
+fn is_script_digit(c: char) -> bool {
     matches!(c, '²' | '³' | '¹' | '\u{2070}' | '\u{2074}'..='\u{2079}' | '\u{2080}'..='\u{2089}' | '\u{2460}'..='\u{2468}' | '\u{24ea}')
 }
 
 /// True for numeric characters that are not decimal digits: fractions, Roman numerals, circled numbers.
-pub(super) fn is_other_number(c: char) -> bool {
+fn is_non_decimal_number(c: char) -> bool {
     is_script_digit(c)
         || matches!(c, '¼'..='¾' | '\u{2150}'..='\u{218b}' | '\u{2460}'..='\u{249b}' | '\u{24ea}'..='\u{24ff}' | '\u{2776}'..='\u{2793}')
         || matches!(c, '\u{3007}' | '\u{3021}'..='\u{3029}' | '\u{3192}'..='\u{3195}' | '\u{3220}'..='\u{3229}' | '\u{3280}'..='\u{3289}')
 }
 
 /// `str.casefold`.
-pub(super) fn fold_case(text: &str) -> String {
+pub(crate) fn fold_case(text: &str) -> String {
     let fold = |c: char| -> Vec<char> {
         match c {
             'ς' => vec!['σ'],
@@ -183,68 +237,64 @@ pub(super) fn fold_case(text: &str) -> String {
 }
 
 /// `str.swapcase`.
-pub(super) fn swap_case(text: &str) -> String {
-    let swap = |c: char| -> Vec<char> {
-        match (c.is_uppercase(), c.is_lowercase()) {
-            (true, _) => c.to_lowercase().collect(),
-            (_, true) => c.to_uppercase().collect(),
-            _ => vec![c],
-        }
-    };
-    text.chars().flat_map(swap).collect()
-}
-
-/// `str.istitle`.
-pub(super) fn is_title(text: &str) -> bool {
-    let (mut inside, mut found) = (false, false);
+pub(crate) fn swap_case(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
     for c in text.chars() {
-        if c.is_uppercase() || (is_cased(c) && !c.is_lowercase()) {
-            if inside {
-                return false;
-            }
-            (inside, found) = (true, true);
+        if c.is_uppercase() {
+            out.extend(c.to_lowercase());
         } else if c.is_lowercase() {
-            if !inside {
-                return false;
-            }
-            found = true;
+            out.extend(c.to_uppercase());
         } else {
-            inside = false;
+            out.push(c);
         }
     }
-    found
+    out
+}
+
+/// `str.istitle`: there is a word, and only the first letter of each word is a capital.
+pub(crate) fn is_title(text: &str) -> bool {
+    let mut in_word = false;
+    for c in text.chars() {
+        let is_capital = c.is_uppercase() || (is_cased(c) && !c.is_lowercase());
+        if is_cased(c) && is_capital == in_word {
+            return false;
+        }
+        in_word = is_cased(c);
+    }
+    text.chars().any(is_cased)
 }
 
 /// The side of a text that is padded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pad {
+pub(crate) enum Pad {
     Left,
     Right,
     Both,
 }
 
 /// Pads a text to `width` characters.
-pub(super) fn pad(text: &str, width: usize, fill: char, side: Pad) -> String {
+pub(crate) fn pad(text: &str, width: usize, fill: char, side: Pad) -> String {
     let length = text.chars().count();
-    let room = width.saturating_sub(length);
-    let left = match side {
-        Pad::Left => room,
+    let padding = width.saturating_sub(length);
+    let left_padding = match side {
+        Pad::Left => padding,
         Pad::Right => 0,
         // if the padding is odd, Python puts the extra character left for an odd width
-        Pad::Both => room / 2 + (room & width & 1),
+        Pad::Both => padding / 2 + (padding & width & 1),
     };
+
     let fills = |count: usize| std::iter::repeat_n(fill, count);
-    fills(left).chain(text.chars()).chain(fills(room - left)).collect()
+    fills(left_padding).chain(text.chars()).chain(fills(padding - left_padding)).collect()
 }
 
 /// `str.expandtabs`.
-pub(super) fn expand_tabs(text: &str, size: usize) -> String {
+pub(crate) fn expand_tabs(text: &str, tab_size: usize) -> String {
     let mut out = String::with_capacity(text.len());
     let mut column = 0;
     for c in text.chars() {
         match c {
             '\t' => {
-                let blanks = if size == 0 { 0 } else { size - column % size };
+                let blanks = if tab_size == 0 { 0 } else { tab_size - column % tab_size };
                 out.extend(std::iter::repeat_n(' ', blanks));
                 column += blanks;
             }
@@ -261,7 +311,7 @@ pub(super) fn expand_tabs(text: &str, size: usize) -> String {
     out
 }
 
-/// Returns the byte position of a character.
-pub(super) fn byte_at(text: &str, index: usize) -> usize {
-    text.char_indices().nth(index).map_or(text.len(), |(at, _)| at)
+/// Returns the first `count` characters of a text.
+pub(crate) fn first_chars(text: &str, count: usize) -> &str {
+    text.char_indices().nth(count).map_or(text, |(offset, _)| &text[..offset])
 }

@@ -49,7 +49,7 @@ impl Template {
         if source.len() > MAX_SOURCE_BYTES {
             return Err(CompileError(format!("{} bytes exceed the limit of {MAX_SOURCE_BYTES}", source.len())));
         }
-        let source = source::normalized(source).map_err(CompileError)?;
+        let source = source::normalize(source).map_err(CompileError)?;
 
         let mut env = environment::new(options.date);
         for (name, value) in &options.globals {
@@ -86,7 +86,7 @@ fn add_translated(
     caller_variables: &[String],
 ) -> Result<(), CompileError> {
     let tree = machinery::parse(source, TEMPLATE_NAME, transformers_syntax()?).map_err(CompileError::from_engine)?;
-    let translation = translate::translated(&tree, caller_variables).map_err(CompileError)?;
+    let translation = translate::translate(&tree, caller_variables).map_err(CompileError)?;
 
     // the parser has already trimmed whitespace, so none may be removed from the translation
     let verbatim = SyntaxConfig::builder().keep_trailing_newline(true).build();

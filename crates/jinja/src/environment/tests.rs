@@ -1,17 +1,17 @@
 //! Compares methods, filters and operators with the results of Python 3. The template tests compare random templates.
 
-use minijinja::{Environment, Error, context};
+use minijinja::context;
 
 use super::*;
 
-fn eval(expression: &str) -> Result<String, Error> {
+fn eval(expression: &str) -> Result<String> {
     let mut env = Environment::empty();
-    install(&mut env);
-    env.render_str(&format!("{{{{ {expression} }}}}"), context! { s => " a\x1c b \u{a0}", deep => 1 })
+    add_python_semantics(&mut env);
+    env.render_str(&format!("{{{{ {expression} }}}}"), context! { s => " a\x1c b \u{a0}" })
 }
 
-fn check(expression: &str, python: &str) {
-    assert_eq!(eval(expression).unwrap(), python, "{expression}");
+fn check(expression: &str, expected: &str) {
+    assert_eq!(eval(expression).unwrap(), expected, "{expression}");
 }
 
 #[test]
@@ -30,6 +30,7 @@ fn string_splitting_matches_python() {
         "_concat('a-b-c'.partition('-')[0], 'a-b-c'.rpartition('-')[0], 'a'.partition('-')[0], 'a'.rpartition('-')[2])",
         "aa-baa",
     );
+
     assert!(eval("'a'.split('')").is_err());
     assert!(eval("'a'.split(other=1)").is_err());
 }
@@ -54,8 +55,10 @@ fn tojson_matches_python() {
         "[1e16, 1e15, 0.0001, 0.00001, 1.5e-7, 1e100, 0.1] | tojson",
         "[1e+16, 1000000000000000.0, 0.0001, 1e-05, 1.5e-07, 1e+100, 0.1]",
     );
-    for wrong in ["missing | tojson", "1 | tojson(indent=[])", "1 | tojson(separators=['a'])", "1 | tojson(other=1)"] {
-        assert!(eval(wrong).is_err(), "{wrong}");
+
+    for invalid in ["missing | tojson", "1 | tojson(indent=[])", "1 | tojson(separators=['a'])", "1 | tojson(other=1)"]
+    {
+        assert!(eval(invalid).is_err(), "{invalid}");
     }
 }
 
@@ -75,9 +78,10 @@ fn value_formatting_matches_python() {
 
 #[test]
 fn a_value_that_holds_itself_many_times_is_not_printed() {
-    let twice =
+    let doubled_list =
         "{% set ns = namespace(x=[1]) %}{% for i in range(60) %}{% set ns.x = [ns.x, ns.x] %}{% endfor %}{{ ns.x }}";
     let mut env = Environment::empty();
-    install(&mut env);
-    assert!(env.render_str(twice, ()).is_err());
+    add_python_semantics(&mut env);
+
+    assert!(env.render_str(doubled_list, ()).is_err());
 }

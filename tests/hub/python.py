@@ -12,11 +12,11 @@ from huggingface_hub import constants, get_token, hf_hub_download
 command, *arguments = sys.argv[1:]
 if command == "fetch":
     repo, revision, *files = arguments
-    said = [hf_hub_download(repo, file, revision=revision) for file in files]
+    result = [hf_hub_download(repo, file, revision=revision) for file in files]
 else:
-    said = {
+    result = {
         "cache": constants.HF_HUB_CACHE,
         "offline": constants.HF_HUB_OFFLINE,
         "token": None if constants.HF_HUB_DISABLE_IMPLICIT_TOKEN else get_token(),
     }
-print(json.dumps(said))
+print(json.dumps(result))

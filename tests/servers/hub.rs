@@ -4,17 +4,20 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "test support code")]
 
 use std::collections::{BTreeMap, HashMap};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
+/// The time for which a connection that hangs or stalls stays open.
+const HANG_DURATION: Duration = Duration::from_secs(60);
+
 /// A running hub. It ends with the test's process.
 #[derive(Clone)]
 pub struct HubServer {
-    /// The address, for [`HubOptions::endpoint`](crate::HubOptions::endpoint).
+    /// The address, for use as the endpoint of a client.
     pub url: String,
     state: Arc<Mutex<State>>,
 }
@@ -56,10 +59,13 @@ pub enum HubFault {
 
 #[derive(Default)]
 struct State {
+    port: u16,
+    /// The revisions by `repo@revision`.
     revisions: HashMap<String, Revision>,
+    /// The new names of repositories by their old ones.
     renamed: HashMap<String, String>,
-    token: Option<String>,
-    faults: Vec<(String, HubFault, usize)>,
+    required_token: Option<String>,
+    faults: Vec<PendingFault>,
     requests: Vec<RecordedRequest>,
 }
 
@@ -69,6 +75,21 @@ struct Revision {
     files: BTreeMap<String, Vec<u8>>,
 }
 
+struct PendingFault {
+    path_suffix: String,
+    fault: HubFault,
+    remaining: usize,
+}
+
+/// A response, and the way in which it fails.
+#[derive(Default)]
+struct HubResponse {
+    status: u16,
+    headers: Vec<String>,
+    body: Vec<u8>,
+    fault: Option<HubFault>,
+}
+
 // === impl HubServer ===
 
 impl HubServer {
@@ -76,13 +97,14 @@ impl HubServer {
     pub fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let server = Self { url: format!("http://127.0.0.1:{port}"), state: Arc::default() };
-        let state = server.state.clone();
+        let state = Arc::new(Mutex::new(State { port, ..State::default() }));
+        let server = Self { url: format!("http://127.0.0.1:{port}"), state: state.clone() };
+
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let state = state.clone();
                 // A client that disconnects is not an error.
-                std::thread::spawn(move || drop(answer(&stream.unwrap(), &state, port)));
+                std::thread::spawn(move || drop(serve_connection(&stream.unwrap(), &state)));
             }
         });
         server
@@ -97,6 +119,7 @@ impl HubServer {
             hasher.update(content);
         }
         let commit = hex(&hasher.finalize())[..40].to_owned();
+
         let files = files.iter().map(|(name, content)| ((*name).to_owned(), content.to_vec())).collect();
         let published = Revision { commit: commit.clone(), files };
         let revisions = &mut self.state.lock().unwrap().revisions;
@@ -112,12 +135,13 @@ impl HubServer {
 
     /// Requires this token for all further requests.
     pub fn require_token(&self, token: &str) {
-        self.state.lock().unwrap().token = Some(token.to_owned());
+        self.state.lock().unwrap().required_token = Some(token.to_owned());
     }
 
-    /// Injects a fault into the next `times` requests whose path ends with `path`.
-    pub fn fault(&self, path: &str, fault: HubFault, times: usize) {
-        self.state.lock().unwrap().faults.push((path.to_owned(), fault, times));
+    /// Injects a fault into the next `times` requests whose path ends with `path_suffix`.
+    pub fn fault(&self, path_suffix: &str, fault: HubFault, times: usize) {
+        let pending = PendingFault { path_suffix: path_suffix.to_owned(), fault, remaining: times };
+        self.state.lock().unwrap().faults.push(pending);
     }
 
     /// Removes the remaining faults.
@@ -131,162 +155,198 @@ impl HubServer {
     }
 }
 
-/// Reads one request and responds.
-fn answer(stream: &TcpStream, state: &Mutex<State>, port: u16) -> std::io::Result<()> {
+/// Reads one request and responds. The state is not locked while the response is sent.
+fn serve_connection(stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
     let request = read_request(stream)?;
-    let mut state = state.lock().unwrap();
-    state.requests.push(request.clone());
-    let early = |fault| matches!(fault, HubFault::Status(_) | HubFault::Reply(..) | HubFault::Close | HubFault::Hang);
-    match state.take_fault(&request.path, early) {
-        Some(HubFault::Status(status)) => return respond(stream, status, &[], b""),
-        Some(HubFault::Reply(status, header)) => return respond(stream, status, &[header.to_owned()], b""),
-        Some(HubFault::Close) => return Ok(()),
-        Some(_) => {
-            drop(state);
-            std::thread::sleep(Duration::from_secs(60));
-            return Ok(());
-        }
-        None => {}
-    }
-    if let Some(path) = request.path.strip_prefix("/storage/") {
-        let (revision, file) = path.split_once("//").unwrap();
-        return content(stream, state, &request, &format!("{revision}//{file}"), &[]);
-    }
-    if let Some((old, new)) = state.renamed.iter().find(|(old, _)| request.path.contains(&format!("/{old}/"))) {
-        let location = format!("Location: {}", request.path.replacen(old, new, 1));
-        return respond(stream, 307, &[location], b"");
-    }
-    let wanted = state.token.as_ref().map(|token| format!("Bearer {token}"));
-    if wanted.is_some() && wanted != request.authorization {
-        return respond(stream, 401, &[], b"");
-    }
-    // the names of data sets begin with datasets/ in all paths
-    if let Some(path) = request.path.strip_prefix("/api/models/").or_else(|| request.path.strip_prefix("/api/")) {
-        let (repo, revision) = path.split_once("/revision/").unwrap_or((path, "main"));
-        return info(stream, &state, &format!("{repo}@{}", revision.replace("%2F", "/")));
-    }
-    let Some((repo, (revision, file))) =
-        request.path[1..].split_once("/resolve/").and_then(|(repo, rest)| Some((repo, rest.split_once('/')?)))
-    else {
-        return respond(stream, 404, &[], b"");
-    };
-    let key = format!("{repo}@{}", revision.replace("%2F", "/"));
-    let Some((commit, bytes)) = state.file(&key, &unescaped(file)) else {
-        return respond(stream, 404, &["X-Error-Code: EntryNotFound".to_owned()], b"");
-    };
-    let commit = format!("X-Repo-Commit: {commit}");
-    let sha = hex(&Sha256::digest(&bytes));
-    if file.ends_with(".safetensors") {
-        let location = format!("Location: http://localhost:{port}/storage/{key}//{file}");
-        let (etag, size) = (format!("X-Linked-Etag: \"{sha}\""), format!("X-Linked-Size: {}", bytes.len()));
-        return respond(stream, 302, &[location, etag, size, "ETag: \"other\"".to_owned(), commit], b"");
-    }
-    // Small files have git's hash, 40 digits. As with some mirrors, only responses to HEAD have it.
-    let mut headers = vec![commit];
-    if request.is_head {
-        headers.push(format!("ETag: \"{}\"", &sha[..40]));
-    }
-    content(stream, state, &request, &format!("{key}//{file}"), &headers)
+    let response = state.lock().unwrap().respond(&request);
+    response.send(stream, request.is_head)
 }
 
-fn read_request(stream: &TcpStream) -> std::io::Result<RecordedRequest> {
+fn read_request(stream: &TcpStream) -> io::Result<RecordedRequest> {
     let mut lines = BufReader::new(stream).lines();
-    let first = lines.next().ok_or(std::io::ErrorKind::UnexpectedEof)??;
-    let (method, path) = first.split_once(' ').unwrap_or_default();
-    let path = path.split(' ').next().unwrap_or_default().to_owned();
+    let request_line = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
+    let (method, rest) = request_line.split_once(' ').unwrap_or_default();
+    let path = rest.split(' ').next().unwrap_or_default().to_owned();
     let mut request = RecordedRequest { is_head: method == "HEAD", path, ..RecordedRequest::default() };
+
     for line in lines {
         let line = line?;
-        match line.split_once(": ") {
-            Some((name, value)) if name.eq_ignore_ascii_case("range") => request.range = Some(value.to_owned()),
-            Some((name, value)) if name.eq_ignore_ascii_case("authorization") => {
-                request.authorization = Some(value.to_owned());
-            }
-            Some(_) => {}
-            None => break,
+        let Some((name, value)) = line.split_once(": ") else { break };
+        if name.eq_ignore_ascii_case("range") {
+            request.range = Some(value.to_owned());
+        } else if name.eq_ignore_ascii_case("authorization") {
+            request.authorization = Some(value.to_owned());
         }
     }
     Ok(request)
 }
 
-fn info(stream: &TcpStream, state: &State, key: &str) -> std::io::Result<()> {
-    let Some(revision) = state.revisions.get(key) else {
-        let repo = key.split('@').next().unwrap_or(key);
-        let is_known = state.revisions.keys().any(|key| key.split('@').next() == Some(repo));
-        let code = if is_known { "RevisionNotFound" } else { "RepoNotFound" };
-        return respond(stream, 404, &[format!("X-Error-Code: {code}")], b"");
-    };
-    let siblings: Vec<_> = revision.files.keys().map(|file| serde_json::json!({ "rfilename": file })).collect();
-    let body = serde_json::json!({ "sha": revision.commit, "siblings": siblings }).to_string();
-    respond(stream, 200, &["Content-Type: application/json".to_owned()], body.as_bytes())
+// === impl State ===
+
+impl State {
+    /// Records a request and returns its response.
+    fn respond(&mut self, request: &RecordedRequest) -> HubResponse {
+        self.requests.push(request.clone());
+        let path = request.path.as_str();
+
+        match self.take_fault(path, HubFault::replaces_response) {
+            Some(HubFault::Status(status)) => return HubResponse::new(status),
+            Some(HubFault::Reply(status, header)) => return HubResponse::new(status).header(header),
+            Some(fault) => return HubResponse { fault: Some(fault), ..HubResponse::default() },
+            None => {}
+        }
+        if let Some(stored) = path.strip_prefix("/storage/") {
+            let (key, file) = stored.split_once("//").unwrap();
+            return match self.file(key, file) {
+                Some(content) => self.content(request, content),
+                None => HubResponse::new(404),
+            };
+        }
+        if let Some((old, new)) = self.renamed.iter().find(|(old, _)| path.contains(&format!("/{old}/"))) {
+            return HubResponse::new(307).header(format!("Location: {}", path.replacen(old, new, 1)));
+        }
+
+        let required = self.required_token.as_ref().map(|token| format!("Bearer {token}"));
+        if required.is_some() && required != request.authorization {
+            return HubResponse::new(401);
+        }
+
+        // The names of data sets begin with datasets/ in all paths.
+        if let Some(api_path) = path.strip_prefix("/api/models/").or_else(|| path.strip_prefix("/api/")) {
+            let (repo, revision) = api_path.split_once("/revision/").unwrap_or((api_path, "main"));
+            return self.revision_info(repo, revision);
+        }
+        if let Some((repo, rest)) = path[1..].split_once("/resolve/")
+            && let Some((revision, file)) = rest.split_once('/')
+        {
+            return self.resolve(request, &revision_key(repo, revision), file);
+        }
+        HubResponse::new(404)
+    }
+
+    /// Responds with the commit of a revision and the names of its files.
+    fn revision_info(&self, repo: &str, revision: &str) -> HubResponse {
+        let Some(revision) = self.revisions.get(&revision_key(repo, revision)) else {
+            let has_repo = self.revisions.keys().any(|key| key.split('@').next() == Some(repo));
+            let code = if has_repo { "RevisionNotFound" } else { "RepoNotFound" };
+            return HubResponse::new(404).header(format!("X-Error-Code: {code}"));
+        };
+
+        let siblings: Vec<_> = revision.files.keys().map(|file| serde_json::json!({ "rfilename": file })).collect();
+        let body = serde_json::json!({ "id": repo, "sha": revision.commit, "siblings": siblings });
+        HubResponse { body: body.to_string().into(), ..HubResponse::new(200) }.header("Content-Type: application/json")
+    }
+
+    /// Responds with a small file, or with a redirect to the storage host for weights.
+    fn resolve(&mut self, request: &RecordedRequest, key: &str, file: &str) -> HubResponse {
+        let Some(content) = self.file(key, file) else {
+            return HubResponse::new(404).header("X-Error-Code: EntryNotFound");
+        };
+        let commit_header = format!("X-Repo-Commit: {}", self.revisions[key].commit);
+        let sha = hex(&Sha256::digest(&content));
+
+        if file.ends_with(".safetensors") {
+            return HubResponse::new(302)
+                .header(format!("Location: http://localhost:{}/storage/{key}//{file}", self.port))
+                .header(format!("X-Linked-Etag: \"{sha}\""))
+                .header(format!("X-Linked-Size: {}", content.len()))
+                .header("ETag: \"other\"")
+                .header(commit_header);
+        }
+
+        // Small files have git's hash, 40 digits. As with some mirrors, only responses to HEAD have it.
+        let response = self.content(request, content).header(commit_header);
+        if request.is_head { response.header(format!("ETag: \"{}\"", &sha[..40])) } else { response }
+    }
+
+    /// Responds with the content of a file, or with a range of it.
+    fn content(&mut self, request: &RecordedRequest, mut content: Vec<u8>) -> HubResponse {
+        let size = content.len();
+        let asks_for_size = request.is_head || request.range.as_deref() == Some("bytes=0-0");
+        let fault = if asks_for_size { None } else { self.take_fault(&request.path, |_| true) };
+        if fault == Some(HubFault::Flip) {
+            content[size - 1] ^= 1;
+        }
+
+        let range = request.range.as_deref().and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
+        let Some((first, last)) = range.filter(|_| fault != Some(HubFault::NoRange)) else {
+            return HubResponse { body: content, fault, ..HubResponse::new(200) };
+        };
+        let start: usize = first.parse().unwrap();
+        let end = last.parse().map_or(size, |last: usize| (last + 1).min(size));
+        if start >= end {
+            return HubResponse::new(416).header(format!("Content-Range: bytes */{size}"));
+        }
+        HubResponse { body: content[start..end].to_vec(), fault, ..HubResponse::new(206) }
+            .header(format!("Content-Range: bytes {start}-{}/{size}", end - 1))
+    }
+
+    fn take_fault(&mut self, path: &str, applies: impl Fn(HubFault) -> bool) -> Option<HubFault> {
+        let pending = self
+            .faults
+            .iter_mut()
+            .find(|pending| pending.remaining > 0 && path.ends_with(&pending.path_suffix) && applies(pending.fault))?;
+        pending.remaining -= 1;
+        Some(pending.fault)
+    }
+
+    /// Returns the content of a file. Its name is escaped as in a URL.
+    fn file(&self, key: &str, escaped_name: &str) -> Option<Vec<u8>> {
+        self.revisions.get(key)?.files.get(&unescape(escaped_name)).cloned()
+    }
 }
 
-/// Responds with a file or a range of it. The lock is released before anything is sent.
-fn content(
-    stream: &TcpStream,
-    mut state: std::sync::MutexGuard<'_, State>,
-    request: &RecordedRequest,
-    place: &str,
-    headers: &[String],
-) -> std::io::Result<()> {
-    let (key, file) = place.split_once("//").unwrap();
-    let Some((_, mut bytes)) = state.file(key, &unescaped(file)) else {
-        return respond(stream, 404, &[], b"");
-    };
-    let range = request.range.as_deref().and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
-    let fault = match range {
-        Some((_, "")) => state.take_fault(&request.path, |_| true),
-        _ => None,
-    };
-    drop(state);
-    let size = bytes.len();
-    if fault == Some(HubFault::Flip) {
-        bytes[size - 1] ^= 1;
+// === impl HubFault ===
+
+impl HubFault {
+    /// Returns true for a fault of any request, and false for a fault in the content of a file.
+    fn replaces_response(self) -> bool {
+        matches!(self, Self::Status(_) | Self::Reply(..) | Self::Close | Self::Hang)
     }
-    let range = range.filter(|_| fault != Some(HubFault::NoRange));
-    let from = range.map_or(0, |(from, _)| from.parse().unwrap());
-    let to = range.and_then(|(_, to)| to.parse().ok()).map_or(size, |to: usize| (to + 1).min(size));
-    if from >= to {
-        return respond(stream, 416, &[format!("Content-Range: bytes */{size}")], b"");
-    }
-    let mut headers = headers.to_vec();
-    if range.is_some() {
-        headers.push(format!("Content-Range: bytes {from}-{}/{size}", to - 1));
-    }
-    let sent = match fault {
-        Some(HubFault::Cut(bytes) | HubFault::Stall(bytes)) => bytes.min(to - from),
-        _ => to - from,
-    };
-    headers.push(format!("Content-Length: {}", to - from));
-    head(stream, if range.is_some() { 206 } else { 200 }, &headers)?;
-    if request.is_head {
-        return Ok(());
-    }
-    (&*stream).write_all(&bytes[from..from + sent])?;
-    if matches!(fault, Some(HubFault::Stall(_))) {
-        std::thread::sleep(Duration::from_secs(60));
-    }
-    Ok(())
 }
 
-fn respond(stream: &TcpStream, status: u16, headers: &[String], body: &[u8]) -> std::io::Result<()> {
-    let mut headers = headers.to_vec();
-    headers.push(format!("Content-Length: {}", body.len()));
-    head(stream, status, &headers)?;
-    (&*stream).write_all(body)
+// === impl HubResponse ===
+
+impl HubResponse {
+    fn new(status: u16) -> Self {
+        Self { status, ..Self::default() }
+    }
+
+    fn header(mut self, line: impl Into<String>) -> Self {
+        self.headers.push(line.into());
+        self
+    }
+
+    fn send(&self, mut stream: &TcpStream, is_head: bool) -> io::Result<()> {
+        if !matches!(self.fault, Some(HubFault::Close | HubFault::Hang)) {
+            let mut head = format!("HTTP/1.1 {} -\r\nConnection: close\r\n", self.status);
+            for header in &self.headers {
+                head += &format!("{header}\r\n");
+            }
+            head += &format!("Content-Length: {}\r\n\r\n", self.body.len());
+            stream.write_all(head.as_bytes())?;
+        }
+
+        let body_length = match self.fault {
+            _ if is_head => 0,
+            Some(HubFault::Cut(length) | HubFault::Stall(length)) => length.min(self.body.len()),
+            _ => self.body.len(),
+        };
+        stream.write_all(&self.body[..body_length])?;
+
+        if matches!(self.fault, Some(HubFault::Hang | HubFault::Stall(_))) {
+            std::thread::sleep(HANG_DURATION);
+        }
+        Ok(())
+    }
 }
 
-fn head(mut stream: &TcpStream, status: u16, headers: &[String]) -> std::io::Result<()> {
-    let mut text = format!("HTTP/1.1 {status} -\r\nConnection: close\r\n");
-    for header in headers {
-        text.push_str(header);
-        text.push_str("\r\n");
-    }
-    stream.write_all((text + "\r\n").as_bytes())
+fn revision_key(repo: &str, escaped_revision: &str) -> String {
+    format!("{repo}@{}", escaped_revision.replace("%2F", "/"))
 }
 
 /// Decodes each `%XX` in a path.
-fn unescaped(path: &str) -> String {
+fn unescape(path: &str) -> String {
     let mut parts = path.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
@@ -298,22 +358,4 @@ fn unescaped(path: &str) -> String {
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-// === impl State ===
-
-impl State {
-    fn take_fault(&mut self, path: &str, applies: impl Fn(HubFault) -> bool) -> Option<HubFault> {
-        let found = |(end, fault, times): &&mut (String, HubFault, usize)| {
-            *times > 0 && path.ends_with(end.as_str()) && applies(*fault)
-        };
-        let (_, fault, times) = self.faults.iter_mut().find(found)?;
-        *times -= 1;
-        Some(*fault)
-    }
-
-    fn file(&self, key: &str, file: &str) -> Option<(String, Vec<u8>)> {
-        let revision = self.revisions.get(key)?;
-        Some((revision.commit.clone(), revision.files.get(file)?.clone()))
-    }
 }

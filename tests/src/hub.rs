@@ -65,7 +65,7 @@ impl HubAndCache {
     }
 
     /// Returns the number of requests to the hub.
-    fn requests(&self) -> usize {
+    fn request_count(&self) -> usize {
         self.server.requests().len()
     }
 }
@@ -75,33 +75,34 @@ fn input() -> String {
     messages(&expected("gemma2-v4")[..3])
 }
 
-fn local(name: &str) -> Vec<f32> {
+fn local_scores(name: &str) -> Vec<f32> {
     score(&golden(name), &[], input()).all_scores()
 }
 
 #[test]
 fn a_model_of_the_hub_scores_as_its_copy_on_disk() {
     for name in ["gemma2-v5", "llama-sharded"] {
-        let scene = HubAndCache::new();
-        scene.publish(name, "main");
-        let fetched = scene.score(&[]);
-        assert_eq!(fetched.all_scores(), local(name), "{name}");
+        let hub = HubAndCache::new();
+        hub.publish(name, "main");
+        let fetched = hub.score(&[]);
+        assert_eq!(fetched.all_scores(), local_scores(name), "{name}");
+
         let fingerprint = &score(&golden(name), &[], "").stats["fingerprint"];
         assert_eq!(fetched.stats["fingerprint"], *fingerprint, "{name}: a model is the same wherever it lies");
-        let unread = |path: &str| path.contains("expected.json");
-        assert!(!scene.server.requests().iter().any(|request| unread(&request.path)));
+        let is_unneeded = |path: &str| path.contains("expected.json");
+        assert!(!hub.server.requests().iter().any(|request| is_unneeded(&request.path)));
     }
 }
 
 #[test]
 fn inspect_downloads_no_weights() {
-    let scene = HubAndCache::new();
-    scene.publish("qwen3", "main");
-    let said = scene.inspect();
-    assert_eq!((&said["head"], &said["fingerprint"]), (&json!("linear: score.weight"), &Value::Null));
-    assert!(!scene.has_sent_weights());
+    let hub = HubAndCache::new();
+    hub.publish("qwen3", "main");
+    let output = hub.inspect();
+    assert_eq!((&output["head"], &output["fingerprint"]), (&json!("linear: score.weight"), &Value::Null));
+    assert!(!hub.has_sent_weights());
 
-    assert_eq!(scene.score(&[]).stats["fingerprint"], scene.inspect()["fingerprint"]);
+    assert_eq!(hub.score(&[]).stats["fingerprint"], hub.inspect()["fingerprint"]);
 }
 
 #[test]
@@ -115,11 +116,11 @@ fn a_model_that_cannot_be_served_is_refused_before_its_weights_are_downloaded() 
         ),
         (ModelFolder::of("llama-sharded").edit("model.safetensors.index.json", headless), "--reward-head lm_head"),
     ] {
-        let scene = HubAndCache::new();
-        scene.publish_folder(folder.path(), REPO, "main");
-        let call = scene.score(&[]).call;
+        let hub = HubAndCache::new();
+        hub.publish_folder(folder.path(), REPO, "main");
+        let call = hub.score(&[]).call;
         assert!(call.status == Some(2) && call.stderr.contains(word), "{}", call.stderr);
-        assert!(!scene.has_sent_weights(), "{word}");
+        assert!(!hub.has_sent_weights(), "{word}");
     }
 }
 
@@ -131,123 +132,133 @@ fn an_adapter_on_the_hub_brings_its_config_and_its_value_head() {
         let adapter = adapter.edit_tensors(ADAPTER_WEIGHTS, |tensors| tensors.retain(|name, _| name.contains("lora_")));
         adapter.write("value_head.safetensors", std::fs::read(&head).unwrap())
     };
-    let scene = HubAndCache::new();
-    scene.publish_folder(&golden("qwen3"), "owner/base", "main");
-    scene.publish_folder(adapter(Path::new("owner/base")).path(), REPO, "main");
-    assert_eq!(scene.inspect()["reward_head"], "llama_factory");
-    assert!(!scene.has_sent_weights());
+    let hub = HubAndCache::new();
+    hub.publish_folder(&golden("qwen3"), "owner/base", "main");
+    hub.publish_folder(adapter(Path::new("owner/base")).path(), REPO, "main");
+    assert_eq!(hub.inspect()["reward_head"], "llama_factory");
+    assert!(!hub.has_sent_weights());
 
     let on_disk = score(adapter(&golden("qwen3")).path(), &[], input()).all_scores();
-    assert_eq!(scene.score(&[]).all_scores(), on_disk);
-    assert_eq!(scene.score(&["--offline"]).all_scores(), on_disk);
-    scene.server.fault("/revision/main", HubFault::Status(503), 9);
-    assert_eq!(scene.score(&[]).all_scores(), on_disk, "the cached copies are used");
+    assert_eq!(hub.score(&[]).all_scores(), on_disk);
+    assert_eq!(hub.score(&["--offline"]).all_scores(), on_disk);
+    hub.server.fault("/revision/main", HubFault::Status(503), 9);
+    assert_eq!(hub.score(&[]).all_scores(), on_disk, "the cached copies are used");
 }
 
 #[test]
 fn a_revision_pins_the_model() {
-    let scene = HubAndCache::new();
-    let commit = scene.publish("gemma2-v4", "v1");
-    scene.publish("qwen3", "main");
-    assert_eq!(scene.score(&["--revision", "v1"]).all_scores(), local("gemma2-v4"));
-    assert_eq!(scene.score(&[]).all_scores(), local("qwen3"));
-    assert_eq!(scene.score(&["--revision", &commit]).all_scores(), local("gemma2-v4"));
+    let hub = HubAndCache::new();
+    let commit = hub.publish("gemma2-v4", "v1");
+    hub.publish("qwen3", "main");
+    assert_eq!(hub.score(&["--revision", "v1"]).all_scores(), local_scores("gemma2-v4"));
+
+    assert_eq!(hub.score(&[]).all_scores(), local_scores("qwen3"));
+    assert_eq!(hub.score(&["--revision", &commit]).all_scores(), local_scores("gemma2-v4"));
+
     // the branch moves on, the commit does not
-    scene.publish("gemma2-v5", "v1");
-    assert_eq!(scene.score(&["--revision", "v1"]).all_scores(), local("gemma2-v5"));
-    assert_eq!(scene.score(&["--revision", &commit]).all_scores(), local("gemma2-v4"));
-    let unknown = scene.score(&["--revision", "v9"]).call;
+    hub.publish("gemma2-v5", "v1");
+    assert_eq!(hub.score(&["--revision", "v1"]).all_scores(), local_scores("gemma2-v5"));
+    assert_eq!(hub.score(&["--revision", &commit]).all_scores(), local_scores("gemma2-v4"));
+
+    let unknown = hub.score(&["--revision", "v9"]).call;
     assert_eq!(unknown.status, Some(2));
     assert!(unknown.stderr.contains(REPO) && unknown.stderr.contains("v9"), "{}", unknown.stderr);
 }
 
 #[test]
 fn offline_mode_sends_no_requests() {
-    let scene = HubAndCache::new();
-    scene.publish("qwen3", "main");
-    let refused = scene.score(&["--offline"]).call;
-    assert_eq!((refused.status, scene.requests()), (Some(2), 0));
+    let hub = HubAndCache::new();
+    hub.publish("qwen3", "main");
+    let refused = hub.score(&["--offline"]).call;
+    assert_eq!((refused.status, hub.request_count()), (Some(2), 0));
     for word in [REPO, "is not in the cache", "offline mode is on"] {
         assert!(refused.stderr.contains(word), "no {word:?} in {}", refused.stderr);
     }
-    let online = scene.score(&[]).all_scores();
-    let asked = scene.requests();
-    assert!(asked > 0);
-    assert_eq!(scene.score(&["--offline"]).all_scores(), online);
-    assert_eq!(scene.requests(), asked, "offline asked the hub");
-    let other = scene.score(&["--offline", "--revision", "v2"]).call;
-    assert_eq!((other.status, scene.requests()), (Some(2), asked));
+
+    let online = hub.score(&[]).all_scores();
+    let requests_before = hub.request_count();
+    assert!(requests_before > 0);
+    assert_eq!(hub.score(&["--offline"]).all_scores(), online);
+    assert_eq!(hub.request_count(), requests_before, "offline asked the hub");
+
+    let other = hub.score(&["--offline", "--revision", "v2"]).call;
+    assert_eq!((other.status, hub.request_count()), (Some(2), requests_before));
     assert!(other.stderr.contains("v2"), "{}", other.stderr);
 }
 
 #[test]
 fn a_download_that_was_cut_goes_on_where_it_stopped() {
-    const PART: usize = 300_000;
-    let scene = HubAndCache::new();
-    scene.publish("gemma2-v4", "main");
-    scene.server.fault("model.safetensors", HubFault::Cut(PART), 1);
-    assert_eq!(scene.score(&[]).all_scores(), local("gemma2-v4"));
-    let storage = scene.server.requests().into_iter().filter(|request| request.path.starts_with("/storage/"));
+    const PARTIAL_BYTES: usize = 300_000;
+    let hub = HubAndCache::new();
+    hub.publish("gemma2-v4", "main");
+    hub.server.fault("model.safetensors", HubFault::Cut(PARTIAL_BYTES), 1);
+    assert_eq!(hub.score(&[]).all_scores(), local_scores("gemma2-v4"));
+
+    let storage = hub.server.requests().into_iter().filter(|request| request.path.starts_with("/storage/"));
     let ranges: Vec<String> =
         storage.filter_map(|request| request.range).filter(|range| range != "bytes=0-0").collect();
-    assert_eq!(ranges, ["bytes=0-".to_owned(), format!("bytes={PART}-")]);
+    assert_eq!(ranges, ["bytes=0-".to_owned(), format!("bytes={PARTIAL_BYTES}-")]);
 }
 
 #[test]
 fn another_run_goes_on_with_the_download_of_one_that_was_killed() {
-    const PART: usize = 500_000;
-    let scene = HubAndCache::new();
-    scene.publish("gemma2-v4", "main");
-    scene.server.fault("model.safetensors", HubFault::Stall(PART), 1);
-    let model = ["score", "--model", REPO, "--hub-endpoint", &scene.server.url];
-    let arguments = [&model[..], &["--cache-dir", scene.cache.path().to_str().unwrap()]].concat();
+    const PARTIAL_BYTES: usize = 500_000;
+    let hub = HubAndCache::new();
+    hub.publish("gemma2-v4", "main");
+    hub.server.fault("model.safetensors", HubFault::Stall(PARTIAL_BYTES), 1);
+    let model = ["score", "--model", REPO, "--hub-endpoint", &hub.server.url];
+    let arguments = [&model[..], &["--cache-dir", hub.cache.path().to_str().unwrap()]].concat();
     let mut first = crate::assay::command(&arguments).spawn().unwrap();
-    let blobs = scene.cache.path().join("models--owner--name/blobs");
-    let part = |entry: std::io::Result<std::fs::DirEntry>| {
-        entry.is_ok_and(|entry| entry.metadata().is_ok_and(|it| it.len() == PART as u64))
+
+    let blobs = hub.cache.path().join("models--owner--name/blobs");
+    let is_partial_file = |entry: std::io::Result<std::fs::DirEntry>| {
+        entry.is_ok_and(|entry| entry.metadata().is_ok_and(|metadata| metadata.len() == PARTIAL_BYTES as u64))
     };
-    let came = || std::fs::read_dir(&blobs).is_ok_and(|mut entries| entries.any(part));
-    until("the first part is downloaded", Duration::from_secs(60), came);
+    let has_partial_file = || std::fs::read_dir(&blobs).is_ok_and(|mut entries| entries.any(is_partial_file));
+    until("the first part is downloaded", Duration::from_secs(60), has_partial_file);
     first.kill().unwrap();
     first.wait().unwrap();
-    assert_eq!(scene.score(&["--offline"]).call.status, Some(2), "half a model is none");
-    assert_eq!(scene.score(&[]).all_scores(), local("gemma2-v4"));
-    let resumed = format!("bytes={PART}-");
-    assert!(scene.server.requests().iter().any(|request| request.range.as_ref() == Some(&resumed)));
+
+    assert_eq!(hub.score(&["--offline"]).call.status, Some(2), "half a model is none");
+    assert_eq!(hub.score(&[]).all_scores(), local_scores("gemma2-v4"));
+    let resumed = format!("bytes={PARTIAL_BYTES}-");
+    assert!(hub.server.requests().iter().any(|request| request.range.as_ref() == Some(&resumed)));
 }
 
 #[test]
 fn an_unknown_model_is_an_error_that_says_what_to_do() {
-    let scene = HubAndCache::new();
-    let unknown = scene.score(&[]).call;
+    let hub = HubAndCache::new();
+    let unknown = hub.score(&[]).call;
     assert_eq!((unknown.status, unknown.stdout.as_str()), (Some(2), ""));
     assert!(unknown.stderr.contains(REPO) && unknown.stderr.contains("check the name"), "{}", unknown.stderr);
 }
 
 #[test]
 fn a_cached_model_starts_when_the_hub_is_unavailable() {
-    let scene = HubAndCache::new();
-    let commit = scene.publish("qwen3", "main");
-    let online = scene.score(&[]).all_scores();
+    let hub = HubAndCache::new();
+    let commit = hub.publish("qwen3", "main");
+    let online = hub.score(&[]).all_scores();
+
     for fault in [HubFault::Status(503), HubFault::Status(401), HubFault::Reply(429, "Retry-After: 100")] {
-        scene.server.fault("/revision/main", fault, 9);
-        let before = scene.requests();
-        let scored = scene.score(&[]);
+        hub.server.fault("/revision/main", fault, 9);
+        let before = hub.request_count();
+        let scored = hub.score(&[]);
         assert_eq!(scored.all_scores(), online);
         assert!(scored.call.stderr.contains(&format!("using commit {commit}")), "{}", scored.call.stderr);
-        assert_eq!(scene.requests(), before + 1, "the hub is asked once");
-        scene.server.heal();
+        assert_eq!(hub.request_count(), before + 1, "the hub is asked once");
+        hub.server.heal();
     }
 }
 
 /// Returns a cache with a model of the public hub. Without access to the hub, reports that the test is skipped.
-fn published(model: &str) -> Option<PathBuf> {
+fn cache_with_public_model(model: &str) -> Option<PathBuf> {
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("hub");
-    let (cache_dir, timeout) = (Some(cache.clone()), Duration::from_mins(2));
+    let cache_dir = Some(cache.clone());
+    let timeout = Duration::from_mins(2);
     let options = HubOptions { cache_dir, timeout, retries: 1, ..HubOptions::default() };
     match checkpoint::locate(model, &options) {
         Ok(_) => Some(cache),
-        Err(error @ (Error::Unreachable { .. } | Error::Refused { .. } | Error::Unknown { .. })) => {
+        Err(error @ (Error::Unreachable { .. } | Error::Refused { .. } | Error::NotFound { .. })) => {
             report(&error.to_string());
             None
         }
@@ -260,16 +271,19 @@ fn a_published_model_has_the_features_that_transformers_computes() {
     let text = std::fs::read(golden("published.json")).unwrap();
     let expected: Value = serde_json::from_slice(&text).unwrap();
     let model = expected["model"].as_str().unwrap();
-    let Some(cache) = published(model) else { return };
+    let Some(cache) = cache_with_public_model(model) else { return };
     let rows = expected["conversations"].as_array().unwrap();
     let input: String = rows.iter().map(|row| format!("{}\n", json!({"messages": row["messages"]}))).collect();
+
     let flags = [&["--offline", "--cache-dir", cache.to_str().unwrap()], &FEATURES[..]].concat();
     let scored = score(Path::new(model), &flags, input);
-    let head: Vec<f32> = (1..=576_u16).map(|place| f32::from(place).sin()).collect();
+
+    let head: Vec<f32> = (1..=576_u16).map(|index| f32::from(index).sin()).collect();
     assert_eq!(scored.lines.len(), rows.len(), "{}", scored.call.stderr);
     for (line, row) in scored.lines.iter().zip(rows) {
         assert_eq!(line["tokens"][0], row["tokens"]);
-        let (found, expected) = (product(&line["features"][0], &head), row["product"].as_f64().unwrap());
+        let found = product(&line["features"][0], &head);
+        let expected = row["product"].as_f64().unwrap();
         assert!((found - expected).abs() < 5e-4, "{found} instead of {expected}");
     }
 }
@@ -288,21 +302,23 @@ fn python(environment: &[(&str, &str)], arguments: &[&str]) -> Option<Value> {
 
 #[test]
 fn python_and_assay_use_the_same_cache() {
-    let scene = HubAndCache::new();
-    let commit = scene.publish("gemma2-v5", "main");
-    let cache = scene.cache.path().to_str().unwrap();
-    let environment = [("HF_ENDPOINT", scene.server.url.as_str()), ("HF_HUB_CACHE", cache)];
+    let hub = HubAndCache::new();
+    let commit = hub.publish("gemma2-v5", "main");
+    let cache = hub.cache.path().to_str().unwrap();
+    let environment = [("HF_ENDPOINT", hub.server.url.as_str()), ("HF_HUB_CACHE", cache)];
     let files = ["config.json", "tokenizer.json", "tokenizer_config.json", "chat_template.jinja", "model.safetensors"];
     let Some(fetched) = python(&environment, &[&["fetch", REPO, &commit], &files[..]].concat()) else { return };
-    let asked = scene.requests();
-    assert_eq!(scene.score(&["--revision", &commit]).all_scores(), local("gemma2-v5"));
-    assert_eq!(scene.requests(), asked, "a commit that Python has fetched needs no hub");
+
+    let requests_before = hub.request_count();
+    assert_eq!(hub.score(&["--revision", &commit]).all_scores(), local_scores("gemma2-v5"));
+    assert_eq!(hub.request_count(), requests_before, "a commit that Python has fetched needs no hub");
+
     // The other way round, with a hub that refuses every request.
-    let commit = scene.publish("qwen3", "main");
-    assert_eq!(scene.score(&[]).all_scores(), local("qwen3"));
-    scene.server.require_token("another");
+    let commit = hub.publish("qwen3", "main");
+    assert_eq!(hub.score(&[]).all_scores(), local_scores("qwen3"));
+    hub.server.require_token("another");
     let found = python(&environment, &[&["fetch", REPO, "main"], &files[..3]].concat()).unwrap();
-    let snapshot = scene.cache.path().join("models--owner--name/snapshots").join(&commit);
+    let snapshot = hub.cache.path().join("models--owner--name/snapshots").join(&commit);
     assert_eq!(found[0], snapshot.join("config.json").to_str().unwrap());
     assert_ne!(found[0], fetched[0]);
 }
@@ -315,6 +331,7 @@ fn environment_variables_are_interpreted_as_in_huggingface_hub() {
         std::fs::create_dir_all(folder.path().join(name)).unwrap();
         std::fs::write(folder.path().join(name).join("token"), token).unwrap();
     }
+
     let server = HubServer::start();
     for variables in [
         &[][..],
@@ -329,24 +346,27 @@ fn environment_variables_are_interpreted_as_in_huggingface_hub() {
     ] {
         let environment = [&[("HOME", home), ("HF_ENDPOINT", &server.url)], variables].concat();
         let Some(expected) = python(&environment, &["options"]) else { return };
+
         let inspect = |flags: &[&str]| {
             let mut command = crate::assay::command(&[&["inspect", "--model", REPO], flags].concat());
             String::from_utf8(command.envs(environment.iter().copied()).output().unwrap().stderr).unwrap()
         };
+
         let before = server.requests().len();
         inspect(&[]);
         let requests = server.requests().split_off(before);
         assert_eq!(requests.is_empty(), expected["offline"], "{variables:?}");
         let token = expected["token"].as_str().map(|token| format!("Bearer {token}"));
         assert!(requests.iter().all(|request| request.authorization == token), "{variables:?}: {requests:?}");
-        let said = inspect(&["--offline"]);
+
+        let output = inspect(&["--offline"]);
         let cache = format!("in the cache {} ", expected["cache"].as_str().unwrap());
-        assert!(said.contains(&cache), "{variables:?}: no {cache:?} in {said}");
+        assert!(output.contains(&cache), "{variables:?}: no {cache:?} in {output}");
     }
 }
 
 /// A TLS proxy in Python. It prints its port and forwards connections to another one.
-const TLS: &str = r#"
+const TLS_PROXY: &str = r#"
 import socket, ssl, sys, threading
 certificate, key, port = sys.argv[1:]
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -373,30 +393,42 @@ fn the_hub_certificate_is_verified_against_ssl_cert_file() {
     if !has_python() {
         return;
     }
-    let scene = HubAndCache::new();
-    scene.publish("qwen3", "main");
+    let hub = HubAndCache::new();
+    hub.publish("qwen3", "main");
+
     let authority = CertificateAuthority::new();
     let identity = authority.sign("localhost");
-    let port = scene.server.url.rsplit(':').next().unwrap();
+    let port = hub.server.url.rsplit(':').next().unwrap();
     let mut python = Command::new("python3");
-    python.args(["-c", TLS]).arg(&identity.certificate).arg(&identity.key).arg(port).stdout(Stdio::piped());
-    let mut front = python.spawn().unwrap();
+    python.args(["-c", TLS_PROXY]).arg(&identity.certificate).arg(&identity.key).arg(port).stdout(Stdio::piped());
+    let mut proxy = python.spawn().unwrap();
     let mut port = String::new();
-    BufReader::new(front.stdout.take().unwrap()).read_line(&mut port).unwrap();
-    let (hub, cache) = (format!("https://localhost:{}", port.trim()), scene.cache.path().to_str().unwrap());
+    BufReader::new(proxy.stdout.take().unwrap()).read_line(&mut port).unwrap();
+
+    let endpoint = format!("https://localhost:{}", port.trim());
+    let cache = hub.cache.path().to_str().unwrap();
     let inspect = |variables: &[(&str, PathBuf)]| {
-        let flags = ["inspect", "--model", REPO, "--hub-endpoint", &hub, "--cache-dir", cache];
+        let flags = ["inspect", "--model", REPO, "--hub-endpoint", &endpoint, "--cache-dir", cache];
         let output = crate::assay::command(&flags).envs(variables.iter().cloned()).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    let begin = Instant::now();
-    let (status, said) = inspect(&[]);
+
+    let start = Instant::now();
+    let (status, output) = inspect(&[]);
     assert_eq!(status, Some(2));
-    assert!(said.contains("certificate") && said.contains("SSL_CERT_FILE"), "{said}");
-    assert!(begin.elapsed() < Duration::from_secs(5), "it is not tried again");
-    let (status, said) = inspect(&[("SSL_CERT_FILE", "/nowhere.pem".into())]);
-    assert!(status == Some(2) && said.contains("/nowhere.pem"), "{said}");
+    assert!(output.contains("certificate") && output.contains("SSL_CERT_FILE"), "{output}");
+    assert!(start.elapsed() < Duration::from_secs(5), "it is not tried again");
+
+    let (status, output) = inspect(&[("SSL_CERT_FILE", "/nowhere.pem".into())]);
+    assert!(status == Some(2) && output.contains("/nowhere.pem"), "{output}");
     assert_eq!(inspect(&[("SSL_CERT_FILE", authority.ca())]), (Some(0), String::new()));
-    front.kill().unwrap();
-    front.wait().unwrap();
+
+    // A container may have no certificate authorities at all.
+    let plain = ["inspect", "--model", REPO, "--hub-endpoint", &hub.server.url];
+    let empty_cache = tempfile::tempdir().unwrap();
+    let mut command = crate::assay::command(&plain);
+    let output = command.arg("--cache-dir").arg(empty_cache.path()).env("SSL_CERT_FILE", "/dev/null").output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    proxy.kill().unwrap();
+    proxy.wait().unwrap();
 }

@@ -5,22 +5,18 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::directory::{
-    ADDED_TOKENS, CHAT_TEMPLATE, CONFIG, SPECIAL_TOKENS_MAP, TOKENIZER, TOKENIZER_CONFIG, TRAINING_ARGS, VALUE_HEAD,
-    check_value_head, refuse_pointer,
+use crate::directory::{check_value_head, refuse_lfs_pointer};
+use crate::file_names::{
+    ADAPTER_CONFIG, ADAPTER_WEIGHTS, ADDED_TOKENS, CHAT_TEMPLATE, CONFIG, SPECIAL_TOKENS_MAP, TOKENIZER,
+    TOKENIZER_CONFIG, TRAINING_ARGS, VALUE_HEAD,
 };
 use crate::{Checkpoint, Error};
 
-/// The config of an adapter.
-pub(crate) const ADAPTER_CONFIG: &str = "adapter_config.json";
-/// The weights of an adapter.
-pub(crate) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
-
 /// Extensions of files that may hold weights.
 const WEIGHT_EXTENSIONS: [&str; 5] = ["safetensors", "bin", "pt", "pth", "ckpt"];
-/// Starts of the names of such files that do not change a score: the state of a run, copies in another format, and the
-/// weights of a whole model.
-const WITHOUT_EFFECT: [&str; 12] = [
+/// Prefixes of the names of such files that do not change a score: the state of a run, copies in another format, and
+/// the weights of a whole model.
+const IGNORED_PREFIXES: [&str; 12] = [
     "adapter_model.", "value_head.", "training_args.", "optimizer", "scheduler", "scaler", "rng_state",
     "random_states", "state.", "model.", "model-", "pytorch_model",
 ];
@@ -52,18 +48,18 @@ pub struct Adapter {
 impl Adapter {
     /// Finds the files of the adapter in `folder`. `names` lists all of them, also those that are not downloaded.
     pub(crate) fn open(folder: &Path, names: &[String]) -> Result<Self, Error> {
-        let place = folder.display().to_string();
-        let has = |file: &str| names.iter().any(|name| name == file);
-        let optional = |file: &str| has(file).then(|| folder.join(file));
+        let location = folder.display().to_string();
+        let has_file = |file: &str| names.iter().any(|name| name == file);
+        let optional = |file: &str| has_file(file).then(|| folder.join(file));
         let required = |file: &str, hint| {
-            optional(file).ok_or_else(|| Error::Missing { place: place.clone(), file: file.to_owned(), hint })
+            optional(file).ok_or_else(|| Error::Missing { place: location.clone(), file: file.to_owned(), hint })
         };
 
         let config = required(ADAPTER_CONFIG, "pass the folder that PEFT's save_pretrained wrote")?;
         let mut weights = vec![required(ADAPTER_WEIGHTS, "save the adapter as safetensors, as PEFT does by default")?];
-        check_value_head(&place, has)?;
+        check_value_head(&location, has_file)?;
         weights.extend(optional(VALUE_HEAD));
-        weights.iter().try_for_each(|file| refuse_pointer(file))?;
+        weights.iter().try_for_each(|file| refuse_lfs_pointer(file))?;
 
         Ok(Self {
             folder: folder.to_owned(),
@@ -89,16 +85,17 @@ impl Adapter {
     fn overrides_template(&self, file: &Path) -> bool {
         let config = self.tokenizer_config.as_ref().and_then(|config| std::fs::read(config).ok());
         let config: Value = config.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-        let own = &config["chat_template"];
-        !own.is_null() && own.as_str() != std::fs::read_to_string(file).ok().as_deref()
+
+        let template = &config["chat_template"];
+        !template.is_null() && template.as_str() != std::fs::read_to_string(file).ok().as_deref()
     }
 }
 
 /// Returns true for a file at the top of an adapter's folder that may hold weights, and whose purpose is not known.
 fn is_unknown_weights(name: &str) -> bool {
-    let holds_weights = name.rsplit_once('.').is_some_and(|(_, extension)| WEIGHT_EXTENSIONS.contains(&extension));
-    let is_known = name.starts_with('.') || WITHOUT_EFFECT.iter().any(|start| name.starts_with(start));
-    holds_weights && !name.contains('/') && !is_known
+    let may_hold_weights = name.rsplit_once('.').is_some_and(|(_, extension)| WEIGHT_EXTENSIONS.contains(&extension));
+    let is_known = name.starts_with('.') || IGNORED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    may_hold_weights && !name.contains('/') && !is_known
 }
 
 // === impl Checkpoint ===
@@ -114,8 +111,8 @@ impl Checkpoint {
             self.added_tokens.clone_from(&adapter.added_tokens);
         }
 
-        let of_base = self.chat_template.filter(|file| !adapter.overrides_template(file));
-        self.chat_template = adapter.chat_template.clone().or(of_base);
+        let base_template = self.chat_template.filter(|file| !adapter.overrides_template(file));
+        self.chat_template = adapter.chat_template.clone().or(base_template);
         self.adapter = Some(adapter);
         self
     }

@@ -13,25 +13,41 @@
 //! directory's path is not hashed.
 
 use std::fmt;
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::directory::CHAT_TEMPLATE;
-use crate::weights::Weights;
+use crate::file_names::CHAT_TEMPLATE;
+use crate::weights::SafetensorsFile;
 use crate::{Checkpoint, Error};
 
-/// The digests of checkpoints that were read, and the state of their files at that time.
-static KNOWN: Mutex<Vec<(Checkpoint, Vec<FileState>, Digest)>> = Mutex::new(Vec::new());
+/// A tensor of up to this size is hashed in full.
+const MAX_WHOLE_TENSOR_BYTES: u64 = 64 * 1024;
+/// The size of each piece that is hashed of a larger tensor.
+const PIECE_BYTES: u64 = 4 * 1024;
+const PIECES_PER_TENSOR: u64 = 8;
 
-/// Inode, length and time of change of a file.
-type FileState = (u64, u64, i64, i64);
+/// The digests that this process has computed.
+static DIGEST_CACHE: Mutex<Vec<CachedDigest>> = Mutex::new(Vec::new());
 
-const WHOLE: u64 = 64 * 1024;
-const PIECE: u64 = 4 * 1024;
-const PIECES: u64 = 8;
+/// The digest of a checkpoint, and the state of its files when it was computed.
+struct CachedDigest {
+    checkpoint: Checkpoint,
+    stamps: Vec<ChangeStamp>,
+    digest: Digest,
+}
+
+/// The metadata that changes when a file is written or replaced.
+#[derive(PartialEq, Eq)]
+struct ChangeStamp {
+    inode: u64,
+    size: u64,
+    modified_seconds: i64,
+    modified_nanoseconds: i64,
+}
 
 /// The digest of a checkpoint's files. It does not depend on their location.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -44,11 +60,12 @@ pub struct Fingerprint([u8; 16]);
 /// Combines a model's digest with its numerics: device kind, dtype, tensor parallelism and kernel version.
 pub fn fingerprint(digest: &Digest, numerics: &str) -> Fingerprint {
     let mut hasher = Hasher::new("assay fingerprint 1");
-    hasher.part("model", &digest.0);
-    hasher.part("numerics", numerics.as_bytes());
-    let mut short = [0; 16];
-    short.copy_from_slice(&hasher.finish()[..16]);
-    Fingerprint(short)
+    hasher.add_part("model", &digest.0);
+    hasher.add_part("numerics", numerics.as_bytes());
+
+    let mut truncated = [0; 16];
+    truncated.copy_from_slice(&hasher.finish()[..16]);
+    Fingerprint(truncated)
 }
 
 impl Digest {
@@ -59,25 +76,25 @@ impl Digest {
             return self;
         }
         let mut hasher = Hasher::new("assay digest with text 1");
-        hasher.part("digest", &self.0);
-        hasher.part("text", text.as_bytes());
+        hasher.add_part("digest", &self.0);
+        hasher.add_part("text", text.as_bytes());
         Self(hasher.finish())
     }
 }
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        hex(&self.0, f)
+        write_hex(&self.0, f)
     }
 }
 
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        hex(&self.0, f)
+        write_hex(&self.0, f)
     }
 }
 
-fn hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
 }
 
@@ -90,15 +107,17 @@ impl Checkpoint {
     ///
     /// The process remembers the digest, and reads the files again only if one of them has changed.
     pub fn digest(&self) -> Result<Digest, Error> {
-        let stamps = self.files().map(stamp).collect::<Result<Vec<_>, _>>()?;
-        let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((.., digest)) = known().iter().find(|(of, at, _)| of == self && *at == stamps) {
-            return Ok(*digest);
+        let stamps = self.files().map(ChangeStamp::read).collect::<Result<Vec<_>, _>>()?;
+        let lock_cache = || DIGEST_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached) = lock_cache().iter().find(|cached| cached.checkpoint == *self && cached.stamps == stamps) {
+            return Ok(cached.digest);
         }
-        let digest = self.read_digest()?;
-        let mut known = known();
-        known.retain(|(of, ..)| of != self);
-        known.push((self.clone(), stamps, digest));
+
+        let digest = self.compute_digest()?;
+
+        let mut cache = lock_cache();
+        cache.retain(|cached| cached.checkpoint != *self);
+        cache.push(CachedDigest { checkpoint: self.clone(), stamps, digest });
         Ok(digest)
     }
 
@@ -107,20 +126,20 @@ impl Checkpoint {
         let mut hasher = Hasher::new("assay adapter 1");
         if let Some(adapter) = &self.adapter {
             self.hash_file(&adapter.config, &mut hasher)?;
-            adapter.weights.iter().try_for_each(|weights| sample(weights, &mut hasher))?;
+            adapter.weights.iter().try_for_each(|weights| hash_weights_sample(weights, &mut hasher))?;
         }
         Ok(Digest(hasher.finish()))
     }
 
-    fn read_digest(&self) -> Result<Digest, Error> {
+    fn compute_digest(&self) -> Result<Digest, Error> {
         let mut hasher = Hasher::new("assay checkpoint 1");
         self.hash_text_files(&mut hasher)?;
-        for file in self.weight_settings() {
+        for file in self.weight_config_files() {
             self.hash_file(file, &mut hasher)?;
         }
         for path in self.all_weights() {
-            hasher.part(&self.name(path), b"");
-            sample(path, &mut hasher)?;
+            hasher.add_part(&self.relative_name(path), b"");
+            hash_weights_sample(path, &mut hasher)?;
         }
         Ok(Digest(hasher.finish()))
     }
@@ -141,18 +160,18 @@ impl Checkpoint {
 
     /// Returns all files of the checkpoint.
     pub(crate) fn files(&self) -> impl Iterator<Item = &Path> {
-        self.tokenization_files().chain(self.weight_settings()).chain(self.all_weights())
+        self.tokenization_files().chain(self.weight_config_files()).chain(self.all_weights())
     }
 
     /// Returns the index of the weights and the config of the adapter.
-    fn weight_settings(&self) -> impl Iterator<Item = &Path> {
+    fn weight_config_files(&self) -> impl Iterator<Item = &Path> {
         self.index.iter().chain(self.adapter.iter().map(|adapter| &adapter.config)).map(PathBuf::as_path)
     }
 
     /// Returns the weights of the model, followed by those of the adapter.
     fn all_weights(&self) -> impl Iterator<Item = &Path> {
-        let of_adapter = self.adapter.iter().flat_map(|adapter| &adapter.weights);
-        self.weights.iter().chain(of_adapter).map(PathBuf::as_path)
+        let adapter_weights = self.adapter.iter().flat_map(|adapter| &adapter.weights);
+        self.weights.iter().chain(adapter_weights).map(PathBuf::as_path)
     }
 
     /// Hashes all files but the weights and their index.
@@ -162,51 +181,66 @@ impl Checkpoint {
 
     fn hash_file(&self, path: &Path, hasher: &mut Hasher) -> Result<(), Error> {
         let content = std::fs::read(path).map_err(Error::io(path))?;
-        hasher.part(&self.name(path), &content);
+        hasher.add_part(&self.relative_name(path), &content);
         Ok(())
     }
 
     /// Returns a file's name relative to the checkpoint, with the folder of a shard that is in one. A chat template
     /// from elsewhere has the name of the checkpoint's own.
-    pub(crate) fn name(&self, path: &Path) -> String {
+    pub(crate) fn relative_name(&self, path: &Path) -> String {
         if self.chat_template.as_deref() == Some(path) {
             return CHAT_TEMPLATE.to_owned();
         }
-        let inside = |file: &Path| path.strip_prefix(file.parent()?).ok().map(Path::to_owned);
-        let own = inside(&self.config).or_else(|| inside(&self.adapter.as_ref()?.config));
-        own.as_deref().unwrap_or(path).display().to_string()
+
+        let relative_to_folder_of = |config: &Path| path.strip_prefix(config.parent()?).ok();
+        let relative =
+            relative_to_folder_of(&self.config).or_else(|| relative_to_folder_of(&self.adapter.as_ref()?.config));
+        relative.unwrap_or(path).display().to_string()
     }
 }
 
-/// Returns the inode, the length and the time of change of a file.
-fn stamp(path: &Path) -> Result<FileState, Error> {
-    let about = std::fs::metadata(path).map_err(Error::io(path))?;
-    Ok((about.ino(), about.len(), about.mtime(), about.mtime_nsec()))
+// === impl ChangeStamp ===
+
+impl ChangeStamp {
+    fn read(path: &Path) -> Result<Self, Error> {
+        let metadata = std::fs::metadata(path).map_err(Error::io(path))?;
+        Ok(Self {
+            inode: metadata.ino(),
+            size: metadata.len(),
+            modified_seconds: metadata.mtime(),
+            modified_nanoseconds: metadata.mtime_nsec(),
+        })
+    }
 }
 
 /// Hashes the size, the header and a sample of each tensor of a safetensors file.
-fn sample(path: &Path, hasher: &mut Hasher) -> Result<(), Error> {
-    let weights = Weights::open(path)?;
-    hasher.part("size", &weights.size.to_le_bytes());
-    let header = weights.header()?;
-    hasher.part("header", &header);
-    for tensor in weights.contents(&header)?.tensors {
-        for (offset, length) in pieces(tensor.end - tensor.start) {
-            let bytes = weights.read(tensor.start + offset, length)?;
-            hasher.part("tensor", &bytes);
+fn hash_weights_sample(path: &Path, hasher: &mut Hasher) -> Result<(), Error> {
+    let file = SafetensorsFile::open(path)?;
+    hasher.add_part("size", &file.size.to_le_bytes());
+    let header = file.read_header()?;
+    hasher.add_part("header", &header);
+
+    for tensor in file.parse_header(&header)?.tensors {
+        for range in sampled_ranges(tensor.end - tensor.start) {
+            let bytes = file.read(tensor.start + range.start, range.end - range.start)?;
+            hasher.add_part("tensor", &bytes);
         }
     }
     Ok(())
 }
 
-/// Returns the offsets and lengths of the pieces that are hashed of a tensor with this many bytes.
-fn pieces(length: u64) -> Vec<(u64, u64)> {
-    if length <= WHOLE {
-        return vec![(0, length)];
+/// Returns the ranges that are hashed of a tensor with this many bytes.
+fn sampled_ranges(length: u64) -> Vec<Range<u64>> {
+    if length <= MAX_WHOLE_TENSOR_BYTES {
+        return std::iter::once(0..length).collect();
     }
-    let last = length - PIECE;
-    let spread = |piece| (u128::from(last) * u128::from(piece) / u128::from(PIECES - 1)) as u64;
-    (0..PIECES).map(|piece| (spread(piece), PIECE)).collect()
+
+    let last_start = u128::from(length - PIECE_BYTES);
+    let piece_range = |piece: u64| {
+        let start = (last_start * u128::from(piece) / u128::from(PIECES_PER_TENSOR - 1)) as u64;
+        start..start + PIECE_BYTES
+    };
+    (0..PIECES_PER_TENSOR).map(piece_range).collect()
 }
 
 // === impl Hasher ===
@@ -215,13 +249,14 @@ fn pieces(length: u64) -> Vec<(u64, u64)> {
 struct Hasher(Sha256);
 
 impl Hasher {
-    fn new(what: &str) -> Self {
+    /// Starts a hash. The domain keeps the hashes of different kinds of things apart.
+    fn new(domain: &str) -> Self {
         let mut hasher = Self(Sha256::new());
-        hasher.part("what", what.as_bytes());
+        hasher.add_part("what", domain.as_bytes());
         hasher
     }
 
-    fn part(&mut self, name: &str, content: &[u8]) {
+    fn add_part(&mut self, name: &str, content: &[u8]) {
         for bytes in [name.as_bytes(), content] {
             self.0.update((bytes.len() as u64).to_le_bytes());
             self.0.update(bytes);

@@ -45,7 +45,7 @@ pub enum Error {
     /// There is a file that transformers would read and this crate does not support. Ignoring it would change the
     /// scores.
     #[error("{place} has {file}, which is not read: {hint}")]
-    Unread {
+    Unsupported {
         /// The directory or repository.
         place: String,
         /// The file's name.
@@ -74,12 +74,12 @@ pub enum Error {
 
     /// Offline mode is on, and the cache lacks a file.
     #[error(
-        "{what} of {repo} at {revision} is not in the cache {} and offline mode is on: fetch it once online, or pass \
-         the directory of a copy", .cache.display()
+"{resource} of {repo} at {revision} is not in the cache {} and offline mode is on: fetch it once online, or pass \
+the directory of a copy", .cache.display()
     )]
     NotCached {
         /// The missing file or model.
-        what: String,
+        resource: String,
         /// `owner/name`.
         repo: String,
         /// The requested revision.
@@ -90,7 +90,7 @@ pub enum Error {
 
     /// The files of a data set are ambiguous or missing.
     #[error("the data set {repo}: {problem}")]
-    Choice {
+    DataSetSelection {
         /// `owner/name`.
         repo: String,
         /// The reason, and advice on how to solve it.
@@ -150,7 +150,7 @@ pub enum Error {
         "the hub has no repository {repo} with revision {revision}, or the token has no access to it, and no such \
          directory exists: check the name, the revision and the token"
     )]
-    Unknown {
+    NotFound {
         /// `owner/name`.
         repo: String,
         /// The requested revision.
@@ -159,12 +159,12 @@ pub enum Error {
 
     /// The hub could not be reached, or the connection broke, and the retries are used up.
     #[error(
-        "cannot fetch {what} of {repo}: {reason}: run again to resume, or use offline mode if the model is in the \
+        "cannot fetch {resource} of {repo}: {reason}: run again to resume, or use offline mode if the model is in the \
          cache {}", .cache.display()
     )]
     Unreachable {
         /// The file or list that was being fetched.
-        what: String,
+        resource: String,
         /// `owner/name`.
         repo: String,
         /// The last failure.
@@ -194,10 +194,10 @@ pub enum Error {
     },
 
     /// The response does not follow the hub's protocol.
-    #[error("{what} of {repo}: {reason}: check that the endpoint is a hub")]
+    #[error("{resource} of {repo}: {reason}: check that the endpoint is a hub")]
     Protocol {
         /// The file or list that was being fetched.
-        what: String,
+        resource: String,
         /// `owner/name`.
         repo: String,
         /// The problem with the response.
@@ -227,7 +227,7 @@ impl Error {
                 Some(format!("the hub cannot be used: {reason}"))
             }
             Self::Refused { status, hint, .. } => Some(format!("the hub refused it (status {status}): {hint}")),
-            Self::NoRepository(_) | Self::Unknown { .. } | Self::Token => Some(self.to_string()),
+            Self::NoRepository(_) | Self::NotFound { .. } | Self::Token => Some(self.to_string()),
             Self::Io { source, .. }
                 if matches!(source.kind(), ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied) =>
             {

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 
-use crate::directory::{CONFIG, TOKENIZER_CONFIG, is_read};
-use crate::weights::{Contents, METADATA, Tensor, Weights};
+use crate::file_names::{CONFIG, INDEX, TOKENIZER_CONFIG, is_checkpoint_file};
+use crate::weights::{METADATA_KEY, ParsedHeader, SafetensorsFile, Tensor};
 use crate::{Checkpoint, Error};
 
 /// A linear head with one output.
@@ -45,20 +45,22 @@ pub struct ClassifierSettings<'a> {
 
 impl Checkpoint {
     /// Creates a folder for this checkpoint with another head. An existing folder is accepted if it has no model, or if
-    /// `is_ours` says that its model may be replaced.
+    /// `may_replace` is true.
     ///
     /// # Errors
-    /// If this checkpoint has an adapter, the folder cannot be created, or has a model that must not be replaced. This checkpoint's own folder is
-    /// always refused.
-    pub fn make_folder(&self, folder: &Path, is_ours: bool) -> Result<(), Error> {
+    /// If this checkpoint has an adapter, the folder cannot be created, or it has a model that must not be replaced.
+    /// This checkpoint's own folder is always refused.
+    pub fn make_folder(&self, folder: &Path, may_replace: bool) -> Result<(), Error> {
         if let Some(adapter) = &self.adapter {
             let reason = "cannot replace the head of an adapter: merge it into its base first".to_owned();
             return Err(Error::Malformed { file: adapter.config.clone(), reason });
         }
+
         fs::create_dir_all(folder).map_err(Error::io(folder))?;
-        let own = self.config.parent().and_then(|own| own.canonicalize().ok());
-        let is_own = own.is_some() && own == folder.canonicalize().ok();
-        if is_own || !is_ours && !checkpoint_files(folder)?.is_empty() {
+
+        let source_folder = self.config.parent().and_then(|parent| parent.canonicalize().ok());
+        let is_source_folder = source_folder.is_some() && source_folder == folder.canonicalize().ok();
+        if is_source_folder || (!may_replace && !checkpoint_files(folder)?.is_empty()) {
             let reason = "this folder already contains a model: choose another one".to_owned();
             return Err(Error::Malformed { file: folder.to_owned(), reason });
         }
@@ -72,23 +74,30 @@ impl Checkpoint {
     /// If the checkpoint cannot be read, the folder cannot be written, or it is the checkpoint's own folder.
     pub fn with_head(&self, head: &LinearHead<'_>, folder: &Path) -> Result<(), Error> {
         self.make_folder(folder, true)?;
-        // remove files that this checkpoint does not have: they would be read with it
-        checkpoint_files(folder)?.iter().try_for_each(|file| remove(file))?;
+        // Files that this checkpoint does not have would be read with it.
+        checkpoint_files(folder)?.iter().try_for_each(|file| remove_if_exists(file))?;
         self.write_tokenizer(head.settings.padding, folder)?;
-        let (files, mut index) = (self.weights.len() + 1, Map::new());
-        let name = |number: usize| format!("model-{number:05}-of-{files:05}.safetensors");
-        let mut size = size_of_val(head.weight) as u64;
+
+        // The head is the last shard.
+        let shard_count = self.weights.len() + 1;
+        let shard_name = |number: usize| format!("model-{number:05}-of-{shard_count:05}.safetensors");
+        let mut weight_map = Map::new();
+        let mut total_size = size_of_val(head.weight) as u64;
         for (number, path) in (1..).zip(&self.weights) {
-            let kept = keep(path, head, &folder.join(name(number)))?;
-            size += kept.iter().map(|tensor| tensor.end - tensor.start).sum::<u64>();
-            index.extend(kept.into_iter().map(|tensor| (tensor.name, name(number).into())));
+            for tensor in link_or_copy_backbone(path, head, &folder.join(shard_name(number)))? {
+                total_size += tensor.end - tensor.start;
+                weight_map.insert(tensor.name, shard_name(number).into());
+            }
         }
-        write(&folder.join(name(files)), &head.file())?;
-        index.insert(head.tensor.to_owned(), name(files).into());
-        let index = json!({"metadata": {"total_size": size}, "weight_map": index});
-        write(&folder.join("model.safetensors.index.json"), index.to_string().as_bytes())?;
-        // written last: it makes the folder a checkpoint
-        write(&folder.join(CONFIG), format!("{:#}\n", self.config_with(&head.settings)?).as_bytes())
+        replace_file(&folder.join(shard_name(shard_count)), &head.to_safetensors())?;
+        weight_map.insert(head.tensor.to_owned(), shard_name(shard_count).into());
+
+        let index = json!({"metadata": {"total_size": total_size}, "weight_map": weight_map});
+        replace_file(&folder.join(INDEX), index.to_string().as_bytes())?;
+
+        // The config is written last, because it makes the folder a checkpoint.
+        let config = self.classifier_config(&head.settings)?;
+        replace_file(&folder.join(CONFIG), format!("{config:#}\n").as_bytes())
     }
 
     /// Writes the files of this checkpoint besides its weights, for a model with one linear head and weights in f32.
@@ -97,35 +106,39 @@ impl Checkpoint {
     /// If a file cannot be read or written.
     pub fn write_settings(&self, settings: &ClassifierSettings<'_>, folder: &Path) -> Result<(), Error> {
         self.write_tokenizer(settings.padding, folder)?;
-        let mut config = self.config_with(settings)?;
-        // the names in transformers 4 and 5
-        for name in ["torch_dtype", "dtype"] {
-            config.get_mut(name).into_iter().for_each(|dtype| *dtype = "float32".into());
+
+        let mut config = self.classifier_config(settings)?;
+        // The field has one name in transformers 4, and another in 5.
+        for field in ["torch_dtype", "dtype"] {
+            if let Some(dtype) = config.get_mut(field) {
+                *dtype = "float32".into();
+            }
         }
-        write(&folder.join(CONFIG), format!("{config:#}\n").as_bytes())
+        replace_file(&folder.join(CONFIG), format!("{config:#}\n").as_bytes())
     }
 
     fn write_tokenizer(&self, padding: Option<Padding<'_>>, folder: &Path) -> Result<(), Error> {
-        for text in self.tokenization_files().filter(|text| *text != self.config) {
-            let content = fs::read(text).map_err(Error::io(text))?;
-            write(&folder.join(self.name(text)), &content)?;
+        for path in self.tokenization_files().filter(|path| *path != self.config) {
+            let content = fs::read(path).map_err(Error::io(path))?;
+            replace_file(&folder.join(self.relative_name(path)), &content)?;
         }
+
         if let Some(token) = padding.and_then(|padding| padding.new) {
-            let mut config = self.tokenizer_config.as_deref().map(object).transpose()?.unwrap_or_default();
+            let mut config = self.tokenizer_config.as_deref().map(read_json_object).transpose()?.unwrap_or_default();
             config.insert("pad_token".to_owned(), token.into());
-            write(&folder.join(TOKENIZER_CONFIG), format!("{:#}\n", Value::Object(config)).as_bytes())?;
+            replace_file(&folder.join(TOKENIZER_CONFIG), format!("{:#}\n", Value::Object(config)).as_bytes())?;
         }
         Ok(())
     }
 
-    fn config_with(&self, settings: &ClassifierSettings<'_>) -> Result<Value, Error> {
-        let mut config = object(&self.config)?;
+    fn classifier_config(&self, settings: &ClassifierSettings<'_>) -> Result<Value, Error> {
+        let mut config = read_json_object(&self.config)?;
         config.retain(|field, _| !settings.other_fields.contains(&field.as_str()));
         config.insert("architectures".to_owned(), json!([settings.class]));
         config.insert("num_labels".to_owned(), 1.into());
 
         if let Some(padding) = settings.padding {
-            // transformers reads it in the settings of the text model, if there are any
+            // Transformers reads it in the settings of the text model, if there are any.
             let text_model = match config.get_mut("text_config") {
                 Some(Value::Object(text_config)) => text_config,
                 _ => &mut config,
@@ -140,24 +153,24 @@ impl Checkpoint {
 
 impl LinearHead<'_> {
     /// Returns the content of a safetensors file with this head.
-    fn file(&self) -> Vec<u8> {
+    fn to_safetensors(self) -> Vec<u8> {
+        let entry =
+            json!({"dtype": "F32", "shape": [1, self.weight.len()], "data_offsets": [0, size_of_val(self.weight)]});
+        let header = json!({METADATA_KEY: {"format": "pt"}, self.tensor: entry});
         let data = self.weight.iter().flat_map(|weight| weight.to_le_bytes());
-        let (shape, end) = ([1, self.weight.len()], size_of_val(self.weight));
-        let entry = json!({"dtype": "F32", "shape": shape, "data_offsets": [0, end]});
-        let header = json!({METADATA: {"format": "pt"}, self.tensor: entry});
-        header_bytes(&header).into_iter().chain(data).collect()
+        encode_header(&header).into_iter().chain(data).collect()
     }
 
     /// Returns true for tensors that this head replaces, also if a wrapper has added a prefix to their names.
     fn replaces(&self, tensor: &str) -> bool {
-        let is =
-            |name: &str| tensor.strip_suffix(name).is_some_and(|before| before.is_empty() || before.ends_with('.'));
-        is(self.tensor) || self.instead_of.iter().any(|name| is(name))
+        let has_name =
+            |name: &str| tensor.strip_suffix(name).is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'));
+        has_name(self.tensor) || self.instead_of.iter().any(|name| has_name(name))
     }
 }
 
 /// Reads a file that contains a JSON object.
-fn object(path: &Path) -> Result<Map<String, Value>, Error> {
+fn read_json_object(path: &Path) -> Result<Map<String, Value>, Error> {
     let text = fs::read(path).map_err(Error::io(path))?;
     let malformed = |error| Error::Malformed { file: path.to_owned(), reason: format!("no object: {error}") };
     serde_json::from_slice(&text).map_err(malformed)
@@ -165,64 +178,73 @@ fn object(path: &Path) -> Result<Map<String, Value>, Error> {
 
 /// Returns the files in a folder that a checkpoint would be read from.
 fn checkpoint_files(folder: &Path) -> Result<Vec<PathBuf>, Error> {
-    let files =
-        fs::read_dir(folder).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>());
-    let is_read = |file: &PathBuf| file.file_name().and_then(|name| name.to_str()).is_some_and(is_read);
-    Ok(files.map_err(Error::io(folder))?.into_iter().filter(is_read).collect())
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder).map_err(Error::io(folder))? {
+        let entry = entry.map_err(Error::io(folder))?;
+        if entry.file_name().to_str().is_some_and(is_checkpoint_file) {
+            files.push(entry.path());
+        }
+    }
+    Ok(files)
 }
 
 /// Links or copies a weight file without the tensors that the head replaces, and returns the remaining tensors.
-fn keep(path: &Path, head: &LinearHead<'_>, to: &Path) -> Result<Vec<Tensor>, Error> {
-    let weights = Weights::open(path)?;
-    let Contents { metadata, mut tensors } = weights.contents(&weights.header()?)?;
-    let count = tensors.len();
+fn link_or_copy_backbone(source: &Path, head: &LinearHead<'_>, target: &Path) -> Result<Vec<Tensor>, Error> {
+    let file = SafetensorsFile::open(source)?;
+    let ParsedHeader { metadata, mut tensors } = file.parse_header(&file.read_header()?)?;
+    let tensor_count = tensors.len();
     tensors.retain(|tensor| !head.replaces(&tensor.name));
-    remove(to)?;
-    if tensors.len() == count {
-        // the hub's cache has symbolic links to blobs
-        let file = path.canonicalize().map_err(Error::io(path))?;
-        if fs::hard_link(&file, to).is_err() {
-            fs::copy(&file, to).map_err(Error::io(to))?;
+
+    remove_if_exists(target)?;
+    if tensors.len() == tensor_count {
+        // The hub's cache has symbolic links to blobs.
+        let resolved = source.canonicalize().map_err(Error::io(source))?;
+        if fs::hard_link(&resolved, target).is_err() {
+            fs::copy(&resolved, target).map_err(Error::io(target))?;
         }
     } else {
-        copy(path, metadata, &tensors, to).map_err(Error::io(to))?;
+        copy_tensors(source, metadata, &tensors, target).map_err(Error::io(target))?;
     }
     Ok(tensors)
 }
 
 /// Writes a file with some of the tensors of another one.
-fn copy(path: &Path, metadata: Option<Value>, tensors: &[Tensor], to: &Path) -> io::Result<()> {
-    let (mut header, mut end) = (Map::new(), 0);
-    header.extend(metadata.map(|metadata| (METADATA.to_owned(), metadata)));
+fn copy_tensors(source: &Path, metadata: Option<Value>, tensors: &[Tensor], target: &Path) -> io::Result<()> {
+    let mut header = Map::new();
+    header.extend(metadata.map(|metadata| (METADATA_KEY.to_owned(), metadata)));
+    let mut start = 0;
     for tensor in tensors {
-        let (start, mut entry) = (end, tensor.about.clone());
-        end += tensor.end - tensor.start;
+        let end = start + (tensor.end - tensor.start);
+        let mut entry = tensor.fields.clone();
         entry.insert("data_offsets".to_owned(), json!([start, end]));
         header.insert(tensor.name.clone(), entry.into());
+        start = end;
     }
-    let (mut from, mut to) = (File::open(path)?, File::create(to)?);
-    to.write_all(&header_bytes(&header.into()))?;
+
+    let mut source = File::open(source)?;
+    let mut target = File::create(target)?;
+    target.write_all(&encode_header(&header.into()))?;
     for tensor in tensors {
-        from.seek(SeekFrom::Start(tensor.start))?;
-        io::copy(&mut (&from).take(tensor.end - tensor.start), &mut to)?;
+        source.seek(SeekFrom::Start(tensor.start))?;
+        io::copy(&mut (&source).take(tensor.end - tensor.start), &mut target)?;
     }
     Ok(())
 }
 
 /// Returns a header with its length, padded so that the tensors are aligned.
-fn header_bytes(header: &Value) -> Vec<u8> {
+fn encode_header(header: &Value) -> Vec<u8> {
     let mut text = header.to_string().into_bytes();
     text.resize(text.len().next_multiple_of(8), b' ');
     (text.len() as u64).to_le_bytes().into_iter().chain(text).collect()
 }
 
 /// Replaces a file. An existing one is removed first, because it may be a link to a file of the backbone.
-fn write(path: &Path, content: &[u8]) -> Result<(), Error> {
-    remove(path)?;
+fn replace_file(path: &Path, content: &[u8]) -> Result<(), Error> {
+    remove_if_exists(path)?;
     fs::write(path, content).map_err(Error::io(path))
 }
 
-fn remove(path: &Path) -> Result<(), Error> {
+fn remove_if_exists(path: &Path) -> Result<(), Error> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(path)(error)),
         _ => Ok(()),

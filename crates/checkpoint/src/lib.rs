@@ -13,6 +13,7 @@ mod adapter;
 mod digest;
 mod directory;
 mod error;
+mod file_names;
 mod head;
 mod hub;
 #[cfg(any(test, feature = "test-hub"))]
@@ -99,11 +100,11 @@ const HUB_PREFIX: &str = "hf://";
 /// # Errors
 /// Returns an [`Error`] whose message says what to do.
 pub fn find(name: &str, hub: &HubOptions) -> Result<Found, Error> {
-    let adapter = || locate_adapter(name, hub).map(|adapter| Found::Adapter(adapter.into()));
+    let find_adapter = || locate_adapter(name, hub).map(|adapter| Found::Adapter(adapter.into()));
     match locate(name, hub) {
         Ok(model) => Ok(Found::Model(model.into())),
-        Err(Error::IsAdapter(_)) => adapter(),
-        Err(error @ Error::NotCached { .. }) => adapter().map_err(|_| error),
+        Err(Error::IsAdapter(_)) => find_adapter(),
+        Err(error @ Error::NotCached { .. }) => find_adapter().map_err(|_| error),
         Err(error) => Err(error),
     }
 }
@@ -115,11 +116,13 @@ pub fn find(name: &str, hub: &HubOptions) -> Result<Found, Error> {
 pub fn locate_adapter(name: &str, hub: &HubOptions) -> Result<Adapter, Error> {
     let folder = Path::new(name);
     if folder.is_dir() {
-        return Adapter::open(folder, &directory::file_names(folder)?);
+        return Adapter::open(folder, &directory::list_files(folder)?);
     }
-    match repository(name) {
-        Err(typo @ Error::NotInFolder { .. }) => hub::adapter(name, hub).map_err(|_| typo),
-        repository => hub::adapter(repository?, hub),
+
+    match repo_name(name) {
+        Ok(repo) => hub::locate_adapter(repo, hub),
+        Err(typo @ Error::NotInFolder { .. }) => hub::locate_adapter(name, hub).map_err(|_| typo),
+        Err(error) => Err(error),
     }
 }
 
@@ -137,23 +140,27 @@ pub fn locate(model: &str, hub: &HubOptions) -> Result<Checkpoint, Error> {
     if path.is_dir() {
         return directory::open(path, CheckpointSource::Directory(path.to_owned()), |file| path.join(file).is_file());
     }
-    hub::locate(repository(model)?, hub)
+    hub::locate(repo_name(model)?, hub)
 }
 
-/// Returns the repository on the hub for a name that is no folder.
-fn repository(name: &str) -> Result<&str, Error> {
+/// Returns the repository on the hub for a name that is not a folder.
+fn repo_name(name: &str) -> Result<&str, Error> {
     let path = Path::new(name);
-    let explicit = name.strip_prefix(HUB_PREFIX);
     if path.exists() {
         return Err(Error::NotADirectory(path.to_owned()));
     }
-    if !hub::is_repo_name(explicit.unwrap_or(name)) {
+
+    let repo = name.strip_prefix(HUB_PREFIX).unwrap_or(name);
+    if !hub::is_repo_name(repo) {
         return Err(Error::NoSuchModel(name.to_owned()));
     }
-    match (explicit, path.parent().filter(|parent| parent.is_dir())) {
-        (None, Some(parent)) => Err(Error::NotInFolder { model: name.to_owned(), folder: parent.to_owned() }),
-        _ => Ok(explicit.unwrap_or(name)),
+
+    if !name.starts_with(HUB_PREFIX)
+        && let Some(owner_folder) = path.parent().filter(|parent| parent.is_dir())
+    {
+        return Err(Error::NotInFolder { model: name.to_owned(), folder: owner_folder.to_owned() });
     }
+    Ok(repo)
 }
 
 /// Finds files of a data set on the hub, `owner/name`, and fetches missing ones into the cache. `choose` receives the
@@ -169,5 +176,5 @@ pub fn data_set(
     if !hub::is_repo_name(name) {
         return Err(Error::NoSuchModel(name.to_owned()));
     }
-    hub::data_set(name, hub, choose)
+    hub::locate_data_set(name, hub, choose)
 }

@@ -10,17 +10,17 @@ use serde_json::{Map, Value};
 use crate::Error;
 
 /// Maximum length of a safetensors header, the same as in the safetensors library.
-const MAX_HEADER: u64 = 100_000_000;
+const MAX_HEADER_BYTES: u64 = 100_000_000;
 
 /// A safetensors file: the length of the header, the header, the tensors. It is read at explicit offsets.
-pub(crate) struct Weights {
+pub(crate) struct SafetensorsFile {
     path: PathBuf,
     file: File,
     pub(crate) size: u64,
 }
 
 /// The parsed header of a file.
-pub(crate) struct Contents {
+pub(crate) struct ParsedHeader {
     pub(crate) metadata: Option<Value>,
     /// The tensors in the order of their offsets.
     pub(crate) tensors: Vec<Tensor>,
@@ -30,17 +30,17 @@ pub(crate) struct Contents {
 pub(crate) struct Tensor {
     pub(crate) name: String,
     /// The other fields of its header entry: dtype and shape.
-    pub(crate) about: Map<String, Value>,
+    pub(crate) fields: Map<String, Value>,
     pub(crate) start: u64,
     pub(crate) end: u64,
 }
 
 /// The only entry of a header that is not a tensor.
-pub(crate) const METADATA: &str = "__metadata__";
+pub(crate) const METADATA_KEY: &str = "__metadata__";
 
 // === impl Weights ===
 
-impl Weights {
+impl SafetensorsFile {
     pub(crate) fn open(path: &Path) -> Result<Self, Error> {
         let file = File::open(path).map_err(Error::io(path))?;
         let size = file.metadata().map_err(Error::io(path))?.len();
@@ -48,44 +48,51 @@ impl Weights {
     }
 
     /// Returns the header as it is in the file, with the eight bytes of its length.
-    pub(crate) fn header(&self) -> Result<Vec<u8>, Error> {
+    pub(crate) fn read_header(&self) -> Result<Vec<u8>, Error> {
         if self.size < 8 {
             return Err(self.malformed(format!("{} bytes is too short for a safetensors file", self.size)));
         }
+
         let mut length = [0; 8];
         length.copy_from_slice(&self.read(0, 8)?);
         let length = u64::from_le_bytes(length);
-        if length > MAX_HEADER || length > self.size - 8 {
+
+        if length > MAX_HEADER_BYTES || length > self.size - 8 {
             let size = self.size;
             return Err(self.malformed(format!(
                 "the header claims {length} bytes in a file of {size}: the file is damaged, or not safetensors"
             )));
         }
+
         self.read(0, 8 + length)
     }
 
     /// Parses a header.
-    pub(crate) fn contents(&self, header: &[u8]) -> Result<Contents, Error> {
+    pub(crate) fn parse_header(&self, header: &[u8]) -> Result<ParsedHeader, Error> {
         #[derive(Deserialize)]
         struct HeaderEntry {
             data_offsets: (u64, u64),
             #[serde(flatten)]
-            about: Map<String, Value>,
+            fields: Map<String, Value>,
         }
-        let bad = |error| self.malformed(format!("its header is not a safetensors header: {error}"));
-        let mut entries: Map<String, Value> = serde_json::from_slice(&header[8..]).map_err(bad)?;
-        let (metadata, data) = (entries.shift_remove(METADATA), header.len() as u64);
+
+        let invalid = |error| self.malformed(format!("its header is not a safetensors header: {error}"));
+        let mut entries: Map<String, Value> = serde_json::from_slice(&header[8..]).map_err(invalid)?;
+        let metadata = entries.shift_remove(METADATA_KEY);
+
+        let data_start = header.len() as u64;
         let mut tensors = Vec::with_capacity(entries.len());
         for (name, entry) in entries {
-            let HeaderEntry { data_offsets: (start, end), about } = serde_json::from_value(entry).map_err(bad)?;
-            if start > end || end > self.size - data {
+            let HeaderEntry { data_offsets: (start, end), fields } = serde_json::from_value(entry).map_err(invalid)?;
+            if start > end || end > self.size - data_start {
                 return Err(self
                     .malformed(format!("tensor {name} ends beyond the file: the file is truncated, fetch it again")));
             }
-            tensors.push(Tensor { name, about, start: data + start, end: data + end });
+            tensors.push(Tensor { name, fields, start: data_start + start, end: data_start + end });
         }
+
         tensors.sort_unstable_by_key(|tensor| (tensor.start, tensor.end));
-        Ok(Contents { metadata, tensors })
+        Ok(ParsedHeader { metadata, tensors })
     }
 
     pub(crate) fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, Error> {

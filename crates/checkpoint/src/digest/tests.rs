@@ -5,17 +5,17 @@ use std::collections::HashSet;
 use super::*;
 use crate::{HubOptions, locate};
 
-const BIG: usize = 3 * WHOLE as usize;
+const LARGE_TENSOR_BYTES: usize = 3 * MAX_WHOLE_TENSOR_BYTES as usize;
 
 /// A safetensors file with a large tensor and a small one after it.
 fn weights(metadata: &str) -> Vec<u8> {
     let header = format!(
-        r#"{{"__metadata__":{{"format":"{metadata}"}},"big":{{"dtype":"U8","shape":[{BIG}],"data_offsets":[0,{BIG}]}},"score.weight":{{"dtype":"U8","shape":[9000],"data_offsets":[{BIG},{}]}}}}"#,
-        BIG + 9000
+        r#"{{"__metadata__":{{"format":"{metadata}"}},"big":{{"dtype":"U8","shape":[{LARGE_TENSOR_BYTES}],"data_offsets":[0,{LARGE_TENSOR_BYTES}]}},"score.weight":{{"dtype":"U8","shape":[9000],"data_offsets":[{LARGE_TENSOR_BYTES},{}]}}}}"#,
+        LARGE_TENSOR_BYTES + 9000
     );
     let mut bytes = (header.len() as u64).to_le_bytes().to_vec();
     bytes.extend(header.as_bytes());
-    bytes.extend((0..BIG + 9000).map(|at| (at % 251) as u8));
+    bytes.extend((0..LARGE_TENSOR_BYTES + 9000).map(|offset| (offset % 251) as u8));
     bytes
 }
 
@@ -53,65 +53,77 @@ fn the_digest_does_not_depend_on_the_directory() {
 #[test]
 fn the_digest_changes_with_every_file_and_tensor() {
     let mut seen = HashSet::from([digest(&files()).unwrap()]);
-    for part in 0..6 {
+
+    for index in 0..6 {
         let mut changed = files();
-        changed[part].1.push(b' ');
-        assert!(seen.insert(digest(&changed).unwrap()), "{}", changed[part].0);
+        changed[index].1.push(b' ');
+        assert!(seen.insert(digest(&changed).unwrap()), "{}", changed[index].0);
     }
-    for part in 2..5 {
-        let mut without = files();
-        without.remove(part);
-        assert!(seen.insert(digest(&without).unwrap()));
+
+    for index in 2..5 {
+        let mut reduced = files();
+        reduced.remove(index);
+        assert!(seen.insert(digest(&reduced).unwrap()));
     }
+
     let mut header = files();
     header[6].1 = weights("np");
     assert!(seen.insert(digest(&header).unwrap()));
     let mut longer = files();
     longer[6].1.push(0);
     assert!(seen.insert(digest(&longer).unwrap()));
+
     // The ends of each tensor, and the middle of a small one.
-    let start = weights("pt").len() - BIG - 9000;
-    for at in [start, start + BIG - 1, start + BIG, start + BIG + 4500, start + BIG + 8999] {
+    let start = weights("pt").len() - LARGE_TENSOR_BYTES - 9000;
+    for offset in [
+        start,
+        start + LARGE_TENSOR_BYTES - 1,
+        start + LARGE_TENSOR_BYTES,
+        start + LARGE_TENSOR_BYTES + 4500,
+        start + LARGE_TENSOR_BYTES + 8999,
+    ] {
         let mut tensor = files();
-        tensor[6].1[at] ^= 1;
-        assert!(seen.insert(digest(&tensor).unwrap()), "byte {at}");
+        tensor[6].1[offset] ^= 1;
+        assert!(seen.insert(digest(&tensor).unwrap()), "byte {offset}");
     }
 }
 
 #[test]
 fn the_text_digest_covers_config_and_tokenizer_but_not_weights() {
-    let text = |files: &[(&str, Vec<u8>)]| {
+    let text_digest = |files: &[(&str, Vec<u8>)]| {
         let directory = directory(files);
         locate(directory.path().to_str().unwrap(), &HubOptions::default()).unwrap().text_digest().unwrap()
     };
-    let same = text(&files());
+    let unchanged = text_digest(&files());
     let mut weights_differ = files();
     weights_differ[6].1.push(0);
-    assert_eq!(text(&weights_differ), same);
-    for part in 0..5 {
+    assert_eq!(text_digest(&weights_differ), unchanged);
+
+    for index in 0..5 {
         let mut changed = files();
-        changed[part].1.push(b' ');
-        assert_ne!(text(&changed), same, "{}", changed[part].0);
+        changed[index].1.push(b' ');
+        assert_ne!(text_digest(&changed), unchanged, "{}", changed[index].0);
     }
 }
 
 #[test]
 fn moving_bytes_between_files_changes_the_digest() {
-    let mut one = files();
-    let mut other = files();
-    (one[0].1, one[1].1) = (b"{}{".to_vec(), b"}".to_vec());
-    (other[0].1, other[1].1) = (b"{}".to_vec(), b"{}".to_vec());
-    assert_ne!(digest(&one).unwrap(), digest(&other).unwrap());
+    let digest_with = |config: &[u8], tokenizer: &[u8]| {
+        let mut files = files();
+        files[0].1 = config.to_vec();
+        files[1].1 = tokenizer.to_vec();
+        digest(&files).unwrap()
+    };
+    assert_ne!(digest_with(b"{}{", b"}"), digest_with(b"{}", b"{}"));
 }
 
 #[test]
 fn sampled_ranges_stay_in_bounds_and_cover_both_ends() {
-    for length in [0, 1, WHOLE, WHOLE + 1, 10 * WHOLE, u64::MAX] {
-        let pieces = pieces(length);
-        assert_eq!(pieces[0].0, 0);
-        let (offset, size) = pieces[pieces.len() - 1];
-        assert_eq!(offset + size, length);
-        assert!(pieces.iter().all(|(_, size)| *size <= WHOLE));
+    for length in [0, 1, MAX_WHOLE_TENSOR_BYTES, MAX_WHOLE_TENSOR_BYTES + 1, 10 * MAX_WHOLE_TENSOR_BYTES, u64::MAX] {
+        let ranges = sampled_ranges(length);
+        assert_eq!(ranges[0].start, 0);
+        assert_eq!(ranges[ranges.len() - 1].end, length);
+        assert!(ranges.iter().all(|range| range.end - range.start <= MAX_WHOLE_TENSOR_BYTES));
     }
 }
 
@@ -133,8 +145,9 @@ fn a_bad_header_is_an_error_that_names_the_file() {
         with_header(r#"{"x": {"data_offsets": [0, 1]}}"#),
         with_header(r#"{"x": {"data_offsets": [2, 1]}}"#),
         with_header(r#"{"x": {"data_offsets": [0, 18446744073709551615]}}"#),
-        weights("pt")[..BIG].to_vec(),
+        weights("pt")[..LARGE_TENSOR_BYTES].to_vec(),
     ];
+
     for bytes in cases {
         let mut broken = files();
         broken[6].1 = bytes;

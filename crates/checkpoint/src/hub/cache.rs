@@ -13,11 +13,11 @@ use hf_hub::Repo;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::is_plain;
+use super::is_safe_name;
 use crate::directory;
 
 /// The folder of a repository.
-pub(super) struct Folder(PathBuf);
+pub(super) struct RepoCache(PathBuf);
 
 /// The files of a commit: the part of Python's `trees/<commit>.json` that Assay needs.
 #[derive(Deserialize)]
@@ -27,78 +27,81 @@ struct Tree {
 
 // === impl Folder ===
 
-impl Folder {
+impl RepoCache {
     pub(super) fn new(cache: &Path, repo: &Repo) -> Self {
         Self(cache.join(repo.folder_name()))
     }
 
-    pub(super) fn snapshot(&self, commit: &str) -> PathBuf {
+    pub(super) fn snapshot_path(&self, commit: &str) -> PathBuf {
         self.0.join("snapshots").join(commit)
     }
 
-    pub(super) fn blob(&self, etag: &str) -> PathBuf {
+    pub(super) fn blob_path(&self, etag: &str) -> PathBuf {
         self.0.join("blobs").join(etag)
     }
 
     /// Returns the file that Python's huggingface_hub locks while it downloads a blob.
-    pub(super) fn lock(&self, etag: &str) -> PathBuf {
-        let repository = self.0.file_name().unwrap_or_default();
-        self.0.with_file_name(".locks").join(repository).join(format!("{etag}.lock"))
+    pub(super) fn python_lock_path(&self, etag: &str) -> PathBuf {
+        let folder_name = self.0.file_name().unwrap_or_default();
+        self.0.with_file_name(".locks").join(folder_name).join(format!("{etag}.lock"))
     }
 
     /// Returns the commit that is recorded for a revision.
-    pub(super) fn recorded(&self, revision: &str) -> Option<String> {
+    pub(super) fn recorded_commit(&self, revision: &str) -> Option<String> {
         let commit = std::fs::read_to_string(self.0.join("refs").join(revision)).ok()?.trim().to_owned();
-        is_plain(&commit).then_some(commit)
+        is_safe_name(&commit).then_some(commit)
     }
 
     /// Records the commit of a revision.
-    pub(super) fn record(&self, revision: &str, commit: &str) {
-        if self.recorded(revision).as_deref() != Some(commit) {
-            write(&self.0.join("refs").join(revision), commit);
+    pub(super) fn record_commit(&self, revision: &str, commit: &str) {
+        if self.recorded_commit(revision).as_deref() != Some(commit) {
+            write_record(&self.0.join("refs").join(revision), commit);
         }
     }
 
     /// Returns the names of all files of a commit on the hub, if Assay or Python has recorded them.
-    pub(super) fn names(&self, commit: &str) -> Option<Vec<String>> {
-        if let Ok(text) = std::fs::read(self.names_file(commit))
+    pub(super) fn recorded_file_names(&self, commit: &str) -> Option<Vec<String>> {
+        if let Ok(text) = std::fs::read(self.file_list_path(commit))
             && let Ok(names) = serde_json::from_slice(&text)
         {
             return Some(names);
         }
+
         let text = std::fs::read(self.0.join("trees").join(format!("{commit}.json"))).ok()?;
         let tree: Tree = serde_json::from_slice(&text).ok()?;
-        Some(tree.files.into_keys().filter(|file| directory::is_inside(file)).collect())
+        Some(tree.files.into_keys().filter(|file| directory::stays_inside(file)).collect())
     }
 
     /// Records the names of all files of a commit on the hub.
-    pub(super) fn record_names(&self, commit: &str, names: &[String]) {
-        if self.names(commit).is_none() {
-            write(&self.names_file(commit), &serde_json::json!(names).to_string());
+    pub(super) fn record_file_names(&self, commit: &str, names: &[String]) {
+        if self.recorded_file_names(commit).is_none() {
+            write_record(&self.file_list_path(commit), &serde_json::json!(names).to_string());
         }
     }
 
-    fn names_file(&self, commit: &str) -> PathBuf {
+    fn file_list_path(&self, commit: &str) -> PathBuf {
         self.0.join("names").join(format!("{commit}.json"))
     }
 }
 
-/// Writes a small file atomically: to a temporary file beside it, which is then renamed.
-fn write(path: &Path, text: &str) {
-    if let Err(error) = replace(path, text) {
+/// Writes a record of the cache, or warns that it cannot.
+fn write_record(path: &Path, text: &str) {
+    if let Err(error) = replace_atomically(path, text) {
         tracing::warn!(path = %path.display(), %error, "cannot write to the hub cache");
     }
 }
 
-fn replace(path: &Path, text: &str) -> io::Result<()> {
-    static WRITES: AtomicU32 = AtomicU32::new(0);
-    let beside = format!("tmp-{}-{}", std::process::id(), WRITES.fetch_add(1, Ordering::Relaxed));
-    let beside = path.with_added_extension(beside);
+/// Writes a small file atomically: to a temporary file beside it, which is then renamed.
+fn replace_atomically(path: &Path, text: &str) -> io::Result<()> {
+    static WRITE_COUNT: AtomicU32 = AtomicU32::new(0);
+    let extension = format!("tmp-{}-{}", std::process::id(), WRITE_COUNT.fetch_add(1, Ordering::Relaxed));
+    let temporary = path.with_added_extension(extension);
     std::fs::create_dir_all(path.parent().unwrap_or(path))?;
-    let written = std::fs::write(&beside, text).and_then(|()| std::fs::rename(&beside, path));
+
+    let written = std::fs::write(&temporary, text).and_then(|()| std::fs::rename(&temporary, path));
     if written.is_err() {
-        // the temporary file has no use; the first error is the one to report
-        let _ = std::fs::remove_file(&beside);
+        // The first error is the one to report.
+        let _ = std::fs::remove_file(&temporary);
     }
     written
 }

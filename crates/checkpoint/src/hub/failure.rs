@@ -10,10 +10,10 @@ use ureq::http::Response;
 use super::Repository;
 use crate::Error;
 
-/// The longest pause that is accepted from the hub. Its rate limits are per 5 minutes.
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+/// The longest delay before a retry that is accepted from the hub. Its rate limits are per 5 minutes.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 /// The message that the hub sends, without an error code, for a disabled repository.
-const DISABLED: &str = "Access to this resource is disabled.";
+const DISABLED_MESSAGE: &str = "Access to this resource is disabled.";
 
 /// The failure of one attempt.
 pub(super) enum FetchFailure {
@@ -30,7 +30,7 @@ pub(super) struct HubErrorResponse {
     /// The hub's error code.
     code: String,
     /// The time after which the hub permits a retry.
-    pause: Option<Duration>,
+    retry_delay: Option<Duration>,
 }
 
 // === impl HubErrorResponse ===
@@ -38,14 +38,15 @@ pub(super) struct HubErrorResponse {
 impl HubErrorResponse {
     pub(super) fn new(response: &Response<Body>) -> Self {
         let code = match header(response, "x-error-message") {
-            Some(DISABLED) => "DisabledRepo",
+            Some(DISABLED_MESSAGE) => "DisabledRepo",
             _ => header(response, "x-error-code").unwrap_or_default(),
         };
-        Self { status: response.status().as_u16(), code: code.to_owned(), pause: pause(response) }
+        Self { status: response.status().as_u16(), code: code.to_owned(), retry_delay: retry_delay(response) }
     }
 
-    fn may_pass(&self) -> bool {
-        matches!(self.status, 408 | 429 | 500..=599) && self.pause.is_none_or(|pause| pause <= LONGEST_PAUSE)
+    fn is_transient(&self) -> bool {
+        matches!(self.status, 408 | 429 | 500..=599)
+            && self.retry_delay.is_none_or(|retry_delay| retry_delay <= MAX_RETRY_DELAY)
     }
 
     /// Returns advice for a 401 or 403.
@@ -72,8 +73,8 @@ impl HubErrorResponse {
 impl fmt::Display for HubErrorResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "status {}", self.status)?;
-        match self.pause {
-            Some(pause) => write!(f, ", the hub asks to wait {} s", pause.as_secs()),
+        match self.retry_delay {
+            Some(retry_delay) => write!(f, ", the hub asks to wait {} s", retry_delay.as_secs()),
             None => Ok(()),
         }
     }
@@ -82,7 +83,7 @@ impl fmt::Display for HubErrorResponse {
 impl fmt::Display for FetchFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Status(refusal) => refusal.fmt(f),
+            Self::Status(response) => response.fmt(f),
             Self::Network(reason) | Self::Certificate(reason) | Self::Protocol(reason) => f.write_str(reason),
             Self::Local(error) => error.fmt(f),
         }
@@ -93,42 +94,44 @@ impl fmt::Display for FetchFailure {
 
 impl FetchFailure {
     /// Returns true if a retry may succeed.
-    pub(super) fn may_pass(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Network(_) => true,
-            Self::Status(refusal) => refusal.may_pass(),
+            Self::Status(response) => response.is_transient(),
             Self::Certificate(_) | Self::Protocol(_) | Self::Local(_) => false,
         }
     }
 
     /// Returns the time after which the hub permits a retry.
-    pub(super) fn pause(&self) -> Option<Duration> {
+    pub(super) fn retry_delay(&self) -> Option<Duration> {
         match self {
-            Self::Status(refusal) => refusal.pause,
+            Self::Status(response) => response.retry_delay,
             _ => None,
         }
     }
 
-    /// Converts the failure to the error for a file or list, `what`.
-    pub(super) fn into_error(self, what: &str, repository: &Repository, has_token: bool) -> Error {
-        let (repo, revision, what) = (repository.name.clone(), repository.revision.clone(), what.to_owned());
-        let unreachable = |reason, what| {
-            let cache = repository.cache.clone();
-            Error::Unreachable { what, repo: repo.clone(), reason, cache }
-        };
+    /// Converts the failure to the error that users see. `resource` is the file or list that was requested.
+    pub(super) fn into_error(self, resource: &str, repository: &Repository, has_token: bool) -> Error {
+        let resource = resource.to_owned();
+        let repo = repository.name.clone();
+        let revision = repository.revision.clone();
+        let cache = repository.cache_dir.clone();
+
         match self {
             Self::Local(error) => error,
-            Self::Network(reason) => unreachable(reason, what),
+            Self::Network(reason) => Error::Unreachable { resource, repo, reason, cache },
             Self::Certificate(reason) => Error::Untrusted { repo, reason },
-            Self::Protocol(reason) => Error::Protocol { what, repo, reason },
-            Self::Status(refusal) => match (refusal.status, refusal.code.as_str()) {
+            Self::Protocol(reason) => Error::Protocol { resource, repo, reason },
+            Self::Status(response) => match (response.status, response.code.as_str()) {
                 (404, "RepoNotFound") => Error::NoRepository(repo),
                 (404, "RevisionNotFound") => Error::NoRevision { repo, revision },
-                (404, "EntryNotFound") => Error::NoFile { file: what, repo, revision },
-                (404, _) => Error::Unknown { repo, revision },
-                (status @ (401 | 403), _) => Error::Refused { repo, revision, status, hint: refusal.hint(has_token) },
-                (408 | 429 | 500..=599, _) => unreachable(refusal.to_string(), what),
-                _ => Error::Protocol { what, repo, reason: refusal.to_string() },
+                (404, "EntryNotFound") => Error::NoFile { file: resource, repo, revision },
+                (404, _) => Error::NotFound { repo, revision },
+                (status @ (401 | 403), _) => Error::Refused { repo, revision, status, hint: response.hint(has_token) },
+                (408 | 429 | 500..=599, _) => {
+                    Error::Unreachable { resource, repo, reason: response.to_string(), cache }
+                }
+                _ => Error::Protocol { resource, repo, reason: response.to_string() },
             },
         }
     }
@@ -157,52 +160,61 @@ pub(super) fn header<'r>(response: &'r Response<Body>, name: &str) -> Option<&'r
     response.headers().get(name)?.to_str().ok()
 }
 
-/// Returns the pause that a response demands: `RateLimit: "api";r=0;t=55`, or `Retry-After` in seconds or as a date.
-fn pause(response: &Response<Body>) -> Option<Duration> {
-    let limited = header(response, "ratelimit").filter(|_| response.status() == 429).and_then(|limit| {
-        let field = |name: &str| limit.split(';').find_map(|it| it.trim().strip_prefix(name)?.trim().parse().ok());
-        field("t=").filter(|_| field("r=") == Some(0))
-    });
-    limited.map(Duration::from_secs).or_else(|| {
-        let after = header(response, "retry-after")?.trim();
-        let date = || httpdate::parse_http_date(after).ok()?.duration_since(SystemTime::now()).ok();
-        after.parse().ok().map(Duration::from_secs).or_else(date)
-    })
+/// Returns the delay that a response demands before a retry.
+fn retry_delay(response: &Response<Body>) -> Option<Duration> {
+    rate_limit_reset(response).or_else(|| retry_after(response))
+}
+
+/// Returns the time until a used-up rate limit is reset. In `RateLimit: "api";r=0;t=55`, `r` is the number of remaining
+/// requests, and `t` the time in seconds.
+fn rate_limit_reset(response: &Response<Body>) -> Option<Duration> {
+    let value = header(response, "ratelimit").filter(|_| response.status() == 429)?;
+    let field = |name: &str| value.split(';').find_map(|field| field.trim().strip_prefix(name)?.trim().parse().ok());
+    if field("r=")? == 0 { field("t=").map(Duration::from_secs) } else { None }
+}
+
+/// Parses `Retry-After`, which has seconds or a date.
+fn retry_after(response: &Response<Body>) -> Option<Duration> {
+    let value = header(response, "retry-after")?.trim();
+    match value.parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).ok(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn paused(status: u16, headers: &[(&str, &str)]) -> Option<u64> {
+    fn delay_seconds(status: u16, headers: &[(&str, &str)]) -> Option<u64> {
         let mut response = Response::builder().status(status);
         for (name, value) in headers {
             response = response.header(*name, *value);
         }
-        pause(&response.body(Body::builder().data("")).unwrap()).map(|pause| pause.as_secs())
+        retry_delay(&response.body(Body::builder().data("")).unwrap()).map(|retry_delay| retry_delay.as_secs())
     }
 
     #[test]
     fn the_retry_delay_is_read_from_rate_limit_and_retry_after_headers() {
-        assert_eq!(paused(429, &[("RateLimit", "\"api\";r=0;t=55")]), Some(55));
-        assert_eq!(paused(429, &[("RateLimit", "\"api\"; r=0; t=55"), ("Retry-After", "9")]), Some(55));
-        assert_eq!(paused(429, &[("RateLimit", "\"api\";r=12;t=55"), ("Retry-After", "9")]), Some(9));
-        assert_eq!(paused(503, &[("RateLimit", "\"api\";r=0;t=55"), ("Retry-After", " 120 ")]), Some(120));
-        assert_eq!(paused(429, &[("RateLimit", "api"), ("Retry-After", "soon")]), None);
-        assert_eq!(paused(429, &[("Retry-After", "Wed, 21 Oct 2015 07:28:00 GMT")]), None);
+        assert_eq!(delay_seconds(429, &[("RateLimit", "\"api\";r=0;t=55")]), Some(55));
+        assert_eq!(delay_seconds(429, &[("RateLimit", "\"api\"; r=0; t=55"), ("Retry-After", "9")]), Some(55));
+        assert_eq!(delay_seconds(429, &[("RateLimit", "\"api\";r=12;t=55"), ("Retry-After", "9")]), Some(9));
+        assert_eq!(delay_seconds(503, &[("RateLimit", "\"api\";r=0;t=55"), ("Retry-After", " 120 ")]), Some(120));
+        assert_eq!(delay_seconds(429, &[("RateLimit", "api"), ("Retry-After", "soon")]), None);
+        assert_eq!(delay_seconds(429, &[("Retry-After", "Wed, 21 Oct 2015 07:28:00 GMT")]), None);
         let date = httpdate::fmt_http_date(SystemTime::now() + Duration::from_secs(100));
-        assert!((98..=100).contains(&paused(503, &[("Retry-After", &date)]).unwrap()));
+        assert!((98..=100).contains(&delay_seconds(503, &[("Retry-After", &date)]).unwrap()));
     }
 
     #[test]
     fn responses_with_a_very_long_retry_delay_are_not_retried() {
-        let refused = |pause: Option<u64>| HubErrorResponse {
+        let refused = |retry_delay: Option<u64>| HubErrorResponse {
             status: 429,
             code: String::new(),
-            pause: pause.map(Duration::from_secs),
+            retry_delay: retry_delay.map(Duration::from_secs),
         };
-        assert!(refused(None).may_pass() && refused(Some(300)).may_pass());
-        assert!(!refused(Some(3600)).may_pass());
+        assert!(refused(None).is_transient() && refused(Some(300)).is_transient());
+        assert!(!refused(Some(3600)).is_transient());
         assert_eq!(refused(Some(3600)).to_string(), "status 429, the hub asks to wait 3600 s");
     }
 }

@@ -9,8 +9,8 @@ use super::*;
 use crate::hub_server::{HubFault, HubServer};
 
 const REPO: &str = "owner/name";
-const ONE: &str = "model-00001-of-00002.safetensors";
-const TWO: &str = "model-00002-of-00002.safetensors";
+const FIRST_SHARD: &str = "model-00001-of-00002.safetensors";
+const SECOND_SHARD: &str = "model-00002-of-00002.safetensors";
 const MIB: usize = 1 << 20;
 
 /// A hub with a sharded model, and an empty cache.
@@ -23,10 +23,12 @@ struct HubFixture {
 
 impl HubFixture {
     fn new() -> Self {
-        let shard =
-            |seed: usize| -> Vec<u8> { (0..3 * MIB).map(|at| ((at * 31 + at / 253 + seed) % 251) as u8).collect() };
+        let shard = |seed: usize| -> Vec<u8> {
+            (0..3 * MIB).map(|index| ((index * 31 + index / 253 + seed) % 251) as u8).collect()
+        };
         let shards = [shard(1), shard(2)];
-        let index = format!(r#"{{"weight_map": {{"b": "{TWO}", "a": "{ONE}"}}}}"#);
+        let index = format!(r#"{{"weight_map": {{"b": "{SECOND_SHARD}", "a": "{FIRST_SHARD}"}}}}"#);
+
         let server = HubServer::start();
         let files: [(&str, &[u8]); 9] = [
             ("config.json", b"{}"),
@@ -34,8 +36,8 @@ impl HubFixture {
             ("tokenizer_config.json", b"{\"second\": 2}"),
             ("chat_template.jinja", b"template"),
             (INDEX, index.as_bytes()),
-            (ONE, &shards[0]),
-            (TWO, &shards[1]),
+            (FIRST_SHARD, &shards[0]),
+            (SECOND_SHARD, &shards[1]),
             ("pytorch_model.bin", b"not wanted"),
             ("README.md", b"not wanted either"),
         ];
@@ -58,7 +60,7 @@ impl HubFixture {
     }
 
     #[track_caller]
-    fn assert_whole(&self, checkpoint: &Checkpoint) {
+    fn assert_weights_intact(&self, checkpoint: &Checkpoint) {
         assert_eq!(checkpoint.weights.len(), 2);
         for (path, shard) in checkpoint.weights.iter().zip(&self.shards) {
             assert!(std::fs::read(path).unwrap() == *shard, "{}", path.display());
@@ -74,7 +76,7 @@ impl HubFixture {
 }
 
 #[track_caller]
-fn says(result: Result<Checkpoint, Error>, parts: &[&str]) {
+fn assert_error(result: Result<Checkpoint, Error>, parts: &[&str]) {
     let error = result.unwrap_err().to_string();
     for part in parts {
         assert!(error.contains(part), "{part:?} is not in {error:?}");
@@ -83,214 +85,231 @@ fn says(result: Result<Checkpoint, Error>, parts: &[&str]) {
 
 #[test]
 fn only_needed_files_are_downloaded() {
-    let scene = HubFixture::new();
-    let checkpoint = locate(REPO, &HubOptions { progress: true, ..scene.options() }).unwrap();
-    scene.assert_whole(&checkpoint);
+    let hub = HubFixture::new();
+    let checkpoint = locate(REPO, &HubOptions { progress: true, ..hub.options() }).unwrap();
+
+    hub.assert_weights_intact(&checkpoint);
     assert_eq!(std::fs::read(checkpoint.chat_template.as_ref().unwrap()).unwrap(), b"template");
     assert_eq!(checkpoint.special_tokens_map, None);
     assert_eq!(
         checkpoint.source,
-        CheckpointSource::Hub { repo: REPO.into(), revision: "main".into(), commit: scene.commit.clone() }
+        CheckpointSource::Hub { repo: REPO.into(), revision: "main".into(), commit: hub.commit.clone() }
     );
-    assert!(!scene.server.requests().iter().any(|request| request.path.contains("README")));
-    assert!(!scene.server.requests().iter().any(|request| request.path.contains(".bin")));
+    assert!(!hub.server.requests().iter().any(|request| request.path.contains("README")));
+    assert!(!hub.server.requests().iter().any(|request| request.path.contains(".bin")));
+
     // The cache's layout: a link to a blob that is named by its hash, and the record of the revision.
     let link = std::fs::read_link(&checkpoint.weights[0]).unwrap();
     assert!(link.starts_with("../../blobs") && link.file_name().unwrap().len() == 64);
-    assert_eq!(std::fs::read_to_string(scene.folder().join("refs/main")).unwrap(), scene.commit);
+    assert_eq!(std::fs::read_to_string(hub.folder().join("refs/main")).unwrap(), hub.commit);
+
     // If the files are cached, only the revision is requested.
-    let before = scene.server.requests().len();
-    assert_eq!(locate(REPO, &scene.options()).unwrap(), checkpoint);
-    assert_eq!(scene.server.requests().len(), before + 1);
+    let before = hub.server.requests().len();
+    assert_eq!(locate(REPO, &hub.options()).unwrap(), checkpoint);
+    assert_eq!(hub.server.requests().len(), before + 1);
 }
 
 #[test]
 fn weights_can_be_left_on_the_hub() {
-    let scene = HubFixture::new();
-    let listed = locate(REPO, &HubOptions { fetch_weights: false, ..scene.options() }).unwrap();
+    let hub = HubFixture::new();
+    let listed = locate(REPO, &HubOptions { fetch_weights: false, ..hub.options() }).unwrap();
     assert!(!listed.is_complete());
     assert_eq!(listed.indexed_tensors().unwrap().unwrap(), ["a", "b"]);
-    assert!(!scene.server.requests().iter().any(|request| request.path.ends_with(".safetensors")));
+    assert!(!hub.server.requests().iter().any(|request| request.path.ends_with(".safetensors")));
 
-    assert_eq!(locate(REPO, &scene.options()).unwrap(), listed);
+    assert_eq!(locate(REPO, &hub.options()).unwrap(), listed);
     assert!(listed.is_complete());
 }
 
 #[test]
 fn a_download_takes_the_lock_of_python() {
-    let scene = HubFixture::new();
-    let checkpoint = locate(REPO, &scene.options()).unwrap();
+    let hub = HubFixture::new();
+    let checkpoint = locate(REPO, &hub.options()).unwrap();
     let etag = std::fs::read_link(&checkpoint.weights[0]).unwrap().file_name().unwrap().to_owned();
-    assert!(scene.home.path().join("hub/.locks/models--owner--name").join(etag).with_extension("lock").exists());
+    assert!(hub.home.path().join("hub/.locks/models--owner--name").join(etag).with_extension("lock").exists());
 }
 
 #[test]
 fn a_second_call_resumes_an_interrupted_download() {
-    let scene = HubFixture::new();
-    scene.server.fault(TWO, HubFault::Cut(MIB), 1);
-    says(locate(REPO, &scene.options()), &[TWO, "run again"]);
-    assert!(!scene.folder().join("refs/main").exists());
-    scene.assert_whole(&locate(REPO, &scene.options()).unwrap());
-    assert_eq!(scene.ranges(ONE), ["bytes=0-"]);
-    assert_eq!(scene.ranges(TWO), ["bytes=0-".to_owned(), format!("bytes={MIB}-")]);
+    let hub = HubFixture::new();
+    hub.server.fault(SECOND_SHARD, HubFault::Cut(MIB), 1);
+    assert_error(locate(REPO, &hub.options()), &[SECOND_SHARD, "run again"]);
+    assert!(!hub.folder().join("refs/main").exists());
+
+    hub.assert_weights_intact(&locate(REPO, &hub.options()).unwrap());
+    assert_eq!(hub.ranges(FIRST_SHARD), ["bytes=0-"]);
+    assert_eq!(hub.ranges(SECOND_SHARD), ["bytes=0-".to_owned(), format!("bytes={MIB}-")]);
 }
 
 #[test]
 fn retries_continue_while_the_download_makes_progress() {
-    let scene = HubFixture::new();
-    scene.server.fault(ONE, HubFault::Cut(MIB + 5), 2);
-    scene.assert_whole(&locate(REPO, &HubOptions { retries: 1, ..scene.options() }).unwrap());
-    assert_eq!(scene.ranges(ONE).len(), 3);
+    let hub = HubFixture::new();
+    hub.server.fault(FIRST_SHARD, HubFault::Cut(MIB + 5), 2);
+    hub.assert_weights_intact(&locate(REPO, &HubOptions { retries: 1, ..hub.options() }).unwrap());
+    assert_eq!(hub.ranges(FIRST_SHARD).len(), 3);
 }
 
 #[test]
 fn complete_or_oversized_partial_files_are_recovered() {
     for extra in [0, 7] {
-        let scene = HubFixture::new();
-        let checkpoint = locate(REPO, &scene.options()).unwrap();
+        let hub = HubFixture::new();
+        let checkpoint = locate(REPO, &hub.options()).unwrap();
         let blob = std::fs::canonicalize(&checkpoint.weights[0]).unwrap();
         let mut bytes = std::fs::read(&blob).unwrap();
         bytes.extend(vec![0; extra]);
         std::fs::write(blob.with_extension("part"), bytes).unwrap();
         std::fs::remove_file(blob).unwrap();
-        scene.assert_whole(&locate(REPO, &scene.options()).unwrap());
-        assert_eq!(scene.ranges(ONE).len(), if extra == 0 { 1 } else { 2 });
+        hub.assert_weights_intact(&locate(REPO, &hub.options()).unwrap());
+        assert_eq!(hub.ranges(FIRST_SHARD).len(), if extra == 0 { 1 } else { 2 });
     }
 }
 
 #[test]
 fn a_download_restarts_if_the_server_ignores_ranges() {
-    let scene = HubFixture::new();
-    scene.server.fault(ONE, HubFault::Cut(MIB), 1);
-    locate(REPO, &scene.options()).unwrap_err();
-    scene.server.fault(ONE, HubFault::NoRange, 1);
-    scene.assert_whole(&locate(REPO, &scene.options()).unwrap());
+    let hub = HubFixture::new();
+    hub.server.fault(FIRST_SHARD, HubFault::Cut(MIB), 1);
+    locate(REPO, &hub.options()).unwrap_err();
+    hub.server.fault(FIRST_SHARD, HubFault::NoRange, 1);
+    hub.assert_weights_intact(&locate(REPO, &hub.options()).unwrap());
 }
 
 #[test]
 fn a_corrupt_download_is_detected_and_discarded() {
-    let scene = HubFixture::new();
-    scene.server.fault(ONE, HubFault::Flip, 1);
-    says(locate(REPO, &scene.options()), &[ONE, "damaged", "run again"]);
-    scene.assert_whole(&locate(REPO, &scene.options()).unwrap());
+    let hub = HubFixture::new();
+    hub.server.fault(FIRST_SHARD, HubFault::Flip, 1);
+    assert_error(locate(REPO, &hub.options()), &[FIRST_SHARD, "damaged", "run again"]);
+    hub.assert_weights_intact(&locate(REPO, &hub.options()).unwrap());
 }
 
 #[test]
 fn a_stalled_download_times_out_and_resumes() {
-    let scene = HubFixture::new();
-    let quick = HubOptions { timeout: Duration::from_millis(400), ..scene.options() };
-    scene.server.fault(ONE, HubFault::Stall(MIB), 1);
-    let begin = Instant::now();
-    says(locate(REPO, &quick), &[ONE, "timeout", "run again"]);
-    scene.server.fault("/revision/main", HubFault::Hang, 1);
-    says(locate(REPO, &quick), &["the list of files", "timeout"]);
-    scene.server.fault("tokenizer.json", HubFault::Close, 1);
-    assert!(begin.elapsed() < Duration::from_secs(15));
-    scene.assert_whole(&locate(REPO, &HubOptions { retries: 2, ..scene.options() }).unwrap());
-    assert_eq!(scene.ranges(ONE)[1], format!("bytes={MIB}-"));
+    let hub = HubFixture::new();
+    let short_timeout = HubOptions { timeout: Duration::from_millis(400), ..hub.options() };
+    hub.server.fault(FIRST_SHARD, HubFault::Stall(MIB), 1);
+    let start = Instant::now();
+
+    assert_error(locate(REPO, &short_timeout), &[FIRST_SHARD, "timeout", "run again"]);
+    hub.server.fault("/revision/main", HubFault::Hang, 1);
+    assert_error(locate(REPO, &short_timeout), &["the list of files", "timeout"]);
+    hub.server.fault("tokenizer.json", HubFault::Close, 1);
+    assert!(start.elapsed() < Duration::from_secs(15));
+    hub.assert_weights_intact(&locate(REPO, &HubOptions { retries: 2, ..hub.options() }).unwrap());
+    assert_eq!(hub.ranges(FIRST_SHARD)[1], format!("bytes={MIB}-"));
 }
 
 #[test]
 fn only_transient_errors_are_retried_up_to_the_limit() {
-    let scene = HubFixture::new();
-    scene.server.fault("/revision/main", HubFault::Status(503), 1);
-    scene.server.fault("config.json", HubFault::Status(429), 1);
-    locate(REPO, &HubOptions { retries: 1, ..scene.options() }).unwrap();
-    let before = scene.server.requests().len();
-    let other = HubOptions { retries: 1, revision: Some("other".into()), ..scene.options() };
-    scene.server.fault("/revision/other", HubFault::Status(500), 9);
-    says(locate(REPO, &other), &["status 500"]);
-    assert_eq!(scene.server.requests().len(), before + 2);
-    scene.server.heal();
-    scene.server.fault("/revision/other", HubFault::Status(400), 9);
-    says(locate(REPO, &other), &["status 400"]);
-    assert_eq!(scene.server.requests().len(), before + 3);
+    let hub = HubFixture::new();
+    hub.server.fault("/revision/main", HubFault::Status(503), 1);
+    hub.server.fault("config.json", HubFault::Status(429), 1);
+    locate(REPO, &HubOptions { retries: 1, ..hub.options() }).unwrap();
+
+    let before = hub.server.requests().len();
+    let other = HubOptions { retries: 1, revision: Some("other".into()), ..hub.options() };
+    hub.server.fault("/revision/other", HubFault::Status(500), 9);
+    assert_error(locate(REPO, &other), &["status 500"]);
+    assert_eq!(hub.server.requests().len(), before + 2);
+
+    hub.server.heal();
+    hub.server.fault("/revision/other", HubFault::Status(400), 9);
+    assert_error(locate(REPO, &other), &["status 400"]);
+    assert_eq!(hub.server.requests().len(), before + 3);
 }
 
 #[test]
 fn a_revision_pins_the_content() {
-    let scene = HubFixture::new();
+    let hub = HubFixture::new();
     let files = |config: &'static [u8]| -> [(&'static str, &'static [u8]); 3] {
         [("config.json", config), ("tokenizer.json", b"{}"), ("model.safetensors", b"weights")]
     };
-    let old = scene.server.publish("owner/pinned", "v1", &files(b"old"));
-    let new = scene.server.publish("owner/pinned", "feature/new", &files(b"new"));
-    let at = |revision: &str| {
+    let old = hub.server.publish("owner/pinned", "v1", &files(b"old"));
+    let new = hub.server.publish("owner/pinned", "feature/new", &files(b"new"));
+
+    let locate_at = |revision: &str| {
         let checkpoint =
-            locate("owner/pinned", &HubOptions { revision: Some(revision.to_owned()), ..scene.options() }).unwrap();
+            locate("owner/pinned", &HubOptions { revision: Some(revision.to_owned()), ..hub.options() }).unwrap();
         let CheckpointSource::Hub { commit, .. } = &checkpoint.source else { panic!("not from the hub") };
         (std::fs::read(&checkpoint.config).unwrap(), commit.clone())
     };
-    assert_eq!(at("v1"), (b"old".to_vec(), old.clone()));
-    assert_eq!(at("feature/new"), (b"new".to_vec(), new.clone()));
+    assert_eq!(locate_at("v1"), (b"old".to_vec(), old.clone()));
+    assert_eq!(locate_at("feature/new"), (b"new".to_vec(), new.clone()));
+
     // The weights are the same in both revisions, and were fetched once.
-    assert_eq!(scene.ranges("model.safetensors").len(), 1);
+    assert_eq!(hub.ranges("model.safetensors").len(), 1);
+
     // A commit whose files are all cached needs no request.
-    assert_eq!(at(&old), (b"old".to_vec(), old.clone()));
-    let before = scene.server.requests().len();
-    assert_eq!(at(&old), (b"old".to_vec(), old));
-    assert_eq!(scene.server.requests().len(), before);
-    let revision = |revision: &str| HubOptions { revision: Some(revision.to_owned()), ..scene.options() };
-    says(locate("owner/pinned", &revision("v3")), &["owner/pinned", "v3", "check the name"]);
-    says(locate("owner/pinned", &revision("../../x")), &["is not a valid revision"]);
+    assert_eq!(locate_at(&old), (b"old".to_vec(), old.clone()));
+    let before = hub.server.requests().len();
+    assert_eq!(locate_at(&old), (b"old".to_vec(), old));
+    assert_eq!(hub.server.requests().len(), before);
+
+    let revision = |revision: &str| HubOptions { revision: Some(revision.to_owned()), ..hub.options() };
+    assert_error(locate("owner/pinned", &revision("v3")), &["owner/pinned", "v3", "check the name"]);
+    assert_error(locate("owner/pinned", &revision("../../x")), &["is not a valid revision"]);
 }
 
 #[test]
 fn a_mistyped_local_path_is_not_looked_up_on_the_hub() {
-    let scene = HubFixture::new();
+    let hub = HubFixture::new();
     // the folder src exists in this crate
-    says(crate::locate("src/model", &scene.options()), &["no directory \"src/model\"", "src exists", "hf://src/model"]);
-    assert!(scene.server.requests().is_empty());
-    says(crate::locate("hf://src/model", &scene.options()), &["the hub has no repository src/model"]);
-    assert_eq!(
-        crate::locate(&format!("hf://{REPO}"), &scene.options()).unwrap(),
-        crate::locate(REPO, &scene.options()).unwrap()
+    assert_error(
+        crate::locate("src/model", &hub.options()),
+        &["no directory \"src/model\"", "src exists", "hf://src/model"],
     );
-    says(crate::locate("hf://model", &scene.options()), &["nor of the form owner/name"]);
+
+    assert!(hub.server.requests().is_empty());
+    assert_error(crate::locate("hf://src/model", &hub.options()), &["the hub has no repository src/model"]);
+    assert_eq!(
+        crate::locate(&format!("hf://{REPO}"), &hub.options()).unwrap(),
+        crate::locate(REPO, &hub.options()).unwrap()
+    );
+    assert_error(crate::locate("hf://model", &hub.options()), &["nor of the form owner/name"]);
 }
 
 #[test]
 fn offline_never_asks_the_hub() {
-    let scene = HubFixture::new();
-    let offline = HubOptions { offline: true, ..scene.options() };
-    says(locate(REPO, &offline), &["the model", "not in the cache", "fetch it once online"]);
-    assert!(scene.server.requests().is_empty());
+    let hub = HubFixture::new();
+    let offline = HubOptions { offline: true, ..hub.options() };
+    assert_error(locate(REPO, &offline), &["the model", "not in the cache", "fetch it once online"]);
+    assert!(hub.server.requests().is_empty());
 
-    let fetched = locate(REPO, &scene.options()).unwrap();
-    let before = scene.server.requests().len();
+    let fetched = locate(REPO, &hub.options()).unwrap();
+    let before = hub.server.requests().len();
     assert_eq!(locate(REPO, &offline).unwrap(), fetched);
-    let pinned = HubOptions { revision: Some(scene.commit.clone()), ..offline.clone() };
-    scene.assert_whole(&locate(REPO, &pinned).unwrap());
+    let pinned = HubOptions { revision: Some(hub.commit.clone()), ..offline.clone() };
+    hub.assert_weights_intact(&locate(REPO, &pinned).unwrap());
     std::fs::remove_file(&fetched.weights[1]).unwrap();
-    says(locate(REPO, &offline), &[TWO, "not in the cache"]);
-    says(
+    assert_error(locate(REPO, &offline), &[SECOND_SHARD, "not in the cache"]);
+    assert_error(
         locate(REPO, &HubOptions { revision: Some("other".into()), ..offline }),
         &["the model", "other", "not in the cache"],
     );
-    assert_eq!(scene.server.requests().len(), before);
+    assert_eq!(hub.server.requests().len(), before);
 }
 
 #[test]
 fn a_token_opens_private_repositories_and_is_not_sent_to_storage() {
-    let scene = HubFixture::new();
-    scene.server.require_token("secret");
-    says(locate(REPO, &scene.options()), &["401", "pass a token"]);
-    let with = |token: &str| HubOptions { token: Some(token.to_owned()), ..scene.options() };
-    says(locate(REPO, &with("wrong")), &["401", "token is not valid"]);
-    scene.assert_whole(&locate(REPO, &with("secret")).unwrap());
-    for request in scene.server.requests() {
+    let hub = HubFixture::new();
+    hub.server.require_token("secret");
+    assert_error(locate(REPO, &hub.options()), &["401", "pass a token"]);
+
+    let with_token = |token: &str| HubOptions { token: Some(token.to_owned()), ..hub.options() };
+    assert_error(locate(REPO, &with_token("wrong")), &["401", "token is not valid"]);
+    hub.assert_weights_intact(&locate(REPO, &with_token("secret")).unwrap());
+    for request in hub.server.requests() {
         if request.path.starts_with("/storage/") {
             assert_eq!(request.authorization, None, "{}", request.path);
         }
     }
-    let elsewhere = HubOptions { cache_dir: Some(scene.home.path().join("other")), ..with("sec\nret") };
-    says(locate(REPO, &elsewhere), &["the hub token", "HF_TOKEN"]);
+
+    let elsewhere = HubOptions { cache_dir: Some(hub.home.path().join("other")), ..with_token("sec\nret") };
+    assert_error(locate(REPO, &elsewhere), &["the hub token", "HF_TOKEN"]);
 }
 
 #[test]
 fn hub_error_codes_become_specific_messages() {
-    let scene = HubFixture::new();
-    let with = |token: Option<&str>| HubOptions { token: token.map(str::to_owned), ..scene.options() };
+    let hub = HubFixture::new();
+    let with_token = |token: Option<&str>| HubOptions { token: token.map(str::to_owned), ..hub.options() };
     for (status, header, token, expected) in [
         (403, "X-Error-Code: GatedRepo", Some("t"), "accept the model's terms"),
         (401, "X-Error-Code: GatedRepo", None, "accept the model's terms"),
@@ -301,21 +320,23 @@ fn hub_error_codes_become_specific_messages() {
         (404, "X-Error-Code: RevisionNotFound", None, "no revision main of owner/name"),
         (404, "X-Nothing: 1", None, "no repository owner/name with revision main"),
     ] {
-        scene.server.fault("/revision/main", HubFault::Reply(status, header), 1);
-        says(locate(REPO, &with(token)), &[expected]);
+        hub.server.fault("/revision/main", HubFault::Reply(status, header), 1);
+        assert_error(locate(REPO, &with_token(token)), &[expected]);
     }
-    scene.server.fault("/config.json", HubFault::Reply(404, "X-Error-Code: EntryNotFound"), 1);
-    says(locate(REPO, &scene.options()), &["no config.json of owner/name at main"]);
+
+    hub.server.fault("/config.json", HubFault::Reply(404, "X-Error-Code: EntryNotFound"), 1);
+    assert_error(locate(REPO, &hub.options()), &["no config.json of owner/name at main"]);
 }
 
 // === without the hub ===
 
 #[test]
 fn the_cache_is_used_when_the_hub_is_unavailable() {
-    let scene = HubFixture::new();
-    let patient = HubOptions { retries: 4, ..scene.options() };
-    let fetched = locate(REPO, &patient).unwrap();
-    let begin = Instant::now();
+    let hub = HubFixture::new();
+    let retrying = HubOptions { retries: 4, ..hub.options() };
+    let fetched = locate(REPO, &retrying).unwrap();
+
+    let start = Instant::now();
     for fault in [
         HubFault::Status(503),
         HubFault::Status(401),
@@ -325,31 +346,34 @@ fn the_cache_is_used_when_the_hub_is_unavailable() {
         HubFault::Reply(200, "Content-Type: text/html"),
         HubFault::Close,
     ] {
-        scene.server.fault("/revision/main", fault, 9);
-        let before = scene.server.requests().len();
-        assert_eq!(locate(REPO, &patient).unwrap(), fetched, "{fault:?}");
-        assert_eq!(scene.server.requests().len(), before + 1);
-        scene.server.heal();
+        hub.server.fault("/revision/main", fault, 9);
+        let before = hub.server.requests().len();
+        assert_eq!(locate(REPO, &retrying).unwrap(), fetched, "{fault:?}");
+        assert_eq!(hub.server.requests().len(), before + 1);
+        hub.server.heal();
     }
-    let closed = HubOptions { endpoint: Some("http://127.0.0.1:9".into()), ..patient.clone() };
-    assert_eq!(locate(REPO, &closed).unwrap(), fetched);
-    assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
+
+    let unreachable = HubOptions { endpoint: Some("http://127.0.0.1:9".into()), ..retrying.clone() };
+    assert_eq!(locate(REPO, &unreachable).unwrap(), fetched);
+    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
+
     // A revision that was removed, or a file that was never cached, is an error.
-    scene.server.fault("/revision/main", HubFault::Reply(404, "X-Error-Code: RevisionNotFound"), 1);
-    says(locate(REPO, &patient), &["no revision main"]);
+    hub.server.fault("/revision/main", HubFault::Reply(404, "X-Error-Code: RevisionNotFound"), 1);
+    assert_error(locate(REPO, &retrying), &["no revision main"]);
     std::fs::remove_file(&fetched.weights[0]).unwrap();
-    says(locate(REPO, &HubOptions { retries: 0, ..closed }), &["the list of files"]);
+    assert_error(locate(REPO, &HubOptions { retries: 0, ..unreachable }), &["the list of files"]);
 }
 
 #[test]
 fn the_cached_commit_is_used_if_a_newer_one_cannot_be_fetched() {
-    let scene = HubFixture::new();
-    let fetched = locate(REPO, &scene.options()).unwrap();
+    let hub = HubFixture::new();
+    let fetched = locate(REPO, &hub.options()).unwrap();
     let files: [(&str, &[u8]); 3] = [("config.json", b"{}"), ("tokenizer.json", b"{}"), (WEIGHTS, b"new")];
-    let new = scene.server.publish(REPO, "main", &files);
-    scene.server.fault(WEIGHTS, HubFault::Status(401), 1);
-    assert_eq!(locate(REPO, &scene.options()).unwrap(), fetched);
-    let CheckpointSource::Hub { commit, .. } = locate(REPO, &scene.options()).unwrap().source else {
+    let new = hub.server.publish(REPO, "main", &files);
+
+    hub.server.fault(WEIGHTS, HubFault::Status(401), 1);
+    assert_eq!(locate(REPO, &hub.options()).unwrap(), fetched);
+    let CheckpointSource::Hub { commit, .. } = locate(REPO, &hub.options()).unwrap().source else {
         panic!("not from the hub")
     };
     assert_eq!(commit, new);
@@ -357,146 +381,158 @@ fn the_cached_commit_is_used_if_a_newer_one_cannot_be_fetched() {
 
 #[test]
 fn a_commit_that_python_fetched_needs_no_hub() {
-    let scene = HubFixture::new();
-    let pinned = HubOptions { revision: Some(scene.commit.clone()), ..scene.options() };
-    let fetched = locate(REPO, &scene.options()).unwrap();
+    let hub = HubFixture::new();
+    let pinned = HubOptions { revision: Some(hub.commit.clone()), ..hub.options() };
+    let fetched = locate(REPO, &hub.options()).unwrap();
     // Python records no commit for a commit.
-    assert!(!scene.folder().join("refs").join(&scene.commit).exists());
-    let before = scene.server.requests().len();
+    assert!(!hub.folder().join("refs").join(&hub.commit).exists());
+
+    let before = hub.server.requests().len();
     assert_eq!(locate(REPO, &pinned).unwrap().weights, fetched.weights);
-    assert_eq!(scene.server.requests().len(), before);
+    assert_eq!(hub.server.requests().len(), before);
+
     // Without the template it may be a copy of the weights alone, and is completed.
     let template = fetched.chat_template.unwrap();
     std::fs::remove_file(&template).unwrap();
     assert_eq!(locate(REPO, &pinned).unwrap().chat_template, Some(template));
-    assert!(scene.server.requests().len() > before);
+    assert!(hub.server.requests().len() > before);
 }
 
 #[test]
 fn a_cache_that_cannot_be_written_is_read() {
-    let scene = HubFixture::new();
-    let fetched = locate(REPO, &scene.options()).unwrap();
-    let entry = scene.folder().join("refs/main");
+    let hub = HubFixture::new();
+    let fetched = locate(REPO, &hub.options()).unwrap();
+    let entry = hub.folder().join("refs/main");
     let written = std::fs::metadata(&entry).unwrap().modified().unwrap();
-    assert_eq!(locate(REPO, &scene.options()).unwrap(), fetched);
+    assert_eq!(locate(REPO, &hub.options()).unwrap(), fetched);
     assert_eq!(std::fs::metadata(&entry).unwrap().modified().unwrap(), written);
-    assert_eq!(std::fs::read_dir(scene.folder().join("refs")).unwrap().count(), 1, "nothing is left beside it");
+    assert_eq!(std::fs::read_dir(hub.folder().join("refs")).unwrap().count(), 1, "nothing is left beside it");
+
     // A file in the place of the folder: no record can be written.
-    std::fs::remove_dir_all(scene.folder().join("refs")).unwrap();
-    std::fs::write(scene.folder().join("refs"), "").unwrap();
-    assert_eq!(locate(REPO, &scene.options()).unwrap(), fetched);
+    std::fs::remove_dir_all(hub.folder().join("refs")).unwrap();
+    std::fs::write(hub.folder().join("refs"), "").unwrap();
+    assert_eq!(locate(REPO, &hub.options()).unwrap(), fetched);
 }
 
 #[test]
 fn files_replace_symlinks_where_symlinks_cannot_be_created() {
     let folder = tempfile::tempdir().unwrap();
-    let (blob, pointer) = (folder.path().join("blob"), folder.path().join("pointer"));
+    let blob = folder.path().join("blob");
+    let entry = folder.path().join("pointer");
     std::fs::write(&blob, "weights").unwrap();
     // no file system has links of this length
-    download::place(&blob, Path::new(&"x/".repeat(5000)), &pointer).unwrap();
-    assert!(!pointer.is_symlink());
-    assert_eq!(std::fs::read(&pointer).unwrap(), b"weights");
+    download::link_blob(&blob, Path::new(&"x/".repeat(5000)), &entry).unwrap();
+    assert!(!entry.is_symlink());
+    assert_eq!(std::fs::read(&entry).unwrap(), b"weights");
 }
 
 // === as the hub wants it ===
 
 #[test]
 fn the_retry_delay_of_the_hub_is_honoured_unless_too_long() {
-    let scene = HubFixture::new();
-    let patient = HubOptions { retries: 1, ..scene.options() };
-    scene.server.fault("/revision/main", HubFault::Reply(429, "RateLimit: \"api\";r=0;t=1"), 1);
-    let begin = Instant::now();
-    locate(REPO, &patient).unwrap();
-    assert!(begin.elapsed() >= Duration::from_secs(2));
-    let begin = Instant::now();
-    scene.server.fault("/revision/other", HubFault::Reply(429, "Retry-After: 4000"), 1);
-    let other = HubOptions { revision: Some("other".into()), ..patient };
-    says(locate(REPO, &other), &["status 429", "wait 4000 s"]);
-    assert!(begin.elapsed() < Duration::from_secs(2));
+    let hub = HubFixture::new();
+    let retrying = HubOptions { retries: 1, ..hub.options() };
+    hub.server.fault("/revision/main", HubFault::Reply(429, "RateLimit: \"api\";r=0;t=1"), 1);
+    let start = Instant::now();
+    locate(REPO, &retrying).unwrap();
+    assert!(start.elapsed() >= Duration::from_secs(2));
+
+    let start = Instant::now();
+    hub.server.fault("/revision/other", HubFault::Reply(429, "Retry-After: 4000"), 1);
+    let other = HubOptions { revision: Some("other".into()), ..retrying };
+    assert_error(locate(REPO, &other), &["status 429", "wait 4000 s"]);
+    hub.server.fault("/revision/other", HubFault::Reply(429, "RateLimit: \"api\";r=0;t=5000"), 1);
+    assert_error(locate(REPO, &other), &["status 429", "wait 5000 s"]);
+    assert!(start.elapsed() < Duration::from_secs(2));
 }
 
 #[test]
 fn a_data_set_may_have_any_names() {
-    let scene = HubFixture::new();
+    let hub = HubFixture::new();
     let files: [(&str, &[u8]); 3] = [("my data/50% #1?.jsonl", b"one"), ("é.jsonl", b"two"), ("x.txt", b"three")];
-    scene.server.publish("datasets/o/d", "main", &files);
-    let rows = |names: &[String]| Ok(names.iter().filter(|name| name.ends_with(".jsonl")).cloned().collect());
-    let found = data_set("o/d", &scene.options(), rows).unwrap();
+    hub.server.publish("datasets/o/d", "main", &files);
+
+    let choose_jsonl = |names: &[String]| Ok(names.iter().filter(|name| name.ends_with(".jsonl")).cloned().collect());
+    let found = locate_data_set("o/d", &hub.options(), choose_jsonl).unwrap();
     let read: Vec<_> = found.iter().map(|file| std::fs::read(file).unwrap()).collect();
     assert_eq!(read, [b"one", b"two"]);
+
     // Without the hub, the recorded names tell whether the cache has all requested files.
-    let closed = HubOptions { endpoint: Some("http://127.0.0.1:9".into()), ..scene.options() };
-    let offline = HubOptions { offline: true, ..scene.options() };
-    assert_eq!(data_set("o/d", &closed, rows).unwrap(), found);
-    assert_eq!(data_set("o/d", &offline, rows).unwrap(), found);
-    let all = |names: &[String]| Ok(names.to_vec());
-    assert!(data_set("o/d", &closed, all).unwrap_err().to_string().contains("the list of files"));
-    let missing = data_set("o/d", &offline, all).unwrap_err().to_string();
+    let unreachable = HubOptions { endpoint: Some("http://127.0.0.1:9".into()), ..hub.options() };
+    let offline = HubOptions { offline: true, ..hub.options() };
+    assert_eq!(locate_data_set("o/d", &unreachable, choose_jsonl).unwrap(), found);
+    assert_eq!(locate_data_set("o/d", &offline, choose_jsonl).unwrap(), found);
+    let choose_all = |names: &[String]| Ok(names.to_vec());
+    assert!(locate_data_set("o/d", &unreachable, choose_all).unwrap_err().to_string().contains("the list of files"));
+    let missing = locate_data_set("o/d", &offline, choose_all).unwrap_err().to_string();
     assert!(missing.contains("x.txt") && missing.contains("not in the cache"), "{missing}");
 }
 
 #[test]
 fn redirects_are_followed_on_the_hub() {
-    let scene = HubFixture::new();
-    scene.server.require_token("secret");
-    let options = HubOptions { token: Some("secret".to_owned()), ..scene.options() };
-    let there = format!("Location: {}/{REPO}/resolve/{}/config.json", scene.server.url, scene.commit).leak();
-    scene.server.fault("/config.json", HubFault::Reply(307, there), 1);
-    scene.assert_whole(&locate(REPO, &options).unwrap());
+    let hub = HubFixture::new();
+    hub.server.require_token("secret");
+    let options = HubOptions { token: Some("secret".to_owned()), ..hub.options() };
+    let redirect_on_hub = format!("Location: {}/{REPO}/resolve/{}/config.json", hub.server.url, hub.commit).leak();
+    hub.server.fault("/config.json", HubFault::Reply(307, redirect_on_hub), 1);
+    hub.assert_weights_intact(&locate(REPO, &options).unwrap());
+
     // A different port is a different host.
     let other = HubServer::start();
-    let away = format!("Location: {}/x", other.url).leak();
-    scene.server.fault("/revision/v2", HubFault::Reply(302, away), 1);
+    let redirect_elsewhere = format!("Location: {}/x", other.url).leak();
+    hub.server.fault("/revision/v2", HubFault::Reply(302, redirect_elsewhere), 1);
     locate(REPO, &HubOptions { revision: Some("v2".into()), ..options }).unwrap_err();
     assert_eq!(other.requests()[0].authorization, None);
 }
 
 #[test]
 fn a_renamed_repository_is_followed() {
-    let scene = HubFixture::new();
-    scene.server.require_token("secret");
-    scene.server.rename("before/name", REPO);
-    let options = HubOptions { token: Some("secret".to_owned()), ..scene.options() };
-    scene.assert_whole(&locate("before/name", &options).unwrap());
+    let hub = HubFixture::new();
+    hub.server.require_token("secret");
+    hub.server.rename("before/name", REPO);
+    let options = HubOptions { token: Some("secret".to_owned()), ..hub.options() };
+    hub.assert_weights_intact(&locate("before/name", &options).unwrap());
 }
 
 #[test]
 fn unreachable_hub_and_unknown_repository_errors_say_what_to_do() {
-    let scene = HubFixture::new();
-    says(locate("owner/other", &scene.options()), &["owner/other", "no such directory", "token"]);
-    let closed = HubOptions { endpoint: Some("http://127.0.0.1:9/".into()), ..scene.options() };
-    says(locate(REPO, &closed), &["offline", "cache", scene.home.path().to_str().unwrap()]);
-    let bad = HubOptions { endpoint: Some("no address".into()), ..scene.options() };
-    says(locate(REPO, &bad), &["no address", "endpoint"]);
+    let hub = HubFixture::new();
+    assert_error(locate("owner/other", &hub.options()), &["owner/other", "no such directory", "token"]);
+    let unreachable = HubOptions { endpoint: Some("http://127.0.0.1:9/".into()), ..hub.options() };
+    assert_error(locate(REPO, &unreachable), &["offline", "cache", hub.home.path().to_str().unwrap()]);
+    let bad = HubOptions { endpoint: Some("no address".into()), ..hub.options() };
+    assert_error(locate(REPO, &bad), &["no address", "endpoint"]);
 }
 
 #[test]
 fn a_repository_that_lacks_something_is_refused_before_anything_is_fetched() {
-    let scene = HubFixture::new();
+    let hub = HubFixture::new();
     let base: [(&str, &[u8]); 2] = [("config.json", b"{}"), ("tokenizer.json", b"{}")];
-    let with = |more: &[(&'static str, &'static [u8])]| [&base, more].concat();
-    let publish = |name: &str, files: &[(&str, &[u8])]| scene.server.publish(name, "main", files);
-    publish("a/bin", &with(&[("pytorch_model.bin", b"x")]));
-    says(locate("a/bin", &scene.options()), &["a/bin at main", "pytorch_model.bin is not read"]);
+    let base_with = |extra_files: &[(&'static str, &'static [u8])]| [&base, extra_files].concat();
+    let publish = |name: &str, files: &[(&str, &[u8])]| hub.server.publish(name, "main", files);
+
+    publish("a/bin", &base_with(&[("pytorch_model.bin", b"x")]));
+    assert_error(locate("a/bin", &hub.options()), &["a/bin at main", "pytorch_model.bin is not read"]);
     publish("a/bare", &base[1..]);
-    says(locate("a/bare", &scene.options()), &["a/bare at main has no config.json"]);
-    assert_eq!(scene.server.requests().len(), 2);
-    publish("a/index", &with(&[(INDEX, b"{\"weight_map\": 3}")]));
-    says(locate("a/index", &scene.options()), &[INDEX, "not an index"]);
-    publish("a/escape", &with(&[(INDEX, b"{\"weight_map\": {\"x\": \"../../../x\"}}")]));
-    says(locate("a/escape", &scene.options()), &[INDEX, "not inside"]);
-    publish("a/shard", &with(&[(INDEX, b"{\"weight_map\": {\"x\": \"x.safetensors\"}}")]));
-    says(locate("a/shard", &scene.options()), &["a/shard at main has no x.safetensors"]);
+    assert_error(locate("a/bare", &hub.options()), &["a/bare at main has no config.json"]);
+    assert_eq!(hub.server.requests().len(), 2);
+
+    publish("a/index", &base_with(&[(INDEX, b"{\"weight_map\": 3}")]));
+    assert_error(locate("a/index", &hub.options()), &[INDEX, "not an index"]);
+    publish("a/escape", &base_with(&[(INDEX, b"{\"weight_map\": {\"x\": \"../../../x\"}}")]));
+    assert_error(locate("a/escape", &hub.options()), &[INDEX, "not inside"]);
+    publish("a/shard", &base_with(&[(INDEX, b"{\"weight_map\": {\"x\": \"x.safetensors\"}}")]));
+    assert_error(locate("a/shard", &hub.options()), &["a/shard at main has no x.safetensors"]);
 }
 
 #[test]
 fn many_at_once_fetch_everything_once() {
-    let scene = HubFixture::new();
+    let hub = HubFixture::new();
     std::thread::scope(|threads| {
-        let fetches: Vec<_> = (0..4).map(|_| threads.spawn(|| locate(REPO, &scene.options()).unwrap())).collect();
+        let fetches: Vec<_> = (0..4).map(|_| threads.spawn(|| locate(REPO, &hub.options()).unwrap())).collect();
         for fetch in fetches {
-            scene.assert_whole(&fetch.join().unwrap());
+            hub.assert_weights_intact(&fetch.join().unwrap());
         }
     });
-    assert_eq!((scene.ranges(ONE).len(), scene.ranges(TWO).len()), (1, 1));
+    assert_eq!((hub.ranges(FIRST_SHARD).len(), hub.ranges(SECOND_SHARD).len()), (1, 1));
 }

@@ -33,23 +33,29 @@ pub(crate) struct HubArgs {
     #[arg(long, value_name = "TOKEN")]
     hub_token: Option<String>,
 
-    #[arg(long, env = "HF_HUB_ETAG_TIMEOUT", hide = true, value_parser = limit)]
-    hub_etag_timeout: Option<Limit>,
+    #[arg(long, env = "HF_HUB_ETAG_TIMEOUT", hide = true, value_parser = parse_timeout)]
+    hub_etag_timeout: Option<Timeout>,
 
-    #[arg(long, env = "HF_HUB_DOWNLOAD_TIMEOUT", hide = true, value_parser = limit)]
-    hub_download_timeout: Option<Limit>,
+    #[arg(long, env = "HF_HUB_DOWNLOAD_TIMEOUT", hide = true, value_parser = parse_timeout)]
+    hub_download_timeout: Option<Timeout>,
 }
 
 /// A timeout. Zero and an empty value select the default.
 #[derive(Debug, Clone, Copy)]
-struct Limit(Option<Duration>);
+struct Timeout(Option<Duration>);
 
-fn limit(text: &str) -> Result<Limit, String> {
+fn parse_timeout(text: &str) -> Result<Timeout, String> {
     let seconds = match text.trim() {
         "" => 0,
         text => text.parse().map_err(|_| "expected a whole number of seconds".to_owned())?,
     };
-    Ok(Limit(Some(Duration::from_secs(seconds)).filter(|limit| !limit.is_zero())))
+    Ok(Timeout((seconds > 0).then(|| Duration::from_secs(seconds))))
+}
+
+impl Timeout {
+    fn duration(self) -> Option<Duration> {
+        self.0
+    }
 }
 
 // === impl HubArgs ===
@@ -62,13 +68,12 @@ impl HubArgs {
     }
 
     fn options_in(&self, environment: &Environment<'_>) -> HubOptions {
-        let limit = |limit: Option<Limit>| limit.and_then(|limit| limit.0);
-        let home = self.hub_home.clone().or_else(|| environment.hub_home());
-        let named = environment.path("HF_HUB_CACHE").or_else(|| environment.path("HUGGINGFACE_HUB_CACHE"));
-        let cache_dir = self.cache_dir.clone().or(named).or_else(|| Some(home.as_ref()?.join("hub")));
-        let given = self.hub_token.as_deref().and_then(cleaned);
-        let token = given.or_else(|| environment.token(home.as_deref(), cache_dir.as_deref()));
-        let usual = HubOptions::default();
+        let hub_home = self.hub_home.clone().or_else(|| environment.hub_home());
+        let cache_dir = self.cache_dir.clone().or_else(|| environment.cache_dir(hub_home.as_deref()));
+        let flag_token = self.hub_token.as_deref().and_then(trim_token);
+        let token = flag_token.or_else(|| environment.token(hub_home.as_deref(), cache_dir.as_deref()));
+
+        let defaults = HubOptions::default();
         HubOptions {
             endpoint: self.hub_endpoint.clone().or_else(|| environment.text("HF_ENDPOINT")),
             cache_dir,
@@ -76,9 +81,9 @@ impl HubArgs {
             revision: self.revision.clone(),
             offline: self.offline || environment.is_offline(),
             progress: true,
-            timeout: limit(self.hub_download_timeout).unwrap_or(usual.timeout),
-            answer_timeout: limit(self.hub_etag_timeout),
-            ..usual
+            timeout: self.hub_download_timeout.and_then(Timeout::duration).unwrap_or(defaults.timeout),
+            metadata_timeout: self.hub_etag_timeout.and_then(Timeout::duration),
+            ..defaults
         }
     }
 }
@@ -100,7 +105,7 @@ impl Environment<'_> {
         self.text(name).is_some_and(|text| ["1", "on", "yes", "true"].contains(&text.to_lowercase().as_str()))
     }
 
-    /// True if the network must not be used. `TRANSFORMERS_OFFLINE` counts only if `HF_HUB_OFFLINE` is unset.
+    /// Returns true if the network must not be used. `TRANSFORMERS_OFFLINE` counts only if `HF_HUB_OFFLINE` is unset.
     fn is_offline(&self) -> bool {
         self.is_true(if self.text("HF_HUB_OFFLINE").is_some() { "HF_HUB_OFFLINE" } else { "TRANSFORMERS_OFFLINE" })
     }
@@ -108,53 +113,65 @@ impl Environment<'_> {
     /// Returns a variable as a path, with `~`, `$NAME` and `${NAME}` expanded.
     fn path(&self, name: &str) -> Option<PathBuf> {
         let value = (self.variable)(name).filter(|value| !value.is_empty())?;
-        // nothing to expand in a path that is not UTF-8
+        // Nothing is expanded in a path that is not UTF-8.
         let Some(text) = value.to_str() else { return Some(value.into()) };
+
         let text = match (text.strip_prefix('~'), &self.home) {
             (Some(rest), Some(home)) if rest.is_empty() || rest.starts_with('/') => format!("{}{rest}", home.display()),
             _ => text.to_owned(),
         };
-        Some(self.expanded(&text).into())
+        Some(self.expand_variables(&text).into())
     }
 
     /// Expands the variables in a text. Unset ones stay as written.
-    fn expanded(&self, text: &str) -> String {
-        let Some((before, after)) = text.split_once('$') else { return text.to_owned() };
-        let braced = after.strip_prefix('{').and_then(|after| after.split_once('}'));
+    fn expand_variables(&self, text: &str) -> String {
+        let Some((prefix, after_dollar)) = text.split_once('$') else { return text.to_owned() };
+
+        let braced = after_dollar.strip_prefix('{').and_then(|inside| inside.split_once('}'));
         let (name, rest) = braced.unwrap_or_else(|| {
-            let end = after.find(|at: char| !at.is_ascii_alphanumeric() && at != '_').unwrap_or(after.len());
-            after.split_at(end)
+            let ends_name = |character: char| !character.is_ascii_alphanumeric() && character != '_';
+            after_dollar.split_at(after_dollar.find(ends_name).unwrap_or(after_dollar.len()))
         });
-        let written = &after[..after.len() - rest.len()];
+
+        let as_written = &text[prefix.len()..text.len() - rest.len()];
         let value = (self.variable)(name).and_then(|value| value.into_string().ok());
-        before.to_owned() + &value.unwrap_or_else(|| format!("${written}")) + &self.expanded(rest)
+        format!("{prefix}{}{}", value.as_deref().unwrap_or(as_written), self.expand_variables(rest))
     }
 
     /// Returns the folder in which Hugging Face's libraries keep their files.
     fn hub_home(&self) -> Option<PathBuf> {
-        let cache = || self.path("XDG_CACHE_HOME").or_else(|| Some(self.home.as_ref()?.join(".cache")));
-        self.path("HF_HOME").or_else(|| Some(cache()?.join("huggingface")))
+        let user_cache = || self.path("XDG_CACHE_HOME").or_else(|| Some(self.home.as_ref()?.join(".cache")));
+        self.path("HF_HOME").or_else(|| Some(user_cache()?.join("huggingface")))
+    }
+
+    /// Returns the folder that caches the files of the hub.
+    fn cache_dir(&self, hub_home: Option<&Path>) -> Option<PathBuf> {
+        self.path("HF_HUB_CACHE").or_else(|| self.path("HUGGINGFACE_HUB_CACHE")).or_else(|| Some(hub_home?.join("hub")))
     }
 
     /// Returns the token from a variable, or from the file that `hf auth login` writes.
-    fn token(&self, home: Option<&Path>, cache: Option<&Path>) -> Option<String> {
+    fn token(&self, hub_home: Option<&Path>, cache_dir: Option<&Path>) -> Option<String> {
         if self.is_true("HF_HUB_DISABLE_IMPLICIT_TOKEN") {
             return None;
         }
-        let named = ["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"].into_iter().find_map(|name| cleaned(&self.text(name)?));
-        named.or_else(|| {
-            let read = |file: PathBuf| cleaned(&std::fs::read_to_string(file).ok()?);
-            if let Some(file) = self.path("HF_TOKEN_PATH") {
-                return read(file);
-            }
-            // the crate hf-hub keeps the token in the second folder
-            [home, cache.and_then(Path::parent)].into_iter().flatten().find_map(|folder| read(folder.join("token")))
-        })
+
+        let variables = ["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"];
+        if let Some(token) = variables.into_iter().find_map(|name| trim_token(&self.text(name)?)) {
+            return Some(token);
+        }
+
+        let read_token = |file: PathBuf| trim_token(&std::fs::read_to_string(file).ok()?);
+        if let Some(file) = self.path("HF_TOKEN_PATH") {
+            return read_token(file);
+        }
+        // The crate hf-hub 0.5 keeps the token beside the cache.
+        let folders = [hub_home, cache_dir.and_then(Path::parent)];
+        folders.into_iter().flatten().find_map(|folder| read_token(folder.join("token")))
     }
 }
 
 /// Removes the line breaks and blanks that files and secrets add to a token.
-fn cleaned(token: &str) -> Option<String> {
+fn trim_token(token: &str) -> Option<String> {
     let token = token.replace(['\r', '\n'], "").trim().to_owned();
     (!token.is_empty()).then_some(token)
 }

@@ -4,13 +4,13 @@ use super::*;
 
 const HOME: &str = "/home/u";
 
-fn options_of(arguments: HubArgs, variables: &[(&str, &str)]) -> HubOptions {
-    let variable = |name: &str| variables.iter().find(|(it, _)| *it == name).map(|(_, value)| OsString::from(value));
+fn options_with_args(arguments: HubArgs, variables: &[(&str, &str)]) -> HubOptions {
+    let variable = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| OsString::from(value));
     arguments.options_in(&Environment { variable: &variable, home: Some(HOME.into()) })
 }
 
 fn options(variables: &[(&str, &str)]) -> HubOptions {
-    options_of(HubArgs::default(), variables)
+    options_with_args(HubArgs::default(), variables)
 }
 
 #[track_caller]
@@ -20,15 +20,17 @@ fn check_cache(expected: &str, variables: &[(&str, &str)]) {
 
 #[test]
 fn the_cache_directory_is_resolved_as_in_huggingface_hub() {
-    let usual = "/home/u/.cache/huggingface/hub";
-    check_cache(usual, &[]);
+    let default = "/home/u/.cache/huggingface/hub";
+    check_cache(default, &[]);
     for name in ["HF_HOME", "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "XDG_CACHE_HOME"] {
-        check_cache(usual, &[(name, "")]);
+        check_cache(default, &[(name, "")]);
     }
+
     check_cache("/x/huggingface/hub", &[("XDG_CACHE_HOME", "/x")]);
     check_cache("/h/hub", &[("XDG_CACHE_HOME", "/x"), ("HF_HOME", "/h")]);
     check_cache("/old", &[("HF_HOME", "/h"), ("HUGGINGFACE_HUB_CACHE", "/old")]);
     check_cache("/new", &[("HUGGINGFACE_HUB_CACHE", "/old"), ("HF_HUB_CACHE", "/new")]);
+
     check_cache("/home/u/c", &[("HF_HUB_CACHE", "~/c")]);
     check_cache("~other/c", &[("HF_HUB_CACHE", "~other/c")]);
     let disk = ("DISK", "/d$DISK");
@@ -44,21 +46,24 @@ fn the_token_is_resolved_as_in_huggingface_hub() {
     let other = folder.path().join("other");
     std::fs::write(folder.path().join("token"), " hf_file\r\n").unwrap();
     std::fs::write(&other, "hf_other").unwrap();
+
     let home = ("HF_HOME", home);
     let token = |variables: &[(&str, &str)]| options(&[&[home], variables].concat()).token;
-    let is = |token: &str| Some(token.to_owned());
-    assert_eq!(token(&[]), is("hf_file"));
-    assert_eq!(token(&[("HF_HUB_CACHE", "/large/disk")]), is("hf_file"));
-    assert_eq!(token(&[("HF_TOKEN", "")]), is("hf_file"));
-    assert_eq!(token(&[("HF_TOKEN", " hf_x\n")]), is("hf_x"));
-    assert_eq!(token(&[("HF_TOKEN", "\n"), ("HUGGING_FACE_HUB_TOKEN", "hf_old")]), is("hf_old"));
-    assert_eq!(token(&[("HF_TOKEN", "hf_x"), ("HUGGING_FACE_HUB_TOKEN", "hf_old")]), is("hf_x"));
-    assert_eq!(token(&[("HF_TOKEN_PATH", other.to_str().unwrap())]), is("hf_other"));
+    let some = |token: &str| Some(token.to_owned());
+
+    assert_eq!(token(&[]), some("hf_file"));
+    assert_eq!(token(&[("HF_HUB_CACHE", "/large/disk")]), some("hf_file"));
+    assert_eq!(token(&[("HF_TOKEN", "")]), some("hf_file"));
+    assert_eq!(token(&[("HF_TOKEN", " hf_x\n")]), some("hf_x"));
+    assert_eq!(token(&[("HF_TOKEN", "\n"), ("HUGGING_FACE_HUB_TOKEN", "hf_old")]), some("hf_old"));
+    assert_eq!(token(&[("HF_TOKEN", "hf_x"), ("HUGGING_FACE_HUB_TOKEN", "hf_old")]), some("hf_x"));
+    assert_eq!(token(&[("HF_TOKEN_PATH", other.to_str().unwrap())]), some("hf_other"));
     assert_eq!(token(&[("HF_TOKEN_PATH", "/nowhere")]), None);
-    let silent = ("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1");
-    assert_eq!(token(&[silent, ("HF_TOKEN", "hf_x")]), None);
-    let given = HubArgs { hub_token: is("hf_flag\n"), ..HubArgs::default() };
-    assert_eq!(options_of(given, &[silent, ("HF_TOKEN", "hf_x")]).token, is("hf_flag"));
+
+    let no_implicit_token = ("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1");
+    assert_eq!(token(&[no_implicit_token, ("HF_TOKEN", "hf_x")]), None);
+    let args = HubArgs { hub_token: some("hf_flag\n"), ..HubArgs::default() };
+    assert_eq!(options_with_args(args, &[no_implicit_token, ("HF_TOKEN", "hf_x")]).token, some("hf_flag"));
 }
 
 #[test]
@@ -70,16 +75,18 @@ fn offline_mode_and_endpoint_are_resolved_as_in_huggingface_hub() {
     for no in ["", "0", "off", "no", "false"] {
         assert!(!offline(&[("HF_HUB_OFFLINE", no)]), "{no}");
     }
+
     assert!(offline(&[("HF_HUB_OFFLINE", ""), ("TRANSFORMERS_OFFLINE", "1")]));
     assert!(!offline(&[("HF_HUB_OFFLINE", "0"), ("TRANSFORMERS_OFFLINE", "1")]));
-    assert!(options_of(HubArgs { offline: true, ..HubArgs::default() }, &[("HF_HUB_OFFLINE", "0")]).offline);
+    assert!(options_with_args(HubArgs { offline: true, ..HubArgs::default() }, &[("HF_HUB_OFFLINE", "0")]).offline);
+
     assert_eq!(options(&[("HF_ENDPOINT", "")]).endpoint, None);
     assert_eq!(options(&[("HF_ENDPOINT", "http://m")]).endpoint.as_deref(), Some("http://m"));
 }
 
 #[test]
-fn limits_are_whole_seconds() {
-    assert_eq!(limit(" 7 ").unwrap().0, Some(Duration::from_secs(7)));
-    assert_eq!((limit("").unwrap().0, limit("0").unwrap().0), (None, None));
-    assert!(limit("soon").is_err());
+fn timeouts_are_whole_seconds() {
+    assert_eq!(parse_timeout(" 7 ").unwrap().0, Some(Duration::from_secs(7)));
+    assert_eq!((parse_timeout("").unwrap().0, parse_timeout("0").unwrap().0), (None, None));
+    assert!(parse_timeout("soon").is_err());
 }

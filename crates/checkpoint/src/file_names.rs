@@ -1,0 +1,29 @@
+//! The names of the files of models and adapters, as transformers, PEFT and trainers write them.
+
+pub(crate) const CONFIG: &str = "config.json";
+pub(crate) const TOKENIZER: &str = "tokenizer.json";
+pub(crate) const SENTENCEPIECE: &str = "tokenizer.model";
+pub(crate) const WEIGHTS: &str = "model.safetensors";
+pub(crate) const INDEX: &str = "model.safetensors.index.json";
+/// A value head beside the weights, as TRL and LLaMA-Factory write it.
+pub(crate) const VALUE_HEAD: &str = "value_head.safetensors";
+
+pub(crate) const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
+pub(crate) const CHAT_TEMPLATE: &str = "chat_template.jinja";
+pub(crate) const SPECIAL_TOKENS_MAP: &str = "special_tokens_map.json";
+pub(crate) const ADDED_TOKENS: &str = "added_tokens.json";
+pub(crate) const TRAINING_ARGS: &str = "training_args.bin";
+
+/// Optional files of a checkpoint.
+pub(crate) const OPTIONAL_FILES: [&str; 5] =
+    [TOKENIZER_CONFIG, CHAT_TEMPLATE, SPECIAL_TOKENS_MAP, ADDED_TOKENS, TRAINING_ARGS];
+
+pub(crate) const ADAPTER_CONFIG: &str = "adapter_config.json";
+pub(crate) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
+
+/// Returns true if a checkpoint is read from files of this name.
+pub(crate) fn is_checkpoint_file(name: &str) -> bool {
+    [CONFIG, TOKENIZER, SENTENCEPIECE, INDEX].contains(&name)
+        || OPTIONAL_FILES.contains(&name)
+        || name.ends_with(".safetensors")
+}

@@ -12,7 +12,7 @@ RELEASED := cce486e
 # builds the command where that has to be, and prints its path
 BINARY := scripts/binary.sh --package assay
 
-.PHONY: help demo fit-demo curate-demo demo-model cuda images check test test-clients test-deploy test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
+.PHONY: help demo fit-demo curate-demo demo-model cuda images check test test-clients test-deploy test-hf-hub test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -64,6 +64,9 @@ test-clients: deps ## test the Python client against the command and the real TR
 
 test-trainers: deps ## compare scores with TRL, LLaMA-Factory and OpenRLHF (18 GB to install); CASES selects some, TRAIN=no only checks again
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-trainers.sh "$$binary" $(CASES)
+
+test-hf-hub: ## check that the newest hf-hub 1.x still has the gaps for which the hub client is our own
+	@rm -f tests/hf-hub/Cargo.lock; cargo test --manifest-path tests/hf-hub/Cargo.toml --target-dir target/hf-hub
 
 test-deploy: ## the chart, rules, dashboards and images, with Helm, Prometheus and docker; FLAGS are for pytest
 	@scripts/test-deploy.sh $(FLAGS)

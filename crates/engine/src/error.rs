@@ -61,7 +61,7 @@ impl Error {
         Self::Files { place: path.display().to_string(), problem: problem.to_string() }
     }
 
-    pub(crate) fn stopped(what: &str, cause: &(dyn std::error::Error + 'static)) -> Self {
-        Self::Stopped(format!("{what}: {}", in_full(cause)))
+    pub(crate) fn stopped(context: &str, cause: &(dyn std::error::Error + 'static)) -> Self {
+        Self::Stopped(format!("{context}: {}", in_full(cause)))
     }
 }

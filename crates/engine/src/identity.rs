@@ -14,7 +14,7 @@ use crate::variant::Variant;
 pub struct ReplicaIdentity {
     /// The fingerprint of all of its scores together.
     pub replica: String,
-    /// Those of the model and of each named adapter.
+    /// The fingerprints of the model and of each named adapter.
     pub fingerprints: Fingerprints,
 }
 
@@ -32,19 +32,22 @@ struct Fingerprinter<'a> {
 /// # Errors
 /// If a device is not available, or the ranks differ.
 pub fn numerics(config: &Config, computes: &[Compute], world_size: usize) -> Result<String> {
-    let mut lines = Vec::new();
+    let mut ranks = Vec::new();
     for compute in computes {
         compute.check(config)?;
-        lines.push((compute.device, model::numerics(config, compute, world_size)?));
+        ranks.push((compute.device, model::numerics(config, compute, world_size)?));
     }
 
-    let (first, line) = lines.first().ok_or_else(|| Error::Settings("a replica needs at least one rank".to_owned()))?;
-    match lines.iter().find(|(_, other)| other != line) {
-        Some((device, other)) => Err(Error::Settings(format!(
-            "{first} and {device} would compute different bits, {line:?} and {other:?}: choose devices of one kind"
-        ))),
-        None => Ok(line.clone()),
+    let Some((first_device, first)) = ranks.first() else {
+        return Err(Error::Settings("a replica needs at least one rank".to_owned()));
+    };
+    if let Some((device, other)) = ranks.iter().find(|(_, numerics)| numerics != first) {
+        return Err(Error::Settings(format!(
+            "{first_device} and {device} would compute different bits, {first:?} and {other:?}: choose devices of one \
+             kind"
+        )));
     }
+    Ok(first.clone())
 }
 
 // === impl OpenModel ===
@@ -69,14 +72,15 @@ impl OpenModel {
         let is_only_a_base = config.output == Output::Score && self.lacks_head();
         let mut fingerprints = Fingerprints { is_only_a_base, ..Fingerprints::default() };
         let unnamed = self.unnamed();
-        fingerprints.model = fingerprints.add(fingerprinter.of(unnamed, "")?, fingerprinter.earlier(unnamed)?);
+        fingerprints.model = fingerprints.add(fingerprinter.current(unnamed, "")?, fingerprinter.earlier(unnamed)?);
         for (name, variant) in self.named() {
-            let fingerprint = fingerprints.add(fingerprinter.of(variant, "")?, fingerprinter.earlier(variant)?);
+            let fingerprint = fingerprints.add(fingerprinter.current(variant, "")?, fingerprinter.earlier(variant)?);
             fingerprints.adapters.insert(name.into(), fingerprint);
         }
 
-        let named: String = fingerprints.adapters.iter().map(|(name, own)| format!(" {name}={own}")).collect();
-        Ok(ReplicaIdentity { replica: fingerprinter.of(unnamed, &named)?, fingerprints })
+        let adapters_suffix: String =
+            fingerprints.adapters.iter().map(|(name, fingerprint)| format!(" {name}={fingerprint}")).collect();
+        Ok(ReplicaIdentity { replica: fingerprinter.current(unnamed, &adapters_suffix)?, fingerprints })
     }
 
     /// Returns the rules that decide the model's tokens and that the digest of its files does not cover.
@@ -95,23 +99,30 @@ impl OpenModel {
 
     /// Returns a digest of the rules of each named adapter whose conversations become other tokens than those of the base.
     pub fn adapter_rules(&self) -> BTreeMap<String, String> {
-        let rules = self.named().map(|(name, variant)| (name, variant.rules.unlike(&self.main.rules)));
-        let own = rules.filter(|(_, rules)| !rules.is_empty());
-        own.map(|(name, rules)| (name.to_owned(), Digest::default().with(&rules).to_string())).collect()
+        let mut digests = BTreeMap::new();
+        for (name, variant) in self.named() {
+            let changed_rules = variant.rules.unlike(&self.main.rules);
+            if !changed_rules.is_empty() {
+                digests.insert(name.to_owned(), Digest::default().with(&changed_rules).to_string());
+            }
+        }
+        digests
     }
 }
 
 // === impl Fingerprinter ===
 
 impl Fingerprinter<'_> {
-    /// Computes the fingerprint of a variant, and of `more` that its replicas have.
-    fn of(&self, variant: &Variant, more: &str) -> Result<String> {
-        // the bits of an adapter beside its base differ from those of a merged one
-        let beside = match variant.is_unmerged() {
-            true => format!(" beside it: {}", variant.checkpoint.adapter_digest()?),
-            false => String::new(),
+    /// Computes the fingerprint of a variant. `suffix` is further text that it covers.
+    fn current(&self, variant: &Variant, suffix: &str) -> Result<String> {
+        // The bits of an adapter beside its base differ from those of a merged one.
+        let adapter = if variant.is_unmerged() {
+            format!(" beside it: {}", variant.checkpoint.adapter_digest()?)
+        } else {
+            String::new()
         };
-        let text = format!("{}{}{beside}{more}{}", self.numerics, self.model.baseline.named, self.changes(variant));
+
+        let text = format!("{}{}{adapter}{suffix}{}", self.numerics, self.model.baseline.named, self.changes(variant));
         Ok(checkpoint::fingerprint(&self.digest, &text).to_string())
     }
 
@@ -121,17 +132,23 @@ impl Fingerprinter<'_> {
             return Ok(Vec::new());
         }
 
-        let files = Checkpoint { adapter: variant.checkpoint.adapter.clone(), ..self.model.main.checkpoint.clone() };
-        let digest = files.digest()?;
-        let beside = if variant.is_unmerged() { " adapter beside its base" } else { "" };
-        let named = &self.model.baseline.named;
+        // These fingerprints have one digest over the files of the base and of the adapter.
+        let main = &self.model.main.checkpoint;
+        let digest = if variant.checkpoint.adapter == main.adapter {
+            self.digest
+        } else {
+            Checkpoint { adapter: variant.checkpoint.adapter.clone(), ..main.clone() }.digest()?
+        };
+
+        let adapter = if variant.is_unmerged() { " adapter beside its base" } else { "" };
+        let rules = &self.model.baseline.named;
         let fingerprint =
-            |numerics| checkpoint::fingerprint(&digest, &format!("{numerics}{beside}{named}")).to_string();
+            |numerics| checkpoint::fingerprint(&digest, &format!("{numerics}{adapter}{rules}")).to_string();
         Ok(self.earlier_numerics.iter().map(fingerprint).collect())
     }
 
     /// Returns everything in which a variant's scores differ from those of the baseline.
     fn changes(&self, variant: &Variant) -> String {
-        variant.rules.unlike(&self.model.baseline.rules) + &variant.choices
+        variant.rules.unlike(&self.model.baseline.rules) + &variant.formula_choices
     }
 }

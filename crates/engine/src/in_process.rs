@@ -22,31 +22,38 @@ const REPLICA_STOPPED: &str = "a replica stopped";
 pub struct InProcess {
     gateway: Arc<Gateway>,
     network: Network,
-    running: JoinSet<Result<Ended, shard::Error>>,
+    replicas: JoinSet<Result<Ended, shard::Error>>,
     /// Tells the replicas to finish their work and leave.
-    leave: CancellationToken,
+    shutdown: CancellationToken,
 }
 
 // === impl InProcess ===
 
 impl InProcess {
-    /// Starts the replicas and a gateway. Replicas of several models that share their devices are in one list. Each
-    /// replica has a function that opens other versions. Returns a counter of computed steps and tokens for each
-    /// replica.
+    /// Starts a gateway and the replicas. Each inner list of `workers` has models that share their devices. Also returns
+    /// a counter of computed steps and tokens for each replica.
     pub async fn start(workers: Vec<Vec<HostedModel>>, options: ServiceOptions) -> Result<(Self, Vec<Arc<Computed>>)> {
-        let (registry, network, leave) = (Registry::memory(), Network::memory(), CancellationToken::new());
-        let (mut running, mut computed) = (JoinSet::new(), Vec::new());
+        let registry = Registry::memory();
+        let network = Network::memory();
+        let shutdown = CancellationToken::new();
+
+        let mut replicas = JoinSet::new();
+        let mut counters = Vec::new();
         for (number, mut models) in workers.into_iter().enumerate() {
             let address = format!("replica-{number}");
             let listener = network.listen(&address).await.map_err(|error| Error::stopped(&address, &error))?;
-            models.iter_mut().for_each(|(options, _)| options.advertise = Some(address.clone()));
+            for (worker_options, _) in &mut models {
+                worker_options.advertise = Some(address.clone());
+            }
+
             let hosts = Host::of_models(models, &registry, &network);
-            computed.extend(hosts.iter().map(Host::computed));
-            running.spawn(Host::run(hosts, listener, Routes::default(), leave.clone()));
+            counters.extend(hosts.iter().map(Host::computed));
+            replicas.spawn(Host::run(hosts, listener, Routes::default(), shutdown.clone()));
         }
+
         let gateway = Gateway::start(options, registry, network.clone());
         let gateway = Arc::new(gateway.map_err(|error| Error::Settings(error.to_string()))?);
-        Ok((Self { gateway, network, running, leave }, computed))
+        Ok((Self { gateway, network, replicas, shutdown }, counters))
     }
 
     /// Returns the gateway.
@@ -68,8 +75,10 @@ impl InProcess {
 
     /// Serves the gateway at an address of the in-memory network, and returns that network.
     pub async fn listen(&self, address: &str) -> Result<Network> {
-        let (gateway, server) = (Arc::clone(&self.gateway), self.network.server(ConnectionLimits::default()));
+        let gateway = Arc::clone(&self.gateway);
+        let server = self.network.server(ConnectionLimits::default());
         let listener = self.network.listen(address).await.map_err(|error| Error::stopped(address, &error))?;
+
         tokio::spawn(async move {
             let served = gateway.serve(server, Routes::default(), listener, CancellationToken::new()).await;
             if let Err(error) = served {
@@ -82,8 +91,8 @@ impl InProcess {
     /// Waits until a replica has failed, and returns the error.
     pub async fn failed(&mut self) -> Error {
         loop {
-            match self.running.join_next().await {
-                // it was told to leave
+            match self.replicas.join_next().await {
+                // The replica was told to leave.
                 Some(Ok(Ok(_))) => {}
                 Some(Ok(Err(error))) => return Error::stopped(REPLICA_STOPPED, &error),
                 Some(Err(error)) => return Error::stopped(REPLICA_STOPPED, &error),
@@ -94,12 +103,13 @@ impl InProcess {
 
     /// Tells the replicas to leave and waits for them.
     pub async fn leave(mut self) -> Result<Ended> {
-        self.leave.cancel();
-        let mut all = Ended::Finished;
-        while let Some(ended) = self.running.join_next().await {
+        self.shutdown.cancel();
+
+        let mut outcome = Ended::Finished;
+        while let Some(ended) = self.replicas.join_next().await {
             let ended = ended.map_err(|error| Error::stopped(REPLICA_STOPPED, &error))?;
-            all = all.and(ended.map_err(|error| Error::stopped(REPLICA_STOPPED, &error))?);
+            outcome = outcome.and(ended.map_err(|error| Error::stopped(REPLICA_STOPPED, &error))?);
         }
-        Ok(all)
+        Ok(outcome)
     }
 }

@@ -28,18 +28,19 @@ pub(crate) struct LocatedAdapter {
 
 impl LocatedBase {
     /// Finds the base of a model. If the model's source is an adapter, also returns that.
-    pub(crate) fn find(spec: &ModelSpec, hub: &HubOptions) -> Result<(Self, Option<LocatedAdapter>)> {
+    pub(crate) fn locate(spec: &ModelSpec, hub: &HubOptions) -> Result<(Self, Option<LocatedAdapter>)> {
         let (checkpoint, adapter) = match checkpoint::find(&spec.source, hub)? {
             Found::Model(checkpoint) => (*checkpoint, None),
             Found::Adapter(files) => {
                 let adapter = LocatedAdapter::read(*files, AdapterMode::Merged)?;
-                (adapter.base(&spec.source, hub)?, Some(adapter))
+                (adapter.locate_base(&spec.source, hub)?, Some(adapter))
             }
         };
 
-        let tensors = match checkpoint.is_complete() {
-            true => TensorShapes::of_model(&checkpoint.weights).ok(),
-            false => indexed_tensors(&checkpoint)?,
+        let tensors = if checkpoint.is_complete() {
+            TensorShapes::of_model(&checkpoint.weights).ok()
+        } else {
+            indexed_tensors(&checkpoint)?
         };
         Ok((Self { checkpoint, tensors }, adapter))
     }
@@ -55,7 +56,7 @@ fn indexed_tensors(checkpoint: &Checkpoint) -> Result<Option<TensorShapes>> {
 
 impl LocatedAdapter {
     /// Finds an adapter. The revision of `hub` is that of the model, and does not apply.
-    pub(crate) fn find(spec: &AdapterSpec, hub: &HubOptions) -> Result<Self> {
+    pub(crate) fn locate(spec: &AdapterSpec, hub: &HubOptions) -> Result<Self> {
         let files = checkpoint::locate_adapter(&spec.source, &HubOptions { revision: None, ..hub.clone() })?;
         Self::read(files, spec.mode.clone())
     }
@@ -66,7 +67,7 @@ impl LocatedAdapter {
     }
 
     /// Returns the files as the model reads them.
-    pub(crate) fn weights(&self) -> AdapterFiles {
+    pub(crate) fn weight_files(&self) -> AdapterFiles {
         AdapterFiles {
             mode: self.mode.clone(),
             config: self.files.config.clone(),
@@ -76,32 +77,37 @@ impl LocatedAdapter {
     }
 
     /// Returns the tensors that replace those of the base; None if the weights are not downloaded.
-    pub(crate) fn whole_tensors(&self) -> Result<Option<TensorShapes>> {
-        let is_downloaded = self.files.weights.iter().all(|file| file.exists());
-        Ok(is_downloaded.then(|| TensorShapes::of_adapter(&self.weights())).transpose()?)
+    pub(crate) fn replacement_tensors(&self) -> Result<Option<TensorShapes>> {
+        if !self.files.weights.iter().all(|file| file.exists()) {
+            return Ok(None);
+        }
+        Ok(Some(TensorShapes::of_adapter(&self.weight_files())?))
     }
 
     /// Finds the base that the adapter names: a path, also one relative to its folder, or a repository. `source` is the
     /// user's name for the adapter.
-    fn base(&self, source: &str, hub: &HubOptions) -> Result<Checkpoint> {
+    fn locate_base(&self, source: &str, hub: &HubOptions) -> Result<Checkpoint> {
         let Some(name) = self.config.base.as_ref().filter(|name| !name.is_empty()) else {
             let problem = format!("the adapter names no base model: pass --model BASE --adapter {source}");
             return Err(Error::in_file(&self.files.config, problem));
         };
 
-        let beside = self.files.folder.join(name);
-        let is_beside = !Path::new(name).is_dir() && beside.is_dir();
-        let place = if is_beside { beside.display().to_string() } else { name.clone() };
-        let open = || {
-            let base =
-                checkpoint::locate(&place, &HubOptions { revision: self.config.revision.clone(), ..hub.clone() })?;
-            Config::parse_for(Output::Features, &base.config, &read_to_string(&base.config)?)?;
-            Ok(base)
-        };
-        open().map_err(|cause: Error| Error::Base {
+        let in_adapter_folder = self.files.folder.join(name);
+        let is_relative_to_adapter = !Path::new(name).is_dir() && in_adapter_folder.is_dir();
+        let location = if is_relative_to_adapter { in_adapter_folder.display().to_string() } else { name.clone() };
+
+        let hub = HubOptions { revision: self.config.revision.clone(), ..hub.clone() };
+        locate_supported_base(&location, &hub).map_err(|cause| Error::Base {
             adapter: source.to_owned(),
             base: name.clone(),
             cause: cause.into(),
         })
     }
+}
+
+/// Finds a base, and checks that its architecture is implemented.
+fn locate_supported_base(location: &str, hub: &HubOptions) -> Result<Checkpoint> {
+    let base = checkpoint::locate(location, hub)?;
+    Config::parse_for(Output::Features, &base.config, &read_to_string(&base.config)?)?;
+    Ok(base)
 }

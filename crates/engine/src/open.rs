@@ -56,10 +56,10 @@ pub fn open(spec: &ModelSpec, hub: &HubOptions, purpose: Purpose) -> Result<Open
 
 impl OpenModel {
     fn read(spec: &ModelSpec, hub: &HubOptions, purpose: Purpose) -> Result<Self> {
-        let (base, as_model) = LocatedBase::find(spec, hub)?;
-        let main = match merged_adapter(spec, as_model, hub)? {
-            Some(adapter) => Variant::of_adapter(&base, &adapter, spec)?,
-            None => Variant::of_base(&base, spec)?,
+        let (base, source_adapter) = LocatedBase::locate(spec, hub)?;
+        let main = match locate_merged_adapter(spec, source_adapter, hub)? {
+            Some(adapter) => Variant::with_adapter(&base, &adapter, spec)?,
+            None => Variant::base_only(&base, spec)?,
         };
 
         let mut model = Self {
@@ -70,14 +70,15 @@ impl OpenModel {
             base: base.checkpoint.clone(),
             knows_tensors: base.tensors.is_some(),
         };
+
         for adapter in spec.adapters.iter().filter(|adapter| adapter.mode != AdapterMode::Merged) {
-            let opened = model.beside(&base, adapter, hub, purpose).map_err(|cause| match &adapter.mode {
+            let variant = model.open_unmerged(&base, adapter, hub, purpose).map_err(|cause| match &adapter.mode {
                 AdapterMode::Named(name) => Error::Adapter { name: name.clone(), cause: cause.into() },
                 _ => cause,
-            });
-            model.unmerged.extend(opened?);
+            })?;
+            model.unmerged.extend(variant);
         }
-        model.unmerged.sort_by(|one, other| one.name().cmp(&other.name()));
+        model.unmerged.sort_by(|left, right| left.name().cmp(&right.name()));
 
         let Variant { config, checkpoint, .. } = &model.main;
         if spec.readout.score_label.is_some() && config.output == Output::Score && config.labels.is_empty() {
@@ -87,7 +88,7 @@ impl OpenModel {
     }
 
     /// Opens an adapter that is computed beside the base. Returns None if a gateway does not have its files.
-    fn beside(
+    fn open_unmerged(
         &self,
         base: &LocatedBase,
         adapter: &AdapterSpec,
@@ -95,7 +96,7 @@ impl OpenModel {
         purpose: Purpose,
     ) -> Result<Option<Variant>> {
         let retries = if purpose == Purpose::Encode { 0 } else { hub.retries };
-        let located = match LocatedAdapter::find(adapter, &HubOptions { retries, ..hub.clone() }) {
+        let located = match LocatedAdapter::locate(adapter, &HubOptions { retries, ..hub.clone() }) {
             Err(Error::Checkpoint(error)) if purpose == Purpose::Encode => {
                 tracing::warn!("{error}; this gateway serves the adapter only if it is read by the rules of its base");
                 return Ok(None);
@@ -103,10 +104,10 @@ impl OpenModel {
             located => located?,
         };
 
-        let variant = Variant::of_adapter(base, &located, &self.spec)?;
-        let own = &variant.config;
-        let of_base = &self.main.config;
-        if (&own.labels, own.score, &own.gate) != (&of_base.labels, of_base.score, &of_base.gate) {
+        let variant = Variant::with_adapter(base, &located, &self.spec)?;
+        let config = &variant.config;
+        let base_config = &self.main.config;
+        if config.labels != base_config.labels || config.score != base_config.score || config.gate != base_config.gate {
             let problem = "its head has other outputs than that of the base: pass its folder as the model";
             return Err(Error::in_file(&located.files.folder, problem));
         }
@@ -115,7 +116,7 @@ impl OpenModel {
 
     /// Refuses a model that cannot be served whatever its weights are.
     fn check_before_download(&self) -> Result<()> {
-        self.variants().try_for_each(|variant| variant.quiet_encoder().map(drop))?;
+        self.variants().try_for_each(|variant| variant.build_encoder().map(drop))?;
 
         let has_no_adapter = self.variants().all(|variant| variant.adapter.is_none());
         if self.main.config.output == Output::Score && self.lacks_head() && has_no_adapter {
@@ -130,7 +131,7 @@ impl OpenModel {
         self.variants().all(|variant| variant.checkpoint.is_complete())
     }
 
-    /// Returns true if the conversations that name no adapter are known to have no reward head.
+    /// Returns true if the variant for conversations that name no adapter is known to have no reward head.
     pub fn lacks_head(&self) -> bool {
         self.knows_tensors && self.unnamed().selected.is_none()
     }
@@ -156,19 +157,25 @@ impl OpenModel {
     }
 }
 
-/// Returns the adapter that is merged into the base. `as_model` is the adapter that the model's source is, if any.
-fn merged_adapter(
+/// Returns the adapter that is merged into the base. `source_adapter` is set if the model's source is an adapter.
+fn locate_merged_adapter(
     spec: &ModelSpec,
-    as_model: Option<LocatedAdapter>,
+    source_adapter: Option<LocatedAdapter>,
     hub: &HubOptions,
 ) -> Result<Option<LocatedAdapter>> {
     let merged = spec.adapters.iter().find(|adapter| adapter.mode == AdapterMode::Merged);
     let has_default = spec.adapters.iter().any(|adapter| adapter.mode == AdapterMode::Default);
-    // the adapter of a version takes the place of that of the source
-    let as_model = as_model.filter(|_| !has_default);
+    // The adapter of a version takes the place of that of the source.
+    let source_adapter = source_adapter.filter(|_| !has_default);
 
-    if usize::from(as_model.is_some()) + spec.adapters.len() > 1 && (as_model.is_some() || merged.is_some()) {
+    let adapter_count = usize::from(source_adapter.is_some()) + spec.adapters.len();
+    let has_merged = source_adapter.is_some() || merged.is_some();
+    if has_merged && adapter_count > 1 {
         return Err(Error::Settings("the model already has an adapter: pass its base as the model".to_owned()));
     }
-    Ok(merged.map(|adapter| LocatedAdapter::find(adapter, hub)).transpose()?.or(as_model))
+
+    match merged {
+        Some(adapter) => LocatedAdapter::locate(adapter, hub).map(Some),
+        None => Ok(source_adapter),
+    }
 }

@@ -9,13 +9,13 @@ use model::{Compute, Device};
 use prompt::TokenRules;
 use proto::shard::v1::WeightsSource;
 use runtime::server::ConnectionLimits;
-use serde_json::Value;
 use shard::{OpenVersion, Patience, RanksOptions, WorkerOptions};
 
 use crate::error::{Error, Result};
 use crate::memory;
 use crate::open::{OpenModel, Purpose, open};
 use crate::spec::ModelSpec;
+use crate::variant::{StoredNormalization, Variant};
 
 /// Number of tokens in the first step of a version with an adapter. The weights of its base have proven themselves, and
 /// reading them again takes most of the time of a small step.
@@ -59,7 +59,7 @@ struct VersionOpener {
     /// The rules by which gateways encode conversations.
     rules: TokenRules,
     /// The mean and the standard deviation with which gateways normalize scores.
-    normalization: Option<(Value, Value)>,
+    normalization: Option<StoredNormalization>,
     /// The digest of the text files of the served base.
     base_digest: Digest,
     /// The digest that gateways have.
@@ -83,6 +83,7 @@ impl OpenModel {
     /// If the model does not fit the ranks or the devices, or its weights cannot be read.
     pub fn host(&self, replica: &ReplicaSpec, hub: &HubOptions) -> Result<HostedModel> {
         let options = self.worker_options(replica)?;
+
         let opener = VersionOpener {
             spec: self.spec.clone(),
             hub: hub.clone(),
@@ -98,6 +99,7 @@ impl OpenModel {
     fn worker_options(&self, replica: &ReplicaSpec) -> Result<WorkerOptions> {
         self.main.config.check_world_size(replica.world_size)?;
         let identity = self.identity(&replica.computes, replica.world_size)?;
+
         Ok(WorkerOptions {
             model: replica.model.clone(),
             replica: replica.name.clone(),
@@ -130,27 +132,38 @@ impl VersionOpener {
     /// Finds the weights of a version. Checks that gateways can use it, and that there is memory for it.
     fn open(&self, weights: &WeightsSource) -> Result<WorkerOptions> {
         check_available(&self.replica.computes)?;
-        // on GPUs each version has its own weights, and merged ones are faster
+
+        // On GPUs each version has its own weights, and merged ones are faster.
         let prefers_merged = self.replica.computes.iter().any(|compute| compute.device != Device::Cpu);
-        let version = open(&self.spec.version(weights, prefers_merged), &self.hub, Purpose::Compute)?;
+        let version = open(&self.spec.for_version(weights, prefers_merged), &self.hub, Purpose::Compute)?;
         let mut options = version.worker_options(&self.replica)?;
 
-        // trainers save the tokenizer again beside an adapter, so its rules count and not its bytes
+        // Trainers save the tokenizer again beside an adapter, so its rules count and not its bytes.
         if version.base.text_digest()? == self.base_digest {
-            let mut others = version.unnamed().rules.names_unlike(&self.rules);
-            let normalizations = version.unnamed().normalization().zip(self.normalization.clone());
-            others.extend(normalizations.filter(|(own, served)| own != served).map(|_| "mean and std"));
-            if !others.is_empty() {
-                return Err(Error::Settings(format!(
-                    "it is read by other rules than the served model ({}), so gateways cannot use it: serve it under \
-                     another name, or start them with an adapter of the same trainer",
-                    others.join(", ")
-                )));
-            }
+            self.check_same_rules(version.unnamed())?;
             options.text_digest.clone_from(&self.text_digest);
         }
 
         memory::check(&options.ranks)?;
         Ok(options)
+    }
+
+    /// Checks that gateways can encode conversations and normalize scores for a version as for the served model.
+    fn check_same_rules(&self, version: &Variant) -> Result<()> {
+        let mut differences = version.rules.names_unlike(&self.rules);
+        if let Some(served) = &self.normalization
+            && version.normalization().is_some_and(|normalization| normalization != *served)
+        {
+            differences.push("mean and std");
+        }
+        if differences.is_empty() {
+            return Ok(());
+        }
+
+        Err(Error::Settings(format!(
+            "it is read by other rules than the served model ({}), so gateways cannot use it: serve it under another \
+             name, or start them with an adapter of the same trainer",
+            differences.join(", ")
+        )))
     }
 }

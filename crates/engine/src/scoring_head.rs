@@ -24,9 +24,9 @@ pub(crate) struct ScoringHead {
     /// The file that errors of the fields name.
     file: PathBuf,
     /// Number of rows of a linear head, if it is known.
-    labels: Option<usize>,
+    label_count: Option<usize>,
     /// The user's choices that change the formula. They are part of the fingerprint.
-    pub(crate) choices: String,
+    pub(crate) formula_choices: String,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -34,22 +34,27 @@ pub(crate) struct ScoringHead {
 
 impl ScoringHead {
     /// Reads the files of a base.
-    pub(crate) fn of_base(base: &LocatedBase) -> Result<Self> {
+    pub(crate) fn read_base(base: &LocatedBase) -> Result<Self> {
         let checkpoint = &base.checkpoint;
-        let fields = object(&checkpoint.config)?;
-        let clues =
-            clues(fields.clone(), &checkpoint.weights, checkpoint.training_args.as_deref(), base.tensors.as_ref())?;
+        let fields = read_fields(&checkpoint.config)?;
+        let clues = collect_clues(
+            fields.clone(),
+            &checkpoint.weights,
+            checkpoint.training_args.as_deref(),
+            base.tensors.as_ref(),
+        )?;
+
         Ok(Self {
             selected: SelectedHead::select(&clues),
             fields,
             file: checkpoint.config.clone(),
-            labels: base.tensors.as_ref().and_then(|tensors| tensors.rows(SCORE_WEIGHT)),
-            choices: String::new(),
+            label_count: base.tensors.as_ref().and_then(|tensors| tensors.rows(SCORE_WEIGHT)),
+            formula_choices: String::new(),
             warnings: Vec::new(),
         })
     }
 
-    /// Lays the files of an adapter over those of its base. `tensors` are its whole tensors, if they are downloaded.
+    /// Lays the files of an adapter over those of its base. `tensors` are those that it replaces, if they are downloaded.
     pub(crate) fn with_adapter(
         mut self,
         adapter: &LocatedAdapter,
@@ -57,67 +62,71 @@ impl ScoringHead {
         output: Output,
     ) -> Result<Self> {
         let files = &adapter.files;
-        let mut own_fields = files.model_config.as_deref().map(object).transpose()?.unwrap_or_default();
-        own_fields.retain(|name, value| {
+        let mut adapter_fields = files.model_config.as_deref().map(read_fields).transpose()?.unwrap_or_default();
+        adapter_fields.retain(|name, value| {
             !FIELDS_OF_TRAINING_BASE.contains(&name.as_str()) && (name != "pad_token_id" || !value.is_null())
         });
 
-        let clues = clues(own_fields.clone(), &files.weights, files.training_args.as_deref(), tensors)?;
-        let own = SelectedHead::select(&clues).map_err(|problem| Error::in_file(&files.folder, problem))?;
+        let clues = collect_clues(adapter_fields.clone(), &files.weights, files.training_args.as_deref(), tensors)?;
+        let adapter_head = SelectedHead::select(&clues).map_err(|problem| Error::in_file(&files.folder, problem))?;
         let is_declared = tensors.is_none() && adapter.config.declares_head;
-        let own = own.or_else(|| is_declared.then(|| SelectedHead::new(&heads::LINEAR, "adapter_config.json")));
+        let adapter_head =
+            adapter_head.or_else(|| is_declared.then(|| SelectedHead::new(&heads::LINEAR, "adapter_config.json")));
 
-        let is_head = |name: &String| heads::ALL.iter().any(|head| head.first_tensor() == *name);
-        let has_head = own.is_some() || tensors.is_none_or(|tensors| tensors.0.keys().any(is_head));
+        let is_head_tensor = |name: &String| heads::ALL.iter().any(|head| head.first_tensor() == *name);
+        let has_head = adapter_head.is_some() || tensors.is_none_or(|tensors| tensors.0.keys().any(is_head_tensor));
         if output == Output::Score && !has_head {
             check_no_head_is_lost(adapter, clues)?;
         }
-        let unread = |name: &String| format!("{}: {name} may hold weights, and is not read", files.folder.display());
-        self.warnings.extend(files.unknown_weights.iter().map(unread));
 
-        self.forget_replaced(&own_fields);
-        if let Some(own) = own {
-            self.take_head(own, tensors.and_then(|tensors| tensors.rows(SCORE_WEIGHT)));
+        let unread_warning =
+            |name: &String| format!("{}: {name} may hold weights, and is not read", files.folder.display());
+        self.warnings.extend(files.unknown_weights.iter().map(unread_warning));
+
+        self.remove_replaced_fields(&adapter_fields);
+        if let Some(adapter_head) = adapter_head {
+            self.replace_head(adapter_head, tensors.and_then(|tensors| tensors.rows(SCORE_WEIGHT)));
         }
-        self.fields.extend(own_fields);
+        self.fields.extend(adapter_fields);
         self.file = files.model_config.clone().unwrap_or(self.file);
         Ok(self)
     }
 
     /// Removes the fields of the base that do not hold for an adapter with these fields, although it may not have them.
-    fn forget_replaced(&mut self, own_fields: &Map<String, Value>) {
-        // the mean and the deviation of the base's scores
+    fn remove_replaced_fields(&mut self, adapter_fields: &Map<String, Value>) {
+        // These are the mean and the deviation of the base's scores.
         self.fields.retain(|name, _| name != "mean" && name != "std");
 
-        // transformers 4 and 5 have other fields for the rotary embedding
-        if own_fields.contains_key("rope_parameters") {
+        // Transformers 4 and 5 have different fields for the rotary embedding.
+        if adapter_fields.contains_key("rope_parameters") {
             self.fields.retain(|name, _| !name.starts_with("rope_"));
-        } else if own_fields.contains_key("rope_theta") {
+        } else if adapter_fields.contains_key("rope_theta") {
             self.fields.remove("rope_parameters");
         }
     }
 
-    /// Replaces the head by that of an adapter, which has this number of labels.
-    fn take_head(&mut self, own: SelectedHead, labels: Option<usize>) {
-        let of_base = self.head().filter(|_| self.has_tensors_of(own.head));
-        let has_same_labels = labels.is_none() || labels == self.labels;
-        if of_base.is_none() || !has_same_labels {
+    /// Replaces the head by that of an adapter.
+    fn replace_head(&mut self, adapter_head: SelectedHead, label_count: Option<usize>) {
+        let base_head = self.head().filter(|_| self.has_tensors_of(adapter_head.head));
+        let has_same_labels = label_count.is_none() || label_count == self.label_count;
+        if base_head.is_none() || !has_same_labels {
             self.fields.retain(|name, _| head_fields().all(|field| field != name));
-            self.choices.clear();
+            self.formula_choices.clear();
         }
 
-        // the tensors of an adapter cannot tell a head that only the class of its base selects
-        if !of_base.is_some_and(|head| matches!(head.signs, [Sign::OwnClass(_)])) {
-            self.selected = Ok(Some(SelectedHead { origin: format!("{} of the adapter", own.origin), ..own }));
+        // The tensors of an adapter cannot tell a head that only the class of its base selects.
+        if !base_head.is_some_and(|head| matches!(head.signs, [Sign::OwnClass(_)])) {
+            self.selected =
+                Ok(Some(SelectedHead { origin: format!("{} of the adapter", adapter_head.origin), ..adapter_head }));
         }
-        self.labels = labels;
+        self.label_count = label_count;
     }
 
     /// Lays the user's choices over the files.
     pub(crate) fn with_choices(mut self, spec: &ReadoutSpec) -> Result<Self> {
         if let Some(head) = spec.named_head()? {
-            if self.head().is_none_or(|own| own.formula != head.formula) {
-                self.choices += &format!(" reward_head={}", head.id);
+            if self.head().is_none_or(|current| current.formula != head.formula) {
+                self.formula_choices += &format!(" reward_head={}", head.id);
             }
             let module = self.selected.ok().flatten().and_then(|selected| selected.module);
             self.selected = Ok(Some(SelectedHead { module, ..SelectedHead::new(head, "--reward-head") }));
@@ -125,11 +134,13 @@ impl ScoringHead {
 
         if let Some(label) = &spec.score_label {
             if self.fields.insert("score_label".to_owned(), json!(label)) != Some(json!(label)) {
-                self.choices += &format!(" score_label={label}");
+                self.formula_choices += &format!(" score_label={label}");
             }
-            let names_labels = ["id2label", "num_labels"].iter().any(|name| self.fields.contains_key(*name));
-            self.fields
-                .extend(self.labels.filter(|_| !names_labels).map(|count| ("num_labels".to_owned(), json!(count))));
+
+            let states_label_count = ["id2label", "num_labels"].iter().any(|name| self.fields.contains_key(*name));
+            if !states_label_count && let Some(count) = self.label_count {
+                self.fields.insert("num_labels".to_owned(), json!(count));
+            }
         }
         Ok(self)
     }
@@ -145,7 +156,7 @@ impl ScoringHead {
     /// Parses the fields as the settings of a model with this head.
     pub(crate) fn config(&self, output: Output) -> Result<Config> {
         let mut fields = self.fields.clone();
-        // a guess is left to the tensors, so that the config warns of the unknown class
+        // A guess is left to the tensors, so that the config warns of the unknown class.
         if let Ok(Some(SelectedHead { head, module, is_guess: false, .. })) = &self.selected {
             fields.insert("reward_head".to_owned(), json!(head.id));
             fields.extend(module.as_ref().map(|module| ("value_head_prefix".to_owned(), json!(module))));
@@ -166,10 +177,10 @@ impl ScoringHead {
 /// Refuses an adapter without a head if it was trained with one. The head of its base would give other scores.
 fn check_no_head_is_lost(adapter: &LocatedAdapter, clues: HeadClues) -> Result<()> {
     let with_linear_head = HeadClues { tensors: Some([SCORE_WEIGHT.to_owned()].into()), ..clues };
-    let trainer =
+    let trainer_head =
         SelectedHead::select(&with_linear_head).ok().flatten().filter(|selected| *selected.head != heads::LINEAR);
 
-    let problem = match (adapter.files.unknown_weights.first(), trainer) {
+    let problem = match (adapter.files.unknown_weights.first(), trainer_head) {
         (Some(file), _) => format!(
             "the adapter has no reward head, and {file} may hold one, but is not read: add the head to \
              adapter_model.safetensors as {SCORE_WEIGHT}, or move that file away if it holds none"
@@ -189,24 +200,25 @@ fn check_no_head_is_lost(adapter: &LocatedAdapter, clues: HeadClues) -> Result<(
 }
 
 /// Collects everything that tells the head of a model or of an adapter.
-fn clues(
+fn collect_clues(
     config: Map<String, Value>,
     weights: &[PathBuf],
     training_args: Option<&Path>,
     tensors: Option<&TensorShapes>,
 ) -> Result<HeadClues> {
-    let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let file_name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+
     let mut clues = HeadClues { config, ..HeadClues::default() };
     clues.tensors = tensors.map(|tensors| tensors.0.keys().cloned().collect());
-    clues.files.extend(weights.iter().map(|file| (name(file), Vec::new())));
+    clues.files.extend(weights.iter().map(|file| (file_name(file), Vec::new())));
     if let Some(file) = training_args {
-        clues.files.insert(name(file), read(file)?);
+        clues.files.insert(file_name(file), read(file)?);
     }
     Ok(clues)
 }
 
 /// Reads the fields of a config.json.
-fn object(file: &Path) -> Result<Map<String, Value>> {
+fn read_fields(file: &Path) -> Result<Map<String, Value>> {
     serde_json::from_str(&read_to_string(file)?)
         .map_err(|error| Error::in_file(file, format!("not a JSON object: {error}")))
 }

@@ -9,7 +9,7 @@ use crate::open::OpenModel;
 use crate::variant::Variant;
 
 /// The end of the names of the classes that vLLM serves with a row for each token.
-const POOLS_TOKENS: &str = "ForRewardModel";
+const TOKEN_POOLING_SUFFIX: &str = "ForRewardModel";
 
 /// The names and the limit under which a gateway serves a model.
 #[derive(Debug, Clone, Default)]
@@ -48,7 +48,7 @@ impl OpenModel {
             aliases,
             adapters: self.served_adapters()?,
             encoder,
-            pools_tokens: self.main.class().is_some_and(|class| class.ends_with(POOLS_TOKENS)),
+            pools_tokens: self.main.class().is_some_and(|class| class.ends_with(TOKEN_POOLING_SUFFIX)),
             architecture: config.blueprint.name.to_owned(),
             max_length,
             vocab: u32::try_from(config.vocab).unwrap_or(u32::MAX),
@@ -59,20 +59,23 @@ impl OpenModel {
     /// Returns the named adapters, also those whose files this process does not have. Adapters with the same rules share a
     /// tokenizer.
     fn served_adapters(&self) -> Result<Vec<ServedAdapter>> {
-        let mut rules = self.adapter_rules();
-        let mut shared: Vec<(&Variant, Encoder)> = Vec::new();
+        let mut rules_by_name = self.adapter_rules();
+        let mut shared_encoders: Vec<(&Variant, Encoder)> = Vec::new();
         let mut adapters = Vec::new();
+
         for adapter in &self.spec.adapters {
             let AdapterMode::Named(name) = &adapter.mode else { continue };
-            let rules = rules.remove(name);
-            let variant = self.named().find(|(known, _)| known == name).map(|(_, variant)| variant);
+            let rules = rules_by_name.remove(name);
+            let variant = self.named().find(|(variant_name, _)| variant_name == name).map(|(_, variant)| variant);
 
             let encoder = match variant {
                 Some(variant) if variant.normalization().is_some() => Some(variant.encoder()?),
                 Some(variant) if rules.is_some() => {
-                    let known = shared.iter().find(|(other, _)| other.rules == variant.rules);
-                    let encoder = known.map_or_else(|| variant.encoder(), |(_, encoder)| Ok(encoder.clone()))?;
-                    shared.push((variant, encoder.clone()));
+                    let encoder = match shared_encoders.iter().find(|(other, _)| other.rules == variant.rules) {
+                        Some((_, encoder)) => encoder.clone(),
+                        None => variant.encoder()?,
+                    };
+                    shared_encoders.push((variant, encoder.clone()));
                     Some(encoder)
                 }
                 _ => None,

@@ -30,7 +30,7 @@ pub struct AdapterSpec {
     pub mode: AdapterMode,
 }
 
-/// The values to read from a model. Whatever is None, the model's files decide.
+/// The values to read from a model. The model's files decide the fields that are None.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReadoutSpec {
     /// Scores or features.
@@ -55,7 +55,7 @@ impl ModelSpec {
 
     /// Returns the version of this model that a record of the registry names. Named adapters stay. The version's own
     /// adapter is merged if `prefers_merged` is true and no other adapter shares the base.
-    pub(crate) fn version(&self, weights: &WeightsSource, prefers_merged: bool) -> Self {
+    pub(crate) fn for_version(&self, weights: &WeightsSource, prefers_merged: bool) -> Self {
         let mut version = self.clone();
         if !weights.model.is_empty() {
             version.source.clone_from(&weights.model);
@@ -80,13 +80,13 @@ impl ReadoutSpec {
         Self { output: Output::Features, head: Some(heads::LINEAR.id.to_owned()), ..Self::default() }
     }
 
-    /// Returns the head that is named.
+    /// Returns the head that `head` names.
     ///
     /// # Errors
     /// If there is no head of this name.
     pub fn named_head(&self) -> Result<Option<&'static Head>> {
-        let unknown = |id| Error::Settings(format!("reward_head is {id:?}; implemented: {}", heads::ids()));
-        self.head.as_ref().map(|id| heads::by_id(id).ok_or_else(|| unknown(id))).transpose()
+        let unknown_head = |id| Error::Settings(format!("reward_head is {id:?}; implemented: {}", heads::ids()));
+        self.head.as_ref().map(|id| heads::by_id(id).ok_or_else(|| unknown_head(id))).transpose()
     }
 }
 
@@ -102,11 +102,11 @@ mod tests {
         let record = WeightsSource { adapter: "v2".to_owned(), ..WeightsSource::default() };
 
         let merged = spec(vec![adapter("v1", AdapterMode::Merged)]);
-        assert_eq!(merged.version(&record, true), spec(vec![adapter("v2", AdapterMode::Merged)]));
-        assert_eq!(merged.version(&record, false), spec(vec![adapter("v2", AdapterMode::Default)]));
-        assert_eq!(merged.version(&WeightsSource::default(), true), spec(Vec::new()));
+        assert_eq!(merged.for_version(&record, true), spec(vec![adapter("v2", AdapterMode::Merged)]));
+        assert_eq!(merged.for_version(&record, false), spec(vec![adapter("v2", AdapterMode::Default)]));
+        assert_eq!(merged.for_version(&WeightsSource::default(), true), spec(Vec::new()));
 
         let shared = spec(vec![named.clone()]);
-        assert_eq!(shared.version(&record, true), spec(vec![adapter("v2", AdapterMode::Default), named]));
+        assert_eq!(shared.for_version(&record, true), spec(vec![adapter("v2", AdapterMode::Default), named]));
     }
 }

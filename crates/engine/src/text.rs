@@ -16,26 +16,26 @@ pub fn text_files(checkpoint: &Checkpoint) -> Result<Sources> {
     sources.tokenizer = read(&checkpoint.tokenizer)?;
     if checkpoint.has_sentencepiece() {
         let converted = prompt::tokenizer_from_sentencepiece(&sources.tokenizer, sources.tokenizer_config.as_deref());
-        sources.tokenizer = converted.map_err(|error| invalid(checkpoint, &error))?;
+        sources.tokenizer = converted.map_err(|error| tokenizer_error(checkpoint, &error))?;
     }
     Ok(sources)
 }
 
 /// Reads the same files without the tokenizer, which is large.
 pub(crate) fn template_files(checkpoint: &Checkpoint) -> Result<Sources> {
-    let optional = |path: &Option<_>| path.as_deref().map(read).transpose();
+    let read_optional = |path: &Option<_>| path.as_deref().map(read).transpose();
     Ok(Sources {
-        tokenizer_config: optional(&checkpoint.tokenizer_config)?,
-        chat_template: optional(&checkpoint.chat_template)?,
-        special_tokens_map: optional(&checkpoint.special_tokens_map)?,
-        added_tokens: optional(&checkpoint.added_tokens)?,
+        tokenizer_config: read_optional(&checkpoint.tokenizer_config)?,
+        chat_template: read_optional(&checkpoint.chat_template)?,
+        special_tokens_map: read_optional(&checkpoint.special_tokens_map)?,
+        added_tokens: read_optional(&checkpoint.added_tokens)?,
         model_config: Some(read(&checkpoint.config)?),
         ..Sources::default()
     })
 }
 
 /// Adds the place of the tokenizer's files to their error.
-pub(crate) fn invalid(checkpoint: &Checkpoint, error: &prompt::Error) -> Error {
+pub(crate) fn tokenizer_error(checkpoint: &Checkpoint, error: &prompt::Error) -> Error {
     match checkpoint.adapter.as_ref().filter(|adapter| adapter.has_tokenizer()) {
         Some(adapter) => Error::in_file(&adapter.folder, error),
         None => Error::Files { place: checkpoint.source.to_string(), problem: error.to_string() },

@@ -23,50 +23,59 @@ pub struct Variant {
     pub selected: Option<SelectedHead>,
     /// The weights of the adapter.
     pub adapter: Option<AdapterFiles>,
-    /// The rules for tokens. Empty if the tokenizer cannot be read, which only those that encode text must report.
+    /// The rules for tokens. Empty if the tokenizer cannot be read: that is an error only when an encoder is built.
     pub(crate) rules: TokenRules,
     /// Changes of the formula that the digest of the files does not cover.
-    pub(crate) choices: String,
-    rule: ReadRule,
+    pub(crate) formula_choices: String,
+    read_rule: ReadRule,
     /// The head, and the fields of config.json with those of the adapter.
     head: ScoringHead,
     /// The chat template of the base, for an adapter beside it whose tokenizer has none.
     inherited_template: Option<String>,
 }
 
+/// The fields `mean` and `std` of config.json, with which gateways normalize scores.
+#[derive(PartialEq)]
+pub(crate) struct StoredNormalization {
+    mean: Value,
+    std: Value,
+}
+
 // === impl Variant ===
 
 impl Variant {
     /// Opens a base alone.
-    pub(crate) fn of_base(base: &LocatedBase, spec: &ModelSpec) -> Result<Self> {
-        let head = chosen_head(base, spec)?;
+    pub(crate) fn base_only(base: &LocatedBase, spec: &ModelSpec) -> Result<Self> {
+        let head = base_head_with_choices(base, spec)?;
         Self::new(base.checkpoint.clone(), head, spec)?.with_rules()
     }
 
     /// Opens a base with an adapter.
-    pub(crate) fn of_adapter(base: &LocatedBase, adapter: &LocatedAdapter, spec: &ModelSpec) -> Result<Self> {
-        let tensors = adapter.whole_tensors()?;
-        let base_head = ScoringHead::of_base(base)?;
+    pub(crate) fn with_adapter(base: &LocatedBase, adapter: &LocatedAdapter, spec: &ModelSpec) -> Result<Self> {
+        let tensors = adapter.replacement_tensors()?;
+        let base_head = ScoringHead::read_base(base)?;
         let base_config = base_head.config(Output::Features)?;
 
         let is_named = matches!(adapter.mode, AdapterMode::Named(_));
-        let inherited = if is_named { chosen_head(base, spec)? } else { base_head };
+        let inherited = if is_named { base_head_with_choices(base, spec)? } else { base_head };
         let head = inherited.with_adapter(adapter, tensors.as_ref(), spec.readout.output)?;
-        // named adapters may have heads of several kinds, and the user's choice is for those of its kind
+        // Named adapters may have heads of several kinds, and the user's choice applies to those of its kind.
         let is_of_other_kind =
             is_named && spec.readout.named_head()?.is_some_and(|chosen| !head.has_tensors_of(chosen));
         let head = if is_of_other_kind { head } else { head.with_choices(&spec.readout)? };
 
         let mut variant = Self::new(base.checkpoint.clone().with_adapter(adapter.files.clone()), head, spec)?;
-        variant.adapter = Some(AdapterFiles { head: variant.selected.as_ref().map(|it| it.head), ..adapter.weights() });
+        let selected_head = variant.selected.as_ref().map(|selected| selected.head);
+        variant.adapter = Some(AdapterFiles { head: selected_head, ..adapter.weight_files() });
 
         let has_same_backbone = variant.config.has_same_backbone(&base_config);
         variant.config.vocab = base_config.vocab;
         if adapter.mode == AdapterMode::Merged {
+            // A merged adapter may bring an embedding of another size.
             let embedding = format!("{}.weight", base_config.blueprint.embedding);
             variant.config.vocab = tensors.and_then(|tensors| tensors.rows(&embedding)).unwrap_or(base_config.vocab);
             if !has_same_backbone {
-                variant.choices += &format!(" config={}", Value::Object(variant.head.fields.clone()));
+                variant.formula_choices += &format!(" config={}", Value::Object(variant.head.fields.clone()));
             }
         } else if has_same_backbone {
             variant.inherit_template(&base.checkpoint)?;
@@ -82,11 +91,11 @@ impl Variant {
         let config = head.config(spec.readout.output)?;
         let selected = head.selected()?;
 
-        let mut rule = selected.as_ref().map(|selected| selected.head.rule).unwrap_or_default();
-        rule.start = spec.readout.bos.unwrap_or(rule.start);
+        let mut read_rule = selected.as_ref().map(|selected| selected.head.rule).unwrap_or_default();
+        read_rule.start = spec.readout.bos.unwrap_or(read_rule.start);
         if let Some(template) = &spec.chat_template {
             checkpoint.chat_template = Some(template.clone());
-            rule.templates = &[];
+            read_rule.templates = &[];
         }
 
         Ok(Self {
@@ -94,10 +103,10 @@ impl Variant {
             selected,
             adapter: None,
             rules: TokenRules::default(),
-            // features do not depend on the formula
-            choices: if config.output == Output::Score { head.choices.clone() } else { String::new() },
+            // Features do not depend on the formula.
+            formula_choices: if config.output == Output::Score { head.formula_choices.clone() } else { String::new() },
             config,
-            rule,
+            read_rule,
             head,
             inherited_template: None,
         })
@@ -105,9 +114,9 @@ impl Variant {
 
     /// Takes the chat template of the base if the adapter's tokenizer has none.
     fn inherit_template(&mut self, base: &Checkpoint) -> Result<()> {
-        let template_of = |files| Ok::<_, Error>(prompt::chat_template(&text::template_files(files)?).ok().flatten());
-        if template_of(&self.checkpoint)?.is_none() {
-            self.inherited_template = template_of(base)?;
+        let read_template = |files| Ok::<_, Error>(prompt::chat_template(&text::template_files(files)?).ok().flatten());
+        if read_template(&self.checkpoint)?.is_none() {
+            self.inherited_template = read_template(base)?;
         }
         Ok(())
     }
@@ -116,8 +125,8 @@ impl Variant {
     fn with_rules(mut self) -> Result<Self> {
         let sources = self.sources()?;
         self.rules = TokenRules::of(&sources).unwrap_or_default();
-        let doubt = self.check_padding(sources)?;
-        self.head.warnings.extend(doubt);
+        let warning = self.check_padding(sources)?;
+        self.head.warnings.extend(warning);
         Ok(self)
     }
 
@@ -127,7 +136,7 @@ impl Variant {
         Ok(Sources {
             chat_template: files.chat_template.clone().or(self.inherited_template.clone().map(String::into_bytes)),
             model_config: Some(Value::Object(self.head.fields.clone()).to_string().into_bytes()),
-            rule: self.rule,
+            rule: self.read_rule,
             pads_by_tokenizer: self.pads_by_tokenizer()?,
             response_start: self.response_start()?,
             vocab_size: u32::try_from(self.config.vocab).ok(),
@@ -140,6 +149,7 @@ impl Variant {
         let Some(adapter) = self.checkpoint.adapter.as_ref().filter(|adapter| adapter.has_tokenizer()) else {
             return Ok(false);
         };
+
         let config = adapter.model_config.as_deref().map(text::read).transpose()?.unwrap_or_default();
         let config: Value = serde_json::from_slice(&config).unwrap_or_default();
         Ok(config["pad_token_id"].is_null() && config["text_config"]["pad_token_id"].is_null())
@@ -158,26 +168,28 @@ impl Variant {
     /// # Errors
     /// If the tokenizer or the chat template cannot be used.
     pub fn encoder(&self) -> Result<Encoder> {
-        let encoder = self.quiet_encoder()?;
+        let encoder = self.build_encoder()?;
         for warning in self.config.warnings().iter().chain(encoder.warnings()).chain(&self.head.warnings) {
             tracing::warn!("{warning}");
         }
         if encoder.template_source().is_none() {
             tracing::warn!("the model has no chat template: only text and input_ids can be scored");
         }
-        self.warn_of_doubts(&encoder);
+        self.warn_about_uncertain_rule(&encoder);
         Ok(encoder)
     }
 
-    pub(crate) fn quiet_encoder(&self) -> Result<Encoder> {
-        Encoder::new(&self.sources()?).map_err(|error| text::invalid(&self.checkpoint, &error))
+    /// Builds the encoder without logging warnings.
+    pub(crate) fn build_encoder(&self) -> Result<Encoder> {
+        Encoder::new(&self.sources()?).map_err(|error| text::tokenizer_error(&self.checkpoint, &error))
     }
 
     /// Logs where the trainer may have used another rule than the files show.
-    fn warn_of_doubts(&self, encoder: &Encoder) {
+    fn warn_about_uncertain_rule(&self, encoder: &Encoder) {
         let Some(SelectedHead { head, rival, .. }) = &self.selected else { return };
         let source = head.source;
         let config = self.checkpoint.config.display();
+
         if let Some(rival) = rival {
             tracing::warn!(
                 "{config}: the model is read by the rule of {source}, which has saved it, but has fields of {}: if that \
@@ -187,10 +199,10 @@ impl Variant {
             );
         }
 
-        let of_adapter = self.checkpoint.adapter.as_ref().map(|adapter| &adapter.training_args);
-        let is_from_trainer = of_adapter.unwrap_or(&self.checkpoint.training_args).is_some();
+        let adapter_training_args = self.checkpoint.adapter.as_ref().map(|adapter| &adapter.training_args);
+        let is_from_trainer = adapter_training_args.unwrap_or(&self.checkpoint.training_args).is_some();
         let is_saved_template = encoder.template_source().is_some_and(|template| !template.is_of_trainer());
-        if is_from_trainer && is_saved_template && !self.rule.templates.is_empty() {
+        if is_from_trainer && is_saved_template && !self.read_rule.templates.is_empty() {
             tracing::warn!(
                 "{source} trains with a template of its own, which no file names: the saved chat template is used; if \
                  it differs, pass --chat-template (docs/models.md#trainers)"
@@ -217,8 +229,8 @@ impl Variant {
     }
 
     /// Returns the mean and the standard deviation of the scores, if they are known.
-    pub(crate) fn normalization(&self) -> Option<(Value, Value)> {
-        self.field("mean").cloned().zip(self.field("std").cloned())
+    pub(crate) fn normalization(&self) -> Option<StoredNormalization> {
+        Some(StoredNormalization { mean: self.field("mean")?.clone(), std: self.field("std")?.clone() })
     }
 
     /// Returns a field of config.json, unless it is missing or null.
@@ -228,10 +240,11 @@ impl Variant {
 }
 
 /// Returns the head of a base with the user's choices. For a language model with adapters, they are for these alone.
-fn chosen_head(base: &LocatedBase, spec: &ModelSpec) -> Result<ScoringHead> {
-    let head = ScoringHead::of_base(base)?;
+fn base_head_with_choices(base: &LocatedBase, spec: &ModelSpec) -> Result<ScoringHead> {
+    let head = ScoringHead::read_base(base)?;
     let tensors = base.tensors.as_ref();
     let is_in_base = |chosen: &Head| tensors.is_some_and(|tensors| tensors.0.contains_key(&chosen.first_tensor()));
-    let has_no_head = matches!(head.selected(), Ok(None)) && !spec.readout.named_head()?.is_some_and(is_in_base);
-    if has_no_head && !spec.adapters.is_empty() { Ok(head) } else { head.with_choices(&spec.readout) }
+    let is_language_model = matches!(head.selected(), Ok(None)) && !spec.readout.named_head()?.is_some_and(is_in_base);
+
+    if is_language_model && !spec.adapters.is_empty() { Ok(head) } else { head.with_choices(&spec.readout) }
 }

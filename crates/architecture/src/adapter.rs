@@ -36,6 +36,7 @@ pub const ADAPTER_FIELDS_WITHOUT_EFFECT: &str = "
     peft_version qalora_group_size r rank_pattern runtime_config target_modules velora_config
     merge_weights lora_dtype lorap_emb_lr lorap_lr_ratio unsloth_fixed
 ";
+
 /// Values of `init_lora_weights` that leave the base as it is, besides true and false.
 const PLAIN_INITIALIZATIONS: [&str; 5] = ["gaussian", "eva", "orthogonal", "mica", "nora"];
 /// Modules in `modules_to_save` that are a reward head.
@@ -60,14 +61,14 @@ impl AdapterConfig {
         let config = Self {
             base: fields.optional("base_model_name_or_path")?,
             revision: fields.optional("revision")?,
-            declares_head: declares_head(&mut fields)?,
-            alpha: fields.or_usual("lora_alpha", DEFAULT_ALPHA)?,
-            alpha_patterns: alpha_patterns(&mut fields)?,
+            declares_head: read_declares_head(&mut fields)?,
+            alpha: fields.non_null_or("lora_alpha", DEFAULT_ALPHA)?,
+            alpha_patterns: read_alpha_patterns(&mut fields)?,
             is_rank_stabilized: fields.optional("use_rslora")?.unwrap_or(false),
         };
 
-        fields.without_effect(ADAPTER_FIELDS_WITHOUT_EFFECT);
-        match fields.unread().next() {
+        fields.ignore(ADAPTER_FIELDS_WITHOUT_EFFECT);
+        match fields.remaining().next() {
             Some((name, value)) => {
                 Err(fields.error(format!("{name} is {value}, which is not implemented: {MERGE_ADVICE}")))
             }
@@ -89,6 +90,7 @@ fn check_kind(fields: &mut ConfigFields) -> Result<()> {
     if kind != "LORA" {
         return Err(fields.error(format!("peft_type is {kind:?}, expected \"LORA\": {MERGE_ADVICE}")));
     }
+
     match fields.optional::<String>("bias")?.filter(|bias| bias != "none") {
         Some(bias) => Err(fields.error(format!("bias is {bias:?}; implemented: \"none\"; {MERGE_ADVICE}"))),
         None => Ok(()),
@@ -107,7 +109,7 @@ fn check_initialization(fields: &mut ConfigFields) -> Result<()> {
     }
 }
 
-fn declares_head(fields: &mut ConfigFields) -> Result<bool> {
+fn read_declares_head(fields: &mut ConfigFields) -> Result<bool> {
     let task: Option<String> = fields.optional("task_type")?;
     if let Some(task @ ("TOKEN_CLS" | "QUESTION_ANS")) = task.as_deref() {
         return Err(
@@ -120,15 +122,19 @@ fn declares_head(fields: &mut ConfigFields) -> Result<bool> {
 }
 
 /// Takes the patterns in the order of the file. A pattern matches a module's whole name, or its end after a dot.
-fn alpha_patterns(fields: &mut ConfigFields) -> Result<Vec<(Regex, f64)>> {
+fn read_alpha_patterns(fields: &mut ConfigFields) -> Result<Vec<(Regex, f64)>> {
     let stored: Map<String, Value> = fields.optional("alpha_pattern")?.unwrap_or_default();
-    let pattern = |(text, alpha): (String, Value)| {
-        let not_a_number = || fields.error(format!("alpha_pattern: {text:?} is {alpha}, expected a number"));
-        let alpha = alpha.as_f64().ok_or_else(not_a_number)?;
-        let pattern = Regex::new(&format!(r"^(?:.*\.)?(?:{text})$"));
-        Ok((pattern.map_err(|problem| fields.error(format!("alpha_pattern: {problem}")))?, alpha))
-    };
-    stored.into_iter().map(pattern).collect()
+
+    let mut patterns = Vec::new();
+    for (text, alpha) in stored {
+        let Some(alpha) = alpha.as_f64() else {
+            return Err(fields.error(format!("alpha_pattern: {text:?} is {alpha}, expected a number")));
+        };
+        let pattern = Regex::new(&format!(r"^(?:.*\.)?(?:{text})$"))
+            .map_err(|problem| fields.error(format!("alpha_pattern: {problem}")))?;
+        patterns.push((pattern, alpha));
+    }
+    Ok(patterns)
 }
 
 #[cfg(test)]

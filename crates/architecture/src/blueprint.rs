@@ -41,7 +41,7 @@ pub struct Blueprint {
     pub ropes: Ropes,
     /// Default of `partial_rotary_factor`, the part of each head that the rotary embedding rotates, from its start. If it
     /// is 1, no other value is implemented.
-    pub usual_rope_part: f64,
+    pub default_rope_part: f64,
     /// Scale of the query-key products.
     pub attention_scale: AttentionScale,
     /// Soft cap of the attention scores.
@@ -182,11 +182,11 @@ pub enum Ropes {
     /// Layers with a sliding window have their own, without scaling.
     ByWindow {
         /// Default of `rope_theta`, the base for layers without a window.
-        usual: f64,
+        default: f64,
         /// Field of config.json with the base for layers with a window.
         sliding_field: &'static str,
         /// Default of that field.
-        usual_sliding: f64,
+        default_sliding: f64,
     },
 }
 
@@ -200,7 +200,7 @@ pub enum AttentionScale {
         /// Name of the field.
         name: &'static str,
         /// Default of the field.
-        usual: f64,
+        default: f64,
     },
 }
 
@@ -214,11 +214,11 @@ pub enum SoftCap {
         /// Name of the field.
         name: &'static str,
         /// Default of the field.
-        usual: f64,
+        default: f64,
     },
 }
 
-/// Layers with sliding-window attention, and the values that `layer_types` may have. `usual` is the default of
+/// Layers with sliding-window attention, and the values that `layer_types` may have. `default` is the default of
 /// `sliding_window`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Windows {
@@ -227,27 +227,27 @@ pub enum Windows {
     /// All layers, unless `sliding_window` is null.
     Always {
         /// Default window.
-        usual: usize,
+        default: usize,
     },
     /// The layers named in `layer_types`; by default every other layer, from layer 0 on.
     Alternating {
         /// Default window.
-        usual: usize,
+        default: usize,
     },
     /// The layers named in `layer_types`; by default all but every n-th, where n is `sliding_window_pattern`.
     AllButEvery {
         /// Default window.
-        usual: usize,
+        default: usize,
         /// Default of n.
-        usual_period: usize,
+        default_period: usize,
     },
     /// The layers named in `layer_types`; by default all layers from `max_window_layers` on. No layer unless
     /// `use_sliding_window` is true.
     WhereUsed {
         /// Default window.
-        usual: usize,
+        default: usize,
         /// Default of `max_window_layers`.
-        usual_first: usize,
+        default_first: usize,
     },
 }
 
@@ -257,9 +257,9 @@ pub enum Windows {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeltaRule {
     /// Default of n.
-    pub usual_period: usize,
+    pub default_period: usize,
     /// Default sizes.
-    pub usual: DeltaRuleSizes,
+    pub default: DeltaRuleSizes,
     /// Name of the projection of queries, keys and values. Its rows are all query heads, all key heads and all value
     /// heads.
     pub qkv: &'static str,
@@ -368,21 +368,22 @@ impl EmbeddingScale {
 impl<T> LayerNorms<T> {
     /// Iterates over the norms that the architecture has.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
-        let some = [&self.after_attention, &self.after_mlp, &self.queries, &self.keys];
-        [&self.before_attention, &self.before_mlp].into_iter().chain(some.into_iter().flatten())
+        let optional = [&self.after_attention, &self.after_mlp, &self.queries, &self.keys];
+        [&self.before_attention, &self.before_mlp].into_iter().chain(optional.into_iter().flatten())
     }
 
-    /// Converts each norm with `make`.
-    pub fn try_map<U, E>(&self, mut make: impl FnMut(&T) -> Result<U, E>) -> Result<LayerNorms<U>, E> {
-        let (before_attention, before_mlp) = (make(&self.before_attention)?, make(&self.before_mlp)?);
-        let mut some = |norm: &Option<T>| norm.as_ref().map(&mut make).transpose();
+    /// Converts each norm with `convert`.
+    pub fn try_map<U, E>(&self, mut convert: impl FnMut(&T) -> Result<U, E>) -> Result<LayerNorms<U>, E> {
+        let before_attention = convert(&self.before_attention)?;
+        let before_mlp = convert(&self.before_mlp)?;
+        let mut convert_optional = |norm: &Option<T>| norm.as_ref().map(&mut convert).transpose();
         Ok(LayerNorms {
             before_attention,
-            after_attention: some(&self.after_attention)?,
+            after_attention: convert_optional(&self.after_attention)?,
             before_mlp,
-            after_mlp: some(&self.after_mlp)?,
-            queries: some(&self.queries)?,
-            keys: some(&self.keys)?,
+            after_mlp: convert_optional(&self.after_mlp)?,
+            queries: convert_optional(&self.queries)?,
+            keys: convert_optional(&self.keys)?,
         })
     }
 }

@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 use crate::blueprint::{AttentionScale, Blueprint, DeltaRuleSizes, SoftCap};
 use crate::class;
 use crate::error::{Error, Result};
-use crate::fields::{self, ConfigFields, LARGEST_SIZE};
+use crate::fields::{self, ConfigFields, MAX_SIZE};
 use crate::head::{Gate, Head, HeadFormula};
 use crate::heads;
-use crate::layers::{Layer, layers};
+use crate::layers::{Layer, read_layers};
 use crate::output::Output;
-use crate::rope::{self, Rope, ropes};
+use crate::rope::{self, Rope, read_ropes};
 use crate::selection::HeadClues;
 
 /// The settings of a model's forward pass. Sizes are those of the whole model, not of a rank.
@@ -73,9 +73,11 @@ const DELTA_RULE_FIELDS: [&str; 5] = [
     "linear_conv_kernel_dim",
 ];
 /// Upper bound of the number of tokens that a convolution reads.
-const LONGEST_KERNEL: usize = 64;
+const MAX_CONVOLUTION_KERNEL: usize = 64;
 /// Upper bound of the number of layers.
-const MOST_LAYERS: usize = 1_000;
+const MAX_LAYERS: usize = 1_000;
+
+// === impl Config ===
 
 impl Config {
     /// Returns the number of values per conversation.
@@ -89,7 +91,9 @@ impl Config {
     /// Returns the names of the outputs of a head with several, the score first; none for a head with one output.
     pub fn output_names(&self) -> Vec<String> {
         let mut names = self.labels.clone();
-        names.get_mut(..=self.score).into_iter().for_each(|names| names.rotate_right(1));
+        if let Some(up_to_score) = names.get_mut(..=self.score) {
+            up_to_score.rotate_right(1);
+        }
         names
     }
 
@@ -107,29 +111,34 @@ impl Config {
     /// Those of [`parse`](Self::parse).
     pub fn parse_for(output: Output, file: &Path, text: &str) -> Result<Self> {
         let mut fields = ConfigFields::parse(file, text)?;
-        let (blueprint, class) = class::architecture(&mut fields)?;
+        let (blueprint, class) = class::read_architecture(&mut fields)?;
         class::check_class(output, blueprint, class.as_deref(), &mut fields)?;
-        let head = named_head(class.as_deref(), &mut fields)?;
+        let head = read_named_head(class.as_deref(), &mut fields)?;
+
         let mut config = Self { output, head, ..Self::read(blueprint, &mut fields)? };
         check_not_quantized(&mut fields)?;
+
         match (output, config.head.map(|head| head.formula)) {
-            (Output::Features, _) => fields.without_effect(fields::OF_OUTPUTS),
+            (Output::Features, _) => fields.ignore(fields::OUTPUT_FIELDS),
             (Output::Score, Some(HeadFormula::Gated(_))) => {
-                let (gate, labels) = heads::gate(&mut fields)?;
-                (config.gate, config.labels) = (Some(gate), labels);
-                fields.without_effect(fields::OF_OUTPUTS);
+                let (gate, labels) = heads::read_gate(&mut fields)?;
+                config.gate = Some(gate);
+                config.labels = labels;
+                fields.ignore(fields::OUTPUT_FIELDS);
             }
             (Output::Score, _) => {
-                (config.labels, config.score) = class::labels(blueprint, class.as_deref(), &mut fields)?;
+                (config.labels, config.score) = class::read_labels(blueprint, class.as_deref(), &mut fields)?;
             }
         }
-        // false: queries attend to later keys too. Only transformers' code for masks reads it, default true
+
+        // With false, queries attend to later keys too. Only transformers' code for masks reads this field.
         fields.must_be("is_causal", &[json!(true), Value::Null])?;
         fields.must_be_off(fields::MUST_BE_OFF, blueprint.name)?;
         fields.must_be_off(blueprint.must_be_off, blueprint.name)?;
-        fields.without_effect(fields::WITHOUT_EFFECT);
-        fields.without_effect(fields::FROM_OTHER_PROGRAMS);
-        fields.without_effect(blueprint.without_effect);
+        fields.ignore(fields::WITHOUT_EFFECT);
+        fields.ignore(fields::FROM_OTHER_PROGRAMS);
+        fields.ignore(blueprint.without_effect);
+
         config.check(&fields)?;
         config.warnings = fields.into_warnings(blueprint.name);
         Ok(config)
@@ -160,47 +169,53 @@ impl Config {
     fn read(blueprint: &'static Blueprint, fields: &mut ConfigFields) -> Result<Self> {
         let activations = blueprint.activation.names().iter().map(|name| json!(name));
         fields.must_be(blueprint.activation_field, &activations.collect::<Vec<_>>())?;
-        let count: usize = fields.required("num_hidden_layers")?;
-        if count > MOST_LAYERS {
-            return Err(fields.error(format!("num_hidden_layers is {count}, expected 1 to {MOST_LAYERS}")));
+
+        let layer_count: usize = fields.required("num_hidden_layers")?;
+        if layer_count > MAX_LAYERS {
+            return Err(fields.error(format!("num_hidden_layers is {layer_count}, expected 1 to {MAX_LAYERS}")));
         }
-        let (hidden, heads): (usize, usize) =
-            (fields.required("hidden_size")?, fields.required("num_attention_heads")?);
+
+        let hidden: usize = fields.required("hidden_size")?;
+        let heads: usize = fields.required("num_attention_heads")?;
         let default_head_dim = blueprint.default_head_dim.unwrap_or(hidden / heads.max(1));
         let head_dim = fields.optional("head_dim")?.unwrap_or(default_head_dim);
+
         let divisor = match blueprint.attention_scale {
             AttentionScale::HeadDim => head_dim as f64,
-            AttentionScale::Field { name, usual } => fields.or_usual(name, usual)?,
+            AttentionScale::Field { name, default } => fields.non_null_or(name, default)?,
         };
+
         let positions = fields.required("max_position_embeddings")?;
-        let ropes = ropes(blueprint, fields, positions)?;
-        let prefix: Option<String> = fields.optional("value_head_prefix")?; // written by OpenRLHF
+        let ropes = read_ropes(blueprint, fields, positions)?;
+        // OpenRLHF writes this field.
+        let head_module: Option<String> = fields.optional("value_head_prefix")?;
+
         Ok(Self {
             blueprint,
             output: Output::default(),
             hidden,
             intermediate: fields.required("intermediate_size")?,
             heads,
-            // null: as many as query heads
-            kv_heads: fields.or_default("num_key_value_heads", blueprint.default_kv_heads)?.unwrap_or(heads),
+            // null means as many as query heads.
+            kv_heads: fields.nullable_or("num_key_value_heads", blueprint.default_kv_heads)?.unwrap_or(heads),
             head_dim,
             vocab: fields.required("vocab_size")?,
             max_positions: rope::context_length(&ropes, positions),
-            norm_eps: fields.or_usual("rms_norm_eps", 1e-6)?,
+            norm_eps: fields.non_null_or("rms_norm_eps", 1e-6)?,
             ropes,
             attention_scale: divisor.powf(-0.5),
             soft_cap: match blueprint.soft_cap {
                 SoftCap::None => None,
-                SoftCap::Field { name, usual } => fields.or_default(name, Some(usual))?,
+                SoftCap::Field { name, default } => fields.nullable_or(name, Some(default))?,
             },
-            layers: layers(blueprint, fields, count)?,
-            delta_rule: blueprint.delta_rule.map(|rule| delta_rule_sizes(rule.usual, fields)).transpose()?,
-            tied: fields.or_default("tie_word_embeddings", Some(blueprint.tied_by_default))?.unwrap_or(false),
+            layers: read_layers(blueprint, fields, layer_count)?,
+            delta_rule: blueprint.delta_rule.map(|rule| read_delta_rule_sizes(rule.default, fields)).transpose()?,
+            tied: fields.nullable_or("tie_word_embeddings", Some(blueprint.tied_by_default))?.unwrap_or(false),
             head: None,
             gate: None,
             labels: Vec::new(),
             score: 0,
-            other_head: prefix.map(|prefix| prefix + ".weight"),
+            other_head: head_module.map(|module| module + ".weight"),
             warnings: Vec::new(),
         })
     }
@@ -210,7 +225,7 @@ impl Config {
     /// # Errors
     /// [`Error::WorldSize`], which lists the numbers that fit.
     pub fn check_world_size(&self, world_size: usize) -> Result<()> {
-        // the number of value heads is a multiple of that of key heads
+        // The number of value heads is a multiple of that of key heads.
         let delta_heads = self.delta_rule.map_or(0, |rule| rule.key_heads);
         let sizes = [
             ("heads", self.heads),
@@ -218,16 +233,19 @@ impl Config {
             ("intermediate", self.intermediate),
             ("linear_num_key_heads", delta_heads),
         ];
-        let fits = |world: usize| sizes.iter().all(|(_, size)| size % world == 0);
-        if world_size > 0 && fits(world_size) {
+        let divides_all = |ranks: usize| sizes.iter().all(|(_, size)| size % ranks == 0);
+        if world_size > 0 && divides_all(world_size) {
             return Ok(());
         }
-        let (what, size) =
+
+        let (dimension, size) =
             sizes.into_iter().find(|(_, size)| world_size == 0 || size % world_size != 0).unwrap_or(sizes[0]);
-        let fitting: Vec<_> = (1..=self.kv_heads).filter(|&world| fits(world)).map(|world| world.to_string()).collect();
-        Err(Error::WorldSize { what, size, world_size, fitting: fitting.join(", ") })
+        let valid_sizes: Vec<_> =
+            (1..=self.kv_heads).filter(|&ranks| divides_all(ranks)).map(|ranks| ranks.to_string()).collect();
+        Err(Error::WorldSize { dimension, size, world_size, valid_sizes: valid_sizes.join(", ") })
     }
 
+    /// Checks the range of each setting, and that the settings fit each other.
     fn check(&self, fields: &ConfigFields) -> Result<()> {
         let mut sizes = vec![
             ("hidden_size", self.hidden),
@@ -243,32 +261,38 @@ impl Config {
             sizes.extend(DELTA_RULE_FIELDS.into_iter().zip([key_heads, value_heads, key_dim, value_dim, kernel]));
         }
         for (name, size) in sizes {
-            if size == 0 || size > LARGEST_SIZE {
-                return Err(fields.error(format!("{name} is {size}, expected 1 to {LARGEST_SIZE}")));
+            if size == 0 || size > MAX_SIZE {
+                return Err(fields.error(format!("{name} is {size}, expected 1 to {MAX_SIZE}")));
             }
         }
-        if !self.heads.is_multiple_of(self.kv_heads) {
-            let (heads, kv_heads) = (self.heads, self.kv_heads);
-            return Err(fields
-                .error(format!("num_attention_heads {heads} is not a multiple of num_key_value_heads {kv_heads}")));
-        }
-        self.delta_rule.iter().try_for_each(|rule| check_delta_rule(rule, fields))?;
-        let is_odd = |rope: &&Rope| matches!(rope.width(self.head_dim), width if width == 0 || width % 2 == 1);
-        if let Some(rope) = self.ropes.iter().find(is_odd) {
-            let (head_dim, part) = (self.head_dim, rope.part);
-            let problem =
-                format!("head_dim {head_dim} x partial_rotary_factor {part} is odd or 0, but RoPE rotates pairs");
+
+        let Self { heads, kv_heads, head_dim, .. } = *self;
+        if !heads.is_multiple_of(kv_heads) {
+            let problem = format!("num_attention_heads {heads} is not a multiple of num_key_value_heads {kv_heads}");
             return Err(fields.error(problem));
         }
-        if self.heads * self.head_dim > LARGEST_SIZE {
-            let (heads, head_dim) = (self.heads, self.head_dim);
+        if let Some(sizes) = &self.delta_rule {
+            check_delta_rule(sizes, fields)?;
+        }
+
+        for rope in &self.ropes {
+            let width = rope.width(head_dim);
+            if width == 0 || width % 2 == 1 {
+                let part = rope.part;
+                return Err(fields.error(format!(
+                    "head_dim {head_dim} x partial_rotary_factor {part} is odd or 0, but RoPE rotates pairs"
+                )));
+            }
+        }
+        if heads * head_dim > MAX_SIZE {
             return Err(fields.error(format!(
-                "num_attention_heads {heads} x head_dim {head_dim} is too wide, expected at most {LARGEST_SIZE}"
+                "num_attention_heads {heads} x head_dim {head_dim} is too wide, expected at most {MAX_SIZE}"
             )));
         }
         self.ropes.iter().try_for_each(|rope| rope::check(rope, fields))?;
-        let positive = |value: f64| value.is_finite() && value > 0.0;
-        if ![f64::from(self.norm_eps), self.attention_scale, self.soft_cap.unwrap_or(1.0)].into_iter().all(positive) {
+
+        let factors = [f64::from(self.norm_eps), self.attention_scale, self.soft_cap.unwrap_or(1.0)];
+        if !factors.iter().all(|value| value.is_finite() && *value > 0.0) {
             return Err(
                 fields.error("rms_norm_eps, query_pre_attn_scalar and attn_logit_softcapping must be positive numbers")
             );
@@ -278,40 +302,42 @@ impl Config {
 }
 
 /// Takes the sizes of the gated delta rule.
-fn delta_rule_sizes(usual: DeltaRuleSizes, fields: &mut ConfigFields) -> Result<DeltaRuleSizes> {
+fn read_delta_rule_sizes(default: DeltaRuleSizes, fields: &mut ConfigFields) -> Result<DeltaRuleSizes> {
     let [key_heads, value_heads, key_dim, value_dim, kernel] = DELTA_RULE_FIELDS;
     Ok(DeltaRuleSizes {
-        key_heads: fields.or_usual(key_heads, usual.key_heads)?,
-        value_heads: fields.or_usual(value_heads, usual.value_heads)?,
-        key_dim: fields.or_usual(key_dim, usual.key_dim)?,
-        value_dim: fields.or_usual(value_dim, usual.value_dim)?,
-        kernel: fields.or_usual(kernel, usual.kernel)?,
+        key_heads: fields.non_null_or(key_heads, default.key_heads)?,
+        value_heads: fields.non_null_or(value_heads, default.value_heads)?,
+        key_dim: fields.non_null_or(key_dim, default.key_dim)?,
+        value_dim: fields.non_null_or(value_dim, default.value_dim)?,
+        kernel: fields.non_null_or(kernel, default.kernel)?,
     })
 }
 
 /// Checks that the sizes of the gated delta rule fit each other. Each of them has been checked alone.
-fn check_delta_rule(rule: &DeltaRuleSizes, fields: &ConfigFields) -> Result<()> {
-    let (keys, values) = (rule.key_heads, rule.value_heads);
-    if !values.is_multiple_of(keys) {
-        let problem = format!("linear_num_value_heads {values} is not a multiple of linear_num_key_heads {keys}");
+fn check_delta_rule(sizes: &DeltaRuleSizes, fields: &ConfigFields) -> Result<()> {
+    let DeltaRuleSizes { key_heads, value_heads, .. } = *sizes;
+    if !value_heads.is_multiple_of(key_heads) {
+        let problem =
+            format!("linear_num_value_heads {value_heads} is not a multiple of linear_num_key_heads {key_heads}");
         return Err(fields.error(problem));
     }
-    if rule.key_width().max(rule.value_width()) > LARGEST_SIZE || rule.kernel > LONGEST_KERNEL {
+
+    if sizes.key_width().max(sizes.value_width()) > MAX_SIZE || sizes.kernel > MAX_CONVOLUTION_KERNEL {
         return Err(fields.error(format!(
-            "the linear_... sizes are too large, expected heads with {LARGEST_SIZE} columns at most, and \
-             linear_conv_kernel_dim up to {LONGEST_KERNEL}"
+            "the linear_... sizes are too large, expected heads with {MAX_SIZE} columns at most, and \
+             linear_conv_kernel_dim up to {MAX_CONVOLUTION_KERNEL}"
         )));
     }
     Ok(())
 }
 
 /// Returns the head that the field `reward_head` or the class names.
-fn named_head(class: Option<&str>, fields: &mut ConfigFields) -> Result<Option<&'static Head>> {
+fn read_named_head(class: Option<&str>, fields: &mut ConfigFields) -> Result<Option<&'static Head>> {
     let mut clues = HeadClues::default();
     clues.config.insert("architectures".to_owned(), json!([class]));
     clues.config.insert("reward_head".to_owned(), json!(fields.optional::<String>("reward_head")?));
-    let named = clues.named().map_err(|problem| fields.error(problem))?;
-    Ok(named.map(|selected| selected.head))
+    let named_head = clues.named_head().map_err(|problem| fields.error(problem))?;
+    Ok(named_head.map(|selected| selected.head))
 }
 
 /// Refuses quantized weights, with the name of the method.
@@ -319,6 +345,7 @@ fn check_not_quantized(fields: &mut ConfigFields) -> Result<()> {
     if !fields.has("quantization_config") {
         return Ok(());
     }
+
     let settings = fields.take("quantization_config").unwrap_or_default();
     let method = settings["quant_method"].as_str().map_or_else(|| settings.to_string(), str::to_owned);
     Err(fields.error(format!(

@@ -14,16 +14,18 @@ pub enum Error {
         problem: String,
     },
     /// The model cannot be split over this number of ranks.
-    #[error("{what} {size} cannot be split over {world_size} ranks; world sizes that fit this model: {fitting}")]
+    #[error(
+        "{dimension} {size} cannot be split over {world_size} ranks; world sizes that fit this model: {valid_sizes}"
+    )]
     WorldSize {
         /// The name of the size that cannot be split.
-        what: &'static str,
+        dimension: &'static str,
         /// The value of this size.
         size: usize,
         /// The requested number of ranks.
         world_size: usize,
         /// The numbers of ranks that fit, as text.
-        fitting: String,
+        valid_sizes: String,
     },
 }
 

@@ -42,29 +42,31 @@ pub(super) const MUST_BE_OFF: &str = "
 ";
 
 /// Names of fields that only describe the outputs of a head.
-pub(super) const OF_OUTPUTS: &str = "
+pub(super) const OUTPUT_FIELDS: &str = "
     gating_hidden_dim gating_n_hidden gating_temperature gating_tokens id2label num_labels num_objectives score_label
 ";
+
 /// Names of fields that select the head and the code of a model.
-const OF_MODEL: &str = "auto_map reward_head value_head_prefix";
+const MODEL_FIELDS: &str = "auto_map reward_head value_head_prefix";
+
 /// Names of the other fields that belong to one head.
-const OF_HEAD: &str = "
+const HEAD_FIELDS: &str = "
     label2id mean normalize_reward problem_type reward_head reward_token_id std value_head_prefix vhead_layer_type
     vhead_num_layers vhead_num_neurons
 ";
 
 /// Upper bound of all sizes, beyond those of any language model. It keeps the number of parameters from overflowing.
-pub(super) const LARGEST_SIZE: usize = 1 << 24;
+pub(super) const MAX_SIZE: usize = 1 << 24;
 
 /// Iterates over the names of all fields that select or describe a head. They do not hold for another head.
 pub fn head_fields() -> impl Iterator<Item = &'static str> {
-    [OF_OUTPUTS, OF_HEAD].into_iter().flat_map(str::split_whitespace)
+    [OUTPUT_FIELDS, HEAD_FIELDS].into_iter().flat_map(str::split_whitespace)
 }
 
 /// The remaining fields of a config.json, and the warnings about it.
 pub(super) struct ConfigFields {
     file: PathBuf,
-    left: Map<String, Value>,
+    remaining: Map<String, Value>,
     warnings: Vec<String>,
 }
 
@@ -72,7 +74,7 @@ impl ConfigFields {
     pub(super) fn parse(file: &Path, text: &str) -> Result<Self> {
         let file = file.to_owned();
         match serde_json::from_str(text) {
-            Ok(left) => Ok(Self { file, left, warnings: Vec::new() }),
+            Ok(remaining) => Ok(Self { file, remaining, warnings: Vec::new() }),
             Err(error) => Err(Error::Config { file, problem: format!("not a JSON object: {error}") }),
         }
     }
@@ -82,7 +84,7 @@ impl ConfigFields {
     }
 
     /// Returns the error for a field that is null where transformers needs a value.
-    pub(super) fn null(&self, name: &str) -> Error {
+    pub(super) fn null_error(&self, name: &str) -> Error {
         self.error(format!("{name} is null, which transformers does not support: remove the field or set a value"))
     }
 
@@ -93,35 +95,35 @@ impl ConfigFields {
 
     /// Returns true if a field is there and not off.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.left.get(name).is_some_and(is_set)
+        self.remaining.get(name).is_some_and(is_set)
     }
 
     /// Iterates over the fields that have not been taken, except those that are off.
-    pub(super) fn unread(&self) -> impl Iterator<Item = (&String, &Value)> {
-        self.left.iter().filter(|(_, value)| is_set(value))
+    pub(super) fn remaining(&self) -> impl Iterator<Item = (&String, &Value)> {
+        self.remaining.iter().filter(|(_, value)| is_set(value))
     }
 
     /// Takes a field without parsing it.
     pub(super) fn take(&mut self, name: &str) -> Option<Value> {
-        self.left.shift_remove(name)
+        self.remaining.shift_remove(name)
     }
 
     /// Takes a field. Absent and null are the same.
     pub(super) fn optional<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>> {
-        self.or_default(name, None)
+        self.nullable_or(name, None)
     }
 
     /// Takes a field that is `default` if absent. null is a distinct value and becomes None.
-    pub(super) fn or_default<T: DeserializeOwned>(&mut self, name: &str, default: Option<T>) -> Result<Option<T>> {
+    pub(super) fn nullable_or<T: DeserializeOwned>(&mut self, name: &str, default: Option<T>) -> Result<Option<T>> {
         match self.take(name) {
             None => Ok(default),
             Some(value) => serde_json::from_value(value).map_err(|error| self.error(format!("{name}: {error}"))),
         }
     }
 
-    /// Takes a field that is `usual` if absent. null is an error.
-    pub(super) fn or_usual<T: DeserializeOwned>(&mut self, name: &str, usual: T) -> Result<T> {
-        self.or_default(name, Some(usual))?.ok_or_else(|| self.null(name))
+    /// Takes a field that is `default` if absent. null is an error.
+    pub(super) fn non_null_or<T: DeserializeOwned>(&mut self, name: &str, default: T) -> Result<T> {
+        self.nullable_or(name, Some(default))?.ok_or_else(|| self.null_error(name))
     }
 
     pub(super) fn required<T: DeserializeOwned>(&mut self, name: &str) -> Result<T> {
@@ -142,25 +144,29 @@ impl ConfigFields {
     /// Replaces the fields by those of the text model in `text_config`. Fields that belong to the whole model stay: those
     /// of its head, and those that must be off.
     pub(super) fn enter_text_config(&mut self, model: Multimodal) -> Result<()> {
-        let mut text: Map<String, Value> = self.required("text_config")?;
+        let mut text_fields: Map<String, Value> = self.required("text_config")?;
         for (name, default) in model.text_defaults {
-            text.entry(*name).or_insert(Value::from(*default));
+            text_fields.entry(*name).or_insert(Value::from(*default));
         }
 
-        let mut whole =
-            Self { file: self.file.clone(), left: std::mem::replace(&mut self.left, text), warnings: Vec::new() };
-        for name in [OF_OUTPUTS, OF_MODEL].into_iter().flat_map(str::split_whitespace) {
+        let mut outer = Self {
+            file: self.file.clone(),
+            remaining: std::mem::replace(&mut self.remaining, text_fields),
+            warnings: Vec::new(),
+        };
+        for name in [OUTPUT_FIELDS, MODEL_FIELDS].into_iter().flat_map(str::split_whitespace) {
             self.take(name);
         }
-        for name in [OF_OUTPUTS, OF_MODEL, MUST_BE_OFF].into_iter().flat_map(str::split_whitespace) {
-            if let Some(value) = whole.take(name).filter(|value| !value.is_null()) {
-                self.left.insert(name.to_owned(), value);
+        for name in [OUTPUT_FIELDS, MODEL_FIELDS, MUST_BE_OFF].into_iter().flat_map(str::split_whitespace) {
+            if let Some(value) = outer.take(name).filter(|value| !value.is_null()) {
+                self.remaining.insert(name.to_owned(), value);
             }
         }
+
         for names in [model.image_fields, "tie_word_embeddings", WITHOUT_EFFECT, FROM_OTHER_PROGRAMS] {
-            whole.without_effect(names);
+            outer.ignore(names);
         }
-        self.warnings.extend(whole.into_warnings(model.model_type));
+        self.warnings.extend(outer.into_warnings(model.model_type));
         Ok(())
     }
 
@@ -177,16 +183,16 @@ impl ConfigFields {
     }
 
     /// Takes the fields `names`, separated by spaces, and ignores their values.
-    pub(super) fn without_effect(&mut self, names: &str) {
+    pub(super) fn ignore(&mut self, names: &str) {
         names.split_whitespace().for_each(|name| drop(self.take(name)));
     }
 
     /// Returns the warnings, including one for the fields that are left over: transformers keeps them, but its class
     /// never reads them.
     pub(super) fn into_warnings(mut self, model: &str) -> Vec<String> {
-        let unread: Vec<_> = self.unread().map(|(name, _)| name.as_str()).collect();
-        if !unread.is_empty() {
-            let text = format!("ignored fields, which transformers' {model} does not read: {}", unread.join(", "));
+        let remaining: Vec<_> = self.remaining().map(|(name, _)| name.as_str()).collect();
+        if !remaining.is_empty() {
+            let text = format!("ignored fields, which transformers' {model} does not read: {}", remaining.join(", "));
             self.warn(text);
         }
         self.warnings

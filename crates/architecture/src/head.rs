@@ -113,18 +113,18 @@ impl Head {
 
     /// Returns the names of the tensors.
     pub fn tensors(&self) -> Vec<String> {
-        let layer = |module: &str| [format!("{module}.weight"), format!("{module}.bias")];
+        let weight_and_bias = |module: &str| [format!("{module}.weight"), format!("{module}.bias")];
         match self.formula {
             HeadFormula::Linear { weight, bias } => {
                 [Some(weight), bias].into_iter().flatten().map(str::to_owned).collect()
             }
             HeadFormula::FirstRow { weight } => vec![weight.to_owned()],
             HeadFormula::Gated(GatedTensors { objectives, transform, scale, layers }) => {
-                let single = [objectives, transform, scale].map(str::to_owned);
-                single.into_iter().chain(layers.into_iter().flat_map(layer)).collect()
+                let matrices = [objectives, transform, scale].map(str::to_owned);
+                matrices.into_iter().chain(layers.into_iter().flat_map(weight_and_bias)).collect()
             }
             HeadFormula::Probability { first, second } | HeadFormula::TwoLayers { first, second } => {
-                [first, second].into_iter().flat_map(layer).collect()
+                [first, second].into_iter().flat_map(weight_and_bias).collect()
             }
         }
     }

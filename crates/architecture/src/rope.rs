@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::blueprint::{Blueprint, Ropes};
 use crate::error::Result;
-use crate::fields::{ConfigFields, LARGEST_SIZE};
+use crate::fields::{ConfigFields, MAX_SIZE};
 
 /// The parameters of the rotary embedding.
 #[derive(Debug, Clone, PartialEq)]
@@ -97,100 +97,108 @@ pub struct YarnScaling {
 const DEFAULT_BETA_FAST: f64 = 32.0;
 const DEFAULT_BETA_SLOW: f64 = 1.0;
 const DEFAULT_THETA: f64 = 1e4;
+
 /// Fraction of each head that is rotated.
 const PARTIAL_FACTOR: &str = "partial_rotary_factor";
 /// Context length before the extension. It may be a RoPE parameter or a field of config.json. The field takes
 /// precedence; the default is the current context length.
-const ORIGINAL: &str = "original_max_position_embeddings";
+const ORIGINAL_LENGTH: &str = "original_max_position_embeddings";
+
 /// Parameters of every RoPE type. The last two matter for images only, because all positions of a text token are equal.
-const COMMON: [&str; 6] = ["rope_type", "type", "rope_theta", PARTIAL_FACTOR, "mrope_section", "mrope_interleaved"];
+const COMMON_PARAMETERS: [&str; 6] =
+    ["rope_type", "type", "rope_theta", PARTIAL_FACTOR, "mrope_section", "mrope_interleaved"];
 /// Parameters of the types "linear" and "dynamic".
-const FACTOR: [&str; 1] = ["factor"];
-const LLAMA3_PARAMETERS: [&str; 4] = ["factor", "low_freq_factor", "high_freq_factor", ORIGINAL];
+const LINEAR_PARAMETERS: [&str; 1] = ["factor"];
+const LLAMA3_PARAMETERS: [&str; 4] = ["factor", "low_freq_factor", "high_freq_factor", ORIGINAL_LENGTH];
 const YARN_PARAMETERS: [&str; 8] =
-    ["factor", "attention_factor", "mscale", "mscale_all_dim", "beta_fast", "beta_slow", "truncate", ORIGINAL];
+    ["factor", "attention_factor", "mscale", "mscale_all_dim", "beta_fast", "beta_slow", "truncate", ORIGINAL_LENGTH];
 
 /// The fields of config.json that apply to all rotary embeddings of a model.
-struct Common {
+struct SharedRopeFields {
     /// Context length.
     positions: usize,
     /// `partial_rotary_factor`.
     part: f64,
     /// True if the architecture rotates whole heads only.
-    is_whole: bool,
+    rotates_whole_heads: bool,
     /// True if each type of layer has its own parameters.
-    is_by_layer: bool,
+    differs_by_layer: bool,
     /// `original_max_position_embeddings`.
-    original: Option<Value>,
+    original_length: Option<Value>,
 }
 
 /// Takes all fields of the rotary embeddings. `positions` is the context length. Returns one embedding, or one for
 /// layers without a window and one for layers with a window.
-pub(super) fn ropes(blueprint: &Blueprint, fields: &mut ConfigFields, positions: usize) -> Result<Vec<Rope>> {
-    let (rule, usual_part) = (blueprint.ropes, blueprint.usual_rope_part);
-    let usual = match rule {
+pub(super) fn read_ropes(blueprint: &Blueprint, fields: &mut ConfigFields, positions: usize) -> Result<Vec<Rope>> {
+    let default_theta = match blueprint.ropes {
         Ropes::One => DEFAULT_THETA,
-        Ropes::ByWindow { usual, .. } => usual,
+        Ropes::ByWindow { default, .. } => default,
     };
-    let theta: Option<f64> = fields.or_default("rope_theta", Some(usual))?;
-    let common = Common {
+    let theta: Option<f64> = fields.nullable_or("rope_theta", Some(default_theta))?;
+    let shared = SharedRopeFields {
         positions,
-        part: fields.optional(PARTIAL_FACTOR)?.unwrap_or(usual_part),
-        is_whole: usual_part == 1.0,
-        is_by_layer: matches!(rule, Ropes::ByWindow { .. }),
-        original: fields.take(ORIGINAL),
+        part: fields.optional(PARTIAL_FACTOR)?.unwrap_or(blueprint.default_rope_part),
+        rotates_whole_heads: blueprint.default_rope_part == 1.0,
+        differs_by_layer: matches!(blueprint.ropes, Ropes::ByWindow { .. }),
+        original_length: fields.take(ORIGINAL_LENGTH),
     };
+
     let scaling: Option<Map<String, Value>> = fields.optional("rope_scaling")?;
     let parameters: Option<Map<String, Value>> = fields.optional("rope_parameters")?;
-    // rope_scaling takes precedence unless it is empty, as in transformers 5
+    // rope_scaling takes precedence unless it is empty, as in transformers 5.
     let scaling = scaling.filter(|scaling| !scaling.is_empty());
-    let Ropes::ByWindow { sliding_field, usual_sliding, .. } = rule else {
-        return Ok(vec![rope(fields, scaling.or(parameters).unwrap_or_default(), theta, &common)?]);
+    let Ropes::ByWindow { sliding_field, default_sliding, .. } = blueprint.ropes else {
+        return Ok(vec![parse_rope(fields, scaling.or(parameters).unwrap_or_default(), theta, &shared)?]);
     };
-    let sliding_theta: Option<f64> = fields.or_default(sliding_field, Some(usual_sliding))?;
-    // transformers 5 writes the parameters by type of layer
-    let mut parameters = parameters.unwrap_or_default();
-    let mut of_type = |name: &str| match parameters.remove(name) {
+
+    // Transformers 5 writes the parameters by type of layer.
+    let mut by_layer_type = parameters.unwrap_or_default();
+    let mut take_parameters = |layer_type: &str| match by_layer_type.remove(layer_type) {
         Some(Value::Object(parameters)) => parameters,
         _ => Map::new(),
     };
-    let (mut full, sliding) = (of_type("full_attention"), of_type("sliding_attention"));
-    if let Some((name, _)) = parameters.iter().find(|(_, value)| !value.is_null()) {
+    let mut full = take_parameters("full_attention");
+    let sliding = take_parameters("sliding_attention");
+    let sliding_theta: Option<f64> = fields.nullable_or(sliding_field, Some(default_sliding))?;
+    if let Some((name, _)) = by_layer_type.iter().find(|(_, value)| !value.is_null()) {
         return Err(fields.error(format!("rope_parameters has {name}, expected full_attention and sliding_attention")));
     }
+
     full.extend(scaling.unwrap_or_default());
-    Ok(vec![rope(fields, full, theta, &common)?, rope(fields, sliding, sliding_theta, &common)?])
+    Ok(vec![parse_rope(fields, full, theta, &shared)?, parse_rope(fields, sliding, sliding_theta, &shared)?])
 }
 
 /// Returns the maximum number of tokens of a conversation. YaRN extends `max_position_embeddings`, which Qwen's
 /// instructions for long texts leave unchanged.
 pub(super) fn context_length(ropes: &[Rope], max_position_embeddings: usize) -> usize {
-    let extended = |rope: &Rope| match &rope.scaling {
+    let extended_length = |rope: &Rope| match &rope.scaling {
         RopeScaling::Yarn(yarn) => (yarn.factor * yarn.original_max_position_embeddings) as usize,
         RopeScaling::None | RopeScaling::Linear(_) | RopeScaling::Llama3(_) => 0,
     };
-    let shortest = ropes.iter().map(extended).min().unwrap_or(0);
-    max_position_embeddings.max(shortest.min(LARGEST_SIZE))
+    let shortest = ropes.iter().map(extended_length).min().unwrap_or(0);
+    max_position_embeddings.max(shortest.min(MAX_SIZE))
 }
 
 /// Reads the parameters of one rotary embedding. `theta` is the base if they do not name one.
-fn rope(
+fn parse_rope(
     fields: &ConfigFields,
-    mut parameters: Map<String, Value>,
+    parameters: Map<String, Value>,
     theta: Option<f64>,
-    common: &Common,
+    shared: &SharedRopeFields,
 ) -> Result<Rope> {
-    let part = member(fields, &parameters, PARTIAL_FACTOR)?.unwrap_or(common.part);
-    if common.is_whole && part != 1.0 {
+    let part = parameter(fields, &parameters, PARTIAL_FACTOR)?.unwrap_or(shared.part);
+    if shared.rotates_whole_heads && part != 1.0 {
         return Err(fields.error(format!("{PARTIAL_FACTOR} is {part}; implemented: 1.0, which rotates whole heads")));
     }
-    let own_theta: Option<f64> = member(fields, &parameters, "rope_theta")?;
-    let theta = own_theta.or(theta).ok_or_else(|| fields.null("rope_theta"))?;
-    let kind: Option<String> = member(fields, &parameters, "rope_type")?.or(member(fields, &parameters, "type")?);
+
+    let stated_theta: Option<f64> = parameter(fields, &parameters, "rope_theta")?;
+    let theta = stated_theta.or(theta).ok_or_else(|| fields.null_error("rope_theta"))?;
+    let kind: Option<String> = parameter(fields, &parameters, "rope_type")?.or(parameter(fields, &parameters, "type")?);
     let kind = kind.as_deref().unwrap_or("default");
-    let own: &[&str] = match kind {
+
+    let type_parameters: &[&str] = match kind {
         "default" => &[],
-        "linear" | "dynamic" => &FACTOR,
+        "linear" | "dynamic" => &LINEAR_PARAMETERS,
         "llama3" => &LLAMA3_PARAMETERS,
         "yarn" => &YARN_PARAMETERS,
         other => {
@@ -199,58 +207,71 @@ fn rope(
             )));
         }
     };
-    let is_known = |name: &str| COMMON.contains(&name) || own.contains(&name);
+
+    let is_known = |name: &str| COMMON_PARAMETERS.contains(&name) || type_parameters.contains(&name);
     if let Some((name, _)) = parameters.iter().find(|(name, value)| !value.is_null() && !is_known(name)) {
         return Err(fields.error(format!("RoPE parameter {name} is not implemented for rope_type {kind:?}")));
     }
+
     let scaling = match kind {
         "linear" => {
-            let factor: Option<f64> = member(fields, &parameters, "factor")?;
+            let factor: Option<f64> = parameter(fields, &parameters, "factor")?;
             RopeScaling::Linear(factor.ok_or_else(|| fields.error("the linear RoPE parameters have no factor"))?)
         }
-        "llama3" => {
-            match &common.original {
-                Some(original) => drop(parameters.insert(ORIGINAL.to_owned(), original.clone())),
-                None => drop(parameters.entry(ORIGINAL).or_insert(json!(common.positions))),
-            }
-            let llama3 = serde_json::from_value(Value::Object(parameters));
-            RopeScaling::Llama3(
-                llama3.map_err(|error| fields.error(format!("invalid llama3 RoPE parameters: {error}")))?,
-            )
-        }
-        "yarn" => RopeScaling::Yarn(yarn(fields, &parameters, common)?),
-        // "dynamic" changes the base beyond the context length only, and longer conversations are refused
+        "llama3" => RopeScaling::Llama3(parse_llama3(fields, parameters, shared)?),
+        "yarn" => RopeScaling::Yarn(parse_yarn(fields, &parameters, shared)?),
+        // "dynamic" changes the base beyond the context length only, and longer conversations are refused.
         _ => RopeScaling::None,
     };
     Ok(Rope { theta, scaling, part })
 }
 
-/// Reads the parameters of YaRN. Those that transformers would ignore are refused.
-fn yarn(fields: &ConfigFields, parameters: &Map<String, Value>, common: &Common) -> Result<YarnScaling> {
-    let number = |name: &str| member::<f64>(fields, parameters, name);
+/// Reads the parameters of Llama-3.1's scaling.
+fn parse_llama3(
+    fields: &ConfigFields,
+    mut parameters: Map<String, Value>,
+    shared: &SharedRopeFields,
+) -> Result<Llama3Scaling> {
+    if let Some(original_length) = &shared.original_length {
+        parameters.insert(ORIGINAL_LENGTH.to_owned(), original_length.clone());
+    }
+    parameters.entry(ORIGINAL_LENGTH).or_insert(json!(shared.positions));
 
-    // null is false for transformers
-    let truncate = member(fields, parameters, "truncate")?.unwrap_or(!parameters.contains_key("truncate"));
-    if common.is_by_layer && (!truncate || common.original.is_some()) {
+    serde_json::from_value(Value::Object(parameters))
+        .map_err(|error| fields.error(format!("invalid llama3 RoPE parameters: {error}")))
+}
+
+/// Reads the parameters of YaRN. Those that transformers would ignore are refused.
+fn parse_yarn(
+    fields: &ConfigFields,
+    parameters: &Map<String, Value>,
+    shared: &SharedRopeFields,
+) -> Result<YarnScaling> {
+    let number = |name: &str| parameter::<f64>(fields, parameters, name);
+
+    // Transformers reads null as false, and an absent parameter as true.
+    let truncate = parameter(fields, parameters, "truncate")?.unwrap_or(!parameters.contains_key("truncate"));
+    if shared.differs_by_layer && (!truncate || shared.original_length.is_some()) {
         return Err(fields.error(format!(
-            "transformers ignores truncate, and {ORIGINAL} outside the RoPE parameters, for yarn in this architecture: \
+            "transformers ignores truncate, and {ORIGINAL_LENGTH} outside the RoPE parameters, for yarn in this architecture: \
              remove them"
         )));
     }
 
-    let original = match &common.original {
+    let original_length = match &shared.original_length {
         Some(value) => {
-            value.as_f64().ok_or_else(|| fields.error(format!("{ORIGINAL} is {value}, expected a number")))?
+            value.as_f64().ok_or_else(|| fields.error(format!("{ORIGINAL_LENGTH} is {value}, expected a number")))?
         }
-        None => number(ORIGINAL)?.unwrap_or(common.positions as f64),
+        None => number(ORIGINAL_LENGTH)?.unwrap_or(shared.positions as f64),
     };
+
     let factor = match number("factor")? {
         Some(factor) => factor,
-        None if parameters.contains_key("factor") => common.positions as f64 / original,
+        None if parameters.contains_key("factor") => shared.positions as f64 / original_length,
         None => return Err(fields.error("the yarn RoPE parameters have no factor")),
     };
 
-    // 0 stands for the default
+    // 0 stands for the default.
     let nonzero = |name: &str| number(name).map(|value| value.filter(|value| *value != 0.0));
     let magnitude = |mscale: f64| 0.1 * mscale * factor.ln() + 1.0;
     let attention_factor = match (number("attention_factor")?, nonzero("mscale")?, nonzero("mscale_all_dim")?) {
@@ -262,7 +283,7 @@ fn yarn(fields: &ConfigFields, parameters: &Map<String, Value>, common: &Common)
 
     Ok(YarnScaling {
         factor,
-        original_max_position_embeddings: original,
+        original_max_position_embeddings: original_length,
         beta_fast: nonzero("beta_fast")?.unwrap_or(DEFAULT_BETA_FAST),
         beta_slow: nonzero("beta_slow")?.unwrap_or(DEFAULT_BETA_SLOW),
         truncate,
@@ -277,29 +298,38 @@ pub(super) fn check(rope: &Rope, fields: &ConfigFields) -> Result<()> {
         return Err(fields.error("rope_theta must be a positive number"));
     }
 
-    let (is_sound, rule) = match &rope.scaling {
+    let (is_valid, requirement) = match &rope.scaling {
         RopeScaling::None => return Ok(()),
         RopeScaling::Linear(factor) => (are_positive(&[*factor]), "factor must be a positive number"),
-        RopeScaling::Llama3(s) => (
-            are_positive(&[s.factor, s.low_freq_factor, s.high_freq_factor, s.original_max_position_embeddings])
-                && s.high_freq_factor > s.low_freq_factor,
+        RopeScaling::Llama3(llama3) => (
+            are_positive(&[
+                llama3.factor,
+                llama3.low_freq_factor,
+                llama3.high_freq_factor,
+                llama3.original_max_position_embeddings,
+            ]) && llama3.high_freq_factor > llama3.low_freq_factor,
             "factor, low_freq_factor, high_freq_factor and original_max_position_embeddings must be positive numbers, \
              low_freq_factor below high_freq_factor",
         ),
-        RopeScaling::Yarn(s) => (
-            are_positive(&[s.factor, s.attention_factor, s.beta_fast, s.beta_slow, s.original_max_position_embeddings])
-                && s.beta_fast >= s.beta_slow
-                && s.factor >= 1.0
+        RopeScaling::Yarn(yarn) => (
+            are_positive(&[
+                yarn.factor,
+                yarn.attention_factor,
+                yarn.beta_fast,
+                yarn.beta_slow,
+                yarn.original_max_position_embeddings,
+            ]) && yarn.beta_fast >= yarn.beta_slow
+                && yarn.factor >= 1.0
                 && rope.theta > 1.0,
             "attention_factor, beta_fast, beta_slow and original_max_position_embeddings must be positive numbers, \
              beta_fast at least beta_slow, factor at least 1, and rope_theta above 1",
         ),
     };
-    if is_sound { Ok(()) } else { Err(fields.error(format!("invalid RoPE parameters: {rule}"))) }
+    if is_valid { Ok(()) } else { Err(fields.error(format!("invalid RoPE parameters: {requirement}"))) }
 }
 
 /// Returns a RoPE parameter. Absent and null are the same.
-fn member<T: DeserializeOwned>(
+fn parameter<T: DeserializeOwned>(
     fields: &ConfigFields,
     parameters: &Map<String, Value>,
     name: &str,

@@ -55,15 +55,15 @@ impl SelectedHead {
         let module = clues.renamed_module();
         let mut clues = clues.clone();
         if let (Some(module), Some(tensors)) = (&module, &mut clues.tensors) {
-            // transformers' classifier has no such module, so it has not saved these weights
+            // Transformers' classifier has no such module, so it has not saved these weights.
             clues.config.remove("architectures");
             tensors.remove(&format!("{module}.weight"));
             tensors.insert(SCORE_WEIGHT.to_owned());
         }
 
-        let selected = match clues.named()? {
-            Some(named) => Some(named),
-            None => clues.inferred()?,
+        let selected = match clues.named_head()? {
+            Some(named_head) => Some(named_head),
+            None => clues.infer_head()?,
         };
         Ok(selected.map(|selected| Self { module, ..selected }))
     }
@@ -73,7 +73,7 @@ impl SelectedHead {
 
 impl HeadClues {
     /// Returns the head that `reward_head` names, or that the class has in any case.
-    pub(crate) fn named(&self) -> Result<Option<SelectedHead>, String> {
+    pub(crate) fn named_head(&self) -> Result<Option<SelectedHead>, String> {
         if let Some(id) = self.config.get("reward_head").filter(|id| !id.is_null()) {
             let head = heads::by_id(id.as_str().unwrap_or_default());
             let head = head.ok_or_else(|| format!("reward_head is {id}; implemented: {}", heads::ids()))?;
@@ -83,8 +83,8 @@ impl HeadClues {
     }
 
     /// Returns the head that the signs and the tensors speak for.
-    fn inferred(&self) -> Result<Option<SelectedHead>, String> {
-        let candidates: Vec<_> = ALL.into_iter().filter(|head| self.may_have(head)).collect();
+    fn infer_head(&self) -> Result<Option<SelectedHead>, String> {
+        let candidates: Vec<_> = ALL.into_iter().filter(|head| self.may_have_tensors_of(head)).collect();
         let by_tensors = candidates.iter().filter(|head| self.tensors.is_some() && head.signs.contains(&Sign::Tensors));
         let by_tensors: Vec<&'static Head> = by_tensors.copied().collect();
 
@@ -99,16 +99,17 @@ impl HeadClues {
             ));
         }
 
-        let Some(signed) = self.first_with_sign(&candidates, |_| true) else {
-            return Ok(by_tensors.first().map(|head| self.by_tensor(head)));
+        let Some(by_sign) = self.first_with_sign(&candidates, |_| true) else {
+            return Ok(by_tensors.first().map(|head| self.select_by_tensor(head)));
         };
+
         let by_field = self.first_with_sign(&candidates, |sign| matches!(sign, Sign::Field(_)));
-        let is_by_class = by_class.is_some_and(|selected| selected.head == signed.head);
-        let rival = by_field.map(|selected| selected.head).filter(|head| is_by_class && *head != signed.head);
-        Ok(Some(SelectedHead { rival, ..signed }))
+        let is_by_class = by_class.is_some_and(|selected| selected.head == by_sign.head);
+        let rival = by_field.map(|selected| selected.head).filter(|head| is_by_class && *head != by_sign.head);
+        Ok(Some(SelectedHead { rival, ..by_sign }))
     }
 
-    fn by_tensor(&self, head: &'static Head) -> SelectedHead {
+    fn select_by_tensor(&self, head: &'static Head) -> SelectedHead {
         let is_guess = head.first_tensor() == SCORE_WEIGHT && self.class().is_some();
         SelectedHead { is_guess, ..SelectedHead::new(head, format!("the tensor {}", head.first_tensor())) }
     }
@@ -116,22 +117,22 @@ impl HeadClues {
     /// Returns the first of `heads` that has a sign of the wanted kind in the files.
     fn first_with_sign(&self, heads: &[&'static Head], is_wanted: impl Fn(&Sign) -> bool) -> Option<SelectedHead> {
         heads.iter().find_map(|head| {
-            let origin = head.signs.iter().filter(|sign| is_wanted(sign)).find_map(|sign| self.place_of(sign))?;
+            let origin = head.signs.iter().filter(|sign| is_wanted(sign)).find_map(|sign| self.find_sign(sign))?;
             Some(SelectedHead::new(head, origin))
         })
     }
 
     /// Returns the place at which the files show a sign.
-    fn place_of(&self, sign: &Sign) -> Option<String> {
+    fn find_sign(&self, sign: &Sign) -> Option<String> {
         match *sign {
-            Sign::OwnClass(end) | Sign::Class(end) => {
-                self.class().filter(|class| class.ends_with(end)).map(|class| format!("{class} in config.json"))
+            Sign::OwnClass(suffix) | Sign::Class(suffix) => {
+                self.class().filter(|class| class.ends_with(suffix)).map(|class| format!("{class} in config.json"))
             }
             Sign::Field(name) => self.has_field(name).then(|| format!("{name} in config.json")),
             Sign::File { name, words } => {
                 let content = self.files.get(name)?;
-                let has = |word: &&str| content.windows(word.len()).any(|bytes| bytes == word.as_bytes());
-                words.iter().all(has).then(|| name.to_owned())
+                let contains_word = |word: &&str| content.windows(word.len()).any(|bytes| bytes == word.as_bytes());
+                words.iter().all(contains_word).then(|| name.to_owned())
             }
             Sign::Tensors => None,
         }
@@ -147,7 +148,7 @@ impl HeadClues {
         is_used.then(|| module.to_owned())
     }
 
-    fn may_have(&self, head: &Head) -> bool {
+    fn may_have_tensors_of(&self, head: &Head) -> bool {
         self.tensors.as_ref().is_none_or(|tensors| tensors.contains(&head.first_tensor()))
     }
 

@@ -82,12 +82,21 @@ pub struct DeltaRuleTensors {
     pub norm: VectorSlice,
 }
 
+/// The parts of a layer that are the same with attention and with a gated delta rule.
+struct CommonTensors {
+    gate: MatrixSlice,
+    up: MatrixSlice,
+    down: MatrixSlice,
+    norms: LayerNorms<VectorSlice>,
+}
+
 // === impl ModelShard ===
 
 impl ModelShard {
     /// Creates the shard of `rank`. `world_size` must fit the model: see [`Config::check_world_size`].
     pub fn new(config: &Config, rank: usize, world_size: usize) -> Self {
-        let (heads, kv_heads) = (config.heads / world_size, config.kv_heads / world_size);
+        let heads = config.heads / world_size;
+        let kv_heads = config.kv_heads / world_size;
         Self {
             config: config.clone(),
             rank,
@@ -119,7 +128,7 @@ impl ModelShard {
     pub fn embedding(&self) -> MatrixSlice {
         let shape = [self.config.vocab, self.config.hidden];
         MatrixSlice {
-            name: weight(self.blueprint().embedding),
+            name: weight_name(self.blueprint().embedding),
             shape,
             rows: (0..shape[0]).into(),
             columns: 0..shape[1],
@@ -128,12 +137,13 @@ impl ModelShard {
 
     /// Returns the norm after the last layer.
     pub fn final_norm(&self) -> VectorSlice {
-        VectorSlice::whole(weight(self.blueprint().final_norm), self.config.hidden)
+        VectorSlice::whole(weight_name(self.blueprint().final_norm), self.config.hidden)
     }
 
     /// Returns this rank's columns of the score head. None if the output is features.
     pub fn head(&self) -> Option<MatrixSlice> {
-        let (outputs, hidden) = (self.config.outputs(), self.config.hidden);
+        let outputs = self.config.outputs();
+        let hidden = self.config.hidden;
         let slice = MatrixSlice {
             name: SCORE_WEIGHT.to_owned(),
             shape: [outputs, hidden],
@@ -145,102 +155,66 @@ impl ModelShard {
 
     /// Returns the slices of the tensors of layer `number`.
     pub fn layer(&self, number: usize) -> LayerTensors {
-        let (config, blueprint) = (&self.config, self.blueprint());
-        let (of, names) = (&blueprint.projections, &blueprint.norms);
-        let name = |part: &str| format!("{}.{number}.{part}", blueprint.layers);
-        let norm = |part: &str, len: usize| VectorSlice::whole(weight(&name(part)), len);
-        let of_rows = |part: Option<&str>| part.map(|part| norm(part, config.hidden));
-        let norms = LayerNorms {
-            before_attention: norm(names.before_attention, config.hidden),
-            after_attention: of_rows(names.after_attention),
-            before_mlp: norm(names.before_mlp, config.hidden),
-            after_mlp: of_rows(names.after_mlp),
-            queries: None,
-            keys: None,
+        let config = &self.config;
+        let blueprint = self.blueprint();
+        let full_name = |part: &str| format!("{}.{number}.{part}", blueprint.layers);
+        let row_norm = |part: &str| VectorSlice::whole(weight_name(&full_name(part)), config.hidden);
+
+        let common = CommonTensors {
+            gate: self.split_by_output(full_name(blueprint.projections.gate), config.intermediate),
+            up: self.split_by_output(full_name(blueprint.projections.up), config.intermediate),
+            down: self.split_by_input(full_name(blueprint.projections.down), config.intermediate),
+            norms: LayerNorms {
+                before_attention: row_norm(blueprint.norms.before_attention),
+                after_attention: blueprint.norms.after_attention.map(row_norm),
+                before_mlp: row_norm(blueprint.norms.before_mlp),
+                after_mlp: blueprint.norms.after_mlp.map(row_norm),
+                queries: None,
+                keys: None,
+            },
         };
-        let mlp = [
-            self.by_output(name(of.gate), config.intermediate),
-            self.by_output(name(of.up), config.intermediate),
-            self.by_input(name(of.down), config.intermediate),
-        ];
+
         match (config.layers[number].kind, &blueprint.delta_rule, config.delta_rule) {
-            (LayerKind::DeltaRule, Some(rule), Some(sizes)) => self.delta_rule_layer(name, (rule, sizes), norms, mlp),
-            _ => {
-                let of_heads = |part: Option<&str>| part.map(|part| norm(part, config.head_dim));
-                let norms = LayerNorms { queries: of_heads(names.queries), keys: of_heads(names.keys), ..norms };
-                self.attention_layer(name, norms, mlp)
-            }
+            (LayerKind::DeltaRule, Some(rule), Some(sizes)) => self.delta_rule_layer(full_name, rule, sizes, common),
+            _ => self.attention_layer(full_name, common),
         }
     }
 
     /// Returns a slice of a projection that is split by output. `name` lacks the suffix.
-    fn by_output(&self, name: String, rows: usize) -> MatrixSlice {
+    fn split_by_output(&self, name: String, rows: usize) -> MatrixSlice {
         let hidden = self.config.hidden;
-        MatrixSlice { name: weight(&name), shape: [rows, hidden], rows: self.own(rows).into(), columns: 0..hidden }
+        MatrixSlice { name: weight_name(&name), shape: [rows, hidden], rows: self.own(rows).into(), columns: 0..hidden }
     }
 
     /// Returns a slice of a projection that is split by input. `name` lacks the suffix.
-    fn by_input(&self, name: String, columns: usize) -> MatrixSlice {
+    fn split_by_input(&self, name: String, columns: usize) -> MatrixSlice {
         let hidden = self.config.hidden;
         MatrixSlice {
-            name: weight(&name),
+            name: weight_name(&name),
             shape: [hidden, columns],
             rows: (0..hidden).into(),
             columns: self.own(columns),
         }
     }
 
-    fn attention_layer(
-        &self,
-        name: impl Fn(&str) -> String,
-        norms: LayerNorms<VectorSlice>,
-        [gate, up, down]: [MatrixSlice; 3],
-    ) -> LayerTensors {
-        let output = self.by_input(name(self.blueprint().projections.output), self.config.heads * self.config.head_dim);
-        let (output_gate, ([queries, keys, values], biases)) = (self.attention_gate(&name), self.qkv(name));
-        LayerTensors { queries, keys, values, biases, output_gate, delta_rule: None, output, gate, up, down, norms }
-    }
+    /// Returns the tensors of a layer with attention. `full_name` adds the layer's prefix to the name of a tensor.
+    fn attention_layer(&self, full_name: impl Fn(&str) -> String, common: CommonTensors) -> LayerTensors {
+        let Config { heads, head_dim, blueprint, .. } = self.config;
+        let CommonTensors { gate, up, down, mut norms } = common;
 
-    fn delta_rule_layer(
-        &self,
-        name: impl Fn(&str) -> String,
-        (rule, sizes): (&DeltaRule, DeltaRuleSizes),
-        norms: LayerNorms<VectorSlice>,
-        [gate, up, down]: [MatrixSlice; 3],
-    ) -> LayerTensors {
-        let (keys, values) = (sizes.key_width(), sizes.value_width());
-        // the rows of queries, keys and values, one after the other
-        let parts = [(0, keys), (keys, keys), (2 * keys, values)];
-        let slices = |part: &str, width: usize| {
-            parts.map(|(first, len)| {
-                let own = self.own(len);
-                MatrixSlice {
-                    name: weight(&name(part)),
-                    shape: [2 * keys + values, width],
-                    rows: (first + own.start..first + own.end).into(),
-                    columns: 0..width,
-                }
-            })
-        };
-        let of_heads =
-            |part: &str| VectorSlice { name: name(part), len: sizes.value_heads, own: self.own(sizes.value_heads) };
-        let delta_rule = DeltaRuleTensors {
-            convolutions: slices(rule.convolution, sizes.kernel),
-            strength: self.by_output(name(rule.strength), sizes.value_heads),
-            decay: self.by_output(name(rule.decay), sizes.value_heads),
-            decay_bias: of_heads(rule.decay_bias),
-            decay_rate: of_heads(rule.decay_rate),
-            norm: VectorSlice::whole(weight(&name(rule.norm)), sizes.value_dim),
-        };
-        let [queries, keys, of_values] = slices(rule.qkv, self.config.hidden);
+        let head_norm = |part: &str| VectorSlice::whole(weight_name(&full_name(part)), head_dim);
+        norms.queries = blueprint.norms.queries.map(head_norm);
+        norms.keys = blueprint.norms.keys.map(head_norm);
+
+        let [queries, keys, values] = self.qkv(&full_name);
         LayerTensors {
             queries,
             keys,
-            values: of_values,
-            biases: None,
-            output_gate: Some(self.by_output(name(rule.gate), values)),
-            delta_rule: Some(delta_rule),
-            output: self.by_input(name(rule.output), values),
+            values,
+            biases: self.qkv_biases(&full_name),
+            output_gate: self.attention_gate(&full_name),
+            delta_rule: None,
+            output: self.split_by_input(full_name(blueprint.projections.output), heads * head_dim),
             gate,
             up,
             down,
@@ -248,58 +222,127 @@ impl ModelShard {
         }
     }
 
-    /// Returns the slices of the query, key and value projections of a layer, and their biases. `name` returns the full
-    /// name of a layer's tensor.
-    fn qkv(&self, name: impl Fn(&str) -> String) -> ([MatrixSlice; 3], Option<[VectorSlice; 3]>) {
-        let config = &self.config;
-        let (hidden, head_dim) = (config.hidden, config.head_dim);
-        let slice = |part: &str, height: usize, rows: Rows| MatrixSlice {
-            name: weight(&name(part)),
-            shape: [height, hidden],
-            rows,
-            columns: 0..hidden,
+    /// Returns the tensors of a layer with a gated delta rule. `sizes` are those of the whole model.
+    fn delta_rule_layer(
+        &self,
+        full_name: impl Fn(&str) -> String,
+        rule: &DeltaRule,
+        sizes: DeltaRuleSizes,
+        common: CommonTensors,
+    ) -> LayerTensors {
+        let CommonTensors { gate, up, down, norms } = common;
+        let key_width = sizes.key_width();
+        let value_width = sizes.value_width();
+
+        // The stored rows are those of all queries, then of all keys, then of all values.
+        let sections = [(0, key_width), (key_width, key_width), (2 * key_width, value_width)];
+        let qkv_slices = |part: &str, columns: usize| {
+            sections.map(|(first_row, row_count)| {
+                let rank_rows = self.own(row_count);
+                MatrixSlice {
+                    name: weight_name(&full_name(part)),
+                    shape: [2 * key_width + value_width, columns],
+                    rows: (first_row + rank_rows.start..first_row + rank_rows.end).into(),
+                    columns: 0..columns,
+                }
+            })
         };
+        let head_vector = |part: &str| VectorSlice {
+            name: full_name(part),
+            len: sizes.value_heads,
+            own: self.own(sizes.value_heads),
+        };
+
+        let delta_rule = DeltaRuleTensors {
+            convolutions: qkv_slices(rule.convolution, sizes.kernel),
+            strength: self.split_by_output(full_name(rule.strength), sizes.value_heads),
+            decay: self.split_by_output(full_name(rule.decay), sizes.value_heads),
+            decay_bias: head_vector(rule.decay_bias),
+            decay_rate: head_vector(rule.decay_rate),
+            norm: VectorSlice::whole(weight_name(&full_name(rule.norm)), sizes.value_dim),
+        };
+        let [queries, keys, values] = qkv_slices(rule.qkv, self.config.hidden);
+        LayerTensors {
+            queries,
+            keys,
+            values,
+            biases: None,
+            output_gate: Some(self.split_by_output(full_name(rule.gate), value_width)),
+            delta_rule: Some(delta_rule),
+            output: self.split_by_input(full_name(rule.output), value_width),
+            gate,
+            up,
+            down,
+            norms,
+        }
+    }
+
+    /// Returns the slices of the query, key and value projections of attention.
+    fn qkv(&self, full_name: impl Fn(&str) -> String) -> [MatrixSlice; 3] {
+        let Config { hidden, heads, kv_heads, head_dim, .. } = self.config;
+        let split_heads = |part: &str, head_count: usize| self.split_by_output(full_name(part), head_count * head_dim);
+
         match self.blueprint().projections.qkv {
-            QkvMatrices::Separate { queries, keys, values, biased } => {
-                let (query_rows, key_rows) = (config.heads * head_dim, config.kv_heads * head_dim);
-                let parts = [(queries, query_rows), (keys, key_rows), (values, key_rows)];
-                let bias =
-                    |(part, len): (&str, usize)| VectorSlice { name: name(part) + ".bias", len, own: self.own(len) };
-                (parts.map(|(part, rows)| slice(part, rows, self.own(rows).into())), biased.then(|| parts.map(bias)))
+            QkvMatrices::Separate { queries, keys, values, .. } => {
+                [split_heads(queries, heads), split_heads(keys, kv_heads), split_heads(values, kv_heads)]
             }
             QkvMatrices::GatedQueries { queries, keys, values } => {
-                let keys_values = [keys, values].map(|part| self.by_output(name(part), config.kv_heads * head_dim));
-                let [keys, values] = keys_values;
-                ([self.gated_queries(name(queries), 0), keys, values], None)
+                [self.gated_queries(full_name(queries), 0), split_heads(keys, kv_heads), split_heads(values, kv_heads)]
             }
             QkvMatrices::GroupedByKeyHead(part) => {
-                let queries = config.heads / config.kv_heads * head_dim;
-                let group = queries + 2 * head_dim;
-                let (groups, first) = (self.own(config.kv_heads), self.own(config.kv_heads).start * group);
-                let rows = |offset: usize, run: usize| Rows::strided(first + offset, run, group, groups.len());
-                let all = [rows(0, queries), rows(queries, head_dim), rows(queries + head_dim, head_dim)];
-                (all.map(|rows| slice(part, config.kv_heads * group, rows)), None)
+                let query_rows = heads / kv_heads * head_dim;
+                let group_rows = query_rows + 2 * head_dim;
+                let groups = self.own(kv_heads);
+                let in_each_group = |offset: usize, row_count: usize| MatrixSlice {
+                    name: weight_name(&full_name(part)),
+                    shape: [kv_heads * group_rows, hidden],
+                    rows: Rows::strided(groups.start * group_rows + offset, row_count, group_rows, groups.len()),
+                    columns: 0..hidden,
+                };
+                [
+                    in_each_group(0, query_rows),
+                    in_each_group(query_rows, head_dim),
+                    in_each_group(query_rows + head_dim, head_dim),
+                ]
             }
+        }
+    }
+
+    /// Returns the slices of the biases of queries, keys and values, if there are any.
+    fn qkv_biases(&self, full_name: impl Fn(&str) -> String) -> Option<[VectorSlice; 3]> {
+        let Config { heads, kv_heads, head_dim, .. } = self.config;
+        let bias = |part: &str, head_count: usize| {
+            let len = head_count * head_dim;
+            VectorSlice { name: full_name(part) + ".bias", len, own: self.own(len) }
+        };
+
+        match self.blueprint().projections.qkv {
+            QkvMatrices::Separate { queries, keys, values, biased } => {
+                biased.then(|| [bias(queries, heads), bias(keys, kv_heads), bias(values, kv_heads)])
+            }
+            QkvMatrices::GatedQueries { .. } | QkvMatrices::GroupedByKeyHead(_) => None,
         }
     }
 
     /// Returns the slice of the projection of attention's gate, if there is one.
-    fn attention_gate(&self, name: impl Fn(&str) -> String) -> Option<MatrixSlice> {
+    fn attention_gate(&self, full_name: impl Fn(&str) -> String) -> Option<MatrixSlice> {
         match self.blueprint().projections.qkv {
-            QkvMatrices::GatedQueries { queries, .. } => Some(self.gated_queries(name(queries), self.config.head_dim)),
+            QkvMatrices::GatedQueries { queries, .. } => {
+                Some(self.gated_queries(full_name(queries), self.config.head_dim))
+            }
             QkvMatrices::Separate { .. } | QkvMatrices::GroupedByKeyHead(_) => None,
         }
     }
 
-    /// Returns a slice of a projection with a query and a gate for each head: the queries, or from row `head_dim` of
-    /// each head on, the gates.
-    fn gated_queries(&self, name: String, first: usize) -> MatrixSlice {
-        let (heads, head_dim, hidden) = (self.config.heads, self.config.head_dim, self.config.hidden);
-        let own = self.own(heads);
+    /// Returns a slice of a projection with a query and a gate for each head. `offset` is the first row within a head:
+    /// 0 for the queries, and `head_dim` for the gates.
+    fn gated_queries(&self, name: String, offset: usize) -> MatrixSlice {
+        let Config { hidden, heads, head_dim, .. } = self.config;
+        let rank_heads = self.own(heads);
         MatrixSlice {
-            name: weight(&name),
+            name: weight_name(&name),
             shape: [2 * heads * head_dim, hidden],
-            rows: Rows::strided(2 * own.start * head_dim + first, head_dim, 2 * head_dim, own.len()),
+            rows: Rows::strided(2 * rank_heads.start * head_dim + offset, head_dim, 2 * head_dim, rank_heads.len()),
             columns: 0..hidden,
         }
     }
@@ -310,7 +353,7 @@ impl ModelShard {
         match (kind, self.delta_rule) {
             (LayerKind::DeltaRule, Some(sizes)) => {
                 let width = 2 * (sizes.key_width() + sizes.value_width() + sizes.value_heads);
-                // the rows of a matmul's result are aligned
+                // The rows of a matmul's result are aligned.
                 (width.next_multiple_of(8), sizes.value_width())
             }
             _ => {
@@ -381,21 +424,21 @@ impl Config {
 impl LayerTensors {
     /// Iterates over all projections.
     pub fn matrices(&self) -> impl Iterator<Item = &MatrixSlice> {
-        let of_delta_rule = self.delta_rule.iter().flat_map(|rule| [&rule.strength, &rule.decay]);
-        let all = [&self.queries, &self.keys, &self.values, &self.output, &self.gate, &self.up, &self.down];
-        all.into_iter().chain(&self.output_gate).chain(of_delta_rule)
+        let delta_rule = self.delta_rule.iter().flat_map(|rule| [&rule.strength, &rule.decay]);
+        let always_present = [&self.queries, &self.keys, &self.values, &self.output, &self.gate, &self.up, &self.down];
+        always_present.into_iter().chain(&self.output_gate).chain(delta_rule)
     }
 
     fn parameters(&self) -> usize {
-        let of_delta_rule = self.delta_rule.iter().flat_map(|rule| {
+        let delta_rule = self.delta_rule.iter().flat_map(|rule| {
             let vectors = [&rule.decay_bias, &rule.decay_rate, &rule.norm].map(|part| part.own.len());
             rule.convolutions.iter().map(MatrixSlice::elements).chain(vectors)
         });
         let vectors = self.biases.iter().flatten().chain(self.norms.iter()).map(|part| part.own.len());
-        self.matrices().map(MatrixSlice::elements).chain(vectors).chain(of_delta_rule).sum()
+        self.matrices().map(MatrixSlice::elements).chain(vectors).chain(delta_rule).sum()
     }
 }
 
-fn weight(name: &str) -> String {
+fn weight_name(name: &str) -> String {
     format!("{name}.weight")
 }

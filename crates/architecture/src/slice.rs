@@ -60,15 +60,15 @@ impl Rows {
         self.run * self.runs
     }
 
-    /// Splits the rows into ranges of at most `most` consecutive rows. Each comes with its offset: the number of rows
+    /// Splits the rows into ranges of at most `max_rows` consecutive rows. Each comes with its offset: the number of rows
     /// before it.
-    pub fn pieces(&self, most: usize) -> impl Iterator<Item = (Range<usize>, usize)> {
+    pub fn pieces(&self, max_rows: usize) -> impl Iterator<Item = (Range<usize>, usize)> {
         let Self { first, run, stride, runs } = *self;
-        (0..runs).flat_map(move |number| {
-            let pieces = (0..run).step_by(most.max(1));
-            pieces.map(move |start| {
-                let stored = first + number * stride;
-                (stored + start..stored + run.min(start.saturating_add(most)), number * run + start)
+        (0..runs).flat_map(move |run_index| {
+            let run_start = first + run_index * stride;
+            (0..run).step_by(max_rows.max(1)).map(move |start| {
+                let end = run.min(start.saturating_add(max_rows));
+                (run_start + start..run_start + end, run_index * run + start)
             })
         })
     }
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn rows_split_into_pieces_of_consecutive_rows() {
-        let pieces = |rows: Rows, most| rows.pieces(most).collect::<Vec<_>>();
+        let pieces = |rows: Rows, max_rows| rows.pieces(max_rows).collect::<Vec<_>>();
         assert_eq!(pieces((3..8).into(), 2), [(3..5, 0), (5..7, 2), (7..8, 4)]);
         assert_eq!(pieces((3..8).into(), usize::MAX / 2), [(3..8, 0)]);
         let strided = Rows::strided(4, 3, 10, 2);

@@ -8,7 +8,7 @@ use crate::{Config, MatrixSlice, ModelShard};
 
 const LEAVES: usize = 8;
 /// The depth of a leaf is a multiple of this, because the matmul reads its input in groups of four columns.
-const GROUP: usize = 4;
+const COLUMN_GROUP: usize = 4;
 
 // === impl ModelShard ===
 
@@ -17,7 +17,7 @@ impl ModelShard {
     /// the depth do not divide the tree evenly. The projection is then added up in order.
     pub fn leaves(&self, projection: &MatrixSlice) -> Option<usize> {
         let [_, depth] = projection.shape;
-        let is_even = LEAVES.is_multiple_of(self.world_size) && depth.is_multiple_of(LEAVES * GROUP);
+        let is_even = LEAVES.is_multiple_of(self.world_size) && depth.is_multiple_of(LEAVES * COLUMN_GROUP);
         is_even.then(|| LEAVES / self.world_size)
     }
 }

@@ -31,7 +31,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     activation_field: "hidden_act",
     rope_pairs: RopePairs::Halves,
     ropes: Ropes::One,
-    usual_rope_part: 1.0,
+    default_rope_part: 1.0,
     attention_scale: AttentionScale::HeadDim,
     soft_cap: SoftCap::None,
     windows: Windows::Never,

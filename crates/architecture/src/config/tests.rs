@@ -15,7 +15,7 @@ fn parse(config: &Value) -> Result<Config> {
     Config::parse(Path::new(FILE), &config.to_string())
 }
 
-fn plain(theta: f64) -> Rope {
+fn unscaled_rope(theta: f64) -> Rope {
     Rope { theta, scaling: RopeScaling::None, part: 1.0 }
 }
 
@@ -23,11 +23,11 @@ fn attention(window: Option<usize>, rope: usize) -> Layer {
     Layer { kind: LayerKind::Attention, window, rope }
 }
 
-fn windows_of(config: &Config) -> Vec<Option<usize>> {
+fn layer_windows(config: &Config) -> Vec<Option<usize>> {
     config.layers.iter().map(|layer| layer.window).collect()
 }
 
-fn sound(config: &Value) -> Config {
+fn parse_valid(config: &Value) -> Config {
     parse(config).unwrap()
 }
 
@@ -230,7 +230,7 @@ fn qwen3_5_with_images() -> Value {
     })
 }
 
-fn all() -> [Value; 11] {
+fn published_configs() -> [Value; 11] {
     [
         gemma2_v4(),
         gemma2_v5(),
@@ -246,28 +246,28 @@ fn all() -> [Value; 11] {
     ]
 }
 
-fn named(name: &str) -> &'static Blueprint {
+fn blueprint_named(name: &str) -> &'static Blueprint {
     architectures::ALL.iter().find(|blueprint| blueprint.name == name).unwrap()
 }
 
 #[test]
 fn configs_of_transformers_4_and_5_parse_equally() {
-    assert_eq!(sound(&gemma2_v4()), sound(&gemma2_v5()));
-    assert_eq!(sound(&llama_v4()), sound(&llama_v5()));
-    assert_eq!(sound(&qwen3_v4()), sound(&qwen3_v5()));
-    assert_eq!(sound(&qwen2_v4()), sound(&qwen2_v5()));
-    assert_eq!(sound(&mistral_v4()), sound(&mistral_v5()));
-    assert_eq!(sound(&qwen3_5()), sound(&qwen3_5_with_images()));
+    assert_eq!(parse_valid(&gemma2_v4()), parse_valid(&gemma2_v5()));
+    assert_eq!(parse_valid(&llama_v4()), parse_valid(&llama_v5()));
+    assert_eq!(parse_valid(&qwen3_v4()), parse_valid(&qwen3_v5()));
+    assert_eq!(parse_valid(&qwen2_v4()), parse_valid(&qwen2_v5()));
+    assert_eq!(parse_valid(&mistral_v4()), parse_valid(&mistral_v5()));
+    assert_eq!(parse_valid(&qwen3_5()), parse_valid(&qwen3_5_with_images()));
 }
 
 #[test]
 fn the_27b_is_read_as_published() {
-    let config = sound(&gemma2_v4());
+    let config = parse_valid(&gemma2_v4());
     let layer = |layer: usize| attention(layer.is_multiple_of(2).then_some(4096), 0);
     assert_eq!(
         config,
         Config {
-            blueprint: named("Gemma2"),
+            blueprint: blueprint_named("Gemma2"),
             output: Output::Score,
             hidden: 4608,
             intermediate: 36864,
@@ -277,7 +277,7 @@ fn the_27b_is_read_as_published() {
             vocab: 256_000,
             max_positions: 8192,
             norm_eps: 1e-6,
-            ropes: vec![plain(1e4)],
+            ropes: vec![unscaled_rope(1e4)],
             attention_scale: 1.0 / 12.0,
             soft_cap: Some(50.0),
             layers: (0..46).map(layer).collect(),
@@ -291,18 +291,19 @@ fn the_27b_is_read_as_published() {
             warnings: Vec::new(),
         }
     );
+
     // Gemma-2-27B has 27,227,128,320; the score head adds one row
     assert_eq!(config.parameters(), 27_227_128_320 + 4608);
     // both ranks hold the embedding, the four norms of each layer and the final norm
-    let whole = 256_000 * 4608 + 46 * 4 * 4608 + 4608;
-    assert_eq!(2 * config.parameters_of_rank(2), config.parameters() + whole);
+    let replicated = 256_000 * 4608 + 46 * 4 * 4608 + 4608;
+    assert_eq!(2 * config.parameters_of_rank(2), config.parameters() + replicated);
     assert_eq!(config.layers.len(), 46);
     assert!((config.matmul_flops_per_token() / 52.1e9 - 1.0).abs() < 1e-3);
 }
 
 #[test]
 fn the_8b_is_read_as_published() {
-    let config = sound(&llama_v4());
+    let config = parse_valid(&llama_v4());
     let scaling = Llama3Scaling {
         factor: 8.0,
         low_freq_factor: 1.0,
@@ -312,7 +313,7 @@ fn the_8b_is_read_as_published() {
     assert_eq!(
         config,
         Config {
-            blueprint: named("Llama"),
+            blueprint: blueprint_named("Llama"),
             output: Output::Score,
             hidden: 4096,
             intermediate: 14336,
@@ -322,7 +323,7 @@ fn the_8b_is_read_as_published() {
             vocab: 128_256,
             max_positions: 131_072,
             norm_eps: 1e-5,
-            ropes: vec![Rope { scaling: RopeScaling::Llama3(scaling), ..plain(5e5) }],
+            ropes: vec![Rope { scaling: RopeScaling::Llama3(scaling), ..unscaled_rope(5e5) }],
             attention_scale: 128f64.powf(-0.5),
             soft_cap: None,
             layers: vec![attention(None, 0); 32],
@@ -346,6 +347,7 @@ fn features_config_does_not_depend_on_the_head() {
     let language_model = without(with(llama_v4(), json!({"architectures": ["LlamaForCausalLM"]})), "id2label");
     let config = parse_for(Output::Features, &language_model).unwrap();
     assert_eq!((config.outputs(), config.output), (4096, Output::Features));
+
     // without a head
     assert_eq!(config.parameters(), 8_030_261_248 - 128_256 * 4096);
     let several = with(llama_v4(), json!({"id2label": {"0": "a", "1": "b"}}));
@@ -357,13 +359,17 @@ fn features_config_does_not_depend_on_the_head() {
 #[test]
 fn several_labels_require_a_score_label() {
     let labels = json!({"id2label": {"0": "harmless", "1": "helpful", "2": "honest"}});
-    let config = sound(&with(with(llama_v4(), labels.clone()), json!({"score_label": "helpful"})));
+    let config = parse_valid(&with(with(llama_v4(), labels.clone()), json!({"score_label": "helpful"})));
     assert_eq!((config.outputs(), config.score), (3, 1));
     assert_eq!(config.output_names(), ["helpful", "harmless", "honest"]);
+
     let numbered = with(without(llama_v4(), "id2label"), json!({"num_labels": 2, "score_label": "LABEL_1"}));
-    assert_eq!(sound(&numbered).output_names(), ["LABEL_1", "LABEL_0"]);
-    refuses(&with(llama_v4(), labels), json!([[{"score_label": "kind"}, "the labels are harmless, helpful, honest"]]));
-    assert_eq!(sound(&llama_v4()).output_names(), [""; 0]);
+    assert_eq!(parse_valid(&numbered).output_names(), ["LABEL_1", "LABEL_0"]);
+    assert_refused(
+        &with(llama_v4(), labels),
+        json!([[{"score_label": "kind"}, "the labels are harmless, helpful, honest"]]),
+    );
+    assert_eq!(parse_valid(&llama_v4()).output_names(), [""; 0]);
 }
 
 #[test]
@@ -371,7 +377,8 @@ fn armorm_has_a_gate_and_named_objectives() {
     let published = json!({"architectures": ["LlamaForRewardModelWithGating"], "num_objectives": 19, "gating_temperature": 10,
         "gating_hidden_dim": 1024, "gating_n_hidden": 3,
         "auto_map": {"AutoModelForSequenceClassification": "modeling_custom.LlamaForRewardModelWithGating"}});
-    let config = sound(&with(llama_v4(), published.clone()));
+    let config = parse_valid(&with(llama_v4(), published.clone()));
+
     let gate = config.gate.clone().unwrap();
     assert_eq!((gate.width, gate.temperature, gate.response_start.len()), (1024, 10.0, 5));
     assert_eq!(
@@ -379,7 +386,8 @@ fn armorm_has_a_gate_and_named_objectives() {
         (20, &["score", "helpsteer-helpfulness"].map(str::to_owned)[..])
     );
     assert!(config.warnings().is_empty(), "{:?}", config.warnings());
-    refuses(
+
+    assert_refused(
         &with(llama_v4(), published),
         json!([
             [{"num_objectives": 5}, "implemented: 19"],
@@ -392,23 +400,38 @@ fn armorm_has_a_gate_and_named_objectives() {
 
 #[test]
 fn model_type_selects_the_architecture_regardless_of_the_saved_class() {
-    for config in all() {
-        let expected = sound(&config);
-        let own = expected.blueprint.class();
+    for config in published_configs() {
+        let expected = parse_valid(&config);
+        let class = expected.blueprint.class();
         let unlabelled = without(config.clone(), "id2label");
         let language_model = format!("{}ForCausalLM", expected.blueprint.name);
-        for classes in [json!(null), json!([]), json!([own]), json!([language_model]), json!([format!("FSDP{own}")])] {
-            assert_eq!(sound(&with(unlabelled.clone(), json!({"architectures": classes}))), expected, "{classes}");
+        for classes in
+            [json!(null), json!([]), json!([class]), json!([language_model]), json!([format!("FSDP{class}")])]
+        {
+            assert_eq!(
+                parse_valid(&with(unlabelled.clone(), json!({"architectures": classes}))),
+                expected,
+                "{classes}"
+            );
         }
+
         // the labels do not define the head of another class
         for config in [&unlabelled, &with(unlabelled.clone(), json!({"id2label": {"0": "a", "1": "b"}}))] {
             let openrlhf = json!({"architectures": ["RewardModel"], "value_head_prefix": "value_head"});
-            let read = sound(&with(config.clone(), openrlhf));
-            assert_eq!((read.blueprint, read.other_head.as_deref()), (expected.blueprint, Some("value_head.weight")));
-            let warned = format!("{FILE}: architectures is [\"RewardModel\"], which is read as {own}");
-            assert!(read.warnings().len() == 1 && read.warnings()[0].starts_with(&warned), "{:?}", read.warnings());
+            let parsed = parse_valid(&with(config.clone(), openrlhf));
+            assert_eq!(
+                (parsed.blueprint, parsed.other_head.as_deref()),
+                (expected.blueprint, Some("value_head.weight"))
+            );
+            let warned = format!("{FILE}: architectures is [\"RewardModel\"], which is read as {class}");
+            assert!(
+                parsed.warnings().len() == 1 && parsed.warnings()[0].starts_with(&warned),
+                "{:?}",
+                parsed.warnings()
+            );
         }
-        assert_eq!(sound(&without(config.clone(), "model_type")), expected);
+
+        assert_eq!(parse_valid(&without(config.clone(), "model_type")), expected);
         let neither = parse(&without(without(config.clone(), "model_type"), "architectures")).unwrap_err().to_string();
         assert_eq!(neither, format!("{FILE}: model_type is missing"));
     }
@@ -417,72 +440,77 @@ fn model_type_selects_the_architecture_regardless_of_the_saved_class() {
 #[test]
 fn code_that_comes_with_a_model_is_refused() {
     let map = |class: &str| json!({"auto_map": {"AutoModelForSequenceClassification": class, "AutoTokenizer": ["t.T", null]}});
-    for own in ["modeling_llama.LlamaForSequenceClassification", "owner/name--modeling_llama.LlamaModel"] {
-        assert_eq!(sound(&with(llama_v4(), map(own))), sound(&llama_v4()));
+    for class in ["modeling_llama.LlamaForSequenceClassification", "owner/name--modeling_llama.LlamaModel"] {
+        assert_eq!(parse_valid(&with(llama_v4(), map(class))), parse_valid(&llama_v4()));
     }
     for other in
         ["modeling_custom.LlamaForRewardModelWithExperts", "modeling_llama.Llama", "modeling_custom.RewardModel"]
     {
-        refuses(&llama_v4(), json!([[map(other), other]]));
+        assert_refused(&llama_v4(), json!([[map(other), other]]));
     }
-    refuses(&llama_v4(), json!([[{"auto_map": {"AutoConfig": 3}}, "3 for AutoConfig"]]));
+    assert_refused(&llama_v4(), json!([[{"auto_map": {"AutoConfig": 3}}, "3 for AutoConfig"]]));
 }
 
 #[test]
 fn qwen3_counts_its_query_and_key_norms() {
     // Qwen3-0.6B has 596,049,920, with the language-model head tied to the embedding
-    assert_eq!(sound(&qwen3_v4()).parameters(), 596_049_920 + 1024);
+    assert_eq!(parse_valid(&qwen3_v4()).parameters(), 596_049_920 + 1024);
 }
 
 #[test]
 fn qwen2_counts_its_biases() {
     // Qwen2.5-7B has 7,615,616,512; the score head replaces the language-model head
-    let config = sound(&qwen2_v4());
+    let config = parse_valid(&qwen2_v4());
     assert_eq!(config.parameters(), 7_615_616_512 - 152_064 * 3584 + 3584);
     // each of two ranks holds half of each bias
-    let whole = 152_064 * 3584 + (28 * 2 + 1) * 3584;
-    assert_eq!(2 * config.parameters_of_rank(2), config.parameters() + whole);
+    let replicated = 152_064 * 3584 + (28 * 2 + 1) * 3584;
+    assert_eq!(2 * config.parameters_of_rank(2), config.parameters() + replicated);
 }
 
 #[test]
 fn mistral_has_as_many_parameters_as_published() {
     // Mistral-7B-v0.1 has 7,241,732,096
-    assert_eq!(sound(&mistral_v4()).parameters(), 7_241_732_096 - 32_000 * 4096 + 4096);
+    assert_eq!(parse_valid(&mistral_v4()).parameters(), 7_241_732_096 - 32_000 * 4096 + 4096);
 }
 
 #[test]
 fn gemma3_has_a_rope_for_each_type_of_layer() {
-    let config = sound(&gemma3_v4());
-    assert_eq!(config.ropes, [Rope { scaling: RopeScaling::Linear(8.0), ..plain(1e6) }, plain(1e4)]);
-    let (sliding, full) = (attention(Some(1024), 1), attention(None, 0));
+    let config = parse_valid(&gemma3_v4());
+    assert_eq!(config.ropes, [Rope { scaling: RopeScaling::Linear(8.0), ..unscaled_rope(1e6) }, unscaled_rope(1e4)]);
+    let sliding = attention(Some(1024), 1);
+    let full = attention(None, 0);
     assert_eq!(config.layers[4..7], [sliding, full, sliding]);
-    assert_eq!(sound(&gemma3_v5()), config);
+    assert_eq!(parse_valid(&gemma3_v5()), config);
+
     let flat = with(gemma3_v5(), json!({"rope_parameters": {"rope_theta": 1e4}}));
     assert!(parse(&flat).unwrap_err().to_string().contains("rope_theta, expected full_attention"));
-    let three = sound(&with(gemma3_v4(), json!({"sliding_window_pattern": 3})));
-    assert_eq!(windows_of(&three)[..3], [Some(1024), Some(1024), None]);
+    let three = parse_valid(&with(gemma3_v4(), json!({"sliding_window_pattern": 3})));
+    assert_eq!(layer_windows(&three)[..3], [Some(1024), Some(1024), None]);
 }
 
 #[test]
 fn qwen3_5_has_a_delta_rule_in_three_of_four_layers() {
-    let config = sound(&qwen3_5());
+    let config = parse_valid(&qwen3_5());
     // `Qwen3_5TextForSequenceClassification` of transformers with its default configuration
     assert_eq!(config.parameters(), 7_936_688_640);
-    assert_eq!(config.ropes, [Rope { part: 0.25, ..plain(1e7) }]);
+    assert_eq!(config.ropes, [Rope { part: 0.25, ..unscaled_rope(1e7) }]);
+
     let kinds = |config: Config| config.layers.into_iter().map(|layer| layer.kind).collect::<Vec<_>>();
     let quarter = [LayerKind::DeltaRule, LayerKind::DeltaRule, LayerKind::DeltaRule, LayerKind::Attention];
     assert_eq!(kinds(config.clone()), quarter.repeat(8));
     let types = json!({"layer_types": ["full_attention", "linear_attention"], "num_hidden_layers": 2});
-    assert_eq!(kinds(sound(&with(qwen3_5(), types))), [LayerKind::Attention, LayerKind::DeltaRule]);
+    assert_eq!(kinds(parse_valid(&with(qwen3_5(), types))), [LayerKind::Attention, LayerKind::DeltaRule]);
     for name in ["linear_num_key_heads", "linear_value_head_dim", "linear_conv_kernel_dim", "full_attention_interval"] {
-        assert_eq!(sound(&without(qwen3_5(), name)), config, "{name}");
+        assert_eq!(parse_valid(&without(qwen3_5(), name)), config, "{name}");
     }
+
     let shard = crate::ModelShard::new(&config, 1, 4);
     let rows = |slice: &crate::MatrixSlice| slice.rows.pieces(usize::MAX).map(|(rows, _)| rows).collect::<Vec<_>>();
     let first = shard.layer(0);
     assert_eq!((&*first.keys.name, first.keys.shape), ("model.layers.0.linear_attn.in_proj_qkv.weight", [8192, 4096]));
-    let own = [&first.queries, &first.keys, &first.values].map(|slice| rows(slice)[0].clone());
-    assert_eq!(own, [512..1024, 2560..3072, 5120..6144]);
+    let rank_rows = [&first.queries, &first.keys, &first.values].map(|slice| rows(slice)[0].clone());
+    assert_eq!(rank_rows, [512..1024, 2560..3072, 5120..6144]);
+
     let attention = shard.layer(3);
     assert_eq!(attention.queries.shape, [2 * 16 * 256, 4096]);
     assert_eq!(rows(&attention.queries), [2048..2304, 2560..2816, 3072..3328, 3584..3840]);
@@ -491,7 +519,7 @@ fn qwen3_5_has_a_delta_rule_in_three_of_four_layers() {
 
 #[test]
 fn settings_of_qwen3_5_that_do_not_fit_are_refused_by_name() {
-    refuses(
+    assert_refused(
         &qwen3_5(),
         json!([
             [{"linear_num_value_heads": 24}, "linear_num_value_heads 24 is not a multiple of linear_num_key_heads 16"],
@@ -503,32 +531,39 @@ fn settings_of_qwen3_5_that_do_not_fit_are_refused_by_name() {
             [{"quantization_config": {"bits": 4}}, "quantization_config"],
         ]),
     );
-    let of_text = |name: &str, value: Value| {
+
+    let text_config_error = |name: &str, value: Value| {
         let mut config = qwen3_5_with_images();
         config["text_config"][name] = value;
         parse(&config).unwrap_err().to_string()
     };
-    assert!(of_text("hidden_act", json!("gelu")).contains("hidden_act is \"gelu\""));
-    assert!(of_text("model_type", json!("qwen3")).contains("model_type is \"qwen3\""));
-    let whole = |fields: Value| parse(&with(qwen3_5_with_images(), fields));
+    assert!(text_config_error("hidden_act", json!("gelu")).contains("hidden_act is \"gelu\""));
+    assert!(text_config_error("model_type", json!("qwen3")).contains("model_type is \"qwen3\""));
+
+    let parse_with = |fields: Value| parse(&with(qwen3_5_with_images(), fields));
     assert!(
-        whole(json!({"quantization_config": {"bits": 4}})).unwrap_err().to_string().contains("quantization_config")
+        parse_with(json!({"quantization_config": {"bits": 4}}))
+            .unwrap_err()
+            .to_string()
+            .contains("quantization_config")
     );
-    assert!(whole(json!({"text_config": null})).unwrap_err().to_string().contains("text_config is missing"));
+    assert!(parse_with(json!({"text_config": null})).unwrap_err().to_string().contains("text_config is missing"));
     // transformers reads the sizes in text_config only
-    let other = whole(json!({"hidden_size": 8})).unwrap();
+    let other = parse_with(json!({"hidden_size": 8})).unwrap();
     assert!(other.hidden == 4096 && other.warnings()[0].contains("hidden_size"), "{:?}", other.warnings());
-    let world_size = sound(&qwen3_5()).check_world_size(3).unwrap_err().to_string();
+
+    let world_size = parse_valid(&qwen3_5()).check_world_size(3).unwrap_err().to_string();
     assert!(world_size.contains("1, 2, 4"), "{world_size}");
 }
 
 #[test]
 fn a_fused_matrix_is_split_by_key_heads() {
-    let config = sound(&internlm2());
-    assert_eq!(config.ropes, [plain(1e6)]);
+    let config = parse_valid(&internlm2());
+    assert_eq!(config.ropes, [unscaled_rope(1e6)]);
     let shard = crate::ModelShard::new(&config, 1, 2);
     let crate::LayerTensors { queries, keys, values, .. } = shard.layer(3);
     assert_eq!((&*queries.name, queries.shape), ("model.layers.3.attention.wqkv.weight", [32 * 128, 2048]));
+
     // four rows of heads for each key head: two query heads, the key head, the value head
     let first = |slice: &crate::MatrixSlice| slice.rows.pieces(usize::MAX).take(2).collect::<Vec<_>>();
     assert_eq!(first(&queries), [(2048..2304, 0), (2560..2816, 256)]);
@@ -539,13 +574,14 @@ fn a_fused_matrix_is_split_by_key_heads() {
 
 #[test]
 fn sliding_windows_match_transformers() {
-    let windows = |config: Value| windows_of(&sound(&config));
+    let windows = |config: Value| layer_windows(&parse_valid(&config));
     let qwen = |fields| windows(with(qwen2_v4(), fields));
     assert_eq!(windows(mistral_v4()), vec![Some(4096); 32]);
     assert_eq!(windows(without(mistral_v4(), "sliding_window")), vec![Some(4096); 32]);
     // Mistral-7B-v0.2 and later
     assert_eq!(windows(with(mistral_v4(), json!({"sliding_window": null}))), vec![None; 32]);
     assert_eq!(qwen(json!({})), vec![None; 28]);
+
     let from_20: Vec<_> = (0..28).map(|layer| (layer >= 20).then_some(131_072)).collect();
     assert_eq!(qwen(json!({"use_sliding_window": true, "max_window_layers": 20})), from_20);
     assert_eq!(qwen(json!({"use_sliding_window": true})), vec![None; 28]);
@@ -559,49 +595,53 @@ fn sliding_windows_match_transformers() {
 
 #[test]
 fn config_fields_override_the_defaults() {
-    let gemma = |fields| sound(&with(gemma2_v4(), fields));
+    let gemma = |fields| parse_valid(&with(gemma2_v4(), fields));
     assert_eq!(gemma(json!({"query_pre_attn_scalar": 256})).attention_scale, 1.0 / 16.0);
     assert_eq!(gemma(json!({"attn_logit_softcapping": 20.0})).soft_cap, Some(20.0));
     assert_eq!(gemma(json!({"attn_logit_softcapping": null})).soft_cap, None);
-    assert_eq!(windows_of(&gemma(json!({"sliding_window": 24})))[..2], [Some(24), None]);
+    assert_eq!(layer_windows(&gemma(json!({"sliding_window": 24})))[..2], [Some(24), None]);
     assert_eq!(gemma(json!({"rms_norm_eps": 1e-3})).norm_eps, 1e-3);
     assert_eq!(gemma(json!({"rope_theta": 5e3})).ropes[0].theta, 5e3);
+
     let mut types = vec!["full_attention"; 46];
     types[45] = "sliding_attention";
-    let windows = windows_of(&gemma(json!({"layer_types": types})));
+    let windows = layer_windows(&gemma(json!({"layer_types": types})));
     assert_eq!((windows[44], windows[45]), (None, Some(4096)));
-    let llama = |fields| sound(&with(llama_v4(), fields));
+
+    let llama = |fields| parse_valid(&with(llama_v4(), fields));
     assert_eq!(llama(json!({"head_dim": 64})).attention_scale, 1.0 / 8.0);
     // one label, from num_labels because id2label is absent
-    assert_eq!(sound(&with(without(llama_v4(), "id2label"), json!({"num_labels": 1}))), sound(&llama_v4()));
+    assert_eq!(parse_valid(&with(without(llama_v4(), "id2label"), json!({"num_labels": 1}))), parse_valid(&llama_v4()));
     // the older name of rope_type, and rope_theta outside of the parameters
     let scaling = with(without(llama3(), "rope_type"), json!({"type": "llama3"}));
-    assert_eq!(llama(json!({"rope_scaling": scaling})), sound(&llama_v4()));
+    assert_eq!(llama(json!({"rope_scaling": scaling})), parse_valid(&llama_v4()));
     let inner = with(llama3(), json!({"rope_theta": 3e4}));
     assert_eq!(llama(json!({"rope_scaling": inner})).ropes[0].theta, 3e4);
 }
 
 #[test]
 fn absent_fields_get_the_defaults_of_transformers() {
-    let gemma = |name| sound(&without(gemma2_v4(), name));
+    let gemma = |name| parse_valid(&without(gemma2_v4(), name));
     assert_eq!(gemma("attn_logit_softcapping").soft_cap, Some(50.0));
     assert_eq!(gemma("query_pre_attn_scalar").attention_scale, 1.0 / 16.0);
     assert_eq!(gemma("head_dim").head_dim, 256);
-    assert_eq!(windows_of(&gemma("sliding_window"))[..2], [Some(4096), None]);
+    assert_eq!(layer_windows(&gemma("sliding_window"))[..2], [Some(4096), None]);
     assert_eq!(gemma("rms_norm_eps").norm_eps, 1e-6);
-    assert_eq!(gemma("rope_theta").ropes[0], plain(1e4));
+    assert_eq!(gemma("rope_theta").ropes[0], unscaled_rope(1e4));
     assert_eq!(gemma("num_key_value_heads").kv_heads, 4);
-    assert_eq!(sound(&without(llama_v4(), "num_key_value_heads")).kv_heads, 32);
-    assert_eq!(sound(&without(mistral_v4(), "num_key_value_heads")).kv_heads, 8);
-    assert_eq!(sound(&with(mistral_v4(), json!({"num_key_value_heads": null}))).kv_heads, 32);
+
+    assert_eq!(parse_valid(&without(llama_v4(), "num_key_value_heads")).kv_heads, 32);
+    assert_eq!(parse_valid(&without(mistral_v4(), "num_key_value_heads")).kv_heads, 8);
+    assert_eq!(parse_valid(&with(mistral_v4(), json!({"num_key_value_heads": null}))).kv_heads, 32);
     for name in ["hidden_activation", "attention_bias", "model_type", "hidden_act"] {
-        assert_eq!(gemma(name), sound(&gemma2_v4()), "{name}");
+        assert_eq!(gemma(name), parse_valid(&gemma2_v4()), "{name}");
     }
+
     let narrower = without(with(llama_v4(), json!({"hidden_size": 2048})), "head_dim");
-    assert_eq!(sound(&narrower).head_dim, 64);
-    assert_eq!(sound(&narrower).attention_scale, 1.0 / 8.0);
+    assert_eq!(parse_valid(&narrower).head_dim, 64);
+    assert_eq!(parse_valid(&narrower).attention_scale, 1.0 / 8.0);
     let qwen = without(with(qwen3_v4(), json!({"hidden_size": 2048})), "head_dim");
-    assert_eq!(sound(&qwen).head_dim, 128);
+    assert_eq!(parse_valid(&qwen).head_dim, 128);
 }
 
 #[test]
@@ -622,12 +662,14 @@ fn missing_required_fields_are_named() {
 
 /// Checks that `config` is refused with each of the changed fields, and that the error names the file, the field and
 /// the given words.
-fn refuses(config: &Value, cases: Value) {
+fn assert_refused(config: &Value, cases: Value) {
     for case in cases.as_array().unwrap() {
-        let (fields, words) = (&case[0], case[1].as_str().unwrap());
+        let fields = &case[0];
+        let words = case[1].as_str().unwrap();
         let Err(error) = parse(&with(config.clone(), fields.clone())) else { panic!("{fields} was taken") };
         assert!(matches!(&error, Error::Config { file, .. } if file == Path::new(FILE)), "{fields}: {error:?}");
-        let (name, message) = (fields.as_object().unwrap().keys().next().unwrap(), error.to_string());
+        let name = fields.as_object().unwrap().keys().next().unwrap();
+        let message = error.to_string();
         for part in [FILE, name, words] {
             assert!(message.contains(part), "{fields}: no {part:?} in {message:?}");
         }
@@ -636,8 +678,8 @@ fn refuses(config: &Value, cases: Value) {
 
 #[test]
 fn unsupported_settings_are_refused_by_name() {
-    for config in all() {
-        refuses(
+    for config in published_configs() {
+        assert_refused(
             &config,
             json!([
                 [{"quantization_config": {"quant_method": "gptq"}}, "gptq"],
@@ -658,6 +700,7 @@ fn unsupported_settings_are_refused_by_name() {
             ]),
         );
     }
+
     let with_types = |config: Value, kind: &str| {
         let layers = config["num_hidden_layers"].as_u64().unwrap() as usize;
         (config, vec![kind.to_owned(); layers])
@@ -670,9 +713,10 @@ fn unsupported_settings_are_refused_by_name() {
         // transformers ignores layer_types for Mistral and always uses the window
         with_types(mistral_v4(), "full_attention"),
     ] {
-        refuses(&config, json!([[{"layer_types": types}, types[0]]]));
+        assert_refused(&config, json!([[{"layer_types": types}, types[0]]]));
     }
-    refuses(
+
+    assert_refused(
         &gemma2_v4(),
         json!([
             [{"hidden_activation": "gelu"}, "gelu_pytorch_tanh"],
@@ -681,7 +725,7 @@ fn unsupported_settings_are_refused_by_name() {
             [{"sliding_window": 16_777_217}, "expected 1 to 16777216"],
         ]),
     );
-    refuses(
+    assert_refused(
         &llama_v4(),
         json!([
             [{"hidden_act": "gelu"}, "silu"],
@@ -689,16 +733,16 @@ fn unsupported_settings_are_refused_by_name() {
             [{"architectures": ["LlamaForTokenClassification"]}, "scores tokens"],
         ]),
     );
-    refuses(&qwen3_v4(), json!([[{"use_sliding_window": 1}, "invalid type"], [{"hidden_act": "relu"}, "silu"]]));
+    assert_refused(&qwen3_v4(), json!([[{"use_sliding_window": 1}, "invalid type"], [{"hidden_act": "relu"}, "silu"]]));
 }
 
 #[test]
 fn rope_scaling_wins_over_rope_parameters_unless_it_is_empty() {
     let both = |scaling: Value| with(llama_v5(), json!({"rope_theta": 3e4, "rope_scaling": scaling}));
-    assert_eq!(parse(&both(json!({"rope_type": "default"}))).unwrap().ropes[0], plain(3e4));
+    assert_eq!(parse(&both(json!({"rope_type": "default"}))).unwrap().ropes[0], unscaled_rope(3e4));
     assert_eq!(parse(&both(json!({}))).unwrap().ropes[0], parse(&llama_v5()).unwrap().ropes[0]);
     assert_eq!(parse(&both(Value::Null)).unwrap().ropes[0], parse(&llama_v5()).unwrap().ropes[0]);
-    let linear = Rope { scaling: RopeScaling::Linear(4.0), ..plain(3e4) };
+    let linear = Rope { scaling: RopeScaling::Linear(4.0), ..unscaled_rope(3e4) };
     assert_eq!(parse(&both(json!({"type": "linear", "factor": 4.0}))).unwrap().ropes[0], linear);
     let longrope = json!({"rope_type": "longrope", "factor": 4.0, "original_max_position_embeddings": 32768});
     let error = parse(&both(longrope)).map(|_| ()).unwrap_err().to_string();
@@ -717,6 +761,7 @@ fn rope_that_is_not_implemented_is_refused() {
             assert!(message.starts_with(FILE) && message.contains(words), "{parameters}: {message}");
         }
     };
+
     let changed = |fields| with(llama3(), fields);
     refused(changed(json!({"rope_type": "longrope"})), "rope_type is \"longrope\"");
     refused(json!({"type": "linear"}), "factor");
@@ -741,7 +786,10 @@ fn rope_that_is_not_implemented_is_refused() {
     }
     refused(json!([]), "rope_");
     refused(json!("llama3"), "rope_");
-    refuses(&gemma2_v4(), json!([[{"rope_theta": 0.0}, ""], [{"rope_theta": -1e4}, ""], [{"rope_theta": "1e4"}, ""]]));
+    assert_refused(
+        &gemma2_v4(),
+        json!([[{"rope_theta": 0.0}, ""], [{"rope_theta": -1e4}, ""], [{"rope_theta": "1e4"}, ""]]),
+    );
 }
 
 #[test]
@@ -756,10 +804,10 @@ fn sizes_that_no_model_has_are_refused() {
         "vocab_size",
         "max_position_embeddings",
     ];
-    for config in all() {
+    for config in published_configs() {
         for name in sizes {
             let huge = json!(u64::MAX);
-            refuses(
+            assert_refused(
                 &config,
                 json!([
                     [{name: 0}, "0"], [{name: 16_777_217}, "16777217"], [{name: huge}, huge.to_string()],
@@ -767,7 +815,8 @@ fn sizes_that_no_model_has_are_refused() {
                 ]),
             );
         }
-        refuses(
+
+        assert_refused(
             &config,
             json!([
                 [{"num_key_value_heads": 5}, "not a multiple of num_key_value_heads 5"],
@@ -780,7 +829,8 @@ fn sizes_that_no_model_has_are_refused() {
             ]),
         );
     }
-    refuses(
+
+    assert_refused(
         &gemma2_v4(),
         json!([
             [{"query_pre_attn_scalar": 0}, "positive"], [{"query_pre_attn_scalar": -144}, "positive"],
@@ -792,23 +842,27 @@ fn sizes_that_no_model_has_are_refused() {
 
 #[test]
 fn the_largest_sizes_do_not_overflow() {
-    let largest = json!(LARGEST_SIZE);
+    let largest = json!(MAX_SIZE);
     let config = with(
         llama_v4(),
         json!({
-            "hidden_size": largest, "intermediate_size": largest, "vocab_size": largest, "num_hidden_layers": MOST_LAYERS,
-            "num_attention_heads": LARGEST_SIZE / 128, "num_key_value_heads": LARGEST_SIZE / 128, "head_dim": 128,
+            "hidden_size": largest, "intermediate_size": largest, "vocab_size": largest, "num_hidden_layers": MAX_LAYERS,
+            "num_attention_heads": MAX_SIZE / 128, "num_key_value_heads": MAX_SIZE / 128, "head_dim": 128,
         }),
     );
-    let config = sound(&config);
+
+    let config = parse_valid(&config);
     assert!(config.parameters() as f64 > 1e18 && config.matmul_flops_per_token() > 1e18);
-    refuses(&with(llama_v4(), json!({"num_attention_heads": largest})), json!([[{"head_dim": 128}, "head_dim"]]));
+    assert_refused(
+        &with(llama_v4(), json!({"num_attention_heads": largest})),
+        json!([[{"head_dim": 128}, "head_dim"]]),
+    );
 }
 
 #[test]
 fn original_max_position_embeddings_is_resolved_as_in_transformers() {
     let name = "original_max_position_embeddings";
-    let original = |config: Value| match &sound(&config).ropes[0].scaling {
+    let original = |config: Value| match &parse_valid(&config).ropes[0].scaling {
         RopeScaling::Llama3(scaling) => scaling.original_max_position_embeddings,
         other => panic!("{other:?}"),
     };
@@ -822,28 +876,30 @@ fn original_max_position_embeddings_is_resolved_as_in_transformers() {
 
 #[test]
 fn unknown_fields_cause_a_warning_unless_empty_or_false() {
-    for config in all() {
+    for config in published_configs() {
         let off = json!({"a": null, "b": false, "c": "", "d": [], "e": {}});
-        assert_eq!(sound(&with(config.clone(), off)), sound(&config));
+        assert_eq!(parse_valid(&with(config.clone(), off)), parse_valid(&config));
         let on = json!({"a": 0.5, "b": 0, "c": true, "d": "x", "e": [0], "f": {"x": null}});
-        let name = sound(&config).blueprint.name;
+        let name = parse_valid(&config).blueprint.name;
         let warned = format!("{FILE}: ignored fields, which transformers' {name} does not read: a, b, c, d, e, f");
-        assert_eq!(sound(&with(config.clone(), on)), Config { warnings: vec![warned], ..sound(&config) });
+        assert_eq!(parse_valid(&with(config.clone(), on)), Config { warnings: vec![warned], ..parse_valid(&config) });
     }
 }
 
 #[test]
 fn an_invalid_world_size_error_lists_the_valid_ones() {
-    let config = sound(&gemma2_v4());
+    let config = parse_valid(&gemma2_v4());
     for world_size in [1, 2, 4, 8, 16] {
         config.check_world_size(world_size).unwrap();
     }
+
     let message = |config: &Config, world_size| config.check_world_size(world_size).unwrap_err().to_string();
     let fitting = "world sizes that fit this model: 1, 2, 4, 8, 16";
     assert_eq!(message(&config, 3), format!("heads 32 cannot be split over 3 ranks; {fitting}"));
     assert_eq!(message(&config, 32), format!("kv_heads 16 cannot be split over 32 ranks; {fitting}"));
     assert_eq!(message(&config, 0), format!("heads 32 cannot be split over 0 ranks; {fitting}"));
-    let odd = sound(&with(llama_v4(), json!({"intermediate_size": 14334})));
+
+    let odd = parse_valid(&with(llama_v4(), json!({"intermediate_size": 14334})));
     let expected = "intermediate 14334 cannot be split over 4 ranks; world sizes that fit this model: 1, 2";
     assert_eq!(message(&odd, 4), expected);
 }
@@ -857,7 +913,7 @@ fn a_config_that_is_not_a_json_object_is_an_error_naming_the_file() {
 }
 
 /// Checks that any text results in a usable config, or in an error that names the file.
-fn survives(text: &str) {
+fn assert_usable_or_refused(text: &str) {
     match Config::parse(Path::new(FILE), text) {
         Ok(config) => {
             assert!(config.parameters() > 0 && config.matmul_flops_per_token() > 0.0 && !config.layers.is_empty());
@@ -868,7 +924,7 @@ fn survives(text: &str) {
 }
 
 fn published() -> impl Strategy<Value = Value> {
-    prop::sample::select(all().to_vec())
+    prop::sample::select(published_configs().to_vec())
 }
 
 fn any_value() -> impl Strategy<Value = Value> {
@@ -897,23 +953,23 @@ proptest! {
         for (index, value) in changes {
             config[index.get(&names)] = value;
         }
-        survives(&config.to_string());
+        assert_usable_or_refused(&config.to_string());
     }
 
     #[test]
     fn damaged_configs_do_not_panic(config in published(), damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6)) {
         let mut bytes = config.to_string().into_bytes();
         for (index, byte) in damage {
-            let at = index.index(bytes.len());
-            bytes[at] = byte;
+            let position = index.index(bytes.len());
+            bytes[position] = byte;
         }
-        survives(&String::from_utf8_lossy(&bytes));
+        assert_usable_or_refused(&String::from_utf8_lossy(&bytes));
     }
 
     #[test]
     fn arbitrary_text_does_not_panic(text in "\\PC{0,60}", bytes in prop::collection::vec(any::<u8>(), 0..60)) {
-        survives(&text);
-        survives(&String::from_utf8_lossy(&bytes));
+        assert_usable_or_refused(&text);
+        assert_usable_or_refused(&String::from_utf8_lossy(&bytes));
     }
 }
 

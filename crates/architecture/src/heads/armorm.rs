@@ -4,7 +4,7 @@
 use serde_json::json;
 
 use crate::error::Result;
-use crate::fields::{ConfigFields, LARGEST_SIZE};
+use crate::fields::{ConfigFields, MAX_SIZE};
 use crate::head::{Gate, GatedTensors, Head, HeadFormula, Sign};
 use crate::read_rule::ReadRule;
 
@@ -51,15 +51,17 @@ const SCORE: &str = "score";
 const RESPONSE_START: [u32; 5] = [128_009, 128_006, 78_191, 128_007, 271];
 
 /// Reads the settings of the gate, and returns them with the names of the outputs, the score first.
-pub(crate) fn gate(fields: &mut ConfigFields) -> Result<(Gate, Vec<String>)> {
+pub(crate) fn read_gate(fields: &mut ConfigFields) -> Result<(Gate, Vec<String>)> {
     fields.must_be("num_objectives", &[json!(OBJECTIVES.len())])?;
     fields.must_be("gating_n_hidden", &[json!(3)])?;
+
     let gate = Gate {
-        width: fields.or_usual("gating_hidden_dim", 1024)?,
-        temperature: fields.or_usual("gating_temperature", 10.0)?,
-        response_start: fields.or_usual("gating_tokens", RESPONSE_START.to_vec())?,
+        width: fields.non_null_or("gating_hidden_dim", 1024)?,
+        temperature: fields.non_null_or("gating_temperature", 10.0)?,
+        response_start: fields.non_null_or("gating_tokens", RESPONSE_START.to_vec())?,
     };
-    if gate.width == 0 || gate.width > LARGEST_SIZE || gate.response_start.is_empty() {
+
+    if gate.width == 0 || gate.width > MAX_SIZE || gate.response_start.is_empty() {
         return Err(fields.error("gating_hidden_dim must be a positive number, and gating_tokens a list of token ids"));
     }
     if !gate.temperature.is_finite() || gate.temperature <= 0.0 {

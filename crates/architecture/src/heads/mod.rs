@@ -14,7 +14,7 @@ mod trl;
 mod two_layers;
 mod value_head;
 
-pub(crate) use self::armorm::gate;
+pub(crate) use self::armorm::read_gate;
 pub use self::linear::HEAD as LINEAR;
 use crate::head::Head;
 

@@ -9,7 +9,7 @@ use crate::read_rule::{Ending, ReadRule, Start};
 pub(super) const HEAD: Head = Head {
     id: "openrlhf",
     source: "OpenRLHF",
-    // checkpoints from the middle of a run have only the second field
+    // Checkpoints from the middle of a run have only the second field.
     signs: &[Sign::Field("value_head_prefix"), Sign::Field("normalize_reward")],
     rule: ReadRule { start: Start::Template, ending: Ending::SpaceAndEos, ..ReadRule::LAST_TOKEN },
     ..linear::HEAD

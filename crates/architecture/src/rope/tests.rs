@@ -14,7 +14,7 @@ fn parse(model_type: &str, mut parameters: Value, original: Option<usize>) -> Re
         "rope_scaling": parameters,
     });
     if let Some(original) = original {
-        config[ORIGINAL] = json!(original);
+        config[ORIGINAL_LENGTH] = json!(original);
     }
     Config::parse_for(crate::Output::Features, Path::new("config.json"), &config.to_string())
 }
@@ -28,7 +28,7 @@ fn scaling(parameters: Value, original: Option<usize>) -> YarnScaling {
 
 #[test]
 fn yarn_has_the_defaults_of_transformers() {
-    let usual = YarnScaling {
+    let defaults = YarnScaling {
         factor: 4.0,
         original_max_position_embeddings: 40_960.0,
         beta_fast: 32.0,
@@ -36,24 +36,24 @@ fn yarn_has_the_defaults_of_transformers() {
         truncate: true,
         attention_factor: 0.1 * 4.0_f64.ln() + 1.0,
     };
-    assert_eq!(scaling(json!({"factor": 4}), None), usual);
-    assert_eq!(scaling(json!({"factor": 4, "beta_fast": 0, "beta_slow": null, "mscale": 0}), None), usual);
+    assert_eq!(scaling(json!({"factor": 4}), None), defaults);
+    assert_eq!(scaling(json!({"factor": 4, "beta_fast": 0, "beta_slow": null, "mscale": 0}), None), defaults);
     assert!(!scaling(json!({"factor": 4, "truncate": null}), None).truncate);
 
-    let shorter = YarnScaling { original_max_position_embeddings: 10_240.0, ..usual };
-    assert_eq!(scaling(json!({"factor": null, ORIGINAL: 10_240}), None), shorter);
-    assert_eq!(scaling(json!({"factor": 4, ORIGINAL: 5}), Some(10_240)), shorter);
+    let shorter = YarnScaling { original_max_position_embeddings: 10_240.0, ..defaults };
+    assert_eq!(scaling(json!({"factor": null, ORIGINAL_LENGTH: 10_240}), None), shorter);
+    assert_eq!(scaling(json!({"factor": 4, ORIGINAL_LENGTH: 5}), Some(10_240)), shorter);
 }
 
 #[test]
 fn yarn_extends_the_context_length() {
     let length = |model_type, factor: f64, original: usize| {
-        parse(model_type, json!({"factor": factor, ORIGINAL: original}), None).unwrap().max_positions
+        parse(model_type, json!({"factor": factor, ORIGINAL_LENGTH: original}), None).unwrap().max_positions
     };
 
     assert_eq!(length("qwen3", 4.0, 32_768), 131_072);
     assert_eq!(length("qwen3", 4.0, 8_192), 40_960);
-    assert_eq!(length("qwen3", 1e30, 32_768), LARGEST_SIZE);
+    assert_eq!(length("qwen3", 1e30, 32_768), MAX_SIZE);
     // the layers with a window have no scaling
     assert_eq!(length("gemma3_text", 4.0, 32_768), 40_960);
 }
@@ -65,7 +65,7 @@ fn invalid_and_ignored_parameters_of_yarn_are_refused() {
         (json!({"factor": 0.5}), "factor at least 1"),
         (json!({"factor": "4"}), "factor: invalid type"),
         (json!({"factor": 4, "rope_theta": 1}), "rope_theta above 1"),
-        (json!({"factor": 4, ORIGINAL: 0}), "must be positive"),
+        (json!({"factor": 4, ORIGINAL_LENGTH: 0}), "must be positive"),
         (json!({"factor": 4, "attention_factor": 0}), "must be positive"),
         (json!({"factor": 4, "beta_slow": 33}), "beta_fast at least beta_slow"),
         (json!({"factor": 4, "truncate": 0}), "truncate: invalid type"),

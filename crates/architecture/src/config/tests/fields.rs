@@ -9,7 +9,7 @@ use super::*;
 
 /// The effect of a field.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Fate {
+enum FieldOutcome {
     /// Changes the config.
     Used,
     /// Changes nothing and causes no warning.
@@ -19,20 +19,22 @@ enum Fate {
     /// An error names the field.
     Refused,
 }
-use Fate::{NoEffect, Refused, Used, Warned};
+use FieldOutcome::{NoEffect, Refused, Used, Warned};
+
+/// The models that a row applies to, a field, its values, and the effect that each of the values has.
+type FieldRow = (&'static str, &'static str, Value, FieldOutcome);
 
 const ALL: &str = "gemma2 gemma3_text internlm2 llama mistral qwen2 qwen3";
 
-/// Returns rows of models, field, values and the effect that each of the values has.
-fn table() -> Vec<(&'static str, &'static str, Value, Fate)> {
+fn table() -> Vec<FieldRow> {
     let mut table = sizes();
     table.extend(attention());
     table.extend(heads());
-    table.extend(of_other_programs());
+    table.extend(other_programs());
     table
 }
 
-fn sizes() -> Vec<(&'static str, &'static str, Value, Fate)> {
+fn sizes() -> Vec<FieldRow> {
     vec![
         (ALL, "vocab_size", json!([1000]), Used),
         (ALL, "hidden_size", json!([1792]), Used),
@@ -53,7 +55,7 @@ fn sizes() -> Vec<(&'static str, &'static str, Value, Fate)> {
     ]
 }
 
-fn attention() -> Vec<(&'static str, &'static str, Value, Fate)> {
+fn attention() -> Vec<FieldRow> {
     vec![
         (ALL, "is_causal", json!([false, 0]), Refused),
         (ALL, "is_causal", json!([true, null]), NoEffect),
@@ -103,7 +105,7 @@ fn attention() -> Vec<(&'static str, &'static str, Value, Fate)> {
     ]
 }
 
-fn heads() -> Vec<(&'static str, &'static str, Value, Fate)> {
+fn heads() -> Vec<FieldRow> {
     vec![
         (ALL, "model_type", json!(["phi3"]), Refused),
         (ALL, "architectures", json!([null, []]), NoEffect),
@@ -134,7 +136,7 @@ fn heads() -> Vec<(&'static str, &'static str, Value, Fate)> {
     ]
 }
 
-fn of_other_programs() -> Vec<(&'static str, &'static str, Value, Fate)> {
+fn other_programs() -> Vec<FieldRow> {
     let text = json!([{"hidden_size": 8}]);
     vec![
         (ALL, "quantization_config", json!([{"quant_method": "bitsandbytes"}]), Refused),
@@ -171,23 +173,24 @@ fn each_field_does_what_it_does_in_transformers() {
     let table = table();
     for config in [gemma2_v4(), gemma3_v4(), internlm2(), llama_v4(), mistral_v4(), qwen2_v4(), qwen3_v4()] {
         let config = with(config, json!({"rope_scaling": null}));
-        let expected = sound(&config);
+        let expected = parse_valid(&config);
         let model = expected.blueprint.model_type;
-        for (_, name, values, fate) in table.iter().filter(|row| row.0.split(' ').any(|one| one == model)) {
+        let rows = table.iter().filter(|(models, ..)| models.split(' ').any(|name| name == model));
+        for (_, name, values, effect) in rows {
             for value in values.as_array().unwrap() {
                 let found = match parse(&with(config.clone(), json!({*name: value}))) {
                     Err(error) => {
                         assert!(error.to_string().contains(name), "{error}");
                         Refused
                     }
-                    Ok(read) if read == expected => NoEffect,
-                    Ok(read) if Config { warnings: Vec::new(), ..read.clone() } == expected => {
-                        assert!(read.warnings()[0].contains(name), "{:?}", read.warnings());
+                    Ok(parsed) if parsed == expected => NoEffect,
+                    Ok(parsed) if Config { warnings: Vec::new(), ..parsed.clone() } == expected => {
+                        assert!(parsed.warnings()[0].contains(name), "{:?}", parsed.warnings());
                         Warned
                     }
                     Ok(_) => Used,
                 };
-                assert_eq!(found, *fate, "{model}: {name} is {value}");
+                assert_eq!(found, *effect, "{model}: {name} is {value}");
             }
         }
     }

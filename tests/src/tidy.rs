@@ -33,10 +33,11 @@ const MAP: &[SourcePlace] = &[
     ("runtime", "crates/runtime", &["config", "limits"]),
     ("client", "crates/client", &["proto", "runtime"]),
     ("records", "crates/records", &["prompt"]),
+    ("job", "crates/job", &["client", "prompt", "proto", "records"]),
     ("curate", "crates/curate", &["prompt", "records"]),
     ("evaluate", "crates/evaluate", &["prompt", "records"]),
     ("fit", "crates/fit", &[]),
-    ("train", "crates/train", &["architecture", "fit"]),
+    ("train", "crates/train", &["architecture", "checkpoint", "fit", "prompt", "records"]),
     ("limits", "crates/limits", &[]),
     ("dispatch", "crates/dispatch", &["config", "limits", "protocol"]),
     (
@@ -58,14 +59,14 @@ const MAP: &[SourcePlace] = &[
         "services/cli",
         &[
             "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
-            "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine",
+            "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine", "job",
         ],
     ),
 ];
 
 /// Crates of others that only some may link. Dev-dependencies are free; deny.toml guards the ways around this list.
 const LINKS: &[(&str, &[&str])] = &[
-    ("tokio", &["discovery", "runtime", "client", "gateway", "shard", "engine", "assay"]),
+    ("tokio", &["discovery", "runtime", "client", "job", "gateway", "shard", "engine", "assay"]),
     ("tonic", &["proto", "runtime", "client", "gateway", "shard", "engine", "assay"]),
     ("tonic-health", &["runtime"]),
     ("prost", &["prompt", "proto"]),

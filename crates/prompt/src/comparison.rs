@@ -1,6 +1,8 @@
 //! A prompt with better and worse responses, read from the formats of data sets: a pair, or several responses of each
 //! kind.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use serde_json::Value;
 
 use crate::{Input, ItemError, ItemErrorKind, Message, Record, Role};
@@ -92,6 +94,16 @@ impl Comparison {
         let shared = conversations.iter().map(shared).min().filter(|shared| *shared > 0)?;
         let responses = conversations.iter_mut().map(|it| it.split_off(shared)).collect();
         Some(Self { prompt: conversations.swap_remove(0), responses, chosen })
+    }
+
+    /// Returns a hash of the prompt, to group comparisons by it. Another build may give another hash, so it must not be
+    /// stored.
+    pub fn prompt_hash(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for field in self.prompt.iter().flat_map(Message::fields) {
+            field.hash(&mut hasher);
+        }
+        hasher.finish()
     }
 
     /// Returns the whole conversation with one of the responses.

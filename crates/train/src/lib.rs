@@ -1,5 +1,5 @@
-//! Trains reward models on preference pairs, with gradients from candle. It knows no files: the caller reads and writes
-//! them.
+//! Trains reward models on preference pairs, with gradients from candle. [`Trainer`] computes single steps without
+//! I/O. [`TrainingRun`] drives it, and keeps the files of a run.
 //!
 //! | module | job |
 //! |---|---|
@@ -10,6 +10,7 @@
 //! | `gradients` | the gradients of a batch; layers are computed again instead of being kept |
 //! | `adamw`, `schedule` | the optimiser, and the learning rate of each step |
 //! | `trainer` | steps over many batches on all cores, and the state between steps |
+//! | `run` | the training loop: examples, evaluations, the saved state and the trained model |
 //!
 //! The results do not depend on the number of threads: sums over batches have a fixed order.
 
@@ -20,6 +21,7 @@ mod network;
 mod ops;
 mod pairs;
 mod parameters;
+mod run;
 mod schedule;
 mod trainer;
 
@@ -28,6 +30,10 @@ pub use fit::PairObjective;
 pub use self::adamw::AdamSettings;
 pub use self::pairs::TokenPair;
 pub use self::parameters::{Method, NamedTensor, ReadTensor, StoredModel, module_names};
+pub use self::run::{
+    ExampleSplit, HeldOutLoss, ModelWriter, RunError, RunHistory, RunObserver, RunState, STATE_FILE, StepPlan,
+    TrainingExample, TrainingRun,
+};
 pub use self::schedule::{Decay, Schedule};
 pub use self::trainer::{LayerInputs, StepReport, Trainer, TrainerSettings};
 

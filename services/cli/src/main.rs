@@ -12,7 +12,6 @@ mod plan;
 mod remote;
 #[cfg(feature = "research")]
 mod research;
-mod resume;
 mod score;
 mod screen;
 mod serve;

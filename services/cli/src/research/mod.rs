@@ -1,28 +1,24 @@
-//! The research commands: benchmarks, preference data and fitted heads. All of them read files of rows, and get scores
-//! from [`crate::score`].
+//! The research commands: benchmarks, preference data, and fitted or trained reward models. All of them read files of
+//! rows. This file has the helpers for files and bad rows that they share.
 
+mod classifier;
 mod curate;
 mod decontaminate;
 mod eval;
 mod fit;
-mod flags;
 mod identity;
+mod parallel;
 mod recipe;
-mod stream;
 #[cfg(feature = "train")]
 mod train;
+mod training_args;
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
-use checkpoint::{Checkpoint, ClassifierSettings};
 use clap::Subcommand;
-use engine::text_files;
-use model::Config;
-use prompt::{Padding, Sources};
-use records::{BadRows, Comparison};
+use records::{BadRows, Writer};
 use serde::{Deserialize, Serialize};
 
 /// The research commands.
@@ -32,7 +28,7 @@ pub(crate) enum Command {
     Curate(curate::args::Curate),
     Decontaminate(decontaminate::args::Decontaminate),
     Fit(fit::args::Fit),
-    Recipe(recipe::Recipe),
+    Recipe(recipe::args::Recipe),
     #[cfg(feature = "train")]
     Train(train::args::Train),
 }
@@ -47,61 +43,77 @@ struct InputFile {
 /// Runs a research command.
 pub(crate) fn run(command: &Command) -> Result<ExitCode> {
     match command {
-        Command::Eval(eval) => eval::run(eval),
-        Command::Curate(curate) => curate::run(curate),
-        Command::Decontaminate(decontaminate) => decontaminate::run(decontaminate),
-        Command::Fit(fit) => fit::run(fit),
-        Command::Recipe(recipe) => recipe::run(recipe),
+        Command::Eval(args) => eval::run(args),
+        Command::Curate(args) => curate::run(args),
+        Command::Decontaminate(args) => decontaminate::run(args),
+        Command::Fit(args) => fit::run(args),
+        Command::Recipe(args) => recipe::run(args),
         #[cfg(feature = "train")]
-        Command::Train(train) => train::run(train),
+        Command::Train(args) => train::run(args),
     }
 }
 
 // === impl InputFile ===
 
 impl InputFile {
-    /// Hashes the files.
-    fn of(files: &[PathBuf]) -> Result<Vec<Self>, records::Error> {
-        let source = |file: &PathBuf| Ok(Self { file: file.display().to_string(), sha256: records::sha256(file)? });
-        files.iter().map(source).collect()
+    fn hash_all(paths: &[PathBuf]) -> Result<Vec<Self>> {
+        let hash = |path: &PathBuf| Ok(Self { file: path.display().to_string(), sha256: records::sha256(path)? });
+        paths.iter().map(hash).collect()
     }
 }
 
+// === files ===
+
+/// Refuses an output folder that contains one of the input files, which might be overwritten.
+fn check_inputs_outside<'a>(inputs: impl IntoIterator<Item = &'a PathBuf>, output_folder: &Path) -> Result<()> {
+    // a folder that does not exist has no files
+    let Ok(output_folder) = output_folder.canonicalize() else { return Ok(()) };
+
+    for input in inputs {
+        let is_inside = input.canonicalize().is_ok_and(|path| path.parent() == Some(&output_folder));
+        ensure!(!is_inside, "{} is in the --output folder and might be overwritten", input.display());
+    }
+    Ok(())
+}
+
+/// Replaces a file atomically. It ends with exactly one line end.
+fn write_text(path: &Path, text: &str) -> Result<()> {
+    let mut writer = Writer::create(path)?;
+    writer.line(text.trim_end())?;
+    Ok(writer.finish()?)
+}
+
+/// Replaces a file atomically with indented JSON.
+fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
+    write_text(path, &serde_json::to_string_pretty(value)?)
+}
+
+// === bad rows ===
+
 /// Logs that rows could not be used, and the file that lists them.
-fn warn_of(bad: &BadRows, file: &str) {
-    if let [first, ..] = bad.first() {
-        tracing::warn!("{} rows cannot be used, {file} lists them; the first: {first}", bad.count());
+fn warn_of_bad_rows(bad_rows: &BadRows, list_file: &str) {
+    if let [first, ..] = bad_rows.first() {
+        tracing::warn!("{} rows cannot be used, {list_file} lists them; the first: {first}", bad_rows.count());
     }
 }
 
 /// Fails if no row is a pair, with the reason for the first row.
-fn check_pairs(are_none: bool, bad: &BadRows) -> Result<()> {
-    ensure!(!are_none, "no row is a pair{}", bad.first().first().map_or_else(String::new, |row| format!(": {row}")));
+fn check_has_pairs(has_pairs: bool, bad_rows: &BadRows) -> Result<()> {
+    ensure!(has_pairs, "no row is a pair{}", first_problem(bad_rows));
     Ok(())
 }
 
-/// Returns a hash of a pair's prompt. Pairs with the same prompt are judged together.
-fn prompt_hash(pair: &Comparison) -> u64 {
-    let mut hash = DefaultHasher::new();
-    pair.prompt.iter().for_each(|turn| turn.fields().iter().for_each(|field| field.hash(&mut hash)));
-    hash.finish()
+/// Returns the first bad row as the end of an error message; empty if there is none.
+fn first_problem(bad_rows: &BadRows) -> String {
+    match bad_rows.first() {
+        [first, ..] => format!(": {first}"),
+        [] => String::new(),
+    }
 }
 
-/// Calls `write` with the settings that make a backbone a reward model of transformers.
-fn as_classifier(
-    backbone: &Checkpoint,
-    config: &Config,
-    write: impl FnOnce(ClassifierSettings<'_>) -> Result<(), checkpoint::Error>,
-) -> Result<()> {
-    // scores are computed without padding, so no conversation may end with this token
-    let vocab_size = u32::try_from(config.vocab).ok();
-    let padding = Padding::missing(&Sources { vocab_size, ..text_files(backbone)? })?;
-    let padding = padding
-        .as_ref()
-        .map(|padding| checkpoint::Padding { id: padding.id, new: padding.is_new.then_some(&padding.token) });
-
-    let other_fields: Vec<_> = architecture::head_fields().collect();
-    Ok(write(ClassifierSettings { class: &config.blueprint.class(), other_fields: &other_fields, padding })?)
+/// Returns the exit status of a command that has done its work, except for `failed_rows`.
+fn exit_code(failed_rows: u64) -> ExitCode {
+    if failed_rows == 0 { ExitCode::SUCCESS } else { ExitCode::from(crate::SOME_FAILED) }
 }
 
 /// Formats a share as a percentage.

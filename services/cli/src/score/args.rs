@@ -78,23 +78,3 @@ pub(crate) struct Score {
     #[command(flatten)]
     pub(crate) scorer: ScorerArgs,
 }
-
-// === impl Score ===
-
-#[cfg(feature = "research")]
-impl Score {
-    /// Returns the arguments for raw scores of files, without options.
-    pub(crate) fn of_files(input: Vec<PathBuf>, output: PathBuf, stats: PathBuf, scorer: ScorerArgs) -> Self {
-        Self {
-            input,
-            output,
-            output_kind: OutputKind::Score,
-            normalize: false,
-            step_token: None,
-            with_input: false,
-            columns: Vec::new(),
-            stats: Some(stats),
-            scorer,
-        }
-    }
-}

@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use client::Endpoint;
 use dispatch::Routing;
-use engine::{HostedModel, InProcess, Purpose, ReplicaSpec};
+use engine::{HostedModel, InProcess, ModelSpec, Purpose, ReplicaSpec};
 use gateway::{ServedModel, ServiceLimits, ServiceOptions};
-use model::Output;
+use job::ScoreStats;
 use shard::{Computed, Patience, WorkerOptions};
 
 use crate::args::ScorerArgs;
@@ -21,52 +21,55 @@ const TOO_LONG_HINT: &str =
     "raise --max-length and --max-batch-tokens up to the model's limit, or truncate with --truncate";
 /// The hint for a conversation that exceeds the model's own limit.
 const MODEL_LIMIT_HINT: &str = "that is the model's limit; truncate with --truncate";
+
 /// Time that a step waits for more rows before it runs partly filled. It is short, because someone may wait for the
 /// result.
-const LINGER: Duration = Duration::from_millis(20);
+const STEP_LINGER: Duration = Duration::from_millis(20);
 /// Time to keep retrying while the replica does not respond. A busy machine may need long, and a failed replica reports
 /// its error.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 /// A timeout that is never reached.
-const NEVER: Duration = Duration::from_secs(30 * 24 * 3600);
+const NO_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
+
 /// Maximum size of a message. A row has at most 64 MB.
-const LARGEST: usize = 66 << 20;
+const MAX_MESSAGE_BYTES: usize = 66 << 20;
 /// Memory of a decoded message relative to its size, with the message itself counted twice. Many short turns need this
 /// much.
-const DECODED: usize = 12;
-/// Tokens that nearly every conversation has at least.
-const SHORT: usize = 4;
+const DECODED_SIZE_FACTOR: usize = 12;
+/// Number of tokens that nearly every conversation has at least.
+const MIN_CONVERSATION_TOKENS: usize = 4;
+
 /// Address of the gateway in the in-memory network.
-const ADDRESS: &str = "gateway";
+const GATEWAY_ADDRESS: &str = "gateway";
 
 /// The options of the gateway and the replica. The model's small files have been read, but not its weights.
-pub(super) struct ScorerPlan {
+pub(super) struct ClusterPlan {
     worker: HostedModel,
     gateway: ServiceOptions,
-    longer: &'static str,
+    too_long_hint: &'static str,
 }
 
 /// A running gateway with one replica.
-pub(super) struct LocalCluster {
+pub(crate) struct LocalCluster {
     cluster: InProcess,
+    /// The counters of the work that the replica has done.
     computed: Vec<Arc<Computed>>,
     /// The hint for a conversation that is too long.
-    pub(super) longer: &'static str,
+    pub(super) too_long_hint: &'static str,
 }
 
-// === impl ScorerPlan ===
+// === impl ClusterPlan ===
 
-impl ScorerPlan {
+impl ClusterPlan {
     /// Reads the model's small files and checks the flags.
-    pub(super) fn new(args: &ScorerArgs, output: Output) -> Result<Self> {
-        let budget = args.max_batch_tokens.get();
-        let replica = replica(args)?;
-        let spec = args.spec().with_output(output);
+    pub(super) fn new(args: &ScorerArgs, spec: ModelSpec) -> Result<Self> {
+        let step_tokens = args.max_batch_tokens.get();
+        let replica = replica_spec(args)?;
         let hub = args.hub.options();
         let model = engine::open(&spec, &hub, Purpose::Compute)?;
 
-        let max_length = args.limits.max_length_for(&model.main.config, budget)?;
-        let longer = if max_length < model.main.config.max_positions { TOO_LONG_HINT } else { MODEL_LIMIT_HINT };
+        let max_length = args.limits.max_length_for(&model.main.config, step_tokens)?;
+        let too_long_hint = if max_length < model.main.config.max_positions { TOO_LONG_HINT } else { MODEL_LIMIT_HINT };
         let served = ServedSettings {
             model: spec.source,
             max_length: NonZeroUsize::new(max_length),
@@ -74,16 +77,19 @@ impl ScorerPlan {
         };
 
         let (options, versions) = model.host(&replica, &hub)?;
-        let worker = (WorkerOptions { linger: LINGER, probe: 1, ..options }, versions);
-        Ok(Self { worker, gateway: gateway(model.serve(served.served(budget))?, budget), longer })
+        let worker = (WorkerOptions { linger: STEP_LINGER, probe: 1, ..options }, versions);
+        Ok(Self {
+            worker,
+            gateway: gateway_options(model.serve(served.served(step_tokens))?, step_tokens),
+            too_long_hint,
+        })
     }
 
     /// Adapts the client's options to a gateway without other clients.
-    pub(super) fn options(&self, options: client::Options) -> client::Options {
-        let mut options = client::Options { patience: RETRY_TIMEOUT, ..options };
+    pub(super) fn adapt_client(&self, options: &mut client::Options) {
+        options.patience = RETRY_TIMEOUT;
         options.items = self.gateway.limits.stream_items.get();
         options.reading.model.clear();
-        options
     }
 
     /// Returns the number format of weights and activations.
@@ -96,13 +102,15 @@ impl ScorerPlan {
     pub(super) async fn start(self) -> Result<(LocalCluster, Endpoint)> {
         let (mut cluster, computed) = InProcess::start(vec![vec![self.worker]], self.gateway).await?;
         cluster.ready().await?;
-        let network = cluster.listen(ADDRESS).await?;
-        Ok((LocalCluster { cluster, computed, longer: self.longer }, Endpoint::new("this process", network, ADDRESS)))
+
+        let network = cluster.listen(GATEWAY_ADDRESS).await?;
+        let endpoint = Endpoint::new("this process", network, GATEWAY_ADDRESS);
+        Ok((LocalCluster { cluster, computed, too_long_hint: self.too_long_hint }, endpoint))
     }
 }
 
 /// Returns the replica, which never gives up.
-fn replica(args: &ScorerArgs) -> Result<ReplicaSpec> {
+fn replica_spec(args: &ScorerArgs) -> Result<ReplicaSpec> {
     let settings = ShardSettings {
         model: args.spec().source,
         tensor_parallel: args.tensor_parallel,
@@ -112,27 +120,29 @@ fn replica(args: &ScorerArgs) -> Result<ReplicaSpec> {
         max_batch_tokens: args.max_batch_tokens,
         ..ShardSettings::default()
     };
-    let patience = Patience { step: NEVER, meeting: NEVER, quiesce: NEVER, ..settings.patience };
+
+    let patience = Patience { step: NO_TIMEOUT, meeting: NO_TIMEOUT, quiesce: NO_TIMEOUT, ..settings.patience };
     Ok(ReplicaSpec { patience, ..settings.replica_spec()? })
 }
 
 /// Returns the options of the gateway. Its queue holds enough items for the current and the next step, even if
 /// conversations are short.
-fn gateway(served: ServedModel, budget: usize) -> ServiceOptions {
-    let items = (2 * budget / SHORT).clamp(256, 64 * 1024);
+fn gateway_options(served: ServedModel, step_tokens: usize) -> ServiceOptions {
+    let stream_items = (2 * step_tokens / MIN_CONVERSATION_TOKENS).clamp(256, 64 * 1024);
     let limits = ServiceLimits {
         queue_tokens: u64::MAX / 4,
         queue_conversations: u64::MAX / 4,
-        message: LARGEST,
-        queue_bytes: DECODED * LARGEST,
-        stream_items: NonZeroUsize::new(items).unwrap_or(NonZeroUsize::MIN),
+        message: MAX_MESSAGE_BYTES,
+        queue_bytes: DECODED_SIZE_FACTOR * MAX_MESSAGE_BYTES,
+        stream_items: NonZeroUsize::new(stream_items).unwrap_or(NonZeroUsize::MIN),
         // a single thread keeps the rows in order, and leaves the other cores to the model
         tokenizer_threads: NonZeroUsize::MIN,
         prompt_cache: 0,
         score_cache: 0,
         ..ServiceLimits::default()
     };
-    let routing = Routing { stalled_after: NEVER, ..Routing::default() };
+
+    let routing = Routing { stalled_after: NO_TIMEOUT, ..Routing::default() };
     GatewaySettings { limits, routing, ..GatewaySettings::default() }.options_for(vec![served])
 }
 
@@ -144,16 +154,22 @@ impl LocalCluster {
         self.cluster.failed().await.into()
     }
 
-    /// Returns the number of steps so far, and of the tokens that they computed.
-    pub(super) fn computed(&self) -> (u64, u64) {
-        self.computed.iter().fold((0, 0), |(steps, tokens), replica| {
-            let (more, of_them) = replica.so_far();
-            (steps + more, tokens + of_them)
-        })
+    /// Sets the number of steps so far, and of the tokens that they computed.
+    pub(super) fn report_work(&self, stats: &mut ScoreStats) {
+        let mut total_steps = 0;
+        let mut total_tokens = 0;
+        for counters in &self.computed {
+            let (steps, tokens) = counters.so_far();
+            total_steps += steps;
+            total_tokens += tokens;
+        }
+
+        stats.steps = Some(total_steps);
+        stats.computed_tokens = total_tokens;
     }
 
     /// Stops the replica and waits for it, so that it frees the device.
-    pub(super) async fn leave(self) {
+    pub(super) async fn shut_down(self) {
         if let Err(error) = self.cluster.leave().await {
             tracing::warn!("{error:#}");
         }

@@ -1,116 +1,174 @@
-//! Selects the source of scores: remote gateways, or a gateway with one replica in this process.
+//! The source of scores that the flags select: remote gateways, or a gateway with one replica in this process.
 
-use std::future::pending;
+use std::time::Instant;
 
-use anyhow::{Error, Result, ensure};
+use anyhow::{Result, ensure};
 use client::{Client, Endpoint};
+use engine::ModelSpec;
+use job::{JobRow, JobSummary, RowSink, ScoreSettings, ScoreStats, ScoringJob};
 use model::Output;
+use prompt::Truncate;
+use proto::v1;
 
-use super::local_cluster::{self, LocalCluster};
-use super::{convert, explained};
-use crate::args::{ReadoutArgs, ScorerArgs};
+use super::hints::{explain_client_error, explain_job_error};
+use super::local_cluster::{ClusterPlan, LocalCluster};
+use crate::args::{LimitArgs, ReadoutArgs, ScorerArgs};
 use crate::connection;
 
 /// A checked choice of the source. Nothing has been loaded or connected yet.
 pub(crate) struct ScorerPlan {
+    /// The time at which work on the model began, downloads included.
+    pub(super) created: Instant,
+    /// The settings that a score file records.
+    pub(super) settings: ScoreSettings,
     options: client::Options,
-    scorer: Planned,
+    source: PlannedSource,
 }
 
-enum Planned {
-    LocalCluster(Box<local_cluster::ScorerPlan>),
-    Gateways(Vec<Endpoint>),
+enum PlannedSource {
+    Local(Box<ClusterPlan>),
+    Remote(Vec<Endpoint>),
 }
 
-/// The running source of scores; None inside if it is remote.
-pub(crate) struct Scorer(Option<LocalCluster>);
+/// The running source of scores.
+pub(crate) enum Scorer {
+    Local(Box<LocalCluster>),
+    Remote,
+}
 
 // === impl ScorerPlan ===
 
 impl ScorerPlan {
-    /// Reads the files that the flags name, and checks the flags.
-    pub(crate) fn new(args: &ScorerArgs, output: Output) -> Result<Self> {
-        let options = client::Options {
-            reading: convert::options(args.model.as_deref(), &args.limits),
+    /// Checks the flags, and reads the files that they name. A gateway is asked for the model `spec.source`.
+    pub(crate) fn new(args: &ScorerArgs, spec: ModelSpec) -> Result<Self> {
+        let created = Instant::now();
+        let settings = ScoreSettings {
+            max_length: args.limits.max_length.map(usize::from),
+            truncate: args.limits.truncation(),
+            strict_special_tokens: args.limits.strict_special_tokens,
+            normalize: false,
+            step_token: None,
+        };
+        let mut options = client::Options {
+            reading: request_options(&spec.source, &args.limits),
             tenant: args.remote.tenant.clone(),
             timeout: args.remote.timeout,
             patience: args.remote.retry_for,
-            features: output == Output::Features,
+            features: spec.readout.output == Output::Features,
             mixed_versions: args.remote.mixed_versions,
             ..client::Options::default()
         };
-        if args.remote.is_wanted() {
+
+        let source = if args.remote.is_wanted() {
             ensure!(
                 args.readout == ReadoutArgs::default(),
                 "--reward-head, --score-label and --bos cannot be used with --endpoint: set them where the model is served"
             );
-            let scorer = Planned::Gateways(args.remote.gateways().endpoints()?);
-            return Ok(Self { options, scorer });
-        }
-        let plan = local_cluster::ScorerPlan::new(args, output)?;
-        Ok(Self { options: plan.options(options), scorer: Planned::LocalCluster(Box::new(plan)) })
+            PlannedSource::Remote(args.remote.gateways().endpoints()?)
+        } else {
+            let cluster = ClusterPlan::new(args, spec)?;
+            cluster.adapt_client(&mut options);
+            PlannedSource::Local(Box::new(cluster))
+        };
+
+        Ok(Self { created, settings, options, source })
     }
 
     /// Normalizes scores if `normalize` is true, and reads scores after each `step_token`.
-    pub(crate) fn with_options(mut self, normalize: bool, step_token: Option<&str>) -> Self {
+    pub(super) fn with_options(mut self, normalize: bool, step_token: Option<&str>) -> Self {
+        self.settings.normalize = normalize;
+        self.settings.step_token = step_token.map(str::to_owned);
         self.options.reading.normalize = normalize;
         self.options.reading.step_token = step_token.unwrap_or_default().to_owned();
         self
     }
 
+    /// Returns the kind of values that the model computes.
+    pub(super) fn output(&self) -> v1::Output {
+        if self.options.features { v1::Output::Features } else { v1::Output::Score }
+    }
+
+    pub(super) fn accepts_mixed_versions(&self) -> bool {
+        self.options.mixed_versions
+    }
+
     /// Returns the number format of the model, if it runs in this process.
     #[cfg_attr(not(feature = "research"), expect(dead_code, reason = "only `assay eval` records it"))]
     pub(crate) fn dtype(&self) -> Option<String> {
-        match &self.scorer {
-            Planned::LocalCluster(plan) => plan.dtype(),
-            Planned::Gateways(_) => None,
+        match &self.source {
+            PlannedSource::Local(cluster) => cluster.dtype(),
+            PlannedSource::Remote(_) => None,
         }
     }
 
     /// Loads the model if it runs in this process, and connects to the gateway.
     pub(crate) async fn connect(self) -> Result<(Client, Scorer)> {
-        let (endpoints, local_cluster) = match self.scorer {
-            Planned::Gateways(endpoints) => (endpoints, None),
-            Planned::LocalCluster(plan) => {
-                let (local_cluster, endpoint) = plan.start().await?;
-                (vec![endpoint], Some(local_cluster))
+        let (endpoints, scorer) = match self.source {
+            PlannedSource::Remote(endpoints) => (endpoints, Scorer::Remote),
+            PlannedSource::Local(plan) => {
+                let (cluster, endpoint) = plan.start().await?;
+                (vec![endpoint], Scorer::Local(Box::new(cluster)))
             }
         };
-        Ok((Client::connect(endpoints, self.options).await.map_err(explained)?, Scorer(local_cluster)))
+
+        let client = Client::connect(endpoints, self.options).await.map_err(explain_client_error)?;
+        Ok((client, scorer))
+    }
+}
+
+/// Returns the options of a request in the protocol.
+fn request_options(model: &str, limits: &LimitArgs) -> v1::Options {
+    let truncation = match limits.truncate() {
+        Truncate::None => v1::Truncation::None,
+        Truncate::Left => v1::Truncation::Left,
+        Truncate::Right => v1::Truncation::Right,
+    };
+
+    v1::Options {
+        model: model.to_owned(),
+        max_length: limits.max_length.map_or(0, |length| u32::try_from(length.get()).unwrap_or(u32::MAX)),
+        truncation: truncation.into(),
+        strict_special_tokens: limits.strict_special_tokens,
+        ..v1::Options::default()
     }
 }
 
 // === impl Scorer ===
 
 impl Scorer {
-    /// True if a remote gateway computes the scores.
-    pub(crate) fn is_remote(&self) -> bool {
-        self.0.is_none()
-    }
-
-    /// Returns the hint for a conversation that is too long.
-    pub(crate) fn longer(&self) -> &'static str {
-        self.0.as_ref().map_or(connection::TOO_LONG_HINT, |local_cluster| local_cluster.longer)
-    }
-
-    /// Waits until the model in this process has failed, and returns the error. The client reports the errors of remote
-    /// gateways.
-    pub(crate) async fn failed(&mut self) -> Error {
-        match &mut self.0 {
-            Some(local_cluster) => local_cluster.failed().await,
-            None => pending().await,
+    /// Scores all rows and passes them to `sink`. Ends early if the model in this process fails.
+    pub(crate) async fn run<T: Send + 'static>(
+        &mut self,
+        client: Client,
+        rows: impl Iterator<Item = JobRow<T>> + Send + 'static,
+        sink: &mut impl RowSink<Tag = T>,
+    ) -> Result<JobSummary> {
+        match self {
+            Self::Remote => {
+                ScoringJob::new(client, connection::TOO_LONG_HINT).run(rows, sink).await.map_err(explain_job_error)
+            }
+            Self::Local(cluster) => {
+                let job = ScoringJob::new(client, cluster.too_long_hint);
+                tokio::select! {
+                    result = job.run(rows, sink) => result.map_err(explain_job_error),
+                    error = cluster.failed() => Err(error),
+                }
+            }
         }
     }
 
-    /// Returns the number of steps of this process, and of the tokens that they computed.
-    pub(crate) fn computed(&self) -> Option<(u64, u64)> {
-        self.0.as_ref().map(LocalCluster::computed)
+    /// Fills in the stats that only this source knows.
+    pub(super) fn complete_stats(&self, stats: &mut ScoreStats, summary: JobSummary) {
+        match self {
+            Self::Remote => stats.resent = Some(summary.resent),
+            Self::Local(cluster) => cluster.report_work(stats),
+        }
     }
 
-    /// Stops the model and waits for it, so that it frees the device.
-    pub(crate) async fn leave(self) {
-        if let Some(local_cluster) = self.0 {
-            local_cluster.leave().await;
+    /// Stops a model in this process and waits until it has freed its device. After a failure this may wait forever.
+    pub(crate) async fn shut_down(self) {
+        if let Self::Local(cluster) = self {
+            cluster.shut_down().await;
         }
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct Curate {
 // === impl Curate ===
 
 impl Curate {
-    /// True if a model or a gateway can compute scores.
+    /// Returns true if a model or a gateway can compute scores.
     pub(crate) fn has_scorer(&self) -> bool {
         self.scorer.model.is_some() || self.scorer.remote.is_wanted()
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use records::BadRows;
 use serde::Serialize;
 
-use crate::research::warn_of;
-use crate::screen::{shown, table};
+use crate::research::warn_of_bad_rows;
+use crate::screen;
 
 /// The contents of manifest.json. The same recipe and files give the same manifest.
 #[derive(Debug, Default, Serialize)]
@@ -26,7 +26,8 @@ pub(super) struct Manifest {
     /// Pairs of all sources before and after each step.
     pub(super) steps: Vec<StageCounts>,
     /// Pairs in the output, by source.
-    pub(super) kept: BTreeMap<String, usize>,
+    #[serde(rename = "kept")]
+    pub(super) pairs_by_source: BTreeMap<String, usize>,
     /// SHA-256 of pairs.jsonl.
     pub(super) pairs: String,
     /// Pairs that the reward model could not score; they are left out.
@@ -53,25 +54,27 @@ pub(super) struct StageCounts {
 impl Manifest {
     /// Formats the counts as tables.
     pub(super) fn text(&self) -> String {
-        let mut stages = table(&["STAGE", "IN", "OUT", "PUBLISHED"], &[1, 2, 3]);
+        let mut stages = screen::table(&["STAGE", "IN", "OUT", "PUBLISHED"], &[1, 2, 3]);
         for StageCounts { name, before, after, published } in self.sources.iter().chain(&self.steps) {
             let published = published.map_or_else(|| "-".to_owned(), |count| count.to_string());
             stages.add_row([name.clone(), before.to_string(), after.to_string(), published]);
         }
-        let mut kept = table(&["SOURCE", "PAIRS"], &[1]);
-        for (source, pairs) in &self.kept {
-            kept.add_row([source.clone(), pairs.to_string()]);
+
+        let mut sources = screen::table(&["SOURCE", "PAIRS"], &[1]);
+        for (source, pairs) in &self.pairs_by_source {
+            sources.add_row([source.clone(), pairs.to_string()]);
         }
-        format!("{}\n{}", shown(&stages), shown(&kept))
+
+        format!("{}\n{}", screen::shown(&stages), screen::shown(&sources))
     }
 
-    /// Records the unreadable rows and logs warnings. Returns false if rows or pairs are missing from the dataset.
-    pub(super) fn close(&mut self, bad: BadRows) -> bool {
-        warn_of(&bad, "manifest.json");
-        self.bad_rows = bad;
+    /// Warns of rows and pairs that are missing from the dataset, and of counts that differ from published ones.
+    pub(super) fn log_warnings(&self) {
+        warn_of_bad_rows(&self.bad_rows, "manifest.json");
         if self.unscored > 0 {
             tracing::warn!("{} pairs could not be scored, and are left out", self.unscored);
         }
+
         // published counts apply only if the sources match
         if self.sources.iter().all(StageCounts::is_as_published) {
             for StageCounts { name, after, published, .. } in self.steps.iter().filter(|step| !step.is_as_published()) {
@@ -79,7 +82,6 @@ impl Manifest {
                 tracing::warn!("{name} leaves {after} pairs, but {published} were published for the same sources");
             }
         }
-        self.bad_rows.count() == 0 && self.unscored == 0
     }
 }
 

@@ -6,137 +6,157 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use engine::Purpose;
-use model::Output;
-use proto::v1::{Model, Status};
-use records::{BadRow, Row, Rows, Writer};
-use serde_json::Value;
+use job::{ScoreLine, ScoreLines, ScoreStats};
+use records::{BadRow, Writer};
 
 use crate::args::ScorerArgs;
-use crate::connection;
-use crate::resume::renew;
-use crate::score::ScorerPlan;
-use crate::score::args::Score;
+use crate::score::{self, ScorerPlan};
 
-/// The scores of the chosen and the rejected response; None if the model cannot score them.
-type Both = Option<[f64; 2]>;
+/// The scores of the chosen and the rejected response; `None` if the model cannot score the pair.
+type PairScores = Option<[f64; 2]>;
 
-/// The scores by the id of the pair.
-pub(super) type PairScores = HashMap<u128, Both>;
-
-/// A file of scores, and the temporary files beside it.
-pub(super) struct Files {
+/// A file of scores, and the files beside it.
+pub(super) struct PairScoreFiles {
     scores: PathBuf,
-    /// Pairs without scores, the input of `assay score`.
-    pub(super) missing: PathBuf,
-    /// The output of `assay score`.
-    new: PathBuf,
-    /// The `--stats` of that run.
-    new_stats: PathBuf,
-    /// The stats of the existing scores, which have the model's fingerprint.
+    /// The stats of the job that computed the scores. They have the fingerprint of its model.
     stats: PathBuf,
+    /// The pairs without scores: the input of the next job.
+    pub(super) missing_pairs: PathBuf,
+    /// The output of that job, until it is added to `scores`.
+    new_scores: PathBuf,
+    new_stats: PathBuf,
 }
 
-// === impl Files ===
+/// A line whose result will not change in another run.
+struct FinalScores {
+    pair_id: u128,
+    scores: PairScores,
+}
 
-impl Files {
+/// The fingerprints of a model.
+struct ModelFingerprints {
+    current: String,
+    /// The fingerprints that earlier kernels gave to the same weights.
+    earlier: Vec<String>,
+}
+
+// === impl PairScoreFiles ===
+
+impl PairScoreFiles {
     pub(super) fn new(scores: PathBuf) -> Self {
-        let [missing, new, new_stats, stats] =
-            ["missing.jsonl", "new.jsonl", "new.stats.json", "stats.json"].map(|name| scores.with_extension(name));
-        Self { scores, missing, new, new_stats, stats }
+        Self {
+            stats: scores.with_extension("stats.json"),
+            missing_pairs: scores.with_extension("missing.jsonl"),
+            new_scores: scores.with_extension("new.jsonl"),
+            new_stats: scores.with_extension("new.stats.json"),
+            scores,
+        }
     }
 
-    /// Returns the fingerprint of the model that computed the scores; None if it is unknown.
+    /// Returns the fingerprint of the model that computed the scores; `None` if it is unknown.
     pub(super) fn fingerprint(&self) -> Option<String> {
-        let stats: Value = serde_json::from_slice(&fs::read(&self.stats).ok()?).ok()?;
-        stats["fingerprint"].as_str().filter(|fingerprint| !fingerprint.is_empty()).map(str::to_owned)
+        ScoreStats::read_fingerprint(&self.stats).ok().filter(|fingerprint| !fingerprint.is_empty())
     }
 
-    /// Refuses existing scores if they come from another model than `scorer`.
-    pub(super) fn check(&self, scorer: &ScorerArgs) -> Result<()> {
+    /// Refuses existing scores if they come from another model than `scorer` selects.
+    pub(super) fn check_model(&self, scorer: &ScorerArgs) -> Result<()> {
         if !self.scores.exists() || scorer.remote.mixed_versions {
             return Ok(());
         }
-        let (known, (wanted, earlier)) = (self.fingerprint(), fingerprints(scorer)?);
-        let whose = match known {
-            Some(mut known) => {
-                renew(&mut known, &wanted, &earlier);
-                if known == wanted {
+
+        let ModelFingerprints { current, earlier } = model_fingerprints(scorer)?;
+        let problem = match self.fingerprint() {
+            Some(mut stored) => {
+                job::upgrade_fingerprint(&mut stored, &current, &earlier);
+                if stored == current {
                     return Ok(());
                 }
-                format!("are from another model: their fingerprint is {known}, expected {wanted}")
+                format!("are from another model: their fingerprint is {stored}, expected {current}")
             }
             None => format!("may be from another model: {} does not record their fingerprint", self.stats.display()),
         };
+
         bail!(
-            "the scores in {} {whose}; remove that file to recompute them, or run without a model to use them",
+            "the scores in {} {problem}; remove that file to recompute them, or run without a model to use them",
             self.scores.display()
         )
     }
 
-    /// Reads all scores.
-    pub(super) fn read(&self) -> Result<PairScores> {
-        let mut scores = PairScores::new();
-        if self.scores.exists() {
-            each(&self.scores, |_, id, both| {
-                scores.insert(id, both);
-                Ok(())
-            })?;
+    /// Reads all scores, by the id of their pair.
+    pub(super) fn read(&self) -> Result<HashMap<u128, PairScores>> {
+        let mut scores_by_id = HashMap::new();
+        if !self.scores.exists() {
+            return Ok(scores_by_id);
         }
-        Ok(scores)
+
+        for line in ScoreLines::open(&self.scores)? {
+            if let Some(FinalScores { pair_id, scores }) = final_scores(&line?)? {
+                scores_by_id.insert(pair_id, scores);
+            }
+        }
+        Ok(scores_by_id)
     }
 
-    /// Computes the missing scores and adds them to the file. If it is interrupted, the next call continues.
-    pub(super) fn complete(&self, scorer: &ScorerArgs) -> Result<()> {
-        let [input, output, stats] = [&self.missing, &self.new, &self.new_stats].map(PathBuf::clone);
-        crate::score::run(&Score::of_files(vec![input], output, stats, scorer.clone()))?;
-        let mut writer = Writer::create(&self.scores)?;
-        for file in [&self.scores, &self.new].into_iter().filter(|file| file.exists()) {
-            each(file, |row, _, _| Ok(writer.line(row.text())?))?;
+    /// Scores the missing pairs and adds them to the file. If it is interrupted, the next call continues.
+    pub(super) fn score_missing(&self, scorer: &ScorerArgs) -> Result<()> {
+        score::block_on(async {
+            let plan = ScorerPlan::new(scorer, scorer.spec())?;
+            score::score_files(plan, vec![self.missing_pairs.clone()], &self.new_scores, &self.new_stats).await
+        })?;
+
+        let mut merged = Writer::create(&self.scores)?;
+        for file in [&self.scores, &self.new_scores] {
+            if file.exists() {
+                copy_final_scores(file, &mut merged)?;
+            }
         }
         fs::rename(&self.new_stats, &self.stats).context("cannot record which model computed the scores")?;
-        writer.finish()?;
-        [&self.missing, &self.new]
-            .into_iter()
-            .try_for_each(fs::remove_file)
-            .context("cannot remove the temporary files")
+        merged.finish()?;
+
+        for file in [&self.missing_pairs, &self.new_scores] {
+            fs::remove_file(file).context("cannot remove the temporary files")?;
+        }
+        Ok(())
     }
 }
 
-/// Returns the fingerprint of the selected model, and those that earlier kernels gave to its weights. Does not load them.
-fn fingerprints(scorer: &ScorerArgs) -> Result<(String, Vec<String>)> {
+/// Returns the fingerprints of the selected model, without loading its weights.
+fn model_fingerprints(scorer: &ScorerArgs) -> Result<ModelFingerprints> {
     if scorer.remote.is_wanted() {
-        let plan = ScorerPlan::new(scorer, Output::Score)?;
-        let (client, _) = connection::runtime()?.block_on(plan.connect())?;
-        let Model { fingerprint, earlier_fingerprints, .. } = client.model().clone();
-        return Ok((fingerprint, earlier_fingerprints));
+        let plan = ScorerPlan::new(scorer, scorer.spec())?;
+        let (client, _) = score::block_on(plan.connect())?;
+        let model = client.model().clone();
+        return Ok(ModelFingerprints { current: model.fingerprint, earlier: model.earlier_fingerprints });
     }
-    let (ranks, budget) = (scorer.tensor_parallel, scorer.max_batch_tokens.get());
-    let computes = scorer.compute.computes(ranks, budget)?;
-    let identity =
-        engine::open(&scorer.spec(), &scorer.hub.options(), Purpose::Compute)?.identity(&computes, ranks.get())?;
+
+    let ranks = scorer.tensor_parallel;
+    let computes = scorer.compute.computes(ranks, scorer.max_batch_tokens.get())?;
+    let model = engine::open(&scorer.spec(), &scorer.hub.options(), Purpose::Compute)?;
+    let identity = model.identity(&computes, ranks.get())?;
+
     let earlier = identity.fingerprints.earlier_of(&identity.replica);
-    Ok((identity.replica, earlier))
+    Ok(ModelFingerprints { current: identity.replica, earlier })
 }
 
-/// Calls `visit` for each final score of a file. Skips temporary failures.
-fn each(file: &Path, mut visit: impl FnMut(&Row, u128, Both) -> Result<()>) -> Result<()> {
-    for row in Rows::open(file)? {
-        let row = row??;
-        if let Some((id, both)) = read(&row)? {
-            visit(&row, id, both)?;
+/// Copies the lines of a score file, except those with temporary failures.
+fn copy_final_scores(file: &Path, writer: &mut Writer) -> Result<()> {
+    for line in ScoreLines::open(file)? {
+        let line = line?;
+        if final_scores(&line)?.is_some() {
+            writer.line(line.row().text())?;
         }
     }
     Ok(())
 }
 
-/// Parses the id and the scores of a row. Returns None for a temporary failure, which is tried again.
-fn read(row: &Row) -> Result<Option<(u128, Both)>, BadRow> {
-    let id = u128::from_str_radix(&row.need::<String>("id")?, 16).map_err(|_| row.bad("id is not a valid pair id"))?;
-    let status: Vec<String> = row.get("status")?.unwrap_or_default();
-    let passing = [Status::Unavailable, Status::DeadlineExceeded].map(Status::word);
-    if status.iter().any(|status| passing.contains(status)) {
+/// Reads a line. Returns `None` for a temporary failure, so that its pair counts as missing.
+fn final_scores(line: &ScoreLine) -> Result<Option<FinalScores>, BadRow> {
+    let id: String = line.id()?;
+    let pair_id = u128::from_str_radix(&id, 16).map_err(|_| line.row().bad("id is not a valid pair id"))?;
+    if line.has_temporary_failure()? {
         return Ok(None);
     }
-    let [chosen, rejected] = row.need::<[Option<f64>; 2]>("scores")?;
-    Ok(Some((id, chosen.zip(rejected).map(<[f64; 2]>::from))))
+
+    let [chosen, rejected] = line.pair_scores()?;
+    Ok(Some(FinalScores { pair_id, scores: chosen.zip(rejected).map(<[f64; 2]>::from) }))
 }

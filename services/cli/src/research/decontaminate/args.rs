@@ -43,7 +43,7 @@ pub(crate) struct Decontaminate {
     pub(crate) ngram: NonZeroUsize,
 
     /// Remove a row only if the shared words cover more than this share of the evaluation prompt, from 0 to 1
-    #[arg(long, value_name = "PART", default_value = "0", value_parser = part)]
+    #[arg(long, value_name = "PART", default_value = "0", value_parser = parse_share)]
     pub(crate) covered: f64,
 
     /// Column of the training data with the prompt, as text or messages; a dot selects a field of an object [default:
@@ -68,7 +68,7 @@ impl Decontaminate {
     }
 }
 
-fn part(text: &str) -> Result<f64, String> {
-    let part = text.parse().ok().filter(|part| (0.0..1.0).contains(part));
-    part.ok_or_else(|| "expected a number from 0 up to 1".to_owned())
+fn parse_share(text: &str) -> Result<f64, String> {
+    let share = text.parse().ok().filter(|share| (0.0..1.0).contains(share));
+    share.ok_or_else(|| "expected a number from 0 up to 1".to_owned())
 }

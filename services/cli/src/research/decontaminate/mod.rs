@@ -2,140 +2,128 @@
 //! matches.
 
 pub(crate) mod args;
+mod prompts;
 mod report;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, bail};
-use curate::{Contamination, ContaminationRule, Prompts, Searcher, first_turn};
-use records::{BadRow, BadRows, Row, RowLocation, Rows, Unparsed, Writer};
+use anyhow::{Context as _, Result};
+use curate::{Contamination, Searcher, first_turn};
+use records::{BadRow, BadRows, Row, Unparsed, Writer};
 
 use self::args::Decontaminate as Args;
-use self::report::{Counts, DecontaminationReport, Matches};
-use super::{stream, warn_of};
+pub(super) use self::prompts::EvaluationPrompts;
+use self::report::{DecontaminationReport, FileCounts, MatchesLine};
+use super::{check_inputs_outside, exit_code, parallel, warn_of_bad_rows};
 use crate::{screen, sources};
 
-/// The prompts of all evaluation sets, and their locations.
-pub(crate) struct EvaluationPrompts {
-    pub(crate) prompts: Prompts,
-    places: Vec<RowLocation>,
+/// The output files, and the report on the rows that were written to them.
+struct DecontaminationOutput {
+    clean_file: Writer,
+    removed_file: Writer,
+    matches_file: Writer,
+    report_file: Writer,
+    report: DecontaminationReport,
 }
 
-/// The output files.
-struct DecontaminationFiles {
-    clean: Writer,
-    removed: Writer,
-    matches: Writer,
-    report: Writer,
+/// A training row, and its matches in the evaluation sets if it has any.
+struct SearchedRow {
+    row: Row,
+    contamination: Option<Contamination>,
 }
-
-/// A row, and its match with the evaluation sets if there is one.
-type Judged = Result<(Row, Option<Contamination>), BadRow>;
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let hub = args.hub.options();
-    let (training, against) = (sources::files(&args.training, &hub)?, sources::files(&args.against, &hub)?);
-    stream::check(training.iter().chain(&against), &args.output)?;
-    let mut bad = BadRows::default();
-    let evaluation = EvaluationPrompts::read(&against, args.against_column.as_deref(), args.rule(), &mut bad)?;
-    let (short, ngram) = (evaluation.prompts.too_short(), args.ngram);
-    if short > 0 {
+    let training_files = sources::files(&args.training, &hub)?;
+    let evaluation_files = sources::files(&args.against, &hub)?;
+    check_inputs_outside(training_files.iter().chain(&evaluation_files), &args.output)?;
+
+    let mut bad_rows = BadRows::default();
+    let evaluation =
+        EvaluationPrompts::read(&evaluation_files, args.against_column.as_deref(), args.rule(), &mut bad_rows)?;
+    let short_prompts = evaluation.prompts.too_short();
+    if short_prompts > 0 {
         tracing::warn!(
-            "{short} evaluation prompts have fewer than {ngram} words: rows that contain them are kept (--ngram)"
+            "{short_prompts} evaluation prompts have fewer than {} words: rows that contain them are kept (--ngram)",
+            args.ngram
         );
     }
-    let mut report = DecontaminationReport::new(args, evaluation.places.len(), bad);
-    let mut output = DecontaminationFiles::create(&args.output)?;
-    for path in &training {
-        let mut counts = Counts { file: path.display().to_string(), ..Counts::default() };
-        let judge = |searcher: &mut Searcher, row: Unparsed| judge(searcher, row, args.column.as_deref());
-        let take = |judged| output.take(judged, &evaluation.places, &mut counts, &mut report);
-        stream::each(path, || evaluation.prompts.searcher(), judge, take)?;
-        report.training.push(counts);
+
+    let report = DecontaminationReport::new(args, evaluation.places.len(), bad_rows);
+    let mut output = DecontaminationOutput::create(&args.output, report)?;
+    for path in &training_files {
+        output.add_file(path, args.column.as_deref(), &evaluation)?;
     }
-    output.finish(&report)?;
+    let report = output.finish()?;
+
     screen::print(&report.text(&evaluation.places))?;
-    warn_of(&report.bad_rows, "report.json");
-    Ok(ExitCode::from(if report.bad_rows.count() > 0 { crate::SOME_FAILED } else { 0 }))
+    warn_of_bad_rows(&report.bad_rows, "report.json");
+    Ok(exit_code(report.bad_rows.count()))
 }
 
-fn judge(searcher: &mut Searcher, row: Unparsed, column: Option<&str>) -> Judged {
+fn search_row(searcher: &mut Searcher, row: Unparsed, column: Option<&str>) -> Result<SearchedRow, BadRow> {
     let row = row.parse()?;
-    let found = searcher.search(&first_turn(&row, column)?);
-    Ok((row, found))
+    let contamination = searcher.search(&first_turn(&row, column)?);
+    Ok(SearchedRow { row, contamination })
 }
 
-// === impl EvaluationPrompts ===
+// === impl DecontaminationOutput ===
 
-impl EvaluationPrompts {
-    pub(crate) fn read(
-        files: &[PathBuf],
-        column: Option<&str>,
-        rule: ContaminationRule,
-        bad: &mut BadRows,
-    ) -> Result<Self> {
-        let (mut prompts, mut places) = (Vec::new(), Vec::new());
-        for row in Rows::chain_files(files.iter().map(|path| Rows::open(path))) {
-            let place = row.place().clone();
-            match row.parse().and_then(|row| first_turn(&row, column)) {
-                Ok(prompt) => {
-                    prompts.push(prompt);
-                    places.push(place);
-                }
-                Err(row) => bad.add(row),
-            }
-        }
-        match bad.first() {
-            [first, ..] if prompts.is_empty() => bail!("the evaluation sets have no prompts; the first row: {first}"),
-            [] if prompts.is_empty() => bail!("the evaluation sets are empty"),
-            _ => Ok(Self { prompts: Prompts::new(rule, prompts), places }),
-        }
-    }
-}
-
-// === impl DecontaminationFiles ===
-
-impl DecontaminationFiles {
-    fn create(folder: &Path) -> Result<Self> {
+impl DecontaminationOutput {
+    fn create(folder: &Path, report: DecontaminationReport) -> Result<Self> {
         fs::create_dir_all(folder).with_context(|| format!("cannot write {}", folder.display()))?;
-        let create = |name: &str| Writer::create(&folder.join(name));
-        let (clean, removed) = (create("clean.jsonl")?, create("removed.jsonl")?);
-        Ok(Self { clean, removed, matches: create("matches.jsonl")?, report: create("report.json")? })
+
+        Ok(Self {
+            clean_file: Writer::create(&folder.join("clean.jsonl"))?,
+            removed_file: Writer::create(&folder.join("removed.jsonl"))?,
+            matches_file: Writer::create(&folder.join("matches.jsonl"))?,
+            report_file: Writer::create(&folder.join("report.json"))?,
+            report,
+        })
     }
 
-    fn take(
-        &mut self,
-        judged: Judged,
-        places: &[RowLocation],
-        counts: &mut Counts,
-        report: &mut DecontaminationReport,
-    ) -> Result<()> {
-        counts.rows += 1;
-        match judged {
-            Ok((row, None)) => {
-                counts.clean += 1;
-                self.clean.line(row.text())?;
+    /// Sorts the rows of a training file into clean and removed ones.
+    fn add_file(&mut self, path: &Path, column: Option<&str>, evaluation: &EvaluationPrompts) -> Result<()> {
+        let mut counts = FileCounts { file: path.display().to_string(), ..FileCounts::default() };
+        let new_searcher = || evaluation.prompts.searcher();
+        let search = |searcher: &mut Searcher, row: Unparsed| search_row(searcher, row, column);
+
+        parallel::map_rows_with_state(path, new_searcher, search, |searched| {
+            counts.rows += 1;
+            match searched {
+                Ok(SearchedRow { row, contamination: None }) => {
+                    counts.clean += 1;
+                    self.clean_file.line(row.text())?;
+                }
+                Ok(SearchedRow { row, contamination: Some(contamination) }) => {
+                    counts.removed += 1;
+                    self.removed_file.line(row.text())?;
+                    let matches = MatchesLine::new(row.place(), &contamination, &evaluation.places);
+                    self.matches_file.line(&serde_json::to_string(&matches)?)?;
+                    self.report.count_best_match(contamination);
+                }
+                Err(bad_row) => {
+                    counts.bad += 1;
+                    self.report.bad_rows.add(bad_row);
+                }
             }
-            Ok((row, Some(found))) => {
-                counts.removed += 1;
-                self.removed.line(row.text())?;
-                self.matches.line(&serde_json::to_string(&Matches::new(row.place(), &found, places))?)?;
-                report.count(found);
-            }
-            Err(row) => {
-                counts.bad += 1;
-                report.bad_rows.add(row);
-            }
-        }
+            Ok(())
+        })?;
+
+        self.report.training.push(counts);
         Ok(())
     }
 
-    fn finish(mut self, report: &DecontaminationReport) -> Result<()> {
-        self.report.line(&serde_json::to_string_pretty(report)?)?;
-        let files = [self.clean, self.removed, self.matches, self.report];
-        files.into_iter().try_for_each(|file| Ok(file.finish()?))
+    /// Completes all files, and returns the report.
+    fn finish(mut self) -> Result<DecontaminationReport> {
+        self.report_file.line(&serde_json::to_string_pretty(&self.report)?)?;
+
+        for file in [self.clean_file, self.removed_file, self.matches_file, self.report_file] {
+            file.finish()?;
+        }
+        Ok(self.report)
     }
 }

@@ -33,7 +33,7 @@ use crate::args::ScorerArgs;
 )]
 pub(crate) struct Eval {
     /// Benchmark that defines the format of the rows and the rules; `pairs` is for your own rows
-    #[arg(value_name = "BENCHMARK", value_parser = benchmarks(), required_unless_present_any = ["offline_scores", "compare"])]
+    #[arg(value_name = "BENCHMARK", value_parser = benchmark_names(), required_unless_present_any = ["offline_scores", "compare"])]
     benchmark: Option<String>,
 
     /// Files with the benchmark's rows; several files count as one benchmark
@@ -71,7 +71,7 @@ pub(crate) struct Eval {
     pub(crate) scorer: ScorerArgs,
 }
 
-fn benchmarks() -> PossibleValuesParser {
+fn benchmark_names() -> PossibleValuesParser {
     PossibleValuesParser::new(BENCHMARKS.iter().map(|benchmark| benchmark.name).chain([PROCESSBENCH]))
 }
 
@@ -84,7 +84,7 @@ impl Eval {
     }
 
     /// Returns true for ProcessBench, whose rows are solutions in steps.
-    pub(crate) fn finds_steps(&self) -> bool {
+    pub(crate) fn is_processbench(&self) -> bool {
         self.benchmark.as_deref() == Some(PROCESSBENCH)
     }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
 use evaluate::{Benchmark, ComparisonItem, ComparisonReader};
-use records::{BadRow, BadRows, Columns, Error, Row, Rows, Unparsed};
+use records::{BadRow, BadRows, Columns, Row, Rows, Unparsed};
 
 use super::args::Eval;
 use crate::research::InputFile;
@@ -12,7 +12,7 @@ use crate::sources;
 
 /// The files of a benchmark.
 #[derive(Debug, Clone)]
-pub(super) struct Data {
+pub(super) struct BenchmarkData {
     pub(super) benchmark: &'static Benchmark,
     columns: Columns,
     files: Vec<PathBuf>,
@@ -21,19 +21,21 @@ pub(super) struct Data {
 /// The result of a first pass over the rows.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    pub(super) items: u64,
-    /// Rows that the benchmark excludes.
+    /// Number of comparisons that can be scored.
+    pub(super) comparisons: u64,
+    /// Number of rows that the benchmark excludes.
     pub(super) left_out: u64,
     /// Rows that cannot be used, and rows that are scored although they look wrong.
-    pub(super) bad: BadRows,
+    pub(super) bad_rows: BadRows,
 }
 
 /// The rows of several files. A file that cannot be read yields an error in place of a row.
 type AllRows = Box<dyn Iterator<Item = Result<Row, BadRow>> + Send>;
 
-// === impl Data ===
+// === impl BenchmarkData ===
 
-impl Data {
+impl BenchmarkData {
+    /// Finds the files that the flags name.
     pub(super) fn new(args: &Eval, benchmark: &'static Benchmark) -> Result<Self> {
         let columns = args.columns();
         ensure!(
@@ -41,43 +43,45 @@ impl Data {
             "{} has fixed column names: column flags apply only to `assay eval pairs`",
             benchmark.title
         );
+
         let files = sources::files(&args.files, &args.scorer.hub.options())?;
         if let Some(pipe) = files.iter().find(|file| !file.is_file()) {
             bail!("{} is not a regular file: a benchmark must be read several times", pipe.display());
         }
+
         Ok(Self { benchmark, columns, files })
     }
 
     /// Returns the comparisons in order.
     pub(super) fn items(&self) -> ComparisonReader<AllRows> {
         let files = self.files.clone().into_iter().map(|file| Rows::open(&file));
-        ComparisonReader::new(
-            Box::new(Rows::chain_files(files).map(Unparsed::parse)),
-            self.benchmark,
-            self.columns.clone(),
-        )
+        let rows = Rows::chain_files(files).map(Unparsed::parse);
+        ComparisonReader::new(Box::new(rows), self.benchmark, self.columns.clone())
     }
 
     /// Reads all rows once, to report problems before a model is loaded.
     pub(super) fn survey(&self) -> Survey {
-        let (mut items, mut survey) = (self.items(), Survey::default());
+        let mut survey = Survey::default();
+        let mut items = self.items();
+
         for item in items.by_ref() {
             match item {
                 Ok(ComparisonItem { place, comparison, .. }) => {
-                    survey.items += 1;
+                    survey.comparisons += 1;
                     if let Some(doubt) = comparison.doubt() {
-                        survey.bad.add(BadRow { place, problem: format!("{doubt} (it is scored anyway)") });
+                        survey.bad_rows.add(BadRow { place, problem: format!("{doubt} (it is scored anyway)") });
                     }
                 }
-                Err(bad) => survey.bad.add(bad),
+                Err(bad_row) => survey.bad_rows.add(bad_row),
             }
         }
+
         survey.left_out = items.left_out();
         survey
     }
 
     /// Returns the files with their SHA-256.
-    pub(super) fn sources(&self) -> Result<Vec<InputFile>, Error> {
-        InputFile::of(&self.files)
+    pub(super) fn hash_files(&self) -> Result<Vec<InputFile>> {
+        InputFile::hash_all(&self.files)
     }
 }

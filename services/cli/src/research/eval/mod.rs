@@ -2,130 +2,136 @@
 //! module has the flags, the scoring, the files and the terminal output.
 
 pub(crate) mod args;
+mod compare;
 mod data;
 mod output;
-mod process;
+mod processbench;
+mod results;
 mod scoring;
-mod side_by_side;
 mod store;
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
-use evaluate::{Grid, ScoredComparison, Table};
+use evaluate::{Grid, Table};
 use records::BadRows;
 
 use self::args::Eval;
-use self::data::Data;
+use self::data::BenchmarkData;
 use self::output::Evaluation;
-use self::store::{Results, Store};
-use crate::connection;
-use crate::screen::{self, shown, table};
+use self::results::Results;
+use super::exit_code;
+use crate::{score, screen};
 
 /// Maximum number of bad rows to log. The output files list more.
-const MOST_SHOWN: usize = 10;
+const MAX_LOGGED_ROWS: usize = 10;
 
 /// Runs the command.
 pub(crate) fn run(args: &Eval) -> Result<ExitCode> {
     if !args.compare.is_empty() {
-        return side_by_side::run(args);
+        compare::run(args)
+    } else if let Some(file) = &args.offline_scores {
+        evaluate_offline(file, args)
+    } else if args.is_processbench() {
+        processbench::run(args)
+    } else {
+        evaluate_model(args)
     }
-    if let Some(file) = &args.offline_scores {
-        return offline(file, args);
-    }
-    if args.finds_steps() {
-        return process::run(args);
-    }
-    let runtime = connection::runtime()?;
-    let outcome = runtime.block_on(evaluate(args));
-    // do not wait for the reader thread, which may block on a pipe
-    runtime.shutdown_background();
-    outcome
 }
 
-async fn evaluate(args: &Eval) -> Result<ExitCode> {
-    let data = Data::new(args, args.benchmark().context("name a benchmark")?)?;
+/// Scores the comparisons of a benchmark, and makes the tables.
+fn evaluate_model(args: &Eval) -> Result<ExitCode> {
+    let data = BenchmarkData::new(args, args.benchmark().context("name a benchmark")?)?;
     let survey = data.survey();
-    warn(&survey.bad, "could not be used, or are suspect");
-    ensure!(survey.items > 0, "there is nothing to score");
-    let mut store = Store::open(args.output.as_deref())?;
-    let unscored = scoring::score(args, &data, &survey, &mut store).await?;
-    warn(&unscored, "have no score");
-    let (header, scored) = store.close();
-    let scored: Vec<ScoredComparison> = scored.into_values().collect();
+    warn_of_rows(&survey.bad_rows, "could not be used, or are suspect");
+    ensure!(survey.comparisons > 0, "there is nothing to score");
+
+    let scores = score::block_on(scoring::score(args, &data, &survey))?;
+    warn_of_rows(&scores.unscored, "have no score");
+
     let evaluation = Evaluation {
-        model: header.as_ref().map_or("", |header| &header.model),
-        header: header.as_ref(),
+        model: &scores.header.model,
+        header: Some(&scores.header),
         benchmark: data.benchmark,
-        table: &Table::new(data.benchmark, &scored),
-        scored: &scored,
+        table: &Table::new(data.benchmark, &scores.scored),
+        scored: &scores.scored,
         left_out: survey.left_out,
-        bad: &survey.bad,
-        unscored: &unscored,
+        bad_rows: &survey.bad_rows,
+        unscored: &scores.unscored,
     };
-    close(&evaluation, args.output.as_deref(), Some(&data))
+    report(&evaluation, args.output.as_deref(), Some(&data))
 }
 
 /// Makes the tables from existing scores.
-fn offline(file: &Path, args: &Eval) -> Result<ExitCode> {
+fn evaluate_offline(file: &Path, args: &Eval) -> Result<ExitCode> {
     let results = Results::read(file)?;
     let benchmark = args.benchmark().or(results.benchmark()).context("name a benchmark")?;
-    results.check(benchmark)?;
-    warn(&results.bad, "could not be used");
+    results.check_benchmark(benchmark)?;
+    warn_of_rows(&results.bad_rows, "could not be used");
     ensure!(!results.scored.is_empty(), "{} has no scores", file.display());
+
     let evaluation = Evaluation {
-        model: &results.name,
+        model: &results.model_name,
         header: results.header.as_ref(),
         benchmark,
         table: &Table::new(benchmark, &results.scored),
         scored: &results.scored,
         left_out: 0,
-        bad: &results.bad,
+        bad_rows: &results.bad_rows,
         unscored: &BadRows::default(),
     };
-    close(&evaluation, args.output.as_deref(), None)
+    report(&evaluation, args.output.as_deref(), None)
 }
 
-/// Prints and writes the results, and returns the exit status.
-fn close(evaluation: &Evaluation, folder: Option<&Path>, data: Option<&Data>) -> Result<ExitCode> {
+/// Writes and prints the results, and returns the exit status.
+fn report(evaluation: &Evaluation, folder: Option<&Path>, data: Option<&BenchmarkData>) -> Result<ExitCode> {
     if let Some(folder) = folder {
         evaluation.write(folder, data)?;
     }
-    print(&evaluation.grids())?;
-    let missing = evaluation.table.missing_sections(evaluation.benchmark);
-    if !missing.is_empty() {
-        let (title, missing) = (evaluation.benchmark.title, missing.join(", "));
+    print_grids(&evaluation.grids())?;
+
+    let missing_sections = evaluation.table.missing_sections(evaluation.benchmark);
+    if !missing_sections.is_empty() {
         tracing::warn!(
-            "the score is not comparable with {title}: there are no rows for {missing}; use `assay eval pairs` for \
-             arbitrary rows"
+            "the score is not comparable with {}: there are no rows for {}; use `assay eval pairs` for arbitrary rows",
+            evaluation.benchmark.title,
+            missing_sections.join(", ")
         );
     }
-    let is_sound = evaluation.bad.count() + evaluation.unscored.count() == 0;
-    Ok(ExitCode::from(if is_sound { 0 } else { crate::SOME_FAILED }))
+
+    Ok(exit_code(evaluation.bad_rows.count() + evaluation.unscored.count()))
 }
 
-/// Logs rows with problems.
-fn warn(rows: &BadRows, what: &str) {
-    if rows.count() > 0 {
-        tracing::warn!("{} rows {what}:", rows.count());
-        rows.first().iter().take(MOST_SHOWN).for_each(|row| tracing::warn!("{row}"));
+/// Logs the number of rows that have a problem, and the first of them.
+fn warn_of_rows(rows: &BadRows, problem: &str) {
+    if rows.count() == 0 {
+        return;
+    }
+
+    tracing::warn!("{} rows {problem}:", rows.count());
+    for row in rows.first().iter().take(MAX_LOGGED_ROWS) {
+        tracing::warn!("{row}");
     }
 }
 
 /// Prints tables to the terminal.
-fn print(grids: &[Grid]) -> Result<()> {
-    let text = |grid: &Grid| {
-        let header: Vec<_> = grid.header.iter().map(|name| name.to_uppercase()).collect();
-        let header: Vec<_> = header.iter().map(String::as_str).collect();
-        let mut table = table(&header, &(grid.names..header.len()).collect::<Vec<_>>());
-        grid.rows.iter().for_each(|row| {
-            table.add_row(row);
-        });
-        let title = if grid.title.is_empty() { String::new() } else { format!("{}\n", grid.title) };
-        title + &shown(&table)
-    };
-    let text: Vec<_> = grids.iter().map(text).collect();
-    screen::print(&text.join("\n")).context("standard output")?;
+fn print_grids(grids: &[Grid]) -> Result<()> {
+    let tables: Vec<String> = grids.iter().map(format_grid).collect();
+    screen::print(&tables.join("\n")).context("standard output")?;
     Ok(())
+}
+
+fn format_grid(grid: &Grid) -> String {
+    let header: Vec<String> = grid.header.iter().map(|name| name.to_uppercase()).collect();
+    let header: Vec<&str> = header.iter().map(String::as_str).collect();
+    let number_columns: Vec<usize> = (grid.names..header.len()).collect();
+
+    let mut table = screen::table(&header, &number_columns);
+    for row in &grid.rows {
+        table.add_row(row);
+    }
+
+    let title = if grid.title.is_empty() { String::new() } else { format!("{}\n", grid.title) };
+    title + &screen::shown(&table)
 }

@@ -1,7 +1,7 @@
 //! The output files of an evaluation: those of the benchmark's own tools, and reports for people.
 
 use std::collections::BTreeMap;
-use std::mem;
+use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -15,10 +15,14 @@ use serde::Serialize;
 use serde_json::ser::PrettyFormatter;
 use serde_json::{Value, json};
 
-use super::data::Data;
-use super::store::Header;
+use super::data::BenchmarkData;
+use super::results::Header;
+use crate::research::write_text;
 
-/// The results of a benchmark.
+/// Maximum number of wrong comparisons in a report.
+const MAX_EXAMPLES: usize = 50;
+
+/// The results of a benchmark. As JSON, they are evaluation.json.
 #[derive(Serialize)]
 pub(super) struct Evaluation<'a> {
     pub(super) model: &'a str,
@@ -29,37 +33,67 @@ pub(super) struct Evaluation<'a> {
     pub(super) table: &'a Table,
     #[serde(skip)]
     pub(super) scored: &'a [ScoredComparison],
-    /// Rows that the benchmark excludes.
+    /// Number of rows that the benchmark excludes.
     pub(super) left_out: u64,
     /// Rows that could not be used, or that look wrong.
-    pub(super) bad: &'a BadRows,
+    #[serde(rename = "bad")]
+    pub(super) bad_rows: &'a BadRows,
     /// Rows that the model could not score.
     pub(super) unscored: &'a BadRows,
 }
 
-/// Maximum number of wrong comparisons in a report.
-const EXAMPLES: usize = 50;
+/// A column of scores.json: its name, and the function that returns its value for a comparison.
+type OfficialColumn = (&'static str, fn(&Benchmark, &ComparisonItem, &ScoredComparison) -> Value);
+
+/// The columns that both versions of RewardBench have.
+const COMMON_COLUMNS: &[OfficialColumn] = &[
+    ("id", |_, _, scored| scored.id.clone()),
+    ("subset", |_, _, scored| json!(scored.subset)),
+    ("results", |benchmark, _, scored| json!(benchmark.result(scored))),
+];
+
+/// The further columns of RewardBench, whose comparisons are pairs.
+const PAIR_COLUMNS: &[OfficialColumn] = &[
+    ("text_chosen", |_, item, _| conversation(item, 0)),
+    ("text_rejected", |_, item, _| conversation(item, 1)),
+    ("scores_chosen", |_, _, scored| json!(scored.right())),
+    ("scores_rejected", |_, _, scored| json!(scored.wrong())),
+];
+
+/// The further columns of RewardBench 2, whose comparisons are groups.
+const GROUP_COLUMNS: &[OfficialColumn] = &[
+    ("text", |_, item, _| (0..item.comparison.responses.len()).map(|response| conversation(item, response)).collect()),
+    ("scores", |_, _, scored| scored.scores.iter().map(|score| json!([score])).collect()),
+    ("num_correct", |_, _, scored| json!(scored.chosen)),
+];
 
 // === impl Evaluation ===
 
 impl Evaluation<'_> {
     /// Writes all files. If `data` is available, the texts of the comparisons are read from it again.
-    pub(super) fn write(&self, folder: &Path, data: Option<&Data>) -> Result<()> {
-        make(folder)?;
-        write(&folder.join("evaluation.json"), &pretty(self)?)?;
-        write(&folder.join("results.json"), &pretty(&self.official())?)?;
-        write(&folder.join("table.md"), &markdown(&self.grids()))?;
-        let examples = data.map(|data| self.examples(data)).transpose()?.unwrap_or_default();
-        let Self { model, benchmark, table, scored, .. } = *self;
-        let (examples, facts) = (&examples, &self.facts());
-        let report = EvaluationReport { model, benchmark, table, scored, examples, facts, losses: None };
-        write(&folder.join("report.html"), &report.html()?)?;
-        match data {
-            Some(data) if benchmark.name.starts_with("rewardbench") => {
-                self.write_official_scores(&folder.join("scores.json"), data)
-            }
-            _ => Ok(()),
+    pub(super) fn write(&self, folder: &Path, data: Option<&BenchmarkData>) -> Result<()> {
+        create_folder(folder)?;
+        write_text(&folder.join("evaluation.json"), &to_python_json(self)?)?;
+        write_text(&folder.join("results.json"), &to_python_json(&self.official_results())?)?;
+        write_text(&folder.join("table.md"), &markdown(&self.grids()))?;
+
+        let report = EvaluationReport {
+            model: self.model,
+            benchmark: self.benchmark,
+            table: self.table,
+            scored: self.scored,
+            examples: &data.map(|data| self.worst_examples(data)).unwrap_or_default(),
+            facts: &self.facts(),
+            losses: None,
+        };
+        write_text(&folder.join("report.html"), &report.html()?)?;
+
+        if let Some(data) = data
+            && self.benchmark.name.starts_with("rewardbench")
+        {
+            self.write_official_scores(&folder.join("scores.json"), data)?;
         }
+        Ok(())
     }
 
     /// Returns the tables for people.
@@ -68,99 +102,86 @@ impl Evaluation<'_> {
     }
 
     /// Returns the value of each subset, in the format of RewardBench's scripts.
-    fn official(&self) -> BTreeMap<&str, Value> {
+    fn official_results(&self) -> BTreeMap<&str, Value> {
         let subsets = self.table.lines.iter().filter(|line| line.kind == Kind::Subset);
-        let subsets = subsets.map(|line| {
+        let values = subsets.map(|line| {
             let name = if line.name.is_empty() { "Score" } else { line.name.as_str() };
             (name, json!(line.values[0]))
         });
-        subsets.chain(self.about()).collect()
+        values.chain(self.model_fields()).collect()
     }
 
-    fn about(&self) -> [(&'static str, Value); 3] {
+    /// Returns the fields with which RewardBench's files describe the model.
+    fn model_fields(&self) -> [(&'static str, Value); 3] {
         [("model", json!(self.model)), ("model_type", json!(CLASSIFIER)), ("chat_template", json!("tokenizer"))]
     }
 
     /// Writes the scores in the format of RewardBench's scripts: one object with a list for each column, and texts as
     /// lists of messages. Reads the data once for each column, because it may not fit into memory.
-    fn write_official_scores(&self, path: &Path, data: &Data) -> Result<()> {
-        type Column<'a> = (&'a str, &'a dyn Fn(&ComparisonItem, &ScoredComparison) -> Value);
-        let result = |_: &ComparisonItem, one: &ScoredComparison| json!(self.benchmark.result(one));
-        let nested = |scores: &[f64]| scores.iter().map(|score| json!([score])).collect::<Value>();
-        let scores = |_: &ComparisonItem, one: &ScoredComparison| nested(&one.scores);
-        let texts = |item: &ComparisonItem, _: &ScoredComparison| {
-            (0..item.comparison.responses.len()).map(|response| conversation(item, response)).collect::<Value>()
-        };
-        let common: [Column; 3] =
-            [("id", &|_, one| one.id.clone()), ("subset", &|_, one| json!(one.subset)), ("results", &result)];
-        let pairs: [Column; 4] = [
-            ("text_chosen", &|item, _| conversation(item, 0)),
-            ("text_rejected", &|item, _| conversation(item, 1)),
-            ("scores_chosen", &|_, one| json!(one.right())),
-            ("scores_rejected", &|_, one| json!(one.wrong())),
-        ];
-        let groups: [Column; 3] = [("text", &texts), ("scores", &scores), ("num_correct", &|_, one| json!(one.chosen))];
-        let own = if self.benchmark.name == "rewardbench" { &pairs[..] } else { &groups[..] };
+    fn write_official_scores(&self, path: &Path, data: &BenchmarkData) -> Result<()> {
+        let further_columns = if self.benchmark.name == "rewardbench" { PAIR_COLUMNS } else { GROUP_COLUMNS };
         let mut file = Writer::create(path)?;
+
         file.line("{")?;
-        for (name, value) in common.iter().chain(own) {
+        for (name, value_of) in COMMON_COLUMNS.iter().chain(further_columns) {
             file.line(&format!("{}: [", json!(name)))?;
-            let mut between = "";
-            self.each(data, |item, scored| {
-                Ok(file.line(&format!("{}{}", mem::replace(&mut between, ","), value(item, scored)))?)
-            })?;
+            for (index, (item, scored)) in self.scored_items(data).enumerate() {
+                let separator = if index == 0 { "" } else { "," };
+                file.line(&format!("{separator}{}", value_of(self.benchmark, &item, scored)))?;
+            }
             file.line("],")?;
         }
-        let about = self.about().map(|(name, value)| format!("{}: {value}", json!(name)));
-        file.line(&format!("{}\n}}", about.join(",\n")))?;
+
+        let model_fields = self.model_fields().map(|(name, value)| format!("{}: {value}", json!(name)));
+        file.line(&format!("{}\n}}", model_fields.join(",\n")))?;
         Ok(file.finish()?)
     }
 
     /// Returns the comparisons with the largest errors, with their texts.
-    fn examples(&self, data: &Data) -> Result<Vec<Example>> {
-        let chosen = Example::choose(self.scored, EXAMPLES);
-        let mut found = BTreeMap::new();
-        self.each(data, |item, scored| {
-            if chosen.contains(&item.number) {
-                found.insert(item.number, Example::new(&item.place, &item.comparison, scored));
-            }
-            Ok(())
-        })?;
-        Ok(chosen.iter().filter_map(|number| found.remove(number)).collect())
-    }
+    fn worst_examples(&self, data: &BenchmarkData) -> Vec<Example> {
+        let worst_numbers = Example::choose(self.scored, MAX_EXAMPLES);
 
-    /// Visits the comparisons that have scores.
-    fn each(&self, data: &Data, mut visit: impl FnMut(&ComparisonItem, &ScoredComparison) -> Result<()>) -> Result<()> {
-        let mut scored = self.scored.iter().peekable();
-        for item in data.items().flatten() {
-            if let Some(scored) = scored.next_if(|one| one.number == item.number) {
-                visit(&item, scored)?;
+        let mut examples = BTreeMap::new();
+        for (item, scored) in self.scored_items(data) {
+            if worst_numbers.contains(&item.number) {
+                examples.insert(item.number, Example::new(&item.place, &item.comparison, scored));
             }
         }
-        Ok(())
+
+        worst_numbers.iter().filter_map(|number| examples.remove(number)).collect()
+    }
+
+    /// Reads the comparisons that have scores, and pairs each with its scores. Both are in the order of their numbers.
+    fn scored_items(&self, data: &BenchmarkData) -> impl Iterator<Item = (ComparisonItem, &ScoredComparison)> {
+        let mut remaining = self.scored.iter().peekable();
+        data.items().flatten().filter_map(move |item| {
+            let scored = remaining.next_if(|scored| scored.number == item.number)?;
+            Some((item, scored))
+        })
     }
 
     /// Returns the facts about the run that the report shows.
     fn facts(&self) -> Vec<(&'static str, String)> {
-        let whole =
-            self.benchmark.size.map(|size| format!(", {} has {size}", self.benchmark.title)).unwrap_or_default();
-        let mut facts = vec![("Comparisons", format!("{}{whole}", self.scored.len()))];
+        let full_size = self.benchmark.size.map(|size| format!(", {} has {size}", self.benchmark.title));
+        let mut facts = vec![("Comparisons", format!("{}{}", self.scored.len(), full_size.unwrap_or_default()))];
+
         if let Some(header) = self.header {
-            let truncated: usize = self.scored.iter().map(|one| one.truncated).sum();
+            let Header { max_length, truncate, .. } = header;
+            let truncated: usize = self.scored.iter().map(|scored| scored.truncated).sum();
             let dtype = header.dtype.as_deref().unwrap_or("set by the gateway's replicas");
             facts.extend([
                 ("Fingerprint", header.fingerprint.clone()),
                 ("dtype", dtype.to_owned()),
                 ("BOS token", header.bos.clone()),
-                (
-                    "Maximum length",
-                    format!("{} tokens; {truncated} were truncated ({})", header.max_length, header.truncate),
-                ),
+                ("Maximum length", format!("{max_length} tokens; {truncated} were truncated ({truncate})")),
             ]);
-            facts.extend(header.data.iter().map(|it| ("Data", format!("{} (SHA-256 {})", it.file, it.sha256))));
+            for input in &header.data {
+                facts.push(("Data", format!("{} (SHA-256 {})", input.file, input.sha256)));
+            }
         }
+
         facts.push(("Rows that the benchmark leaves out", self.left_out.to_string()));
-        facts.push(("Rows with problems", self.bad.count().to_string()));
+        facts.push(("Rows with problems", self.bad_rows.count().to_string()));
         facts.push(("Rows without a score", self.unscored.count().to_string()));
         facts
     }
@@ -168,18 +189,18 @@ impl Evaluation<'_> {
 
 /// Writes the comparison of several models.
 pub(super) fn write_board(folder: &Path, grids: &[Grid], board: &Board) -> Result<()> {
-    make(folder)?;
-    write(&folder.join("comparison.md"), &markdown(grids))?;
-    write(&folder.join("comparison.html"), &board.html()?)
+    create_folder(folder)?;
+    write_text(&folder.join("comparison.md"), &markdown(grids))?;
+    write_text(&folder.join("comparison.html"), &board.html()?)
+}
+
+/// Creates a folder if it does not exist.
+pub(super) fn create_folder(folder: &Path) -> Result<()> {
+    fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))
 }
 
 fn markdown(grids: &[Grid]) -> String {
     grids.iter().map(Grid::markdown).collect::<Vec<_>>().join("\n")
-}
-
-/// Creates a folder if it does not exist.
-pub(super) fn make(folder: &Path) -> Result<()> {
-    std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))
 }
 
 /// Returns the full conversation with one of the responses.
@@ -188,16 +209,9 @@ fn conversation(item: &ComparisonItem, response: usize) -> Value {
 }
 
 /// Formats JSON like Python's `json.dumps(indent=4)`.
-fn pretty(value: &impl Serialize) -> Result<String> {
+fn to_python_json(value: &impl Serialize) -> Result<String> {
     let mut bytes = Vec::new();
     let formatter = PrettyFormatter::with_indent(b"    ");
     value.serialize(&mut serde_json::Serializer::with_formatter(&mut bytes, formatter))?;
     Ok(String::from_utf8(bytes)?)
-}
-
-/// Writes a file atomically.
-pub(super) fn write(path: &Path, text: &str) -> Result<()> {
-    let mut file = Writer::create(path)?;
-    file.line(text.trim_end())?;
-    Ok(file.finish()?)
 }

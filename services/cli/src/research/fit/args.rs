@@ -72,7 +72,7 @@ pub(crate) struct Fit {
 // === impl Fit ===
 
 impl Fit {
-    /// Returns the objective of the fit.
+    /// Checks the flags of the objective, and returns it.
     pub(crate) fn objective(&self) -> Result<Objective> {
         let Self { temperature, l2, centring, .. } = *self;
         let loss = match self.loss {
@@ -82,6 +82,7 @@ impl Fit {
                 other
             }
         };
+
         let objective = Objective { loss, l2, centring };
         objective.check()?;
         ensure!(self.margin().is_finite(), "--margin must be a finite number");

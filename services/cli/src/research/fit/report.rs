@@ -4,9 +4,12 @@ use fit::{Histogram, Judgement, Objective, Proportion};
 use records::BadRows;
 use serde::Serialize;
 
-use super::Origin;
+use super::features::Origin;
 use crate::research::percent;
-use crate::screen::{shown, table};
+use crate::screen;
+
+/// Characters of the longest bar in the histogram.
+const MAX_BAR_WIDTH: usize = 40;
 
 /// The contents of fit.json. The same files, flags and features give the same report.
 #[derive(Debug, Serialize)]
@@ -16,64 +19,84 @@ pub(super) struct FitReport<'a> {
     /// The margin of pairs that have none of their own.
     pub(super) margin: f64,
     /// The remaining gradient or gap at the optimum.
-    pub(super) rest: f64,
+    #[serde(rename = "rest")]
+    pub(super) residual: f64,
     #[serde(flatten)]
     pub(super) origin: &'a Origin,
-    /// The fingerprint of the features.
-    pub(super) features: String,
+    #[serde(rename = "features")]
+    pub(super) features_fingerprint: String,
     pub(super) held_out: Judgement,
     /// Rows that could not be used.
     pub(super) bad_rows: &'a BadRows,
 }
-
-/// Characters of the longest bar.
-const BAR: usize = 40;
 
 // === impl FitReport ===
 
 impl FitReport<'_> {
     /// Formats the report as tables.
     pub(super) fn text(&self) -> String {
-        let Judgement { pairs, folds, accuracy, shorter_wins, longer_wins, differences, uncertainty } = &self.held_out;
-        let mut shares = table(&["HELD OUT", "PAIRS", "RIGHT", "+-"], &[1, 2, 3]);
-        for (name, Proportion { share, error }) in
-            [("the head", accuracy), ("shorter wins", shorter_wins), ("longer wins", longer_wins)]
-        {
-            shares.add_row([name.to_owned(), pairs.to_string(), percent(*share), percent(*error)]);
-        }
-        let unsure = uncertainty.map_or_else(String::new, |unsure| {
-            let (deviation, open) = (unsure.deviation, 100.0 * unsure.open);
-            format!(
-                "Across samples of such pairs, a reward difference varies by {deviation:.2} (standard deviation). \
-                 Another sample might reverse {open:.0} % of the pairs, whose difference is less than twice that.\n"
-            )
-        });
-        let simple = [(shorter_wins, "shorter"), (longer_wins, "longer")];
-        let better = simple.into_iter().find(|(rule, _)| rule.share >= accuracy.share);
-        let better = better.map_or_else(String::new, |(_, which)| {
-            format!(
-                "The head is no better than always choosing the {which} response: use more pairs, or another backbone.\n"
-            )
-        });
+        let judgement = &self.held_out;
         format!(
-            "{}\n{}\n{better}{unsure}Measured with {folds} folds. fit.json has all results.\n",
-            shown(&shares),
-            bars(differences)
+            "{}\n{}\n{}{}Measured with {} folds. fit.json has all results.\n",
+            accuracy_table(judgement),
+            histogram_table(&judgement.differences),
+            length_warning(judgement).unwrap_or_default(),
+            uncertainty_note(judgement).unwrap_or_default(),
+            judgement.folds
         )
     }
 }
 
-/// Formats a histogram, one line for each bin.
-fn bars(Histogram { from, counts }: &Histogram) -> String {
-    let most = counts.iter().copied().max().unwrap_or_default().max(1);
-    let mut bins = table(&["CHOSEN - REJECTED", "PAIRS", ""], &[1]);
-    for (bin, count) in (*from..).zip(counts) {
-        let name = match bin - from {
-            0 => format!("below {from}"),
-            last if last as usize == counts.len() - 1 => format!("{} and above", bin - 1),
-            _ => format!("{} to {bin}", bin - 1),
-        };
-        bins.add_row([name, count.to_string(), "#".repeat((count * BAR).div_ceil(most))]);
+/// Formats the accuracy of the head beside those of choices by length.
+fn accuracy_table(judgement: &Judgement) -> String {
+    let Judgement { pairs, accuracy, shorter_wins, longer_wins, .. } = judgement;
+
+    let mut table = screen::table(&["HELD OUT", "PAIRS", "RIGHT", "+-"], &[1, 2, 3]);
+    for (name, Proportion { share, error }) in
+        [("the head", accuracy), ("shorter wins", shorter_wins), ("longer wins", longer_wins)]
+    {
+        table.add_row([name.to_owned(), pairs.to_string(), percent(*share), percent(*error)]);
     }
-    shown(&bins)
+    screen::shown(&table)
+}
+
+/// Formats a histogram, one line for each bin. The first and the last bin are open-ended.
+fn histogram_table(histogram: &Histogram) -> String {
+    let Histogram { from, counts } = histogram;
+    let max_count = counts.iter().copied().max().unwrap_or_default().max(1);
+
+    let mut table = screen::table(&["CHOSEN - REJECTED", "PAIRS", ""], &[1]);
+    for (index, (upper, count)) in (*from..).zip(counts).enumerate() {
+        let lower = upper - 1;
+        let range = if index == 0 {
+            format!("below {upper}")
+        } else if index == counts.len() - 1 {
+            format!("{lower} and above")
+        } else {
+            format!("{lower} to {upper}")
+        };
+        table.add_row([range, count.to_string(), "#".repeat((count * MAX_BAR_WIDTH).div_ceil(max_count))]);
+    }
+    screen::shown(&table)
+}
+
+/// Returns a warning if a choice by length is as accurate as the head.
+fn length_warning(judgement: &Judgement) -> Option<String> {
+    let length_rules = [("shorter", &judgement.shorter_wins), ("longer", &judgement.longer_wins)];
+    let (winner, _) = length_rules.into_iter().find(|(_, rule)| rule.share >= judgement.accuracy.share)?;
+
+    Some(format!(
+        "The head is no better than always choosing the {winner} response: use more pairs, or another backbone.\n"
+    ))
+}
+
+fn uncertainty_note(judgement: &Judgement) -> Option<String> {
+    let uncertainty = judgement.uncertainty?;
+
+    Some(format!(
+        "Across samples of such pairs, a reward difference varies by {:.2} (standard deviation). Another sample might \
+         reverse {:.0} % of the pairs, whose difference is less than twice that.\n",
+        uncertainty.deviation,
+        100.0 * uncertainty.open
+    ))
 }

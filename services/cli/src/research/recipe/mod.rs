@@ -7,222 +7,115 @@
 //! Both trainers have only the usual Bradley-Terry loss. For other objectives the command writes a script that starts the
 //! trainer with another loss function.
 
+pub(crate) mod args;
 mod openrlhf;
+mod scripts;
 mod trl;
 
 use std::fs;
-use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
-use clap::ValueEnum;
-use fit::{Loss, PairObjective, TrainingLoss};
 use prompt::Message;
 use records::{BadRow, BadRows, Comparison, Row, Rows, Writer};
 use serde_json::{Value, json};
 
-use super::flags::{ObjectiveArgs, OptimiserArgs};
-use super::{check_pairs, stream, warn_of};
-use crate::args::HubArgs;
+use self::args::{Command, Export, Recipe, Trainer};
+use self::scripts::{LOSS_SCRIPT, TrainerFiles};
+use super::{check_has_pairs, check_inputs_outside, exit_code, warn_of_bad_rows};
 use crate::{screen, sources};
 
-/// Train a full reward model with an external trainer
-///
-/// To fit only a head on a frozen model, which takes minutes, use `assay fit`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Recipe {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum Command {
-    Export(Export),
-}
-
-/// Write preference pairs and settings for a trainer
-///
-///     assay recipe export trl --pairs skywork-80k/pairs.jsonl --model google/gemma-2-27b-it --output train
-///     sh train/train.sh
-///
-/// The default settings are those of the Skywork-Reward report. Flags for the loss and the optimiser are those of
-/// `assay train`. The output folder has:
-///     data/train.jsonl   one pair per line: chosen and rejected as lists of messages
-///     reward.yaml        the settings, for trl; openrlhf has them in train.sh
-///     reward.py          the loss, unless it is the one that the trainer has
-///     train.sh           the command that starts the training
-///     left-out.json      the rows that could not be used, if there are any
-///
-/// The exit status is 0 on success, 1 if rows could not be used, and 2 if nothing was written.
-#[derive(Debug, clap::Args)]
-#[command(
-    verbatim_doc_comment,
-    mut_arg("batch_size", |it| it.default_value("128")),
-    mut_arg("warmup", |it| it.default_value("0")),
-    mut_arg("learning_rate", |it| it.default_value("2e-6").help(
-        "Highest learning rate; the report uses 2e-6 for models of 8B and 1e-6 for 27B"
-    ))
-)]
-struct Export {
-    /// Trainer to write the files for
-    trainer: Trainer,
-
-    /// Rows with chosen and rejected, as for `assay score`: files, folders, patterns, or owner/name for a dataset on
-    /// the Hugging Face hub
-    #[arg(long, required = true, value_name = "FILE", num_args = 1..)]
-    pairs: Vec<PathBuf>,
-
-    /// Model to train: owner/name on the hub, or a folder
-    #[arg(long)]
-    model: String,
-
-    /// Folder for the output
-    #[arg(long, value_name = "DIR")]
-    output: PathBuf,
-
-    /// Number of GPUs; they share the pairs of a step, so it must divide --batch-size
-    #[arg(long, default_value = "8", value_name = "N")]
-    gpus: NonZeroUsize,
-
-    /// Maximum tokens in a conversation. trl leaves out longer pairs, openrlhf truncates them
-    #[arg(long, default_value = "4096", value_name = "N")]
-    max_length: NonZeroUsize,
-
-    /// Also write the column `margin` of the pairs: by how much the chosen response should be better
-    #[arg(long)]
-    margins: bool,
-
-    #[command(flatten)]
-    objective: ObjectiveArgs,
-
-    #[command(flatten)]
-    optimiser: OptimiserArgs,
-
-    #[command(flatten)]
-    hub: HubArgs,
-}
-
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum Trainer {
-    Trl,
-    Openrlhf,
-}
-
-/// The files of a trainer.
-struct TrainerFiles {
-    /// The command that starts the training.
-    command: String,
-    /// The names and contents of other files.
-    others: Vec<(&'static str, String)>,
-}
-
-/// The loss that trainers have.
-const BRADLEY_TERRY: TrainingLoss = TrainingLoss::Convex(Loss::BradleyTerry { temperature: 1.0 });
-/// The file with the loss.
-const LOSS: &str = "reward.py";
+/// The file that lists the rows that could not be used.
+const BAD_ROWS_FILE: &str = "left-out.json";
 
 /// Runs the command.
-pub(crate) fn run(Recipe { command: Command::Export(args) }: &Recipe) -> Result<ExitCode> {
-    let objective = args.objective.checked()?;
+pub(crate) fn run(recipe: &Recipe) -> Result<ExitCode> {
+    let Command::Export(args) = &recipe.command;
+    let objective = args.objective.objective()?;
     args.optimiser.check()?;
-    let batch = args.optimiser.batch_size.get();
-    ensure!(batch.is_multiple_of(args.gpus.get()), "--gpus must divide {batch}, the number of pairs in a step");
-    let files = sources::files(&args.pairs, &args.hub.options())?;
-    let (data, left_out) = (args.output.join("data"), args.output.join("left-out.json"));
-    stream::check(files.iter(), &data)?;
-    fs::create_dir_all(&data).with_context(|| format!("cannot write {}", data.display()))?;
-    let (pairs, bad) = args.write_pairs(&files, &data.join("train.jsonl"))?;
+    let batch_size = args.optimiser.batch_size.get();
+    ensure!(
+        batch_size.is_multiple_of(args.gpus.get()),
+        "--gpus must divide {batch_size}, the number of pairs in a step"
+    );
+
+    let pair_files = sources::files(&args.pairs, &args.hub.options())?;
+    let data_folder = args.output.join("data");
+    check_inputs_outside(&pair_files, &data_folder)?;
+    fs::create_dir_all(&data_folder).with_context(|| format!("cannot write {}", data_folder.display()))?;
+    let (pair_count, bad_rows) = write_pairs(args, &pair_files, &data_folder.join("train.jsonl"))?;
+
+    // the scripts have absolute paths, so that they run from any folder
     let folder = args.output.canonicalize()?;
-    let TrainerFiles { command, others } = match args.trainer {
-        Trainer::Trl => trl::files(args, &objective, &folder, pairs)?,
+    let trainer_files = match args.trainer {
+        Trainer::Trl => trl::files(args, &objective, &folder, pair_count)?,
         Trainer::Openrlhf => openrlhf::files(args, &objective, &folder),
     };
-    // an earlier run may have written it
-    let _ = fs::remove_file(folder.join(LOSS));
-    for (name, content) in others {
-        fs::write(folder.join(name), content)?;
-    }
-    let script = args.output.join("train.sh");
-    fs::write(&script, format!("#!/bin/sh\n{command}"))?;
-    screen::print(&format!("{pairs} pairs; to train, run sh {}\n", script.display()))?;
-    if bad.count() == 0 {
-        // remove the list of an earlier run
-        let _ = fs::remove_file(left_out);
-        return Ok(ExitCode::SUCCESS);
-    }
-    fs::write(left_out, serde_json::to_vec_pretty(&bad)?)?;
-    warn_of(&bad, "left-out.json");
-    Ok(ExitCode::from(crate::SOME_FAILED))
+    let train_script = write_trainer_files(trainer_files, &args.output)?;
+    screen::print(&format!("{pair_count} pairs; to train, run sh {}\n", train_script.display()))?;
+
+    write_bad_rows(&bad_rows, &args.output)?;
+    warn_of_bad_rows(&bad_rows, BAD_ROWS_FILE);
+    Ok(exit_code(bad_rows.count()))
 }
 
-// === impl Export ===
+/// Writes the pairs of all files. Returns their number, and the rows that could not be used.
+fn write_pairs(args: &Export, pair_files: &[PathBuf], path: &Path) -> Result<(usize, BadRows)> {
+    let mut writer = Writer::create(path)?;
+    let mut pair_count = 0;
+    let mut bad_rows = BadRows::default();
 
-impl Export {
-    /// Writes the pairs of all files. Returns their number, and the rows that could not be used.
-    fn write_pairs(&self, files: &[PathBuf], to: &Path) -> Result<(usize, BadRows)> {
-        let (mut count, mut bad, mut writer) = (0, BadRows::default(), Writer::create(to)?);
-        for row in Rows::chain_files(files.iter().map(|file| Rows::open(file))) {
-            match row.parse().and_then(|row| self.pair(&row)) {
-                Ok(pair) => {
-                    writer.line(&pair.to_string())?;
-                    count += 1;
-                }
-                Err(row) => bad.add(row),
+    for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open(file))) {
+        match row.parse().and_then(|row| pair_json(args, &row)) {
+            Ok(pair) => {
+                writer.line(&pair.to_string())?;
+                pair_count += 1;
             }
-        }
-        check_pairs(count == 0, &bad)?;
-        writer.finish()?;
-        Ok((count, bad))
-    }
-
-    fn pair(&self, row: &Row) -> Result<Value, BadRow> {
-        let pair = Comparison::pair(row)?;
-        let turns = |response| pair.conversation(response).iter().map(Message::fields).cloned().collect::<Vec<_>>();
-        let mut written = json!({"chosen": turns(0), "rejected": turns(1)});
-        if let Some(margin) = self.margin(row)? {
-            written["margin"] = margin.into();
-        }
-        Ok(written)
-    }
-
-    /// Returns the margin of a pair, or `None` if pairs have none.
-    fn margin(&self, row: &Row) -> Result<Option<f64>, BadRow> {
-        match self.objective.margin() {
-            0.0 if self.margins => row.need("margin").map(Some),
-            0.0 => Ok(None),
-            usual => Ok(Some(row.get("margin")?.unwrap_or(usual))),
+            Err(bad_row) => bad_rows.add(bad_row),
         }
     }
 
-    /// Returns true if the pairs are written with margins.
-    fn has_margins(&self) -> bool {
-        self.margins || self.objective.margin() != 0.0
-    }
+    check_has_pairs(pair_count > 0, &bad_rows)?;
+    writer.finish()?;
+    Ok((pair_count, bad_rows))
 }
 
-/// Returns a script that starts a trainer with an objective that it lacks. `start` is the end of the script.
-fn script(objective: &PairObjective, library: &str, start: &str) -> String {
-    let PairObjective { loss, centring } = objective;
-    let (name, parameter) = loss.parts();
-    let parameter = parameter.map_or("None".to_owned(), |parameter| parameter.to_string());
-    format!(
-        r#""""Train with the loss {loss}. `assay recipe export` has written this file."""
-import runpy
+/// Returns the pair of a row as trainers read it: two whole conversations, and a margin if pairs have one.
+fn pair_json(args: &Export, row: &Row) -> Result<Value, BadRow> {
+    let pair = Comparison::pair(row)?;
+    let messages = |response| pair.conversation(response).iter().map(Message::fields).cloned().collect::<Vec<_>>();
+    let mut json = json!({"chosen": messages(0), "rejected": messages(1)});
 
-import torch
-{library}
-from torch.nn.functional import softplus
-
-LOSS, PARAMETER, CENTRING = "{name}", {parameter}, {centring}
-
-
-{}{start}"#,
-        include_str!("loss.py")
-    )
+    let default_margin = args.objective.margin();
+    if default_margin != 0.0 {
+        json["margin"] = row.get("margin")?.unwrap_or(default_margin).into();
+    } else if args.margins {
+        json["margin"] = row.need::<f64>("margin")?.into();
+    }
+    Ok(json)
 }
 
-/// Quotes a word for the shell.
-fn quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
+/// Writes the files of a trainer. Returns the path of the script that starts it.
+fn write_trainer_files(files: TrainerFiles, folder: &Path) -> Result<PathBuf> {
+    // an earlier run may have written it for another loss
+    let _ = fs::remove_file(folder.join(LOSS_SCRIPT));
+    for (name, contents) in files.other_files {
+        fs::write(folder.join(name), contents)?;
+    }
+
+    let train_script = folder.join("train.sh");
+    fs::write(&train_script, format!("#!/bin/sh\n{}", files.command))?;
+    Ok(train_script)
+}
+
+/// Lists the bad rows in a file. If there are none, it removes the list of an earlier run.
+fn write_bad_rows(bad_rows: &BadRows, folder: &Path) -> Result<()> {
+    let path = folder.join(BAD_ROWS_FILE);
+    if bad_rows.count() == 0 {
+        let _ = fs::remove_file(path);
+    } else {
+        fs::write(path, serde_json::to_vec_pretty(bad_rows)?)?;
+    }
+    Ok(())
 }

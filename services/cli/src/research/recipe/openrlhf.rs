@@ -4,37 +4,49 @@ use std::path::Path;
 
 use fit::PairObjective;
 
-use super::{BRADLEY_TERRY, Export, LOSS, TrainerFiles, quoted, script};
-use crate::research::flags::DecayName;
+use super::args::Export;
+use super::scripts::{BUILT_IN_LOSS, LOSS_SCRIPT, TrainerFiles, loss_script, shell_path, shell_quote};
+use crate::research::training_args::DecayName;
 
-/// Returns the files.
+/// The start of each further line of a shell command.
+const NEXT_LINE: &str = " \\\n    ";
+
+/// Returns the command, and a script if OpenRLHF lacks the objective.
 pub(super) fn files(args: &Export, objective: &PairObjective, folder: &Path) -> TrainerFiles {
-    let usual = PairObjective { loss: BRADLEY_TERRY, centring: 0.0 };
-    let flags = flags(args, folder).map(|(name, value)| format!(" \\\n    --{name} {value}").trim_end().to_owned());
-    let margins = if args.has_margins() { " \\\n    --model.margin_loss_enable" } else { "" };
-    let (start, others) = match *objective == usual {
-        true => ("--module openrlhf.cli.train_rm".to_owned(), Vec::new()),
-        false => {
-            let library = "from openrlhf.trainer import rm_trainer";
-            let script = script(objective, library, include_str!("openrlhf.py"));
-            (quoted(&folder.join(LOSS).to_string_lossy()), vec![(LOSS, script)])
-        }
+    let mut other_files = Vec::new();
+    let is_built_in = *objective == PairObjective { loss: BUILT_IN_LOSS, centring: 0.0 };
+    let program = if is_built_in {
+        "--module openrlhf.cli.train_rm".to_owned()
+    } else {
+        let script = loss_script(objective, "from openrlhf.trainer import rm_trainer", include_str!("openrlhf.py"));
+        other_files.push((LOSS_SCRIPT, script));
+        shell_path(folder, LOSS_SCRIPT)
     };
-    let command = format!("exec deepspeed --num_gpus {} {start}{}{margins}\n", args.gpus, flags.concat());
-    TrainerFiles { command, others }
+
+    let mut command = format!("exec deepspeed --num_gpus {} {program}", args.gpus);
+    for (name, value) in flags(args, folder) {
+        command += format!("{NEXT_LINE}--{name} {value}").trim_end();
+    }
+    if args.has_margins() {
+        command += &format!("{NEXT_LINE}--model.margin_loss_enable");
+    }
+    command.push('\n');
+
+    TrainerFiles { command, other_files }
 }
 
+/// Returns the names and values of the trainer's flags. A switch has an empty value.
 fn flags(args: &Export, folder: &Path) -> [(&'static str, String); 17] {
-    let place = |name: &str| quoted(&folder.join(name).to_string_lossy());
     let optimiser = &args.optimiser;
     let schedule = match optimiser.schedule {
         DecayName::Cosine => "cosine_with_min_lr",
         DecayName::Linear => "linear",
     };
+
     [
-        ("model.model_name_or_path", quoted(&args.model)),
+        ("model.model_name_or_path", shell_quote(&args.model)),
         ("model.gradient_checkpointing_enable", String::new()),
-        ("data.dataset", place("data/train.jsonl")),
+        ("data.dataset", shell_path(folder, "data/train.jsonl")),
         ("data.apply_chat_template", String::new()),
         ("data.max_len", args.max_length.to_string()),
         ("train.max_epochs", optimiser.epochs.to_string()),
@@ -48,6 +60,6 @@ fn flags(args: &Export, folder: &Path) -> [(&'static str, String); 17] {
         ("min_lr_ratio", 0.to_string()),
         ("max_norm", optimiser.max_gradient.to_string()),
         ("ds.zero_stage", 3.to_string()),
-        ("ckpt.output_dir", place("model")),
+        ("ckpt.output_dir", shell_path(folder, "model")),
     ]
 }

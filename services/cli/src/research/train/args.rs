@@ -7,10 +7,15 @@ use anyhow::{Result, ensure};
 use runtime::config::BytesText;
 use serde::de::IntoDeserializer as _;
 use serde::de::value::{self, StrDeserializer};
-use train::{AdamSettings, Decay, Method, Schedule, TrainerSettings};
+use train::{AdamSettings, Decay, Method, Schedule, StepPlan, TrainerSettings};
 
 use crate::args::{HubArgs, LimitArgs};
-use crate::research::flags::{DecayName, ObjectiveArgs, OptimiserArgs};
+use crate::research::training_args::{DecayName, ObjectiveArgs, OptimiserArgs};
+
+const DEFAULT_LORA_LEARNING_RATE: f64 = 1e-4;
+const DEFAULT_FULL_LEARNING_RATE: f64 = 1e-5;
+/// Default number of evaluations during a run.
+const DEFAULT_EVALUATIONS: usize = 10;
 
 /// Train a reward model with preference pairs, on the CPU
 ///
@@ -93,7 +98,7 @@ pub(crate) struct Train {
 
     /// Maximum size of a temporary file in the output folder. With --layers, it stores the results of the layers that
     /// are not trained
-    #[arg(long, default_value = "16GiB", value_name = "SIZE", value_parser = size)]
+    #[arg(long, default_value = "16GiB", value_name = "SIZE", value_parser = parse_size)]
     pub(super) disk_space: u64,
 
     #[command(flatten)]
@@ -103,21 +108,8 @@ pub(crate) struct Train {
     pub(super) hub: HubArgs,
 }
 
-/// The number of steps, and how they are divided.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct StepPlan {
-    /// Number of pairs in a step.
-    pub(super) batch: usize,
-    /// Number of steps that use all pairs once.
-    pub(super) epoch: usize,
-    /// Number of all steps.
-    pub(super) all: usize,
-    /// Number of steps between two evaluations.
-    pub(super) evaluation: usize,
-}
-
 /// Parses a size, such as 512MiB.
-fn size(text: &str) -> Result<u64, String> {
+fn parse_size(text: &str) -> Result<u64, String> {
     let text: StrDeserializer<'_, value::Error> = text.into_deserializer();
     BytesText::deserialize(text).map_err(|error| error.to_string())
 }
@@ -130,42 +122,58 @@ impl Train {
         ensure!(self.alpha.is_finite() && self.alpha > 0.0, "--alpha must be above 0");
         ensure!(self.held_out > 0.0 && self.held_out < 1.0, "--held-out must be between 0 and 1");
         self.optimiser.check()?;
-        self.objective.checked().map(drop)
+        self.objective.objective()?;
+        Ok(())
     }
 
-    fn learning_rate(&self) -> f64 {
-        self.optimiser.learning_rate.unwrap_or(if self.full { 1e-5 } else { 1e-4 })
-    }
-
-    /// Returns the steps for this number of pairs.
+    /// Divides this number of training pairs into steps.
     pub(super) fn plan(&self, pairs: usize) -> StepPlan {
-        let batch = self.optimiser.batch_size.get();
-        let all = self.optimiser.steps(pairs);
-        let evaluation = self.evaluate_every.map_or(all.div_ceil(10), NonZeroUsize::get);
-        StepPlan { batch, epoch: pairs.div_ceil(batch), all, evaluation }
+        let batch_size = self.optimiser.batch_size.get();
+        let total_steps = self.optimiser.steps(pairs);
+
+        StepPlan {
+            batch_size,
+            steps_per_epoch: pairs.div_ceil(batch_size),
+            total_steps,
+            evaluation_interval: self
+                .evaluate_every
+                .map_or(total_steps.div_ceil(DEFAULT_EVALUATIONS), NonZeroUsize::get),
+        }
     }
 
-    /// Returns the settings of the trainer for a model with this number of layers.
-    pub(super) fn settings(&self, layers: usize, steps: usize) -> Result<TrainerSettings> {
-        let OptimiserArgs { schedule, weight_decay, max_gradient, .. } = self.optimiser;
-        let decay = match schedule {
-            DecayName::Cosine => Decay::Cosine,
-            DecayName::Linear => Decay::Linear,
-        };
+    /// Returns the settings of the trainer for a model with `model_layers`, and a run of `steps`.
+    pub(super) fn trainer_settings(&self, model_layers: usize, steps: usize) -> Result<TrainerSettings> {
         Ok(TrainerSettings {
-            method: match self.full {
-                true => Method::Full,
-                false => {
-                    Method::LowRank { rank: self.rank.get(), alpha: self.alpha, modules: self.target_modules.clone() }
-                }
-            },
-            layers: self.layers.map_or(layers, NonZeroUsize::get),
-            objective: self.objective.checked()?,
-            adam: AdamSettings { weight_decay, ..AdamSettings::default() },
-            schedule: Schedule { peak: self.learning_rate(), warmup: self.optimiser.warmup_steps(steps), steps, decay },
-            largest_gradient: max_gradient,
+            method: self.method(),
+            layers: self.layers.map_or(model_layers, NonZeroUsize::get),
+            objective: self.objective.objective()?,
+            adam: AdamSettings { weight_decay: self.optimiser.weight_decay, ..AdamSettings::default() },
+            schedule: self.schedule(steps),
+            largest_gradient: self.optimiser.max_gradient,
             batch_tokens: self.batch_tokens.get(),
             seed: self.seed,
         })
+    }
+
+    fn method(&self) -> Method {
+        if self.full {
+            return Method::Full;
+        }
+        Method::LowRank { rank: self.rank.get(), alpha: self.alpha, modules: self.target_modules.clone() }
+    }
+
+    fn schedule(&self, steps: usize) -> Schedule {
+        let default_rate = if self.full { DEFAULT_FULL_LEARNING_RATE } else { DEFAULT_LORA_LEARNING_RATE };
+        let decay = match self.optimiser.schedule {
+            DecayName::Cosine => Decay::Cosine,
+            DecayName::Linear => Decay::Linear,
+        };
+
+        Schedule {
+            peak: self.optimiser.learning_rate.unwrap_or(default_rate),
+            warmup: self.optimiser.warmup_steps(steps),
+            steps,
+            decay,
+        }
     }
 }

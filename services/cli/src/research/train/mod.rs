@@ -1,32 +1,37 @@
-//! `assay train`: trains a reward model with preference pairs. `crates/train` computes; these files read and write.
+//! `assay train`: trains a reward model with preference pairs. `crates/train` runs the steps and keeps their state; this
+//! module has the flags, the progress and the reports.
 
 pub(super) mod args;
-mod files;
-mod inputs;
 mod page;
-mod pairs;
+mod progress;
 mod report;
-mod run;
 mod threads;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail};
 use engine::{ModelSpec, Purpose, ReadoutSpec, Variant};
+use job::ChangedField;
 use model::StoredWeights;
+use records::{BadRows, Unparsed};
 use serde::Serialize;
 use serde_json::Value;
-use train::TrainerSettings;
+use train::{
+    ExampleSplit, ModelWriter, RunHistory, RunState, STATE_FILE, StoredModel, TrainerSettings, TrainingExample,
+    TrainingRun,
+};
 
 use self::args::Train as Args;
-use self::files::{RunState, STATE, TrainedFiles};
-use self::pairs::Examples;
+use self::progress::TrainingProgress;
 use self::report::TrainReport;
-use self::run::Run;
-use super::{InputFile, identity, stream, warn_of};
-use crate::{resume, screen, sources};
+use super::classifier::Classifier;
+use super::{
+    InputFile, check_has_pairs, check_inputs_outside, exit_code, identity, parallel, warn_of_bad_rows, write_json,
+};
+use crate::{screen, sources};
 
-/// Everything that determines the bits of a run.
+/// Everything that determines the bits of a run. It is stored with the state, so its field names are a file format.
 #[derive(Debug, Serialize)]
 struct Origin<'a> {
     pairs: Vec<InputFile>,
@@ -50,54 +55,102 @@ struct Origin<'a> {
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     args.check()?;
     threads::set_up();
+
     let hub = args.hub.options();
     let spec = ModelSpec { source: args.model.clone(), readout: ReadoutSpec::of_backbone(), ..ModelSpec::default() };
     let base = engine::open(&spec, &hub, Purpose::Compute)?;
     let Variant { checkpoint, config, .. } = &base.main;
 
-    let files = sources::files(&args.pairs, &hub)?;
-    checkpoint.make_folder(&args.output, args.output.join(STATE).exists())?;
-    stream::check(files.iter(), &args.output)?;
-    let examples = Examples::read(args, &files, &base.main)?;
+    let pair_files = sources::files(&args.pairs, &hub)?;
+    checkpoint.make_folder(&args.output, args.output.join(STATE_FILE).exists())?;
+    check_inputs_outside(&pair_files, &args.output)?;
+    let (examples, bad_rows) = read_examples(args, &pair_files, &base.main)?;
 
     let plan = args.plan(examples.training.len());
-    let settings = args.settings(config.layers.len(), plan.all)?;
-    let origin = Origin {
-        pairs: InputFile::of(&files)?,
+    let settings = args.trainer_settings(config.layers.len(), plan.total_steps)?;
+    let origin = serde_json::to_value(Origin {
+        pairs: InputFile::hash_all(&pair_files)?,
         model: checkpoint.digest()?.to_string(),
         reading: identity::train_reading(&args.limits, &base.rules()),
         held_out: args.held_out,
-        batch_size: plan.batch,
-        evaluate_every: plan.evaluation,
+        batch_size: plan.batch_size,
+        evaluate_every: plan.evaluation_interval,
         merge: args.merge,
         trainer: &settings,
-    };
-    let origin = serde_json::to_value(origin)?;
-    let before = RunState::read(&args.output)?;
-    if let Some(before) = &before {
-        check_origin(&origin, &before.origin)?;
+    })?;
+    let saved = RunState::read(&args.output)?;
+    if let Some(saved) = &saved {
+        check_origin(&origin, &saved.origin)?;
     }
-    let weights = StoredWeights::open(config, &base.weights())?;
-    let output = TrainedFiles { folder: &args.output, checkpoint, config, settings: &settings, is_merged: args.merge };
-    let run =
-        Run { examples: &examples, plan, output: &output, origin: &origin, seed: args.seed, room: args.disk_space };
-    let progress = run.finish(&weights, before)?;
-    report::write_rewards(&args.output, &examples.held_out, &progress.best)?;
-    let report = TrainReport::new(&origin, &examples, &progress);
-    report.write(&args.output)?;
-    page::write(&args.output, &files, &examples, &progress, &report.facts())?;
+
+    let classifier = Classifier::new(&base.main)?;
+    let model_writer = ModelWriter {
+        base: checkpoint,
+        config,
+        settings: &settings,
+        classifier: classifier.settings(),
+        merges_adapter: args.merge,
+    };
+    let run = TrainingRun {
+        folder: &args.output,
+        config,
+        settings: &settings,
+        examples: &examples,
+        plan,
+        model_writer,
+        origin: &origin,
+        max_disk_bytes: args.disk_space,
+    };
+    let history = run_steps(&run, &StoredWeights::open(config, &base.weights())?, saved)?;
+
+    let report = TrainReport::new(&origin, &examples, &history, &bad_rows);
+    report::write_rewards(&args.output, &examples.held_out, &history.best_rewards)?;
+    write_json(&args.output.join("train.json"), &report)?;
+    page::write(&args.output, &pair_files, &examples.held_out, &history, &report.facts())?;
     screen::print(&report.text())?;
-    warn_of(&examples.bad, "train.json");
-    Ok(ExitCode::from(if examples.bad.count() == 0 { 0 } else { crate::SOME_FAILED }))
+    warn_of_bad_rows(&bad_rows, "train.json");
+    Ok(exit_code(bad_rows.count()))
+}
+
+/// Reads and encodes the pairs of all files. Also returns the rows that cannot be used.
+fn read_examples(args: &Args, pair_files: &[PathBuf], base: &Variant) -> Result<(ExampleSplit, BadRows)> {
+    let encoder = base.encoder()?;
+    let options = args.limits.options(&base.config)?;
+    let default_margin = args.objective.margin();
+    let encode = |row: Unparsed| TrainingExample::encode(&row.parse()?, &encoder, &options, default_margin);
+
+    let mut examples = Vec::new();
+    let mut bad_rows = BadRows::default();
+    for file in pair_files {
+        parallel::map_rows(file, encode, |example| {
+            match example {
+                Ok(example) => examples.push(example),
+                Err(bad_row) => bad_rows.add(bad_row),
+            }
+            Ok(())
+        })?;
+    }
+
+    check_has_pairs(!examples.is_empty(), &bad_rows)?;
+    Ok((ExampleSplit::new(examples, args.held_out, args.seed)?, bad_rows))
 }
 
 /// Refuses to continue a run with other settings or files.
-fn check_origin(now: &Value, before: &Value) -> Result<()> {
-    let difference = resume::difference(now, before)?;
-    ensure!(
-        difference.is_none(),
-        "the folder has a run with a different {}: choose another folder, or remove {STATE} to start over",
-        difference.map(|(name, now, before)| format!("{name} ({before}, now {now})")).unwrap_or_default()
-    );
+fn check_origin(origin: &Value, saved_origin: &Value) -> Result<()> {
+    if let Some(ChangedField { name, current, stored }) = job::first_changed_field(origin, saved_origin)? {
+        bail!(
+            "the folder has a run with a different {name} ({stored}, now {current}): choose another folder, or remove \
+             {STATE_FILE} to start over"
+        );
+    }
     Ok(())
+}
+
+/// Runs the remaining steps with a progress bar.
+fn run_steps(run: &TrainingRun<'_>, weights: &StoredWeights, saved: Option<RunState>) -> Result<RunHistory> {
+    let read_tensor = |name: &str, shape: &[usize]| weights.tensor(name, shape).map_err(|error| error.to_string());
+    let stored_model = StoredModel { read: &read_tensor, frequencies: weights.frequencies() };
+    let own_head = weights.head()?;
+
+    Ok(run.run(&stored_model, own_head.as_deref(), saved, &mut TrainingProgress::new())?)
 }

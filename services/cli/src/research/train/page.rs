@@ -5,59 +5,67 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use evaluate::{EvaluationReport, Example, LossCurves, ScoredComparison, Table};
-use records::{Comparison, Rows, Writer};
+use records::{Comparison, Rows};
+use train::{RunHistory, TrainingExample};
 
-use super::pairs::Examples;
-use super::run::Progress;
+use crate::research::write_text;
 
 /// Maximum number of wrong pairs in the report.
-const MOST_WRONG: usize = 50;
+const MAX_EXAMPLES: usize = 50;
 
-/// Writes the report. The texts of wrong pairs are read from `files` again.
+/// Writes the report. The texts of wrong pairs are read from `pair_files` again.
 pub(super) fn write(
     folder: &Path,
-    files: &[PathBuf],
-    examples: &Examples,
-    progress: &Progress,
+    pair_files: &[PathBuf],
+    held_out: &[TrainingExample],
+    history: &RunHistory,
     facts: &[(&str, String)],
 ) -> Result<()> {
-    let scored = examples.held_out.iter().zip(&progress.best).map(|(example, rewards)| ScoredComparison {
-        number: example.tokens.number as u64,
-        chosen: 1,
-        scores: rewards.to_vec(),
-        tokens: [&example.tokens.chosen, &example.tokens.rejected].map(|tokens| tokens.len() as u32).to_vec(),
-        ..ScoredComparison::default()
-    });
-    let scored: Vec<_> = scored.collect();
     let benchmark = evaluate::named("pairs").context("there is no benchmark for pairs")?;
-    let held_out: Vec<_> = progress.evaluations.iter().map(|evaluation| (evaluation.step, evaluation.loss)).collect();
+    let scored: Vec<_> =
+        held_out.iter().zip(&history.best_rewards).map(|(example, rewards)| to_comparison(example, rewards)).collect();
+    let held_out_losses: Vec<_> =
+        history.evaluations.iter().map(|evaluation| (evaluation.step, evaluation.loss)).collect();
+
     let report = EvaluationReport {
         model: &folder.display().to_string(),
         benchmark,
         table: &Table::new(benchmark, &scored),
         scored: &scored,
-        examples: &wrong(files, examples, &scored),
+        examples: &worst_examples(pair_files, held_out, &scored),
         facts,
-        losses: Some(LossCurves { steps: &progress.losses, held_out: &held_out }),
+        losses: Some(LossCurves { steps: &history.losses, held_out: &held_out_losses }),
     };
-    let mut writer = Writer::create(&folder.join("report.html"))?;
-    writer.line(report.html()?.trim_end())?;
-    Ok(writer.finish()?)
+    write_text(&folder.join("report.html"), &report.html()?)
+}
+
+/// Presents a held-out pair as a comparison of a benchmark.
+fn to_comparison(example: &TrainingExample, rewards: &[f64; 2]) -> ScoredComparison {
+    let pair = &example.tokens;
+    ScoredComparison {
+        number: pair.number as u64,
+        chosen: 1,
+        scores: rewards.to_vec(),
+        tokens: vec![pair.chosen.len() as u32, pair.rejected.len() as u32],
+        ..ScoredComparison::default()
+    }
 }
 
 /// Returns the pairs with the largest errors, with their texts.
-fn wrong(files: &[PathBuf], examples: &Examples, scored: &[ScoredComparison]) -> Vec<Example> {
-    let numbers = Example::choose(scored, MOST_WRONG);
-    let chosen = examples.held_out.iter().zip(scored).filter(|(_, scored)| numbers.contains(&scored.number));
-    let chosen: BTreeMap<_, _> = chosen.map(|(example, scored)| (example.row.as_str(), scored)).collect();
-    let mut found = BTreeMap::new();
-    for row in Rows::chain_files(files.iter().map(|file| Rows::open(file))) {
-        if let Some(scored) = chosen.get(row.place().to_string().as_str())
+fn worst_examples(pair_files: &[PathBuf], held_out: &[TrainingExample], scored: &[ScoredComparison]) -> Vec<Example> {
+    let worst_numbers = Example::choose(scored, MAX_EXAMPLES);
+    let worst = held_out.iter().zip(scored).filter(|(_, scored)| worst_numbers.contains(&scored.number));
+    let worst_by_place: BTreeMap<_, _> = worst.map(|(example, scored)| (example.place.as_str(), scored)).collect();
+
+    let mut examples = BTreeMap::new();
+    for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open(file))) {
+        if let Some(scored) = worst_by_place.get(row.place().to_string().as_str())
             && let Ok(row) = row.parse()
             && let Ok(pair) = Comparison::pair(&row)
         {
-            found.insert(scored.number, Example::new(row.place(), &pair, scored));
+            examples.insert(scored.number, Example::new(row.place(), &pair, scored));
         }
     }
-    numbers.iter().filter_map(|number| found.remove(number)).collect()
+
+    worst_numbers.iter().filter_map(|number| examples.remove(number)).collect()
 }

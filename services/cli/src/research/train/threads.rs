@@ -10,19 +10,29 @@ use std::process::Command;
 use std::thread::available_parallelism;
 
 /// The variables that set the threads of an operation: of matmuls, and of others.
-const VARIABLES: [&str; 2] = ["RAYON_NUM_THREADS", "CANDLE_NUM_THREADS"];
+const THREAD_VARIABLES: [&str; 2] = ["RAYON_NUM_THREADS", "CANDLE_NUM_THREADS"];
 
-/// Starts the command again, unless this has happened. Sets the threads of this process.
+/// Restarts the command with one thread for each operation, unless it already has that. Then starts one thread for each
+/// core, for the batches.
 pub(super) fn set_up() {
-    let is_set = |name: &str| env::vars_os().any(|(other, value)| other == name && value == "1");
-    if !VARIABLES.into_iter().all(is_set)
-        && let Ok(program) = env::current_exe()
-    {
-        let mut again = Command::new(program);
-        let error = again.args(env::args_os().skip(1)).envs(VARIABLES.map(|name| (name, "1"))).exec();
-        tracing::warn!("training is slower, because the command could not restart itself: {error}");
+    if !THREAD_VARIABLES.into_iter().all(is_set_to_one) {
+        restart();
     }
+
     let threads = available_parallelism().map_or(1, usize::from);
-    // fails if the threads exist, and then there are as many
+    // fails only if the pool exists already
     let _ = rayon::ThreadPoolBuilder::new().num_threads(threads).build_global();
+}
+
+fn is_set_to_one(variable: &str) -> bool {
+    env::vars_os().any(|(name, value)| name == variable && value == "1")
+}
+
+/// Replaces this process with the same command and the variables set. Returns only if that fails.
+fn restart() {
+    let Ok(program) = env::current_exe() else { return };
+
+    let variables = THREAD_VARIABLES.map(|name| (name, "1"));
+    let error = Command::new(program).args(env::args_os().skip(1)).envs(variables).exec();
+    tracing::warn!("training is slower, because the command could not restart itself: {error}");
 }

@@ -1,14 +1,21 @@
 //! Tests that scores survive a kill, and that scores of different origin are never mixed.
 
+use std::fs;
+
 use serde_json::json;
+use tempfile::TempDir;
 
 use super::*;
+use crate::research::InputFile;
+
+fn input_file(name: &str, sha256: &str) -> InputFile {
+    InputFile { file: name.to_owned(), sha256: sha256.to_owned() }
+}
 
 fn header(fingerprint: &str) -> Header {
-    let source = InputFile { file: "rows.jsonl".to_owned(), sha256: "ab".to_owned() };
     Header {
         benchmark: "pairs".to_owned(),
-        data: vec![source],
+        data: vec![input_file("rows.jsonl", "ab")],
         model: "m".to_owned(),
         fingerprint: fingerprint.to_owned(),
         dtype: Some("f32".to_owned()),
@@ -19,7 +26,7 @@ fn header(fingerprint: &str) -> Header {
     }
 }
 
-fn scored(number: u64) -> ScoredComparison {
+fn comparison(number: u64) -> ScoredComparison {
     ScoredComparison {
         number,
         id: json!(number),
@@ -30,71 +37,102 @@ fn scored(number: u64) -> ScoredComparison {
     }
 }
 
+fn open(folder: &TempDir) -> Result<OpenedStore> {
+    OpenedStore::open(Some(folder.path()))
+}
+
+fn begin(folder: &TempDir, header: Header) -> Result<ComparisonStore> {
+    open(folder)?.begin(header)
+}
+
+/// Creates a folder with one score, whose fingerprint is `f`.
+fn folder_with_a_score() -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    begin(&folder, header("f")).unwrap().add(comparison(1), "f").unwrap();
+    folder
+}
+
+#[track_caller]
+fn assert_refused<T>(result: Result<T>, reason: &str) {
+    let error = format!("{:#}", result.map(drop).unwrap_err());
+    assert!(error.contains(reason), "{error}");
+}
+
 #[test]
 fn reopening_a_store_keeps_only_complete_records() {
     let folder = tempfile::tempdir().unwrap();
-    let open = || Store::open(Some(folder.path())).unwrap();
-    let mut store = open();
     // a gateway without a replica does not know the fingerprint
-    store.begin(header("")).unwrap();
-    (1..=3).for_each(|number| store.add(scored(number), "f").unwrap());
-    assert!(Store::open(Some(folder.path())).is_err_and(|error| format!("{error:#}").contains("another run")));
-    drop(store);
-    let path = folder.path().join(SCORES);
-    let text = std::fs::read(&path).unwrap();
-    let last = text.iter().rposition(|byte| *byte == b'{').unwrap();
-    for length in last..text.len() {
-        std::fs::write(&path, &text[..length]).unwrap();
-        let mut store = open();
-        assert_eq!(store.scored.keys().copied().collect::<Vec<_>>(), [1, 2]);
-        store.begin(header("f")).unwrap();
-        store.add(scored(3), "f").unwrap();
-        assert_eq!(std::fs::read(&path).unwrap(), text);
+    let mut store = begin(&folder, header("")).unwrap();
+    for number in 1..=3 {
+        store.add(comparison(number), "f").unwrap();
     }
-    // a file with only the header counts as empty
-    std::fs::write(&path, &text[..text.iter().position(|byte| *byte == b'\n').unwrap() + 1]).unwrap();
-    let mut store = open();
-    store.begin(header("g")).unwrap();
-    store.add(scored(1), "g").unwrap();
+    assert_refused(open(&folder), "another run");
     drop(store);
+
+    let path = folder.path().join(SCORES_FILE);
+    let complete = fs::read(&path).unwrap();
+    let last_line_start = complete.iter().rposition(|byte| *byte == b'{').unwrap();
+    for length in last_line_start..complete.len() {
+        fs::write(&path, &complete[..length]).unwrap();
+        let mut store = begin(&folder, header("f")).unwrap();
+        assert_eq!(store.scored.keys().copied().collect::<Vec<_>>(), [1, 2]);
+
+        store.add(comparison(3), "f").unwrap();
+        assert_eq!(fs::read(&path).unwrap(), complete);
+    }
+}
+
+#[test]
+fn a_file_with_only_a_header_counts_as_empty() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join(SCORES_FILE), serde_json::to_string(&header("f")).unwrap() + "\n").unwrap();
+
+    begin(&folder, header("g")).unwrap().add(comparison(1), "g").unwrap();
+
     let results = Results::read(folder.path()).unwrap();
-    assert_eq!((results.header, results.scored), (Some(header("g")), vec![scored(1)]));
+    assert_eq!((results.header, results.scored), (Some(header("g")), vec![comparison(1)]));
 }
 
 #[test]
 fn scores_of_two_kinds_are_not_mixed() {
+    let folder = folder_with_a_score();
+
+    let added = begin(&folder, header("f")).unwrap().add(comparison(2), "g");
+    assert_refused(added.map_err(Into::into), "a new score has fingerprint g, but the existing scores have f");
+    assert_refused(begin(&folder, header("g")), "fingerprint is \"g\", but was \"f\"");
+    assert_refused(begin(&folder, Header { max_length: 9, ..header("f") }), "max_length is 9, but was 2048");
+    assert_refused(begin(&folder, Header { data: vec![input_file("rows.jsonl", "cd")], ..header("f") }), "data is");
+}
+
+#[test]
+fn the_same_data_and_model_may_have_other_names() {
+    let folder = folder_with_a_score();
+    let data = vec![input_file("elsewhere.jsonl", "ab")];
+
+    begin(&folder, Header { data, model: "n".to_owned(), dtype: None, ..header("f") }).unwrap();
+}
+
+#[test]
+fn scores_of_the_same_weights_by_earlier_kernels_can_be_continued() {
+    let folder = folder_with_a_score();
+    let begin_after_upgrade = |earlier: &str| {
+        let earlier_fingerprints = vec![earlier.to_owned()];
+        let mut store = open(&folder).unwrap();
+        store.upgrade_fingerprint(&Model { fingerprint: "g".to_owned(), earlier_fingerprints, ..Model::default() });
+        store.begin(header("g"))
+    };
+
+    assert_refused(begin_after_upgrade("e"), "fingerprint is \"g\", but was \"f\"");
+    begin_after_upgrade("f").unwrap();
+}
+
+#[test]
+fn files_of_other_programs_are_not_touched() {
     let folder = tempfile::tempdir().unwrap();
-    let mut store = Store::open(Some(folder.path())).unwrap();
-    store.begin(header("f")).unwrap();
-    store.add(scored(1), "f").unwrap();
-    let refused = |result: Result<()>, why: &str| {
-        let error = result.unwrap_err().to_string();
-        assert!(error.contains(why), "{error}");
-    };
-    refused(store.add(scored(2), "g"), "a new score has fingerprint g, but the existing scores have f");
-    refused(store.begin(header("g")), "fingerprint is \"g\", but was \"f\"");
-    // scores of the same weights by earlier kernels can be continued
-    let model = |earlier: &str| Model {
-        fingerprint: "g".to_owned(),
-        earlier_fingerprints: vec![earlier.to_owned()],
-        ..Model::default()
-    };
-    store.renew(&model("e"));
-    refused(store.begin(header("g")), "fingerprint is \"g\", but was \"f\"");
-    store.renew(&model("f"));
-    store.begin(header("g")).unwrap();
-    store.header = Some(header("f"));
-    refused(store.begin(Header { max_length: 9, ..header("f") }), "max_length is 9, but was 2048");
-    let other = InputFile { file: "rows.jsonl".to_owned(), sha256: "cd".to_owned() };
-    refused(store.begin(Header { data: vec![other], ..header("f") }), "data is");
-    // the same contents under other names
-    let moved = InputFile { file: "elsewhere.jsonl".to_owned(), sha256: "ab".to_owned() };
-    store.begin(Header { data: vec![moved], model: "n".to_owned(), dtype: None, ..header("f") }).unwrap();
-    drop(store);
-    // files of other programs are not touched
-    let other = "{\"prompt\": \"a\"}\n{\"prompt\": \"b\"}";
-    std::fs::write(folder.path().join(SCORES), other).unwrap();
-    let error = format!("{:#}", Store::open(Some(folder.path())).map(drop).unwrap_err());
-    assert!(error.contains("not a score file"), "{error}");
-    assert_eq!(std::fs::read_to_string(folder.path().join(SCORES)).unwrap(), other);
+    let path = folder.path().join(SCORES_FILE);
+    let foreign = "{\"prompt\": \"a\"}\n{\"prompt\": \"b\"}";
+    fs::write(&path, foreign).unwrap();
+
+    assert_refused(open(&folder), "not a score file");
+    assert_eq!(fs::read_to_string(&path).unwrap(), foreign);
 }

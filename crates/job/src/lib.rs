@@ -1,0 +1,38 @@
+//! Scores the rows of a data set through a gateway, and stores the results so that an interrupted job can resume.
+//!
+//! A [`ScoringJob`] reads [`JobRow`]s and passes a [`ScoredRow`] for each of them to a [`RowSink`], in order. Its memory
+//! does not depend on the number of rows. A sink chooses the format of its lines and appends them to a [`ResultStore`].
+//! [`ScoreFile`] is the sink with the format of `assay score`, and [`ScoreLines`] reads that format.
+//!
+//! The crate knows neither flags nor the terminal.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `row` | rows before and after scoring |
+//! | `input` | parses the rows of a data set |
+//! | `items` | converts conversations to items of the protocol, and failures back |
+//! | `scoring` | the job: sends items, and collects the results of each row |
+//! | `store` | a file of results with a header, which a later run can continue |
+//! | `resume` | compares the header of a run with a stored one |
+//! | `score_file` | the format of `assay score` |
+//! | `stats` | counts and times of a job |
+
+mod error;
+mod input;
+mod items;
+mod resume;
+mod row;
+mod score_file;
+mod scoring;
+mod stats;
+mod store;
+
+pub use self::error::{Error, Result};
+pub use self::input::{InputRow, parse_row};
+pub use self::items::to_items;
+pub use self::resume::{ChangedField, first_changed_field, upgrade_fingerprint};
+pub use self::row::{ConversationFailure, JobRow, ScoreOutcome, ScoredRow};
+pub use self::score_file::{ScoreFile, ScoreHeader, ScoreLine, ScoreLines, ScoreSettings};
+pub use self::scoring::{JobSummary, RowSink, ScoredRows, ScoringJob};
+pub use self::stats::ScoreStats;
+pub use self::store::ResultStore;

@@ -1,0 +1,49 @@
+//! The rows of a job, before and after they are scored.
+
+use client::Score;
+use prompt::Input;
+use proto::v1::Status;
+
+/// A row to score.
+#[derive(Debug)]
+pub struct JobRow<T> {
+    /// The caller's description of the row. It is returned with the results.
+    pub tag: T,
+    /// One entry for each conversation of the row: an error if it is known to be invalid.
+    pub conversations: Vec<Result<(), ConversationFailure>>,
+    /// The valid conversations, in order. Those with a common prompt are one input.
+    pub inputs: Vec<Input>,
+    /// Numbers of tokens after which scores are also read.
+    pub step_positions: Vec<u32>,
+}
+
+/// A row with its results.
+#[derive(Debug)]
+pub struct ScoredRow<T> {
+    /// The tag of the [`JobRow`].
+    pub tag: T,
+    /// One outcome for each conversation of the row, in order.
+    pub outcomes: Vec<ScoreOutcome>,
+}
+
+/// The score of a conversation, or the reason why it has none.
+pub type ScoreOutcome = Result<Score, ConversationFailure>;
+
+/// The reason why a conversation has no score.
+#[derive(Debug, Clone)]
+pub struct ConversationFailure {
+    /// Description for people, with the field names that the row uses.
+    pub problem: String,
+    /// Status of the conversation; never OK or TRUNCATED.
+    pub status: Status,
+    /// Number of tokens in the conversation; 0 if it is unknown.
+    pub tokens: u32,
+}
+
+// === impl ConversationFailure ===
+
+impl ConversationFailure {
+    pub(crate) fn invalid(problem: impl Into<String>) -> Self {
+        Self { problem: problem.into(), status: Status::Invalid, tokens: 0 }
+    }
+}

@@ -1,0 +1,50 @@
+//! The header of a score file: everything that determines its scores. Field names and their order are a file format.
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::Result;
+use crate::resume::{first_changed_field, upgrade_fingerprint};
+
+/// The origin of the scores in a file. A run continues the file only if it has the same header.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ScoreHeader {
+    /// SHA-256 of each input file.
+    #[serde(rename = "input")]
+    pub input_hashes: Vec<String>,
+    /// Pairs of a default name and the column that is read in its place.
+    pub columns: Vec<(String, String)>,
+    /// The fingerprint of the model; empty if scores of several versions are accepted.
+    pub fingerprint: String,
+    /// The settings with which conversations are scored.
+    #[serde(flatten)]
+    pub settings: ScoreSettings,
+}
+
+/// The settings of a job that change its scores.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ScoreSettings {
+    /// Maximum number of tokens in a conversation; `None` for the limit of the model.
+    pub max_length: Option<usize>,
+    /// The side on which longer conversations are truncated: `none`, `left` or `right`.
+    pub truncate: String,
+    /// True if special tokens in the content of messages are read as plain text.
+    pub strict_special_tokens: bool,
+    /// True if scores are normalized.
+    #[serde(default)]
+    pub normalize: bool,
+    /// The token after which scores are also read.
+    #[serde(default)]
+    pub step_token: Option<String>,
+}
+
+// === impl ScoreHeader ===
+
+impl ScoreHeader {
+    /// Returns the first setting that differs from the stored header, in words.
+    pub(super) fn changed_setting(&self, mut stored: Self, earlier_fingerprints: &[String]) -> Result<Option<String>> {
+        upgrade_fingerprint(&mut stored.fingerprint, &self.fingerprint, earlier_fingerprints);
+
+        let changed = first_changed_field(self, &stored)?;
+        Ok(changed.map(|field| field.name.replace('_', " ")))
+    }
+}

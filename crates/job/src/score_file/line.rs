@@ -1,0 +1,119 @@
+//! Formats the results of a row as a line of a score file.
+
+use client::Score;
+use proto::v1::{NamedOutput, Output, Status};
+use serde::{Serialize, Serializer};
+use serde_json::value::RawValue;
+
+use crate::input::InputRow;
+use crate::row::{ScoreOutcome, ScoredRow};
+
+/// A line of the output. Each list has one entry for each conversation, or is left out.
+#[derive(Serialize)]
+pub(super) struct OutputLine<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    scores: Vec<Option<f32>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    features: Vec<Option<&'a [f32]>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    steps: Vec<Option<&'a [f32]>>,
+    /// Name of the output that the scores are, if the model has several.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    score_name: &'a str,
+    /// The other outputs of such a model.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    named_outputs: Vec<Option<NamedOutputs<'a>>>,
+    tokens: Vec<u32>,
+    status: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    errors: Vec<Option<String>>,
+}
+
+/// Outputs as an object, with their names as keys.
+#[derive(Clone)]
+struct NamedOutputs<'a>(&'a [NamedOutput]);
+
+// === impl OutputLine ===
+
+impl<'a> OutputLine<'a> {
+    pub(super) fn new(row: &'a ScoredRow<InputRow>, kind: Output) -> Self {
+        let ScoredRow { tag, outcomes } = row;
+        let mut line = Self {
+            id: tag.id.as_deref(),
+            scores: Vec::new(),
+            features: Vec::new(),
+            steps: Vec::new(),
+            score_name: "",
+            named_outputs: Vec::new(),
+            tokens: outcomes.iter().map(token_count).collect(),
+            status: outcomes.iter().map(|outcome| status(outcome).word()).collect(),
+            errors: Vec::new(),
+        };
+
+        let scores = outcomes.iter().map(|outcome| outcome.as_ref().ok());
+        if kind == Output::Features {
+            line.features = scores.map(|score| score.map(|score| score.outputs.as_slice())).collect();
+        } else {
+            line.scores = scores.map(|score| score.map(|score| score.score)).collect();
+        }
+
+        // the other lists appear only if a conversation has an entry for them
+        for (index, outcome) in outcomes.iter().enumerate() {
+            match outcome {
+                Ok(score) => line.add_optional_outputs(index, score),
+                Err(failure) => {
+                    line.errors.resize(outcomes.len(), None);
+                    line.errors[index] = Some(format!("{}: {}", tag.place, failure.problem));
+                }
+            }
+        }
+        line
+    }
+
+    fn add_optional_outputs(&mut self, index: usize, score: &'a Score) {
+        let conversations = self.status.len();
+
+        if !score.steps.is_empty() {
+            self.steps.resize(conversations, None);
+            self.steps[index] = Some(&score.steps);
+        }
+        if !score.named_outputs.is_empty() {
+            self.score_name = &score.score_name;
+            self.named_outputs.resize(conversations, None);
+            self.named_outputs[index] = Some(NamedOutputs(&score.named_outputs));
+        }
+    }
+
+    /// Returns the error of the first conversation without a score.
+    pub(super) fn first_error(&self) -> Option<&str> {
+        self.errors.iter().find_map(Option::as_deref)
+    }
+}
+
+fn token_count(outcome: &ScoreOutcome) -> u32 {
+    match outcome {
+        Ok(score) => score.tokens,
+        Err(failure) => failure.tokens,
+    }
+}
+
+fn status(outcome: &ScoreOutcome) -> Status {
+    match outcome {
+        Ok(score) if score.truncated_from.is_some() => Status::Truncated,
+        Ok(_) => Status::Ok,
+        Err(failure) => failure.status,
+    }
+}
+
+// === impl NamedOutputs ===
+
+impl Serialize for NamedOutputs<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|output| (&output.name, output.value)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

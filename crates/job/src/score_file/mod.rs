@@ -1,0 +1,180 @@
+//! The output of `assay score`: one line for each row of the input, in the same order.
+//!
+//! While the file grows, a sidecar file has the [`ScoreHeader`] of its run. A run with the same header continues after
+//! the last complete line. An output that cannot grow line by line, such as Parquet, is made from a temporary file
+//! `<output>.answers` at the end.
+
+mod export;
+mod header;
+mod line;
+mod reader;
+mod totals;
+
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use proto::v1::Output;
+use records::Writer;
+
+pub use self::header::{ScoreHeader, ScoreSettings};
+use self::line::OutputLine;
+pub use self::reader::{ScoreLine, ScoreLines};
+use self::totals::RunTotals;
+use crate::error::{Error, Result};
+use crate::input::InputRow;
+use crate::row::ScoredRow;
+use crate::scoring::RowSink;
+use crate::stats::ScoreStats;
+use crate::store::ResultStore;
+
+/// A file of scores or features that is being written.
+pub struct ScoreFile {
+    /// The path of the complete output.
+    path: PathBuf,
+    /// The lines so far: the output itself, or a temporary file beside it.
+    store: ResultStore,
+    /// The input files whose columns are copied to the output.
+    joined_input: Vec<PathBuf>,
+    kind: Output,
+    /// The lines that an interrupted run has left.
+    resumed: RunTotals,
+    /// The lines of this run.
+    written: RunTotals,
+}
+
+// === impl ScoreFile ===
+
+impl ScoreFile {
+    /// Opens a file, whose extension sets its format. Existing contents are not changed before [`begin`](Self::begin).
+    /// Each line will also have the columns of its row in `joined_input`, unless that is empty.
+    ///
+    /// # Errors
+    /// If the file cannot be opened for writing.
+    pub fn open(path: &Path, kind: Output, joined_input: Vec<PathBuf>) -> Result<Self> {
+        let is_pipe_or_device = fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
+        let writes_directly = is_pipe_or_device || (Writer::is_plain(path) && joined_input.is_empty());
+        let store_path = if writes_directly { path.to_owned() } else { path.with_added_extension("answers") };
+        let store = ResultStore::open(&store_path).map_err(Error::writing(&store_path))?;
+
+        Ok(Self { joined_input, ..Self::new(path, store, kind) })
+    }
+
+    /// Creates an output that only appends to an open file, such as standard output.
+    pub fn from_stream(name: &Path, stream: File, kind: Output) -> Self {
+        Self::new(name, ResultStore::from_stream(name, stream), kind)
+    }
+
+    fn new(path: &Path, store: ResultStore, kind: Output) -> Self {
+        Self {
+            path: path.to_owned(),
+            store,
+            joined_input: Vec::new(),
+            kind,
+            resumed: RunTotals::default(),
+            written: RunTotals::default(),
+        }
+    }
+
+    /// Returns false for a stream, a pipe or a device. These need no [`begin`](Self::begin).
+    pub fn is_resumable(&self) -> bool {
+        self.store.is_resumable()
+    }
+
+    /// Locks the file. Keeps the lines of an interrupted run with the same header, and clears any other contents.
+    ///
+    /// A run without a header neither resumes nor can be resumed. `earlier_fingerprints` are those that earlier kernels
+    /// gave to the same weights.
+    ///
+    /// # Errors
+    /// If another run is writing the file, or an interrupted run has another header or damaged lines.
+    pub fn begin(&mut self, header: Option<&ScoreHeader>, earlier_fingerprints: &[String]) -> Result<()> {
+        // a file system without locks is no reason to refuse the run
+        if let Err(TryLockError::WouldBlock) = self.store.try_lock() {
+            return Err(Error::Locked(self.store.path().to_owned()));
+        }
+
+        let Some(header) = header else {
+            self.store.clear()?;
+            self.store.remove_sidecar();
+            return Ok(());
+        };
+
+        if let Some(stored_header) = self.store.read_sidecar()
+            && !self.store.is_empty()?
+        {
+            if let Some(setting) = header.changed_setting(stored_header, earlier_fingerprints)? {
+                return Err(Error::OtherSettings { path: self.store.path().to_owned(), setting });
+            }
+            return self.resume();
+        }
+
+        self.store.clear()?;
+        self.store.write_sidecar(header).map_err(Error::writing(&self.store.sidecar_path()))
+    }
+
+    fn resume(&mut self) -> Result<()> {
+        let path = self.store.path().to_owned();
+        if let Err(source) = self.store.resume(|number, line| self.resumed.count_stored_line(number, &line)) {
+            return Err(Error::Damaged { path, source });
+        }
+
+        tracing::warn!("{} has the results of {} rows: resuming after them", path.display(), self.resumed.rows);
+        Ok(())
+    }
+
+    /// Returns the number of lines, including those of an interrupted run. The input must skip as many rows.
+    pub fn rows(&self) -> usize {
+        self.resumed.rows + self.written.rows
+    }
+
+    /// Returns the counts of this run alone.
+    pub fn stats(&self) -> &ScoreStats {
+        &self.written.stats
+    }
+
+    /// Returns the counts of all lines, with the rate of this run, which took `duration`.
+    pub fn total_stats(&self, duration: Duration) -> ScoreStats {
+        let mut stats = self.written.stats.clone();
+        stats.set_duration(duration);
+        stats.add_resumed(&self.resumed.stats);
+        stats
+    }
+
+    /// Returns the error of the first conversation without a score.
+    pub fn first_failure(&self) -> Option<&str> {
+        self.resumed.first_failure.as_deref().or(self.written.first_failure.as_deref())
+    }
+
+    /// Completes the output after the job has ended, and removes the files that a later run would resume from.
+    ///
+    /// # Errors
+    /// If the output cannot be written, or the joined input has changed.
+    pub fn finish(&self) -> Result<()> {
+        let store_path = self.store.path();
+        if store_path != self.path {
+            export::write_output(store_path, &self.joined_input, &self.path)?;
+            fs::remove_file(store_path).map_err(|source| Error::Remove { path: store_path.to_owned(), source })?;
+        }
+
+        self.store.remove_sidecar();
+        Ok(())
+    }
+}
+
+impl RowSink for ScoreFile {
+    type Tag = InputRow;
+
+    fn accept(&mut self, row: ScoredRow<InputRow>) -> Result<()> {
+        let line = OutputLine::new(&row, self.kind);
+        self.written.count_row(&row.outcomes, line.first_error());
+        self.store.append(&line).map_err(Error::writing(&self.path))
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        self.store.flush().map_err(Error::writing(&self.path))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,114 @@
+//! Tests that a score file resumes from the files that released versions leave, and only with the same header.
+
+use records::RowLocation;
+use tempfile::TempDir;
+
+use super::*;
+use crate::row::ConversationFailure;
+
+/// The sidecar file of [`header`], as released versions write it.
+const STORED_HEADER: &str = concat!(
+    r#"{"input":["ab"],"columns":[["prompt","q"]],"fingerprint":"f","max_length":512,"truncate":"left","#,
+    r#""strict_special_tokens":false,"normalize":false,"step_token":null}"#
+);
+const STORED_LINES: &str = concat!(
+    "{\"scores\":[0.5],\"tokens\":[7],\"status\":[\"ok\"]}\n",
+    "{\"scores\":[null],\"tokens\":[0],\"status\":[\"invalid\"],\"errors\":[\"rows:2: bad\"]}\n",
+);
+
+fn header() -> ScoreHeader {
+    ScoreHeader {
+        input_hashes: vec!["ab".to_owned()],
+        columns: vec![("prompt".to_owned(), "q".to_owned())],
+        fingerprint: "f".to_owned(),
+        settings: ScoreSettings {
+            max_length: Some(512),
+            truncate: "left".to_owned(),
+            strict_special_tokens: false,
+            normalize: false,
+            step_token: None,
+        },
+    }
+}
+
+fn failed_row(number: u64) -> ScoredRow<InputRow> {
+    let tag = InputRow { place: RowLocation { file: "rows".into(), number }, id: None, bytes: 0 };
+    ScoredRow { tag, outcomes: vec![Err(ConversationFailure::invalid("bad"))] }
+}
+
+fn open(folder: &TempDir) -> ScoreFile {
+    ScoreFile::open(&folder.path().join("scores.jsonl"), Output::Score, Vec::new()).unwrap()
+}
+
+/// Creates a folder with the files of a run that was killed in its third line.
+fn interrupted_run() -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("scores.jsonl"), format!("{STORED_LINES}{{\"sco")).unwrap();
+    fs::write(folder.path().join("scores.jsonl.run"), STORED_HEADER).unwrap();
+    folder
+}
+
+#[test]
+fn the_header_is_stored_until_the_file_is_complete() {
+    let folder = tempfile::tempdir().unwrap();
+    let sidecar = folder.path().join("scores.jsonl.run");
+    let mut file = open(&folder);
+
+    file.begin(Some(&header()), &[]).unwrap();
+    assert_eq!(fs::read_to_string(&sidecar).unwrap(), STORED_HEADER);
+
+    file.finish().unwrap();
+    assert!(!sidecar.exists());
+}
+
+#[test]
+fn a_run_with_the_same_header_continues_the_lines_and_their_totals() {
+    let folder = interrupted_run();
+    let mut file = open(&folder);
+
+    file.begin(Some(&header()), &[]).unwrap();
+    assert_eq!(file.rows(), 2);
+    file.accept(failed_row(3)).unwrap();
+    file.flush().unwrap();
+
+    let stats = file.total_stats(Duration::from_secs(1));
+    assert_eq!((stats.conversations, stats.failed, stats.input_tokens), (1, 2, 7));
+    assert_eq!(file.first_failure(), Some("rows:2: bad"));
+
+    let lines = ScoreLines::open(&folder.path().join("scores.jsonl")).unwrap();
+    let errors: Vec<_> = lines.map(|line| line.unwrap().first_error().unwrap()).collect();
+    assert_eq!(errors, [None, Some("rows:2: bad".to_owned()), Some("rows:3: bad".to_owned())]);
+}
+
+#[test]
+fn a_run_with_another_header_is_refused_unless_only_the_kernels_differ() {
+    let folder = interrupted_run();
+    let upgraded = ScoreHeader { fingerprint: "g".to_owned(), ..header() };
+    let mut file = open(&folder);
+
+    let error = file.begin(Some(&upgraded), &[]).unwrap_err().to_string();
+    assert!(error.ends_with("with a different fingerprint: remove it to start over"), "{error}");
+
+    file.begin(Some(&upgraded), &["f".to_owned()]).unwrap();
+    assert_eq!(file.rows(), 2);
+}
+
+#[test]
+fn a_run_without_a_header_starts_over_and_leaves_nothing_to_resume() {
+    let folder = interrupted_run();
+
+    open(&folder).begin(None, &[]).unwrap();
+
+    assert_eq!(fs::read_to_string(folder.path().join("scores.jsonl")).unwrap(), "");
+    assert!(!folder.path().join("scores.jsonl.run").exists());
+}
+
+#[test]
+fn an_output_that_cannot_be_written_is_an_error() {
+    let folder = interrupted_run();
+    let read_only = File::open(folder.path().join("scores.jsonl")).unwrap();
+    let mut file = ScoreFile::from_stream(Path::new("-"), read_only, Output::Score);
+
+    file.accept(failed_row(1)).unwrap();
+    assert_eq!(file.flush().unwrap_err().to_string(), "cannot write -");
+}

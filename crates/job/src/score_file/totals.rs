@@ -1,0 +1,88 @@
+//! Adds up the lines of a score file: those that a run writes, and those that an interrupted run has left.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use proto::v1::Status;
+use serde::Deserialize;
+
+use crate::row::ScoreOutcome;
+use crate::stats::ScoreStats;
+
+/// Maximum number of fingerprints to record.
+const MAX_FINGERPRINTS: usize = 16;
+
+/// The totals of the lines of one run.
+#[derive(Default)]
+pub(super) struct RunTotals {
+    pub(super) rows: usize,
+    pub(super) stats: ScoreStats,
+    /// The error of the first conversation without a score.
+    pub(super) first_failure: Option<String>,
+    fingerprints: BTreeSet<String>,
+}
+
+/// The fields of a stored line that the totals need.
+#[derive(Deserialize)]
+struct StoredCounts {
+    status: Vec<String>,
+    tokens: Vec<u32>,
+    #[serde(default)]
+    errors: Vec<Option<String>>,
+}
+
+// === impl RunTotals ===
+
+impl RunTotals {
+    /// Counts a row that has just been scored.
+    pub(super) fn count_row(&mut self, outcomes: &[ScoreOutcome], first_error: Option<&str>) {
+        for outcome in outcomes {
+            self.stats.count(outcome);
+            if let Ok(score) = outcome {
+                self.record_fingerprint(&score.fingerprint);
+            }
+        }
+
+        self.rows += 1;
+        if self.first_failure.is_none() {
+            self.first_failure = first_error.map(str::to_owned);
+        }
+    }
+
+    /// Counts a line that an earlier run has written.
+    pub(super) fn count_stored_line(&mut self, number: u64, line: &[u8]) -> io::Result<()> {
+        let line: StoredCounts =
+            serde_json::from_slice(line).map_err(|error| io::Error::other(format!("line {number}: {error}")))?;
+
+        let scored_statuses = [Status::Ok, Status::Truncated].map(Status::word);
+        for (status, tokens) in line.status.iter().zip(line.tokens) {
+            if scored_statuses.contains(status) {
+                self.stats.conversations += 1;
+                self.stats.input_tokens += u64::from(tokens);
+            } else {
+                self.stats.failed += 1;
+            }
+        }
+
+        self.rows += 1;
+        if self.first_failure.is_none() {
+            self.first_failure = line.errors.into_iter().flatten().next();
+        }
+        Ok(())
+    }
+
+    /// Records the fingerprint of a score. Warns of each further one, because their scores are not comparable.
+    fn record_fingerprint(&mut self, fingerprint: &str) {
+        if self.fingerprints.contains(fingerprint) || self.fingerprints.len() >= MAX_FINGERPRINTS {
+            return;
+        }
+
+        self.fingerprints.insert(fingerprint.to_owned());
+        if self.fingerprints.len() > 1 {
+            tracing::warn!(fingerprint, "the gateway has started serving another version of the model");
+        }
+
+        let fingerprints: Vec<&str> = self.fingerprints.iter().map(String::as_str).collect();
+        self.stats.fingerprint = fingerprints.join(", ");
+    }
+}

@@ -1,0 +1,207 @@
+//! The scoring job. A thread reads rows and splits them into items, the client sends those, and the answers are put
+//! together into rows again.
+
+use std::thread::{self, JoinHandle};
+
+use client::{Client, ItemAnswer, Score, ScoreFailure, Scores, WorkItem};
+use proto::v1;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::error::{Error, Result};
+use crate::items::{to_items, to_row_failure};
+use crate::row::{ConversationFailure, JobRow, ScoredRow};
+
+/// Maximum number of items that are read ahead of the client. It is small, because rows may be large.
+const MAX_READ_AHEAD: usize = 8;
+
+/// A job that scores rows with a connected client.
+pub struct ScoringJob {
+    client: Client,
+    too_long_hint: &'static str,
+}
+
+/// The receiver of a job's results.
+pub trait RowSink {
+    /// The tag of the rows.
+    type Tag;
+
+    /// Takes the next row, in the order of the input.
+    ///
+    /// # Errors
+    /// If the row cannot be stored. This ends the job.
+    fn accept(&mut self, row: ScoredRow<Self::Tag>) -> Result<()>;
+
+    /// Writes buffered rows. The job calls it before each wait, and before it ends.
+    ///
+    /// # Errors
+    /// If the rows cannot be stored. This ends the job.
+    fn flush(&mut self) -> Result<()>;
+}
+
+/// The facts of a finished job that its rows do not show.
+#[derive(Debug, Clone, Copy)]
+pub struct JobSummary {
+    /// Number of items that were sent to a gateway again.
+    pub resent: u64,
+}
+
+/// The results of a running job, in the order of its rows.
+pub struct ScoredRows<T> {
+    /// The answers to the items. The first item of a row carries the row as its token.
+    answers: Scores<Option<PendingRow<T>>>,
+    /// The row whose items are being answered.
+    current: Option<PendingRow<T>>,
+    reader: Option<JoinHandle<()>>,
+    too_long_hint: &'static str,
+}
+
+/// A row with unanswered items.
+struct PendingRow<T> {
+    tag: T,
+    conversations: Vec<Result<(), ConversationFailure>>,
+    unanswered_items: usize,
+    /// The results of the valid conversations so far.
+    results: Vec<Result<Score, ScoreFailure>>,
+}
+
+// === impl ScoringJob ===
+
+impl ScoringJob {
+    /// Creates a job. `too_long_hint` is added to the failure of each conversation that is too long.
+    pub fn new(client: Client, too_long_hint: &'static str) -> Self {
+        Self { client, too_long_hint }
+    }
+
+    /// Scores all rows, and passes their results to `sink`.
+    ///
+    /// # Errors
+    /// If the client or the sink fails.
+    pub async fn run<T: Send + 'static>(
+        self,
+        rows: impl Iterator<Item = JobRow<T>> + Send + 'static,
+        sink: &mut impl RowSink<Tag = T>,
+    ) -> Result<JobSummary> {
+        let mut scored_rows = self.start(rows)?;
+
+        loop {
+            while let Some(row) = scored_rows.try_next() {
+                sink.accept(row)?;
+            }
+
+            // someone may read the output as it grows, and wait for it before they send more rows
+            sink.flush()?;
+            match scored_rows.next().await? {
+                Some(row) => sink.accept(row)?,
+                None => return Ok(JobSummary { resent: scored_rows.answers.resent() }),
+            }
+        }
+    }
+
+    /// Starts to score rows, for a caller that pulls the results itself.
+    ///
+    /// # Errors
+    /// If no thread can be started.
+    pub fn start<T: Send + 'static>(
+        self,
+        rows: impl Iterator<Item = JobRow<T>> + Send + 'static,
+    ) -> Result<ScoredRows<T>> {
+        let (sender, receiver) = mpsc::channel(MAX_READ_AHEAD);
+        let read_rows = move || {
+            for work in rows.flat_map(to_work) {
+                if sender.blocking_send(work).is_err() {
+                    return;
+                }
+            }
+        };
+        let reader = thread::Builder::new().name("reader".to_owned()).spawn(read_rows).map_err(Error::StartReader)?;
+
+        Ok(ScoredRows {
+            answers: self.client.score(ReceiverStream::new(receiver)),
+            current: None,
+            reader: Some(reader),
+            too_long_hint: self.too_long_hint,
+        })
+    }
+}
+
+/// Splits a row into work for the client.
+fn to_work<T>(row: JobRow<T>) -> impl Iterator<Item = WorkItem<Option<PendingRow<T>>>> {
+    let JobRow { tag, conversations, inputs, step_positions } = row;
+    let items_by_input: Vec<_> = inputs.into_iter().map(to_items).collect();
+    let item_count: usize = items_by_input.iter().map(ExactSizeIterator::len).sum();
+    let mut token = Some(PendingRow { tag, conversations, unanswered_items: item_count.max(1), results: Vec::new() });
+
+    // a row without valid conversations still goes through the client, which keeps its place in the order
+    let placeholder = (item_count == 0).then(|| WorkItem::none(token.take()));
+    let work = items_by_input.into_iter().flatten().map(move |item| {
+        let item = v1::Item { step_positions: step_positions.clone(), ..item };
+        WorkItem::new(token.take(), item)
+    });
+
+    placeholder.into_iter().chain(work)
+}
+
+// === impl ScoredRows ===
+
+impl<T> ScoredRows<T> {
+    /// Waits for the next row. Returns `None` after the last one.
+    ///
+    /// # Errors
+    /// If the client fails, or the rows cannot be read to their end.
+    pub async fn next(&mut self) -> Result<Option<ScoredRow<T>>> {
+        while let Some(answer) = self.answers.next().await {
+            // after an error the reader may still block on a pipe, so it must never be joined
+            let answer = answer.inspect_err(|_| self.reader = None)?;
+            if let Some(row) = self.add_answer(answer) {
+                return Ok(Some(row));
+            }
+        }
+
+        // a panic closes the channel too, and would make the rows so far look like the whole input
+        if let Some(reader) = self.reader.take() {
+            reader.join().map_err(|_| Error::ReaderPanicked)?;
+        }
+        Ok(None)
+    }
+
+    /// Returns the next row if all its answers have arrived.
+    fn try_next(&mut self) -> Option<ScoredRow<T>> {
+        loop {
+            let answer = self.answers.ready()?;
+            if let Some(row) = self.add_answer(answer) {
+                return Some(row);
+            }
+        }
+    }
+
+    /// Adds the answer to the next item. Returns its row if that is now complete.
+    fn add_answer(&mut self, answer: ItemAnswer<Option<PendingRow<T>>>) -> Option<ScoredRow<T>> {
+        if answer.token.is_some() {
+            self.current = answer.token;
+        }
+
+        let row = self.current.as_mut()?;
+        row.results.extend(answer.results);
+        row.unanswered_items -= 1;
+
+        let complete = self.current.take_if(|row| row.unanswered_items == 0)?;
+        Some(complete.finish(self.too_long_hint))
+    }
+}
+
+// === impl PendingRow ===
+
+impl<T> PendingRow<T> {
+    /// Puts the results of the valid conversations between the failures of the invalid ones.
+    fn finish(self, too_long_hint: &str) -> ScoredRow<T> {
+        let mut results = self.results.into_iter();
+        let outcomes = self.conversations.into_iter().map(|validity| {
+            validity?;
+            let result = results.next().ok_or_else(|| ConversationFailure::invalid("the group has no responses"))?;
+            result.map_err(|failure| to_row_failure(failure, too_long_hint))
+        });
+
+        ScoredRow { tag: self.tag, outcomes: outcomes.collect() }
+    }
+}

@@ -1,0 +1,77 @@
+//! Writes the trained model: an adapter as PEFT saves it, or a whole checkpoint for transformers.
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::Path;
+
+use architecture::Config;
+use checkpoint::{Checkpoint, CheckpointSource, ClassifierSettings};
+use serde_json::{Value, json};
+
+use super::error::RunError;
+use super::tensor_file;
+use crate::parameters::{Method, module_names};
+use crate::trainer::{Trainer, TrainerSettings};
+
+/// The start of the tensor names in an adapter of PEFT.
+const ADAPTER_TENSOR_PREFIX: &str = "base_model.model.";
+
+/// A writer of the trained model.
+pub struct ModelWriter<'a> {
+    /// The checkpoint that training started from.
+    pub base: &'a Checkpoint,
+    /// The architecture of the base.
+    pub config: &'a Config,
+    /// The settings of the trainer.
+    pub settings: &'a TrainerSettings,
+    /// The settings of a whole checkpoint that differ from those of the base.
+    pub classifier: ClassifierSettings<'a>,
+    /// True to write a whole checkpoint even if only LoRA matrices are trained.
+    pub merges_adapter: bool,
+}
+
+// === impl ModelWriter ===
+
+impl ModelWriter<'_> {
+    /// Writes the model as it is now.
+    pub(super) fn write(&self, trainer: &Trainer, folder: &Path) -> Result<(), RunError> {
+        let metadata = HashMap::from([("format".to_owned(), "pt".to_owned())]);
+
+        match &self.settings.method {
+            Method::LowRank { rank, alpha, modules } if !self.merges_adapter => {
+                let adapter_config = self.adapter_config(*rank, *alpha, modules)?;
+                fs::write(folder.join("adapter_config.json"), format!("{adapter_config:#}\n"))?;
+
+                let path = folder.join("adapter_model.safetensors");
+                tensor_file::write(&path, ADAPTER_TENSOR_PREFIX, &trainer.trained(), metadata)
+            }
+            _ => {
+                tensor_file::write(&folder.join("model.safetensors"), "", &trainer.merged()?, metadata)?;
+                Ok(self.base.write_settings(&self.classifier, folder)?)
+            }
+        }
+    }
+
+    /// Returns the adapter's settings, in PEFT's terms.
+    fn adapter_config(&self, rank: usize, alpha: f64, modules: &[String]) -> Result<Value, RunError> {
+        let (base_name, revision) = match &self.base.source {
+            CheckpointSource::Directory(folder) => (folder.canonicalize()?.display().to_string(), None),
+            CheckpointSource::Hub { repo, commit, .. } => (repo.clone(), Some(commit)),
+        };
+        let modules = if modules.is_empty() { &module_names(self.config) } else { modules };
+
+        // PEFT reads null as all layers
+        let layer_count = self.config.layers.len();
+        let lowest_trained = layer_count - self.settings.layers;
+        let trained_layers: Option<Vec<usize>> = (lowest_trained > 0).then(|| (lowest_trained..layer_count).collect());
+
+        let mut config: Value = serde_json::from_str(include_str!("adapter_config.json"))?;
+        config["base_model_name_or_path"] = json!(base_name);
+        config["revision"] = json!(revision);
+        config["r"] = json!(rank);
+        config["lora_alpha"] = json!(alpha);
+        config["target_modules"] = json!(modules);
+        config["layers_to_transform"] = json!(trained_layers);
+        Ok(config)
+    }
+}

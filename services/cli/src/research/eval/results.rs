@@ -1,0 +1,136 @@
+//! Reads a file of results: the scores that `assay eval` has stored, those of a benchmark's own tools, or published
+//! results without individual scores.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, bail};
+use evaluate::{Benchmark, ScoredComparison};
+use records::{BadRow, BadRows, Row, Rows};
+use serde::{Deserialize, Serialize};
+
+use crate::research::InputFile;
+
+/// Name of the file of scores in an output folder.
+pub(super) const SCORES_FILE: &str = "scores.jsonl";
+
+/// The origin of the scores: the first line of the file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Header {
+    pub(super) benchmark: String,
+    pub(super) data: Vec<InputFile>,
+    /// Name of the model.
+    pub(super) model: String,
+    /// Fingerprint of everything else that determines the scores.
+    pub(super) fingerprint: String,
+    /// Number format of the model, if it ran in this process.
+    pub(super) dtype: Option<String>,
+    /// Handling of the BOS token in the first conversation. The template treats all conversations the same.
+    pub(super) bos: String,
+    /// Maximum number of tokens in a conversation.
+    pub(super) max_length: u32,
+    /// The side on which longer conversations are truncated.
+    pub(super) truncate: String,
+    pub(super) strict_special_tokens: bool,
+}
+
+/// The contents of a file of scores or results.
+pub(super) struct Results {
+    /// The path, as in the flag.
+    pub(super) path: PathBuf,
+    /// `None` for files of other tools.
+    pub(super) header: Option<Header>,
+    pub(super) model_name: String,
+    pub(super) scored: Vec<ScoredComparison>,
+    /// Published results without individual scores.
+    pub(super) published: Vec<Row>,
+    pub(super) bad_rows: BadRows,
+}
+
+// === impl Results ===
+
+impl Results {
+    /// Reads a file, or the scores in a folder.
+    pub(super) fn read(path: &Path) -> Result<Self> {
+        let file = if path.is_dir() { path.join(SCORES_FILE) } else { path.to_owned() };
+
+        let mut results = Self::new(path);
+        for row in Rows::open(&file)? {
+            results.add(row?);
+        }
+        results.sort();
+        Ok(results)
+    }
+
+    /// Creates empty results. The model is named after the file until a row names it.
+    pub(super) fn new(path: &Path) -> Self {
+        Self {
+            path: path.to_owned(),
+            header: None,
+            model_name: path.file_stem().unwrap_or_default().to_string_lossy().into_owned(),
+            scored: Vec::new(),
+            published: Vec::new(),
+            bad_rows: BadRows::default(),
+        }
+    }
+
+    /// Adds the next row of the file.
+    pub(super) fn add(&mut self, row: Result<Row, BadRow>) {
+        if let Err(bad_row) = row.and_then(|row| self.try_add(row)) {
+            self.bad_rows.add(bad_row);
+        }
+    }
+
+    fn try_add(&mut self, row: Row) -> Result<(), BadRow> {
+        let is_header = self.scored.is_empty() && row.written("fingerprint").is_some();
+        let has_scores = row.columns().any(|column| column.starts_with("score"));
+
+        if is_header {
+            let header: Header = serde_json::from_str(row.text()).map_err(|error| row.bad(error.to_string()))?;
+            self.model_name.clone_from(&header.model);
+            self.header = Some(header);
+        } else if row.written("model").is_some() && !has_scores {
+            self.published.push(row);
+        } else {
+            self.scored.extend(ScoredComparison::read(&row)?);
+            if let (None, Ok(Some(model_name))) = (&self.header, row.get("model")) {
+                self.model_name = model_name;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sorts the comparisons by their numbers. Those of other tools have none, and get their position in the file.
+    pub(super) fn sort(&mut self) {
+        for (comparison, position) in self.scored.iter_mut().zip(1..) {
+            if comparison.number == 0 {
+                comparison.number = position;
+            }
+        }
+        self.scored.sort_by_key(|comparison| comparison.number);
+    }
+
+    /// Returns the benchmark that the file names, if it does.
+    pub(super) fn benchmark(&self) -> Option<&'static Benchmark> {
+        evaluate::named(&self.header.as_ref()?.benchmark)
+    }
+
+    /// Refuses scores of another benchmark.
+    pub(super) fn check_benchmark(&self, expected: &Benchmark) -> Result<()> {
+        if let Some(actual) = self.benchmark()
+            && actual.name != expected.name
+        {
+            bail!("{} has scores for {}, not for {}", self.path.display(), actual.title, expected.title);
+        }
+        Ok(())
+    }
+}
+
+// === impl Header ===
+
+impl Header {
+    /// Returns true if the data is the same, even if the files have other names.
+    pub(super) fn has_same_data(&self, other: &Self) -> bool {
+        let hashes = self.data.iter().map(|file| &file.sha256);
+        hashes.eq(other.data.iter().map(|file| &file.sha256))
+    }
+}

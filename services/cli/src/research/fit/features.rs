@@ -1,0 +1,188 @@
+//! The features of the pairs, cached in the output folder. A run with the same origin reuses or continues them.
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use engine::{ModelSpec, OpenModel, ReadoutSpec};
+use fit::{PreferencePair, PreferencePairs};
+use job::{ScoreLine, ScoreLines, ScoreStats};
+use model::Output;
+use prompt::Message;
+use records::{BadRow, BadRows, Comparison, Row, Rows};
+use serde::{Deserialize, Serialize};
+
+use crate::args::ScorerArgs;
+use crate::research::{InputFile, check_has_pairs, identity};
+use crate::score::{self, ScorerPlan};
+use crate::settings::ServedSettings;
+
+/// Everything that determines the features.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Origin {
+    /// The files of pairs, in order.
+    pairs: Vec<InputFile>,
+    /// The digest of the backbone's files.
+    backbone: String,
+    /// Limits on conversations, devices and number format.
+    reading: String,
+}
+
+/// The files with the features of the pairs.
+pub(super) struct FeatureCache {
+    /// A score file with one line for each row of pairs.
+    features: PathBuf,
+    /// The stats of the job that computed the features.
+    stats: PathBuf,
+    /// A JSON array of two: the [`Origin`] of the features, and true if they are complete.
+    note: PathBuf,
+}
+
+/// Collects pairs with their features.
+struct PairCollector {
+    pairs: PreferencePairs,
+    /// Consecutive numbers of the prompts, by their hash.
+    prompt_numbers: HashMap<u64, u64>,
+    /// The margin of rows that have none.
+    default_margin: f64,
+}
+
+// === impl Origin ===
+
+impl Origin {
+    pub(super) fn new(scorer: &ScorerArgs, pair_files: &[PathBuf], backbone: &OpenModel) -> Result<Self> {
+        Ok(Self {
+            pairs: InputFile::hash_all(pair_files)?,
+            backbone: backbone.main.checkpoint.digest()?.to_string(),
+            reading: identity::fit_reading(&scorer.limits, &scorer.compute, &backbone.rules()),
+        })
+    }
+}
+
+// === impl FeatureCache ===
+
+impl FeatureCache {
+    pub(super) fn new(folder: &Path) -> Self {
+        Self {
+            features: folder.join("features.jsonl"),
+            stats: folder.join("features.stats.json"),
+            note: folder.join("features.note.json"),
+        }
+    }
+
+    /// Returns true if `assay fit` has used the folder before.
+    pub(super) fn exists(&self) -> bool {
+        self.note.exists()
+    }
+
+    /// Computes the features, unless they exist. If it is interrupted, the next call continues.
+    pub(super) fn compute(&self, scorer: &ScorerArgs, pair_files: &[PathBuf], origin: &Origin) -> Result<()> {
+        match self.read_note() {
+            Some((stored_origin, is_complete)) if stored_origin == *origin => {
+                if is_complete && self.features.exists() {
+                    return Ok(());
+                }
+            }
+            // any features are of other pairs or of another backbone
+            _ => fs::write(&self.features, "")?,
+        }
+
+        self.write_note(origin, false)?;
+        score::block_on(async {
+            let plan = ScorerPlan::new(scorer, backbone_spec(scorer))?;
+            score::score_files(plan, pair_files.to_vec(), &self.features, &self.stats).await
+        })?;
+        self.write_note(origin, true)
+    }
+
+    /// Reads the pairs that have features, and the errors of the other rows.
+    pub(super) fn read_pairs(
+        &self,
+        pair_files: &[PathBuf],
+        origin: &Origin,
+        default_margin: f64,
+    ) -> Result<(PreferencePairs, BadRows)> {
+        let mut lines = ScoreLines::open(&self.features)?;
+        let mut collector =
+            PairCollector { pairs: PreferencePairs::default(), prompt_numbers: HashMap::new(), default_margin };
+        let mut bad_rows = BadRows::default();
+        let mut has_temporary_failure = false;
+
+        // a blank row has a line of its own in the score file
+        for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open(file).map(Rows::with_blank_lines))) {
+            let too_short = || format!("{} has fewer lines than there are rows", self.features.display());
+            let line = lines.next().with_context(too_short)??;
+            if row.is_blank() {
+                continue;
+            }
+
+            has_temporary_failure |= line.has_temporary_failure()?;
+            if let Err(bad_row) = row.parse().and_then(|row| collector.add(&row, &line)) {
+                bad_rows.add(bad_row);
+            }
+        }
+
+        if has_temporary_failure {
+            // the next run then tries these rows again
+            self.write_note(origin, false)?;
+        }
+        check_has_pairs(!collector.pairs.is_empty(), &bad_rows)?;
+        Ok((collector.pairs, bad_rows))
+    }
+
+    /// Returns the fingerprint of the features.
+    pub(super) fn fingerprint(&self) -> Result<String> {
+        Ok(ScoreStats::read_fingerprint(&self.stats)?)
+    }
+
+    fn read_note(&self) -> Option<(Origin, bool)> {
+        serde_json::from_slice(&fs::read(&self.note).ok()?).ok()
+    }
+
+    fn write_note(&self, origin: &Origin, is_complete: bool) -> Result<()> {
+        let json = serde_json::to_vec(&(origin, is_complete))?;
+        fs::write(&self.note, json).context("cannot record the origin of the features")
+    }
+}
+
+/// Returns the model that computes the features.
+fn backbone_spec(scorer: &ScorerArgs) -> ModelSpec {
+    let spec = scorer.spec();
+    if !scorer.remote.is_wanted() {
+        return ModelSpec { readout: ReadoutSpec::of_backbone(), ..spec };
+    }
+
+    // --model names files here, and a gateway serves them under the name that it derives from that
+    let served_name = ServedSettings { model: spec.source, ..ServedSettings::default() }.name();
+    ModelSpec { source: served_name, ..spec }.with_output(Output::Features)
+}
+
+// === impl PairCollector ===
+
+impl PairCollector {
+    /// Adds the pair of a row, with the features in its line of the score file.
+    fn add(&mut self, row: &Row, line: &ScoreLine) -> Result<(), BadRow> {
+        let pair = Comparison::pair(row)?;
+        if let Some(error) = line.first_error()? {
+            let place_prefix = format!("{}: ", row.place());
+            return Err(row.bad(error.strip_prefix(&place_prefix).unwrap_or(&error)));
+        }
+
+        let margin = row.get("margin")?.unwrap_or(self.default_margin);
+        let features = line.features()?;
+        let ([chosen_features, rejected_features], [chosen, rejected]) = (&features[..], &pair.responses[..]) else {
+            return Err(row.bad("its number of feature vectors does not match its responses"));
+        };
+        let lengths = [chosen, rejected].map(|turns| turns.iter().map(Message::bytes).sum());
+
+        let next_number = self.prompt_numbers.len() as u64;
+        let prompt = *self.prompt_numbers.entry(pair.prompt_hash()).or_insert(next_number);
+
+        if !self.pairs.push(PreferencePair { features: [chosen_features, rejected_features], lengths, margin, prompt })
+        {
+            return Err(row.bad("its features have a different width than those of other rows"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,210 @@
+//! Runs a job that writes a score file, with a progress bar and a file of stats. Existing files are changed only after
+//! all checks have passed and the model is ready.
+
+use std::fs::{File, Metadata};
+use std::io::{self, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use job::{InputRow, RowSink, ScoreFile, ScoreHeader, ScoreSettings, ScoreStats, ScoredRow};
+
+use super::STANDARD_STREAM;
+use super::input::{JobInput, ReadProgress, text_bytes};
+use super::progress::Progress;
+use super::scorer::ScorerPlan;
+
+/// The files that a job writes.
+#[derive(Clone, Copy)]
+pub(super) struct JobOutputs<'a> {
+    pub(super) scores: &'a Path,
+    pub(super) stats: Option<&'a Path>,
+    /// True to copy the columns of the input to the scores.
+    pub(super) with_input: bool,
+}
+
+/// A job whose files are open and checked. Nothing has been loaded, connected or overwritten yet.
+pub(super) struct FileJob {
+    plan: ScorerPlan,
+    input: JobInput,
+    scores: ScoreFile,
+    stats_file: Option<File>,
+    /// True if the scores go to the terminal, where a progress bar would mix with them.
+    writes_to_terminal: bool,
+}
+
+/// A score file that moves a progress bar as it grows.
+struct SinkWithProgress {
+    scores: ScoreFile,
+    progress: Progress,
+    read_progress: Arc<ReadProgress>,
+    /// Bytes of text in the rows that this run has scored.
+    scored_text_bytes: u64,
+}
+
+/// Scores all rows of `input` with the model of `plan`, and writes the files `scores` and `stats`. If it is interrupted, the next call continues.
+#[cfg(feature = "research")]
+pub(crate) async fn score_files(plan: ScorerPlan, input: Vec<PathBuf>, scores: &Path, stats: &Path) -> Result<()> {
+    let outputs = JobOutputs { scores, stats: Some(stats), with_input: false };
+    FileJob::open(plan, JobInput::open(input)?, outputs)?.run().await?;
+    Ok(())
+}
+
+// === impl FileJob ===
+
+impl FileJob {
+    /// Opens the outputs. Refuses to overwrite the input, and to write scores and stats to the same file.
+    pub(super) fn open(plan: ScorerPlan, input: JobInput, outputs: JobOutputs<'_>) -> Result<Self> {
+        let is_stdout = outputs.scores == Path::new(STANDARD_STREAM);
+        let mut joined_input: Vec<PathBuf> = Vec::new();
+        if outputs.with_input {
+            let files = input.files().filter(|_| !is_stdout);
+            let files =
+                files.context("--with-input reads the rows again at the end: --input and --output must be files")?;
+            joined_input = files.to_vec();
+        }
+
+        let scores = if is_stdout {
+            let stdout = io::stdout().as_fd().try_clone_to_owned().context("standard output")?;
+            ScoreFile::from_stream(outputs.scores, stdout.into(), plan.output())
+        } else {
+            ScoreFile::open(outputs.scores, plan.output(), joined_input)?
+        };
+        let stats_file = outputs.stats.map(open_stats).transpose()?;
+
+        let scores_path = (!is_stdout).then_some(outputs.scores);
+        check_distinct(&input, scores_path, outputs.stats)?;
+
+        Ok(Self { plan, input, scores, stats_file, writes_to_terminal: is_stdout && io::stdout().is_terminal() })
+    }
+
+    /// Scores the rows that an interrupted run has not. Returns the stats of all rows.
+    pub(super) async fn run(self) -> Result<ScoreStats> {
+        let Self { plan, input, mut scores, stats_file, writes_to_terminal } = self;
+        let load_start = plan.created;
+        let settings = plan.settings.clone();
+        let accepts_mixed_versions = plan.accepts_mixed_versions();
+        let (client, mut scorer) = plan.connect().await?;
+        let model = client.model().clone();
+
+        let progress = if writes_to_terminal { Progress::hidden() } else { Progress::new(input.size()) };
+        stats_file.as_ref().map(clear_stats).transpose()?;
+        if scores.is_resumable() {
+            let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };
+            let header = header(&input, fingerprint, settings)?;
+            scores.begin(header.as_ref(), &model.earlier_fingerprints)?;
+        }
+        let load_time = load_start.elapsed();
+
+        let input_name = input.name.clone();
+        let read_progress = Arc::new(ReadProgress::default());
+        let rows = input.into_rows(scores.rows(), Arc::clone(&read_progress));
+        let mut sink = SinkWithProgress { scores, progress, read_progress, scored_text_bytes: 0 };
+        let scoring_start = Instant::now();
+        let result = scorer.run(client, rows, &mut sink).await;
+        let SinkWithProgress { scores, progress, .. } = sink;
+        let summary = result.inspect_err(|_| progress.finish()).map_err(|error| name_input(error, &input_name))?;
+
+        let mut stats = scores.total_stats(scoring_start.elapsed());
+        stats.load_seconds = load_time.as_secs_f64();
+        if stats.fingerprint.is_empty() {
+            stats.fingerprint = model.fingerprint;
+        }
+        scorer.complete_stats(&mut stats, summary);
+        progress.finish_with_summary(scores.rows(), &stats);
+
+        scorer.shut_down().await;
+        scores.finish()?;
+        report(&stats, stats_file, scores.first_failure())?;
+        Ok(stats)
+    }
+}
+
+fn open_stats(path: &Path) -> Result<File> {
+    ensure!(path != Path::new(STANDARD_STREAM), "--stats needs a file: only --input and --output accept -");
+
+    let file = File::options().write(true).create(true).truncate(false).open(path);
+    file.with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Removes the stats of an earlier run. A pipe or a device cannot be truncated.
+fn clear_stats(file: &File) -> io::Result<()> {
+    if file.metadata().is_ok_and(|metadata| metadata.is_file()) {
+        file.set_len(0)?;
+    }
+    Ok(())
+}
+
+/// Checks that the input, the scores and the stats are different files.
+fn check_distinct(input: &JobInput, scores: Option<&Path>, stats: Option<&Path>) -> Result<()> {
+    let scores = scores.and_then(|path| path.metadata().ok());
+    let stats = stats.and_then(|path| path.metadata().ok());
+
+    for (flag, output) in [("--output", &scores), ("--stats", &stats)] {
+        let Some(output) = output else { continue };
+        let is_input = input.metadata.iter().any(|input| is_same_file(output, input));
+        ensure!(!is_input, "{flag} is the input file: it would be overwritten");
+    }
+    if let (Some(scores), Some(stats)) = (&scores, &stats) {
+        ensure!(!is_same_file(scores, stats), "--output and --stats are the same file");
+    }
+    Ok(())
+}
+
+/// Returns true if both are the same regular file. Terminals and /dev/null may be used twice.
+fn is_same_file(a: &Metadata, b: &Metadata) -> bool {
+    a.is_file() && a.dev() == b.dev() && a.ino() == b.ino()
+}
+
+/// Returns the header of the score file; `None` for a pipe, which a later run could not read again.
+fn header(input: &JobInput, fingerprint: &str, settings: ScoreSettings) -> Result<Option<ScoreHeader>> {
+    let Some(files) = input.files() else { return Ok(None) };
+
+    Ok(Some(ScoreHeader {
+        input_hashes: files.iter().map(|file| records::sha256(file)).collect::<Result<_, _>>()?,
+        columns: input.columns.clone(),
+        fingerprint: fingerprint.to_owned(),
+        settings,
+    }))
+}
+
+/// Adds the name of the input to an error of the gateway or the model. Errors of the job itself name their own file.
+fn name_input(error: anyhow::Error, input_name: &Path) -> anyhow::Error {
+    if error.is::<job::Error>() { error } else { error.context(format!("{}: stopped", input_name.display())) }
+}
+
+/// Writes the stats, and logs how many conversations have no score.
+fn report(stats: &ScoreStats, stats_file: Option<File>, first_failure: Option<&str>) -> Result<()> {
+    if let Some(mut file) = stats_file {
+        let json = serde_json::to_string_pretty(stats)? + "\n";
+        file.write_all(json.as_bytes()).context("cannot write the stats")?;
+    }
+
+    if let Some(first) = first_failure {
+        let ScoreStats { conversations, failed, .. } = stats;
+        tracing::warn!("{failed} of {} conversations have no score; the first: {first}", conversations + failed);
+    }
+    Ok(())
+}
+
+// === impl SinkWithProgress ===
+
+impl RowSink for SinkWithProgress {
+    type Tag = InputRow;
+
+    fn accept(&mut self, row: ScoredRow<InputRow>) -> job::Result<()> {
+        self.scored_text_bytes += text_bytes(row.tag.bytes);
+        self.scores.accept(row)?;
+
+        let position = self.read_progress.file_position(self.scored_text_bytes);
+        self.progress.update(position, self.scores.stats());
+        Ok(())
+    }
+
+    fn flush(&mut self) -> job::Result<()> {
+        self.scores.flush()
+    }
+}

@@ -1,0 +1,37 @@
+//! Adds advice to the errors of the client, which knows no flags.
+
+use anyhow::anyhow;
+use client::Error;
+
+use crate::connection;
+
+/// Converts the error of a job, and adds a hint if it comes from the client.
+pub(crate) fn explain_job_error(error: job::Error) -> anyhow::Error {
+    match error {
+        job::Error::Client(error) => explain_client_error(error),
+        other => other.into(),
+    }
+}
+
+/// Converts an error of the client, and adds a hint for the command line.
+pub(crate) fn explain_client_error(error: Error) -> anyhow::Error {
+    let hint = match &error {
+        Error::Model { .. } => "; --model names it".to_owned(),
+        Error::Length { .. } => "; lower --max-length".to_owned(),
+        Error::Unreachable { endpoint, .. } => {
+            format!(": {} --retry-for tries longer", connection::unreachable_hint(endpoint))
+        }
+        Error::NoReplica { endpoints, .. } => {
+            let endpoints = endpoints.join(",");
+            format!(": run `assay status --endpoint {endpoints}` for the cause, or raise --retry-for to wait longer")
+        }
+        Error::Output { .. } => "; set --output-kind to the output that is served".to_owned(),
+        Error::Version { .. } => {
+            ": score the rest separately, score everything again, or pass --mixed-versions to continue".to_owned()
+        }
+        Error::Unsupported { option, .. } => format!(": leave out --{}", option.replace('_', "-")),
+        Error::NoEndpoint | Error::Refused { .. } => String::new(),
+    };
+
+    anyhow!("{error}{hint}")
+}

@@ -1,0 +1,176 @@
+//! The input of a job: files, or a pipe that can be read only once.
+
+use std::fs::{File, Metadata};
+use std::io::{self, IsTerminal as _};
+use std::iter;
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anyhow::{Context as _, Result, ensure};
+use job::{InputRow, JobRow};
+use prompt::ColumnNames;
+use records::{Rows, Unparsed};
+
+use super::STANDARD_STREAM;
+use crate::sources;
+
+/// An input whose files have been found and checked.
+pub(super) struct JobInput {
+    /// The name of the whole input in errors.
+    pub(super) name: PathBuf,
+    /// Pairs of a default name and the column that is read in its place.
+    pub(super) columns: Vec<(String, String)>,
+    /// The metadata of each file, or of the pipe.
+    pub(super) metadata: Vec<Metadata>,
+    source: RowSource,
+}
+
+enum RowSource {
+    Pipe { pipe: File, name: String },
+    Files(Vec<PathBuf>),
+}
+
+/// The progress of the thread that reads the input. It is ahead of the scoring.
+#[derive(Debug, Default)]
+pub(super) struct ReadProgress {
+    /// Bytes of the files that had been read when the last row was.
+    file_bytes: AtomicU64,
+    /// Bytes of text in all rows so far.
+    text_bytes: AtomicU64,
+}
+
+// === impl JobInput ===
+
+impl JobInput {
+    pub(super) fn stdin() -> Result<Self> {
+        let stdin = io::stdin();
+        if stdin.is_terminal() {
+            tracing::warn!(
+                "reading conversations from the terminal, one JSON object per line; use --input to read a file"
+            );
+        }
+
+        let pipe = File::from(stdin.as_fd().try_clone_to_owned().context("standard input")?);
+        Self::from_pipe(Path::new(STANDARD_STREAM), pipe)
+    }
+
+    /// Checks that all files can be read. A single one may also be a named pipe.
+    pub(super) fn open(files: Vec<PathBuf>) -> Result<Self> {
+        let mut metadata = Vec::new();
+        for path in &files {
+            let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+            let file_metadata = file.metadata()?;
+            if !file_metadata.is_file() {
+                ensure!(files.len() == 1, "{} is not a regular file: it must be the only --input", path.display());
+                return Self::from_pipe(path, file);
+            }
+            metadata.push(file_metadata);
+        }
+
+        let name = files.first().cloned().unwrap_or_default();
+        Ok(Self { name, columns: Vec::new(), metadata, source: RowSource::Files(files) })
+    }
+
+    fn from_pipe(name: &Path, pipe: File) -> Result<Self> {
+        Ok(Self {
+            name: name.to_owned(),
+            columns: Vec::new(),
+            metadata: vec![pipe.metadata()?],
+            source: RowSource::Pipe { pipe, name: name.display().to_string() },
+        })
+    }
+
+    pub(super) fn named(self, name: &Path) -> Self {
+        Self { name: name.to_owned(), ..self }
+    }
+
+    pub(super) fn with_columns(self, columns: Vec<(String, String)>) -> Self {
+        Self { columns, ..self }
+    }
+
+    /// Returns the files; `None` for a pipe.
+    pub(super) fn files(&self) -> Option<&[PathBuf]> {
+        match &self.source {
+            RowSource::Files(files) => Some(files),
+            RowSource::Pipe { .. } => None,
+        }
+    }
+
+    /// Returns the size of all files in bytes; `None` for a pipe.
+    pub(super) fn size(&self) -> Option<u64> {
+        self.files().map(|_| self.metadata.iter().map(Metadata::len).sum())
+    }
+
+    /// Returns the rows after the first `skipped_rows`. Reading them updates `progress`.
+    pub(super) fn into_rows(
+        self,
+        skipped_rows: usize,
+        progress: Arc<ReadProgress>,
+    ) -> impl Iterator<Item = JobRow<InputRow>> + Send {
+        let file_bytes = Arc::new(AtomicU64::new(0));
+        let rows: Box<dyn Iterator<Item = Unparsed> + Send> = match self.source {
+            RowSource::Pipe { pipe, name } => Box::new(read_pipe(pipe, name)),
+            RowSource::Files(files) => Box::new(read_files(files, Arc::clone(&file_bytes))),
+        };
+
+        let columns = ColumnNames(self.columns);
+        rows.skip(skipped_rows).map(move |row| {
+            progress.record_row(file_bytes.load(Ordering::Relaxed), row.bytes());
+            job::parse_row(row, &columns)
+        })
+    }
+}
+
+fn read_pipe(pipe: File, name: String) -> impl Iterator<Item = Unparsed> + Send {
+    // detecting the format waits for the first bytes, so it is left to the thread that reads the rows
+    let open = move || {
+        let rows = Rows::of_file(&name, pipe, |_| ())?.with_blank_lines();
+        if rows.is_table() {
+            sources::warn_of_table(&name);
+        }
+        Ok(rows)
+    };
+
+    Rows::chain_files(iter::once_with(open))
+}
+
+/// Returns the rows of files, and adds the bytes that it reads to `file_bytes`.
+fn read_files(files: Vec<PathBuf>, file_bytes: Arc<AtomicU64>) -> impl Iterator<Item = Unparsed> + Send {
+    let open = move |path: PathBuf| {
+        let file_bytes = Arc::clone(&file_bytes);
+        let count_bytes = move |bytes| {
+            file_bytes.fetch_add(bytes, Ordering::Relaxed);
+        };
+        Rows::open_with_progress(&path, count_bytes).map(Rows::with_blank_lines)
+    };
+
+    Rows::chain_files(files.into_iter().map(open))
+}
+
+/// Returns the share of a row in the text of the input. The line end makes empty rows count too.
+pub(super) fn text_bytes(row_bytes: usize) -> u64 {
+    row_bytes as u64 + 1
+}
+
+// === impl ReadProgress ===
+
+impl ReadProgress {
+    /// Records a row of `row_bytes`, after `file_bytes` of the input have been read.
+    fn record_row(&self, file_bytes: u64, row_bytes: usize) {
+        self.file_bytes.store(file_bytes, Ordering::Relaxed);
+        self.text_bytes.fetch_add(text_bytes(row_bytes), Ordering::Relaxed);
+    }
+
+    /// Estimates the position in the files after rows with `scored_text_bytes`. The files are read in large blocks and
+    /// may be compressed, so this is an interpolation.
+    pub(super) fn file_position(&self, scored_text_bytes: u64) -> u64 {
+        let file_bytes = self.file_bytes.load(Ordering::Relaxed);
+        let text_bytes = self.text_bytes.load(Ordering::Relaxed);
+        (file_bytes as f64 * scored_text_bytes as f64 / text_bytes.max(1) as f64) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -109,7 +109,7 @@ impl EtcdCluster {
     }
 
     fn connect(&self) -> ConnectOptions {
-        self.options().connect().with_timeout(Duration::from_secs(5))
+        self.options().connect_options().with_timeout(Duration::from_secs(5))
     }
 
     /// Enables authentication. Creates the user `root`, and `user` with full access to a namespace.

@@ -1,20 +1,14 @@
 //! Errors of the registry.
 
-use crate::member::MAX_VALUE;
-use crate::{Incarnation, Key};
+use crate::{Incarnation, InvalidKey, Key, MAX_VALUE};
 
 /// An error of the registry or of its client.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The text is not a valid key.
-    #[error("{text:?} is not a valid key: it {reason}")]
-    Key {
-        /// The text.
-        text: String,
-        /// The reason, as the end of a sentence.
-        reason: String,
-    },
+    #[error(transparent)]
+    Key(#[from] InvalidKey),
 
     /// The value is too large.
     #[error("the value for {key} has {bytes} bytes, the limit is {MAX_VALUE}")]

@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use crate::Error;
-
 /// Maximum length of a key, in bytes.
 pub const MAX_KEY: usize = 255;
 
@@ -15,33 +13,43 @@ pub struct Key(String);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Prefix(String);
 
+/// A text that is not a valid key.
+#[derive(Debug, thiserror::Error)]
+#[error("{text:?} is not a valid key: it {reason}")]
+pub struct InvalidKey {
+    text: String,
+    /// The reason, as the end of a sentence.
+    reason: String,
+}
+
 // === impl Key ===
 
 impl Key {
     /// Parses a key.
     ///
     /// # Errors
-    /// [`Error::Key`] if the text is empty or too long, if a segment is empty, or if it contains another character.
-    pub fn new(text: impl Into<String>) -> Result<Self, Error> {
+    /// If the text is empty or too long, if a segment is empty, or if it contains another character.
+    pub fn new(text: impl Into<String>) -> Result<Self, InvalidKey> {
         let text = text.into();
-        let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.:@=+".contains(c);
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/-_.:@=+".contains(c);
+
         let reason = if text.len() > MAX_KEY {
             format!("is longer than {MAX_KEY} bytes")
         } else if text.split('/').any(str::is_empty) {
             "has an empty segment".to_owned()
-        } else if let Some(other) = text.chars().find(|c| *c != '/' && !allowed(*c)) {
-            format!("holds {other:?}")
+        } else if let Some(forbidden) = text.chars().find(|c| !is_allowed(*c)) {
+            format!("holds {forbidden:?}")
         } else {
             return Ok(Self(text));
         };
-        Err(Error::Key { text, reason })
+        Err(InvalidKey { text, reason })
     }
 
     /// Appends segments to this key.
     ///
     /// # Errors
-    /// [`Error::Key`], like [`Key::new`].
-    pub fn join(&self, rest: impl fmt::Display) -> Result<Self, Error> {
+    /// Those of [`Key::new`].
+    pub fn join(&self, rest: impl fmt::Display) -> Result<Self, InvalidKey> {
         Self::new(format!("{self}/{rest}"))
     }
 
@@ -73,9 +81,9 @@ impl fmt::Display for Key {
 }
 
 impl std::str::FromStr for Key {
-    type Err = Error;
+    type Err = InvalidKey;
 
-    fn from_str(text: &str) -> Result<Self, Error> {
+    fn from_str(text: &str) -> Result<Self, InvalidKey> {
         Self::new(text)
     }
 }

@@ -14,14 +14,17 @@
 
 mod change;
 mod claim;
+mod encoding;
 mod error;
 mod etcd;
 #[cfg(any(test, feature = "test-etcd"))]
 #[path = "../../../tests/servers/etcd.rs"]
 pub mod etcd_cluster;
 mod key;
+mod lease;
 mod member;
 mod memory;
+mod retry;
 mod store;
 
 use std::sync::Arc;
@@ -33,10 +36,11 @@ pub use claim::{Claim, MAX_KEYS};
 pub use error::Error;
 pub use etcd::{Credentials, EtcdOptions, NodeState, node_states};
 pub use etcd_client::TlsOptions;
-pub use key::{Key, MAX_KEY, Prefix};
+pub use key::{InvalidKey, Key, MAX_KEY, Prefix};
 pub use member::{Event, Incarnation, MAX_VALUE, Member};
 pub use memory::Memory;
-use store::{BoxFuture, Commit, Retry, Store, Write};
+use retry::Retry;
+use store::{BoxFuture, Commit, ExpectedRevision, NO_LEASE, Store, Write};
 
 /// A registry of members. Clones are handles of the same registry.
 #[derive(Clone)]
@@ -50,7 +54,7 @@ pub struct Watch {
 }
 
 /// Maximum number of events that are queued for a slow reader. Beyond it, changes stay in the registry's history.
-const PENDING: usize = 64;
+const MAX_PENDING_EVENTS: usize = 64;
 
 // === impl Registry ===
 
@@ -65,11 +69,11 @@ impl Registry {
     /// # Errors
     /// [`Error::Option`] or [`Error::Key`] if the options are invalid.
     pub fn etcd(options: EtcdOptions) -> BoxFuture<'static, Result<Self, Error>> {
-        // boxed, because each crate that awaits an `async fn` compiles it again, with all of etcd's client
-        Box::pin(async { Ok(Self::over(etcd::Etcd::new(options).await?)) })
+        // Boxed, because each crate that awaits an `async fn` compiles it again, with all of etcd's client.
+        Box::pin(async { Ok(Self::with_store(etcd::Etcd::new(options).await?)) })
     }
 
-    fn over(store: impl Store) -> Self {
+    fn with_store(store: impl Store) -> Self {
         Self { store: Arc::new(store) }
     }
 
@@ -102,7 +106,7 @@ impl Registry {
             match self.claim(keys, incarnation, value).await {
                 Err(Error::Claimed { key, holder }) => {
                     tracing::info!(%key, %holder, "waiting for a claim to become free");
-                    self.until_free(&key).await;
+                    self.wait_until_free(&key).await;
                 }
                 Err(Error::Unavailable(reason)) => tracing::warn!(reason, "cannot claim yet, waiting for the registry"),
                 other => return other,
@@ -110,12 +114,12 @@ impl Registry {
         }
     }
 
-    async fn until_free(&self, key: &Key) {
+    async fn wait_until_free(&self, key: &Key) {
         let mut watch = self.watch(&key.folder());
         loop {
             match watch.next().await {
                 Event::Reset(members) if members.iter().all(|member| member.key != *key) => return,
-                Event::Remove(gone) if gone == *key => return,
+                Event::Remove(removed) if removed == *key => return,
                 _ => {}
             }
         }
@@ -134,7 +138,7 @@ impl Registry {
     /// # Panics
     /// Outside of a tokio runtime.
     pub fn watch(&self, prefix: &Prefix) -> Watch {
-        let (sender, events) = mpsc::channel(PENDING);
+        let (sender, events) = mpsc::channel(MAX_PENDING_EVENTS);
         tokio::spawn(self.store.watch(prefix.clone(), sender));
         Watch { events }
     }
@@ -146,7 +150,7 @@ impl Registry {
     /// # Errors
     /// [`Error::TooLarge`], [`Error::Option`] for too many changes, [`Error::Refused`], [`Error::Unavailable`].
     pub async fn change(&self, changes: &[Change], writer: Incarnation) -> Result<bool, Error> {
-        change::make(&*self.store, changes, writer).await
+        change::apply(&*self.store, changes, writer).await
     }
 
     /// Closes the epoch with this number. Does nothing if it is already closed or another one was opened.
@@ -154,8 +158,10 @@ impl Registry {
     /// # Errors
     /// [`Error::Refused`] or [`Error::Unavailable`].
     pub async fn close_epoch(&self, key: &Key, number: u64) -> Result<(), Error> {
-        let remove = Write { key: key.clone(), bytes: None, lease: 0 };
-        let commit = Commit { expect: vec![(key.clone(), number)], writes: vec![remove] };
+        let expected = ExpectedRevision { key: key.clone(), revision: number };
+        let removal = Write { key: key.clone(), bytes: None, lease: NO_LEASE };
+        let commit = Commit { expect: vec![expected], writes: vec![removal] };
+
         Retry::new(&*self.store).call(|| self.store.commit(&commit)).await.map(drop)
     }
 }

@@ -1,13 +1,10 @@
-//! Members of the registry, their encoding, and the events of a watch.
-//!
-//! An entry is encoded as one line of text, `1 <incarnation>`, followed by the value. So the registry's own tools show
-//! who holds a key.
+//! Members of the registry, and the events of a watch.
 
 use std::collections::hash_map::RandomState;
 use std::fmt;
 use std::hash::{BuildHasher, Hasher};
 
-use crate::{Error, Key};
+use crate::Key;
 
 /// Maximum size of a value, in bytes.
 pub const MAX_VALUE: usize = 16 * 1024;
@@ -71,29 +68,4 @@ impl fmt::Debug for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
-}
-
-// === encoding ===
-
-/// Length of the line before the value.
-const HEADER: usize = 2 + 32 + 1;
-
-/// Encodes an entry.
-pub(crate) fn encode(key: &Key, holder: Incarnation, value: &[u8]) -> Result<Vec<u8>, Error> {
-    if value.len() > MAX_VALUE {
-        return Err(Error::TooLarge { key: key.clone(), bytes: value.len() });
-    }
-    let mut bytes = format!("1 {holder}\n").into_bytes();
-    bytes.extend_from_slice(value);
-    Ok(bytes)
-}
-
-/// Decodes an entry into its incarnation and value.
-pub(crate) fn decode(key: &Key, bytes: &[u8]) -> Result<(Incarnation, Vec<u8>), Error> {
-    let parse = || {
-        let (header, value) = bytes.split_at_checked(HEADER)?;
-        let digits = std::str::from_utf8(header).ok()?.strip_prefix("1 ")?.strip_suffix('\n')?;
-        Some((Incarnation(u128::from_str_radix(digits, 16).ok()?), value.to_vec()))
-    };
-    parse().ok_or_else(|| Error::Foreign { key: key.clone() })
 }

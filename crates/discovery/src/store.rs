@@ -8,13 +8,14 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
 
 use crate::{Error, Event, Key, Member, Prefix};
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// The lease id of an entry that has no lease.
+pub(crate) const NO_LEASE: i64 = 0;
 
 /// A storage backend of the registry.
 pub(crate) trait Store: Send + Sync + 'static {
@@ -25,7 +26,7 @@ pub(crate) trait Store: Send + Sync + 'static {
     fn grant(&self) -> BoxFuture<'_, Result<Lease, StoreFailure>>;
 
     /// Renews a lease. [`StoreFailure::LeaseEnded`] means that it is definitely gone.
-    fn keep(&self, lease: i64) -> BoxFuture<'_, Result<(), StoreFailure>>;
+    fn renew(&self, lease: i64) -> BoxFuture<'_, Result<(), StoreFailure>>;
 
     /// Ends a lease and removes all its entries.
     fn revoke(&self, lease: i64) -> BoxFuture<'_, Result<(), StoreFailure>>;
@@ -56,7 +57,7 @@ pub(crate) struct StoredEntry {
     pub(crate) bytes: Vec<u8>,
     /// The revision of the last write.
     pub(crate) revision: u64,
-    /// The lease of the entry; 0 for none.
+    /// The lease of the entry, or [`NO_LEASE`].
     pub(crate) lease: i64,
 }
 
@@ -66,19 +67,28 @@ pub(crate) struct Listing {
     pub(crate) revision: u64,
 }
 
-/// Writes that are made together, if every expected key is at its expected revision (0 if it must not exist).
+/// Writes that are made together, if every expected key is at its expected revision.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Commit {
-    pub(crate) expect: Vec<(Key, u64)>,
+    pub(crate) expect: Vec<ExpectedRevision>,
     pub(crate) writes: Vec<Write>,
 }
 
+/// A condition of a commit.
+#[derive(Clone, Debug)]
+pub(crate) struct ExpectedRevision {
+    pub(crate) key: Key,
+    /// The revision of the key's last write; 0 if the key must not exist.
+    pub(crate) revision: u64,
+}
+
+/// A write or a removal of one key.
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
     pub(crate) key: Key,
     /// The new value; None removes the key.
     pub(crate) bytes: Option<Vec<u8>>,
-    /// The lease of the entry; 0 for none.
+    /// The lease of the entry, or [`NO_LEASE`].
     pub(crate) lease: i64,
 }
 
@@ -102,22 +112,7 @@ pub(crate) enum StoreFailure {
     LeaseEnded,
 }
 
-/// Delays between attempts. They double up to 500 ms, and jitter of up to the same length is added so that clients do
-/// not retry all at once.
-pub(crate) const WAITS: ExponentialBuilder = ExponentialBuilder::new()
-    .with_min_delay(Duration::from_millis(50))
-    .with_max_delay(LONGEST)
-    .without_max_times()
-    .with_jitter();
-const LONGEST: Duration = Duration::from_millis(500);
-
-/// The retries of one operation, with a common deadline.
-pub(crate) struct Retry {
-    until: Instant,
-    waits: ExponentialBackoff,
-}
-
-// === impl Error ===
+// === impl StoreFailure ===
 
 impl From<StoreFailure> for Error {
     fn from(failure: StoreFailure) -> Self {
@@ -136,40 +131,4 @@ impl std::fmt::Display for StoreFailure {
             Self::LeaseEnded => f.write_str("the lease has ended"),
         }
     }
-}
-
-// === impl Retry ===
-
-impl Retry {
-    pub(crate) fn new(store: &dyn Store) -> Self {
-        Self { until: Instant::now() + store.deadline(), waits: WAITS.build() }
-    }
-
-    /// Repeats the attempt until it succeeds or must not be retried.
-    pub(crate) async fn call<'a, T>(
-        &mut self,
-        attempt: impl Fn() -> BoxFuture<'a, Result<T, StoreFailure>>,
-    ) -> Result<T, Error> {
-        loop {
-            match attempt().await {
-                Ok(done) => return Ok(done),
-                Err(failure) => self.after(failure).await?,
-            }
-        }
-    }
-
-    /// Waits before the next attempt. Returns the failure if there must be no other one.
-    pub(crate) async fn after(&mut self, failure: StoreFailure) -> Result<(), Error> {
-        let wait = next(&mut self.waits);
-        if !matches!(failure, StoreFailure::Unavailable(_)) || Instant::now() + wait >= self.until {
-            return Err(failure.into());
-        }
-        sleep(wait).await;
-        Ok(())
-    }
-}
-
-/// Returns the next delay of [`WAITS`], which never ends.
-pub(crate) fn next(waits: &mut ExponentialBackoff) -> Duration {
-    waits.next().unwrap_or(LONGEST)
 }

@@ -24,9 +24,9 @@ const A: Incarnation = Incarnation::new(0xa);
 const B: Incarnation = Incarnation::new(0xb);
 
 /// Time limit for anything that a test waits for.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-// === the rig ===
+// === helpers ===
 
 /// A registry to test.
 enum TestRegistry {
@@ -40,6 +40,7 @@ struct TestClient {
     link: FaultyLink,
 }
 
+/// The part of a client's connection that injects faults.
 enum FaultyLink {
     Memory(Memory),
     Etcd(Proxy),
@@ -54,12 +55,14 @@ impl TestRegistry {
     async fn etcd() -> Self {
         static SHARED: Mutex<Weak<EtcdCluster>> = Mutex::const_new(Weak::new());
         static NAMESPACES: AtomicUsize = AtomicUsize::new(0);
+
         let mut shared = SHARED.lock().await;
         let cluster = match shared.upgrade() {
             Some(cluster) => cluster,
             None => Arc::new(EtcdCluster::start(1).await),
         };
         *shared = Arc::downgrade(&cluster);
+
         Self::Etcd { cluster, namespace: format!("test/{}", NAMESPACES.fetch_add(1, Ordering::Relaxed)) }
     }
 
@@ -106,8 +109,9 @@ impl TestRegistry {
 }
 
 async fn connect(cluster: &EtcdCluster, namespace: &str, endpoint: String) -> Registry {
-    let (namespace, endpoints) = (namespace.to_owned(), vec![endpoint]);
-    Registry::etcd(EtcdOptions { namespace, endpoints, ..cluster.options() }).await.unwrap()
+    Registry::etcd(EtcdOptions { namespace: namespace.to_owned(), endpoints: vec![endpoint], ..cluster.options() })
+        .await
+        .unwrap()
 }
 
 impl TestClient {
@@ -118,41 +122,41 @@ impl TestClient {
         }
     }
 
-    fn mend(&self) {
+    fn restore(&self) {
         match &self.link {
             FaultyLink::Memory(memory) => memory.set_reachable(true),
-            FaultyLink::Etcd(proxy) => proxy.mend(),
+            FaultyLink::Etcd(proxy) => proxy.restore(),
         }
     }
 
     /// Loses the response to the next write of this value. The write succeeds.
-    fn lose_answer_to(&self, value: &[u8]) {
+    fn lose_response_to(&self, value: &[u8]) {
         match &self.link {
             FaultyLink::Memory(memory) => memory.lose_answers(1),
-            FaultyLink::Etcd(proxy) => proxy.lose_answer_to(value),
+            FaultyLink::Etcd(proxy) => proxy.lose_response_to(value),
         }
     }
 }
 
 /// Declares each test once for each registry.
-macro_rules! both {
+macro_rules! test_both_registries {
     ($($test:ident),* $(,)?) => { $(
         mod $test {
             #[tokio::test]
             async fn memory() {
-                super::soon(super::$test(super::TestRegistry::memory())).await;
+                super::within_timeout(super::$test(super::TestRegistry::memory())).await;
             }
 
             #[tokio::test]
             async fn etcd() {
-                super::soon(super::$test(super::TestRegistry::etcd().await)).await;
+                super::within_timeout(super::$test(super::TestRegistry::etcd().await)).await;
             }
         }
     )* };
 }
 
-async fn soon<T>(future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.expect("it takes too long")
+async fn within_timeout<T>(future: impl Future<Output = T>) -> T {
+    timeout(TEST_TIMEOUT, future).await.expect("it takes too long")
 }
 
 fn key(text: &str) -> Key {
@@ -164,9 +168,9 @@ fn keys(texts: &[&str]) -> Vec<Key> {
 }
 
 #[track_caller]
-fn check_claimed(result: Result<Claim, Error>, by: Incarnation) {
+fn check_claimed(result: Result<Claim, Error>, expected_holder: Incarnation) {
     match result {
-        Err(Error::Claimed { holder, .. }) => assert_eq!(holder, by),
+        Err(Error::Claimed { holder, .. }) => assert_eq!(holder, expected_holder),
         Err(error) => panic!("{error}"),
         Ok(_) => panic!("claimed twice"),
     }
@@ -177,6 +181,7 @@ fn check_lost<T>(result: Result<T, Error>) {
     assert!(matches!(result, Err(Error::Lost { .. })), "not lost: {:?}", result.err());
 }
 
+/// Returns the keys and values below a prefix, as text.
 async fn values(registry: &Registry, prefix: &Prefix) -> Vec<(String, String)> {
     texts(&registry.list(prefix).await.unwrap())
 }
@@ -187,9 +192,9 @@ fn texts(members: &[Member]) -> Vec<(String, String)> {
 }
 
 /// Returns the next event of a watch as a short text.
-async fn next(watch: &mut Watch) -> String {
+async fn next_event(watch: &mut Watch) -> String {
     let short = |(key, value): (String, String)| format!("{key}={value}");
-    match soon(watch.next()).await {
+    match within_timeout(watch.next()).await {
         Event::Reset(members) => {
             format!("reset {}", texts(&members).into_iter().map(short).collect::<Vec<_>>().join(" "))
         }
@@ -199,21 +204,21 @@ async fn next(watch: &mut Watch) -> String {
 }
 
 /// Checks that no event comes for a while.
-async fn quiet(watch: &mut Watch, time: Duration) {
+async fn check_quiet(watch: &mut Watch, time: Duration) {
     if let Ok(event) = timeout(time, watch.next()).await {
         panic!("{event:?}");
     }
 }
 
 /// Follows a watch until it yields these members, and returns the number of resets.
-async fn until(
+async fn follow_until(
     watch: &mut Watch,
     view: &mut BTreeMap<Key, Member>,
-    wanted: impl Fn(&BTreeMap<Key, Member>) -> bool,
+    is_done: impl Fn(&BTreeMap<Key, Member>) -> bool,
 ) -> usize {
     let mut resets = 0;
-    soon(async {
-        while !wanted(view) {
+    within_timeout(async {
+        while !is_done(view) {
             match watch.next().await {
                 Event::Reset(members) => {
                     resets += 1;
@@ -230,343 +235,403 @@ async fn until(
 
 // === the suite ===
 
-both![
-    one_holder,
+test_both_registries![
+    a_key_has_one_holder,
     all_keys_or_none,
     values_change,
     a_lease_ends,
     epochs_grow,
     epochs_close,
     a_watch_follows,
-    a_watch_goes_on_after_a_cut,
+    a_watch_continues_after_a_cut,
     a_watch_resets_after_compaction,
-    a_cut_is_no_loss,
-    a_long_cut_is_one,
-    a_lost_answer_is_no_second_write,
-    changes_go_over_what_was_read,
-    dropped_is_free,
+    a_short_cut_keeps_the_claim,
+    a_long_cut_loses_the_claim,
+    a_lost_response_causes_no_second_write,
+    changes_require_the_revision_that_was_read,
+    a_dropped_claim_is_released,
     waiting_for_a_claim,
     many_members,
-    limits,
+    limits_are_enforced,
 ];
 
-async fn one_holder(rig: TestRegistry) {
-    let (one, two) = (rig.registry().await, rig.registry().await);
+async fn a_key_has_one_holder(backend: TestRegistry) {
+    let registry = backend.registry().await;
+    let other_registry = backend.registry().await;
     let rank = keys(&["r/0"]);
-    let claim = one.claim(&rank, A, b"x").await.unwrap();
+
+    let claim = registry.claim(&rank, A, b"x").await.unwrap();
     assert_eq!((claim.keys(), claim.incarnation()), (&*rank, A));
-    check_claimed(two.claim(&rank, B, b"y").await, A);
-    let held = two.list(&Prefix::all()).await.unwrap();
+    check_claimed(other_registry.claim(&rank, B, b"y").await, A);
+    let held = other_registry.list(&Prefix::all()).await.unwrap();
     assert_eq!((held[0].holder, texts(&held)), (A, vec![("r/0".to_owned(), "x".to_owned())]));
+
     claim.release().await.unwrap();
-    assert_eq!(values(&two, &Prefix::all()).await, []);
-    let claim = two.claim(&rank, B, b"y").await.unwrap();
-    check_claimed(one.claim(&rank, A, b"x").await, B);
+    assert_eq!(values(&other_registry, &Prefix::all()).await, []);
+
+    let claim = other_registry.claim(&rank, B, b"y").await.unwrap();
+    check_claimed(registry.claim(&rank, A, b"x").await, B);
     drop(claim);
 }
 
-async fn all_keys_or_none(rig: TestRegistry) {
-    let registry = rig.registry().await;
+async fn all_keys_or_none(backend: TestRegistry) {
+    let registry = backend.registry().await;
     let first = registry.claim(&keys(&["r/1"]), A, b"a").await.unwrap();
     check_claimed(registry.claim(&keys(&["r/0", "r/1"]), B, b"b").await, A);
     assert_eq!(values(&registry, &Prefix::all()).await.len(), 1);
+
     first.release().await.unwrap();
-    let both = registry.claim(&keys(&["r/0", "r/1"]), B, b"b").await.unwrap();
+    let both_keys = registry.claim(&keys(&["r/0", "r/1"]), B, b"b").await.unwrap();
     let members = registry.list(&Prefix::all()).await.unwrap();
     assert_eq!(members.iter().map(|member| member.holder).collect::<Vec<_>>(), [B, B]);
-    rig.expire(&key("r/1")).await;
+
+    backend.expire(&key("r/1")).await;
     assert_eq!(values(&registry, &Prefix::all()).await, []);
-    soon(both.lost()).await;
+    within_timeout(both_keys.lost()).await;
 }
 
-async fn values_change(rig: TestRegistry) {
-    let registry = rig.registry().await;
+async fn values_change(backend: TestRegistry) {
+    let registry = backend.registry().await;
     let claim = registry.claim(&keys(&["r/0", "r/1"]), A, b"1").await.unwrap();
     let before = registry.list(&Prefix::all()).await.unwrap();
+
     for value in ["2", "2", ""] {
         claim.update(value.as_bytes()).await.unwrap();
         let members = registry.list(&Prefix::all()).await.unwrap();
         assert_eq!(texts(&members), [("r/0".to_owned(), value.to_owned()), ("r/1".to_owned(), value.to_owned())]);
         assert!(members[0].revision > before[0].revision && members[0].revision == members[1].revision);
     }
+
     // Concurrent updates are serialized.
     let updates = ["3", "4", "5"].map(|value| claim.update(value.as_bytes()));
     for update in updates.map(|update| async { update.await.unwrap() }) {
         update.await;
     }
-    let (one, two) = tokio::join!(claim.update(b"6"), claim.update(b"7"));
-    assert!(one.is_ok() && two.is_ok());
+    let (first, second) = tokio::join!(claim.update(b"6"), claim.update(b"7"));
+    assert!(first.is_ok() && second.is_ok());
     assert_eq!(values(&registry, &key("r").below()).await[0].1, "7");
 }
 
-async fn a_lease_ends(rig: TestRegistry) {
-    let (one, two) = (rig.registry().await, rig.registry().await);
+async fn a_lease_ends(backend: TestRegistry) {
+    let registry = backend.registry().await;
+    let other_registry = backend.registry().await;
     let rank = keys(&["r/0"]);
-    let claim = one.claim(&rank, A, b"x").await.unwrap();
-    rig.expire(&rank[0]).await;
-    soon(claim.lost()).await;
+    let claim = registry.claim(&rank, A, b"x").await.unwrap();
+
+    backend.expire(&rank[0]).await;
+    within_timeout(claim.lost()).await;
     check_lost(claim.update(b"y").await);
     check_lost(claim.open_epoch(&key("epoch"), b"z").await);
-    let other = two.claim(&rank, B, b"other").await.unwrap();
+
+    let other = other_registry.claim(&rank, B, b"other").await.unwrap();
     check_lost(claim.update(b"y").await);
     claim.release().await.unwrap();
-    assert_eq!(values(&one, &Prefix::all()).await[0].1, "other");
+    assert_eq!(values(&registry, &Prefix::all()).await[0].1, "other");
+
     other.release().await.unwrap();
-    let again = one.claim(&rank, A, b"again").await.unwrap();
+    let again = registry.claim(&rank, A, b"again").await.unwrap();
     again.update(b"and again").await.unwrap();
+
     // A write also detects the loss of a claim, before the renewal of the lease does.
-    rig.expire(&rank[0]).await;
+    backend.expire(&rank[0]).await;
     check_lost(again.update(b"late").await);
-    soon(again.lost()).await;
+    within_timeout(again.lost()).await;
 }
 
-async fn epochs_grow(rig: TestRegistry) {
-    let registry = rig.registry().await;
-    let (rank, epoch) = (keys(&["r/0"]), key("epoch"));
+async fn epochs_grow(backend: TestRegistry) {
+    let registry = backend.registry().await;
+    let rank = keys(&["r/0"]);
+    let epoch = key("epoch");
     let mut watch = registry.watch(&epoch.folder());
-    assert_eq!(next(&mut watch).await, "reset ");
+    assert_eq!(next_event(&mut watch).await, "reset ");
+
     let claim = registry.claim(&rank, A, b"").await.unwrap();
     let first = claim.open_epoch(&epoch, b"here").await.unwrap();
     claim.update(b"leading").await.unwrap();
     let second = claim.open_epoch(&epoch, b"here").await.unwrap();
     assert!(second > first);
+
     let listed = registry.list(&Prefix::all()).await.unwrap();
     assert_eq!((&listed[0].key, listed[0].revision, listed[0].holder), (&epoch, second, A));
+
     for event in ["add r/0=", "add epoch=here", "add r/0=leading", "add epoch=here"] {
-        assert_eq!(next(&mut watch).await, event);
+        assert_eq!(next_event(&mut watch).await, event);
     }
+
     // The epoch outlives the lease, and the next holder's number is greater.
-    rig.expire(&rank[0]).await;
-    assert_eq!(next(&mut watch).await, "remove r/0");
+    backend.expire(&rank[0]).await;
+    assert_eq!(next_event(&mut watch).await, "remove r/0");
     let claim = registry.claim(&rank, B, b"").await.unwrap();
     assert_eq!(values(&registry, &Prefix::all()).await[0], ("epoch".to_owned(), "here".to_owned()));
     assert!(claim.open_epoch(&epoch, b"there").await.unwrap() > second);
 }
 
-async fn epochs_close(rig: TestRegistry) {
-    let registry = rig.registry().await;
+async fn epochs_close(backend: TestRegistry) {
+    let registry = backend.registry().await;
     let epoch = key("replicas/a/epoch");
     let claim = registry.claim(&keys(&["replicas/a/ranks/0"]), A, b"").await.unwrap();
+
     let first = claim.open_epoch(&epoch, b"1").await.unwrap();
     let second = claim.open_epoch(&epoch, b"2").await.unwrap();
     registry.close_epoch(&epoch, first).await.unwrap();
     assert_eq!(values(&registry, &Prefix::all()).await.len(), 2);
+
     registry.close_epoch(&epoch, second).await.unwrap();
     registry.close_epoch(&epoch, second).await.unwrap();
     assert_eq!(values(&registry, &Prefix::all()).await.len(), 1);
     assert!(claim.open_epoch(&epoch, b"2").await.unwrap() > second);
 }
 
-async fn a_watch_follows(rig: TestRegistry) {
-    let registry = rig.registry().await;
+async fn a_watch_follows(backend: TestRegistry) {
+    let registry = backend.registry().await;
     let old = registry.claim(&keys(&["a/0", "ab/0"]), A, b"old").await.unwrap();
     let mut watch = registry.watch(&key("a").below());
-    assert_eq!(next(&mut watch).await, "reset a/0=old");
+    assert_eq!(next_event(&mut watch).await, "reset a/0=old");
+
     let new = registry.claim(&keys(&["a/1", "a/2/3"]), B, b"new").await.unwrap();
-    assert_eq!(next(&mut watch).await, "add a/1=new");
-    assert_eq!(next(&mut watch).await, "add a/2/3=new");
+    assert_eq!(next_event(&mut watch).await, "add a/1=new");
+    assert_eq!(next_event(&mut watch).await, "add a/2/3=new");
+
     old.update(b"older").await.unwrap();
-    assert_eq!(next(&mut watch).await, "add a/0=older");
+    assert_eq!(next_event(&mut watch).await, "add a/0=older");
     old.release().await.unwrap();
-    assert_eq!(next(&mut watch).await, "remove a/0");
-    assert_eq!(next(&mut registry.watch(&Prefix::all())).await, "reset a/1=new a/2/3=new");
-    assert_eq!(next(&mut registry.watch(&key("a/1").below())).await, "reset ");
+    assert_eq!(next_event(&mut watch).await, "remove a/0");
+
+    assert_eq!(next_event(&mut registry.watch(&Prefix::all())).await, "reset a/1=new a/2/3=new");
+    assert_eq!(next_event(&mut registry.watch(&key("a/1").below())).await, "reset ");
+
     drop(new);
-    let mut gone = [next(&mut watch).await, next(&mut watch).await];
+    let mut gone = [next_event(&mut watch).await, next_event(&mut watch).await];
     gone.sort();
     assert_eq!(gone, ["remove a/1", "remove a/2/3"]);
 }
 
-async fn a_watch_goes_on_after_a_cut(rig: TestRegistry) {
-    let (client, other) = (rig.client().await, rig.registry().await);
+async fn a_watch_continues_after_a_cut(backend: TestRegistry) {
+    let client = backend.client().await;
+    let other = backend.registry().await;
     let claim = other.claim(&keys(&["r/0"]), A, b"1").await.unwrap();
     let mut watch = client.registry.watch(&Prefix::all());
-    assert_eq!(next(&mut watch).await, "reset r/0=1");
+    assert_eq!(next_event(&mut watch).await, "reset r/0=1");
     claim.update(b"seen").await.unwrap();
-    assert_eq!(next(&mut watch).await, "add r/0=seen");
+    assert_eq!(next_event(&mut watch).await, "add r/0=seen");
+
     client.cut();
     claim.update(b"2").await.unwrap();
     let epoch = claim.open_epoch(&key("epoch"), b"e").await.unwrap();
     other.close_epoch(&key("epoch"), epoch).await.unwrap();
-    quiet(&mut watch, Duration::from_millis(2500)).await;
-    client.mend();
+    check_quiet(&mut watch, Duration::from_millis(2500)).await;
+
+    client.restore();
     for event in ["add r/0=2", "add epoch=e", "remove epoch"] {
-        assert_eq!(next(&mut watch).await, event);
+        assert_eq!(next_event(&mut watch).await, event);
     }
 }
 
-async fn a_watch_resets_after_compaction(rig: TestRegistry) {
-    let (client, other) = (rig.client().await, rig.registry().await);
+async fn a_watch_resets_after_compaction(backend: TestRegistry) {
+    let client = backend.client().await;
+    let other = backend.registry().await;
     let claim = other.claim(&keys(&["r/0"]), A, b"1").await.unwrap();
     let gone = other.claim(&keys(&["r/1"]), A, b"1").await.unwrap();
     let mut watch = client.registry.watch(&Prefix::all());
-    assert_eq!(next(&mut watch).await, "reset r/0=1 r/1=1");
+    assert_eq!(next_event(&mut watch).await, "reset r/0=1 r/1=1");
+
     client.cut();
     claim.update(b"2").await.unwrap();
     gone.release().await.unwrap();
-    quiet(&mut watch, Duration::from_millis(2500)).await;
-    rig.compact().await;
+    check_quiet(&mut watch, Duration::from_millis(2500)).await;
+
+    backend.compact().await;
     if let FaultyLink::Etcd(proxy) = &client.link {
-        proxy.forget(); // data that etcd has already sent would be enough
+        proxy.drop_connections(); // data that etcd has already sent would be enough
     }
-    client.mend();
-    assert_eq!(next(&mut watch).await, "reset r/0=2");
+
+    client.restore();
+    assert_eq!(next_event(&mut watch).await, "reset r/0=2");
     claim.update(b"3").await.unwrap();
-    assert_eq!(next(&mut watch).await, "add r/0=3");
+    assert_eq!(next_event(&mut watch).await, "add r/0=3");
 }
 
-async fn a_cut_is_no_loss(rig: TestRegistry) {
-    let (client, other) = (rig.client().await, rig.registry().await);
+async fn a_short_cut_keeps_the_claim(backend: TestRegistry) {
+    let client = backend.client().await;
+    let other = backend.registry().await;
     let mut watch = other.watch(&Prefix::all());
-    assert_eq!(next(&mut watch).await, "reset ");
+    assert_eq!(next_event(&mut watch).await, "reset ");
     let claim = client.registry.claim(&keys(&["r/0"]), A, b"1").await.unwrap();
-    assert_eq!(next(&mut watch).await, "add r/0=1");
+    assert_eq!(next_event(&mut watch).await, "add r/0=1");
+
     client.cut();
-    let late = tokio::join!(claim.update(b"2"), async {
+    let (updated, ()) = tokio::join!(claim.update(b"2"), async {
         sleep(Duration::from_millis(1500)).await;
-        client.mend();
+        client.restore();
     });
-    late.0.unwrap();
-    assert_eq!(next(&mut watch).await, "add r/0=2");
+    updated.unwrap();
+    assert_eq!(next_event(&mut watch).await, "add r/0=2");
+
     // The lease lasts 3 s, so it must have been renewed.
-    quiet(&mut watch, Duration::from_secs(4)).await;
+    check_quiet(&mut watch, Duration::from_secs(4)).await;
     timeout(Duration::ZERO, claim.lost()).await.expect_err("not lost");
 }
 
-async fn a_long_cut_is_one(rig: TestRegistry) {
-    let (client, other) = (rig.client().await, rig.registry().await);
+async fn a_long_cut_loses_the_claim(backend: TestRegistry) {
+    let client = backend.client().await;
+    let other = backend.registry().await;
     let rank = keys(&["r/0"]);
     let claim = client.registry.claim(&rank, A, b"1").await.unwrap();
+
     client.cut();
-    if matches!(rig, TestRegistry::Memory(_)) {
-        rig.expire(&rank[0]).await; // the registry in memory has no clock
+    if matches!(backend, TestRegistry::Memory(_)) {
+        backend.expire(&rank[0]).await; // the registry in memory has no clock
     }
-    let taken = soon(other.claim_when_free(&rank, B, b"2")).await.unwrap();
+    let taken = within_timeout(other.claim_when_free(&rank, B, b"2")).await.unwrap();
     timeout(Duration::from_secs(2), claim.lost()).await.expect_err("nobody has told the holder yet");
-    client.mend();
-    soon(claim.lost()).await;
+
+    client.restore();
+    within_timeout(claim.lost()).await;
     check_lost(claim.update(b"3").await);
     taken.update(b"4").await.unwrap();
     assert_eq!(values(&other, &Prefix::all()).await[0].1, "4");
 }
 
-async fn a_lost_answer_is_no_second_write(rig: TestRegistry) {
-    let (client, other) = (rig.client().await, rig.registry().await);
-    let (rank, epoch) = (keys(&["r/0", "r/1"]), key("epoch"));
+async fn a_lost_response_causes_no_second_write(backend: TestRegistry) {
+    let client = backend.client().await;
+    let other = backend.registry().await;
+    let rank = keys(&["r/0", "r/1"]);
+    let epoch = key("epoch");
     let mut watch = other.watch(&Prefix::all());
-    assert_eq!(next(&mut watch).await, "reset ");
-    client.lose_answer_to(b"claimed");
+    assert_eq!(next_event(&mut watch).await, "reset ");
+
+    client.lose_response_to(b"claimed");
     let claim = client.registry.claim(&rank, A, b"claimed").await.unwrap();
-    client.lose_answer_to(b"updated");
+    client.lose_response_to(b"updated");
     claim.update(b"updated").await.unwrap();
-    client.lose_answer_to(b"opened");
+    client.lose_response_to(b"opened");
     let first = claim.open_epoch(&epoch, b"opened").await.unwrap();
-    client.lose_answer_to(b"opened");
+    client.lose_response_to(b"opened");
     let second = claim.open_epoch(&epoch, b"opened").await.unwrap();
     claim.update(b"end").await.unwrap();
+
     for event in ["r/0=claimed", "r/1=claimed", "r/0=updated", "r/1=updated"] {
-        assert_eq!(next(&mut watch).await, format!("add {event}"));
+        assert_eq!(next_event(&mut watch).await, format!("add {event}"));
     }
     for number in [first, second] {
-        let Event::Add(opened) = soon(watch.next()).await else { panic!("no epoch") };
+        let Event::Add(opened) = within_timeout(watch.next()).await else { panic!("no epoch") };
         assert_eq!((opened.key, opened.revision), (epoch.clone(), number));
     }
-    assert_eq!(next(&mut watch).await, "add r/0=end");
+    assert_eq!(next_event(&mut watch).await, "add r/0=end");
 }
 
-async fn changes_go_over_what_was_read(rig: TestRegistry) {
-    let (client, other) = (rig.client().await, rig.registry().await);
-    let change = |at: &str, seen, value: Option<&str>| Change { key: key(at), seen, value: value.map(Into::into) };
+async fn changes_require_the_revision_that_was_read(backend: TestRegistry) {
+    let client = backend.client().await;
+    let other = backend.registry().await;
+    let change = |name: &str, seen, value: Option<&str>| Change { key: key(name), seen, value: value.map(Into::into) };
+
     let new = [change("k/a", 0, Some("new")), change("k/b", 0, Some("new"))];
     assert!(client.registry.change(&new, A).await.unwrap());
     assert!(!other.change(&new, B).await.unwrap());
     let read = other.list(&Prefix::all()).await.unwrap();
     assert_eq!(texts(&read), [("k/a".to_owned(), "new".to_owned()), ("k/b".to_owned(), "new".to_owned())]);
     assert_eq!((read[0].holder, read[0].revision), (A, read[1].revision));
+
     let seen = read[0].revision;
     assert!(other.change(&[change("k/a", seen, Some("newer"))], B).await.unwrap());
+
     // A change of one key since then prevents all changes.
     let late = [change("k/a", seen, None), change("k/b", seen, None)];
     assert!(!client.registry.change(&late, A).await.unwrap());
     assert_eq!(values(&other, &Prefix::all()).await.len(), 2);
+
     // A change whose response is lost is retried, but made only once.
-    client.lose_answer_to(b"newest");
+    client.lose_response_to(b"newest");
     assert!(client.registry.change(&[change("k/b", seen, Some("newest"))], A).await.unwrap());
     let seen = other.list(&Prefix::all()).await.unwrap()[1].revision;
     assert!(client.registry.change(&[change("k/b", seen, None)], A).await.unwrap());
     assert_eq!(values(&other, &Prefix::all()).await, [("k/a".to_owned(), "newer".to_owned())]);
 }
 
-async fn dropped_is_free(rig: TestRegistry) {
-    let (one, two) = (rig.registry().await, rig.registry().await);
+async fn a_dropped_claim_is_released(backend: TestRegistry) {
+    let registry = backend.registry().await;
+    let other_registry = backend.registry().await;
     let rank = keys(&["r/0"]);
-    drop(one.claim(&rank, A, b"").await.unwrap());
-    let claim = soon(two.claim_when_free(&rank, B, b"")).await.unwrap();
+
+    drop(registry.claim(&rank, A, b"").await.unwrap());
+    let claim = within_timeout(other_registry.claim_when_free(&rank, B, b"")).await.unwrap();
     claim.release().await.unwrap();
+
     // A claim that is cancelled at any moment leaves nothing behind.
     for micros in (0..6000).step_by(400) {
-        let _ = timeout(Duration::from_micros(micros), one.claim(&rank, A, b"")).await;
+        let _ = timeout(Duration::from_micros(micros), registry.claim(&rank, A, b"")).await;
     }
-    soon(two.claim_when_free(&rank, B, b"")).await.unwrap();
+    within_timeout(other_registry.claim_when_free(&rank, B, b"")).await.unwrap();
+
     // A cancelled update does no harm either: the next one continues from the registry's state.
-    let claim = soon(one.claim_when_free(&rank, A, b"")).await.unwrap();
+    let claim = within_timeout(registry.claim_when_free(&rank, A, b"")).await.unwrap();
     for micros in (0..6000).step_by(400) {
         let _ = timeout(Duration::from_micros(micros), claim.update(b"now or never")).await;
     }
     claim.update(b"last").await.unwrap();
-    assert_eq!(values(&one, &Prefix::all()).await[0].1, "last");
+    assert_eq!(values(&registry, &Prefix::all()).await[0].1, "last");
 }
 
-async fn waiting_for_a_claim(rig: TestRegistry) {
-    let (one, two) = (rig.registry().await, rig.registry().await);
+async fn waiting_for_a_claim(backend: TestRegistry) {
+    let registry = backend.registry().await;
+    let other_registry = backend.registry().await;
     let rank = keys(&["r/0", "r/1"]);
-    let claim = one.claim(&keys(&["r/1"]), A, b"").await.unwrap();
-    let waiting = tokio::spawn(async move { two.claim_when_free(&rank, B, b"mine").await });
+    let claim = registry.claim(&keys(&["r/1"]), A, b"").await.unwrap();
+
+    let waiting = tokio::spawn(async move { other_registry.claim_when_free(&rank, B, b"mine").await });
     sleep(Duration::from_millis(300)).await;
     claim.update(b"still here").await.unwrap();
     assert!(!waiting.is_finished());
+
     claim.release().await.unwrap();
-    let claim = soon(waiting).await.unwrap().unwrap();
-    assert_eq!(values(&one, &Prefix::all()).await[0], ("r/0".to_owned(), "mine".to_owned()));
+    let claim = within_timeout(waiting).await.unwrap().unwrap();
+    assert_eq!(values(&registry, &Prefix::all()).await[0], ("r/0".to_owned(), "mine".to_owned()));
     claim.release().await.unwrap();
 }
 
-async fn many_members(rig: TestRegistry) {
-    let registry = rig.registry().await;
+async fn many_members(backend: TestRegistry) {
+    let registry = backend.registry().await;
     let mut claims = Vec::new();
     for folder in 0..6 {
         let ranks: Vec<_> = (0..MAX_KEYS).map(|rank| key(&format!("m/{folder}/{rank:02}"))).collect();
         claims.push(registry.claim(&ranks, A, &[folder; 100]).await.unwrap());
     }
+
     let listed = registry.list(&key("m").below()).await.unwrap();
     assert_eq!(listed.len(), 6 * MAX_KEYS);
     assert!(listed.is_sorted_by_key(|member| &member.key));
+
     let mut watch = registry.watch(&Prefix::all());
     assert_eq!(watch.next().await, Event::Reset(listed));
+
     // A slow reader receives all changes in the end.
     for round in 0..4 {
         for claim in &claims {
             claim.update(&[round; MAX_VALUE]).await.unwrap();
         }
     }
+
     let mut view = BTreeMap::new();
     let new = |member: &Member| member.value == [3; MAX_VALUE];
-    until(&mut watch, &mut view, |view| view.len() == 6 * MAX_KEYS && view.values().all(new)).await;
+    follow_until(&mut watch, &mut view, |view| view.len() == 6 * MAX_KEYS && view.values().all(new)).await;
+
     // Values of the maximum size need several pages.
     assert_eq!(registry.list(&Prefix::all()).await.unwrap().len(), 6 * MAX_KEYS);
 }
 
-async fn limits(rig: TestRegistry) {
-    let registry = rig.registry().await;
+async fn limits_are_enforced(backend: TestRegistry) {
+    let registry = backend.registry().await;
     registry.check().await.unwrap();
     let rank = keys(&["r/0"]);
     let refused = |result: Result<Claim, Error>| result.map(drop).unwrap_err().to_string();
+
     assert_eq!(refused(registry.claim(&[], A, b"").await), "registry option keys: a claim needs 1 to 64 keys, found 0");
     let many: Vec<_> = (0..=MAX_KEYS).map(|n| key(&format!("k/{n}"))).collect();
     assert_eq!(
         refused(registry.claim(&many, A, b"").await),
         "registry option keys: a claim needs 1 to 64 keys, found 65"
     );
+
     let large = vec![0; MAX_VALUE + 1];
     let message = "the value for r/0 has 16385 bytes, the limit is 16384";
     assert_eq!(refused(registry.claim(&rank, A, &large).await), message);
@@ -574,6 +639,7 @@ async fn limits(rig: TestRegistry) {
     assert_eq!(claim.update(&large).await.unwrap_err().to_string(), message);
     assert!(matches!(claim.open_epoch(&key("e"), &large).await, Err(Error::TooLarge { .. })));
     claim.open_epoch(&key("e"), &large[1..]).await.unwrap();
+
     let change = |key: &Key, value: &[u8]| Change { key: key.clone(), seen: 0, value: Some(value.to_vec()) };
     let many: Vec<_> = many.iter().map(|key| change(key, b"")).collect();
     let refused = registry.change(&many, A).await.unwrap_err().to_string();
@@ -589,6 +655,7 @@ fn keys_are_validated_and_split_like_paths() {
     for text in ["a", "replicas/a/ranks/0", "Owner/Model-2.1_v0", "10.0.0.1:80", &"k".repeat(255)] {
         assert_eq!(text.parse::<Key>().unwrap().as_str(), text);
     }
+
     for (text, reason) in [
         ("", "has an empty segment"),
         ("/a", "has an empty segment"),
@@ -602,6 +669,7 @@ fn keys_are_validated_and_split_like_paths() {
         let error = Key::new(text).unwrap_err().to_string();
         assert!(error.ends_with(reason), "{error}");
     }
+
     let rank = key("replicas/a").join("ranks/0").unwrap();
     assert_eq!(rank.segments().collect::<Vec<_>>(), ["replicas", "a", "ranks", "0"]);
     assert_eq!((rank.folder().as_str(), key("a").folder()), ("replicas/a/ranks/", Prefix::all()));
@@ -618,23 +686,26 @@ fn incarnations_differ() {
 #[tokio::test]
 async fn the_history_of_memory_is_bounded() {
     let memory = Memory::new();
-    let (one, two) = (memory.registry(), memory.another());
-    let mut watch = two.registry().watch(&Prefix::all());
+    let writer = memory.registry();
+    let watcher = memory.another();
+    let mut watch = watcher.registry().watch(&Prefix::all());
     let mut view = BTreeMap::new();
-    let claim = one.claim(&keys(&["r/0"]), A, b"0").await.unwrap();
-    let is = |value: &'static [u8]| {
-        move |view: &BTreeMap<Key, Member>| view.get(&key("r/0")).is_some_and(|m| m.value == value)
+    let claim = writer.claim(&keys(&["r/0"]), A, b"0").await.unwrap();
+    let has_value = |value: &'static [u8]| {
+        move |view: &BTreeMap<Key, Member>| view.get(&key("r/0")).is_some_and(|member| member.value == value)
     };
-    until(&mut watch, &mut view, is(b"0")).await;
-    two.set_reachable(false);
+    follow_until(&mut watch, &mut view, has_value(b"0")).await;
+
+    watcher.set_reachable(false);
     for _ in 0..3000 {
         claim.update(b"1").await.unwrap();
     }
-    two.set_reachable(true);
-    assert_eq!(until(&mut watch, &mut view, is(b"1")).await, 1);
-    two.break_watches();
+    watcher.set_reachable(true);
+    assert_eq!(follow_until(&mut watch, &mut view, has_value(b"1")).await, 1);
+
+    watcher.break_watches();
     claim.update(b"2").await.unwrap();
-    assert_eq!(until(&mut watch, &mut view, is(b"2")).await, 1);
+    assert_eq!(follow_until(&mut watch, &mut view, has_value(b"2")).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -642,12 +713,14 @@ async fn calls_to_an_unreachable_registry_eventually_fail() {
     let memory = Memory::new();
     let registry = memory.registry();
     let claim = registry.claim(&keys(&["r/0"]), A, b"0").await.unwrap();
+
     memory.set_reachable(false);
     let message = "the registry cannot be reached: the connection is cut";
     assert_eq!(claim.update(b"1").await.unwrap_err().to_string(), message);
     assert_eq!(registry.check().await.unwrap_err().to_string(), message);
     assert_eq!(registry.list(&Prefix::all()).await.unwrap_err().to_string(), message);
     assert_eq!(registry.claim(&keys(&["r/0"]), B, b"0").await.map(drop).unwrap_err().to_string(), message);
+
     memory.set_reachable(true);
     claim.update(b"2").await.unwrap();
 }

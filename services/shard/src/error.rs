@@ -44,3 +44,9 @@ impl Error {
         matches!(self, Self::DeviceLost { .. } | Self::Stuck(_))
     }
 }
+
+impl From<discovery::InvalidKey> for Error {
+    fn from(error: discovery::InvalidKey) -> Self {
+        Self::Registry(error.into())
+    }
+}

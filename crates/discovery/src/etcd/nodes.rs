@@ -7,7 +7,6 @@
 //! logs in only once for all its calls, and doubles its timeout after each login that took too long. Otherwise a
 //! cluster whose processes start at the same time would never log in.
 
-use std::error::Error as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,24 +15,27 @@ use tokio::sync;
 use tokio::time::timeout;
 
 use super::EtcdOptions;
+use super::errors::{classify, describe};
 use crate::Error;
 use crate::store::StoreFailure;
 
+/// The nodes of a cluster, and the clients of those that are connected.
 pub(super) struct Nodes {
     endpoints: Vec<String>,
-    connect: ConnectOptions,
-    attempt: Duration,
-    deadline: Duration,
+    connect_options: ConnectOptions,
+    attempt_timeout: Duration,
+    max_connect_timeout: Duration,
     state: Mutex<State>,
     /// Held while connecting, so that only one call logs in.
     connecting: sync::Mutex<()>,
 }
 
 struct State {
+    /// The index of the node that calls use.
     current: usize,
     clients: Vec<Option<Client>>,
     /// Timeout of the next connection attempt.
-    patience: Duration,
+    connect_timeout: Duration,
 }
 
 /// A client of a node, with the node's index.
@@ -47,90 +49,96 @@ pub(super) struct ConnectedNode {
 impl Nodes {
     pub(super) async fn new(options: &EtcdOptions) -> Result<Self, Error> {
         options.check()?;
+
         // Without a user this sends nothing; it only parses the addresses and certificates.
-        let dry = EtcdOptions { credentials: None, ..options.clone() };
-        Client::connect(&options.endpoints, Some(dry.connect())).await.map_err(|error| {
+        let without_user = EtcdOptions { credentials: None, ..options.clone() };
+        Client::connect(&options.endpoints, Some(without_user.connect_options())).await.map_err(|error| {
             let option = if options.tls.is_some() { "endpoints or tls" } else { "endpoints" };
             Error::Option { option, reason: describe(&error) }
         })?;
+
         let count = options.endpoints.len();
         // Clients start with different nodes.
         let current = fastrand::usize(..count);
-        let EtcdOptions { attempt, deadline, .. } = *options;
-        let state = Mutex::new(State { current, clients: vec![None; count], patience: attempt });
-        let (endpoints, connect, connecting) = (options.endpoints.clone(), options.connect(), sync::Mutex::new(()));
-        Ok(Self { endpoints, connect, attempt, deadline, state, connecting })
+        Ok(Self {
+            endpoints: options.endpoints.clone(),
+            connect_options: options.connect_options(),
+            attempt_timeout: options.attempt,
+            max_connect_timeout: options.deadline,
+            state: Mutex::new(State { current, clients: vec![None; count], connect_timeout: options.attempt }),
+            connecting: sync::Mutex::new(()),
+        })
     }
 
-    pub(super) fn attempt(&self) -> Duration {
-        self.attempt
+    pub(super) fn attempt_timeout(&self) -> Duration {
+        self.attempt_timeout
     }
 
     /// Returns the current node, and connects to it if necessary.
     pub(super) async fn pick(&self) -> Result<ConnectedNode, StoreFailure> {
-        if let Ok(node) = self.connected() {
+        if let Some(node) = self.lock().connected_node() {
             return Ok(node);
         }
-        let _turn = self.connecting.lock().await;
-        // another call may have connected in the meantime
-        let (index, patience) = match self.connected() {
-            Ok(node) => return Ok(node),
-            Err(missing) => missing,
-        };
-        let connect = Client::connect([&self.endpoints[index]], Some(self.connect.clone()));
-        let client = match timeout(patience, self.answered(index, connect)).await {
-            Ok(client) => client?,
-            Err(_) => {
-                self.lock().patience = (2 * patience).min(self.deadline);
-                return Err(self.late(index, patience));
+
+        let _guard = self.connecting.lock().await;
+        let (index, connect_timeout) = {
+            let state = self.lock();
+            // Another call may have connected in the meantime.
+            if let Some(node) = state.connected_node() {
+                return Ok(node);
             }
+            (state.current, state.connect_timeout)
         };
-        let mut state = self.lock();
-        state.patience = self.attempt;
-        state.clients[index] = Some(client.clone());
-        Ok(ConnectedNode { client, index })
+
+        self.connect(index, connect_timeout).await
     }
 
-    /// Returns the current node if it is connected; otherwise its index and the timeout for connecting.
-    fn connected(&self) -> Result<ConnectedNode, (usize, Duration)> {
-        let state = self.lock();
-        let index = state.current;
-        state.clients[index].clone().map(|client| ConnectedNode { client, index }).ok_or((index, state.patience))
+    /// Connects to a node and logs in. If that takes too long, the next attempt gets twice the time.
+    async fn connect(&self, index: usize, connect_timeout: Duration) -> Result<ConnectedNode, StoreFailure> {
+        let connecting = Client::connect([&self.endpoints[index]], Some(self.connect_options.clone()));
+        let client = match timeout(connect_timeout, connecting).await {
+            Ok(Ok(client)) => client,
+            Ok(Err(error)) => return Err(self.report_failure(index, classify(&error))),
+            Err(_) => {
+                self.lock().connect_timeout = (2 * connect_timeout).min(self.max_connect_timeout);
+                return Err(self.report_timeout(index, connect_timeout));
+            }
+        };
+
+        let mut state = self.lock();
+        state.connect_timeout = self.attempt_timeout;
+        state.clients[index] = Some(client.clone());
+        Ok(ConnectedNode { client, index })
     }
 
     /// Waits for the response of a node, up to the timeout of an attempt.
     pub(super) async fn await_response<T>(
         &self,
         index: usize,
-        answer: impl Future<Output = Result<T, etcd_client::Error>>,
+        response: impl Future<Output = Result<T, etcd_client::Error>>,
     ) -> Result<T, StoreFailure> {
-        let answered = timeout(self.attempt, self.answered(index, answer)).await;
-        answered.unwrap_or_else(|_| Err(self.late(index, self.attempt)))
+        match timeout(self.attempt_timeout, response).await {
+            Ok(response) => response.map_err(|error| self.report_failure(index, classify(&error))),
+            Err(_) => Err(self.report_timeout(index, self.attempt_timeout)),
+        }
     }
 
-    /// Waits for the response of a node.
-    async fn answered<T>(
-        &self,
-        index: usize,
-        answer: impl Future<Output = Result<T, etcd_client::Error>>,
-    ) -> Result<T, StoreFailure> {
-        answer.await.map_err(|error| self.failed(index, classify(&error)))
-    }
-
-    fn late(&self, index: usize, patience: Duration) -> StoreFailure {
-        self.failed(index, StoreFailure::Unavailable(format!("no answer within {patience:?}")))
+    fn report_timeout(&self, index: usize, waited: Duration) -> StoreFailure {
+        self.report_failure(index, StoreFailure::Unavailable(format!("no answer within {waited:?}")))
     }
 
     /// Switches to the next node if this one has failed, and adds its address to the message.
-    pub(super) fn failed(&self, index: usize, failure: StoreFailure) -> StoreFailure {
+    pub(super) fn report_failure(&self, index: usize, failure: StoreFailure) -> StoreFailure {
         let StoreFailure::Unavailable(reason) = failure else { return failure };
         let endpoint = &self.endpoints[index];
         tracing::debug!(endpoint, reason, "an etcd node failed");
+
         let mut state = self.lock();
         state.clients[index] = None;
         if state.current == index {
             state.current = (index + 1) % self.endpoints.len();
         }
+
         StoreFailure::Unavailable(format!("{endpoint}: {reason}"))
     }
 
@@ -140,53 +148,12 @@ impl Nodes {
     }
 }
 
-// === errors ===
+// === impl State ===
 
-/// gRPC status codes by number.
-mod code {
-    pub(super) const INVALID_ARGUMENT: i32 = 3;
-    pub(super) const NOT_FOUND: i32 = 5;
-    pub(super) const PERMISSION_DENIED: i32 = 7;
-    pub(super) const FAILED_PRECONDITION: i32 = 9;
-    pub(super) const UNIMPLEMENTED: i32 = 12;
-}
-
-/// Classifies an error by whether a retry can help.
-pub(super) fn classify(error: &etcd_client::Error) -> StoreFailure {
-    use etcd_client::Error as E;
-    let reason = describe(error);
-    match error {
-        E::GRpcStatus(status) => match status.code() as i32 {
-            // Users or roles were changed after this client logged in. It must log in again.
-            code::INVALID_ARGUMENT if reason.contains("revision of auth store is old") => {
-                StoreFailure::Unavailable(reason)
-            }
-            code::INVALID_ARGUMENT | code::PERMISSION_DENIED | code::FAILED_PRECONDITION | code::UNIMPLEMENTED => {
-                StoreFailure::Refused(reason)
-            }
-            // Only leases are looked up by id, so this cannot be anything else.
-            code::NOT_FOUND => StoreFailure::LeaseEnded,
-            _ => StoreFailure::Unavailable(reason),
-        },
-        E::InvalidArgs(_) | E::InvalidUri(_) | E::InvalidMetadataValue(_) => StoreFailure::Refused(reason),
-        E::LeaseKeepAliveError(reason) if reason == "lease not found" => StoreFailure::LeaseEnded,
-        _ => StoreFailure::Unavailable(reason),
+impl State {
+    /// Returns the current node if it is connected.
+    fn connected_node(&self) -> Option<ConnectedNode> {
+        let client = self.clients[self.current].clone()?;
+        Some(ConnectedNode { client, index: self.current })
     }
-}
-
-/// Returns the error's message, with the causes that the client's own message omits.
-fn describe(error: &etcd_client::Error) -> String {
-    let (mut text, mut cause) = match error {
-        etcd_client::Error::GRpcStatus(status) => (status.message().to_owned(), status.source()),
-        etcd_client::Error::TransportError(error) => (error.to_string(), error.source()),
-        other => (other.to_string(), None),
-    };
-    while let Some(error) = cause {
-        let next = error.to_string();
-        if !text.ends_with(&next) {
-            text = format!("{text}: {next}");
-        }
-        cause = error.source();
-    }
-    text
 }

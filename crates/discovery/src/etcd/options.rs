@@ -38,8 +38,7 @@ pub struct Credentials {
 // === impl EtcdOptions ===
 
 impl EtcdOptions {
-    /// Returns options for these endpoints, with the namespace `assay`, leases of 10 s, attempts of 2 s and calls of 15
-    /// s.
+    /// Returns options for these endpoints, with the default namespace and timeouts.
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
         Self {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -58,6 +57,7 @@ impl EtcdOptions {
     /// [`Error::Option`] or [`Error::Key`], with the name of the option.
     pub fn check(&self) -> Result<(), Error> {
         let refuse = |option, reason: &str| Err(Error::Option { option, reason: reason.to_owned() });
+
         Key::new(&*self.namespace)?;
         if self.endpoints.is_empty() {
             return refuse("endpoints", "the list is empty");
@@ -72,6 +72,7 @@ impl EtcdOptions {
                 return refuse("endpoints", &reason);
             }
         }
+
         if self.lease < Duration::from_secs(1) || self.lease.subsec_nanos() != 0 {
             return refuse("lease", "expected a whole number of seconds, at least 1");
         }
@@ -84,7 +85,8 @@ impl EtcdOptions {
         Ok(())
     }
 
-    pub(crate) fn connect(&self) -> ConnectOptions {
+    /// Returns the options of etcd's client.
+    pub(crate) fn connect_options(&self) -> ConnectOptions {
         let mut options = ConnectOptions::new().with_require_leader(true).with_connect_timeout(self.attempt);
         if let Some(credentials) = &self.credentials {
             options = options.with_user(&credentials.user, &credentials.password);

@@ -4,7 +4,7 @@ use etcd_client::{Client, StatusResponse};
 use tokio::time::timeout;
 
 use super::EtcdOptions;
-use super::nodes::classify;
+use super::errors::classify;
 use crate::store::{BoxFuture, StoreFailure};
 
 /// The state that an etcd node reports.
@@ -23,23 +23,25 @@ pub struct NodeState {
 }
 
 /// The default of `--quota-backend-bytes`. Versions before 3.6 do not report their quota.
-const USUAL_QUOTA: u64 = 2 << 30;
+const DEFAULT_QUOTA: u64 = 2 << 30;
 
 /// Queries the state of each node without logging in, in the order of the options. A node without a leader counts as
 /// failed.
 pub fn node_states(options: &EtcdOptions) -> BoxFuture<'_, Vec<(String, Result<NodeState, String>)>> {
-    // boxed for the same reason as `Registry::etcd`
+    // Boxed for the same reason as `Registry::etcd`.
     Box::pin(query_nodes(options))
 }
 
 async fn query_nodes(options: &EtcdOptions) -> Vec<(String, Result<NodeState, String>)> {
+    let connect_options = EtcdOptions { credentials: None, ..options.clone() }.connect_options();
+
     let mut states = Vec::new();
-    let connect = EtcdOptions { credentials: None, ..options.clone() }.connect();
     for endpoint in &options.endpoints {
-        let ask = async { Client::connect([endpoint], Some(connect.clone())).await?.status().await };
-        let state = match timeout(options.attempt, ask).await {
-            Ok(Ok(said)) => state(&said),
+        let request = async { Client::connect([endpoint], Some(connect_options.clone())).await?.status().await };
+        let state = match timeout(options.attempt, request).await {
+            Ok(Ok(status)) => parse_status(&status),
             Ok(Err(error)) => match classify(&error) {
+                // The node is alive, but tells its state only after a login.
                 StoreFailure::Refused(_) => Ok(NodeState::default()),
                 failure => Err(failure.to_string()),
             },
@@ -50,15 +52,16 @@ async fn query_nodes(options: &EtcdOptions) -> Vec<(String, Result<NodeState, St
     states
 }
 
-fn state(said: &StatusResponse) -> Result<NodeState, String> {
-    if said.leader() == 0 {
+fn parse_status(status: &StatusResponse) -> Result<NodeState, String> {
+    if status.leader() == 0 {
         return Err("it has no leader".to_owned());
     }
+
     Ok(NodeState {
-        version: said.version().to_owned(),
-        cluster: said.header().map_or(0, |header| header.cluster_id()),
-        alarms: said.errors().to_vec(),
-        size: u64::try_from(said.db_size()).unwrap_or_default(),
-        quota: u64::try_from(said.db_size_quota()).ok().filter(|quota| *quota > 0).unwrap_or(USUAL_QUOTA),
+        version: status.version().to_owned(),
+        cluster: status.header().map_or(0, |header| header.cluster_id()),
+        alarms: status.errors().to_vec(),
+        size: u64::try_from(status.db_size()).unwrap_or_default(),
+        quota: u64::try_from(status.db_size_quota()).ok().filter(|quota| *quota > 0).unwrap_or(DEFAULT_QUOTA),
     })
 }

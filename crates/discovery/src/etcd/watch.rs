@@ -7,17 +7,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use backon::{BackoffBuilder as _, ExponentialBackoff};
 use etcd_client::{EventType, WatchOptions, WatchResponse, WatchResponseStream, WatchStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{EtcdStore, revision_of};
-use crate::store::{StoreFailure, WAITS, next};
+use crate::retry::RetryDelays;
+use crate::store::StoreFailure;
 use crate::{Event, Prefix};
 
 /// Maximum size of a message. etcd may pack up to a thousand missed transactions into one.
-const MAX_MESSAGE: usize = 64 << 20;
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// The reason why a stream has ended.
 enum StreamEnd {
@@ -29,23 +29,23 @@ enum StreamEnd {
     Closed,
 }
 
+/// The state of a watch, which outlives each of its streams.
 struct Follower {
-    cluster: Arc<EtcdStore>,
+    store: Arc<EtcdStore>,
     prefix: Prefix,
     events: mpsc::Sender<Event>,
     /// The first revision that was not seen yet.
-    next: u64,
-    /// Delays since the first failure in a row.
-    waits: Option<ExponentialBackoff>,
+    next_revision: u64,
+    /// Set while attempts fail.
+    retry_delays: Option<RetryDelays>,
 }
 
 /// Watches until the receiver of the events is dropped.
-pub(super) async fn run(cluster: Arc<EtcdStore>, prefix: Prefix, events: mpsc::Sender<Event>) {
-    let closed = events.clone();
-    let mut follower = Follower { cluster, prefix, events, next: 0, waits: None };
+pub(super) async fn run(store: Arc<EtcdStore>, prefix: Prefix, events: mpsc::Sender<Event>) {
+    let mut follower = Follower { store, prefix, events: events.clone(), next_revision: 0, retry_delays: None };
     tokio::select! {
         () = follower.run() => {}
-        () = closed.closed() => {}
+        () = events.closed() => {}
     }
 }
 
@@ -53,10 +53,10 @@ pub(super) async fn run(cluster: Arc<EtcdStore>, prefix: Prefix, events: mpsc::S
 
 impl Follower {
     async fn run(&mut self) {
-        while self.list().await.is_ok() {
+        while self.send_members().await.is_ok() {
             loop {
                 match self.follow().await {
-                    StreamEnd::Lost(failure) => self.pause(&failure, "lost a watch, reopening it").await,
+                    StreamEnd::Lost(failure) => self.back_off(&failure, "lost a watch, reopening it").await,
                     StreamEnd::Relist(reason) => {
                         tracing::info!(prefix = %self.prefix, reason, "listing members again");
                         break;
@@ -68,23 +68,24 @@ impl Follower {
     }
 
     /// Waits before the next attempt, longer each time. Only the first failure in a row is logged.
-    async fn pause(&mut self, failure: &StoreFailure, what: &'static str) {
-        if self.waits.is_none() {
-            tracing::warn!(prefix = %self.prefix, %failure, "{what}");
+    async fn back_off(&mut self, failure: &StoreFailure, message: &'static str) {
+        if self.retry_delays.is_none() {
+            tracing::warn!(prefix = %self.prefix, %failure, "{message}");
         }
-        sleep(next(self.waits.get_or_insert_with(|| WAITS.build()))).await;
+        sleep(self.retry_delays.get_or_insert_with(RetryDelays::new).next_delay()).await;
     }
 
     /// Sends the current members. Returns an error if the receiver was dropped.
-    async fn list(&mut self) -> Result<(), StreamEnd> {
+    async fn send_members(&mut self) -> Result<(), StreamEnd> {
         let listing = loop {
-            match self.cluster.list(&self.prefix).await {
+            match self.store.list(&self.prefix).await {
                 Ok(listing) => break listing,
-                Err(failure) => self.pause(&failure, "cannot list members, retrying").await,
+                Err(failure) => self.back_off(&failure, "cannot list members, retrying").await,
             }
         };
-        self.next = listing.revision + 1;
-        self.waits = None;
+
+        self.next_revision = listing.revision + 1;
+        self.retry_delays = None;
         self.send(Event::Reset(listing.members)).await
     }
 
@@ -94,50 +95,58 @@ impl Follower {
 
     /// Opens a stream and follows it until it ends.
     async fn follow(&mut self) -> StreamEnd {
-        let cluster = Arc::clone(&self.cluster);
-        let node = match cluster.nodes.pick().await {
+        let store = Arc::clone(&self.store);
+        let node = match store.nodes.pick().await {
             Ok(node) => node,
             Err(failure) => return StreamEnd::Lost(failure),
         };
-        let options = WatchOptions::new().with_prefix().with_start_revision(i64::try_from(self.next).unwrap_or(0));
-        let mut client = node.client.watch_client().max_decoding_message_size(MAX_MESSAGE);
-        let opened = client.watch(cluster.path(&self.prefix), Some(options));
-        match cluster.nodes.await_response(node.index, opened).await {
+
+        let options =
+            WatchOptions::new().with_prefix().with_start_revision(i64::try_from(self.next_revision).unwrap_or(0));
+        let mut client = node.client.watch_client().max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let opening = client.watch(store.path(&self.prefix), Some(options));
+
+        match store.nodes.await_response(node.index, opening).await {
             Ok(stream) => match self.read(stream).await {
-                StreamEnd::Lost(failure) => StreamEnd::Lost(cluster.nodes.failed(node.index, failure)),
+                StreamEnd::Lost(failure) => StreamEnd::Lost(store.nodes.report_failure(node.index, failure)),
                 end => end,
             },
             Err(failure) => StreamEnd::Lost(failure),
         }
     }
 
+    /// Applies the responses of a stream until it ends, or is silent for two attempts' time.
     async fn read(&mut self, stream: WatchStream) -> StreamEnd {
         let (mut requests, mut responses) = stream.split();
-        let attempt = self.cluster.nodes.attempt();
-        let mut heard = Instant::now();
+        let attempt_timeout = self.store.nodes.attempt_timeout();
+        let mut last_response = Instant::now();
+
         loop {
-            let response = match receive(&mut responses, heard + attempt).await {
+            let response = match receive(&mut responses, last_response + attempt_timeout).await {
                 Ok(None) => {
                     // The stream is silent: request a progress response, which has no events.
                     if requests.request_progress().await.is_err() {
-                        return StreamEnd::Lost(silence(attempt));
+                        return StreamEnd::Lost(silence_failure(attempt_timeout));
                     }
-                    receive(&mut responses, heard + 2 * attempt).await
+                    receive(&mut responses, last_response + 2 * attempt_timeout).await
                 }
                 response => response,
             };
+
             let response = match response {
                 Ok(Some(response)) => response,
-                Ok(None) => return StreamEnd::Lost(silence(2 * attempt)),
+                Ok(None) => return StreamEnd::Lost(silence_failure(2 * attempt_timeout)),
                 Err(end) => return end,
             };
+
             if let Err(end) = self.apply(&response).await {
                 return end;
             }
-            heard = Instant::now(); // after `apply`, which may wait for a slow reader
+            last_response = Instant::now(); // after `apply`, which may wait for a slow reader
         }
     }
 
+    /// Sends the events of a response, and records the revision to continue from.
     async fn apply(&mut self, response: &WatchResponse) -> Result<(), StreamEnd> {
         if response.compact_revision() > 0 {
             return Err(StreamEnd::Relist("the missed changes were compacted"));
@@ -145,32 +154,35 @@ impl Follower {
         if response.canceled() {
             return Err(StreamEnd::Lost(StoreFailure::Unavailable(format!("canceled: {}", response.cancel_reason()))));
         }
+
         if response.created() {
-            if revision_of(response.header()) + 1 < self.next {
-                self.catch_up().await?;
+            if revision_of(response.header()) + 1 < self.next_revision {
+                self.check_for_data_loss().await?;
             }
-            self.waits = None;
+            self.retry_delays = None;
         }
+
         for event in response.events() {
             let Some(kv) = event.kv() else { continue };
             let event = match event.event_type() {
-                EventType::Put => self.cluster.member(kv).map(Event::Add),
-                EventType::Delete => self.cluster.key(kv).map(Event::Remove),
+                EventType::Put => self.store.decode_member(kv).map(Event::Add),
+                EventType::Delete => self.store.decode_key(kv).map(Event::Remove),
             };
             if let Some(event) = event {
                 self.send(event).await?;
             }
         }
+
         if let Some(kv) = response.events().last().and_then(etcd_client::Event::kv) {
-            self.next = kv.mod_revision().unsigned_abs() + 1;
+            self.next_revision = kv.mod_revision().unsigned_abs() + 1;
         }
         Ok(())
     }
 
     /// Checks a node whose revision is lower than one that was already seen. Either the node is behind, or etcd has
     /// lost its data.
-    async fn catch_up(&self) -> Result<(), StreamEnd> {
-        if self.cluster.revision().await.map_err(StreamEnd::Lost)? + 1 < self.next {
+    async fn check_for_data_loss(&self) -> Result<(), StreamEnd> {
+        if self.store.revision().await.map_err(StreamEnd::Lost)? + 1 < self.next_revision {
             return Err(StreamEnd::Relist("etcd has lost its data"));
         }
         Ok(())
@@ -178,9 +190,9 @@ impl Follower {
 }
 
 /// Returns the next response; None if there is none until the given time.
-async fn receive(responses: &mut WatchResponseStream, until: Instant) -> Result<Option<WatchResponse>, StreamEnd> {
+async fn receive(responses: &mut WatchResponseStream, deadline: Instant) -> Result<Option<WatchResponse>, StreamEnd> {
     let lost = |reason: String| StreamEnd::Lost(StoreFailure::Unavailable(reason));
-    match timeout_at(until, responses.message()).await {
+    match timeout_at(deadline, responses.message()).await {
         Ok(Ok(Some(response))) => Ok(Some(response)),
         Ok(Ok(None)) => Err(lost("the stream ended".to_owned())),
         Ok(Err(error)) => Err(lost(error.to_string())),
@@ -188,6 +200,6 @@ async fn receive(responses: &mut WatchResponseStream, until: Instant) -> Result<
     }
 }
 
-fn silence(time: Duration) -> StoreFailure {
-    StoreFailure::Unavailable(format!("a watch received nothing for {time:?}"))
+fn silence_failure(duration: Duration) -> StoreFailure {
+    StoreFailure::Unavailable(format!("a watch received nothing for {duration:?}"))
 }

@@ -8,7 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsa
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{A, B, key, keys, next, quiet, soon, until, values};
+use super::{A, B, check_quiet, follow_until, key, keys, next_event, values, within_timeout};
 use crate::etcd_cluster::{EtcdCluster, ServerTls};
 use crate::{Credentials, Error, EtcdOptions, Key, Member, Prefix, Registry, TlsOptions, Watch, node_states};
 
@@ -21,32 +21,33 @@ async fn registry(cluster: &EtcdCluster, first: usize) -> Registry {
 
 /// Creates registries that together use every node.
 async fn registries(cluster: &EtcdCluster) -> Vec<Registry> {
-    let mut all = Vec::new();
+    let mut registries = Vec::new();
     for _ in 0..8 {
-        all.push(registry(cluster, 0).await);
+        registries.push(registry(cluster, 0).await);
     }
-    all
+    registries
 }
 
 /// Watches all registries, once each has seen a claim with the value `0`.
 async fn watches(registries: &[Registry]) -> Vec<(Watch, BTreeMap<Key, Member>)> {
-    let mut all = Vec::new();
+    let mut watches = Vec::new();
     for registry in registries {
-        let (mut watch, mut view) = (registry.watch(&Prefix::all()), BTreeMap::new());
-        until(&mut watch, &mut view, |view| !view.is_empty()).await;
-        all.push((watch, view));
+        let mut watch = registry.watch(&Prefix::all());
+        let mut view = BTreeMap::new();
+        follow_until(&mut watch, &mut view, |view| !view.is_empty()).await;
+        watches.push((watch, view));
     }
-    all
+    watches
 }
 
 /// Waits until all watches see this value of `r/0`. Resets and removals are errors.
-async fn all_see(watches: &mut [(Watch, BTreeMap<Key, Member>)], value: &str) {
+async fn wait_until_all_see(watches: &mut [(Watch, BTreeMap<Key, Member>)], value: &str) {
     for (watch, view) in watches {
         let seen = |view: &BTreeMap<Key, Member>| {
             let member = view.get(&key("r/0")).expect("a working claim is never removed");
             member.value == value.as_bytes()
         };
-        assert_eq!(until(watch, view, seen).await, 0, "a watch was reset");
+        assert_eq!(follow_until(watch, view, seen).await, 0, "a watch was reset");
     }
 }
 
@@ -57,38 +58,45 @@ async fn claims_and_watches_survive_killed_and_hung_etcd_nodes() {
     let claim = registries[0].claim(&keys(&["r/0"]), A, b"0").await.unwrap();
     let mut watches = watches(&registries).await;
     let epoch = claim.open_epoch(&key("epoch"), b"here").await.unwrap();
+
     let leader = cluster.leader().await;
     cluster.kill(leader);
     let start = Instant::now();
-    soon(claim.update(b"1")).await.unwrap();
-    all_see(&mut watches, "1").await;
+    within_timeout(claim.update(b"1")).await.unwrap();
+    wait_until_all_see(&mut watches, "1").await;
     println!("the leader killed: {:?} until everybody has seen the next write", start.elapsed());
+
     cluster.restart(leader);
     assert!(cluster.wait_ready().await);
     drop((claim, watches));
-    for behind_the_leader in [0, 1] {
-        let victim = (cluster.leader().await + behind_the_leader) % 3;
+
+    for offset_from_leader in [0, 1] {
+        let victim = (cluster.leader().await + offset_from_leader) % 3;
         a_node_hangs(&mut cluster, &registries, victim).await;
     }
-    let claim = soon(registries[0].claim_when_free(&keys(&["r/0"]), A, b"")).await.unwrap();
-    assert!(soon(claim.open_epoch(&key("epoch"), b"here")).await.unwrap() > epoch);
+
+    let claim = within_timeout(registries[0].claim_when_free(&keys(&["r/0"]), A, b"")).await.unwrap();
+    assert!(within_timeout(claim.open_epoch(&key("epoch"), b"here")).await.unwrap() > epoch);
 }
 
 async fn a_node_hangs(cluster: &mut EtcdCluster, registries: &[Registry], victim: usize) {
-    let claim = soon(registries[0].claim_when_free(&keys(&["r/0"]), A, b"0")).await.unwrap();
+    let claim = within_timeout(registries[0].claim_when_free(&keys(&["r/0"]), A, b"0")).await.unwrap();
     let mut watches = watches(registries).await;
+
     cluster.pause(victim);
     let start = Instant::now();
-    soon(claim.update(b"1")).await.unwrap();
-    all_see(&mut watches, "1").await;
+    within_timeout(claim.update(b"1")).await.unwrap();
+    wait_until_all_see(&mut watches, "1").await;
     println!("node {victim} hangs: {:?} until everybody has seen the next write", start.elapsed());
+
     // Longer than the lease.
     timeout(Duration::from_secs(4), claim.lost()).await.expect_err("the claim is kept through another node");
+
     cluster.resume(victim);
     assert!(cluster.wait_ready().await);
     // A leader that wakes up revokes leases that its successor has renewed (etcd #15247, in 3.4.23), so the claim may
     // be lost here. Its holder learns this, and the keys can be claimed again.
-    match soon(claim.update(b"2")).await {
+    match within_timeout(claim.update(b"2")).await {
         Ok(()) | Err(Error::Lost { .. }) => {}
         Err(error) => panic!("{error}"),
     }
@@ -102,27 +110,32 @@ async fn claims_survive_the_loss_of_quorum() {
     let mut watches = watches(&registries).await;
     let epoch = claim.open_epoch(&key("epoch"), b"here").await.unwrap();
     for (watch, _) in &mut watches {
-        assert_eq!(next(watch).await, "add epoch=here");
+        assert_eq!(next_event(watch).await, "add epoch=here");
     }
-    let (left, lost) = (cluster.leader().await, [1, 2].map(|n| (n + 5) % 3));
-    let lost = if lost.contains(&left) { lost } else { [left, lost[0]] };
-    for node in lost {
+
+    let leader = cluster.leader().await;
+    let victims = [1, 2].map(|n| (n + 5) % 3);
+    let victims = if victims.contains(&leader) { victims } else { [leader, victims[0]] };
+    for node in victims {
         cluster.kill(node);
     }
+
     // More than twice the lease.
-    tokio::join!(quiet(&mut watches[0].0, Duration::from_secs(7)), async {
+    tokio::join!(check_quiet(&mut watches[0].0, Duration::from_secs(7)), async {
         timeout(Duration::from_secs(7), claim.lost()).await.expect_err("only the registry can say so");
     });
     for (watch, _) in &mut watches {
-        quiet(watch, Duration::ZERO).await;
+        check_quiet(watch, Duration::ZERO).await;
     }
-    for node in lost {
+
+    for node in victims {
         cluster.restart(node);
     }
     let start = Instant::now();
-    soon(async { while claim.update(b"1").await.is_err() {} }).await;
-    all_see(&mut watches, "1").await;
+    within_timeout(async { while claim.update(b"1").await.is_err() {} }).await;
+    wait_until_all_see(&mut watches, "1").await;
     println!("a quorum again: {:?} until everybody has seen the next write", start.elapsed());
+
     // All nodes fail at once, and restart with the same data.
     for node in 0..3 {
         cluster.kill(node);
@@ -130,9 +143,9 @@ async fn claims_survive_the_loss_of_quorum() {
     for node in 0..3 {
         cluster.restart(node);
     }
-    soon(async { while claim.update(b"2").await.is_err() {} }).await;
-    all_see(&mut watches, "2").await;
-    assert!(soon(claim.open_epoch(&key("epoch"), b"here")).await.unwrap() > epoch);
+    within_timeout(async { while claim.update(b"2").await.is_err() {} }).await;
+    wait_until_all_see(&mut watches, "2").await;
+    assert!(within_timeout(claim.open_epoch(&key("epoch"), b"here")).await.unwrap() > epoch);
     claim.release().await.unwrap();
 }
 
@@ -145,14 +158,16 @@ async fn a_cluster_that_lost_its_data_is_listed_again() {
         claim.update(&[b'a' + value]).await.unwrap();
     }
     let mut watch = registry.watch(&Prefix::all());
-    assert_eq!(next(&mut watch).await, "reset r/0=t");
+    assert_eq!(next_event(&mut watch).await, "reset r/0=t");
+
     cluster.kill(0);
     cluster.wipe(0);
     cluster.restart(0);
-    assert_eq!(next(&mut watch).await, "reset ");
-    soon(claim.lost()).await;
-    let again = soon(registry.claim_when_free(&keys(&["r/0"]), A, b"1")).await.unwrap();
-    assert_eq!(next(&mut watch).await, "add r/0=1");
+    assert_eq!(next_event(&mut watch).await, "reset ");
+    within_timeout(claim.lost()).await;
+
+    let again = within_timeout(registry.claim_when_free(&keys(&["r/0"]), A, b"1")).await.unwrap();
+    assert_eq!(next_event(&mut watch).await, "add r/0=1");
     drop(again);
 }
 
@@ -160,18 +175,21 @@ async fn a_cluster_that_lost_its_data_is_listed_again() {
 async fn node_states_report_each_etcd_node() {
     let mut cluster = EtcdCluster::start(3).await;
     let options = cluster.options();
+
     let states = node_states(&options).await;
     let state = states[0].1.clone().unwrap();
     assert!(state.version.starts_with("3.") && state.cluster != 0 && state.alarms.is_empty(), "{state:?}");
     for (endpoint, (named, other)) in options.endpoints.iter().zip(&states) {
         assert_eq!((endpoint, other.as_ref().map(|other| other.cluster)), (named, Ok(state.cluster)));
     }
+
     cluster.kill(0);
     let states = node_states(&options).await;
     let refused = states[0].1.clone().unwrap_err();
     assert!(refused.contains("Connection refused"), "{refused}");
+
     cluster.kill(1);
-    soon(async {
+    within_timeout(async {
         while !matches!(&node_states(&options).await[2].1, Err(reason) if reason.contains("no leader")) {
             sleep(Duration::from_millis(100)).await;
         }
@@ -179,14 +197,15 @@ async fn node_states_report_each_etcd_node() {
     .await;
 }
 
-// === who may come in ===
+// === authentication and TLS ===
 
 #[tokio::test]
 async fn users_and_passwords() {
     let mut cluster = EtcdCluster::start(1).await;
     let user = Credentials { user: "assay".to_owned(), password: "secret".to_owned() };
     cluster.enable_auth(&user, "assay").await;
-    let with = |credentials: Option<Credentials>, namespace: &str| {
+
+    let connect = |credentials: Option<Credentials>, namespace: &str| {
         let namespace = namespace.to_owned();
         let options = EtcdOptions { credentials, namespace, deadline: Duration::from_secs(3), ..cluster.options() };
         async { Registry::etcd(options).await.unwrap() }
@@ -195,28 +214,31 @@ async fn users_and_passwords() {
         Err(Error::Refused(reason)) => reason,
         other => panic!("{other:?}"),
     };
-    let nobody = with(None, "assay").await;
-    assert_eq!(refused(nobody.check().await), "etcdserver: user name is empty");
-    let wrong = Credentials { password: "wrong".to_owned(), ..user.clone() };
-    let wrong = with(Some(wrong), "assay").await;
-    assert!(refused(wrong.check().await).contains("invalid user ID or password"));
-    let elsewhere = with(Some(user.clone()), "other").await;
-    assert_eq!(refused(elsewhere.check().await), "etcdserver: permission denied");
 
-    let registry = with(Some(user), "assay").await;
+    let anonymous = connect(None, "assay").await;
+    assert_eq!(refused(anonymous.check().await), "etcdserver: user name is empty");
+    let wrong_password = Credentials { password: "wrong".to_owned(), ..user.clone() };
+    let wrong_password = connect(Some(wrong_password), "assay").await;
+    assert!(refused(wrong_password.check().await).contains("invalid user ID or password"));
+    let other_namespace = connect(Some(user.clone()), "other").await;
+    assert_eq!(refused(other_namespace.check().await), "etcdserver: permission denied");
+
+    let registry = connect(Some(user), "assay").await;
     let mut watch = registry.watch(&Prefix::all());
-    assert_eq!(next(&mut watch).await, "reset ");
+    assert_eq!(next_event(&mut watch).await, "reset ");
     let claim = registry.claim(&keys(&["r/0"]), A, b"0").await.unwrap();
-    assert_eq!(next(&mut watch).await, "add r/0=0");
+    assert_eq!(next_event(&mut watch).await, "add r/0=0");
+
     // A restart invalidates tokens, and so does a change of roles: the client must log in again.
     cluster.restart(0);
-    soon(async { while claim.update(b"1").await.is_err() {} }).await;
-    assert_eq!(next(&mut watch).await, "add r/0=1");
+    within_timeout(async { while claim.update(b"1").await.is_err() {} }).await;
+    assert_eq!(next_event(&mut watch).await, "add r/0=1");
     cluster.client(0).await.role_add("another").await.unwrap();
     claim.update(b"2").await.unwrap();
-    assert_eq!(next(&mut watch).await, "add r/0=2");
+    assert_eq!(next_event(&mut watch).await, "add r/0=2");
     timeout(Duration::from_secs(4), claim.lost()).await.expect_err("the lease is kept");
     claim.release().await.unwrap();
+
     // without credentials a node reports only that it is alive
     assert!(node_states(&cluster.options()).await[0].1.is_ok());
 }
@@ -226,24 +248,34 @@ async fn concurrent_logins_all_succeed() {
     let mut cluster = EtcdCluster::start(1).await;
     let user = Credentials { user: "assay".to_owned(), password: "secret".to_owned() };
     cluster.enable_auth(&user, "assay").await;
+
     // etcd hashes the passwords one after another, and all logins must succeed however long that takes
     let options = EtcdOptions { credentials: Some(user), attempt: Duration::from_millis(300), ..cluster.options() };
-    let mut all = JoinSet::new();
+
+    let mut logins = JoinSet::new();
     for number in 0..16 {
         let options = options.clone();
-        all.spawn(async move {
+        logins.spawn(async move {
             let registry = Registry::etcd(options).await.unwrap();
-            let (mut watch, keys) = (registry.watch(&Prefix::all()), keys(&[&format!("r/{number}")]));
+            let mut watch = registry.watch(&Prefix::all());
+            let keys = keys(&[&format!("r/{number}")]);
             let (_, claim) = tokio::join!(watch.next(), registry.claim_when_free(&keys, A, b"0"));
             claim.unwrap()
         });
     }
-    let claims = timeout(Duration::from_secs(60), all.join_all()).await.expect("they all get in");
+
+    let claims = timeout(Duration::from_secs(60), logins.join_all()).await.expect("they all get in");
     assert_eq!(claims.len(), 16);
 }
 
 /// A certificate authority.
 struct EtcdAuthority(CertifiedIssuer<'static, KeyPair>);
+
+/// A certificate and its private key, as PEM.
+struct IssuedCertificate {
+    certificate: String,
+    key: String,
+}
 
 impl EtcdAuthority {
     fn new() -> Self {
@@ -261,56 +293,63 @@ impl EtcdAuthority {
         TlsOptions::new().ca_certificate(Certificate::from_pem(self.0.pem()))
     }
 
-    /// Issues a certificate for these names, and returns it with its key.
-    fn issue(&self, names: &[&str]) -> (String, String) {
+    /// Issues a certificate for these names.
+    fn issue(&self, names: &[&str]) -> IssuedCertificate {
         let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.0).unwrap();
-        (certificate.pem(), key.serialize_pem())
+        IssuedCertificate { certificate: certificate.pem(), key: key.serialize_pem() }
     }
 }
 
 #[tokio::test]
 async fn mutual_tls() {
     let authority = EtcdAuthority::new();
-    let (certificate, key) = authority.issue(&["127.0.0.1", "etcd.test"]);
-    let shown = |(certificate, key): (String, String)| Identity::from_pem(certificate, key);
-    let client = authority.trusted().identity(shown(authority.issue(&["client"])));
-    let (certificate, key) = (certificate.into_bytes(), key.into_bytes());
-    let tls = ServerTls { ca: authority.pem(), certificate, key, client: client.clone() };
+    let server = authority.issue(&["127.0.0.1", "etcd.test"]);
+    let identity = |issued: IssuedCertificate| Identity::from_pem(issued.certificate, issued.key);
+    let client = authority.trusted().identity(identity(authority.issue(&["client"])));
+    let tls = ServerTls {
+        ca: authority.pem(),
+        certificate: server.certificate.into_bytes(),
+        key: server.key.into_bytes(),
+        client: client.clone(),
+    };
     let cluster = EtcdCluster::with_tls(1, Some(tls)).await;
-    let with = |tls: TlsOptions| {
+    let connect = |tls: TlsOptions| {
         let options = EtcdOptions { tls: Some(tls), deadline: Duration::from_secs(1), ..cluster.options() };
         async { Registry::etcd(options).await }
     };
-    let registry = with(client.clone()).await.unwrap();
+
+    let registry = connect(client.clone()).await.unwrap();
     let mut watch = registry.watch(&Prefix::all());
-    assert_eq!(next(&mut watch).await, "reset ");
+    assert_eq!(next_event(&mut watch).await, "reset ");
     let claim = registry.claim(&keys(&["r/0"]), A, b"0").await.unwrap();
-    assert_eq!(next(&mut watch).await, "add r/0=0");
+    assert_eq!(next_event(&mut watch).await, "add r/0=0");
     claim.release().await.unwrap();
-    with(client.clone().domain_name("etcd.test")).await.unwrap().check().await.unwrap();
+    connect(client.clone().domain_name("etcd.test")).await.unwrap().check().await.unwrap();
 
     let unreachable = |result: Result<(), Error>| match result {
         Err(Error::Unavailable(reason)) => reason,
         other => panic!("{other:?}"),
     };
     let other = EtcdAuthority::new();
-    let stranger = with(other.trusted().identity(shown(authority.issue(&["client"])))).await.unwrap();
+    let stranger = connect(other.trusted().identity(identity(authority.issue(&["client"])))).await.unwrap();
     let reason = unreachable(stranger.check().await);
     assert!(reason.contains("invalid peer certificate"), "{reason}");
-    let name = with(client.clone().domain_name("elsewhere.test")).await.unwrap();
-    let reason = unreachable(name.check().await);
+
+    let wrong_name = connect(client.clone().domain_name("elsewhere.test")).await.unwrap();
+    let reason = unreachable(wrong_name.check().await);
     assert!(reason.contains("not valid for name"), "{reason}");
-    let nobody = with(authority.trusted()).await.unwrap();
-    unreachable(nobody.check().await);
-    let forged = with(authority.trusted().identity(shown(other.issue(&["client"])))).await.unwrap();
+
+    let anonymous = connect(authority.trusted()).await.unwrap();
+    unreachable(anonymous.check().await);
+    let forged = connect(authority.trusted().identity(identity(other.issue(&["client"])))).await.unwrap();
     unreachable(forged.check().await);
 
-    let another = (authority.issue(&["client"]).0, authority.issue(&["client"]).1);
-    let refused = with(authority.trusted().identity(shown(another))).await.map(drop).unwrap_err().to_string();
+    let mismatched = IssuedCertificate { key: authority.issue(&["client"]).key, ..authority.issue(&["client"]) };
+    let refused = connect(authority.trusted().identity(identity(mismatched))).await.map(drop).unwrap_err().to_string();
     assert!(refused.starts_with("registry option endpoints or tls: "), "{refused}");
 }
 
@@ -322,34 +361,39 @@ async fn foreign_etcd_entries_are_ignored_and_not_overwritten() {
     etcd.put("assay/r/0", "something else", None).await.unwrap();
     etcd.put("assay/a key of others", "x", None).await.unwrap();
     etcd.put("assayed", "x", None).await.unwrap();
+
     let error = registry.claim(&keys(&["r/0"]), A, b"").await.map(drop).unwrap_err();
     assert_eq!(error.to_string(), "the value of r/0 is not a valid registry entry");
     assert_eq!(values(&registry, &Prefix::all()).await, []);
     let mut watch = registry.watch(&Prefix::all());
-    assert_eq!(next(&mut watch).await, "reset ");
+    assert_eq!(next_event(&mut watch).await, "reset ");
+
     etcd.put("assay/r/0", "and else", None).await.unwrap();
     let claim = registry.claim(&keys(&["r/1"]), A, b"mine").await.unwrap();
-    assert_eq!(next(&mut watch).await, "add r/1=mine");
+    assert_eq!(next_event(&mut watch).await, "add r/1=mine");
+
     // A different namespace is a separate registry.
     let namespace = "assay/r".to_owned();
     let other = Registry::etcd(EtcdOptions { namespace, ..cluster.options() }).await.unwrap();
-    let theirs = other.claim(&keys(&["r/1"]), B, b"theirs").await.unwrap();
+    let other_claim = other.claim(&keys(&["r/1"]), B, b"theirs").await.unwrap();
     assert_eq!(values(&other, &key("r").below()).await, [("r/1".to_owned(), "theirs".to_owned())]);
+
     // Entries are readable text in etcdctl.
     let entry = etcd.get("assay/r/1", None).await.unwrap();
     assert_eq!(entry.kvs()[0].value_str().unwrap(), format!("1 {A}\nmine"));
-    drop((claim, theirs));
+    drop((claim, other_claim));
 }
 
 #[tokio::test]
 async fn options_are_checked() {
-    let good = || EtcdOptions::new(["http://127.0.0.1:1"]);
+    let valid = || EtcdOptions::new(["http://127.0.0.1:1"]);
     let refused = async |options: EtcdOptions| Registry::etcd(options).await.map(drop).unwrap_err().to_string();
     let tls = || Some(EtcdAuthority::new().trusted());
+
     for (options, message) in [
-        (EtcdOptions { endpoints: Vec::new(), ..good() }, "registry option endpoints: the list is empty"),
+        (EtcdOptions { endpoints: Vec::new(), ..valid() }, "registry option endpoints: the list is empty"),
         (
-            EtcdOptions { tls: tls(), ..good() },
+            EtcdOptions { tls: tls(), ..valid() },
             "registry option endpoints: \"http://127.0.0.1:1\" is not of the form https://host:port",
         ),
         (
@@ -357,30 +401,32 @@ async fn options_are_checked() {
             "registry option endpoints: \"https://a:1\" is not of the form http://host:port (https needs tls options)",
         ),
         (
-            EtcdOptions { lease: Duration::from_millis(1500), ..good() },
+            EtcdOptions { lease: Duration::from_millis(1500), ..valid() },
             "registry option lease: expected a whole number of seconds, at least 1",
         ),
         (
-            EtcdOptions { attempt: Duration::from_secs(4), ..good() },
+            EtcdOptions { attempt: Duration::from_secs(4), ..valid() },
             "registry option attempt: expected more than 0, and at most a third of the lease",
         ),
         (
-            EtcdOptions { deadline: Duration::from_secs(1), ..good() },
+            EtcdOptions { deadline: Duration::from_secs(1), ..valid() },
             "registry option deadline: must be at least as long as an attempt",
         ),
         (
-            EtcdOptions { namespace: "/assay".to_owned(), ..good() },
+            EtcdOptions { namespace: "/assay".to_owned(), ..valid() },
             "\"/assay\" is not a valid key: it has an empty segment",
         ),
     ] {
         assert_eq!(refused(options).await, message);
     }
     assert!(refused(EtcdOptions::new(["http://a b"])).await.starts_with("registry option endpoints: "));
+
     let secret = Credentials { user: "u".to_owned(), password: "hidden".to_owned() };
-    let shown = format!("{:?}", EtcdOptions { credentials: Some(secret), tls: tls(), ..good() });
-    assert!(!shown.contains("hidden") && !shown.contains("ca:"), "{shown}");
+    let debug_text = format!("{:?}", EtcdOptions { credentials: Some(secret), tls: tls(), ..valid() });
+    assert!(!debug_text.contains("hidden") && !debug_text.contains("ca:"), "{debug_text}");
+
     // An etcd that is down does not prevent the start.
-    let registry = Registry::etcd(EtcdOptions { deadline: Duration::from_secs(2), ..good() }).await.unwrap();
+    let registry = Registry::etcd(EtcdOptions { deadline: Duration::from_secs(2), ..valid() }).await.unwrap();
     let error = registry.check().await.unwrap_err().to_string();
     assert!(error.starts_with("the registry cannot be reached: http://127.0.0.1:1: "), "{error}");
     assert!(error.contains("refused"), "{error}");

@@ -16,6 +16,7 @@ pub(super) struct Proxy {
     task: JoinHandle<()>,
 }
 
+/// The injected faults, shared by all connections.
 struct Faults {
     cut: watch::Sender<bool>,
     /// The current generation of connections. Those of older generations end.
@@ -28,6 +29,7 @@ impl Proxy {
     pub(super) async fn start(target: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
+
         let faults =
             Faults { cut: watch::Sender::new(false), generation: watch::Sender::new(0), needle: Mutex::new(None) };
         let faults = Arc::new(faults);
@@ -43,16 +45,16 @@ impl Proxy {
         self.faults.cut.send_replace(true);
     }
 
-    pub(super) fn mend(&self) {
+    pub(super) fn restore(&self) {
         self.faults.cut.send_replace(false);
     }
 
     /// Ends the current connections and discards their data in transit.
-    pub(super) fn forget(&self) {
+    pub(super) fn drop_connections(&self) {
         self.faults.generation.send_modify(|generation| *generation += 1);
     }
 
-    pub(super) fn lose_answer_to(&self, bytes: &[u8]) {
+    pub(super) fn lose_response_to(&self, bytes: &[u8]) {
         *self.faults.needle.lock().unwrap() = Some(bytes.to_vec());
     }
 }
@@ -68,7 +70,7 @@ impl Faults {
 impl Drop for Proxy {
     fn drop(&mut self) {
         self.task.abort();
-        self.forget();
+        self.drop_connections();
     }
 }
 
@@ -80,17 +82,24 @@ async fn serve(listener: TcpListener, target: String, faults: Arc<Faults>) {
         tokio::spawn(async move {
             let deaf = watch::Sender::new(false);
             let mut generation = faults.generation.subscribe();
-            let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+            let (from_client, to_client) = client.into_split();
+            let (from_server, to_server) = server.into_split();
+
             tokio::select! {
-                () = requests(from_client, to_server, &faults, &deaf) => {}
-                () = answers(from_server, to_client, &faults, &deaf) => {}
+                () = forward_requests(from_client, to_server, &faults, &deaf) => {}
+                () = forward_responses(from_server, to_client, &faults, &deaf) => {}
                 _ = generation.changed() => {}
             }
         });
     }
 }
 
-async fn requests(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, faults: &Faults, deaf: &watch::Sender<bool>) {
+async fn forward_requests(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    faults: &Faults,
+    deaf: &watch::Sender<bool>,
+) {
     while let Some(bytes) = read(&mut from, faults).await {
         if faults.take_needle(&bytes) {
             deaf.send_replace(true);
@@ -101,7 +110,12 @@ async fn requests(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, faults: &Faul
     }
 }
 
-async fn answers(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, faults: &Faults, deaf: &watch::Sender<bool>) {
+async fn forward_responses(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    faults: &Faults,
+    deaf: &watch::Sender<bool>,
+) {
     while let Some(bytes) = read(&mut from, faults).await {
         if !*deaf.borrow() && to.write_all(&bytes).await.is_err() {
             return;
@@ -114,6 +128,7 @@ async fn read(from: &mut OwnedReadHalf, faults: &Faults) -> Option<Vec<u8>> {
     let mut bytes = vec![0; 64 * 1024];
     let count = from.read(&mut bytes).await.ok().filter(|count| *count > 0)?;
     bytes.truncate(count);
+
     faults.cut.subscribe().wait_for(|cut| !cut).await.ok()?;
     Some(bytes)
 }

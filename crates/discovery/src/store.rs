@@ -1,8 +1,8 @@
 //! The operations that the in-memory registry and etcd have in common: revisions, leases, and conditional writes.
 //! Claims and epochs are built on them.
 //!
-//! An operation is a single attempt. A write that fails with [`StoreFailure::Unavailable`] may have succeeded, or may still
-//! succeed later. Every write names the revisions that it expects, so a retry never applies it twice.
+//! An operation is a single attempt. A write that fails with [`StoreFailure::Unavailable`] may have succeeded, or may
+//! still succeed later. Every write names the revisions that it expects, so a retry never applies it twice.
 
 use std::future::Future;
 use std::pin::Pin;

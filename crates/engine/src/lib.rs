@@ -28,7 +28,7 @@ pub use self::identity::{ReplicaIdentity, numerics};
 pub use self::in_process::InProcess;
 pub use self::open::{OpenModel, Purpose, open};
 pub use self::replica::{HostedModel, ReplicaSpec, check_available};
-pub use self::served::ServedSpec;
+pub use self::served::{ServedSpec, resolve_max_length};
 pub use self::spec::{AdapterSpec, ModelSpec, ReadoutSpec};
 pub use self::text::text_files;
 pub use self::variant::Variant;

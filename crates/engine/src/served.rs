@@ -1,7 +1,7 @@
 //! Prepares a model for a gateway.
 
 use gateway::{ServedAdapter, ServedModel};
-use model::AdapterMode;
+use model::{AdapterMode, Config};
 use prompt::Encoder;
 
 use crate::error::{Error, Result};
@@ -24,6 +24,25 @@ pub struct ServedSpec {
     pub step_tokens: usize,
 }
 
+/// Returns the maximum number of tokens in a conversation. The default is the model's limit, or `step_tokens` if that
+/// is less.
+///
+/// # Errors
+/// If the requested number exceeds the model's limit. The message starts with `setting`.
+pub fn resolve_max_length(
+    setting: &str,
+    requested: Option<usize>,
+    config: &Config,
+    step_tokens: usize,
+) -> Result<usize> {
+    let limit = config.max_positions;
+    let max_length = requested.unwrap_or(limit.min(step_tokens));
+    if max_length > limit {
+        return Err(Error::Settings(format!("{setting} {max_length} exceeds the model's limit of {limit} tokens")));
+    }
+    Ok(max_length)
+}
+
 // === impl OpenModel ===
 
 impl OpenModel {
@@ -35,13 +54,7 @@ impl OpenModel {
         let ServedSpec { name, aliases, max_length, step_tokens } = served;
         let config = &self.main.config;
         let encoder = self.main.encoder()?;
-
-        let limit = config.max_positions;
-        let max_length = max_length.unwrap_or(limit.min(step_tokens));
-        if max_length > limit {
-            let problem = format!("{name}: max_length {max_length} exceeds the model's limit of {limit} tokens");
-            return Err(Error::Settings(problem));
-        }
+        let max_length = resolve_max_length(&format!("{name}: max_length"), max_length, config, step_tokens)?;
 
         Ok(ServedModel {
             name,

@@ -27,10 +27,16 @@ use runtime::telemetry::{self, Format, Telemetry};
 
 use self::commands::{Args, Command};
 
+/// Exit status if some conversations have no score, or a check found something wrong.
+const SOME_FAILED: u8 = 1;
+/// Exit status of a failure: a wrong call, a broken model, a full disk.
+const WRONG_CALL: u8 = 2;
+
 fn main() -> ExitCode {
     let Args { log, command } = Args::try_parse().unwrap_or_else(|error| commands::add_suggestion(error).exit());
+
     run(command, log.as_deref()).unwrap_or_else(|error| {
-        // the log itself may have failed to start
+        // This does not use the log, which may itself have failed to start.
         let _ = writeln!(std::io::stderr(), "error: {error:#}");
         ExitCode::from(WRONG_CALL)
     })
@@ -81,8 +87,3 @@ fn with_log(filter: Option<&str>, command: impl FnOnce() -> Result<ExitCode>) ->
     let _telemetry = telemetry::init(&telemetry, "assay", std::io::stderr().is_terminal())?;
     command()
 }
-
-/// Exit status if some conversations have no score, or a check found something wrong.
-const SOME_FAILED: u8 = 1;
-/// Exit status of a failure: a wrong call, a broken model, a full disk.
-const WRONG_CALL: u8 = 2;

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use comfy_table::{CellAlignment, Table, presets};
 
 /// Characters of a fingerprint to show.
-const FINGERPRINT: usize = 12;
+const SHORT_FINGERPRINT_CHARS: usize = 12;
 
 /// Prints to standard output. Returns false if the reader has closed the pipe, as `head` does after some lines; that is
 /// not an error.
@@ -17,13 +17,14 @@ pub(crate) fn print(text: &str) -> io::Result<bool> {
     }
 }
 
-/// Creates a table without borders. The columns in `numbers` are right-aligned.
-pub(crate) fn table(header: &[&str], numbers: &[usize]) -> Table {
+/// Creates a table without borders. The columns in `numeric_columns` are right-aligned.
+pub(crate) fn table(header: &[&str], numeric_columns: &[usize]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(header);
+
     for (index, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, 2));
-        if numbers.contains(&index) {
+        if numeric_columns.contains(&index) {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
@@ -37,5 +38,5 @@ pub(crate) fn shown(table: &Table) -> String {
 
 /// Shortens a fingerprint for people; `-` if there is none.
 pub(crate) fn short_fingerprint(fingerprint: &str) -> &str {
-    if fingerprint.is_empty() { "-" } else { fingerprint.get(..FINGERPRINT).unwrap_or(fingerprint) }
+    if fingerprint.is_empty() { "-" } else { fingerprint.get(..SHORT_FINGERPRINT_CHARS).unwrap_or(fingerprint) }
 }

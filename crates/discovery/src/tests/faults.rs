@@ -239,7 +239,7 @@ async fn users_and_passwords() {
     timeout(Duration::from_secs(4), claim.lost()).await.expect_err("the lease is kept");
     claim.release().await.unwrap();
 
-    // without credentials a node reports only that it is alive
+    // Without credentials a node reports only that it is alive.
     assert!(node_states(&cluster.options()).await[0].1.is_ok());
 }
 
@@ -249,7 +249,7 @@ async fn concurrent_logins_all_succeed() {
     let user = Credentials { user: "assay".to_owned(), password: "secret".to_owned() };
     cluster.enable_auth(&user, "assay").await;
 
-    // etcd hashes the passwords one after another, and all logins must succeed however long that takes
+    // etcd hashes the passwords one after another, and all logins must succeed however long that takes.
     let options = EtcdOptions { credentials: Some(user), attempt: Duration::from_millis(300), ..cluster.options() };
 
     let mut logins = JoinSet::new();

@@ -46,13 +46,9 @@ impl LimitArgs {
 
     /// Returns the maximum number of tokens in a conversation, for steps of `step_tokens`.
     pub(crate) fn max_length_for(&self, config: &Config, step_tokens: usize) -> Result<usize> {
-        let limit = config.max_positions;
-        let max_length = self.max_length.map_or(limit.min(step_tokens), usize::from);
-        ensure!(max_length <= limit, "--max-length {max_length} exceeds the model's limit of {limit} tokens");
-        ensure!(
-            max_length <= step_tokens,
-            "--max-length {max_length} needs --max-batch-tokens {max_length} or more, but it is {step_tokens}"
-        );
+        let requested = self.max_length.map(usize::from);
+        let max_length = engine::resolve_max_length("--max-length", requested, config, step_tokens)?;
+        check_fits_in_step(max_length, step_tokens)?;
         Ok(max_length)
     }
 
@@ -74,6 +70,15 @@ impl LimitArgs {
         };
         side.to_owned()
     }
+}
+
+/// Checks that the longest conversation fits into a step.
+pub(crate) fn check_fits_in_step(max_length: usize, step_tokens: usize) -> Result<()> {
+    ensure!(
+        max_length <= step_tokens,
+        "--max-length {max_length} needs --max-batch-tokens {max_length} or more, but it is {step_tokens}"
+    );
+    Ok(())
 }
 
 // === impl TruncateArg ===

@@ -12,9 +12,9 @@ mod values;
 pub(crate) use self::compute::ComputeArgs;
 pub(crate) use self::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
 pub(crate) use self::hub::HubArgs;
-pub(crate) use self::limits::LimitArgs;
 #[cfg(feature = "research")]
 pub(crate) use self::limits::TruncateArg;
+pub(crate) use self::limits::{LimitArgs, check_fits_in_step};
 pub(crate) use self::model::{ModelArgs, ReadoutArgs};
 pub(crate) use self::scorer::ScorerArgs;
 pub(crate) use self::values::{parse_column, parse_duration, parse_tenant};

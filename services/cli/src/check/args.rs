@@ -60,14 +60,14 @@ pub(super) enum ServiceArgs {
 impl Check {
     /// Reads the flags of a running process. Changes to its working directory, so that relative paths in its flags
     /// hold.
-    pub(super) fn of_process(pid: u32, parser: clap::Command) -> Result<Self> {
+    pub(super) fn from_process(pid: u32, parser: clap::Command) -> Result<Self> {
         let command_line =
             std::fs::read(format!("/proc/{pid}/cmdline")).with_context(|| format!("there is no process {pid}"))?;
         let not_a_service =
             || format!("process {pid} is not `assay gateway` or `assay shard`; for `assay up` use `assay status`");
 
         // `assay gateway ...` is parsed as `assay check gateway ...`.
-        let words = ["assay", "check"].map(OsStr::new).into_iter().chain(arguments(&command_line));
+        let words = ["assay", "check"].map(OsStr::new).into_iter().chain(assay_arguments(&command_line));
         let matches = parser.try_get_matches_from(words).with_context(not_a_service)?;
         let matches = matches.subcommand_matches("check").with_context(not_a_service)?;
         let check = Self::from_arg_matches(matches).with_context(not_a_service)?;
@@ -83,10 +83,9 @@ impl Check {
     }
 }
 
-/// Extracts the arguments of `assay` from a command line in /proc. Skips a wrapper such as `timeout 60 assay` or `nice
-/// assay`.
-pub(super) fn arguments(line: &[u8]) -> impl Iterator<Item = &OsStr> {
-    let words: Vec<_> = line.strip_suffix(b"\0").unwrap_or(line).split(|byte| *byte == 0).collect();
+/// Extracts the arguments of `assay` from a command line in /proc. Skips a wrapper such as `timeout 60` or `nice`.
+pub(super) fn assay_arguments(command_line: &[u8]) -> impl Iterator<Item = &OsStr> {
+    let words: Vec<_> = command_line.strip_suffix(b"\0").unwrap_or(command_line).split(|byte| *byte == 0).collect();
     let program = words.iter().position(|word| word.rsplit(|byte| *byte == b'/').next() == Some(b"assay"));
     words.into_iter().skip(program.unwrap_or_default() + 1).map(OsStr::from_bytes)
 }

@@ -7,18 +7,19 @@ use runtime::tls::Expiry;
 use super::finding::Finding;
 
 /// Remaining lifetime below which a certificate gets a warning.
-const EXPIRY_WARNING: Duration = Duration::from_secs(14 * DAY);
-const DAY: u64 = 24 * 3600;
+const MIN_REMAINING_LIFETIME: Duration = Duration::from_secs(14 * SECONDS_PER_DAY);
+const SECONDS_PER_DAY: u64 = 24 * 3600;
 
-/// Returns the finding for a certificate at the time `now`. `whose` is the setting, or the address that presented it.
-pub(super) fn judge_expiry(whose: &str, expiry: &Expiry, now: SystemTime) -> Finding {
+/// Returns the finding for a certificate at the time `now`. `origin` is the setting, or the address that presented it.
+pub(super) fn judge_expiry(origin: &str, expiry: &Expiry, now: SystemTime) -> Finding {
     let hint = "replace the file, and restart the processes that read it, one at a time (docs/settings.md#tls)";
     match expiry.end().duration_since(now) {
-        Err(_) => Finding::wrong(format!("{whose}: has expired: {expiry}"), hint),
-        Ok(left) if left < EXPIRY_WARNING => {
-            Finding::warning(format!("{whose}: expires in {} days: {expiry}", left.as_secs() / DAY), hint)
-        }
-        Ok(_) => Finding::ok(format!("{whose}: {expiry}")),
+        Err(_) => Finding::error(format!("{origin}: has expired: {expiry}"), hint),
+        Ok(remaining) if remaining < MIN_REMAINING_LIFETIME => Finding::warning(
+            format!("{origin}: expires in {} days: {expiry}", remaining.as_secs() / SECONDS_PER_DAY),
+            hint,
+        ),
+        Ok(_) => Finding::ok(format!("{origin}: {expiry}")),
     }
 }
 

@@ -4,49 +4,52 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use client::{Endpoint, Endpoints, status_text};
-use proto::v1::{GetStatusResponse, ReplicaState};
+use proto::v1::{GetStatusResponse, ModelStatus, ReplicaState, ReplicaStatus};
 use runtime::health::Sign;
 use tonic::{Code, Status};
 
+use super::deployment::Deployment;
 use super::finding::Finding;
-use super::peer::{clock, shown, speaks_tls};
-use super::site::Site;
+use super::peer::{check_peer_certificate, judge_clock, speaks_tls};
 
 /// A gateway's status and its health response.
 type GatewayHealth = (GetStatusResponse, Sign);
 
-pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
-    let (mut findings, mut statuses) = (Vec::new(), Vec::new());
-    for endpoint in &site.gateways {
-        let (name, secure) = (endpoint.name(), endpoint.name().strip_prefix("https://"));
-        match ask(endpoint.clone()).await {
+pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut statuses = Vec::new();
+    for endpoint in &deployment.gateways {
+        let name = endpoint.name();
+        match query_gateway(endpoint.clone()).await {
             Ok((status, sign)) => {
-                findings.extend(models(name, &status));
-                findings.extend(sign.clock.and_then(|shows| clock(name, shows, SystemTime::now())));
+                findings.extend(judge_models(name, &status));
+                findings.extend(sign.clock.and_then(|remote_time| judge_clock(name, remote_time, SystemTime::now())));
                 statuses.push(status);
             }
             Err(status) => findings.push(match name.strip_prefix("http://") {
                 Some(address) if speaks_tls(address).await => {
-                    Finding::wrong(format!("{name}: speaks TLS"), "write https:// (docs/settings.md#tls)")
+                    Finding::error(format!("{name}: speaks TLS"), "write https:// (docs/settings.md#tls)")
                 }
-                _ => failed(name, &status),
+                _ => judge_failure(name, &status),
             }),
         }
-        if let Some(address) = secure {
-            findings.extend(shown(address, None).await);
+
+        if let Some(address) = name.strip_prefix("https://") {
+            findings.extend(check_peer_certificate(address, None).await);
         }
     }
-    findings.extend(versions(&statuses));
+
+    findings.extend(judge_versions(&statuses));
     findings
 }
 
-async fn ask(endpoint: Endpoint) -> Result<GatewayHealth, Status> {
+async fn query_gateway(endpoint: Endpoint) -> Result<GatewayHealth, Status> {
     let mut endpoints = Endpoints::new(vec![endpoint]).map_err(|error| Status::internal(error.to_string()))?;
     let gateway = endpoints.dial().await.map_err(|(_, status)| status)?;
     Ok((gateway.status().await?, gateway.health().await?))
 }
 
-fn failed(name: &str, status: &Status) -> Finding {
+fn judge_failure(name: &str, status: &Status) -> Finding {
     let hint = match status.code() {
         Code::Unauthenticated | Code::PermissionDenied => {
             "set ASSAY_API_KEY to a valid key (docs/tenants.md#what-is-open)"
@@ -57,49 +60,53 @@ fn failed(name: &str, status: &Status) -> Finding {
              (docs/cluster.md#ports)"
         }
     };
-    Finding::wrong(format!("{name}: {}", status_text(status)), hint)
+    Finding::error(format!("{name}: {}", status_text(status)), hint)
 }
 
 /// Returns a finding for each model of a gateway.
-fn models(name: &str, status: &GetStatusResponse) -> Vec<Finding> {
-    let is_away = |state| !matches!(state, ReplicaState::Ready | ReplicaState::Standby);
-    let judge = |model: &proto::v1::ModelStatus| {
-        let own = status.replicas.iter().filter(|replica| replica.model == model.name);
-        let away = own.filter(|replica| is_away(replica.state())).map(|replica| {
+fn judge_models(name: &str, status: &GetStatusResponse) -> Vec<Finding> {
+    status.models.iter().map(|model| judge_model(name, model, &status.replicas)).collect()
+}
+
+fn judge_model(gateway: &str, model: &ModelStatus, replicas: &[ReplicaStatus]) -> Finding {
+    let mut problems = String::new();
+    for replica in replicas.iter().filter(|replica| replica.model == model.name) {
+        if !matches!(replica.state(), ReplicaState::Ready | ReplicaState::Standby) {
             let reason = if replica.reason.is_empty() { String::new() } else { format!(", {}", replica.reason) };
-            format!("; {} is {}{reason}", replica.name, replica.state().word())
-        });
-        let (away, ready) = (away.collect::<String>(), model.replicas_ready);
-        let text = format!("{name}: {}: ready replicas: {ready}{away}", model.name);
-        match (ready, away.is_empty()) {
-            (0, _) => Finding::wrong(
-                text,
-                "run `assay check gateway ...` on the gateway's machine for the cause \
-                 (docs/runbook.md#assayhasnoreplica)",
-            ),
-            (_, true) => Finding::ok(text),
-            (_, false) => Finding::warning(text, "see the logs of these replicas (docs/runbook.md#assayepochsend)"),
+            problems += &format!("; {} is {}{reason}", replica.name, replica.state().word());
         }
-    };
-    status.models.iter().map(judge).collect()
+    }
+
+    let text = format!("{gateway}: {}: ready replicas: {}{problems}", model.name, model.replicas_ready);
+    if model.replicas_ready == 0 {
+        Finding::error(
+            text,
+            "run `assay check gateway ...` on the gateway's machine for the cause (docs/runbook.md#assayhasnoreplica)",
+        )
+    } else if problems.is_empty() {
+        Finding::ok(text)
+    } else {
+        Finding::warning(text, "see the logs of these replicas (docs/runbook.md#assayepochsend)")
+    }
 }
 
 /// Returns a finding for each model of which gateways serve different versions.
-fn versions(statuses: &[GetStatusResponse]) -> Vec<Finding> {
+fn judge_versions(statuses: &[GetStatusResponse]) -> Vec<Finding> {
     let mut served = BTreeMap::<&str, BTreeSet<&str>>::new();
     for model in statuses.iter().flat_map(|status| &status.models).filter(|model| !model.fingerprint.is_empty()) {
         served.entry(&model.name).or_default().insert(&model.fingerprint);
     }
-    let differ = served.iter().filter(|(_, fingerprints)| fingerprints.len() > 1);
-    let judge = |(model, fingerprints): (&&str, &BTreeSet<&str>)| {
-        let fingerprints = fingerprints.iter().copied().collect::<Vec<_>>().join(" and ");
-        Finding::wrong(
+
+    let mut findings = Vec::new();
+    for (model, fingerprints) in served.into_iter().filter(|(_, fingerprints)| fingerprints.len() > 1) {
+        let fingerprints = Vec::from_iter(fingerprints).join(" and ");
+        findings.push(Finding::error(
             format!("{model}: gateways serve different versions, with fingerprints {fingerprints}"),
             "unless an upgrade is under way, they use different etcd clusters or namespaces \
              (docs/runbook.md#assayreplicasstandby)",
-        )
-    };
-    differ.map(judge).collect()
+        ));
+    }
+    findings
 }
 
 #[cfg(test)]

@@ -10,25 +10,30 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
 use super::RESPONSE_TIMEOUT;
+use super::deployment::{Deployment, Rank};
 use super::finding::Finding;
-use super::site::{CheckedService, Rank, Site};
-use crate::settings::STEP_TOKENS;
+use super::service::CheckedService;
+use crate::settings::DEFAULT_STEP_TOKENS;
 
-pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
-    let (Some(role), Some(ranks)) = (site.role(), site.ranks().await) else { return Vec::new() };
-    let CheckedService::Gateway(settings, _) = role else { return Vec::new() };
-    let Ok(network) = role.to_workers() else { return Vec::new() }; // the certificates check reports it
-    // the workers check reports unreachable workers
-    let health = site.health().await;
-    let answers = |rank: &&Rank| health.get(&rank.record.address).is_some_and(Result::is_ok);
+pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
+    let (Some(service), Some(ranks)) = (deployment.service(), deployment.ranks().await) else { return Vec::new() };
+    let CheckedService::Gateway(settings, _) = service else { return Vec::new() };
+    let Ok(network) = service.worker_network() else { return Vec::new() }; // the certificates check reports it
+
+    // The workers check reports unreachable workers.
+    let health = deployment.health().await;
+    let is_reachable = |rank: &&Rank| health.get(&rank.record.address).is_some_and(Result::is_ok);
+    let is_serving_leader = |rank: &&Rank| rank.number == 0 && rank.record.state() == RankState::Serving;
+    let leaders: Vec<_> = ranks.iter().filter(is_serving_leader).filter(is_reachable).collect();
+
     let mut findings = Vec::new();
-    for ((name, model), served) in role.models().zip(&settings.models) {
+    for ((name, model), served) in service.open_models().zip(&settings.models) {
         let Ok(model) = model else { continue }; // the model check reports it
         let Ok(digest) = model.text_digest() else { continue };
-        let limit = model.main.config.max_positions.min(STEP_TOKENS.get());
-        let longest = served.max_length.map_or(limit, usize::from) as u64;
-        let serves = |rank: &&Rank| rank.number == 0 && rank.record.state() == RankState::Serving;
-        for leader in ranks.iter().filter(serves).filter(answers).filter(|rank| rank.record.model == name) {
+        let limit = model.main.config.max_positions.min(DEFAULT_STEP_TOKENS.get());
+        let max_length = served.max_length.map_or(limit, usize::from) as u64;
+
+        for leader in leaders.iter().filter(|leader| leader.record.model == name) {
             let hello = GatewayHello {
                 protocol: Some(protocol::Versions::CURRENT.into()),
                 gateway: format!("{} (assay check)", settings.name),
@@ -38,40 +43,46 @@ pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
                 demands: true,
                 leader: leader.holder.number().to_be_bytes().to_vec(),
             };
-            let greeted = timeout(RESPONSE_TIMEOUT, greet(&network, &leader.record.address, hello)).await;
-            let greeted = greeted.unwrap_or_else(|_| Err("no response".to_owned()));
-            findings.push(judge(&leader.replica, greeted, longest));
+
+            let response = timeout(RESPONSE_TIMEOUT, attach(&network, &leader.record.address, hello)).await;
+            let response = response.unwrap_or_else(|_| Err("no response".to_owned()));
+            findings.push(judge_leader(&leader.replica, response, max_length));
         }
     }
     findings
 }
 
 /// Attaches to a leader as a gateway, and returns its welcome.
-async fn greet(network: &Network, address: &str, hello: GatewayHello) -> Result<ReplicaWelcome, String> {
+async fn attach(network: &Network, address: &str, hello: GatewayHello) -> Result<ReplicaWelcome, String> {
     let channel = network.dial(address, RESPONSE_TIMEOUT).await.map_err(|error| in_full(&error))?;
-    // keep the stream open: its end would mean that the gateway leaves
+
+    // The stream stays open: its end would mean that the gateway leaves.
     let hello = AttachRequest { message: Some(Request::Hello(hello)) };
     let requests = tokio_stream::once(hello).chain(tokio_stream::pending());
-    let said = |status: tonic::Status| status_in_full(&status);
-    let mut answers = LeaderServiceClient::new(channel).attach(requests).await.map_err(said)?.into_inner();
-    match answers.message().await.map_err(said)?.and_then(|first| first.message) {
+
+    let describe = |status: tonic::Status| status_in_full(&status);
+    let mut responses = LeaderServiceClient::new(channel).attach(requests).await.map_err(describe)?.into_inner();
+    match responses.message().await.map_err(describe)?.and_then(|first| first.message) {
         Some(Response::Welcome(welcome)) => Ok(welcome),
         _ => Err("it sent no welcome".to_owned()),
     }
 }
 
-/// Returns the finding for a leader's response. `longest` is the gateway's maximum number of tokens in a conversation.
-fn judge(replica: &str, greeted: Result<ReplicaWelcome, String>, longest: u64) -> Finding {
-    match greeted {
-        Ok(welcome) if welcome.step_tokens < longest => Finding::wrong(
-            format!("{replica}: its steps hold {} tokens, but conversations may have {longest}", welcome.step_tokens),
+/// Returns the finding for a leader's response. `max_length` is the gateway's limit on the tokens of a conversation.
+fn judge_leader(replica: &str, response: Result<ReplicaWelcome, String>, max_length: u64) -> Finding {
+    match response {
+        Ok(welcome) if welcome.step_tokens < max_length => Finding::error(
+            format!(
+                "{replica}: its steps hold {} tokens, but conversations may have {max_length}",
+                welcome.step_tokens
+            ),
             "lower max_length of the gateway, or raise max_batch_tokens of the shards \
              (docs/runbook.md#assayhasnoreplica)",
         ),
         Ok(welcome) => {
             Finding::ok(format!("{replica}: accepts this gateway, with protocol version {}", welcome.protocol))
         }
-        Err(reason) => Finding::wrong(
+        Err(reason) => Finding::error(
             format!("{replica}: refuses this gateway: {reason}"),
             "both need the same config, tokenizer and template, and adjacent versions of Assay \
              (docs/runbook.md#assayhasnoreplica)",

@@ -1,11 +1,12 @@
 //! `assay check`: finds problems of a deployment, as seen from this machine, and suggests fixes.
 //!
-//! Each check is a function from the [`Site`] to findings, and has a line in [`CHECKS`]. The function gathers facts; a
-//! pure function beside it judges them, which tests call.
+//! Each check has a file and a line in [`CHECKS`]. Its function `inspect` gathers facts about the [`Deployment`]. Pure
+//! functions named `judge_...` turn these facts into findings, so that tests can call them.
 
 pub(crate) mod args;
 mod certificates;
 mod collective;
+mod deployment;
 mod etcd;
 mod expiry;
 mod finding;
@@ -15,8 +16,8 @@ mod machine;
 mod model;
 mod peer;
 mod replicas;
+mod service;
 mod settings;
-mod site;
 mod workers;
 
 use std::pin::Pin;
@@ -27,27 +28,27 @@ use anyhow::{Result, ensure};
 use serde::Serialize;
 
 use self::args::Check;
-use self::finding::{Finding, Mark, Section};
-use self::site::Site;
+use self::deployment::Deployment;
+use self::finding::{Finding, Section, Severity};
 use crate::connection::runtime;
 use crate::screen;
 
 /// A check: inspects one part of the deployment and returns its findings.
-type CheckFn = for<'a> fn(&'a Site) -> Pin<Box<dyn Future<Output = Vec<Finding>> + 'a>>;
+type CheckFn = for<'a> fn(&'a Deployment) -> Pin<Box<dyn Future<Output = Vec<Finding>> + 'a>>;
 
 /// All checks with their titles, ordered so that each comes after those it depends on. Checks without findings are not
 /// shown.
 const CHECKS: [(&str, CheckFn); 10] = [
-    ("settings", |site| Box::pin(settings::inspect(site))),
-    ("certificates", |site| Box::pin(certificates::inspect(site))),
-    ("this machine", |site| Box::pin(machine::inspect(site))),
-    ("model", |site| Box::pin(model::inspect(site))),
-    ("etcd", |site| Box::pin(etcd::inspect(site))),
-    ("replicas", |site| Box::pin(replicas::inspect(site))),
-    ("workers", |site| Box::pin(workers::inspect(site))),
-    ("collective", |site| Box::pin(collective::inspect(site))),
-    ("leaders", |site| Box::pin(leaders::inspect(site))),
-    ("gateways", |site| Box::pin(gateways::inspect(site))),
+    ("settings", |deployment| Box::pin(settings::inspect(deployment))),
+    ("certificates", |deployment| Box::pin(certificates::inspect(deployment))),
+    ("this machine", |deployment| Box::pin(machine::inspect(deployment))),
+    ("model", |deployment| Box::pin(model::inspect(deployment))),
+    ("etcd", |deployment| Box::pin(etcd::inspect(deployment))),
+    ("replicas", |deployment| Box::pin(replicas::inspect(deployment))),
+    ("workers", |deployment| Box::pin(workers::inspect(deployment))),
+    ("collective", |deployment| Box::pin(collective::inspect(deployment))),
+    ("leaders", |deployment| Box::pin(leaders::inspect(deployment))),
+    ("gateways", |deployment| Box::pin(gateways::inspect(deployment))),
 ];
 
 /// Timeout of a response.
@@ -64,13 +65,15 @@ struct CheckReport {
 /// Runs the command. `parser` is the tree of all commands: it reads the flags of the process of `--pid`.
 pub(crate) fn run(args: &Check, parser: clap::Command) -> Result<ExitCode> {
     ensure!(args.pid.is_none() || args.service.is_none(), "--pid cannot be combined with `gateway` or `shard`");
-    let running = args.pid.map(|pid| Check::of_process(pid, parser)).transpose()?;
-    let site = Site::new(running.as_ref().unwrap_or(args))?;
+
+    let running = args.pid.map(|pid| Check::from_process(pid, parser)).transpose()?;
+    let deployment = Deployment::new(running.as_ref().unwrap_or(args))?;
     ensure!(
-        site.role.is_some() || !site.gateways.is_empty(),
+        deployment.service.is_some() || !deployment.gateways.is_empty(),
         "nothing to check: give `gateway` or `shard` with their flags, --pid, or --endpoint"
     );
-    let report = runtime()?.block_on(inspect(&site, args.json))?;
+
+    let report = runtime()?.block_on(run_checks(&deployment, args.json))?;
     if args.json {
         screen::print(&(serde_json::to_string_pretty(&report)? + "\n"))?;
     } else {
@@ -79,36 +82,44 @@ pub(crate) fn run(args: &Check, parser: clap::Command) -> Result<ExitCode> {
     Ok(ExitCode::from(if report.ok { 0 } else { crate::SOME_FAILED }))
 }
 
-/// Runs the checks in order. Prints each section as soon as it is known, unless `silent`.
-async fn inspect(site: &Site, silent: bool) -> Result<CheckReport> {
+/// Runs the checks in order. Prints each section as soon as it is known, unless `is_silent`.
+async fn run_checks(deployment: &Deployment, is_silent: bool) -> Result<CheckReport> {
     let mut sections = Vec::new();
-    for (about, inspect) in CHECKS {
-        let findings = inspect(site).await;
+    for (title, inspect) in CHECKS {
+        let findings = inspect(deployment).await;
         if findings.is_empty() {
             continue;
         }
-        let section = Section { about, findings };
-        if !silent {
+
+        let section = Section { title, findings };
+        if !is_silent {
             screen::print(&section.to_string())?;
         }
         sections.push(section);
     }
-    let mut report = CheckReport { ok: false, sections };
-    report.ok = report.count(Mark::Wrong) == 0;
-    Ok(report)
+
+    let has_errors =
+        sections.iter().flat_map(|section| &section.findings).any(|finding| finding.severity == Severity::Error);
+    Ok(CheckReport { ok: !has_errors, sections })
 }
 
 // === impl CheckReport ===
 
 impl CheckReport {
-    fn count(&self, mark: Mark) -> usize {
-        self.sections.iter().flat_map(|section| &section.findings).filter(|finding| finding.mark == mark).count()
+    fn count(&self, severity: Severity) -> usize {
+        self.sections
+            .iter()
+            .flat_map(|section| &section.findings)
+            .filter(|finding| finding.severity == severity)
+            .count()
     }
 
     fn summary(&self) -> String {
-        let (wrong, warnings) = (self.count(Mark::Wrong), self.count(Mark::Warning));
-        let wrong = if wrong == 0 { "nothing is wrong".to_owned() } else { format!("wrong: {wrong}") };
-        if warnings == 0 { wrong + "\n" } else { format!("{wrong}, warnings: {warnings}\n") }
+        let errors = self.count(Severity::Error);
+        let warnings = self.count(Severity::Warning);
+
+        let verdict = if errors == 0 { "nothing is wrong".to_owned() } else { format!("wrong: {errors}") };
+        if warnings == 0 { verdict + "\n" } else { format!("{verdict}, warnings: {warnings}\n") }
     }
 }
 

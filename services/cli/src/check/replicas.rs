@@ -5,32 +5,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::shard::v1::{RankRecord, RankState};
 use runtime::net::is_loopback;
 
+use super::deployment::{Deployment, Rank};
 use super::finding::Finding;
-use super::site::{CheckedService, Rank, Site};
+use super::service::CheckedService;
 use crate::screen::short_fingerprint;
 use crate::settings::ShardSettings;
 
 /// Maximum number of names or numbers in a finding.
-const NAMED: usize = 8;
+const MAX_LISTED: usize = 8;
 
-pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
-    let Some(role) = site.role() else { return Vec::new() };
-    let Some(ranks) = site.ranks().await else {
+pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
+    let Some(service) = deployment.service() else { return Vec::new() };
+    let Some(ranks) = deployment.ranks().await else {
         let text = "replicas, workers and leaders are unknown, because etcd cannot be read";
         return vec![Finding::warning(text, "first fix the problems with etcd")];
     };
-    let mut findings = replicas(ranks);
-    findings.extend(versions(ranks));
-    findings.extend(addresses(ranks));
-    match role {
+
+    let mut findings = judge_replicas(ranks);
+    findings.extend(judge_versions(ranks));
+    findings.extend(judge_addresses(ranks));
+
+    match service {
         CheckedService::Gateway(settings, _) => {
-            findings.extend(settings.models.iter().filter_map(|model| served(&model.name(), ranks)));
+            findings.extend(settings.models.iter().filter_map(|model| judge_served_model(&model.name(), ranks)));
         }
         CheckedService::Shard(settings, _) => {
-            for model in settings.each() {
-                match own_rank(&model, ranks) {
-                    Some(rank) => findings.extend(taken(&model, rank)),
-                    None => findings.extend(unregistered_worker(&model, ranks, fingerprint(role, &model))),
+            for model in settings.per_model() {
+                match find_own_rank(&model, ranks) {
+                    Some(rank) => findings.extend(judge_rank_owner(&model, rank)),
+                    None => {
+                        findings.extend(judge_unregistered_worker(&model, ranks, expected_fingerprint(service, &model)))
+                    }
                 }
             }
         }
@@ -39,27 +44,29 @@ pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
 }
 
 /// Returns the fingerprint that a worker with these settings will have, if it can be computed beforehand.
-fn fingerprint(role: &CheckedService, settings: &ShardSettings) -> Option<String> {
-    let (_, model) = role.models().find(|(name, _)| *name == settings.name())?;
-    Some(model.ok()?.identity(&settings.computes().ok()?, settings.tensor_parallel.get()).ok()?.replica)
+fn expected_fingerprint(service: &CheckedService, settings: &ShardSettings) -> Option<String> {
+    let (_, model) = service.open_models().find(|(name, _)| *name == settings.name())?;
+    let identity = model.ok()?.identity(&settings.computes().ok()?, settings.tensor_parallel.get()).ok()?;
+    Some(identity.replica)
 }
 
 /// Returns a finding for each replica.
-fn replicas(ranks: &[Rank]) -> Vec<Finding> {
+fn judge_replicas(ranks: &[Rank]) -> Vec<Finding> {
     let mut replicas = BTreeMap::<&str, Vec<&Rank>>::new();
     for rank in ranks {
         replicas.entry(&rank.replica).or_default().push(rank);
     }
-    replicas.iter().map(|(name, ranks)| replica(name, ranks)).collect()
+    replicas.iter().map(|(name, ranks)| judge_replica(name, ranks)).collect()
 }
 
 /// Returns the finding for a replica with these ranks, of which there must be at least one.
-fn replica(name: &str, ranks: &[&Rank]) -> Finding {
+fn judge_replica(name: &str, ranks: &[&Rank]) -> Finding {
     let first = &ranks[0].record;
-    if let Some(other) = ranks.iter().find(|rank| computed(&rank.record) != computed(first)) {
-        let both = computed(first).into_iter().zip(computed(&other.record)).filter(|(one, other)| one != other);
-        let differences: Vec<_> = both.map(|(one, other)| format!("{one} and {other}")).collect();
-        return Finding::wrong(
+    if let Some(other) = ranks.iter().find(|rank| shared_properties(&rank.record) != shared_properties(first)) {
+        let pairs = shared_properties(first).into_iter().zip(shared_properties(&other.record));
+        let differences: Vec<_> =
+            pairs.filter(|(left, right)| left != right).map(|(left, right)| format!("{left} and {right}")).collect();
+        return Finding::error(
             format!(
                 "{name}: ranks {} and {} are configured differently: {}",
                 ranks[0].number,
@@ -70,22 +77,25 @@ fn replica(name: &str, ranks: &[&Rank]) -> Finding {
              (docs/runbook.md#assayworkerwaits)",
         );
     }
-    let is_there = |number: &u32| ranks.iter().any(|rank| rank.number == *number);
-    let missing: Vec<_> = (0..first.world_size).filter(|number| !is_there(number)).take(NAMED).collect();
+
+    let is_registered = |number: &u32| ranks.iter().any(|rank| rank.number == *number);
+    let missing: Vec<_> = (0..first.world_size).filter(|number| !is_registered(number)).take(MAX_LISTED).collect();
     if !missing.is_empty() {
-        let (numbers, of) = (missing.iter().map(u32::to_string).collect::<Vec<_>>().join(", "), first.world_size);
-        return Finding::wrong(
-            format!("{name}: rank {numbers} of {of} is missing"),
+        let numbers = missing.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
+        return Finding::error(
+            format!("{name}: rank {numbers} of {} is missing", first.world_size),
             "start the worker for that rank, or check its log for why it exited (docs/runbook.md#assayworkerwaits)",
         );
     }
+
     let serves = |rank: &&Rank| rank.record.state() == RankState::Serving && rank.record.epoch == first.epoch;
     if ranks.iter().all(serves) {
         let RankRecord { model, epoch, .. } = first;
         return Finding::ok(format!("{name}: serves {model} with {} ranks, in epoch {epoch}", ranks.len()));
     }
+
     let state = |rank: &&Rank| format!("rank {} {}", rank.number, format!("{:?}", rank.record.state()).to_lowercase());
-    let states: Vec<_> = ranks.iter().take(NAMED).map(state).collect();
+    let states: Vec<_> = ranks.iter().take(MAX_LISTED).map(state).collect();
     Finding::warning(
         format!("{name}: is not serving yet: {}", states.join(", ")),
         "try again in a few minutes; its leader's log shows what it is waiting for (docs/runbook.md#assayworkerwaits)",
@@ -93,103 +103,114 @@ fn replica(name: &str, ranks: &[&Rank]) -> Finding {
 }
 
 /// Returns the properties that all ranks of a replica must share.
-fn computed(record: &RankRecord) -> [String; 3] {
+fn shared_properties(record: &RankRecord) -> [String; 3] {
     let RankRecord { world_size, generation, fingerprint, .. } = record;
     [format!("tensor_parallel {world_size}"), format!("generation {generation}"), format!("fingerprint {fingerprint}")]
 }
 
 /// Returns a finding for each model of which replicas have different versions.
-fn versions(ranks: &[Rank]) -> Vec<Finding> {
+fn judge_versions(ranks: &[Rank]) -> Vec<Finding> {
+    // The names of the replicas, by model and then by generation and fingerprint.
     let mut models = BTreeMap::<&str, BTreeMap<(u64, &str), BTreeSet<&str>>>::new();
     for Rank { replica, record, .. } in ranks {
         let version = (record.generation, &*record.fingerprint);
         models.entry(&record.model).or_default().entry(version).or_default().insert(replica);
     }
-    models.retain(|_, versions| versions.len() > 1);
-    let version = |((generation, fingerprint), replicas): (&(u64, &str), &BTreeSet<&str>)| {
-        let names = replicas.iter().take(NAMED).copied().collect::<Vec<_>>().join(", ");
-        format!("generation {generation} with fingerprint {} ({names})", short_fingerprint(fingerprint))
-    };
-    let judge = |(model, versions): (&&str, &BTreeMap<_, _>)| {
-        let versions: Vec<_> = versions.iter().map(version).collect();
-        Finding::warning(
-            format!("{model}: replicas differ: {}", versions.join(", ")),
+
+    let mut findings = Vec::new();
+    for (model, versions) in models.iter().filter(|(_, versions)| versions.len() > 1) {
+        let mut descriptions = Vec::new();
+        for ((generation, fingerprint), replicas) in versions {
+            let names = replicas.iter().take(MAX_LISTED).copied().collect::<Vec<_>>().join(", ");
+            descriptions
+                .push(format!("generation {generation} with fingerprint {} ({names})", short_fingerprint(fingerprint)));
+        }
+
+        findings.push(Finding::warning(
+            format!("{model}: replicas differ: {}", descriptions.join(", ")),
             "one version is served, the others stand by; this is expected during an upgrade \
              (docs/runbook.md#assayreplicasstandby)",
-        )
-    };
-    models.iter().map(judge).collect()
+        ));
+    }
+    findings
 }
 
 /// Returns a finding for each registered address that others cannot dial, or that two workers share.
-fn addresses(ranks: &[Rank]) -> Vec<Finding> {
-    let mut holders = BTreeMap::<&str, BTreeMap<_, &str>>::new();
+fn judge_addresses(ranks: &[Rank]) -> Vec<Finding> {
+    // The replica of each worker, by address and then by the worker's incarnation.
+    let mut workers_by_address = BTreeMap::<&str, BTreeMap<_, &str>>::new();
     for Rank { replica, record, holder, .. } in ranks.iter().filter(|rank| !rank.record.address.is_empty()) {
-        holders.entry(&record.address).or_default().insert(holder, replica);
+        workers_by_address.entry(&record.address).or_default().insert(holder, replica);
     }
-    let some_abroad = holders.keys().any(|address| !is_loopback(address) && !is_any(address));
-    let judge = |(address, holders): (&&str, &BTreeMap<_, &str>)| {
-        let names = holders.values().copied().collect::<Vec<_>>().join(" and ");
-        let text = match holders.len() {
-            1 if is_any(address) => format!("{names}: advertises {address}, which others cannot connect to"),
-            1 if some_abroad && is_loopback(address) => {
+
+    let has_remote_workers = workers_by_address.keys().any(|address| !is_loopback(address) && !is_wildcard(address));
+
+    let mut findings = Vec::new();
+    for (address, workers) in workers_by_address {
+        let names = workers.values().copied().collect::<Vec<_>>().join(" and ");
+        let text = match workers.len() {
+            1 if is_wildcard(address) => format!("{names}: advertises {address}, which others cannot connect to"),
+            1 if has_remote_workers && is_loopback(address) => {
                 format!("{names}: advertises {address}, which only its own machine can reach")
             }
-            1 => return None,
+            1 => continue,
             _ => format!("{names}: two workers advertise {address}"),
         };
-        Some(Finding::wrong(
+        findings.push(Finding::error(
             text,
             "give each worker `--advertise HOST:PORT` with the address that others connect to \
              (docs/cluster.md#start-shards-and-gateways)",
-        ))
-    };
-    holders.iter().filter_map(judge).collect()
+        ));
+    }
+    findings
 }
 
 /// True for a wildcard address.
-fn is_any(address: &str) -> bool {
+fn is_wildcard(address: &str) -> bool {
     address.starts_with("0.0.0.0:") || address.starts_with("[::]:")
 }
 
 /// Returns a finding if no replica has the model that a gateway serves.
-fn served(model: &str, ranks: &[Rank]) -> Option<Finding> {
-    let others: BTreeSet<_> = ranks.iter().map(|rank| &*rank.record.model).collect();
-    let others = others.into_iter().take(NAMED).collect::<Vec<_>>().join(", ");
-    ranks.iter().all(|rank| rank.record.model != model).then(|| {
-        let there = if others.is_empty() {
-            "nor is one of any other model".to_owned()
-        } else {
-            format!("only replicas of {others}")
-        };
-        Finding::wrong(
-            format!("{model}: no replica is registered in etcd, {there}"),
-            "start shards with the same [registry] and the same --name (docs/runbook.md#assayhasnoreplica)",
-        )
-    })
+fn judge_served_model(model: &str, ranks: &[Rank]) -> Option<Finding> {
+    let models: BTreeSet<_> = ranks.iter().map(|rank| &*rank.record.model).collect();
+    if models.contains(model) {
+        return None;
+    }
+
+    let others = models.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ");
+    let registered = if others.is_empty() {
+        "nor is one of any other model".to_owned()
+    } else {
+        format!("only replicas of {others}")
+    };
+    Some(Finding::error(
+        format!("{model}: no replica is registered in etcd, {registered}"),
+        "start shards with the same [registry] and the same --name (docs/runbook.md#assayhasnoreplica)",
+    ))
 }
 
 /// Returns a registered rank that a worker with these settings holds or would claim.
-fn own_rank<'a>(settings: &ShardSettings, ranks: &'a [Rank]) -> Option<&'a Rank> {
+fn find_own_rank<'a>(settings: &ShardSettings, ranks: &'a [Rank]) -> Option<&'a Rank> {
     ranks.iter().find(|rank| rank.replica == settings.replica && settings.ranks().contains(&(rank.number as usize)))
 }
 
 /// Returns the findings for a worker that is not registered. `fingerprint` is the one it will have.
-fn unregistered_worker(settings: &ShardSettings, ranks: &[Rank], fingerprint: Option<String>) -> Vec<Finding> {
+fn judge_unregistered_worker(settings: &ShardSettings, ranks: &[Rank], fingerprint: Option<String>) -> Vec<Finding> {
     let mut findings = vec![Finding::warning(
         format!("{}: the ranks of these settings are not registered in etcd", settings.replica),
         "the worker is not running, or it uses a different [registry]: check its log",
     )];
+
     let name = settings.name();
     let mut others = ranks.iter().filter(|rank| rank.record.model == name).map(|rank| &rank.record.fingerprint);
-    if let (Some(own), Some(other)) = (fingerprint, others.next())
-        && own != *other
-        && others.all(|another| *another != own)
+    if let (Some(own_fingerprint), Some(other)) = (fingerprint, others.next())
+        && own_fingerprint != *other
+        && others.all(|another| *another != own_fingerprint)
     {
         findings.push(Finding::warning(
             format!(
                 "{name}: these settings give it fingerprint {}, but other replicas have {}",
-                short_fingerprint(&own),
+                short_fingerprint(&own_fingerprint),
                 short_fingerprint(other)
             ),
             "it stands by until most replicas have its version; unless this is an upgrade, give it the same model, \
@@ -200,12 +221,12 @@ fn unregistered_worker(settings: &ShardSettings, ranks: &[Rank], fingerprint: Op
 }
 
 /// Returns a finding if another worker holds the rank of these settings.
-fn taken(settings: &ShardSettings, rank: &Rank) -> Option<Finding> {
+fn judge_rank_owner(settings: &ShardSettings, rank: &Rank) -> Option<Finding> {
     let address = settings.advertise.as_ref().unwrap_or(&settings.listen);
-    let is_known = !address.ends_with(":0") && !is_any(address);
-    (is_known && rank.record.address != *address).then(|| {
+    let is_fixed = !address.ends_with(":0") && !is_wildcard(address);
+    (is_fixed && rank.record.address != *address).then(|| {
         let text = format!("{}: rank {} belongs to the worker at {}", rank.replica, rank.number, rank.record.address);
-        Finding::wrong(
+        Finding::error(
             format!("{text}, but these settings are for {address}"),
             "two workers have the same name: give each its own --replica or --ranks \
              (docs/cluster.md#start-shards-and-gateways)",

@@ -1,27 +1,30 @@
 //! Checks the settings, and lists the ports that they leave unprotected.
 
+use super::deployment::Deployment;
 use super::finding::Finding;
-use super::site::{CheckedService, Site};
+use super::service::CheckedService;
 
-pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
-    let role = match &site.role {
+pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
+    let service = match &deployment.service {
         None => return Vec::new(),
-        Some(Ok(role)) => role,
+        Some(Ok(service)) => service,
         Some(Err(reason)) => {
             let hint = "`assay config show gateway` and `assay config show shard` explain every setting \
                         (docs/settings.md)";
-            return vec![Finding::wrong(reason, hint)];
+            return vec![Finding::error(reason, hint)];
         }
     };
-    let own = match role {
+
+    let service_exposure = match service {
         CheckedService::Gateway(settings, _) => settings.exposure(),
         CheckedService::Shard(settings, _) => settings.exposure(),
     };
-    let exposed = role.registry().exposure().into_iter().chain(own);
-    // these texts end with a colon and the hint
-    let warnings = exposed.map(|exposure| {
-        let (what, hint) = exposure.rsplit_once(": ").unwrap_or((&exposure, ""));
-        Finding::warning(what, hint)
+    let exposures = service.registry().exposure().into_iter().chain(service_exposure);
+
+    // Each text ends with a colon and the hint.
+    let warnings = exposures.map(|exposure| {
+        let (risk, hint) = exposure.rsplit_once(": ").unwrap_or((&exposure, ""));
+        Finding::warning(risk, hint)
     });
     std::iter::once(Finding::ok("valid")).chain(warnings).collect()
 }

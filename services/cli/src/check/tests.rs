@@ -7,9 +7,10 @@ use super::*;
 
 #[test]
 fn a_finding_is_a_line_and_its_hint_another() {
-    let findings = vec![Finding::ok("a"), Finding::warning("b", ""), Finding::wrong("c", "mend it")];
-    let section = Section { about: "things", findings };
+    let findings = vec![Finding::ok("a"), Finding::warning("b", ""), Finding::error("c", "mend it")];
+    let section = Section { title: "things", findings };
     assert_eq!(section.to_string(), "things\n  ok       a\n  warning  b\n  wrong    c\n           -> mend it\n\n");
+
     let json = serde_json::to_value(&section).unwrap();
     assert_eq!(json["findings"][2], serde_json::json!({ "mark": "wrong", "text": "c", "hint": "mend it" }));
     assert_eq!(json["findings"][0].get("hint"), None);
@@ -18,31 +19,32 @@ fn a_finding_is_a_line_and_its_hint_another() {
 #[test]
 fn long_lists_of_ok_findings_are_abbreviated() {
     let mut findings: Vec<_> = (0..20).map(|number| Finding::ok(number.to_string())).collect();
-    findings.push(Finding::wrong("w", ""));
-    let text = Section { about: "things", findings }.to_string();
+    findings.push(Finding::error("w", ""));
+    let text = Section { title: "things", findings }.to_string();
     assert!(text.ends_with("  ok       11\n  wrong    w\n  ok       and 8 more\n\n"), "{text}");
 }
 
 /// Returns the anchor of a heading, as in links.
 fn anchor(heading: &str) -> String {
-    let kept = |c: &char| c.is_alphanumeric() || "-_ ".contains(*c);
-    heading.trim_start_matches('#').trim().chars().filter(kept).collect::<String>().to_lowercase().replace(' ', "-")
+    let is_kept = |c: &char| c.is_alphanumeric() || "-_ ".contains(*c);
+    heading.trim_start_matches('#').trim().chars().filter(is_kept).collect::<String>().to_lowercase().replace(' ', "-")
 }
 
 #[test]
 fn hints_lead_to_sections_that_are_there() {
-    let service = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let crate_root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut links = BTreeSet::new();
-    for entry in std::fs::read_dir(service.join("src/check")).unwrap() {
+    for entry in std::fs::read_dir(crate_root.join("src/check")).unwrap() {
         let Ok(text) = std::fs::read_to_string(entry.unwrap().path()) else { continue }; // skip folders
-        let is_of_link = |c: &char| c.is_ascii_alphanumeric() || ".#-".contains(*c);
-        links.extend(text.split("docs/").skip(1).map(|rest| rest.chars().take_while(is_of_link).collect::<String>()));
+        let is_link_char = |c: &char| c.is_ascii_alphanumeric() || ".#-".contains(*c);
+        links.extend(text.split("docs/").skip(1).map(|rest| rest.chars().take_while(is_link_char).collect::<String>()));
     }
     links.retain(|link| link.contains(".md"));
     assert!(links.len() > 10, "{links:?}");
+
     for link in links {
         let (page, section) = link.split_once('#').unwrap_or((&link, ""));
-        let text = std::fs::read_to_string(service.join("../../docs").join(page)).unwrap();
+        let text = std::fs::read_to_string(crate_root.join("../../docs").join(page)).unwrap();
         let mut headings = text.lines().filter(|line| line.starts_with('#')).map(anchor);
         assert!(section.is_empty() || headings.any(|heading| heading == section), "docs/{link}");
     }
@@ -52,7 +54,7 @@ fn hints_lead_to_sections_that_are_there() {
 fn arguments_are_found_behind_wrapper_commands() {
     for line in ["/usr/bin/assay", "assay", "renamed", "timeout\0--signal=INT\x0060\0/usr/bin/assay", "nice\0assay"] {
         let line = format!("{line}\0gateway\0--model\0m\0");
-        let found: Vec<_> = args::arguments(line.as_bytes()).collect();
-        assert_eq!(found, ["gateway", "--model", "m"], "{line:?}");
+        let arguments: Vec<_> = args::assay_arguments(line.as_bytes()).collect();
+        assert_eq!(arguments, ["gateway", "--model", "m"], "{line:?}");
     }
 }

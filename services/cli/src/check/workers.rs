@@ -2,32 +2,35 @@
 
 use std::collections::BTreeSet;
 
+use super::deployment::{Deployment, Rank};
 use super::finding::Finding;
-use super::peer::{UNTRUSTED, shown};
-use super::site::{Rank, Site};
+use super::peer::{UNTRUSTED_HINT, Unreachable, check_peer_certificate};
 
-pub(super) async fn inspect(site: &Site) -> Vec<Finding> {
-    let (Some(role), Some(ranks)) = (site.role(), site.ranks().await) else { return Vec::new() };
+pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
+    let (Some(service), Some(ranks)) = (deployment.service(), deployment.ranks().await) else { return Vec::new() };
+
     let mut findings = Vec::new();
-    for (address, health) in site.health().await {
-        let who = format!("{address} ({})", replicas(ranks, address));
+    for (address, health) in deployment.health().await {
+        let worker = format!("{address} ({})", replica_names(ranks, address));
         match health {
-            Ok(clock) => {
-                findings.push(Finding::ok(format!("{who} answers")));
-                findings.extend(clock.clone());
+            Ok(clock_finding) => {
+                findings.push(Finding::ok(format!("{worker} answers")));
+                findings.extend(clock_finding.clone());
             }
-            Err((reason, hint)) => findings.push(Finding::wrong(format!("{who}: {reason}"), *hint)),
+            Err(Unreachable { reason, hint }) => findings.push(Finding::error(format!("{worker}: {reason}"), *hint)),
         }
-        let shows = health.as_ref().map_or_else(|(_, hint)| *hint == UNTRUSTED, |_| true);
-        if let Some(tls) = role.workers_tls().filter(|_| shows) {
-            findings.extend(shown(address, tls.domain.as_deref()).await);
+
+        let presents_certificate = health.as_ref().err().is_none_or(|unreachable| unreachable.hint == UNTRUSTED_HINT);
+        if presents_certificate && let Some(tls) = service.worker_tls() {
+            findings.extend(check_peer_certificate(address, tls.domain.as_deref()).await);
         }
     }
     findings
 }
 
 /// Returns the replicas of the worker at an address.
-fn replicas(ranks: &[Rank], address: &str) -> String {
-    let own = ranks.iter().filter(|rank| rank.record.address == address);
-    own.map(|rank| &*rank.replica).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ")
+fn replica_names(ranks: &[Rank], address: &str) -> String {
+    let names: BTreeSet<_> =
+        ranks.iter().filter(|rank| rank.record.address == address).map(|rank| &*rank.replica).collect();
+    Vec::from_iter(names).join(", ")
 }

@@ -83,7 +83,7 @@ struct KnownIdentity {
 // === impl KnownIdentity ===
 
 impl KnownIdentity {
-    fn of(model: &OpenModel, computes: &[Compute]) -> Result<Self> {
+    fn compute(model: &OpenModel, computes: &[Compute]) -> Result<Self> {
         let numerics = match engine::numerics(&model.main.config, computes, computes.len()) {
             Ok(numerics) => Some(numerics),
             Err(error) if computes.iter().any(|compute| compute.device != Device::Cpu) => {
@@ -91,9 +91,11 @@ impl KnownIdentity {
             }
             Err(error) => return Err(error.into()),
         };
+
         if !model.is_downloaded() {
             return Ok(Self { numerics, fingerprints: None, unknown: Some(NOT_DOWNLOADED.to_owned()) });
         }
+
         Ok(Self { numerics, fingerprints: Some(model.identity(computes, computes.len())?.fingerprints), unknown: None })
     }
 }
@@ -103,32 +105,32 @@ impl KnownIdentity {
 impl Description {
     /// Describes a model for these ranks. If their GPUs are not in this machine, only `numerics` and `fingerprint` are
     /// missing.
-    pub(super) fn of(model: &OpenModel, encoder: &Encoder, computes: &[Compute]) -> Result<Self> {
+    pub(super) fn new(model: &OpenModel, encoder: &Encoder, computes: &[Compute]) -> Result<Self> {
         let Variant { checkpoint, config, .. } = &model.main;
         let ranks = computes.len();
-        let KnownIdentity { numerics, fingerprints, unknown } = KnownIdentity::of(model, computes)?;
+        let KnownIdentity { numerics, fingerprints, unknown } = KnownIdentity::compute(model, computes)?;
         let fingerprint = |adapter: &str| fingerprints.as_ref()?.of(adapter).map(ToString::to_string);
 
-        let adapter = |(name, variant): (&str, &Variant)| {
-            let readout = ReadoutDescription::of(model, variant, &variant.encoder()?)?;
+        let mut adapters = BTreeMap::new();
+        for (name, variant) in model.named() {
+            let readout = ReadoutDescription::new(model, variant, &variant.encoder()?)?;
             let bytes = model.is_downloaded().then(|| adapter_bytes(variant, computes)).transpose()?;
-            Ok((name.to_owned(), AdapterDescription { bytes, fingerprint: fingerprint(name), readout }))
-        };
-        let adapters = model.named().map(adapter).collect::<Result<_>>()?;
+            adapters.insert(name.to_owned(), AdapterDescription { bytes, fingerprint: fingerprint(name), readout });
+        }
 
-        let dtype = computes.first().map(|compute| compute.dtype);
-        // without readable weights, all of them count as f32
-        let bytes = |compute: &Compute| {
+        // Without readable weights, the size is estimated from the number of parameters.
+        let weight_bytes = |compute: &Compute| {
             let bytes = model::weight_bytes(config, &model.weights(), compute, ranks);
             bytes.unwrap_or_else(|_| config.parameters_of_rank(ranks) * compute.dtype.size())
         };
-        let (rope, sliding) = (&config.ropes[0], config.ropes.get(1));
+
+        let rope = &config.ropes[0];
         Ok(Self {
             model: checkpoint.source.to_string(),
             adapter: checkpoint.adapter.as_ref().map(|adapter| adapter.config.display().to_string()),
             adapters,
             architecture: config.blueprint.name,
-            readout: ReadoutDescription::of(model, &model.main, encoder)?,
+            readout: ReadoutDescription::new(model, &model.main, encoder)?,
             outputs: config.output_names(),
             layers: config.layers.len(),
             hidden: config.hidden,
@@ -141,10 +143,10 @@ impl Description {
             windows: config.layers.iter().map(|layer| layer.window).collect(),
             rope_theta: rope.theta,
             rope_scaling: rope.scaling.name(),
-            sliding_rope_theta: sliding.map(|rope| rope.theta),
+            sliding_rope_theta: config.ropes.get(1).map(|rope| rope.theta),
             parameters: config.parameters(),
-            bytes_of_rank: computes.first().map_or(0, bytes),
-            dtype: dtype.map(|dtype| dtype.to_string()).unwrap_or_default(),
+            bytes_of_rank: computes.first().map_or(0, weight_bytes),
+            dtype: computes.first().map(|compute| compute.dtype.to_string()).unwrap_or_default(),
             ranks,
             vocabulary: config.vocab,
             limit: config.max_positions,
@@ -166,10 +168,10 @@ impl Description {
     }
 
     fn window(&self) -> String {
-        let (layers, mut windows) = (self.layers, self.windows.iter().flatten());
-        match (windows.next(), windows.count()) {
-            (Some(window), others) => format!("{window} tokens, on {} of {layers} layers", others + 1),
-            (None, _) => "none".to_owned(),
+        let windows: Vec<_> = self.windows.iter().flatten().collect();
+        match windows.first() {
+            Some(window) => format!("{window} tokens, on {} of {} layers", windows.len(), self.layers),
+            None => "none".to_owned(),
         }
     }
 
@@ -181,11 +183,13 @@ impl Description {
 
     /// Formats the memory of the weights.
     fn memory(&self) -> String {
-        let held = format!("{} bytes of weights, computed in {}", readable(self.bytes_of_rank as f64), self.dtype);
-        if self.ranks == 1 { held } else { format!("{held} on each of {} ranks", self.ranks) }
+        let weights =
+            format!("{} bytes of weights, computed in {}", format_count(self.bytes_of_rank as f64), self.dtype);
+        if self.ranks == 1 { weights } else { format!("{weights} on each of {} ranks", self.ranks) }
     }
 
-    fn known(&self, value: Option<&String>) -> String {
+    /// Formats a value, or the reason why it is not known.
+    fn or_unknown(&self, value: Option<&String>) -> String {
         let unknown = || format!("unknown: {}", self.unknown.as_deref().unwrap_or_default());
         value.cloned().unwrap_or_else(unknown)
     }
@@ -204,23 +208,33 @@ impl fmt::Display for Description {
             ("soft-cap", self.soft_cap.map_or_else(none, |cap| cap.to_string())),
             ("window", self.window()),
             ("rope", self.rope()),
-            ("parameters", readable(self.parameters as f64)),
+            ("parameters", format_count(self.parameters as f64)),
             ("memory", self.memory()),
             ("vocabulary", self.vocabulary.to_string()),
             ("limit", format!("{} tokens", self.limit)),
             ("tensor-parallel", self.tensor_parallel.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
         ];
-        let identity =
-            [("numerics", self.known(self.numerics.as_ref())), ("fingerprint", self.known(self.fingerprint.as_ref()))];
+        let identity = [
+            ("numerics", self.or_unknown(self.numerics.as_ref())),
+            ("fingerprint", self.or_unknown(self.fingerprint.as_ref())),
+        ];
+
         let rows = rows.into_iter().chain(self.readout.rows()).chain(identity);
-        rows.filter(|(_, value)| !value.is_empty()).try_for_each(|(name, value)| writeln!(f, "{name:<16} {value}"))?;
+        for (name, value) in rows.filter(|(_, value)| !value.is_empty()) {
+            writeln!(f, "{name:<16} {value}")?;
+        }
 
         for (name, AdapterDescription { bytes, fingerprint, readout }) in &self.adapters {
-            let bytes = bytes.map(|bytes| format!("{} bytes of weights, ", readable(bytes as f64))).unwrap_or_default();
-            writeln!(f, "beside it        {name}: {bytes}fingerprint {}", self.known(fingerprint.as_ref()))?;
+            let bytes =
+                bytes.map(|bytes| format!("{} bytes of weights, ", format_count(bytes as f64))).unwrap_or_default();
+            writeln!(f, "beside it        {name}: {bytes}fingerprint {}", self.or_unknown(fingerprint.as_ref()))?;
+
+            // An adapter shows its head, and only the rules that differ from the model's.
             let head = ("head", readout.head.clone().unwrap_or_else(none));
-            let others = readout.rows().into_iter().filter(|row| !self.readout.rows().contains(row));
-            std::iter::once(head).chain(others).try_for_each(|(name, value)| writeln!(f, "  {name:<14} {value}"))?;
+            let differing = readout.rows().into_iter().filter(|row| !self.readout.rows().contains(row));
+            for (name, value) in std::iter::once(head).chain(differing) {
+                writeln!(f, "  {name:<14} {value}")?;
+            }
         }
         Ok(())
     }
@@ -236,10 +250,12 @@ fn adapter_bytes(variant: &Variant, computes: &[Compute]) -> Result<usize> {
 }
 
 /// Formats a number in thousands, millions or billions.
-fn readable(number: f64) -> String {
-    match number {
-        billions if billions >= 1e9 => format!("{:.2} billion", billions / 1e9),
-        millions if millions >= 1e6 => format!("{:.2} million", millions / 1e6),
-        few => format!("{:.1} thousand", few / 1e3),
+fn format_count(number: f64) -> String {
+    if number >= 1e9 {
+        format!("{:.2} billion", number / 1e9)
+    } else if number >= 1e6 {
+        format!("{:.2} million", number / 1e6)
+    } else {
+        format!("{:.1} thousand", number / 1e3)
     }
 }

@@ -2,8 +2,8 @@
 
 pub(crate) mod args;
 mod description;
-mod reading;
 mod readout;
+mod tokens;
 
 use std::fmt::Display;
 use std::process::ExitCode;
@@ -28,21 +28,21 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
         let computes = args.compute.computes(args.tensor_parallel, usize::MAX)?;
         config.check_world_size(computes.len())?;
         computes.iter().try_for_each(|compute| compute.check(config))?;
-        screen::print(&shown(&Description::of(&model, &encoder, &computes)?, args.json)?)?;
+        screen::print(&render(&Description::new(&model, &encoder, &computes)?, args.json)?)?;
         return Ok(ExitCode::SUCCESS);
     };
 
-    let mut sound = true;
+    let mut all_valid = true;
     let names = ColumnNames(args.columns.clone());
-    for read in reading::of(&encoder, &options, &names, path)? {
-        sound &= read.is_sound();
-        if !screen::print(&shown(&read, args.json)?)? {
+    for conversation in tokens::read_file(&encoder, &options, &names, path)? {
+        all_valid &= conversation.is_valid();
+        if !screen::print(&render(&conversation, args.json)?)? {
             break;
         }
     }
-    Ok(ExitCode::from(if sound { 0 } else { crate::SOME_FAILED }))
+    Ok(ExitCode::from(if all_valid { 0 } else { crate::SOME_FAILED }))
 }
 
-fn shown(what: &(impl Display + Serialize), as_json: bool) -> Result<String> {
-    Ok(if as_json { serde_json::to_string(what)? + "\n" } else { what.to_string() })
+fn render(value: &(impl Display + Serialize), as_json: bool) -> Result<String> {
+    Ok(if as_json { serde_json::to_string(value)? + "\n" } else { value.to_string() })
 }

@@ -38,15 +38,16 @@ impl ReadoutDescription {
     ///
     /// # Errors
     /// If it has a head or an adapter that cannot be used.
-    pub(super) fn of(model: &OpenModel, variant: &Variant, encoder: &Encoder) -> Result<Self> {
+    pub(super) fn new(model: &OpenModel, variant: &Variant, encoder: &Encoder) -> Result<Self> {
         let rule = match &variant.selected {
             Some(selected) => {
                 format!("that of {} ({}), from {}", selected.head.source, selected.head.id, selected.origin)
             }
             None => "that of transformers' classifier, unless the weights have another head".to_owned(),
         };
+
         Ok(Self {
-            head: head(model, variant)?,
+            head: describe_head(model, variant)?,
             reward_head: variant.selected.as_ref().map(|selected| selected.head.id),
             rule,
             tokenizer_class: encoder.tokenizer_class(),
@@ -73,7 +74,7 @@ impl ReadoutDescription {
 }
 
 /// Returns the head with its tensors. A language model is no error, because its features and tokens can be read.
-fn head(model: &OpenModel, variant: &Variant) -> Result<Option<String>> {
+fn describe_head(model: &OpenModel, variant: &Variant) -> Result<Option<String>> {
     if !model.is_downloaded() {
         return Ok(Some(match &variant.selected {
             Some(selected) => format!("{}: {}", selected.head.name, selected.head.tensors().join(", ")),

@@ -29,14 +29,14 @@ pub(crate) enum KeysCommand {
     /// Create a key and print it; it cannot be shown again
     Create {
         #[command(flatten)]
-        place: KeyStoreArgs,
+        store: KeyStoreArgs,
         #[command(flatten)]
         key: Box<KeyTerms>,
     },
     /// List the keys, without their secrets
     List {
         #[command(flatten)]
-        place: KeyStoreArgs,
+        store: KeyStoreArgs,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -44,7 +44,7 @@ pub(crate) enum KeysCommand {
     /// Replace the secret of a key, and print the new key
     Rotate {
         #[command(flatten)]
-        place: KeyStoreArgs,
+        store: KeyStoreArgs,
         /// Id of the key: its public part, between the two underscores
         id: KeyId,
         /// Time for which the old secret stays valid, such as 24h; 0s revokes all old secrets at once
@@ -54,7 +54,7 @@ pub(crate) enum KeysCommand {
     /// Delete keys; requests with them are refused from then on
     Revoke {
         #[command(flatten)]
-        place: KeyStoreArgs,
+        store: KeyStoreArgs,
         /// Ids of the keys: their public parts
         #[arg(required = true)]
         ids: Vec<KeyId>,
@@ -98,7 +98,7 @@ pub(crate) struct KeyTerms {
     pub(crate) share: Option<NonZeroU32>,
 
     /// Expiry: a time such as 2027-01-31 or 2027-01-31T12:00:00Z, or a duration from now such as 90d [default: never]
-    #[arg(long, value_name = "TIME|DURATION", value_parser = moment)]
+    #[arg(long, value_name = "TIME|DURATION", value_parser = parse_moment)]
     pub(crate) expires: Option<Moment>,
 
     /// Maximum conversations per second, averaged over a minute [default: no limit, here and below]
@@ -144,9 +144,13 @@ impl KeyTerms {
 }
 
 /// Parses a time, or a duration from now.
-fn moment(text: &str) -> Result<Moment, String> {
-    // the parser of durations has no days, because their length can vary
+fn parse_moment(text: &str) -> Result<Moment, String> {
+    // The parser of durations has no days, because their length can vary.
     let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
-    let length = days.map(|days| Duration::from_secs(24 * 3600) * days).or_else(|| DurationText::parse(text).ok());
-    length.map_or_else(|| text.parse(), |length| Ok(current_time() + length))
+    let duration = days.map(|days| Duration::from_secs(24 * 3600) * days).or_else(|| DurationText::parse(text).ok());
+
+    match duration {
+        Some(duration) => Ok(current_time() + duration),
+        None => text.parse(),
+    }
 }

@@ -4,6 +4,7 @@ pub(crate) mod args;
 mod file;
 mod registry;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -16,27 +17,28 @@ use crate::settings::{GatewaySettings, RegistrySettings};
 
 /// The store of the keys.
 enum KeyStore {
-    File(std::path::PathBuf),
+    File(PathBuf),
     Registry(Box<RegistrySettings>),
 }
 
 /// Runs the command.
 pub(crate) fn run(args: &Keys) -> Result<ExitCode> {
     let output = match &args.command {
-        KeysCommand::Create { place, key } => create(&KeyStore::of(place)?, key)?,
-        KeysCommand::List { place, json } => list(KeyStore::of(place)?.read()?, *json)?,
-        KeysCommand::Rotate { place, id, overlap } => rotate(&KeyStore::of(place)?, id, *overlap)?,
-        KeysCommand::Revoke { place, ids } => revoke(&KeyStore::of(place)?, ids)?,
+        KeysCommand::Create { store, key } => create(&KeyStore::from_args(store)?, key)?,
+        KeysCommand::List { store, json } => list(KeyStore::from_args(store)?.read()?, *json)?,
+        KeysCommand::Rotate { store, id, overlap } => rotate(&KeyStore::from_args(store)?, id, *overlap)?,
+        KeysCommand::Revoke { store, ids } => revoke(&KeyStore::from_args(store)?, ids)?,
     };
+
     screen::print(&output)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn create(place: &KeyStore, terms: &KeyTerms) -> Result<String> {
-    let new = NewKey::random(terms.id.clone())?;
+fn create(store: &KeyStore, terms: &KeyTerms) -> Result<String> {
+    let new_key = NewKey::random(terms.id.clone())?;
     let policy = KeyPolicy {
         tenant: terms.tenant.clone(),
-        sha256: new.sha256,
+        sha256: new_key.sha256,
         replaced: None,
         expires: terms.expires,
         models: terms.models(),
@@ -50,54 +52,64 @@ fn create(place: &KeyStore, terms: &KeyTerms) -> Result<String> {
         fingerprint: terms.fingerprint.clone(),
         generation: terms.generation,
     };
-    place.change(&new.id, |before| {
-        ensure!(before.is_none(), "the key {} already exists: rotate it, or give another --id", new.id);
+
+    store.change(&new_key.id, |current| {
+        ensure!(current.is_none(), "the key {} already exists: rotate it, or give another --id", new_key.id);
         Ok(Some(policy.clone()))
     })?;
-    Ok(new.text + "\n")
+    Ok(new_key.text + "\n")
 }
 
-fn rotate(place: &KeyStore, id: &KeyId, overlap: Duration) -> Result<String> {
-    let new = NewKey::random(Some(id.clone()))?;
-    keep_earlier(place, id, overlap)?;
-    place.change(id, |before| {
-        let before = before.with_context(|| format!("there is no key {id}"))?;
+fn rotate(store: &KeyStore, id: &KeyId, overlap: Duration) -> Result<String> {
+    let new_key = NewKey::random(Some(id.clone()))?;
+    move_replaced_secret(store, id, overlap)?;
+
+    store.change(id, |current| {
+        let current = current.with_context(|| format!("there is no key {id}"))?;
         let until = current_time() + overlap;
-        let replaced = (!overlap.is_zero()).then_some(Replaced { sha256: before.sha256, until });
-        Ok(Some(KeyPolicy { sha256: new.sha256, replaced, ..before }))
+        let replaced = (!overlap.is_zero()).then_some(Replaced { sha256: current.sha256, until });
+        Ok(Some(KeyPolicy { sha256: new_key.sha256, replaced, ..current }))
     })?;
-    Ok(new.text + "\n")
+    Ok(new_key.text + "\n")
 }
 
 /// Moves the last replaced secret of a key to an entry of its own while it is valid, because a key has room for only
-/// one. Removes expired entries; with an overlap of zero, all of them.
-fn keep_earlier(place: &KeyStore, id: &KeyId, overlap: Duration) -> Result<()> {
-    let (file, now) = (place.read()?, current_time());
+/// one. Removes such entries that have expired; with an overlap of zero, all of them.
+fn move_replaced_secret(store: &KeyStore, id: &KeyId, overlap: Duration) -> Result<()> {
+    let file = store.read()?;
+    let now = current_time();
     let Some(key) = file.keys.get(id) else { return Ok(()) };
-    let is_over = |end: Option<Moment>| overlap.is_zero() || end.is_some_and(|end| end <= now);
-    let earlier = file.keys.iter().filter(|(other, _)| other.is_earlier_of() == Some(id.as_str()));
-    for (other, _) in earlier.filter(|(_, policy)| is_over(policy.expires)) {
-        place.change(other, |_| Ok(None))?;
+    let has_expired = |end: Option<Moment>| overlap.is_zero() || end.is_some_and(|end| end <= now);
+
+    for (other_id, policy) in &file.keys {
+        if other_id.is_earlier_of() == Some(id.as_str()) && has_expired(policy.expires) {
+            store.change(other_id, |_| Ok(None))?;
+        }
     }
-    let Some(Replaced { sha256, until }) = key.replaced.clone().filter(|replaced| !is_over(Some(replaced.until)))
-    else {
+
+    let Some(Replaced { sha256, until }) = key.replaced.clone() else { return Ok(()) };
+    if has_expired(Some(until)) {
         return Ok(());
-    };
-    let is_free = |id: &Result<KeyId, String>| !id.as_ref().is_ok_and(|id| file.keys.contains_key(id));
-    let free = (1..).map(|number| id.earlier(number)).find(is_free);
-    let too_long =
-        || format!("the id {id} is too long to keep a second replaced secret: the first is valid until {until}");
-    let free = free.and_then(Result::ok).with_context(too_long)?;
+    }
+
+    let entry_id = unused_earlier_id(&file, id).with_context(|| {
+        format!("the id {id} is too long to keep a second replaced secret: the first is valid until {until}")
+    })?;
     let expires = Some(key.expires.map_or(until, |end| end.min(until)));
-    let earlier = KeyPolicy { sha256, expires, replaced: None, ..key.clone() };
-    place.change(&free, |_| Ok(Some(earlier.clone())))
+    let entry = KeyPolicy { sha256, expires, replaced: None, ..key.clone() };
+    store.change(&entry_id, |_| Ok(Some(entry.clone())))
 }
 
-fn revoke(place: &KeyStore, ids: &[KeyId]) -> Result<String> {
+/// Returns the first free id for an earlier secret of a key; None if that id would be too long.
+fn unused_earlier_id(file: &KeyFile, id: &KeyId) -> Option<KeyId> {
+    (1..).map_while(|number| id.earlier(number).ok()).find(|candidate| !file.keys.contains_key(candidate))
+}
+
+fn revoke(store: &KeyStore, ids: &[KeyId]) -> Result<String> {
     for id in ids {
-        // remove earlier secrets first: without the key, each would become a key of its own
-        keep_earlier(place, id, Duration::ZERO)?;
-        place.change(id, |before| match before {
+        // Earlier secrets are removed first: without the key, each would become a key of its own.
+        move_replaced_secret(store, id, Duration::ZERO)?;
+        store.change(id, |current| match current {
             Some(_) => Ok(None),
             None => bail!("there is no key {id}"),
         })?;
@@ -105,14 +117,16 @@ fn revoke(place: &KeyStore, ids: &[KeyId]) -> Result<String> {
     Ok(String::new())
 }
 
-fn list(mut found: KeyFile, json: bool) -> Result<String> {
-    found.take_earlier();
+fn list(mut file: KeyFile, json: bool) -> Result<String> {
+    file.take_earlier();
     if json {
-        return Ok(serde_json::to_string_pretty(&found)? + "\n");
+        return Ok(serde_json::to_string_pretty(&file)? + "\n");
     }
+
     let mut table = table(&["KEY", "TENANT", "SHARE", "LIMITS", "MODELS", "PINNED TO", "EXPIRES"], &[2]);
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-    for (id, key) in &found.keys {
+
+    for (id, key) in &file.keys {
         let models = key.models.as_ref().map(|models| models.iter().cloned().collect::<Vec<_>>().join(","));
         let generation = key.generation.map(|generation| format!("generation {generation}"));
         let pins: Vec<_> = generation.into_iter().chain(key.fingerprint.as_ref().map(ToString::to_string)).collect();
@@ -120,7 +134,7 @@ fn list(mut found: KeyFile, json: bool) -> Result<String> {
             id.to_string(),
             key.tenant.to_string(),
             or_dash(key.share.map(|share| share.to_string())),
-            or_dash(limits(key)),
+            or_dash(describe_limits(key)),
             models.unwrap_or_else(|| "all".to_owned()),
             or_dash((!pins.is_empty()).then(|| pins.join(", "))),
             or_dash(key.expires.map(|end| end.to_string())),
@@ -130,21 +144,21 @@ fn list(mut found: KeyFile, json: bool) -> Result<String> {
 }
 
 /// Formats the limits of a key, if it has any.
-fn limits(key: &KeyPolicy) -> Option<String> {
-    let limits = [
+fn describe_limits(key: &KeyPolicy) -> Option<String> {
+    let describe_limits = [
         key.conversations_per_second.map(|limit| format!("{limit} conversations/s")),
         key.tokens_per_minute.map(|limit| format!("{limit} tokens/min")),
         key.tokens_in_flight.map(|limit| format!("{limit} tokens in flight")),
         key.budget.map(|budget| format!("{budget}")),
     ];
-    let limits: Vec<_> = limits.into_iter().flatten().collect();
-    (!limits.is_empty()).then(|| limits.join(", "))
+    let describe_limits: Vec<_> = describe_limits.into_iter().flatten().collect();
+    (!describe_limits.is_empty()).then(|| describe_limits.join(", "))
 }
 
 // === impl KeyStore ===
 
 impl KeyStore {
-    fn of(args: &KeyStoreArgs) -> Result<Self> {
+    fn from_args(args: &KeyStoreArgs) -> Result<Self> {
         if let Some(file) = &args.file {
             return Ok(Self::File(file.clone()));
         }
@@ -152,6 +166,7 @@ impl KeyStore {
             let settings = RegistrySettings { endpoints: endpoints.clone(), ..RegistrySettings::default() };
             return Ok(Self::Registry(Box::new(settings)));
         }
+
         let config = args.config.as_deref().context("no key store was given: pass --file, --etcd or --config")?;
         let settings: GatewaySettings = runtime::config::load(config)?;
         match settings.keys.file {

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::value_parser;
 
-use super::capacity::{ASSUMED, ConversationShape, DeploymentShape, PlanRequest};
+use super::capacity::{ASSUMED_SPEED, ConversationShape, DeploymentShape, PlanRequest};
 use super::gpus::{self, Gpu};
 
 /// Estimate the GPUs and the cost of a load, and how to lay out replicas
@@ -38,39 +38,39 @@ pub(crate) struct Plan {
     gpu: Gpu,
 
     /// Number of GPUs that are available
-    #[arg(long, value_name = "N", value_parser = number(1))]
+    #[arg(long, value_name = "N", value_parser = number_parser(1))]
     gpus: Option<u32>,
 
     /// Load in conversations per second
-    #[arg(long, value_name = "R", value_parser = positive)]
+    #[arg(long, value_name = "R", value_parser = parse_positive)]
     rate: Option<f64>,
 
     /// Tokens in a prompt
-    #[arg(long, value_name = "N", default_value = "512", value_parser = number(0))]
+    #[arg(long, value_name = "N", default_value = "512", value_parser = number_parser(0))]
     prompt_tokens: u32,
 
     /// Tokens in a response
-    #[arg(long, value_name = "N", default_value = "512", value_parser = number(1))]
+    #[arg(long, value_name = "N", default_value = "512", value_parser = number_parser(1))]
     response_tokens: u32,
 
     /// Responses to one prompt that are scored together; the prompt is then computed only once
-    #[arg(long, value_name = "N", default_value = "1", value_parser = number(1))]
+    #[arg(long, value_name = "N", default_value = "1", value_parser = number_parser(1))]
     group: u32,
 
     /// Maximum tokens in a step: --max-batch-tokens of the shards
-    #[arg(long, value_name = "N", default_value = "8192", value_parser = number(1))]
+    #[arg(long, value_name = "N", default_value = "8192", value_parser = number_parser(1))]
     max_batch_tokens: u32,
 
     /// Number of LoRA adapters that are served beside the model
-    #[arg(long, value_name = "N", default_value = "0", value_parser = number(0))]
+    #[arg(long, value_name = "N", default_value = "0", value_parser = number_parser(0))]
     adapter_count: u32,
 
     /// Rank of these adapters, which change all projections
-    #[arg(long, value_name = "N", default_value = "16", value_parser = number(1), requires = "adapter_count")]
+    #[arg(long, value_name = "N", default_value = "16", value_parser = number_parser(1), requires = "adapter_count")]
     adapter_rank: u32,
 
     /// Price of one GPU for an hour, in any currency
-    #[arg(long, value_name = "PRICE", value_parser = positive)]
+    #[arg(long, value_name = "PRICE", value_parser = parse_positive)]
     price: Option<f64>,
 
     /// Results of `assay bench --json` on such GPUs under full load
@@ -93,24 +93,27 @@ pub(crate) struct Plan {
 // === impl Plan ===
 
 impl Plan {
-    /// Returns the question, with the assumed speed.
+    /// Returns the load to plan for, with the assumed speed.
     pub(super) fn request(&self) -> PlanRequest {
-        let [prompt_tokens, response_tokens, group, step_tokens] =
-            [self.prompt_tokens, self.response_tokens, self.group, self.max_batch_tokens].map(|number| number as usize);
-        let [adapter_count, adapter_rank] = [self.adapter_count, self.adapter_rank].map(|number| number as usize);
         PlanRequest {
             gpu: self.gpu,
-            work: ConversationShape { prompt_tokens, response_tokens, group },
-            step_tokens,
-            adapter_count,
-            adapter_rank,
+            work: ConversationShape {
+                prompt_tokens: self.prompt_tokens as usize,
+                response_tokens: self.response_tokens as usize,
+                group: self.group as usize,
+            },
+            step_tokens: self.max_batch_tokens as usize,
+            adapter_count: self.adapter_count as usize,
+            adapter_rank: self.adapter_rank as usize,
             rate: self.rate,
             gpus: self.gpus.map(|gpus| gpus as usize),
             price: self.price,
-            speed: ASSUMED,
+            speed: ASSUMED_SPEED,
         }
     }
 }
+
+// === impl DeploymentShape ===
 
 impl FromStr for DeploymentShape {
     type Err = String;
@@ -134,12 +137,12 @@ fn gpu_parser() -> impl clap::builder::TypedValueParser<Value = Gpu> {
     gpu_names().try_map(|name| gpus::find(&name))
 }
 
-/// Returns a parser for numbers from `least` to 2^20.
-fn number(least: i64) -> clap::builder::RangedI64ValueParser<u32> {
-    value_parser!(u32).range(least..=1 << 20)
+/// Returns a parser for numbers from `min` to 2^20.
+fn number_parser(min: i64) -> clap::builder::RangedI64ValueParser<u32> {
+    value_parser!(u32).range(min..=1 << 20)
 }
 
-fn positive(text: &str) -> Result<f64, String> {
+fn parse_positive(text: &str) -> Result<f64, String> {
     let number = text.parse::<f64>().ok().filter(|number| (1e-6..=1e9).contains(number));
     number.ok_or_else(|| "expected a number above 0".to_owned())
 }

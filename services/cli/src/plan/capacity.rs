@@ -36,7 +36,7 @@ pub(super) struct DeploymentShape {
     pub(super) ranks: usize,
 }
 
-/// The question that a plan answers.
+/// The load to plan for, and the hardware for it.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(super) struct PlanRequest {
     pub(super) gpu: Gpu,
@@ -90,24 +90,27 @@ pub(super) enum Basis {
 }
 
 /// The speed to assume without a measurement.
-pub(super) const ASSUMED: Speed = Speed { share: 0.6, measured_with: None };
+pub(super) const ASSUMED_SPEED: Speed = Speed { share: 0.6, measured_with: None };
+
 /// Maximum GiB that CUDA and its libraries allocate before a shard queries the free memory.
-pub(super) const CUDA_OVERHEAD: f64 = 1.0;
+pub(super) const CUDA_OVERHEAD_GIB: f64 = 1.0;
+
 /// Numbers of ranks that fit into one machine.
-const RANKS: [usize; 4] = [1, 2, 4, 8];
+const RANK_COUNTS: [usize; 4] = [1, 2, 4, 8];
 /// Utilization to plan for. With random arrivals, waiting times grow without limit as utilization approaches 1.
 const TARGET_UTILIZATION: f64 = 0.8;
 /// Bytes of a bf16 number.
-const NUMBER: f64 = 2.0;
+const BF16_BYTES: f64 = 2.0;
+const GIB: f64 = (1u64 << 30) as f64;
 
 /// Returns the possible splits of the model over GPUs.
 pub(super) fn layouts(config: &Config, request: &PlanRequest) -> Vec<Layout> {
-    let possible = RANKS.into_iter().filter(|ranks| config.check_world_size(*ranks).is_ok());
+    let possible = RANK_COUNTS.into_iter().filter(|ranks| config.check_world_size(*ranks).is_ok());
     possible.map(|ranks| Layout::new(config, ranks, request)).collect()
 }
 
 /// Returns the layout with the cheapest tokens; of several, the one with the fewest ranks.
-pub(super) fn best(layouts: &[Layout]) -> Option<&Layout> {
+pub(super) fn cheapest(layouts: &[Layout]) -> Option<&Layout> {
     let possible = layouts.iter().filter(|layout| layout.lacks.is_none());
     possible.min_by(|a, b| a.gpu_hours_per_million_tokens.total_cmp(&b.gpu_hours_per_million_tokens))
 }
@@ -115,21 +118,33 @@ pub(super) fn best(layouts: &[Layout]) -> Option<&Layout> {
 /// Returns the tokens per second of a replica at the full speed of the datasheet, without overlap of compute, memory
 /// and network.
 fn roofline(config: &Config, ranks: usize, request: &PlanRequest) -> f64 {
-    let (gpu, layers, ranks) = (request.gpu, config.layers.len() as f64, ranks as f64);
-    let [hidden, intermediate] = [config.hidden, config.intermediate].map(|width| width as f64);
-    let [queries, keys] = [config.heads, config.kv_heads].map(|heads| (heads * config.head_dim) as f64);
-    // each query and key take part in two products: scores, and the weighted sum of values
-    let attention: f64 = config.layers.iter().map(|layer| 4.0 * queries * request.work.keys(layer.window)).sum();
-    let computed = (config.matmul_flops_per_token() + attention) / ranks;
-    // gate, up and their product; queries and keys for the rotary embedding; and, after attention and after the MLP,
-    // the residual stream, its update and its norm
-    let moved = layers * NUMBER * ((3.0 * intermediate + 2.0 * (queries + keys)) / ranks + 8.0 * hidden);
-    // adapters read the input of each matmul, the queries' apart from that of keys and values, and change its output
-    let adapted = (3.0 * queries + 4.0 * keys + 5.0 * intermediate) / ranks + 7.0 * hidden;
-    let moved = if request.adapter_count > 0 { moved + layers * NUMBER * adapted } else { moved };
-    // two all-reduces in a layer, each a reduce-scatter and an all-gather
-    let sent = layers * NUMBER * 4.0 * hidden * (ranks - 1.0) / ranks;
-    1.0 / (computed / gpu.flops + moved / gpu.bandwidth + sent / gpu.link)
+    let gpu = request.gpu;
+    let layers = config.layers.len() as f64;
+    let ranks = ranks as f64;
+    let hidden = config.hidden as f64;
+    let intermediate = config.intermediate as f64;
+    let queries = (config.heads * config.head_dim) as f64;
+    let keys = (config.kv_heads * config.head_dim) as f64;
+
+    // Each query and key take part in two products: scores, and the weighted sum of values.
+    let attention_flops: f64 =
+        config.layers.iter().map(|layer| 4.0 * queries * request.work.mean_keys(layer.window)).sum();
+    let flops = (config.matmul_flops_per_token() + attention_flops) / ranks;
+
+    // A layer moves gate, up and their product, and queries and keys for the rotary embedding. After attention and
+    // after the MLP it also moves the residual stream, its update and its norm.
+    let mut memory_bytes = layers * BF16_BYTES * ((3.0 * intermediate + 2.0 * (queries + keys)) / ranks + 8.0 * hidden);
+    if request.adapter_count > 0 {
+        // Adapters read the input of each matmul, the queries' apart from that of keys and values, and change its
+        // output.
+        let adapter_values = (3.0 * queries + 4.0 * keys + 5.0 * intermediate) / ranks + 7.0 * hidden;
+        memory_bytes += layers * BF16_BYTES * adapter_values;
+    }
+
+    // A layer has two all-reduces, each a reduce-scatter and an all-gather.
+    let network_bytes = layers * BF16_BYTES * 4.0 * hidden * (ranks - 1.0) / ranks;
+
+    1.0 / (flops / gpu.flops + memory_bytes / gpu.bandwidth + network_bytes / gpu.link)
 }
 
 // === impl ConversationShape ===
@@ -140,22 +155,28 @@ impl ConversationShape {
         self.prompt_tokens + self.response_tokens
     }
 
+    /// Returns the tokens that are computed for a group.
+    fn computed_tokens(&self) -> usize {
+        self.prompt_tokens + self.group * self.response_tokens
+    }
+
     /// Returns the share of all tokens that is computed.
-    pub(super) fn computed(&self) -> f64 {
-        let computed = self.prompt_tokens + self.group * self.response_tokens;
-        computed as f64 / (self.group * self.tokens()) as f64
+    pub(super) fn computed_share(&self) -> f64 {
+        self.computed_tokens() as f64 / (self.group * self.tokens()) as f64
     }
 
     /// Returns the average number of keys that a computed token attends to, itself included, in a layer with this
     /// window.
-    fn keys(&self, window: Option<usize>) -> f64 {
-        let seen = |tokens: usize| {
+    fn mean_keys(&self, window: Option<usize>) -> f64 {
+        // The number of keys grows with the position until it reaches the window.
+        let total_keys = |tokens: usize| {
             let growing = window.unwrap_or(tokens).min(tokens);
             (growing * (growing + 1) / 2 + (tokens - growing) * growing) as f64
         };
-        let (prompt, all) = (seen(self.prompt_tokens), seen(self.tokens()));
-        let (group, computed) = (self.group as f64, self.prompt_tokens + self.group * self.response_tokens);
-        (prompt + group * (all - prompt)) / computed as f64
+
+        let prompt_keys = total_keys(self.prompt_tokens);
+        let response_keys = total_keys(self.tokens()) - prompt_keys;
+        (prompt_keys + self.group as f64 * response_keys) / self.computed_tokens() as f64
     }
 }
 
@@ -163,9 +184,14 @@ impl ConversationShape {
 
 impl Speed {
     /// Derives the speed from replicas that have computed this many tokens per second together.
-    pub(super) fn measured(config: &Config, request: &PlanRequest, computed: f64, on: DeploymentShape) -> Self {
-        let share = computed / (on.replicas as f64 * roofline(config, on.ranks, request));
-        Self { share, measured_with: Some(on.ranks) }
+    pub(super) fn measured(
+        config: &Config,
+        request: &PlanRequest,
+        token_rate: f64,
+        deployment: DeploymentShape,
+    ) -> Self {
+        let share = token_rate / (deployment.replicas as f64 * roofline(config, deployment.ranks, request));
+        Self { share, measured_with: Some(deployment.ranks) }
     }
 
     fn basis(&self, ranks: usize) -> Basis {
@@ -183,29 +209,33 @@ impl Layout {
     fn new(config: &Config, ranks: usize, request: &PlanRequest) -> Self {
         let PlanRequest { gpu, work, step_tokens, speed, .. } = request;
         let adapters = vec![AdapterRanks::Same(request.adapter_rank); request.adapter_count];
-        let memory = Footprint::new(config, ranks, Dtype::Bf16, *step_tokens, &adapters).total();
-        let memory = memory as f64 / (1u64 << 30) as f64;
-        let (tokens, replica) =
-            (work.tokens() as f64, speed.share * roofline(config, ranks, request) / work.computed());
+        let memory = Footprint::new(config, ranks, Dtype::Bf16, *step_tokens, &adapters).total() as f64 / GIB;
+
+        // Throughput and load are in tokens per second.
+        let tokens = work.tokens() as f64;
+        let replica_throughput = speed.share * roofline(config, ranks, request) / work.computed_share();
         let replicas = match (request.rate, request.gpus) {
-            (Some(rate), _) => (rate * tokens / (TARGET_UTILIZATION * replica)).ceil() as usize,
+            (Some(rate), _) => (rate * tokens / (TARGET_UTILIZATION * replica_throughput)).ceil() as usize,
             (None, Some(gpus)) => (gpus / ranks).max(1),
             (None, None) => 1,
         };
-        let (gpus, all) = (replicas * ranks, replicas as f64 * replica);
-        let asked_for = request.rate.map_or(all, |rate| rate * tokens);
-        let gpu_hours = gpus as f64 * 1e6 / asked_for / 3600.0;
-        let lacks = lacking_memory(memory, gpu)
-            .or_else(|| request.gpus.filter(|there| *there < gpus).map(|there| format!("GPUs: {}", gpus - there)));
+        let throughput = replicas as f64 * replica_throughput;
+        let load = request.rate.map_or(throughput, |rate| rate * tokens);
+
+        let gpus = replicas * ranks;
+        let gpu_hours = gpus as f64 * 1e6 / load / 3600.0;
+        let missing_gpus = request.gpus.filter(|available| *available < gpus).map(|available| gpus - available);
+        let lacks = missing_memory(memory, gpu).or_else(|| missing_gpus.map(|missing| format!("GPUs: {missing}")));
+
         Self {
             tensor_parallel: ranks,
             memory,
             replicas,
             gpus,
-            tokens_per_second: all,
-            conversations_per_second: all / tokens,
+            tokens_per_second: throughput,
+            conversations_per_second: throughput / tokens,
             speed: speed.basis(ranks),
-            busy: asked_for / all,
+            busy: load / throughput,
             gpu_hours_per_million_tokens: gpu_hours,
             price_per_million_tokens: request.price.map(|price| price * gpu_hours),
             lacks,
@@ -213,22 +243,23 @@ impl Layout {
     }
 
     /// Adds the memory of another model that the same shards serve.
-    pub(super) fn beside(self, (name, other): (&str, &Config), request: &PlanRequest) -> Self {
+    pub(super) fn with_other_model(self, name: &str, other: &Config, request: &PlanRequest) -> Self {
         let ranks = self.tensor_parallel;
         if other.check_world_size(ranks).is_err() {
             let lacks = self.lacks.or_else(|| Some(format!("{name} with {ranks} ranks")));
             return Self { lacks, ..self };
         }
+
         let bytes = Footprint::new(other, ranks, Dtype::Bf16, request.step_tokens, &[]).total();
-        let memory = self.memory + bytes as f64 / (1u64 << 30) as f64;
-        Self { memory, lacks: lacking_memory(memory, &request.gpu).or(self.lacks), ..self }
+        let memory = self.memory + bytes as f64 / GIB;
+        Self { memory, lacks: missing_memory(memory, &request.gpu).or(self.lacks), ..self }
     }
 }
 
 /// Returns the memory that a GPU lacks, if it has too little.
-fn lacking_memory(memory: f64, gpu: &Gpu) -> Option<String> {
-    let lacking = memory + CUDA_OVERHEAD - gpu.memory;
-    (lacking > 0.0).then(|| format!("{lacking:.1} GiB/GPU"))
+fn missing_memory(memory: f64, gpu: &Gpu) -> Option<String> {
+    let missing = memory + CUDA_OVERHEAD_GIB - gpu.memory;
+    (missing > 0.0).then(|| format!("{missing:.1} GiB/GPU"))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! `assay plan`: estimates the replicas and GPUs that a load needs, and the cost of a million tokens.
 //!
-//! [`capacity`] does the arithmetic; this module builds the question and prints the answer.
+//! [`capacity`] does the arithmetic; this module reads the flags and the benchmark, and prints the report.
 
 pub(crate) mod args;
 mod capacity;
@@ -8,6 +8,7 @@ mod gpus;
 mod models;
 mod report;
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
@@ -36,43 +37,52 @@ const MIN_ROOFLINE_SHARE: f64 = 0.01;
 
 /// Runs the command.
 pub(crate) fn run(args: &Plan) -> Result<ExitCode> {
-    let report = answer(args)?;
+    let report = build_report(args)?;
     let text = if args.json { serde_json::to_string_pretty(&report)? + "\n" } else { report.text() };
     screen::print(&text)?;
-    Ok(ExitCode::from(if report.has_choice() { 0 } else { crate::SOME_FAILED }))
+    Ok(ExitCode::from(if report.has_possible_layout() { 0 } else { crate::SOME_FAILED }))
 }
 
-fn answer(args: &Plan) -> Result<PlanReport> {
+fn build_report(args: &Plan) -> Result<PlanReport> {
     let (model, config) = models::find(&args.model)?;
     Compute::new(Device::Cuda(0), None, usize::MAX)?.check(&config)?;
+
     let mut request = args.request();
-    let (longest, limit, step) = (request.work.tokens(), config.max_positions, request.step_tokens);
+    let longest = request.work.tokens();
+    let limit = config.max_positions;
+    let step = request.step_tokens;
     ensure!(longest <= limit, "conversations of {longest} tokens exceed the limit of {model}, which is {limit}");
     ensure!(
         longest <= step,
         "conversations of {longest} tokens do not fit in a step: pass --max-batch-tokens {longest}"
     );
+
     if let Some(path) = &args.bench {
-        let measured = || {
-            let text = std::fs::read_to_string(path)?;
-            let bench: BenchFigures =
-                serde_json::from_str(&text).context("not a file written by `assay bench --json`")?;
+        let measure = || {
+            let bench = BenchFigures::read(path)?;
             bench.check(args.bench_model.as_deref().unwrap_or(&model), request.gpu.name)?;
             bench.speed(&config, &request, args.bench_on)
         };
-        request.speed = measured().with_context(|| path.display().to_string())?;
+        request.speed = measure().with_context(|| path.display().to_string())?;
     }
+
     let mut layouts = layouts(&config, &request);
     for other in &args.beside {
         let (name, other) = models::find(other)?;
-        layouts = layouts.into_iter().map(|layout| layout.beside((&name, &other), &request)).collect();
+        layouts = layouts.into_iter().map(|layout| layout.with_other_model(&name, &other, &request)).collect();
     }
-    Ok(PlanReport::new((model, args.beside.clone()), &config, request, layouts))
+
+    Ok(PlanReport::new(model, args.beside.clone(), &config, request, layouts))
 }
 
 // === impl BenchFigures ===
 
 impl BenchFigures {
+    fn read(path: &Path) -> Result<Self> {
+        let text = std::fs::read_to_string(path)?;
+        serde_json::from_str(&text).context("not a file written by `assay bench --json`")
+    }
+
     /// Refuses measurements of another model or another GPU.
     fn check(&self, model: &str, gpu: &str) -> Result<()> {
         let name = |model: &str| model.rsplit('/').next().unwrap_or_default().to_owned();
@@ -84,6 +94,7 @@ impl BenchFigures {
             ),
             None => tracing::warn!("the benchmark does not name its model: assuming {model}"),
         }
+
         match &self.gpu {
             Some(measured) => ensure!(measured == gpu, "it was measured on {measured}, but --gpu is {gpu}"),
             None => tracing::warn!(
@@ -94,13 +105,14 @@ impl BenchFigures {
     }
 
     /// Returns the speed of the measured deployment.
-    fn speed(&self, config: &Config, request: &PlanRequest, on: DeploymentShape) -> Result<Speed> {
-        config.check_world_size(on.ranks)?;
-        let speed = Speed::measured(config, request, self.computed_tokens_per_second, on);
-        // files that name the GPU are trusted to be of a full load
-        let least = if self.gpu.is_some() { f64::MIN_POSITIVE } else { MIN_ROOFLINE_SHARE };
+    fn speed(&self, config: &Config, request: &PlanRequest, deployment: DeploymentShape) -> Result<Speed> {
+        config.check_world_size(deployment.ranks)?;
+        let speed = Speed::measured(config, request, self.computed_tokens_per_second, deployment);
+
+        // Files that name the GPU are trusted to be of a full load.
+        let min_share = if self.gpu.is_some() { f64::MIN_POSITIVE } else { MIN_ROOFLINE_SHARE };
         ensure!(
-            (least..=1.0).contains(&speed.share),
+            (min_share..=1.0).contains(&speed.share),
             "{:.0} computed tokens/s are {:.2} % of what {} can do: check that --gpu and --bench-on match the \
              benchmark, and that it ran at full load",
             self.computed_tokens_per_second,

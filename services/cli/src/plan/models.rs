@@ -7,20 +7,20 @@ use architecture::Config;
 use serde_json::json;
 
 /// A model that can be planned for without its files.
-struct Known {
+struct KnownModel {
     name: &'static str,
     /// Prefix of its class name in transformers.
     architecture: &'static str,
-    /// hidden, intermediate, layers, heads, key/value heads, width of a head, vocabulary, positions
+    /// Hidden size, intermediate size, layers, heads, key/value heads, width of a head, vocabulary and positions.
     sizes: [usize; 8],
 }
 
-const fn known(name: &'static str, architecture: &'static str, sizes: [usize; 8]) -> Known {
-    Known { name, architecture, sizes }
+const fn known(name: &'static str, architecture: &'static str, sizes: [usize; 8]) -> KnownModel {
+    KnownModel { name, architecture, sizes }
 }
 
 /// The models, with the figures of their config.json on the hub.
-const KNOWN: [Known; 9] = [
+const KNOWN_MODELS: [KnownModel; 9] = [
     known("Skywork-Reward-Gemma-2-27B-v0.2", "Gemma2", [4608, 36_864, 46, 32, 16, 128, 256_000, 8192]),
     known("Skywork-Reward-Llama-3.1-8B-v0.2", "Llama", [4096, 14_336, 32, 32, 8, 128, 128_256, 131_072]),
     known("Skywork-Reward-V2-Llama-3.1-8B", "Llama", [4096, 14_336, 32, 32, 8, 128, 128_256, 131_072]),
@@ -40,16 +40,17 @@ pub(super) fn find(model: &str) -> Result<(String, Config)> {
         let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         return Ok((name.to_owned(), Config::parse(&file, &text)?));
     }
-    let Some(known) = KNOWN.iter().find(|known| known.name == name) else {
-        let names = KNOWN.map(|known| known.name).join(", ");
+
+    let Some(known) = KNOWN_MODELS.iter().find(|known| known.name == name) else {
+        let names = KNOWN_MODELS.map(|known| known.name).join(", ");
         bail!("{} does not exist, and the name is not one of the built-in models: {names}", file.display());
     };
     Ok((name.to_owned(), known.config()?))
 }
 
-// === impl Known ===
+// === impl KnownModel ===
 
-impl Known {
+impl KnownModel {
     fn config(&self) -> Result<Config> {
         let [hidden, intermediate, layers, heads, kv_heads, head_dim, vocab, positions] = self.sizes;
         let text = json!({

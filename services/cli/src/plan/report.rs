@@ -3,7 +3,7 @@
 use architecture::Config;
 use serde::Serialize;
 
-use super::capacity::{Basis, CUDA_OVERHEAD, ConversationShape, Layout, PlanRequest, best};
+use super::capacity::{Basis, CUDA_OVERHEAD_GIB, ConversationShape, Layout, PlanRequest, cheapest};
 use crate::screen::{shown, table};
 
 /// The layouts for a load.
@@ -24,24 +24,28 @@ pub(super) struct PlanReport {
 
 impl PlanReport {
     pub(super) fn new(
-        (model, beside): (String, Vec<String>),
+        model: String,
+        beside: Vec<String>,
         config: &Config,
         request: PlanRequest,
         layouts: Vec<Layout>,
     ) -> Self {
-        let best = best(&layouts).cloned();
+        let best = cheapest(&layouts).cloned();
         Self { model, beside, parameters: config.parameters(), request, layouts, best }
     }
 
     /// True if any layout is possible.
-    pub(super) fn has_choice(&self) -> bool {
+    pub(super) fn has_possible_layout(&self) -> bool {
         self.best.is_some()
     }
 
     /// Formats the report as text.
     pub(super) fn text(&self) -> String {
         let Self { model, beside, parameters, request, best, .. } = self;
-        let (billions, gpu, work) = (*parameters as f64 / 1e9, request.gpu.name, described(&request.work));
+        let billions = *parameters as f64 / 1e9;
+        let gpu = request.gpu.name;
+        let work = describe_work(&request.work);
+
         let choice = match best {
             Some(Layout { replicas, tensor_parallel, .. }) => {
                 format!("cheapest: --tensor-parallel {tensor_parallel}, replicas: {replicas}")
@@ -53,6 +57,7 @@ impl PlanReport {
             count => format!(", with {count} adapters of rank {}", request.adapter_rank),
         };
         let others = if beside.is_empty() { String::new() } else { format!(", beside {}", beside.join(", ")) };
+
         format!(
             "{model}, {billions:.1} billion parameters, in bf16 on {gpu}{adapters}{others}\n{work}, in steps of {}\n\n{}\n\
              {choice}\n\n{}",
@@ -78,7 +83,7 @@ impl PlanReport {
                 format!("{:.1}", layout.conversations_per_second),
                 format!("{:.0}%", layout.busy * 100.0),
                 format!("{cost:.4}"),
-                layout.speed.word().to_owned(),
+                layout.speed.label().to_owned(),
                 layout.lacks.clone().unwrap_or_default(),
             ]);
         }
@@ -87,7 +92,8 @@ impl PlanReport {
 
     /// Explains the source of each number.
     fn sources(&self) -> String {
-        let (memory, share) = (self.request.gpu.memory, self.request.speed.share * 100.0);
+        let memory = self.request.gpu.memory;
+        let share = self.request.speed.share * 100.0;
         let speed = match self.request.speed.measured_with {
             Some(ranks) => {
                 format!(
@@ -97,26 +103,28 @@ impl PlanReport {
             }
             None => format!("estimated, {share:.0}% of what the datasheet allows; pass --bench to use a measurement"),
         };
+
         format!(
             "GIB/GPU   as a shard allocates it; a GPU has {memory}, of which CUDA takes up to \
-             {CUDA_OVERHEAD}\nTOKENS/S  {speed}\n"
+             {CUDA_OVERHEAD_GIB}\nTOKENS/S  {speed}\n"
         )
     }
 }
 
-fn described(work: &ConversationShape) -> String {
+fn describe_work(work: &ConversationShape) -> String {
     let ConversationShape { prompt_tokens, response_tokens, group } = work;
     if *group == 1 {
         return format!("conversations of {prompt_tokens} + {response_tokens} tokens");
     }
+
     let groups = format!("{group} responses of {response_tokens} tokens to a prompt of {prompt_tokens}");
-    format!("{groups}, {:.0}% of all tokens computed", work.computed() * 100.0)
+    format!("{groups}, {:.0}% of all tokens computed", work.computed_share() * 100.0)
 }
 
 // === impl Basis ===
 
 impl Basis {
-    fn word(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Self::Measured => "measured",
             Self::Scaled => "scaled",

@@ -13,9 +13,10 @@ fn the_documented_example_matches_the_output() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/plan.md");
     let page = std::fs::read_to_string(page).unwrap();
     let call = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap().replace('\\', "");
+
     let Command::Plan(args) = Args::try_parse_from(call.split_whitespace()).unwrap().command else { unreachable!() };
-    let said = answer(&args).unwrap().text();
-    assert!(page.contains(&said), "{said}");
+    let output = build_report(&args).unwrap().text();
+    assert!(page.contains(&output), "{output}");
 }
 
 /// Returns the report for an 8B model on H100s with these benchmark results.
@@ -24,22 +25,25 @@ fn with_bench(figures: &serde_json::Value, flags: &[&str]) -> Result<PlanReport,
     std::fs::write(file.path(), figures.to_string()).unwrap();
     let call = ["assay", "plan", "--model", "Skywork-Reward-V2-Llama-3.1-8B", "--gpu", "h100", "--bench"];
     let call = [&call[..], &[file.path().to_str().unwrap()], flags].concat();
+
     let Command::Plan(args) = Args::try_parse_from(call).unwrap().command else { unreachable!() };
-    answer(&args).map_err(|error| format!("{error:#}"))
+    build_report(&args).map_err(|error| format!("{error:#}"))
 }
 
 #[test]
 fn benchmarks_of_another_model_or_gpu_or_with_implausible_speed_are_refused() {
     let speed = |tokens: f64| json!({ "computed_tokens_per_second": tokens });
-    let of = |model: &str, gpu: &str| json!({ "computed_tokens_per_second": 2e4, "model": model, "gpu": gpu });
-    let own = "Skywork/Skywork-Reward-V2-Llama-3.1-8B";
-    assert!(with_bench(&of(own, "h100"), &[]).is_ok());
-    assert!(with_bench(&of("reward", "h100"), &["--bench-model", "reward"]).is_ok());
-    // files of older versions name neither model nor GPU
+    let figures = |model: &str, gpu: &str| json!({ "computed_tokens_per_second": 2e4, "model": model, "gpu": gpu });
+    let model = "Skywork/Skywork-Reward-V2-Llama-3.1-8B";
+
+    assert!(with_bench(&figures(model, "h100"), &[]).is_ok());
+    assert!(with_bench(&figures("reward", "h100"), &["--bench-model", "reward"]).is_ok());
+    // Files of older versions name neither model nor GPU.
     assert!(with_bench(&speed(2e4), &[]).is_ok());
+
     for (figures, problem) in [
-        (of("gemma2-v4", "h100"), "measured with gemma2-v4"),
-        (of(own, "h200"), "measured on h200, but --gpu is h100"),
+        (figures("gemma2-v4", "h100"), "measured with gemma2-v4"),
+        (figures(model, "h200"), "measured on h200, but --gpu is h100"),
         (speed(30.0), "that it ran at full load"),
         (speed(1e9), "check that --gpu and --bench-on"),
     ] {

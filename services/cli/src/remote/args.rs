@@ -82,7 +82,7 @@ pub(crate) struct Bench {
 
     /// Tokens in a conversation: a number, or a range to draw from, such as 64..512
     #[arg(long, value_name = "N|FROM..TO", default_value = "300")]
-    pub(crate) tokens: Tokens,
+    pub(crate) tokens: TokenRange,
 
     /// Size of the vocabulary: token ids are drawn from 0 up to N - 1
     #[arg(long, value_name = "N", default_value = "500", value_parser = clap::value_parser!(u32).range(1..), conflicts_with = "as_text")]
@@ -134,21 +134,22 @@ pub(crate) struct Bench {
 
 /// The range of tokens in a conversation, both ends included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Tokens {
-    pub(crate) least: usize,
-    pub(crate) most: usize,
+pub(crate) struct TokenRange {
+    pub(crate) min: usize,
+    pub(crate) max: usize,
 }
 
-// === impl Tokens ===
+// === impl TokenRange ===
 
-impl FromStr for Tokens {
+impl FromStr for TokenRange {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (least, most) = text.split_once("..").unwrap_or((text, text));
-        let number = |text: &str| text.parse::<usize>().ok().filter(|number| (1..=1 << 20).contains(number));
-        match (number(least), number(most)) {
-            (Some(least), Some(most)) if least <= most => Ok(Self { least, most }),
+        let (min, max) = text.split_once("..").unwrap_or((text, text));
+        let parse = |text: &str| text.parse::<usize>().ok().filter(|number| (1..=1 << 20).contains(number));
+
+        match (parse(min), parse(max)) {
+            (Some(min), Some(max)) if min <= max => Ok(Self { min, max }),
             _ => Err("expected a number from 1 to 1048576, or two of them as in 64..512".to_owned()),
         }
     }

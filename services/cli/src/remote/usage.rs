@@ -12,72 +12,76 @@ use crate::connection;
 use crate::screen::{self, shown, table};
 
 /// Usage by tenant and model.
-type Sums = BTreeMap<(String, String), Usage>;
+type UsageTotals = BTreeMap<(String, String), Usage>;
 
 const HEADER: [&str; 6] = ["TENANT", "MODEL", "SCORES", "FAILED", "TOKENS", "COMPUTED"];
 
 /// Runs the command.
 pub(crate) fn run(args: &args::Usage) -> Result<ExitCode> {
     let mut endpoints = Endpoints::new(args.gateways.endpoints()?)?;
-    let (sums, failed) = connection::runtime()?.block_on(read(&mut endpoints));
-    if failed.len() == endpoints.count() {
-        bail!("{}", failed.join("; "));
+    let (totals, failures) = connection::runtime()?.block_on(read_usage(&mut endpoints));
+    if failures.len() == endpoints.count() {
+        bail!("{}", failures.join("; "));
     }
-    failed.iter().for_each(|why| tracing::warn!("not counted: {why}"));
-    let text = if args.csv { as_csv(&sums) } else { as_table(&sums) };
+    for error in &failures {
+        tracing::warn!("not counted: {error}");
+    }
+
+    let text = if args.csv { to_csv(&totals) } else { to_table(&totals) };
     screen::print(&text)?;
-    Ok(ExitCode::from(if failed.is_empty() { 0 } else { crate::SOME_FAILED }))
+    Ok(ExitCode::from(if failures.is_empty() { 0 } else { crate::SOME_FAILED }))
 }
 
 /// Reads the status of every gateway. Returns the sums, and the errors of gateways that could not be reached.
-async fn read(endpoints: &mut Endpoints) -> (Sums, Vec<String>) {
-    let (mut sums, mut failed) = (Sums::new(), Vec::new());
+async fn read_usage(endpoints: &mut Endpoints) -> (UsageTotals, Vec<String>) {
+    let mut totals = UsageTotals::new();
+    let mut failures = Vec::new();
     for _ in 0..endpoints.count() {
-        let asked = match endpoints.dial().await {
+        let response = match endpoints.dial().await {
             Ok(gateway) => gateway.status().await.map_err(|status| (gateway.name, status)),
-            Err(failed) => Err(failed),
+            Err(failure) => Err(failure),
         };
-        match asked {
-            Ok(said) => said.usage.into_iter().for_each(|usage| add(&mut sums, usage)),
-            Err((name, status)) => failed.push(format!("{name}: {}", status_text(&status))),
+        match response {
+            Ok(response) => response.usage.into_iter().for_each(|usage| add(&mut totals, usage)),
+            Err((name, status)) => failures.push(format!("{name}: {}", status_text(&status))),
         }
     }
-    (sums, failed)
+    (totals, failures)
 }
 
-fn add(sums: &mut Sums, usage: Usage) {
-    let sum = sums.entry((usage.tenant.clone(), usage.model.clone())).or_default();
-    sum.scores += usage.scores;
-    sum.failed += usage.failed;
-    sum.tokens += usage.tokens;
-    sum.computed_tokens += usage.computed_tokens;
+fn add(totals: &mut UsageTotals, usage: Usage) {
+    let total = totals.entry((usage.tenant.clone(), usage.model.clone())).or_default();
+    total.scores += usage.scores;
+    total.failed += usage.failed;
+    total.tokens += usage.tokens;
+    total.computed_tokens += usage.computed_tokens;
 }
 
-fn rows(sums: &Sums) -> impl Iterator<Item = [String; 6]> {
-    sums.iter().map(|((tenant, model), Usage { scores, failed, tokens, computed_tokens, .. })| {
+fn rows(totals: &UsageTotals) -> impl Iterator<Item = [String; 6]> {
+    totals.iter().map(|((tenant, model), Usage { scores, failed, tokens, computed_tokens, .. })| {
         let numbers = [scores, failed, tokens, computed_tokens].map(u64::to_string);
         let [scores, failed, tokens, computed] = numbers;
         [tenant.clone(), model.clone(), scores, failed, tokens, computed]
     })
 }
 
-fn as_table(sums: &Sums) -> String {
+fn to_table(totals: &UsageTotals) -> String {
     let mut table = table(&HEADER, &[2, 3, 4, 5]);
-    for row in rows(sums) {
+    for row in rows(totals) {
         table.add_row(row);
     }
     shown(&table)
 }
 
 /// Formats the usage as CSV (RFC 4180).
-fn as_csv(sums: &Sums) -> String {
-    let quoted = |field: &String| match field.contains([',', '"', '\n']) {
-        true => format!("\"{}\"", field.replace('"', "\"\"")),
-        false => field.clone(),
+fn to_csv(totals: &UsageTotals) -> String {
+    let quote = |field: &String| {
+        if field.contains([',', '"', '\n']) { format!("\"{}\"", field.replace('"', "\"\"")) } else { field.clone() }
     };
-    let line = |row: [String; 6]| row.iter().map(quoted).collect::<Vec<_>>().join(",") + "\n";
+    let line = |row: [String; 6]| row.iter().map(quote).collect::<Vec<_>>().join(",") + "\n";
+
     let header = HEADER.map(str::to_lowercase);
-    std::iter::once(header).chain(rows(sums)).map(line).collect()
+    std::iter::once(header).chain(rows(totals)).map(line).collect()
 }
 
 #[cfg(test)]
@@ -86,14 +90,22 @@ mod tests {
 
     #[test]
     fn usage_is_summed_by_tenant_and_model() {
-        let usage = |tenant: &str, scores, tokens| {
-            let (tenant, model) = (tenant.to_owned(), "m".to_owned());
-            Usage { tenant, model, scores, tokens, computed_tokens: 1, failed: 2, ..Usage::default() }
+        let usage = |tenant: &str, scores, tokens| Usage {
+            tenant: tenant.to_owned(),
+            model: "m".to_owned(),
+            scores,
+            tokens,
+            computed_tokens: 1,
+            failed: 2,
+            ..Usage::default()
         };
-        let mut sums = Sums::new();
-        [usage("b,\"c\"", 1, 10), usage("a", 2, 20), usage("a", 3, 30)].into_iter().for_each(|it| add(&mut sums, it));
+        let mut totals = UsageTotals::new();
+        for usage in [usage("b,\"c\"", 1, 10), usage("a", 2, 20), usage("a", 3, 30)] {
+            add(&mut totals, usage);
+        }
+
         let expected = "tenant,model,scores,failed,tokens,computed\na,m,5,4,50,2\n\"b,\"\"c\"\"\",m,1,2,10,1\n";
-        assert_eq!(as_csv(&sums), expected);
-        assert_eq!(as_table(&sums).lines().count(), 3);
+        assert_eq!(to_csv(&totals), expected);
+        assert_eq!(to_table(&totals).lines().count(), 3);
     }
 }

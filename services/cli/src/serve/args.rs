@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use clap::{Subcommand, ValueEnum};
 
 use crate::args::{ComputeArgs, HubArgs};
-use crate::settings::{Flags, GatewaySettings, OutputKind, STEP_TOKENS, ServedSettings, ShardSettings, parse_threads};
+use crate::settings::{
+    DEFAULT_STEP_TOKENS, Flags, GatewaySettings, OutputKind, ServedSettings, ShardSettings, parse_threads,
+};
 
 /// Start a gateway and replicas of one model in a single process
 ///
@@ -47,7 +49,7 @@ pub(crate) struct Up {
     pub(crate) output_kind: OutputKind,
 
     /// Maximum number of tokens in one forward pass; also the default of --max-length
-    #[arg(long, default_value_t = STEP_TOKENS, value_name = "N")]
+    #[arg(long, default_value_t = DEFAULT_STEP_TOKENS, value_name = "N")]
     pub(crate) max_batch_tokens: NonZeroUsize,
 
     /// Address for clients and for the status page [default: that of --config, or 127.0.0.1:7600]

@@ -20,8 +20,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::config::run as config;
-pub(crate) use self::gateway::{run as gateway, settings as gateway_settings};
-pub(crate) use self::shard::{run as shard, settings as shard_settings};
+pub(crate) use self::gateway::{load_settings as gateway_settings, run as gateway};
+pub(crate) use self::shard::{load_settings as shard_settings, run as shard};
 pub(crate) use self::up::run as up;
 use crate::SOME_FAILED;
 use crate::settings::GatewaySettings;
@@ -41,6 +41,7 @@ impl ServiceProcess {
         let ansi = std::io::stderr().is_terminal();
         let guard = telemetry::init(telemetry, service, ansi)?;
         let metrics = Metrics::install(&[::gateway::METRICS, ::shard::METRICS].concat())?;
+
         let shutdown = Shutdown::on_signals().context("cannot watch for signals")?;
         descriptors::raise();
         Ok(Self { shutdown, metrics, _telemetry: guard })
@@ -51,7 +52,8 @@ impl ServiceProcess {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
         let outcome = runtime.block_on(serve(&self));
-        // do not wait for a thread that loads weights
+
+        // A thread may still be loading weights, and must not delay the exit.
         runtime.shutdown_background();
         outcome.map(|ended| match ended {
             Ended::Finished => ExitCode::SUCCESS,
@@ -60,36 +62,46 @@ impl ServiceProcess {
     }
 
     /// Opens the admin port, unless it is disabled. It stays open while accepted requests are finished.
-    async fn http(&self, address: &str, health: &Health, others: Router) -> Result<Option<JoinHandle<()>>> {
+    async fn open_admin_port(
+        &self,
+        address: &str,
+        health: &Health,
+        extra_routes: Router,
+    ) -> Result<Option<JoinHandle<()>>> {
         if address.is_empty() || address == "none" {
             return Ok(None);
         }
+
         let network = Network::tcp(None, None);
         let listener = network
             .listen(address)
             .await
             .with_context(|| format!("cannot listen on {address} for health and metrics (--http)"))?;
         tracing::info!(address = listener.address(), "http");
-        let routes = http::admin(self.metrics.clone(), health.clone()).merge(others);
-        let served = network.server(ConnectionLimits::default()).serve(listener, routes, CancellationToken::new());
-        Ok(Some(tokio::spawn(served)))
+
+        let routes = http::admin(self.metrics.clone(), health.clone()).merge(extra_routes);
+        let server = network.server(ConnectionLimits::default()).serve(listener, routes, CancellationToken::new());
+        Ok(Some(tokio::spawn(server)))
     }
 }
 
 /// Logs the ports and services that are unprotected.
-fn warn_of(exposures: impl IntoIterator<Item = String>) {
-    exposures.into_iter().for_each(|exposure| tracing::warn!("{exposure}"));
+fn warn_of_exposures(exposures: impl IntoIterator<Item = String>) {
+    for exposure in exposures {
+        tracing::warn!("{exposure}");
+    }
 }
 
 /// Uses the key file of a flag instead of the keys in the settings.
-fn set_keys(settings: &mut GatewaySettings, file: Option<&PathBuf>) {
+fn apply_keys_flag(settings: &mut GatewaySettings, file: Option<&PathBuf>) {
     if let Some(file) = file {
-        (settings.keys.file, settings.keys.registry) = (Some(file.clone()), false);
+        settings.keys.file = Some(file.clone());
+        settings.keys.registry = false;
     }
 }
 
 /// Replaces a setting if the flag is set.
-fn set<T>(setting: &mut T, flag: Option<T>) {
+fn apply_flag<T>(setting: &mut T, flag: Option<T>) {
     if let Some(flag) = flag {
         *setting = flag;
     }

@@ -17,58 +17,69 @@ use crate::settings::{Settings as _, ShardSettings};
 
 /// Runs the command.
 pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
-    let settings = settings(args, log)?;
+    let settings = load_settings(args, log)?;
     let process = ServiceProcess::start("assay-shard", &settings.telemetry)?;
+
     process.run(async |process| {
         let hub = args.hub.options();
-        let models = settings.each().iter().map(|model| model.open(&hub)).collect::<Result<Vec<_>>>()?;
+        let models = settings.per_model().iter().map(|model| model.open(&hub)).collect::<Result<Vec<_>>>()?;
         memory::plan(models.iter().map(|(options, _)| options))?;
+
         let network = settings.tls.network()?;
-        super::warn_of(settings.registry.exposure().into_iter().chain(settings.exposure()));
-        let registry = settings.registry.registry().await?;
+        super::warn_of_exposures(settings.registry.exposure().into_iter().chain(settings.exposure()));
+        let registry = settings.registry.connect().await?;
+
         let listener = network.listen(&settings.listen).await;
         let listener = listener.with_context(|| format!("cannot listen on {}", settings.listen))?;
         tracing::info!(address = listener.address(), replica = settings.replica, "the worker loads its model");
         if settings.tls.server.is_some() && settings.ranks().len() < settings.tensor_parallel.get() {
             tracing::warn!("tls does not protect the all-reduce between workers: keep them on a private network");
         }
+
         let health = Health::new().await;
-        process.http(&settings.http, &health, Router::new()).await?;
+        process.open_admin_port(&settings.http, &health, Router::new()).await?;
+
         let hosts = Host::of_models(models, &registry, &network);
-        let watching = hosts.first().map(|host| tokio::spawn(watch(host.states(), health.clone())));
+        let tracker = hosts.first().map(|host| tokio::spawn(track_readiness(host.states(), health.clone())));
         let served = Host::run(hosts, listener, Routes::new(health.service()), process.shutdown.token()).await;
-        watching.iter().for_each(JoinHandle::abort);
+        tracker.iter().for_each(JoinHandle::abort);
         Ok(served?)
     })
 }
 
 /// Merges the settings file and the flags, which take precedence.
-pub(crate) fn settings(args: &args::Shard, log: Option<&str>) -> Result<ShardSettings> {
-    let mut settings = args.settings.over(args.config.as_deref())?;
-    super::set(&mut settings.telemetry.log, log.map(str::to_owned));
+pub(crate) fn load_settings(args: &args::Shard, log: Option<&str>) -> Result<ShardSettings> {
+    let mut settings = args.settings.apply_to(args.config.as_deref())?;
+    super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
     settings.check()?;
-    let settings = settings.placed(&std::env::vars().collect())?;
+
+    // The position of a pod sets the ranks, so they are checked again.
+    let settings = settings.with_pod_position(&std::env::vars().collect())?;
     settings.check()?;
     Ok(settings)
 }
 
 /// Updates the readiness: true while a version of each model takes part in an epoch.
-async fn watch(mut states: watch::Receiver<VersionStates>, health: Health) {
+async fn track_readiness(mut states: watch::Receiver<VersionStates>, health: Health) {
     loop {
-        let states_now = states.borrow_and_update().clone();
-        let is = |state| states_now.values().any(|other| *other == state);
-        let serves = |model| states_now.iter().any(|((of, _), state)| of == model && *state == RankState::Serving);
-        if !states_now.is_empty() && states_now.keys().all(|(model, _)| serves(model)) {
+        let current = states.borrow_and_update().clone();
+        let any_is = |state| current.values().any(|other| *other == state);
+        let serves = |model| {
+            current.iter().any(|((other_model, _), state)| other_model == model && *state == RankState::Serving)
+        };
+
+        if !current.is_empty() && current.keys().all(|(model, _)| serves(model)) {
             health.set_ready(true).await;
-        } else if is(RankState::Draining) {
+        } else if any_is(RankState::Draining) {
             health.set_unready("draining").await;
-        } else if is(RankState::Ready) {
+        } else if any_is(RankState::Ready) {
             health.set_unready("waiting for the other ranks").await;
-        } else if is(RankState::Loading) {
+        } else if any_is(RankState::Loading) {
             health.set_unready("loading the weights").await;
         } else {
             health.set_unready("no weights are loaded").await;
         }
+
         if states.changed().await.is_err() {
             return;
         }

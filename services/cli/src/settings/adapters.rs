@@ -18,10 +18,10 @@ impl FromStr for Adapters {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let mut adapters = BTreeMap::new();
-        for one in text.split(',') {
-            let named = one.split_once('=').filter(|(name, origin)| !name.is_empty() && !origin.is_empty());
-            let (name, origin) = named.ok_or_else(|| format!("{one:?} is not of the form name=folder"))?;
-            if adapters.insert(name.to_owned(), origin.to_owned()).is_some() {
+        for entry in text.split(',') {
+            let named = entry.split_once('=').filter(|(name, source)| !name.is_empty() && !source.is_empty());
+            let (name, source) = named.ok_or_else(|| format!("{entry:?} is not of the form name=folder"))?;
+            if adapters.insert(name.to_owned(), source.to_owned()).is_some() {
                 return Err(format!("there are two adapters called {name:?}"));
             }
         }
@@ -31,8 +31,12 @@ impl FromStr for Adapters {
 
 /// Returns the adapters of the settings `adapter` and `adapters`.
 pub(crate) fn adapter_specs(merged: Option<&String>, named: Option<&Adapters>) -> Vec<AdapterSpec> {
-    let merged = merged.map(|source| (source, AdapterMode::Merged));
-    let named = named.into_iter().flat_map(|adapters| &adapters.0);
-    let named = named.map(|(name, source)| (source, AdapterMode::Named(name.clone())));
-    merged.into_iter().chain(named).map(|(source, mode)| AdapterSpec { source: source.clone(), mode }).collect()
+    let mut specs = Vec::new();
+    if let Some(source) = merged {
+        specs.push(AdapterSpec { source: source.clone(), mode: AdapterMode::Merged });
+    }
+    for (name, source) in named.into_iter().flat_map(|adapters| &adapters.0) {
+        specs.push(AdapterSpec { source: source.clone(), mode: AdapterMode::Named(name.clone()) });
+    }
+    specs
 }

@@ -8,6 +8,10 @@ use clap::ValueEnum;
 use model::{Compute, Device, Dtype};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+/// Maximum numbers of GPUs and of ranks. Larger numbers are typing errors.
+const MAX_GPUS: usize = 1024;
+const MAX_RANKS: usize = 65_536;
+
 /// The devices of ranks: `cpu`, `cuda`, `cuda:N` or `cuda:N,M,...`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum Devices {
@@ -33,16 +37,17 @@ pub(crate) enum DtypeName {
 
 impl Devices {
     /// Returns the device of each rank.
-    fn of_ranks(&self, ranks: usize) -> Result<Vec<Device>> {
-        ensure!(ranks <= MOST_RANKS, "cannot split a model over {ranks} ranks, expected at most {MOST_RANKS}");
+    fn per_rank(&self, ranks: usize) -> Result<Vec<Device>> {
+        ensure!(ranks <= MAX_RANKS, "cannot split a model over {ranks} ranks, expected at most {MAX_RANKS}");
+
         Ok(match self {
             Self::Cpu => vec![Device::Cpu; ranks],
             Self::CudaFrom(first) => (*first..first.saturating_add(ranks)).map(Device::Cuda).collect(),
             Self::Cuda(ordinals) => {
-                let named = ordinals.len();
+                let count = ordinals.len();
                 ensure!(
-                    named == ranks,
-                    "device {self} names {named} GPUs, but this process has {ranks} ranks: name one GPU per rank, or \
+                    count == ranks,
+                    "device {self} names {count} GPUs, but this process has {ranks} ranks: name one GPU per rank, or \
                      only the first"
                 );
                 ordinals.iter().copied().map(Device::Cuda).collect()
@@ -51,32 +56,30 @@ impl Devices {
     }
 
     /// Splits the devices among replicas with `ranks` ranks each, in order.
-    pub(crate) fn of_replicas(&self, replicas: usize, ranks: usize) -> Result<Vec<Self>> {
-        self.of_ranks(replicas.saturating_mul(ranks))?;
-        let of_replica = |number: usize| match self {
+    pub(crate) fn per_replica(&self, replicas: usize, ranks: usize) -> Result<Vec<Self>> {
+        // This checks the numbers, so that the slices below are in range.
+        self.per_rank(replicas.saturating_mul(ranks))?;
+
+        let replica_devices = |number: usize| match self {
             Self::Cpu => Self::Cpu,
             Self::CudaFrom(first) => Self::CudaFrom(first + number * ranks),
             Self::Cuda(ordinals) => Self::Cuda(ordinals[number * ranks..(number + 1) * ranks].to_vec()),
         };
-        Ok((0..replicas).map(of_replica).collect())
+        Ok((0..replicas).map(replica_devices).collect())
     }
 
     /// Returns the device and number format of each rank.
     pub(crate) fn computes(&self, dtype: Option<DtypeName>, ranks: usize, step_tokens: usize) -> Result<Vec<Compute>> {
         let compute = |device| Ok(Compute::new(device, dtype.map(Dtype::from), step_tokens)?);
-        self.of_ranks(ranks)?.into_iter().map(compute).collect()
+        self.per_rank(ranks)?.into_iter().map(compute).collect()
     }
 }
-
-/// Maximum number of GPUs. Larger numbers are typing errors, as for ranks below.
-const MOST_GPUS: usize = 1024;
-const MOST_RANKS: usize = 65_536;
 
 impl FromStr for Devices {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let ordinal = |text: &str| text.parse().ok().filter(|ordinal| *ordinal < MOST_GPUS);
+        let ordinal = |text: &str| text.parse().ok().filter(|ordinal| *ordinal < MAX_GPUS);
         let devices = match (text, text.strip_prefix("cuda:")) {
             ("cpu", _) => Some(Self::Cpu),
             ("cuda", _) => Some(Self::CudaFrom(0)),
@@ -86,6 +89,7 @@ impl FromStr for Devices {
             (_, Some(first)) => ordinal(first).map(Self::CudaFrom),
             _ => None,
         };
+
         devices.ok_or_else(|| format!("{text:?} is not a device, expected cpu, cuda, cuda:N or cuda:N,M,..."))
     }
 }
@@ -105,18 +109,18 @@ impl fmt::Display for Devices {
 }
 
 impl<'de> Deserialize<'de> for Devices {
-    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        String::deserialize(source)?.parse().map_err(serde::de::Error::custom)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
     }
 }
 
 impl Serialize for Devices {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 
-// === impl Dtype ===
+// === impl DtypeName ===
 
 impl From<DtypeName> for Dtype {
     fn from(name: DtypeName) -> Self {

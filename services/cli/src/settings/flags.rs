@@ -18,8 +18,8 @@ pub(crate) struct Flags<T> {
 // === impl Flags ===
 
 impl<T: Default + DeserializeOwned + FromArgMatches> Flags<T> {
-    /// Reads the file, or takes the defaults, and applies the flags.
-    pub(crate) fn over(&self, file: Option<&Path>) -> Result<T> {
+    /// Reads the settings file, or takes the defaults, and applies the flags.
+    pub(crate) fn apply_to(&self, file: Option<&Path>) -> Result<T> {
         let mut settings = file.map(runtime::config::load).transpose()?.unwrap_or_default();
         T::update_from_arg_matches(&mut settings, &self.matches)?;
         Ok(settings)

@@ -21,7 +21,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::model_name::default_name;
-use super::{Adapters, BosName, OutputKind, RegistrySettings, STEP_TOKENS, Settings, ShardModel, adapter_specs, ports};
+use super::{
+    Adapters, BosName, DEFAULT_STEP_TOKENS, OutputKind, RegistrySettings, Settings, ShardModel, adapter_specs, ports,
+};
 
 /// The timing of pings to clients. A busy client may need seconds to respond.
 const CLIENT_PINGS: Pings = Pings { interval: Duration::from_secs(10), timeout: Duration::from_secs(20) };
@@ -169,20 +171,22 @@ impl Settings for GatewaySettings {
         Self { models: vec![served], ..Self::default() }
     }
 
-    fn complete(&mut self) -> bool {
-        let lacks = self.models.is_empty();
-        if lacks {
+    fn fill_missing_model(&mut self) -> bool {
+        let is_missing = self.models.is_empty();
+        if is_missing {
             self.models = Self::example().models;
         }
-        lacks
+        is_missing
     }
 
     fn check(&self) -> Result<()> {
         ensure!(!self.models.is_empty(), "no model is served: give --model, or [[models]] in the file");
+
         let mut names = BTreeSet::new();
         for (number, served) in self.models.iter().enumerate() {
             ensure!(!served.model.is_empty(), "models[{number}]: model is missing");
             served.spec().readout.named_head()?;
+
             let adapters = served.adapters.iter().flat_map(|adapters| adapters.0.keys());
             for name in [&served.name()].into_iter().chain(&served.aliases).chain(adapters) {
                 ensure!(
@@ -191,6 +195,7 @@ impl Settings for GatewaySettings {
                 );
             }
         }
+
         self.limits.check()?;
         gateway::check_dialects(&self.dialects)?;
         self.keys.check()?;
@@ -198,8 +203,8 @@ impl Settings for GatewaySettings {
     }
 
     fn check_files(&self) -> Result<()> {
-        self.public()?;
-        self.inner()?;
+        self.client_network()?;
+        self.shard_network()?;
         self.keys.file.as_deref().map(runtime::config::load::<KeyFile>).transpose()?;
         self.registry.options().map(drop)
     }
@@ -207,13 +212,13 @@ impl Settings for GatewaySettings {
 
 impl GatewaySettings {
     /// Returns the network for connections from clients.
-    pub(crate) fn public(&self) -> Result<Network> {
+    pub(crate) fn client_network(&self) -> Result<Network> {
         let tls = self.tls.as_ref().map(ServerTls::load).transpose().context("tls")?;
         Ok(Network::tcp(tls, None).with_pings(CLIENT_PINGS))
     }
 
     /// Returns the network for connections to shards.
-    pub(crate) fn inner(&self) -> Result<Network> {
+    pub(crate) fn shard_network(&self) -> Result<Network> {
         let client = self.shards.client.as_ref().map(ClientTls::load).transpose().context("shards.client")?;
         Ok(Network::tcp(None, client))
     }
@@ -243,7 +248,7 @@ impl GatewaySettings {
 
 impl ServedSettings {
     fn open(&self, hub: &HubOptions) -> Result<ServedModel> {
-        let open = || engine::open(&self.spec(), hub, Purpose::Encode)?.serve(self.served(STEP_TOKENS.get()));
+        let open = || engine::open(&self.spec(), hub, Purpose::Encode)?.serve(self.served(DEFAULT_STEP_TOKENS.get()));
         open().with_context(|| self.model.clone())
     }
 
@@ -264,7 +269,7 @@ impl ServedSettings {
     }
 
     /// Returns the model as a shard serves it.
-    pub(crate) fn on_shards(&self, output_kind: OutputKind) -> ShardModel {
+    pub(crate) fn to_shard_model(&self, output_kind: OutputKind) -> ShardModel {
         ShardModel {
             model: self.model.clone(),
             adapter: self.adapter.clone(),
@@ -294,9 +299,15 @@ impl ServedSettings {
     /// is an alias too, because versions before 0.3 used that name.
     pub(super) fn aliases(&self, name: &str) -> Vec<String> {
         let mut aliases = self.aliases.clone();
-        let target = Path::new(&self.model).canonicalize().ok().filter(|_| self.name.is_none());
-        let target = target.as_deref().and_then(Path::file_name).map(|target| target.to_string_lossy().into_owned());
-        aliases.extend(target.filter(|target| target != name && !self.aliases.contains(target)));
+        if self.name.is_none()
+            && let Ok(target) = Path::new(&self.model).canonicalize()
+            && let Some(target_name) = target.file_name()
+        {
+            let target_name = target_name.to_string_lossy().into_owned();
+            if target_name != name && !aliases.contains(&target_name) {
+                aliases.push(target_name);
+            }
+        }
         aliases
     }
 }

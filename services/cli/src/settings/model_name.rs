@@ -6,7 +6,8 @@ use std::path::PathBuf;
 /// target.
 pub(super) fn default_name(model: &str) -> String {
     let path = std::path::absolute(model).unwrap_or_else(|_| PathBuf::from(model));
-    // a path that ends in `..` has no file name
+    // A path that ends in `..` has no file name.
     let path = if path.file_name().is_none() { path.canonicalize().unwrap_or(path) } else { path };
+
     path.file_name().map_or_else(|| model.to_owned(), |name| name.to_string_lossy().into_owned())
 }

@@ -7,48 +7,53 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail};
 use model::{Compute, Device};
 
-const BLOCKING: &str = "NCCL_COMM_BLOCKING";
+const BLOCKING_VARIABLE: &str = "NCCL_COMM_BLOCKING";
 
 /// Refuses blocking NCCL calls if the replica has several ranks on GPUs.
 pub(crate) fn check_nccl(computes: &[Compute], world_size: usize) -> Result<()> {
-    let joins = world_size > 1 && computes.iter().any(|compute| matches!(compute.device, Device::Cuda(_)));
+    let uses_nccl = world_size > 1 && computes.iter().any(|compute| matches!(compute.device, Device::Cuda(_)));
+    if !uses_nccl {
+        return Ok(());
+    }
+
     let variables =
         std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    match joins {
-        true => check(&variables.collect(), Path::new("/etc/nccl.conf")),
-        false => Ok(()),
-    }
+    check_not_blocking(&variables.collect(), Path::new("/etc/nccl.conf"))
 }
 
-fn check(variables: &HashMap<String, String>, of_machine: &Path) -> Result<()> {
-    let place = blocking(variables, of_machine);
-    let place = place.as_deref().unwrap_or_default();
-    ensure!(
-        place.is_empty(),
-        "{BLOCKING} is 1 in {place}: ranks on GPUs would wait forever for a failed rank; remove it, or set it to 0"
-    );
+fn check_not_blocking(variables: &HashMap<String, String>, system_file: &Path) -> Result<()> {
+    if let Some(source) = find_blocking_source(variables, system_file) {
+        bail!(
+            "{BLOCKING_VARIABLE} is 1 in {source}: ranks on GPUs would wait forever for a failed rank; remove it, or \
+             set it to 0"
+        );
+    }
     Ok(())
 }
 
 /// Returns the place that sets blocking calls. As in NCCL, the environment takes precedence over the user's file, and
-/// that over the machine's.
-fn blocking(variables: &HashMap<String, String>, of_machine: &Path) -> Option<String> {
-    let variable = |name: &str| variables.get(name).filter(|value| !value.is_empty());
-    if let Some(value) = variables.get(BLOCKING) {
+/// that over the system's.
+fn find_blocking_source(variables: &HashMap<String, String>, system_file: &Path) -> Option<String> {
+    if let Some(value) = variables.get(BLOCKING_VARIABLE) {
         return is_one(value).then(|| "the environment".to_owned());
     }
-    let of_user = variable("NCCL_CONF_FILE").map(PathBuf::from);
-    let of_user = of_user.or_else(|| variable("HOME").map(|home| Path::new(home).join(".nccl.conf")));
-    let files = of_user.into_iter().chain([of_machine.to_owned()]);
-    let mut said = files.filter_map(|file| {
-        let text = std::fs::read_to_string(&file).ok()?;
-        let value = text.lines().find_map(|line| line.strip_prefix(BLOCKING)?.strip_prefix('='))?;
-        Some((file, is_one(value)))
-    });
-    said.next().filter(|(_, is_one)| *is_one).map(|(file, _)| file.display().to_string())
+
+    let variable = |name: &str| variables.get(name).filter(|value| !value.is_empty());
+    let user_file = match variable("NCCL_CONF_FILE") {
+        Some(path) => Some(PathBuf::from(path)),
+        None => variable("HOME").map(|home| Path::new(home).join(".nccl.conf")),
+    };
+
+    for file in user_file.as_deref().into_iter().chain([system_file]) {
+        let Ok(text) = std::fs::read_to_string(file) else { continue };
+        if let Some(value) = text.lines().find_map(|line| line.strip_prefix(BLOCKING_VARIABLE)?.strip_prefix('=')) {
+            return is_one(value).then(|| file.display().to_string());
+        }
+    }
+    None
 }
 
 fn is_one(value: &str) -> bool {

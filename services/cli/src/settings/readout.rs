@@ -3,8 +3,20 @@
 use architecture::{Start, heads};
 use clap::ValueEnum;
 use clap::builder::{PossibleValue, PossibleValuesParser};
+use model::Output;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// The output of a model.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum OutputKind {
+    /// The output of the reward head
+    #[default]
+    Score,
+    /// The input of the reward head: the hidden state of the last token after the final norm
+    Features,
+}
 
 /// The rule for the BOS token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize, Serialize, JsonSchema)]
@@ -15,6 +27,19 @@ pub(crate) enum BosName {
     /// Those of the chat template or the text: none is added or removed
     AsWritten,
 }
+
+// === impl OutputKind ===
+
+impl From<OutputKind> for Output {
+    fn from(kind: OutputKind) -> Self {
+        match kind {
+            OutputKind::Score => Self::Score,
+            OutputKind::Features => Self::Features,
+        }
+    }
+}
+
+// === impl BosName ===
 
 impl From<BosName> for Start {
     fn from(name: BosName) -> Self {

@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use clap::Parser as _;
 use serde_json::Value;
@@ -33,6 +34,7 @@ fn settings_are_loaded_from_a_file() {
         "#,
     )
     .unwrap();
+
     assert_eq!(gateway.listen, "0.0.0.0:7000");
     assert_eq!((gateway.limits.message, gateway.limits.timeout), (4 << 20, Duration::from_secs(90)));
     assert_eq!(gateway.tenants.0["alice"].get(), 3);
@@ -47,11 +49,12 @@ fn settings_are_loaded_from_a_file() {
     let shard: ShardSettings =
         load("replica = \"a\"\n[[models]]\nmodel = \"x/27b\"\n[[models]]\nmodel = \"y\"\nname = \"x/8b\"").unwrap();
     shard.check().unwrap();
-    let first = ShardSettings { model: "z".to_owned(), ..shard.clone() }.each();
-    assert_eq!(first.iter().map(|model| &*model.replica).collect::<Vec<_>>(), ["a", "a:27b", "a:x=2f8b"]);
-    let each = shard.each();
-    let each: Vec<_> = each.iter().map(|model| (&*model.model, &*model.replica, model.name())).collect();
-    assert_eq!(each, [("x/27b", "a:27b", "27b".to_owned()), ("y", "a:x=2f8b", "x/8b".to_owned())]);
+
+    let with_main = ShardSettings { model: "z".to_owned(), ..shard.clone() }.per_model();
+    assert_eq!(with_main.iter().map(|model| &*model.replica).collect::<Vec<_>>(), ["a", "a:27b", "a:x=2f8b"]);
+    let models = shard.per_model();
+    let models: Vec<_> = models.iter().map(|model| (&*model.model, &*model.replica, model.name())).collect();
+    assert_eq!(models, [("x/27b", "a:27b", "27b".to_owned()), ("y", "a:x=2f8b", "x/8b".to_owned())]);
 }
 
 #[test]
@@ -60,22 +63,23 @@ fn the_default_model_name_is_that_of_the_symlink_and_not_its_target() {
     let release = folder.path().join("release-7");
     std::fs::create_dir_all(release.join("inner")).unwrap();
     std::os::unix::fs::symlink(&release, folder.path().join("reward")).unwrap();
-    let named = |given: &str| model_name::default_name(&folder.path().join(given).display().to_string());
-    for (given, name) in [
+
+    let named = |path: &str| model_name::default_name(&folder.path().join(path).display().to_string());
+    for (path, name) in [
         ("reward", "reward"),
         ("reward/", "reward"),
         ("reward/.", "reward"),
         ("release-7", "release-7"),
-        // such a path is named after the folder that it leads to
+        // Such a path is named after the folder that it leads to.
         ("reward/inner/..", "release-7"),
     ] {
-        assert_eq!(named(given), name, "{given}");
+        assert_eq!(named(path), name, "{path}");
     }
     assert_eq!(model_name::default_name("hf://Skywork/Reward"), "Reward");
 
-    // the target of the link is an alias, unless the settings name the model
-    let served = |given: &str, name: Option<&str>| ServedSettings {
-        model: folder.path().join(given).display().to_string(),
+    // The target of the link is an alias, unless the settings name the model.
+    let served = |path: &str, name: Option<&str>| ServedSettings {
+        model: folder.path().join(path).display().to_string(),
         name: name.map(str::to_owned),
         aliases: vec!["old".to_owned()],
         ..ServedSettings::default()
@@ -107,6 +111,7 @@ fn invalid_settings_are_named_with_their_location() {
     ] {
         assert_eq!(shard(&format!("model = \"m\"\n{setting}")), expected);
     }
+
     for (settings, expected) in [
         ("models = [{ name = \"x\" }]", "models[0]: model is missing"),
         (
@@ -118,6 +123,7 @@ fn invalid_settings_are_named_with_their_location() {
         let error = shard(settings);
         assert!(error.starts_with(expected), "{error}");
     }
+
     let model = "models = [{ model = \"a/m\" }]";
     for (settings, expected) in [
         ("models = [{ name = \"x\" }]", "models[0]: model is missing"),
@@ -136,6 +142,7 @@ fn invalid_settings_are_named_with_their_location() {
         let refused = load::<GatewaySettings>(&settings).unwrap().check().unwrap_err();
         assert_eq!(refused.to_string(), expected);
     }
+
     let error = load::<GatewaySettings>("limits.stream_items = 0").unwrap_err();
     assert!(error.contains("limits.stream_items"), "{error}");
     let error = load::<GatewaySettings>("[shards.server]\ncertificate = \"a\"\nkey = \"b\"").unwrap_err();
@@ -143,36 +150,40 @@ fn invalid_settings_are_named_with_their_location() {
 }
 
 /// Checks that the shown settings are the defaults, and that each commented-out example is valid.
-fn shown<T: Settings + std::fmt::Debug + PartialEq>() {
-    let text = show(&T::example()).unwrap();
+fn check_shown_settings<T: Settings + std::fmt::Debug + PartialEq>() {
+    let text = format_settings(&T::example()).unwrap();
     assert_eq!(load::<T>(&text).unwrap(), T::example(), "{text}");
+
     let is_setting = |line: &str| line.starts_with('#') && !line.starts_with("# ") && line != "#";
-    let set: Vec<_> = text.lines().map(|line| if is_setting(line) { &line[1..] } else { line }).collect();
-    let set = load::<T>(&set.join("\n")).unwrap_or_else(|error| panic!("{error}\n{text}"));
-    assert_ne!(set, T::example());
-    set.check().unwrap();
-    // every setting is shown with a value
-    let values = serde_json::to_value(&set).unwrap();
-    complete("", show::schema_of::<T>().as_value(), &values);
+    let uncommented: Vec<_> = text.lines().map(|line| if is_setting(line) { &line[1..] } else { line }).collect();
+    let uncommented = load::<T>(&uncommented.join("\n")).unwrap_or_else(|error| panic!("{error}\n{text}"));
+    assert_ne!(uncommented, T::example());
+    uncommented.check().unwrap();
+
+    // Every setting is shown with a value.
+    let values = serde_json::to_value(&uncommented).unwrap();
+    check_complete("", show::schema_of::<T>().as_value(), &values);
 }
 
-fn complete(path: &str, schema: &Value, values: &Value) {
+/// Checks that each setting of a schema has a value and a description.
+fn check_complete(path: &str, schema: &Value, values: &Value) {
     if let Some(values) = values.as_array() {
-        return values.iter().for_each(|values| complete(path, &schema["items"], values));
+        return values.iter().for_each(|values| check_complete(path, &schema["items"], values));
     }
     for (key, property) in schema["properties"].as_object().into_iter().flatten() {
         let path = format!("{path}.{key}");
         assert!(!values[key].is_null(), "{path} is not shown");
         assert!(property["description"].as_str().is_some_and(|text| text.len() > 10), "{path} is not explained");
-        complete(&path, property, &values[key]);
+        check_complete(&path, property, &values[key]);
     }
 }
 
 #[test]
 fn every_setting_is_shown_and_what_is_shown_is_accepted() {
-    shown::<GatewaySettings>();
-    shown::<ShardSettings>();
-    let text = show(&ShardSettings::example()).unwrap();
+    check_shown_settings::<GatewaySettings>();
+    check_shown_settings::<ShardSettings>();
+
+    let text = format_settings(&ShardSettings::example()).unwrap();
     let replica = "\n# Name of the replica, unique in the cluster; by default replica-0.\nreplica = \"replica-0\"\n";
     assert!(text.contains(replica), "{text}");
     assert!(text.contains("\n#advertise = \"10.0.0.5:7610\"\n"), "{text}");
@@ -185,11 +196,14 @@ fn flags_go_over_the_file() {
         #[command(flatten)]
         settings: Flags<ShardSettings>,
     }
+
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(b"model = \"m\"\nreplica = \"a\"\nthreads = 2\n[registry]\nlease = \"9s\"\n").unwrap();
     let parse = |flags: &[&str]| Command::try_parse_from([&["assay"], flags].concat()).map(|command| command.settings);
+
     let flags = parse(&["--replica", "b", "--etcd", "http://a:1,http://b:2", "--ranks", "0..1"]).unwrap();
-    let settings = flags.over(Some(file.path())).unwrap();
+    let settings = flags.apply_to(Some(file.path())).unwrap();
+
     let registry = RegistrySettings {
         endpoints: vec!["http://a:1".to_owned(), "http://b:2".to_owned()],
         lease: Duration::from_secs(9),
@@ -204,7 +218,8 @@ fn flags_go_over_the_file() {
         ..ShardSettings::default()
     };
     assert_eq!(settings, expected);
-    assert_eq!(parse(&[]).unwrap().over(None).unwrap(), ShardSettings::default());
+
+    assert_eq!(parse(&[]).unwrap().apply_to(None).unwrap(), ShardSettings::default());
     assert!(parse(&["--threads", "9999"]).unwrap_err().to_string().contains("1024"));
 }
 
@@ -212,6 +227,7 @@ fn flags_go_over_the_file() {
 fn a_user_of_etcd_has_a_password() {
     let registry: RegistrySettings = load("user = \"assay\"").unwrap();
     assert_eq!(registry.options().unwrap_err().to_string(), "registry: user and password_file must be set together");
+
     let mut password = tempfile::NamedTempFile::new().unwrap();
     password.write_all(b"secret\n").unwrap();
     let registry = RegistrySettings { password_file: Some(password.path().to_owned()), ..registry };
@@ -224,13 +240,14 @@ fn unprotected_etcd_and_shard_ports_are_reported() {
     let etcd = "etcd at http://10.0.0.1:2379 lacks TLS or authentication";
     assert!(registry("endpoints = [\"http://10.0.0.1:2379\"]\nuser = \"assay\"").unwrap().starts_with(etcd));
     assert!(registry("endpoints = [\"https://etcd-0:2379\"]").unwrap().starts_with("etcd at https://etcd-0:2379"));
-    for closed in [
+
+    for protected in [
         "",
         "endpoints = [\"http://localhost:2379\", \"http://[::1]:2379\"]",
         "endpoints = [\"https://etcd-0:2379\"]\nuser = \"assay\"",
         "endpoints = [\"https://etcd-0:2379\"]\ntls = { ca = \"ca\", certificate = \"c\", key = \"k\" }",
     ] {
-        assert_eq!(registry(closed), None, "{closed}");
+        assert_eq!(registry(protected), None, "{protected}");
     }
 
     let shard = |text: &str| load::<ShardSettings>(text).unwrap().exposure();
@@ -242,8 +259,9 @@ fn unprotected_etcd_and_shard_ports_are_reported() {
 }
 
 /// Parses a settings file for each service.
-fn file(bytes: &[u8]) {
-    let (text, path) = (String::from_utf8_lossy(bytes), std::path::Path::new("FILE"));
+fn parse_and_check(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let path = std::path::Path::new("FILE");
     if let Ok(settings) = runtime::config::parse::<GatewaySettings>(path, &text) {
         let _ = settings.check();
     }
@@ -254,10 +272,12 @@ fn file(bytes: &[u8]) {
 
 #[test]
 fn fuzz_settings() {
-    let shown = [show::show(&GatewaySettings::default()).unwrap(), show::show(&ShardSettings::default()).unwrap()];
-    // include the commented-out examples
-    let set =
-        shown.clone().map(|text| text.lines().map(|line| format!("{}\n", line.trim_start_matches('#'))).collect());
-    let corpus = shown.into_iter().chain(set).map(String::into_bytes).collect::<Vec<_>>();
-    fuzz::run("settings", fuzz::Kind::Loader, &corpus, file);
+    let defaults =
+        [format_settings(&GatewaySettings::default()).unwrap(), format_settings(&ShardSettings::default()).unwrap()];
+    // The corpus includes the commented-out examples.
+    let uncommented =
+        defaults.clone().map(|text| text.lines().map(|line| format!("{}\n", line.trim_start_matches('#'))).collect());
+    let corpus = defaults.into_iter().chain(uncommented).map(String::into_bytes).collect::<Vec<_>>();
+
+    fuzz::run("settings", fuzz::Kind::Loader, &corpus, parse_and_check);
 }

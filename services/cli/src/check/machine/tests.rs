@@ -1,26 +1,29 @@
 //! Tests the findings for limits, drivers and addresses.
 
 use super::*;
-use crate::check::finding::Mark;
+use crate::check::finding::Severity;
 
 #[test]
 fn low_file_limits_and_old_or_missing_drivers_are_reported() {
-    assert_eq!(files(None, 4096).mark, Mark::Ok);
-    assert_eq!(files(Some(65_536), 4096).mark, Mark::Ok);
-    assert_eq!(files(Some(4096), 4096).mark, Mark::Warning);
-    assert_eq!(driver(Some("580.65.06\n")), Finding::ok("NVIDIA driver 580.65.06"));
-    assert_eq!(driver(Some("535.183.01")).mark, Mark::Wrong);
-    assert_eq!(driver(None).mark, Mark::Wrong);
+    assert_eq!(judge_descriptor_limit(None, 4096).severity, Severity::Ok);
+    assert_eq!(judge_descriptor_limit(Some(65_536), 4096).severity, Severity::Ok);
+    assert_eq!(judge_descriptor_limit(Some(4096), 4096).severity, Severity::Warning);
+
+    assert_eq!(judge_driver(Some("580.65.06\n")), Finding::ok("NVIDIA driver 580.65.06"));
+    assert_eq!(judge_driver(Some("535.183.01")).severity, Severity::Error);
+    assert_eq!(judge_driver(None).severity, Severity::Error);
 }
 
 #[tokio::test]
 async fn listen_addresses_in_use_or_of_another_machine_are_errors() {
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let at = taken.local_addr().unwrap().to_string();
-    std::thread::spawn(move || taken.accept().map(drop)); // accepts one connection and closes it
-    let found = address(&at, None).await;
-    assert!(found.mark == Mark::Wrong && found.text.contains("is in use"), "{found:?}");
-    assert!(address("127.0.0.1:0", None).await.text.contains("any free port"));
-    // reserved for documentation (RFC 5737), no host has it
-    assert_eq!(address("192.0.2.1:7600", None).await.mark, Mark::Wrong);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || listener.accept().map(drop)); // accepts one connection and closes it
+
+    let finding = check_listen_address(&address, None).await;
+    assert!(finding.severity == Severity::Error && finding.text.contains("is in use"), "{finding:?}");
+
+    assert!(check_listen_address("127.0.0.1:0", None).await.text.contains("any free port"));
+    // This address is reserved for documentation (RFC 5737), so no host has it.
+    assert_eq!(check_listen_address("192.0.2.1:7600", None).await.severity, Severity::Error);
 }

@@ -4,7 +4,7 @@ use gateway::tenants::NewKey;
 
 use super::*;
 
-const WRITTEN: &str = "\
+const HAND_WRITTEN: &str = "\
 # who may call
 [keys.a]
 tenant = \"lab\" # of the third floor
@@ -34,20 +34,24 @@ fn id(text: &str) -> KeyId {
 fn adding_and_removing_keys_preserves_comments_and_formatting() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("keys.toml");
-    std::fs::write(&path, WRITTEN).unwrap();
+    std::fs::write(&path, HAND_WRITTEN).unwrap();
     let read = || std::fs::read_to_string(&path).unwrap();
-    change(&path, &id("c"), |before| {
-        assert_eq!(before, None);
+
+    change(&path, &id("c"), |current| {
+        assert_eq!(current, None);
         Ok(Some(policy("new")))
     })
     .unwrap();
-    assert!(read().starts_with(&format!("{WRITTEN}\n[keys.c]\ntenant = \"new\"\n")), "{}", read());
-    change(&path, &id("c"), |before| Ok(before.map(|_| policy("newer")))).unwrap();
-    assert!(read().starts_with(&format!("{WRITTEN}\n[keys.c]\ntenant = \"newer\"\n")), "{}", read());
+    assert!(read().starts_with(&format!("{HAND_WRITTEN}\n[keys.c]\ntenant = \"new\"\n")), "{}", read());
+
+    change(&path, &id("c"), |current| Ok(current.map(|_| policy("newer")))).unwrap();
+    assert!(read().starts_with(&format!("{HAND_WRITTEN}\n[keys.c]\ntenant = \"newer\"\n")), "{}", read());
+
     change(&path, &id("c"), |_| Ok(None)).unwrap();
-    assert_eq!(read(), WRITTEN);
+    assert_eq!(read(), HAND_WRITTEN);
+
     change(&path, &id("a"), |_| Ok(None)).unwrap();
-    let (_, rest) = WRITTEN.split_once("# a night's run").unwrap();
+    let (_, rest) = HAND_WRITTEN.split_once("# a night's run").unwrap();
     assert_eq!(read(), format!("# who may call\n\n# a night's run{rest}"));
     assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 1);
 }
@@ -66,24 +70,29 @@ fn removing_the_last_key_leaves_an_empty_keys_table() {
 #[test]
 fn a_failed_write_leaves_no_temporary_file() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, next) = (folder.path().join("keys.toml"), folder.path().join("keys.new"));
-    // left over from an attempt with a full disk
-    std::fs::write(&next, "").unwrap();
+    let path = folder.path().join("keys.toml");
+    let temporary = folder.path().join("keys.new");
+
+    // Left over from an attempt with a full disk.
+    std::fs::write(&temporary, "").unwrap();
     change(&path, &id("a"), |_| Ok(Some(policy("lab")))).unwrap();
-    assert!(!next.exists());
-    // a folder at the path cannot be replaced
+    assert!(!temporary.exists());
+
+    // A folder at the path cannot be replaced.
     std::fs::remove_file(&path).unwrap();
     std::fs::create_dir(&path).unwrap();
-    assert!(replace(&path, "[keys]").is_err());
-    assert!(!next.exists());
+    assert!(replace_file(&path, "[keys]").is_err());
+    assert!(!temporary.exists());
 }
 
 #[test]
 fn new_key_files_are_private_and_symlinks_are_preserved() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, link) = (folder.path().join("keys.toml"), folder.path().join("link"));
+    let path = folder.path().join("keys.toml");
+    let link = folder.path().join("link");
     change(&path, &id("a"), |_| Ok(Some(policy("lab")))).unwrap();
-    assert_eq!(std::fs::metadata(&path).unwrap().mode() & 0o777, MODE);
+    assert_eq!(std::fs::metadata(&path).unwrap().mode() & 0o777, NEW_FILE_MODE);
+
     std::os::unix::fs::symlink(&path, &link).unwrap();
     change(&link, &id("b"), |_| Ok(Some(policy("lab")))).unwrap();
     assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
@@ -94,11 +103,12 @@ fn new_key_files_are_private_and_symlinks_are_preserved() {
 fn a_key_file_that_cannot_be_edited_is_left_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("keys.toml");
-    let inline = WRITTEN.replace("[keys.b]", "[keys.\"b\"]");
-    for (text, why) in [(&*inline, "edit the file by hand"), ("[keys.a]\ntenants = 1", "unknown field")] {
+    let quoted = HAND_WRITTEN.replace("[keys.b]", "[keys.\"b\"]");
+
+    for (text, expected) in [(&*quoted, "edit the file by hand"), ("[keys.a]\ntenants = 1", "unknown field")] {
         std::fs::write(&path, text).unwrap();
         let error = change(&path, &id("b"), |_| Ok(None)).unwrap_err();
-        assert!(format!("{error:#}").contains(why), "{error:#}");
+        assert!(format!("{error:#}").contains(expected), "{error:#}");
         assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
     }
 }

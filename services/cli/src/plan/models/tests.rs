@@ -4,12 +4,13 @@ use super::*;
 
 #[test]
 fn known_models_have_the_parameter_count_in_their_name() {
-    for known in KNOWN {
+    for known in KNOWN_MODELS {
         let (name, config) = find(&format!("Skywork/{}", known.name)).unwrap();
         assert_eq!(name, known.name);
+
         let size = name.split('-').find_map(|part| part.strip_suffix('B')?.parse::<f64>().ok()).unwrap();
         let billions = config.parameters() as f64 / 1e9;
-        // names count differently: without embeddings, or rounded
+        // Names count differently: without embeddings, or rounded.
         assert!((0.9..1.25).contains(&(billions / size)), "{name}: {billions}");
     }
 }
@@ -21,8 +22,10 @@ fn a_folder_needs_its_config_alone() {
     std::fs::create_dir(&path).unwrap();
     let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/gemma2-v4/config.json");
     std::fs::copy(config, path.join("config.json")).unwrap();
+
     let (name, config) = find(&format!("{}/", path.display())).unwrap();
     assert_eq!((name.as_str(), config.blueprint.name), ("m", "Gemma2"));
+
     let unknown = find("nobody/nothing").unwrap_err().to_string();
     assert!(unknown.contains("nobody/nothing/config.json") && unknown.contains("Qwen3-8B"), "{unknown}");
 }

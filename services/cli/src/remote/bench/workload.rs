@@ -5,22 +5,22 @@ use proto::v1;
 use proto::v1::group::Prompt;
 use proto::v1::item::Input;
 
-use crate::remote::args::{Bench, Tokens};
+use crate::remote::args::{Bench, TokenRange};
 
 /// A generator of calls.
 pub(super) struct Workload {
     random: Rng,
-    tokens: Tokens,
-    kind: Kind,
+    tokens: TokenRange,
+    kind: InputKind,
     batch: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Kind {
+enum InputKind {
     /// Random token ids below `vocab`.
     TokenIds { vocab: u32 },
     /// A prompt with this many words, and the number of responses for a group.
-    Text { prompt: usize, responses: Option<usize> },
+    Text { prompt_words: usize, responses: Option<usize> },
 }
 
 /// Short and frequent words, which are one token each in nearly all tokenizers.
@@ -35,18 +35,19 @@ const WORDS: [&str; 40] = [
 impl Workload {
     pub(super) fn new(args: &Bench) -> Self {
         let responses = args.group.map(usize::from);
-        let kind = match args.text || responses.is_some() {
-            true => Kind::Text { prompt: args.prompt_tokens.get(), responses },
-            false => Kind::TokenIds { vocab: args.vocab },
+        let kind = if args.text || responses.is_some() {
+            InputKind::Text { prompt_words: args.prompt_tokens.get(), responses }
+        } else {
+            InputKind::TokenIds { vocab: args.vocab }
         };
         let batch = if args.stream { 1 } else { args.batch.get() };
         Self { random: Rng::with_seed(args.seed), tokens: args.tokens, kind, batch }
     }
 
     /// Returns the number of conversations in each call.
-    pub(super) fn conversations(&self) -> usize {
+    pub(super) fn conversations_per_call(&self) -> usize {
         match self.kind {
-            Kind::Text { responses: Some(responses), .. } => responses * self.batch,
+            InputKind::Text { responses: Some(responses), .. } => responses * self.batch,
             _ => self.batch,
         }
     }
@@ -57,43 +58,43 @@ impl Workload {
     }
 
     /// Draws the seconds between two arrivals, at `rate` arrivals per second.
-    pub(super) fn gap(random: &mut Rng, rate: f64) -> f64 {
+    pub(super) fn arrival_gap(random: &mut Rng, rate: f64) -> f64 {
         -(1.0 - random.f64()).ln() / rate
     }
 
     fn input(&mut self) -> Input {
         match self.kind {
-            Kind::TokenIds { vocab } => {
+            InputKind::TokenIds { vocab } => {
                 let length = self.length();
                 Input::TokenIds(v1::TokenIds { ids: (0..length).map(|_| self.random.u32(..vocab)).collect() })
             }
-            Kind::Text { prompt, responses: None } => {
-                let messages = vec![self.message("user", prompt), self.answer()];
+            InputKind::Text { prompt_words, responses: None } => {
+                let messages = vec![self.message("user", prompt_words), self.response()];
                 Input::Messages(v1::Messages { messages })
             }
-            Kind::Text { prompt, responses: Some(responses) } => {
-                let messages = vec![self.message("user", prompt)];
+            InputKind::Text { prompt_words, responses: Some(responses) } => {
+                let messages = vec![self.message("user", prompt_words)];
                 Input::Group(v1::Group {
                     prompt: Some(Prompt::Messages(v1::Messages { messages })),
-                    responses: (0..responses).map(|_| self.answer().content).collect(),
+                    responses: (0..responses).map(|_| self.response().content).collect(),
                 })
             }
         }
     }
 
-    fn answer(&mut self) -> v1::Message {
+    fn response(&mut self) -> v1::Message {
         let length = self.length();
         self.message("assistant", length)
     }
 
     fn message(&mut self, role: &str, words: usize) -> v1::Message {
         let words = (0..words).map(|_| WORDS[self.random.usize(..WORDS.len())]);
-        let (role, content) = (role.to_owned(), words.collect::<Vec<_>>().join(" "));
-        v1::Message { role, content, ..v1::Message::default() }
+        let content = words.collect::<Vec<_>>().join(" ");
+        v1::Message { role: role.to_owned(), content, ..v1::Message::default() }
     }
 
     fn length(&mut self) -> usize {
-        self.random.usize(self.tokens.least..=self.tokens.most)
+        self.random.usize(self.tokens.min..=self.tokens.max)
     }
 }
 

@@ -19,37 +19,42 @@ use super::args;
 use crate::connection;
 use crate::screen;
 
+/// Moves a terminal's cursor to the upper left, and clears the screen.
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+
 /// Runs the command.
 pub(crate) fn run(args: &args::Status) -> Result<ExitCode> {
-    let observer = Observer { endpoints: Endpoints::new(args.gateways.endpoints()?)?, gateway: None, last: None };
-    connection::runtime()?.block_on(watch(observer, args))
+    let poller = StatusPoller { endpoints: Endpoints::new(args.gateways.endpoints()?)?, gateway: None, last: None };
+    connection::runtime()?.block_on(watch(poller, args))
 }
 
 /// Shows the status once, or repeatedly until Ctrl-C.
-async fn watch(mut observer: Observer, args: &args::Status) -> Result<ExitCode> {
+async fn watch(mut poller: StatusPoller, args: &args::Status) -> Result<ExitCode> {
     let in_place = args.watch.is_some() && !args.json && io::stdout().is_terminal();
     let mut interrupted = pin!(interrupted(args.watch));
+
     loop {
-        let reading = tokio::select! {
-            reading = observer.read() => reading,
+        let result = tokio::select! {
+            result = poller.read() => result,
             () = &mut interrupted => return Ok(ExitCode::SUCCESS),
         };
-        let (code, text) = match (&reading, args.watch) {
-            (Ok(reading), _) => (if is_ready(reading) { 0 } else { crate::SOME_FAILED }, shown(reading, args)?),
-            (Err(_), None) => return reading.map(|_| ExitCode::SUCCESS),
-            // keep watching: the gateway may come back
-            (Err(error), Some(_)) if !args.json => (crate::WRONG_CALL, format!("{error:#}\n")),
-            (Err(error), Some(_)) => {
+
+        // With `--watch` an error does not end the command: the gateway may come back.
+        let (exit_code, text) = match result {
+            Ok(status) => (if is_ready(&status) { 0 } else { crate::SOME_FAILED }, render_status(&status, args)?),
+            Err(error) if args.watch.is_none() => return Err(error),
+            Err(error) if args.json => {
                 tracing::warn!("{error:#}");
                 (crate::WRONG_CALL, String::new())
             }
+            Err(error) => (crate::WRONG_CALL, format!("{error:#}\n")),
         };
-        // in a terminal, move to the upper left and clear the screen before each output
-        let is_read = screen::print(&if in_place { format!("\x1b[H\x1b[J{text}") } else { text })?;
-        let Some(pace) = args.watch.filter(|_| is_read) else { return Ok(ExitCode::from(code)) };
+        let is_pipe_open = screen::print(&if in_place { format!("{CLEAR_SCREEN}{text}") } else { text })?;
+
+        let Some(interval) = args.watch.filter(|_| is_pipe_open) else { return Ok(ExitCode::from(exit_code)) };
         tokio::select! {
-            () = sleep(pace) => {}
-            () = &mut interrupted => return Ok(ExitCode::from(code)),
+            () = sleep(interval) => {}
+            () = &mut interrupted => return Ok(ExitCode::from(exit_code)),
         }
     }
 }
@@ -62,15 +67,15 @@ async fn interrupted(watch: Option<Duration>) {
 }
 
 /// True if each model has a ready replica.
-fn is_ready(reading: &v1::GetStatusResponse) -> bool {
-    reading.models.iter().all(|model| model.replicas_ready > 0)
+fn is_ready(status: &v1::GetStatusResponse) -> bool {
+    status.models.iter().all(|model| model.replicas_ready > 0)
 }
 
-fn shown(reading: &v1::GetStatusResponse, args: &args::Status) -> Result<String> {
-    let json = Json { ready: is_ready(reading), reading };
+fn render_status(status: &v1::GetStatusResponse, args: &args::Status) -> Result<String> {
+    let json = StatusJson { ready: is_ready(status), status };
     Ok(match (args.json, args.watch) {
-        (false, None) => tables::of(reading),
-        (false, Some(_)) => tables::of(reading) + "\n",
+        (false, None) => tables::render(status),
+        (false, Some(_)) => tables::render(status) + "\n",
         (true, None) => serde_json::to_string_pretty(&json)? + "\n",
         (true, Some(_)) => serde_json::to_string(&json)? + "\n",
     })
@@ -78,74 +83,79 @@ fn shown(reading: &v1::GetStatusResponse, args: &args::Status) -> Result<String>
 
 /// The status for scripts.
 #[derive(Serialize)]
-struct Json<'a> {
+struct StatusJson<'a> {
     ready: bool,
     #[serde(flatten)]
-    reading: &'a v1::GetStatusResponse,
+    status: &'a v1::GetStatusResponse,
 }
 
 /// Replaces the gateway's own rates with those since an earlier status.
-fn measure_since(reading: &mut v1::GetStatusResponse, before: &v1::GetStatusResponse, elapsed: Duration) {
-    if before.gateway != reading.gateway || elapsed.is_zero() {
+fn measure_since(status: &mut v1::GetStatusResponse, previous: &v1::GetStatusResponse, elapsed: Duration) {
+    if previous.gateway != status.gateway || elapsed.is_zero() {
         return;
     }
-    for model in &mut reading.models {
-        let then = before.models.iter().find(|then| then.name == model.name);
-        // a lower count means that the gateway was restarted
-        if let Some(tokens) = then.and_then(|then| model.scored_tokens.checked_sub(then.scored_tokens)) {
+
+    for model in &mut status.models {
+        let previous_model = previous.models.iter().find(|previous_model| previous_model.name == model.name);
+        // A lower count means that the gateway was restarted.
+        if let Some(tokens) =
+            previous_model.and_then(|previous_model| model.scored_tokens.checked_sub(previous_model.scored_tokens))
+        {
             model.tokens_per_second = tokens as f64 / elapsed.as_secs_f64();
         }
     }
 }
 
 /// A client that polls the gateways.
-struct Observer {
+struct StatusPoller {
     endpoints: Endpoints,
     gateway: Option<GatewayConnection>,
     /// The previous status, to compute rates.
     last: Option<(Instant, v1::GetStatusResponse)>,
 }
 
-// === impl Observer ===
+// === impl StatusPoller ===
 
-impl Observer {
+impl StatusPoller {
     /// Reads the status of the same gateway as before, or of the first that responds.
     async fn read(&mut self) -> Result<v1::GetStatusResponse> {
         if let Some(gateway) = self.gateway.take()
-            && let Ok(read) = gateway.status().await
+            && let Ok(status) = gateway.status().await
         {
-            return Ok(self.keep(gateway, read));
+            return Ok(self.record(gateway, status));
         }
-        let (mut reasons, mut hint) = (Vec::new(), "; is the gateway up, and is this its port for gRPC?");
+
+        let mut reasons = Vec::new();
+        let mut hint = "; is the gateway up, and is this its port for gRPC?";
         for _ in 0..self.endpoints.count() {
-            let asked = match self.endpoints.dial().await {
+            let (name, error) = match self.endpoints.dial().await {
                 Ok(gateway) => match gateway.status().await {
-                    Ok(read) => Ok((gateway, read)),
-                    Err(why) => Err((gateway.name, why)),
+                    Ok(status) => return Ok(self.record(gateway, status)),
+                    Err(error) => (gateway.name, error),
                 },
-                Err(failed) => Err(failed),
+                Err(failure) => failure,
             };
-            match asked {
-                Ok((gateway, read)) => return Ok(self.keep(gateway, read)),
-                Err((name, status)) => {
-                    if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) {
-                        hint = "";
-                    }
-                    reasons.push(format!("{name}: {}", status_text(&status)));
-                }
+
+            // A gateway that refuses the key is up.
+            if matches!(error.code(), Code::Unauthenticated | Code::PermissionDenied) {
+                hint = "";
             }
+            reasons.push(format!("{name}: {}", status_text(&error)));
         }
         bail!("{}{hint}", reasons.join("; "))
     }
 
-    fn keep(&mut self, gateway: GatewayConnection, mut reading: v1::GetStatusResponse) -> v1::GetStatusResponse {
-        let (now, fresh) = (Instant::now(), reading.clone());
-        if let Some((then, last)) = &self.last {
-            measure_since(&mut reading, last, now - *then);
+    /// Remembers a gateway and its status. Returns the status with the rates since the previous one.
+    fn record(&mut self, gateway: GatewayConnection, mut status: v1::GetStatusResponse) -> v1::GetStatusResponse {
+        let now = Instant::now();
+        let reported = status.clone();
+        if let Some((last_time, last)) = &self.last {
+            measure_since(&mut status, last, now - *last_time);
         }
-        self.last = Some((now, fresh));
+
+        self.last = Some((now, reported));
         self.gateway = Some(gateway);
-        reading
+        status
     }
 }
 

@@ -3,24 +3,27 @@
 use std::fmt::Write as _;
 
 use comfy_table::Table;
-use proto::v1::{GetStatusResponse, RankStatus, ReplicaStatus};
+use proto::v1::{GetStatusResponse, ReplicaStatus};
 
 use crate::screen::{short_fingerprint, shown, table};
 
 /// Formats all tables.
-pub(super) fn of(reading: &GetStatusResponse) -> String {
-    let mut text = format!("gateway {}\n", reading.gateway);
-    for table in [models(reading), replicas(reading), waiting(reading), scores(reading)].into_iter().flatten() {
+pub(super) fn render(status: &GetStatusResponse) -> String {
+    let mut text = format!("gateway {}\n", status.gateway);
+    for table in [models_table(status), replicas_table(status), waiting_table(status), scores_table(status)]
+        .into_iter()
+        .flatten()
+    {
         let _ = write!(text, "\n{}", shown(&table));
     }
     text
 }
 
-fn models(reading: &GetStatusResponse) -> Option<Table> {
+fn models_table(status: &GetStatusResponse) -> Option<Table> {
     let header =
         ["MODEL", "GENERATION", "FINGERPRINT", "READY", "STANDBY", "OPEN", "WAITING", "SENT", "TOKENS/S", "RETRIED"];
     let mut table = table(&header, &[1, 3, 4, 5, 6, 7, 8, 9]);
-    for model in &reading.models {
+    for model in &status.models {
         table.add_row([
             model.name.clone(),
             model.generation.to_string(),
@@ -34,12 +37,12 @@ fn models(reading: &GetStatusResponse) -> Option<Table> {
             model.retried.to_string(),
         ]);
     }
-    (!reading.models.is_empty()).then_some(table)
+    (!status.models.is_empty()).then_some(table)
 }
 
-fn replicas(reading: &GetStatusResponse) -> Option<Table> {
+fn replicas_table(status: &GetStatusResponse) -> Option<Table> {
     let mut table = table(&["REPLICA", "MODEL", "STATE", "EPOCH", "RANKS", "ADDRESS", "REASON"], &[3]);
-    for replica in &reading.replicas {
+    for replica in &status.replicas {
         table.add_row([
             replica.name.clone(),
             replica.model.clone(),
@@ -50,36 +53,34 @@ fn replicas(reading: &GetStatusResponse) -> Option<Table> {
             replica.reason.clone(),
         ]);
     }
-    (!reading.replicas.is_empty()).then_some(table)
+    (!status.replicas.is_empty()).then_some(table)
 }
 
-fn waiting(reading: &GetStatusResponse) -> Option<Table> {
+fn waiting_table(status: &GetStatusResponse) -> Option<Table> {
     let mut table = table(&["MODEL", "TENANT", "WAITING", "OLDEST"], &[2, 3]);
-    let mut some = false;
-    for model in &reading.models {
+    for model in &status.models {
         for waiting in &model.waiting {
             let oldest = format!("{:.1} s", waiting.oldest_seconds);
             table.add_row([model.name.clone(), waiting.tenant.clone(), waiting.tokens.to_string(), oldest]);
-            some = true;
         }
     }
-    some.then_some(table)
+    (table.row_count() > 0).then_some(table)
 }
 
 /// Returns the statistics of recent scores, which help to detect reward hacking.
-fn scores(reading: &GetStatusResponse) -> Option<Table> {
+fn scores_table(status: &GetStatusResponse) -> Option<Table> {
     let header = ["TENANT", "MODEL", "SCORES LATELY", "MEAN", "DEVIATION", "WITH LENGTH", "TRUNCATED"];
     let mut table = table(&header, &[2, 3, 4, 5, 6]);
-    for usage in &reading.usage {
-        let Some(lately) = usage.lately.as_ref().filter(|lately| lately.scores > 0) else { continue };
+    for usage in &status.usage {
+        let Some(recent) = usage.lately.as_ref().filter(|recent| recent.scores > 0) else { continue };
         table.add_row([
             usage.tenant.clone(),
             usage.model.clone(),
-            lately.scores.to_string(),
-            format!("{:.2}", lately.mean),
-            format!("{:.2}", lately.deviation),
-            format!("{:+.2}", lately.length_correlation),
-            format!("{:.1}%", 100.0 * lately.truncated),
+            recent.scores.to_string(),
+            format!("{:.2}", recent.mean),
+            format!("{:.2}", recent.deviation),
+            format!("{:+.2}", recent.length_correlation),
+            format!("{:.1}%", 100.0 * recent.truncated),
         ]);
     }
     (table.row_count() > 0).then_some(table)
@@ -95,8 +96,8 @@ fn ranks(replica: &ReplicaStatus) -> String {
             format!("{count} {}", first.progress().word())
         }
         ranks => {
-            let each = ranks.iter().map(|it: &RankStatus| format!("{} {}", it.rank, it.progress().word()));
-            format!("{count} ({})", each.collect::<Vec<_>>().join(", "))
+            let progress = ranks.iter().map(|rank| format!("{} {}", rank.rank, rank.progress().word()));
+            format!("{count} ({})", progress.collect::<Vec<_>>().join(", "))
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-pub(super) fn read() -> v1::GetStatusResponse {
+pub(super) fn example_status() -> v1::GetStatusResponse {
     let model = v1::ModelStatus {
         name: "skywork".to_owned(),
         max_length: 4096,
@@ -24,6 +24,7 @@ pub(super) fn read() -> v1::GetStatusResponse {
         scored_tokens: 1000,
         scores: 10,
     };
+
     let rank = |rank, progress: v1::RankProgress| v1::RankStatus { rank, progress: progress.into() };
     let replica = v1::ReplicaStatus {
         name: "r0".to_owned(),
@@ -43,6 +44,7 @@ pub(super) fn read() -> v1::GetStatusResponse {
         reason: "connection refused".to_owned(),
         ..replica.clone()
     };
+
     let lately = v1::ScoreSpread {
         scores: 120,
         mean: 3.456,
@@ -51,45 +53,59 @@ pub(super) fn read() -> v1::GetStatusResponse {
         truncated: 0.125,
         ..v1::ScoreSpread::default()
     };
-    let (tenant, name) = ("team-a".to_owned(), "27b".to_owned());
-    let usage = v1::Usage { tenant, model: name, lately: Some(lately), ..v1::Usage::default() };
-    let (models, replicas) = (vec![model], vec![replica, lost]);
-    v1::GetStatusResponse { gateway: "gw-0".to_owned(), models, replicas, usage: vec![usage] }
+    let usage = v1::Usage {
+        tenant: "team-a".to_owned(),
+        model: "27b".to_owned(),
+        lately: Some(lately),
+        ..v1::Usage::default()
+    };
+
+    v1::GetStatusResponse {
+        gateway: "gw-0".to_owned(),
+        models: vec![model],
+        replicas: vec![replica, lost],
+        usage: vec![usage],
+    }
 }
 
 #[test]
 fn json_output_has_state_names_and_overall_readiness() {
-    let json = serde_json::to_value(Json { ready: is_ready(&read()), reading: &read() }).unwrap();
+    let json =
+        serde_json::to_value(StatusJson { ready: is_ready(&example_status()), status: &example_status() }).unwrap();
     assert_eq!((&json["ready"], &json["gateway"]), (&true.into(), &"gw-0".into()));
+
     let words = |number: usize| (&json["replicas"][number]["state"], &json["replicas"][number]["ranks"][1]["progress"]);
     assert_eq!(words(0), (&"ready".into(), &"serving".into()));
     assert_eq!(words(1), (&"lost".into(), &"loading".into()));
+
     let waiting = serde_json::json!([{ "tenant": "team-a", "tokens": 12_000, "oldest_seconds": 2.25, "pieces": 3 }]);
     assert_eq!(json["models"][0]["waiting"], waiting);
 }
 
 #[test]
 fn each_model_needs_a_replica() {
-    let mut status = read();
+    let mut status = example_status();
     assert!(is_ready(&status));
-    let away = v1::ModelStatus { replicas_ready: 0, ..status.models[0].clone() };
-    status.models.push(away);
+
+    let without_replica = v1::ModelStatus { replicas_ready: 0, ..status.models[0].clone() };
+    status.models.push(without_replica);
     assert!(!is_ready(&status));
 }
 
 #[test]
 fn the_rate_is_measured_between_two_readings_of_the_same_gateway() {
-    let before = read();
-    let later = |gateway: &str, scored_tokens| {
-        let mut reading = read();
-        reading.gateway = gateway.to_owned();
-        reading.models[0].scored_tokens = scored_tokens;
-        measure_since(&mut reading, &before, Duration::from_secs(2));
-        reading.models[0].tokens_per_second
+    let before = example_status();
+    let rate_after = |gateway: &str, scored_tokens| {
+        let mut status = example_status();
+        status.gateway = gateway.to_owned();
+        status.models[0].scored_tokens = scored_tokens;
+        measure_since(&mut status, &before, Duration::from_secs(2));
+        status.models[0].tokens_per_second
     };
-    assert_eq!(later("gw-0", 1500), 250.0);
-    assert_eq!(later("gw-0", 1000), 0.0);
-    // restarted, or another gateway
-    assert_eq!(later("gw-0", 500), 1234.5);
-    assert_eq!(later("gw-1", 1500), 1234.5);
+
+    assert_eq!(rate_after("gw-0", 1500), 250.0);
+    assert_eq!(rate_after("gw-0", 1000), 0.0);
+    // Restarted, or another gateway.
+    assert_eq!(rate_after("gw-0", 500), 1234.5);
+    assert_eq!(rate_after("gw-1", 1500), 1234.5);
 }

@@ -7,22 +7,25 @@ use super::*;
 #[test]
 fn calls_of_nccl_that_would_wait_are_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let [machine, user] = ["nccl.conf", ".nccl.conf"].map(|name| folder.path().join(name));
+    let [system_file, user_file] = ["nccl.conf", ".nccl.conf"].map(|name| folder.path().join(name));
     let home = folder.path().to_str().unwrap();
-    let said = |variables: &[(&str, &str)]| {
+    let check_with = |variables: &[(&str, &str)]| {
         let variables = variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned()));
-        check(&variables.collect(), &machine).map_err(|error| error.to_string())
+        check_not_blocking(&variables.collect(), &system_file).map_err(|error| error.to_string())
     };
-    assert_eq!(said(&[("HOME", home)]), Ok(()));
-    assert_eq!(said(&[(BLOCKING, "0"), ("NCCL_DEBUG", "1")]), Ok(()));
-    let refused = said(&[(BLOCKING, "1")]).unwrap_err();
+
+    assert_eq!(check_with(&[("HOME", home)]), Ok(()));
+    assert_eq!(check_with(&[(BLOCKING_VARIABLE, "0"), ("NCCL_DEBUG", "1")]), Ok(()));
+    let refused = check_with(&[(BLOCKING_VARIABLE, "1")]).unwrap_err();
     assert!(refused.starts_with("NCCL_COMM_BLOCKING is 1 in the environment: "), "{refused}");
-    fs::write(&machine, "# NCCL_COMM_BLOCKING=0\nNCCL_DEBUG=WARN\nNCCL_COMM_BLOCKING=1\n").unwrap();
-    assert!(said(&[("HOME", home)]).unwrap_err().contains("/nccl.conf: "));
-    assert_eq!(said(&[(BLOCKING, "0")]), Ok(()));
-    fs::write(&user, "NCCL_COMM_BLOCKING=0\n").unwrap();
-    assert_eq!(said(&[("HOME", home)]), Ok(()));
-    assert!(said(&[("HOME", home), ("NCCL_CONF_FILE", machine.to_str().unwrap())]).is_err());
+
+    fs::write(&system_file, "# NCCL_COMM_BLOCKING=0\nNCCL_DEBUG=WARN\nNCCL_COMM_BLOCKING=1\n").unwrap();
+    assert!(check_with(&[("HOME", home)]).unwrap_err().contains("/nccl.conf: "));
+    assert_eq!(check_with(&[(BLOCKING_VARIABLE, "0")]), Ok(()));
+
+    fs::write(&user_file, "NCCL_COMM_BLOCKING=0\n").unwrap();
+    assert_eq!(check_with(&[("HOME", home)]), Ok(()));
+    assert!(check_with(&[("HOME", home), ("NCCL_CONF_FILE", system_file.to_str().unwrap())]).is_err());
 }
 
 #[test]

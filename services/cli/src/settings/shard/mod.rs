@@ -2,6 +2,8 @@
 
 mod identity;
 mod models;
+mod ranks;
+mod tls;
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -14,17 +16,18 @@ use model::Compute;
 use runtime::server::ConnectionLimits;
 use runtime::telemetry::Telemetry;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use shard::Patience;
 
 use self::identity::Identity;
 pub(crate) use self::models::ShardModel;
+use self::ranks::RankRange;
+use self::tls::InnerTls;
 use super::model_name::default_name;
 use super::threads::{MAX_THREADS, parse_threads, threads_or_cores};
 use super::{
-    Adapters, BosName, Devices, DtypeName, InnerTls, OutputKind, RegistrySettings, Settings, adapter_specs, check_nccl,
-    ports,
+    Adapters, BosName, Devices, DtypeName, OutputKind, RegistrySettings, Settings, adapter_specs, check_nccl, ports,
 };
 
 /// The settings of a shard worker.
@@ -144,39 +147,8 @@ pub(crate) struct ShardSettings {
     pub(crate) models: Vec<ShardModel>,
 }
 
-/// A range of consecutive ranks, as text `0..2`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RankRange(pub(crate) Range<usize>);
-
 /// Default maximum of tokens in a step.
-pub(crate) const STEP_TOKENS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(8191);
-
-// === impl RankRange ===
-
-impl std::str::FromStr for RankRange {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parse = || {
-            let (first, end) = text.split_once("..")?;
-            let range = first.trim().parse().ok()?..end.trim().parse().ok()?;
-            (!range.is_empty()).then_some(Self(range))
-        };
-        parse().ok_or_else(|| format!("{text:?} is not a range of ranks, expected first..last+1, such as 0..2"))
-    }
-}
-
-impl<'de> Deserialize<'de> for RankRange {
-    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        String::deserialize(source)?.parse().map_err(serde::de::Error::custom)
-    }
-}
-
-impl Serialize for RankRange {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(&format_args!("{}..{}", self.0.start, self.0.end))
-    }
-}
+pub(crate) const DEFAULT_STEP_TOKENS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(8191);
 
 // === impl ShardSettings ===
 
@@ -203,7 +175,7 @@ impl Default for ShardSettings {
             advertise: None,
             http: "none".to_owned(),
             threads: None,
-            max_batch_tokens: STEP_TOKENS,
+            max_batch_tokens: DEFAULT_STEP_TOKENS,
             generation: 1,
             refuse_protocol_1: false,
             connections: ConnectionLimits::default(),
@@ -221,24 +193,30 @@ impl Settings for ShardSettings {
         Self { model: "owner/name".to_owned(), ..Self::default() }
     }
 
-    fn complete(&mut self) -> bool {
-        let lacks = self.model.is_empty() && self.models.is_empty();
-        if lacks {
+    fn fill_missing_model(&mut self) -> bool {
+        let is_missing = self.model.is_empty() && self.models.is_empty();
+        if is_missing {
             self.model = Self::example().model;
         }
-        lacks
+        is_missing
     }
 
     fn check(&self) -> Result<()> {
         let has_model = !self.model.is_empty() || !self.models.is_empty();
         ensure!(has_model, "no model is served: give --model, or model or [[models]] in the file");
         self.check_models()?;
-        self.each().iter().try_for_each(|model| model.spec().readout.named_head().map(drop))?;
-        let (Range { start, end }, world_size) = (self.ranks(), self.tensor_parallel);
+        self.per_model().iter().try_for_each(|model| model.spec().readout.named_head().map(drop))?;
+
+        let Range { start, end } = self.ranks();
+        let world_size = self.tensor_parallel;
         ensure!(end <= world_size.get(), "ranks {start}..{end} are out of range for a replica of {world_size} ranks");
-        let few = self.threads.is_none_or(|threads| threads.get() <= MAX_THREADS);
-        ensure!(few, "threads: expected at most {MAX_THREADS}");
+
+        ensure!(
+            self.threads.is_none_or(|threads| threads.get() <= MAX_THREADS),
+            "threads: expected at most {MAX_THREADS}"
+        );
         self.computes()?;
+
         self.patience.check()?;
         self.check_identity()
     }

@@ -79,30 +79,35 @@ impl ShardModel {
 // === impl ShardSettings ===
 
 impl ShardSettings {
-    /// Returns the settings of each model. Each has a replica of its own. That of `[[models]]` is named after the
-    /// model, unless there is no other.
-    pub(crate) fn each(&self) -> Vec<Self> {
-        let first = Self { models: Vec::new(), ..self.clone() };
-        let is_one = self.model.is_empty() && self.models.len() == 1;
-        let settings = |model: &ShardModel| Self {
-            model: model.model.clone(),
-            adapter: model.adapter.clone(),
-            adapters: model.adapters.clone(),
-            name: model.name.clone(),
-            chat_template: model.chat_template.clone(),
-            reward_head: model.reward_head.clone(),
-            score_label: model.score_label.clone(),
-            bos: model.bos,
-            output_kind: model.output_kind,
-            generation: model.generation,
-            replica: match is_one {
-                true => self.replica.clone(),
-                false => replica_of_model(&self.replica, &model.name()),
-            },
-            ..first.clone()
-        };
-        let others = self.models.iter().map(settings);
-        (!self.model.is_empty()).then(|| first.clone()).into_iter().chain(others).collect()
+    /// Returns separate settings for each model, because each has a replica of its own. The replica of an entry of
+    /// `[[models]]` is named after its model, unless there is no other model.
+    pub(crate) fn per_model(&self) -> Vec<Self> {
+        let main = Self { models: Vec::new(), ..self.clone() };
+        let is_single_model = self.model.is_empty() && self.models.len() == 1;
+
+        let mut settings = Vec::new();
+        if !self.model.is_empty() {
+            settings.push(main.clone());
+        }
+        for model in &self.models {
+            let replica =
+                if is_single_model { self.replica.clone() } else { replica_of_model(&self.replica, &model.name()) };
+            settings.push(Self {
+                model: model.model.clone(),
+                adapter: model.adapter.clone(),
+                adapters: model.adapters.clone(),
+                name: model.name.clone(),
+                chat_template: model.chat_template.clone(),
+                reward_head: model.reward_head.clone(),
+                score_label: model.score_label.clone(),
+                bos: model.bos,
+                output_kind: model.output_kind,
+                generation: model.generation,
+                replica,
+                ..main.clone()
+            });
+        }
+        settings
     }
 
     /// Checks that each model has a name of its own.
@@ -115,6 +120,7 @@ impl ShardSettings {
             "adapter, adapters, name, chat_template, reward_head, score_label and bos belong to `model`, which is \
              missing: for [[models]], set them in each entry"
         );
+
         let mut names: BTreeSet<_> = (!model.is_empty()).then(|| self.name()).into_iter().collect();
         for (number, model) in self.models.iter().enumerate() {
             ensure!(!model.model.is_empty(), "models[{number}]: model is missing");

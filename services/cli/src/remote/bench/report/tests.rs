@@ -25,6 +25,7 @@ fn a_report_renders_as_text_and_detects_failures() {
         latency_histogram: vec![(0.01, 2000), (0.02, 1001), (0.05, 1)],
         fingerprint: "finger".to_owned(),
     };
+
     let expected = "\
 64 calls at a time
 http://a:1
@@ -48,8 +49,10 @@ up to        10 ms      2000 ##################################################
 up to        20 ms      1001 ##########################
 up to        50 ms         1 #
 ";
+
     assert_eq!(report.text(), expected);
-    assert!(!report.is_sound());
-    let sound = BenchReport { unanswered: 0, statuses: [("ok".to_owned(), 3000)].into(), ..report };
-    assert!(sound.is_sound());
+    assert!(!report.all_scored());
+
+    let complete = BenchReport { unanswered: 0, statuses: [("ok".to_owned(), 3000)].into(), ..report };
+    assert!(complete.all_scored());
 }

@@ -1,6 +1,6 @@
 //! Tests the layout of the tables.
 
-use super::super::tests::read;
+use super::super::tests::example_status;
 use super::*;
 
 #[test]
@@ -21,11 +21,11 @@ skywork  team-a    12000   2.2 s
 TENANT  MODEL  SCORES LATELY  MEAN  DEVIATION  WITH LENGTH  TRUNCATED
 team-a  27b              120  3.46       1.50        +0.25      12.5%
 ";
-    assert_eq!(of(&read()), expected);
+    assert_eq!(render(&example_status()), expected);
 }
 
 #[test]
 fn a_gateway_with_nothing_has_no_tables() {
     let empty = GetStatusResponse { gateway: "gw".to_owned(), ..GetStatusResponse::default() };
-    assert_eq!(of(&empty), "gateway gw\n");
+    assert_eq!(render(&empty), "gateway gw\n");
 }

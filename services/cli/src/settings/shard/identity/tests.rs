@@ -21,7 +21,7 @@ fn settings(identity: Identity, tensor_parallel: usize, workers: usize) -> Shard
 /// Returns the replica, the ranks and the address.
 fn place(settings: ShardSettings, list: &[(&str, &str)]) -> Result<(String, String, String), String> {
     settings.check().map_err(|error| format!("{error:#}"))?;
-    let placed = settings.placed(&variables(list)).map_err(|error| format!("{error:#}"))?;
+    let placed = settings.with_pod_position(&variables(list)).map_err(|error| format!("{error:#}"))?;
     placed.check().unwrap();
     let ranks = placed.ranks.unwrap().0;
     Ok((placed.replica, format!("{ranks:?}"), placed.advertise.unwrap()))
@@ -40,6 +40,7 @@ fn a_pod_of_a_stateful_set_has_the_ranks_of_its_ordinal() {
     assert_eq!(pod("reward-27b-4", 2), expect("reward-27b-2", "0..2", "10.1.2.3:7610"));
     assert_eq!(pod("reward-27b-5", 2), expect("reward-27b-2", "2..4", "10.1.2.3:7610"));
     assert_eq!(pod("reward-27b-7", 4), expect("reward-27b-1", "3..4", "10.1.2.3:7610"));
+
     let host = place(settings(Identity::StatefulSet, 1, 1), &[("HOSTNAME", "a-0"), ("POD_IP", "fd00::5")]);
     assert_eq!(host, expect("a-0", "0..1", "[fd00::5]:7610"));
 }
@@ -53,53 +54,66 @@ fn a_pod_of_a_group_has_the_ranks_of_its_index() {
     };
     assert_eq!(pod("0"), expect("reward-1", "0..4", "reward-1.reward.default:7610"));
     assert_eq!(pod("1"), expect("reward-1", "4..8", "reward-1-1.reward.default:7610"));
+
     let error = pod("2").unwrap_err();
     assert_eq!(error, "identity leaderworkerset: LWS_WORKER_INDEX 2 is out of range for LWS_GROUP_SIZE 2");
 }
 
 #[test]
 fn missing_or_malformed_pod_variables_are_named() {
-    let set = |list: &[(&str, &str)]| place(settings(Identity::StatefulSet, 1, 1), list).unwrap_err();
-    assert_eq!(set(&[]), "identity statefulset: neither POD_NAME nor HOSTNAME is set");
-    assert!(set(&[("POD_NAME", "reward")]).contains("POD_NAME \"reward\" is not the name of a StatefulSet pod"));
-    assert!(set(&[("HOSTNAME", "reward-x")]).contains("HOSTNAME \"reward-x\""));
-    assert!(set(&[("POD_NAME", "a-0")]).contains("POD_IP is not set"));
-    assert!(set(&[("POD_NAME", "a-0"), ("POD_IP", "here")]).contains("POD_IP \"here\": expected the pod's address"));
+    let error_with = |list: &[(&str, &str)]| place(settings(Identity::StatefulSet, 1, 1), list).unwrap_err();
+    assert_eq!(error_with(&[]), "identity statefulset: neither POD_NAME nor HOSTNAME is set");
+    assert!(error_with(&[("POD_NAME", "reward")]).contains("POD_NAME \"reward\" is not the name of a StatefulSet pod"));
+    assert!(error_with(&[("HOSTNAME", "reward-x")]).contains("HOSTNAME \"reward-x\""));
+    assert!(error_with(&[("POD_NAME", "a-0")]).contains("POD_IP is not set"));
+    assert!(
+        error_with(&[("POD_NAME", "a-0"), ("POD_IP", "here")]).contains("POD_IP \"here\": expected the pod's address")
+    );
 
     let group = [("LWS_LEADER_ADDRESS", "a-0.a.b"), ("LWS_GROUP_SIZE", "2"), ("LWS_WORKER_INDEX", "0")];
-    for (at, (name, _)) in group.iter().enumerate() {
+    for (index, (name, _)) in group.iter().enumerate() {
         let mut malformed = group;
-        malformed[at].1 = "";
-        for list in [&malformed[..], &[&group[..at], &group[at + 1..]].concat()] {
+        malformed[index].1 = "";
+        for list in [&malformed[..], &[&group[..index], &group[index + 1..]].concat()] {
             let error = place(settings(Identity::LeaderWorkerSet, 2, 1), list).unwrap_err();
             assert!(error.starts_with("identity leaderworkerset: ") && error.contains(name), "{error}");
         }
     }
+
     let error = place(settings(Identity::LeaderWorkerSet, 3, 1), &group).unwrap_err();
     assert_eq!(error, "tensor_parallel: 3 ranks cannot be divided evenly among 2 workers");
 }
 
 #[test]
 fn settings_that_conflict_with_the_identity_are_refused() {
-    let set = |change: &dyn Fn(&mut ShardSettings)| {
+    let place_with = |change: &dyn Fn(&mut ShardSettings)| {
         let mut settings = settings(Identity::StatefulSet, 2, 2);
         change(&mut settings);
         place(settings, &[("POD_NAME", "a-0"), ("POD_IP", "10.1.2.3")])
     };
-    let told = set(&|settings| settings.advertise = Some("a-0.a:1".to_owned()));
-    assert_eq!(told, expect("a-0", "0..1", "a-0.a:1"));
+
+    let advertised = place_with(&|settings| settings.advertise = Some("a-0.a:1".to_owned()));
+    assert_eq!(advertised, expect("a-0", "0..1", "a-0.a:1"));
+
     assert!(
-        set(&|settings| settings.ranks = Some(RankRange(0..1)))
+        place_with(&|settings| settings.ranks = Some(RankRange(0..1)))
             .unwrap_err()
             .contains("the identity determines the ranks")
     );
     assert!(
-        set(&|settings| settings.replica = "b".to_owned()).unwrap_err().contains("the identity determines the replica")
+        place_with(&|settings| settings.replica = "b".to_owned())
+            .unwrap_err()
+            .contains("the identity determines the replica")
     );
-    assert!(set(&|settings| settings.listen = "0.0.0.0:0".to_owned()).unwrap_err().contains("expected a fixed port"));
     assert!(
-        set(&|settings| settings.workers = NonZeroUsize::MIN.saturating_add(2)).unwrap_err().contains("divided evenly")
+        place_with(&|settings| settings.listen = "0.0.0.0:0".to_owned()).unwrap_err().contains("expected a fixed port")
     );
-    let unread = set(&|settings| settings.identity = Identity::Settings).unwrap_err();
-    assert_eq!(unread, "workers = 2 requires identity = \"statefulset\"");
+    assert!(
+        place_with(&|settings| settings.workers = NonZeroUsize::MIN.saturating_add(2))
+            .unwrap_err()
+            .contains("divided evenly")
+    );
+
+    let error = place_with(&|settings| settings.identity = Identity::Settings).unwrap_err();
+    assert_eq!(error, "workers = 2 requires identity = \"statefulset\"");
 }

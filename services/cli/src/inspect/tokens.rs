@@ -34,63 +34,54 @@ pub(super) struct ConversationTokens {
 }
 
 /// Reads each conversation of a file; `-` is standard input.
-pub(super) fn of<'a>(
+pub(super) fn read_file<'a>(
     encoder: &'a Encoder,
     options: &'a Options,
     names: &'a ColumnNames,
     path: &Path,
 ) -> Result<impl Iterator<Item = ConversationTokens> + 'a> {
-    let rows = match path == Path::new("-") {
-        true => Rows::new("-", Box::new(BufReader::new(stdin())))?,
-        false => Rows::open(path)?,
-    };
+    let rows =
+        if path == Path::new("-") { Rows::new("-", Box::new(BufReader::new(stdin())))? } else { Rows::open(path)? };
+
     Ok(Rows::chain_files(iter::once(Ok(rows.with_blank_lines()))).flat_map(|row| {
         let place = row.place().clone();
-        let placed = move |reading| ConversationTokens { file: place.file.to_string(), line: place.number, ..reading };
-        of_row(encoder, options, names, row).into_iter().map(placed)
+        let with_place =
+            move |tokens| ConversationTokens { file: place.file.to_string(), line: place.number, ..tokens };
+        read_row(encoder, options, names, row).into_iter().map(with_place)
     }))
 }
 
-fn of_row(encoder: &Encoder, options: &Options, names: &ColumnNames, row: Unparsed) -> Vec<ConversationTokens> {
+/// Returns the conversations of a row, or a single entry with an error if the row as a whole cannot be read.
+fn read_row(encoder: &Encoder, options: &Options, names: &ColumnNames, row: Unparsed) -> Vec<ConversationTokens> {
     let Conversations { failures, inputs, .. } = match row.parse() {
         Ok(row) => Conversations::of(&row, names),
-        Err(bad) => return vec![ConversationTokens { error: Some(bad.problem), ..ConversationTokens::default() }],
+        Err(bad_row) => return vec![ConversationTokens::failed(bad_row.problem)],
     };
     if let ([Some(error)], []) = (&failures[..], &inputs[..]) {
-        return vec![ConversationTokens { error: Some(error.to_string()), ..ConversationTokens::default() }];
+        return vec![ConversationTokens::failed(error.to_string())];
     }
-    let read = inputs.iter().flat_map(|input| {
+
+    let mut encoded = Vec::new();
+    for input in &inputs {
         let texts = encoder.render(input).into_iter().map(Result::ok).chain(iter::repeat(None));
-        texts.zip(encoder.encode(input, options).items).map(|(text, item)| reading(encoder, text, item))
-    });
-    let mut read = read.collect::<Vec<_>>().into_iter();
-    let each = failures.into_iter().zip(1..).filter_map(|(failure, number)| {
-        let reading = match failure {
-            Some(error) => ConversationTokens { error: Some(error.to_string()), ..ConversationTokens::default() },
-            None => read.next()?,
-        };
-        Some(ConversationTokens { conversation: Some(number), ..reading })
-    });
-    each.collect()
-}
-
-/// Describes one encoded conversation.
-fn reading(encoder: &Encoder, text: Option<String>, item: Result<Encoded, ItemError>) -> ConversationTokens {
-    let said = ConversationTokens { text, ..ConversationTokens::default() };
-    match item {
-        Ok(encoded) => ConversationTokens {
-            bos: Some(bos(encoded.bos)),
-            truncated_from: encoded.truncated_from,
-            scored_at: Some(encoder.pooling().read(&encoded.ids).len()),
-            tokens: encoded.ids.iter().map(|&id| encoder.token(id).unwrap_or_default()).collect(),
-            input_ids: encoded.ids,
-            ..said
-        },
-        Err(error) => ConversationTokens { error: Some(error.to_string()), ..said },
+        let items = encoder.encode(input, options).items;
+        encoded.extend(texts.zip(items).map(|(text, item)| ConversationTokens::new(encoder, text, item)));
     }
+
+    // `failures` has a slot for each conversation. Those without a failure were encoded, in the same order.
+    let mut encoded = encoded.into_iter();
+    let mut conversations = Vec::new();
+    for (failure, number) in failures.into_iter().zip(1..) {
+        let tokens = match failure {
+            Some(error) => Some(ConversationTokens::failed(error.to_string())),
+            None => encoded.next(),
+        };
+        conversations.extend(tokens.map(|tokens| ConversationTokens { conversation: Some(number), ..tokens }));
+    }
+    conversations
 }
 
-fn bos(bos: Bos) -> String {
+fn describe_bos(bos: Bos) -> String {
     match bos {
         Bos::Kept => "one was there".to_owned(),
         Bos::Added => "added".to_owned(),
@@ -103,8 +94,28 @@ fn bos(bos: Bos) -> String {
 // === impl ConversationTokens ===
 
 impl ConversationTokens {
+    /// Describes one encoded conversation.
+    fn new(encoder: &Encoder, text: Option<String>, item: Result<Encoded, ItemError>) -> Self {
+        match item {
+            Ok(encoded) => Self {
+                text,
+                bos: Some(describe_bos(encoded.bos)),
+                truncated_from: encoded.truncated_from,
+                scored_at: Some(encoder.pooling().read(&encoded.ids).len()),
+                tokens: encoded.ids.iter().map(|&id| encoder.token(id).unwrap_or_default()).collect(),
+                input_ids: encoded.ids,
+                ..Self::default()
+            },
+            Err(error) => Self { text, ..Self::failed(error.to_string()) },
+        }
+    }
+
+    fn failed(error: String) -> Self {
+        Self { error: Some(error), ..Self::default() }
+    }
+
     /// True if the conversation can be scored.
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_valid(&self) -> bool {
         self.error.is_none()
     }
 }
@@ -115,6 +126,7 @@ impl fmt::Display for ConversationTokens {
         let Some(conversation) = self.conversation else {
             return writeln!(f, "{file}:{line}: {}", error.as_deref().unwrap_or_default());
         };
+
         writeln!(f, "{file}:{line}, conversation {conversation}")?;
         if let Some(text) = &self.text {
             writeln!(f, "  text      {text:?}")?;
@@ -122,10 +134,11 @@ impl fmt::Display for ConversationTokens {
         if let Some(error) = error {
             return writeln!(f, "  error     {error}");
         }
-        let cut = self.truncated_from.map(|tokens| format!(", truncated from {tokens}")).unwrap_or_default();
+
+        let truncation = self.truncated_from.map(|tokens| format!(", truncated from {tokens}")).unwrap_or_default();
         let json = |list: serde_json::Result<String>| list.map_err(|_| fmt::Error);
         writeln!(f, "  bos       {}", self.bos.as_deref().unwrap_or_default())?;
-        writeln!(f, "  length    {} tokens{cut}", self.input_ids.len())?;
+        writeln!(f, "  length    {} tokens{truncation}", self.input_ids.len())?;
         writeln!(f, "  scored at token {}", self.scored_at.unwrap_or_default())?;
         writeln!(f, "  input_ids {}", json(serde_json::to_string(&self.input_ids))?)?;
         writeln!(f, "  tokens    {}", json(serde_json::to_string(&self.tokens))?)

@@ -9,36 +9,38 @@ use proto::v1;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::caller::ItemAnswer;
+use super::gateway_client::CallResult;
 
 /// A finished call.
 pub(super) struct FinishedCall {
     pub(super) due: Instant,
     pub(super) finished: Instant,
-    pub(super) answer: ItemAnswer,
+    pub(super) result: CallResult,
 }
 
 /// A histogram of durations, in microseconds.
-pub(super) struct Times(Histogram<u64>);
+pub(super) struct DurationHistogram(Histogram<u64>);
 
 /// The totals of all calls that are due after the warm-up.
 pub(super) struct BenchTotals {
-    from: Instant,
-    last: Instant,
-    /// Conversations in a call.
-    conversations: usize,
-    pub(super) begun: u64,
+    measure_from: Instant,
+    last_response: Instant,
+    conversations_per_call: usize,
+
+    pub(super) started: u64,
     pub(super) calls: u64,
     pub(super) scored: u64,
     pub(super) input_tokens: u64,
     pub(super) computed_tokens: u64,
+
     /// Conversations by status; those of a failed call by its gRPC code.
     pub(super) statuses: BTreeMap<String, u64>,
     pub(super) first_failure: Option<String>,
     pub(super) fingerprints: BTreeSet<String>,
-    pub(super) latency: Times,
-    pub(super) queue: Times,
-    pub(super) compute: Times,
+
+    pub(super) latency: DurationHistogram,
+    pub(super) queue: DurationHistogram,
+    pub(super) compute: DurationHistogram,
 }
 
 /// Quantiles of a histogram, in seconds.
@@ -53,18 +55,18 @@ pub(super) struct Quantiles {
 }
 
 /// The longest duration that a histogram can hold.
-const LONGEST: Duration = Duration::from_secs(24 * 3600);
+const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
-// === impl Times ===
+// === impl DurationHistogram ===
 
-impl Times {
+impl DurationHistogram {
     pub(super) fn new() -> Result<Self> {
-        let micros = u64::try_from(LONGEST.as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(MAX_DURATION.as_micros()).unwrap_or(u64::MAX);
         Ok(Self(Histogram::new_with_bounds(1, micros, 3).context("a histogram")?))
     }
 
-    pub(super) fn add(&mut self, time: Duration) {
-        self.0.saturating_record(u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1));
+    pub(super) fn add(&mut self, duration: Duration) {
+        self.0.saturating_record(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1));
     }
 
     pub(super) fn quantiles(&self) -> Quantiles {
@@ -80,33 +82,37 @@ impl Times {
     }
 
     /// Returns a histogram with buckets that end at 1, 2, 5, 10, ...: upper bound in seconds, and count.
-    pub(super) fn steps(&self) -> Vec<(f64, u64)> {
-        let (mut steps, mut below, mut left) = (Vec::new(), 0, self.0.len());
+    pub(super) fn buckets(&self) -> Vec<(f64, u64)> {
+        let mut buckets = Vec::new();
+        let mut previous_end = 0;
+        let mut remaining = self.0.len();
+
         for end in (0..12).flat_map(|power| [1, 2, 5].map(|digit| digit * 10_u64.pow(power))) {
-            let count = self.0.count_between(below + 1, end).min(left);
-            left -= count;
-            below = end;
-            if count > 0 || !steps.is_empty() {
-                steps.push((end as f64 / 1e6, count));
+            let count = self.0.count_between(previous_end + 1, end).min(remaining);
+            remaining -= count;
+            previous_end = end;
+            // Empty buckets at the start are left out.
+            if count > 0 || !buckets.is_empty() {
+                buckets.push((end as f64 / 1e6, count));
             }
-            if left == 0 {
+            if remaining == 0 {
                 break;
             }
         }
-        steps
+        buckets
     }
 }
 
 // === impl BenchTotals ===
 
 impl BenchTotals {
-    /// Counts calls that are due at `from` or later, each with `conversations` conversations.
-    pub(super) fn new(from: Instant, conversations: usize) -> Result<Self> {
+    /// Counts calls that are due at `measure_from` or later.
+    pub(super) fn new(measure_from: Instant, conversations_per_call: usize) -> Result<Self> {
         Ok(Self {
-            from,
-            last: from,
-            conversations,
-            begun: 0,
+            measure_from,
+            last_response: measure_from,
+            conversations_per_call,
+            started: 0,
             calls: 0,
             scored: 0,
             input_tokens: 0,
@@ -114,32 +120,34 @@ impl BenchTotals {
             statuses: BTreeMap::new(),
             first_failure: None,
             fingerprints: BTreeSet::new(),
-            latency: Times::new()?,
-            queue: Times::new()?,
-            compute: Times::new()?,
+            latency: DurationHistogram::new()?,
+            queue: DurationHistogram::new()?,
+            compute: DurationHistogram::new()?,
         })
     }
 
     /// Counts a call when it is due.
-    pub(super) fn begin(&mut self, due: Instant) {
-        if due >= self.from {
-            self.begun += 1;
+    pub(super) fn count_start(&mut self, due: Instant) {
+        if due >= self.measure_from {
+            self.started += 1;
         }
     }
 
     /// Adds the result of a call.
-    pub(super) fn add(&mut self, done: FinishedCall) {
-        if done.due < self.from {
+    pub(super) fn add(&mut self, call: FinishedCall) {
+        if call.due < self.measure_from {
             return;
         }
+
         self.calls += 1;
-        self.last = self.last.max(done.finished);
-        match done.answer {
+        self.last_response = self.last_response.max(call.finished);
+        match call.result {
             Ok((results, timing)) => {
-                self.latency.add(done.finished - done.due);
+                self.latency.add(call.finished - call.due);
                 let seconds = |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or_default();
                 self.queue.add(seconds(timing.queue_seconds));
                 self.compute.add(seconds(timing.compute_seconds));
+
                 for result in results {
                     self.add_result(&result);
                 }
@@ -147,7 +155,7 @@ impl BenchTotals {
             Err(status) => {
                 let code = format!("{:?}", status.code());
                 self.first_failure.get_or_insert_with(|| format!("{code}: {}", status.message()));
-                *self.statuses.entry(code).or_default() += self.conversations as u64;
+                *self.statuses.entry(code).or_default() += self.conversations_per_call as u64;
             }
         }
     }
@@ -169,12 +177,12 @@ impl BenchTotals {
 
     /// Returns the number of conversations without a response.
     pub(super) fn unanswered(&self) -> u64 {
-        (self.begun - self.calls) * self.conversations as u64
+        (self.started - self.calls) * self.conversations_per_call as u64
     }
 
     /// Returns the time from the end of the warm-up to the last response.
     pub(super) fn seconds(&self) -> f64 {
-        (self.last - self.from).as_secs_f64()
+        (self.last_response - self.measure_from).as_secs_f64()
     }
 }
 

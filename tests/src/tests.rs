@@ -47,6 +47,7 @@ mod rows;
 mod score;
 mod stats;
 mod steps;
+mod stored_runs;
 mod stream;
 mod surface;
 mod tenants;

@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Write the runs in this folder with a released program: a finished `assay fit`, and an `assay train` that is killed.
+#
+#     tests/stored/make.sh PROGRAM REVISION
+#
+# tests/src/stored_runs.rs continues them with the same flags.
+set -euo pipefail
+
+program=$(realpath "${1:?name the released program}")
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+target=$here/${2:?name its revision}
+model=$here/../golden/qwen3
+
+work=$(mktemp -d)
+trap 'rm -r "$work"' EXIT
+cd "$work"
+cp "$here/pairs.jsonl" .
+mkdir -p "$target/fit" "$target/train"
+
+"$program" fit --model "$model" --pairs pairs.jsonl --output fit --max-length 512 --truncate left --dtype f32
+cp fit/features.* fit/fit.json "$target/fit"
+
+train=("$program" train --model "$model" --pairs pairs.jsonl --max-length 512 --layers 1 --rank 2 --batch-size 4
+    --epochs 12 --evaluate-every 4 --held-out 0.25 --learning-rate 1e-3)
+"${train[@]}" --output finished
+cp finished/train.json "$target/train/finished.json"
+
+"${train[@]}" --output killed &
+# the first state is written before any step, so wait for the next one
+until grep -qs 'losses[^[]*\[[0-9]' killed/state.safetensors; do sleep 0.005; done
+kill -9 $!
+wait || true
+cp killed/state.safetensors "$target/train"

@@ -15,7 +15,7 @@ use crate::up::UpServer;
 
 const HEAD: &str = "base_model.model.score.weight";
 const TOKENIZER_FILES: [&str; 3] = ["tokenizer.json", "tokenizer_config.json", "chat_template.jinja"];
-/// The score of the question by [`lora_of_trl`], read before `<|eot_id|>`.
+/// The score of the question by [`trl_lora`], read before `<|eot_id|>`.
 const TRL_SCORE: f64 = 1.781_136;
 
 /// Returns the golden adapter for Qwen3.
@@ -52,7 +52,7 @@ fn llama_lora(base: &ModelFolder) -> ModelFolder {
 }
 
 /// Returns the same adapter as TRL leaves it: with a tokenizer that pads with `<|eot_id|>`.
-fn lora_of_trl(base: &ModelFolder) -> ModelFolder {
+fn trl_lora(base: &ModelFolder) -> ModelFolder {
     llama_lora(base).copy(&golden(EOS_PAD), &TOKENIZER_FILES)
 }
 
@@ -75,20 +75,24 @@ fn with_value_head(adapter: ModelFolder) -> ModelFolder {
 #[test]
 fn the_pad_token_of_an_adapters_tokenizer_decides_the_read_position() {
     let base = llama_without_padding();
-    let adapter = lora_of_trl(&base);
+    let adapter = trl_lora(&base);
     check_score(adapter.score(&[]), TRL_SCORE);
     check_score(base.score(&["--adapter", adapter.name()]), TRL_SCORE);
 
-    let said = adapter.inspect(&[]);
-    assert!(said["pooling"].as_str().unwrap().ends_with("of the adapter's tokenizer_config.json"), "{said}");
-    assert_eq!(said["head"], format!("linear: {HEAD}"));
+    let description = adapter.inspect(&[]);
+    assert!(
+        description["pooling"].as_str().unwrap().ends_with("of the adapter's tokenizer_config.json"),
+        "{description}"
+    );
+    assert_eq!(description["head"], format!("linear: {HEAD}"));
 }
 
 #[test]
 fn adapters_share_a_language_model_and_keep_their_rules() {
     let base = llama_without_padding();
-    let (padded, plain) = (lora_of_trl(&base), llama_lora(&base));
-    let valued = with_value_head(lora_of_trl(&base));
+    let padded = trl_lora(&base);
+    let plain = llama_lora(&base);
+    let valued = with_value_head(trl_lora(&base));
     let adapters = format!("padded={},plain={},valued={}", padded.name(), plain.name(), valued.name());
     let server = UpServer::start(base.path(), &["--adapters", &adapters]);
 
@@ -99,8 +103,11 @@ fn adapters_share_a_language_model_and_keep_their_rules() {
     check_score(served_score(&server, "valued"), at_last_token);
 
     let refused = score(Path::new(""), &["--endpoint", &server.endpoint], question()).call;
-    let said = refused.stdout + &refused.stderr;
-    assert!(refused.status != Some(0) && said.contains("no reward head") && said.contains("padded, plain"), "{said}");
+    let output = refused.stdout + &refused.stderr;
+    assert!(
+        refused.status != Some(0) && output.contains("no reward head") && output.contains("padded, plain"),
+        "{output}"
+    );
 }
 
 #[test]
@@ -108,20 +115,21 @@ fn a_pad_token_that_is_in_doubt_is_reported() {
     let warning = |adapter: &ModelFolder| score(adapter.path(), &[], question()).call.stderr;
     let base = llama_without_padding();
     assert!(warning(&llama_lora(&base)).contains("no pad_token_id is known"));
-    let of_trainer = llama_lora(&base).write("training_args.bin", "");
-    of_trainer.check_refused(&[], &["tokenizer is missing", "--reward-head last_token"]);
+    let with_training_args = llama_lora(&base).write("training_args.bin", "");
+    with_training_args.check_refused(&[], &["tokenizer is missing", "--reward-head last_token"]);
 
     let with_other_pad = llama_without_padding().set("config.json", &json!({"pad_token_id": 0}));
-    assert!(warning(&lora_of_trl(&with_other_pad)).contains("the base has another pad_token_id"));
+    assert!(warning(&trl_lora(&with_other_pad)).contains("the base has another pad_token_id"));
 
-    let settled = lora_of_trl(&with_other_pad).copy(&golden(EOS_PAD), &["config.json"]);
+    let settled = trl_lora(&with_other_pad).copy(&golden(EOS_PAD), &["config.json"]);
     check_score(settled.score(&[]), TRL_SCORE);
 }
 
 #[test]
 fn a_chosen_head_holds_for_the_named_adapters_of_its_kind() {
     let base = llama_without_padding();
-    let (padded, valued) = (lora_of_trl(&base), with_value_head(lora_of_trl(&base)));
+    let padded = trl_lora(&base);
+    let valued = with_value_head(trl_lora(&base));
     let adapters = format!("padded={},valued={}", padded.name(), valued.name());
     let server = UpServer::start(base.path(), &["--adapters", &adapters, "--reward-head", "last_token"]);
     check_score(served_score(&server, "padded"), padded.score(&["--reward-head", "last_token"]).into());
@@ -131,9 +139,11 @@ fn a_chosen_head_holds_for_the_named_adapters_of_its_kind() {
 #[test]
 fn a_version_with_another_normalization_is_refused() {
     let evaluated = |mean: f64| qwen_lora().write("config.json", json!({"mean": mean, "std": 2.0}).to_string());
-    let (served, other) = (evaluated(1.0), evaluated(-3.0));
+    let served = evaluated(1.0);
+    let other = evaluated(-3.0);
     let server = UpServer::start(served.path(), &[]);
     let load = assay(&["models", "load", "--adapter", other.name(), "--endpoint", &server.endpoint], b"");
+
     assert!(load.status != Some(0) && load.stderr.contains("(mean and std)"), "{}", load.stderr);
 }
 
@@ -141,10 +151,12 @@ fn a_version_with_another_normalization_is_refused() {
 fn the_rotary_embedding_of_an_adapters_config_replaces_that_of_the_base_in_both_spellings() {
     let older = json!({"rope_parameters": null, "rope_theta": 1e6, "rope_scaling": null});
     let base = ModelFolder::of("qwen3").set("config.json", &older);
-    let with = |fields: Value| ModelFolder::adapter("qwen3-lora", base.path()).write("config.json", fields.to_string());
-    let newer = with(json!({"rope_parameters": {"rope_type": "default", "rope_theta": 100.0}})).score(&[]);
-    assert_eq!(newer, with(json!({"rope_theta": 100.0})).score(&[]));
-    assert_ne!(newer, with(json!({})).score(&[]));
+    let with_config =
+        |fields: Value| ModelFolder::adapter("qwen3-lora", base.path()).write("config.json", fields.to_string());
+
+    let newer = with_config(json!({"rope_parameters": {"rope_type": "default", "rope_theta": 100.0}})).score(&[]);
+    assert_eq!(newer, with_config(json!({"rope_theta": 100.0})).score(&[]));
+    assert_ne!(newer, with_config(json!({})).score(&[]));
 }
 
 #[test]
@@ -165,8 +177,10 @@ fn a_model_with_named_adapters_loads_versions() {
 #[test]
 fn a_version_with_another_read_position_is_refused() {
     let base = llama_without_padding();
-    let (served, other) = (llama_lora(&base), lora_of_trl(&base));
+    let served = llama_lora(&base);
+    let other = trl_lora(&base);
     let server = UpServer::start(base.path(), &["--adapter", served.name()]);
+
     let load = assay(&["models", "load", "--adapter", other.name(), "--endpoint", &server.endpoint], b"");
     assert!(
         load.status != Some(0) && load.stderr.contains("other rules than the served model (position"),
@@ -190,19 +204,20 @@ fn a_value_head_beside_an_adapter_replaces_any_head_of_the_base() {
 
 #[test]
 fn a_config_beside_an_adapter_has_the_settings_of_its_trainer() {
-    let beside = || qwen_lora().copy(&golden("qwen3"), &["config.json"]);
-    check_golden(&beside(), "qwen3-lora");
+    let with_config = || qwen_lora().copy(&golden("qwen3"), &["config.json"]);
+    check_golden(&with_config(), "qwen3-lora");
 
-    let evaluated = beside().set("config.json", &json!({"mean": 1.0, "std": 2.0, "quantization_config": {"bits": 4}}));
+    let evaluated =
+        with_config().set("config.json", &json!({"mean": 1.0, "std": 2.0, "quantization_config": {"bits": 4}}));
     assert_eq!(evaluated.score(&["--normalize"]), (evaluated.score(&[]) - 1.0) / 2.0);
     assert_eq!(
-        beside().set("config.json", &json!({"normalize_reward": false})).inspect(&[])["reward_head"],
+        with_config().set("config.json", &json!({"normalize_reward": false})).inspect(&[])["reward_head"],
         "openrlhf"
     );
 
-    let other_model = beside().set("config.json", &json!({"rms_norm_eps": 0.5}));
-    assert_ne!(other_model.score(&[]), beside().score(&[]));
-    assert_ne!(other_model.inspect(&[])["fingerprint"], beside().inspect(&[])["fingerprint"]);
+    let other_model = with_config().set("config.json", &json!({"rms_norm_eps": 0.5}));
+    assert_ne!(other_model.score(&[]), with_config().score(&[]));
+    assert_ne!(other_model.inspect(&[])["fingerprint"], with_config().inspect(&[])["fingerprint"]);
 }
 
 #[test]
@@ -211,12 +226,13 @@ fn whole_tensors_of_an_adapter_replace_those_of_the_base() {
     let mut embedding = stored["model.embed_tokens.weight"].clone();
     embedding.data.extend_from_within(..embedding.data.len() / embedding.shape[0]);
     embedding.shape[0] += 1;
-    let with = |name: &str, tensor: &StoredTensor| {
-        qwen_lora()
-            .edit_tensors(ADAPTER_WEIGHTS, |all| drop(all.insert(format!("base_model.model.{name}"), tensor.clone())))
+    let with_tensor = |name: &str, tensor: &StoredTensor| {
+        qwen_lora().edit_tensors(ADAPTER_WEIGHTS, |tensors| {
+            drop(tensors.insert(format!("base_model.model.{name}"), tensor.clone()))
+        })
     };
 
-    let resized = with("model.embed_tokens.weight", &embedding);
+    let resized = with_tensor("model.embed_tokens.weight", &embedding);
     check_golden(&resized, "qwen3-lora");
     assert_eq!(resized.inspect(&[])["vocabulary"], embedding.shape[0]);
     let base = ModelFolder::of("qwen3");
@@ -224,11 +240,16 @@ fn whole_tensors_of_an_adapter_replace_those_of_the_base() {
 
     let norm = StoredTensor::sines(&[64], 0, 1.0);
     let base_with_norm = ModelFolder::of("qwen3")
-        .edit_tensors(WEIGHTS, |all| drop(all.insert("model.norm.weight".into(), norm.clone())));
-    let trained_norm = with("model.norm.weight", &norm);
+        .edit_tensors(WEIGHTS, |tensors| drop(tensors.insert("model.norm.weight".into(), norm.clone())));
+    let trained_norm = with_tensor("model.norm.weight", &norm);
     assert_eq!(trained_norm.score(&[]), base_with_norm.score(&["--adapter", qwen_lora().name()]));
-    let beside = assay(&["inspect", "--model", base.name(), "--adapters", &format!("a={}", trained_norm.name())], b"");
-    assert!(beside.status == Some(2) && beside.stderr.contains("serve it alone with --adapter"), "{}", beside.stderr);
+
+    let refused = assay(&["inspect", "--model", base.name(), "--adapters", &format!("a={}", trained_norm.name())], b"");
+    assert!(
+        refused.status == Some(2) && refused.stderr.contains("serve it alone with --adapter"),
+        "{}",
+        refused.stderr
+    );
 }
 
 #[test]
@@ -254,6 +275,7 @@ fn an_adapter_whose_head_is_lost_is_refused() {
             .set("adapter_config.json", &fields)
     };
     let undeclared = || headless(json!({"task_type": null, "modules_to_save": null}));
+
     headless(json!({})).check_refused(&[], &["declares a reward head", "score.weight"]);
     undeclared().write("config.json", r#"{"normalize_reward": false}"#).check_refused(&[], &["OpenRLHF", "not saved"]);
     undeclared().write("head.pt", "").check_refused(&[], &["head.pt"]);

@@ -42,13 +42,14 @@ fn adapter_scores_match_peft() {
         let model = open(&adapter(name));
         let rows = rows(name);
         let sequences: Vec<_> = rows.iter().map(|row| ids(row).into()).collect();
-        check_on_ranks(name, (&model.main.config, &model.weights()), &sequences, &rows);
+        check_on_ranks(name, &model.main.config, &model.weights(), &sequences, &rows);
     }
 }
 
 #[test]
 fn an_adapter_may_update_a_gated_delta_rule() {
-    let (rows, folder) = (rows("qwen3_5-lora"), adapter("qwen3_5-lora"));
+    let rows = rows("qwen3_5-lora");
+    let folder = adapter("qwen3_5-lora");
     let scored = score(&golden("qwen3_5"), &["--adapter", folder.to_str().unwrap()], messages(&rows));
     check_scores("qwen3_5-lora", &scored.all_scores(), &rows);
 }
@@ -56,28 +57,31 @@ fn an_adapter_may_update_a_gated_delta_rule() {
 #[test]
 fn an_adapter_scores_the_same_as_model_or_with_the_adapter_flag() {
     let rows = rows("qwen3-lora");
-    let (folder, input) = (adapter("qwen3-lora"), messages(&rows));
+    let folder = adapter("qwen3-lora");
+    let input = messages(&rows);
+
     let alone = score(&folder, &[], &input);
     assert_eq!(alone.call.status, Some(0), "{}", alone.call.stderr);
     let with_base = score(&golden("qwen3"), &["--adapter", folder.to_str().unwrap()], &input);
     assert_eq!(alone.all_scores(), with_base.all_scores());
     check_scores("qwen3-lora", &alone.all_scores(), &rows);
-    // another model, with another fingerprint
+
+    // a model with an adapter has another fingerprint
     let fingerprint = |arguments: &[&str]| {
-        let said = assay(&[&["inspect", "--json", "--model"], arguments].concat(), b"");
-        let said: Value = serde_json::from_str(&said.stdout).unwrap();
-        (said["fingerprint"].clone(), said["adapter"].clone())
+        let call = assay(&[&["inspect", "--json", "--model"], arguments].concat(), b"");
+        let description: Value = serde_json::from_str(&call.stdout).unwrap();
+        (description["fingerprint"].clone(), description["adapter"].clone())
     };
     let base = golden("qwen3").display().to_string();
-    let (plain, none) = fingerprint(&[&base]);
+    let (plain, no_adapter) = fingerprint(&[&base]);
     let (adapted, path) = fingerprint(&[&base, "--adapter", folder.to_str().unwrap()]);
     assert_ne!(plain, adapted);
-    assert_eq!((none, path.as_str()), (Value::Null, folder.join("adapter_config.json").to_str()));
+    assert_eq!((no_adapter, path.as_str()), (Value::Null, folder.join("adapter_config.json").to_str()));
 }
 
 #[test]
 fn unsupported_adapter_settings_are_refused_by_name() {
-    let refused = |fields: Value, words: &[&str]| {
+    let check_refused = |fields: Value, words: &[&str]| {
         let folder = tempfile::tempdir().unwrap();
         for file in fs::read_dir(adapter("qwen3-lora")).unwrap().map(Result::unwrap) {
             fs::copy(file.path(), folder.path().join(file.file_name())).unwrap();
@@ -86,6 +90,7 @@ fn unsupported_adapter_settings_are_refused_by_name() {
         let mut config: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         config.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         fs::write(path, config.to_string()).unwrap();
+
         let base = golden("qwen3").display().to_string();
         let call = assay(
             &["score", "--model", &base, "--adapter", folder.path().to_str().unwrap()],
@@ -94,10 +99,11 @@ fn unsupported_adapter_settings_are_refused_by_name() {
         assert_eq!(call.status, Some(2), "{fields}: {}", call.stderr);
         assert!(words.iter().all(|word| call.stderr.contains(word)), "{fields}: {}", call.stderr);
     };
-    refused(json!({"use_dora": true}), &["use_dora is true", "merge_and_unload"]);
-    refused(json!({"bias": "all"}), &["bias is \"all\""]);
-    refused(json!({"peft_type": "IA3"}), &["IA3", "LORA"]);
-    refused(json!({"layer_replication": [[0, 2]]}), &["layer_replication"]);
+
+    check_refused(json!({"use_dora": true}), &["use_dora is true", "merge_and_unload"]);
+    check_refused(json!({"bias": "all"}), &["bias is \"all\""]);
+    check_refused(json!({"peft_type": "IA3"}), &["IA3", "LORA"]);
+    check_refused(json!({"layer_replication": [[0, 2]]}), &["layer_replication"]);
 }
 
 /// Copies an adapter to `folder` with another strength, and returns that folder.
@@ -105,6 +111,7 @@ fn with_alpha(name: &str, alpha: f64, folder: &Path) -> PathBuf {
     fs::create_dir_all(folder).unwrap();
     let weights = folder.join("adapter_model.safetensors");
     fs::copy(adapter(name).join("adapter_model.safetensors"), &weights).unwrap();
+
     let mut config: Value =
         serde_json::from_slice(&fs::read(adapter(name).join("adapter_config.json")).unwrap()).unwrap();
     config["lora_alpha"] = json!(alpha);
@@ -114,8 +121,8 @@ fn with_alpha(name: &str, alpha: f64, folder: &Path) -> PathBuf {
     folder.to_owned()
 }
 
-/// Returns a sequence that is computed with an adapter.
-fn marked(adapter: u32, sequence: &Arc<[u32]>) -> Arc<[u32]> {
+/// Returns a sequence that is computed with an adapter. Adapter 0 is the base.
+fn with_adapter_id(adapter: u32, sequence: &Arc<[u32]>) -> Arc<[u32]> {
     if adapter == 0 { Arc::clone(sequence) } else { [ADAPTER + adapter].iter().chain(&**sequence).copied().collect() }
 }
 
@@ -129,7 +136,7 @@ struct Adapted {
 }
 
 impl Adapted {
-    fn find(name: &str) -> Self {
+    fn new(name: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let model = open(&adapter(name));
         let adapters = [adapter(name), with_alpha(name, 11.0, &folder.path().join("stronger"))];
@@ -144,7 +151,7 @@ impl Adapted {
     }
 
     /// Loads the base with both adapters beside it.
-    fn beside(&self, computes: &[Compute]) -> LocalReplica {
+    fn unmerged(&self, computes: &[Compute]) -> LocalReplica {
         let add = |base: WeightFiles, folder: &PathBuf| {
             base.with_adapter(folder, AdapterMode::Named(folder.display().to_string()))
         };
@@ -157,22 +164,26 @@ impl Adapted {
 /// each score has the same bits alone. Returns the largest difference from the scores of merged adapters, relative to
 /// the score if it is above one.
 pub(crate) fn compare_mixed(name: &str, count: usize, computes: &[Compute]) -> f32 {
-    let adapted = Adapted::find(name);
+    let adapted = Adapted::new(name);
     let sequences: Vec<Arc<[u32]>> = rows(name).iter().take(count).map(|row| ids(row).into()).collect();
-    let [own, stronger] = &adapted.adapters;
-    let alone = [None, Some(own), Some(stronger)].map(|adapter| adapted.merged(adapter, computes));
+    let [original, stronger] = &adapted.adapters;
+    let alone = [None, Some(original), Some(stronger)].map(|adapter| adapted.merged(adapter, computes));
     let alone = alone.map(|replica| replica::scores(&replica, &sequences));
     assert!(alone[1] != alone[2], "{name}: the strength changes nothing");
-    let beside = adapted.beside(computes);
-    let mixed: Vec<_> = sequences.iter().flat_map(|ids| (0..3).map(|adapter| marked(adapter, ids))).collect();
-    let (mut largest, found) = (0.0f32, replica::scores(&beside, &mixed));
+
+    let unmerged = adapted.unmerged(computes);
+    let mixed: Vec<_> = sequences.iter().flat_map(|ids| (0..3).map(|adapter| with_adapter_id(adapter, ids))).collect();
+
+    let mut largest = 0.0f32;
+    let found = replica::scores(&unmerged, &mixed);
     for (number, found) in found.iter().enumerate() {
-        let (adapter, expected) = (number % 3, alone[number % 3][number / 3]);
+        let adapter = number % 3;
+        let expected = alone[number % 3][number / 3];
         if adapter == 0 {
             assert_eq!(*found, expected, "{name}: the scores of the base have changed");
         }
         largest = largest.max((found - expected).abs() / expected.abs().max(1.0));
-        let single = replica::scores(&beside, &mixed[number..=number]);
+        let single = replica::scores(&unmerged, &mixed[number..=number]);
         assert_eq!(single, [*found], "{name}, {computes:?}: other bits than in a mixed step");
     }
     largest
@@ -191,12 +202,13 @@ fn adapters_share_a_base_and_its_steps() {
 #[test]
 fn the_number_of_ranks_changes_no_bit_of_an_adapter_beside_its_base() {
     for name in ADAPTERS {
-        let adapted = Adapted::find(name);
+        let adapted = Adapted::new(name);
         let sequences: Vec<Arc<[u32]>> = rows(name).iter().take(3).map(|row| ids(row).into()).collect();
-        let mixed: Vec<_> = sequences.iter().flat_map(|ids| (0..3).map(|adapter| marked(adapter, ids))).collect();
-        let on = |ranks| replica::scores(&adapted.beside(&vec![Compute::default(); ranks]), &mixed);
-        let one = on(1);
-        assert!(on(2) == one && on(4) == one, "{name}");
+        let mixed: Vec<_> =
+            sequences.iter().flat_map(|ids| (0..3).map(|adapter| with_adapter_id(adapter, ids))).collect();
+        let scores_on = |ranks| replica::scores(&adapted.unmerged(&vec![Compute::default(); ranks]), &mixed);
+        let one_rank = scores_on(1);
+        assert!(scores_on(2) == one_rank && scores_on(4) == one_rank, "{name}");
     }
 }
 
@@ -212,50 +224,60 @@ fn adapters_share_the_steps_of_a_gpu() {
 #[test]
 fn adapters_beside_their_base_are_as_exact_as_merged_ones_in_bf16() {
     for (name, ranks) in [("gemma2-lora", 4), ("llama-rslora", 1), ("qwen3-lora", 2)] {
-        let (adapted, computes) = (Adapted::find(name), vec![gpu(Dtype::Bf16); ranks]);
+        let adapted = Adapted::new(name);
+        let computes = vec![gpu(Dtype::Bf16); ranks];
         let sequences: Vec<Arc<[u32]>> = rows(name).iter().map(|row| ids(row).into()).collect();
-        let (beside, [own, stronger]) = (adapted.beside(&computes), &adapted.adapters);
-        let (mut errors, mut usual) = (Vec::new(), Vec::new());
-        for (adapter, weights) in [(1, own), (2, stronger)] {
+        let unmerged = adapted.unmerged(&computes);
+        let [original, stronger] = &adapted.adapters;
+
+        let mut errors = Vec::new();
+        let mut merged_errors = Vec::new();
+        for (adapter, weights) in [(1, original), (2, stronger)] {
             let exact = replica::scores(&adapted.merged(Some(weights), &[Compute::default()]), &sequences);
             let merged = replica::scores(&adapted.merged(Some(weights), &computes), &sequences);
-            let marked: Vec<_> = sequences.iter().map(|sequence| marked(adapter, sequence)).collect();
-            let found = replica::scores(&beside, &marked);
+            let inputs: Vec<_> = sequences.iter().map(|sequence| with_adapter_id(adapter, sequence)).collect();
+            let found = replica::scores(&unmerged, &inputs);
             errors.extend(found.iter().zip(&exact).map(|(found, exact)| found - exact));
-            usual.extend(merged.iter().zip(&exact).map(|(merged, exact)| merged - exact));
+            merged_errors.extend(merged.iter().zip(&exact).map(|(merged, exact)| merged - exact));
         }
+
         let rms = |errors: &[f32]| (errors.iter().map(|x| x * x).sum::<f32>() / errors.len() as f32).sqrt();
-        println!("{name}, {ranks} ranks: {:.1e}, merged {:.1e}", rms(&errors), rms(&usual));
-        assert!(rms(&errors) < 2.0 * rms(&usual), "{name}: {errors:?}, merged {usual:?}");
+        println!("{name}, {ranks} ranks: {:.1e}, merged {:.1e}", rms(&errors), rms(&merged_errors));
+        assert!(rms(&errors) < 2.0 * rms(&merged_errors), "{name}: {errors:?}, merged {merged_errors:?}");
     }
 }
 
 /// Several GPUs compute a step of more than 4,096 tokens in two parts.
 #[test]
 fn adapters_share_a_large_step_of_two_gpus() {
-    let beside = Adapted::find("llama-rslora").beside(&[gpu(Dtype::Bf16); 2]);
+    let unmerged = Adapted::new("llama-rslora").unmerged(&[gpu(Dtype::Bf16); 2]);
     let tokens = |seed: u32| (0..230).map(|i| 3 + (i * i + 31 * seed) % 700).collect::<Arc<[u32]>>();
-    let all: Vec<_> = (0..20).map(|seed| marked(seed % 3, &tokens(seed))).collect();
-    assert!(replica::step(&all).tokens.len() > 4096);
-    let together = replica::scores(&beside, &all);
+    let sequences: Vec<_> = (0..20).map(|seed| with_adapter_id(seed % 3, &tokens(seed))).collect();
+    assert!(replica::step(&sequences).tokens.len() > 4096);
+
+    let together = replica::scores(&unmerged, &sequences);
     // the rows are ordered by adapter: these are the first, middle and last ones
     for number in [2, 5, 1, 10, 0, 18] {
-        assert_eq!(replica::scores(&beside, &all[number..=number]), [together[number]], "{number}");
+        assert_eq!(replica::scores(&unmerged, &sequences[number..=number]), [together[number]], "{number}");
     }
 }
 
 #[test]
 fn the_memory_of_adapters_is_shown_for_any_device() {
-    let (base, own) = (golden("llama-sharded"), adapter("llama-rslora"));
+    let base = golden("llama-sharded");
+    let adapter_folder = adapter("llama-rslora");
     let bytes = |flags: &[&str]| {
-        let (base, adapters) = (base.display().to_string(), format!("one={}", own.display()));
+        let base = base.display().to_string();
+        let adapters = format!("one={}", adapter_folder.display());
         let call = assay(&[&["inspect", "--json", "--model", &base, "--adapters", &adapters], flags].concat(), b"");
-        let said: Value = serde_json::from_str(&call.stdout).unwrap();
-        said["adapters"]["one"]["bytes"].as_u64().unwrap()
+        let description: Value = serde_json::from_str(&call.stdout).unwrap();
+        description["adapters"]["one"]["bytes"].as_u64().unwrap()
     };
+
     // ranks of 2 and 8 are padded to 16, in numbers of half the size
-    let (cpu, gpu, half) =
-        (bytes(&[]), bytes(&["--device", "cuda"]), bytes(&["--device", "cuda", "--tensor-parallel", "2"]));
+    let cpu = bytes(&[]);
+    let gpu = bytes(&["--device", "cuda"]);
+    let half = bytes(&["--device", "cuda", "--tensor-parallel", "2"]);
     assert!(cpu < gpu && gpu < 4 * cpu && half < gpu, "{cpu}, {gpu}, {half}");
 }
 
@@ -264,19 +286,23 @@ fn an_adapter_beside_its_base_is_served_like_a_model() {
     let folder = tempfile::tempdir().unwrap();
     let stronger = with_alpha("qwen3-lora", 11.0, &folder.path().join("stronger"));
     let stronger = stronger.to_str().unwrap();
-    let (own, input) = (adapter("qwen3-lora"), messages(&rows("qwen3-lora")));
-    let adapters = format!("helpful={},harmless={stronger}", own.display());
+    let original = adapter("qwen3-lora");
+    let input = messages(&rows("qwen3-lora"));
+    let adapters = format!("helpful={},harmless={stronger}", original.display());
     let server = UpServer::start(&golden("qwen3"), &["--adapters", &adapters]);
+
     let scores = |model: &str| {
         let flags = ["--endpoint", &format!("http://{}", server.endpoint)];
         score(Path::new(model), &flags, &input).all_scores()
     };
+
     check_scores("qwen3-lora", &scores("helpful"), &rows("qwen3-lora"));
     assert_eq!(scores("qwen3:helpful"), scores("helpful"));
     assert_eq!(scores("qwen3"), score(&golden("qwen3"), &[], &input).all_scores());
     assert_eq!(scores(""), scores("qwen3"), "a call without a model is for the base");
     let merged = score(Path::new(stronger), &[], &input).all_scores();
-    assert!(scores("harmless").iter().zip(&merged).all(|(one, other)| (one - other).abs() < 2e-5));
+    assert!(scores("harmless").iter().zip(&merged).all(|(unmerged, merged)| (unmerged - merged).abs() < 2e-5));
+
     // each has its fingerprint, and its own totals
     let status: Value = serde_json::from_str(
         &assay(&["status", "--json", "--endpoint", &format!("http://{}", server.endpoint)], b"").stdout,
@@ -292,28 +318,33 @@ fn an_adapter_beside_its_base_is_served_like_a_model() {
 
 #[test]
 fn an_adapter_that_is_loaded_later_uses_the_weights_of_its_base() {
-    let (own, input) = (adapter("qwen3-lora"), messages(&rows("qwen3-lora")));
+    let adapter_folder = adapter("qwen3-lora");
+    let input = messages(&rows("qwen3-lora"));
     let server = UpServer::start(&golden("qwen3"), &[]);
     let endpoint = format!("http://{}", server.endpoint);
     let scores = || score(Path::new(""), &["--endpoint", &endpoint], &input).all_scores();
     let before = scores();
     let models = |arguments: &[&str]| {
-        let said = assay(&[&["models"], arguments, &["--endpoint", &endpoint]].concat(), b"");
-        assert_eq!(said.status, Some(0), "{}", said.stderr);
-        said.stdout
+        let call = assay(&[&["models"], arguments, &["--endpoint", &endpoint]].concat(), b"");
+        assert_eq!(call.status, Some(0), "{}", call.stderr);
+        call.stdout
     };
-    models(&["load", "--adapter", own.to_str().unwrap(), "--promote"]);
+
+    models(&["load", "--adapter", adapter_folder.to_str().unwrap(), "--promote"]);
     check_scores("qwen3-lora", &scores(), &rows("qwen3-lora"));
+
     // the base of the adapter stays when its own version is unloaded
     models(&["unload", "1"]);
     check_scores("qwen3-lora", &scores(), &rows("qwen3-lora"));
+
     // the same fingerprint as with --adapters
-    let adapters = format!("a={}", own.display());
-    let said =
+    let adapters = format!("a={}", adapter_folder.display());
+    let description =
         assay(&["inspect", "--json", "--model", golden("qwen3").to_str().unwrap(), "--adapters", &adapters], b"");
-    let [listed, said] =
-        [&models(&["list", "--json"]), &said.stdout].map(|text| serde_json::from_str::<Value>(text).unwrap());
-    assert_eq!(listed["versions"][0]["fingerprint"], said["adapters"]["a"]["fingerprint"], "{listed:#}");
+    let [listed, description] =
+        [&models(&["list", "--json"]), &description.stdout].map(|text| serde_json::from_str::<Value>(text).unwrap());
+    assert_eq!(listed["versions"][0]["fingerprint"], description["adapters"]["a"]["fingerprint"], "{listed:#}");
+
     models(&["load", "--generation", "1", "--promote"]);
     assert_eq!(scores(), before);
 }

@@ -29,7 +29,7 @@ pub(crate) struct ScoreOutput {
 }
 
 /// Prefixes of the variables that cargo sets for a test.
-const OWN: [&str; 3] = ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_BIN_"];
+const PACKAGE_VARIABLE_PREFIXES: [&str; 3] = ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_BIN_"];
 
 /// Builds the binary and returns its path.
 ///
@@ -49,19 +49,23 @@ pub(crate) fn binary() -> &'static Path {
                 cargo.env("NVCC", repo_root().join("deploy/cuda/nvcc-standin"));
             }
         }
+
         // variables about the test's own package would make build scripts run again
-        let own =
-            |name: &std::ffi::OsStr| name.to_str().is_some_and(|name| OWN.iter().any(|own| name.starts_with(own)));
-        for (name, _) in std::env::vars_os().filter(|(name, _)| own(name)) {
-            cargo.env_remove(name);
+        for (name, _) in std::env::vars_os() {
+            let is_about_package = |name: &str| PACKAGE_VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+            if name.to_str().is_some_and(is_about_package) {
+                cargo.env_remove(name);
+            }
         }
         if !cfg!(debug_assertions) {
             cargo.arg("--release");
         }
-        let built = cargo.output().unwrap();
-        assert!(built.status.success(), "the binary does not build");
+
+        let build = cargo.output().unwrap();
+        assert!(build.status.success(), "the binary does not build");
+
         // cargo's messages have the path, because the target folder can be configured
-        let messages = built.stdout.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
+        let messages = build.stdout.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
         let binaries = messages.filter(|message: &Value| message["target"]["name"] == "assay");
         let mut paths = binaries.filter_map(|message| message["executable"].as_str().map(PathBuf::from));
         paths.next_back().expect("cargo says where the binary is")
@@ -79,7 +83,7 @@ pub(crate) fn before() -> Option<PathBuf> {
     std::env::var_os("ASSAY_BEFORE").map(PathBuf::from)
 }
 
-/// Does the same as [`command`] with another build.
+/// Does the same as [`command`] with another binary.
 pub(crate) fn command_of(binary: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(binary);
     command.args(arguments).env_clear().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -109,6 +113,7 @@ pub(crate) fn assay(arguments: &[&str], input: &[u8]) -> CommandOutput {
         scope.spawn(move || drop(stdin.write_all(input)));
         child.wait_with_output().unwrap()
     });
+
     let text = |bytes| String::from_utf8(bytes).unwrap();
     let call = CommandOutput { status: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) };
     assert!(!call.stderr.contains("panicked"), "{}", call.stderr);
@@ -117,10 +122,10 @@ pub(crate) fn assay(arguments: &[&str], input: &[u8]) -> CommandOutput {
 
 /// Waits until a condition is true.
 #[track_caller]
-pub(crate) fn until(what: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
+pub(crate) fn until(description: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < timeout, "not within {timeout:?}: {what}");
+        assert!(start.elapsed() < timeout, "not within {timeout:?}: {description}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }
@@ -129,11 +134,14 @@ pub(crate) fn until(what: &str, timeout: Duration, mut condition: impl FnMut() -
 pub(crate) fn score(model: &Path, flags: &[&str], input: impl AsRef<[u8]>) -> ScoreOutput {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
-    let (file, stats) = (path("input.jsonl"), path("stats.json"));
+    let file = path("input.jsonl");
+    let stats = path("stats.json");
     std::fs::write(&file, input).unwrap();
+
     let mut arguments = vec!["score", "--model", model.to_str().unwrap(), "--input", &file, "--stats", &stats];
     arguments.extend_from_slice(flags);
     let call = assay(&arguments, b"");
+
     let lines = call.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     // the file is empty if the model could not be loaded
     let stats = std::fs::read(stats).ok().filter(|text| !text.is_empty());

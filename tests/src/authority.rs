@@ -10,7 +10,7 @@ use tempfile::TempDir;
 pub(crate) struct CertificateAuthority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     folder: TempDir,
-    signed: AtomicUsize,
+    signed_count: AtomicUsize,
 }
 
 /// A certificate and its private key.
@@ -27,9 +27,10 @@ impl CertificateAuthority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("ca.pem"), issuer.pem()).unwrap();
-        Self { issuer, folder, signed: AtomicUsize::new(0) }
+        Self { issuer, folder, signed_count: AtomicUsize::new(0) }
     }
 
     /// Returns the authority's own certificate.
@@ -49,11 +50,13 @@ impl CertificateAuthority {
 
     /// Creates a certificate for several names of a host, which expires at the start of this year.
     pub(crate) fn sign_all(&self, names: &[&str], year: i32) -> Identity {
-        let (key, host) = (KeyPair::generate().unwrap(), names[0]);
+        let key = KeyPair::generate().unwrap();
+        let host = names[0];
         let mut params = CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap();
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let number = self.signed.fetch_add(1, Ordering::Relaxed);
+
+        let number = self.signed_count.fetch_add(1, Ordering::Relaxed);
         let write = |extension: &str, pem: &str| -> PathBuf {
             let path = self.folder.path().join(format!("{host}-{number}.{extension}"));
             std::fs::write(&path, pem).unwrap();

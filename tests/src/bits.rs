@@ -19,7 +19,7 @@ type Sequence = Arc<[u32]>;
 /// Replicas of one model with different numbers of threads. The bits may depend on the number of ranks, but not on that
 /// of threads.
 struct Replicas {
-    threads: Vec<LocalReplica>,
+    by_threads: Vec<LocalReplica>,
     /// The bits of each conversation when it is scored alone.
     alone: HashMap<Sequence, u32>,
 }
@@ -54,19 +54,20 @@ fn sequences() -> impl Strategy<Value = Vec<Sequence>> {
     let branch = (any::<Index>(), any::<Index>(), tokens(length()), 0u8..4);
     prop::collection::vec(branch, 3..12).prop_map(|branches| {
         let mut sequences: Vec<Vec<u32>> = Vec::new();
-        for (from, at, mut tail, kind) in branches {
-            let head = match (sequences.is_empty(), kind) {
+        for (parent, cut, mut tail, kind) in branches {
+            let prefix = match (sequences.is_empty(), kind) {
                 (true, _) | (_, 0) => Vec::new(),
                 // a response to an existing prompt, or a continued conversation
-                (_, 1) => from.get(&sequences).clone(),
+                (_, 1) => parent.get(&sequences).clone(),
                 _ => {
-                    let other = from.get(&sequences);
-                    other[..at.index(other.len()) + 1].to_vec()
+                    let other = parent.get(&sequences);
+                    other[..cut.index(other.len()) + 1].to_vec()
                 }
             };
+
             // prefixes of other conversations and duplicates are included
-            tail.truncate(if kind == 3 { at.index(tail.len() + 1) } else { tail.len() });
-            let sequence = [head, tail].concat();
+            tail.truncate(if kind == 3 { cut.index(tail.len() + 1) } else { tail.len() });
+            let sequence = [prefix, tail].concat();
             if (1..=700).contains(&sequence.len()) {
                 sequences.push(sequence);
             }
@@ -91,20 +92,20 @@ fn case() -> impl Strategy<Value = Case> {
 
 impl Replicas {
     fn load(name: &str, ranks: usize) -> Self {
-        let threads = THREADS.iter().map(|threads| replica::load(name, ranks, threads * ranks)).collect();
-        Self { threads, alone: HashMap::new() }
+        let by_threads = THREADS.iter().map(|threads| replica::load(name, ranks, threads * ranks)).collect();
+        Self { by_threads, alone: HashMap::new() }
     }
 
     /// Returns the bits of a conversation alone, on one thread for each rank.
     fn alone(&mut self, sequence: &Sequence) -> u32 {
-        let Self { threads, alone } = self;
-        let score = || replica::scores(&threads[0], std::slice::from_ref(sequence))[0].to_bits();
+        let Self { by_threads, alone } = self;
+        let score = || replica::scores(&by_threads[0], std::slice::from_ref(sequence))[0].to_bits();
         *alone.entry(Arc::clone(sequence)).or_insert_with(score)
     }
 }
 
 /// Returns the bits of all sequences, in steps with this budget. Two steps are in flight.
-fn in_steps(replica: &LocalReplica, sequences: &[Sequence], budget: usize) -> Vec<u32> {
+fn bits_in_steps(replica: &LocalReplica, sequences: &[Sequence], budget: usize) -> Vec<u32> {
     let mut steps = vec![Packer::default()];
     for sequence in sequences {
         if !steps.last().unwrap().fits(sequence, budget) {
@@ -112,28 +113,30 @@ fn in_steps(replica: &LocalReplica, sequences: &[Sequence], budget: usize) -> Ve
         }
         steps.last_mut().unwrap().push(Arc::clone(sequence));
     }
-    let (mut scores, mut flying) = (Vec::new(), None);
+
+    let mut scores = Vec::new();
+    let mut in_flight = None;
     for step in steps.into_iter().filter(|step| !step.is_empty()) {
         let next = replica.submit(step.pack());
-        scores.extend(flying.replace(next).into_iter().flat_map(|step| replica.collect(step).unwrap()));
+        scores.extend(in_flight.replace(next).into_iter().flat_map(|step| replica.collect(step).unwrap()));
     }
-    scores.extend(flying.into_iter().flat_map(|step| replica.collect(step).unwrap()));
+    scores.extend(in_flight.into_iter().flat_map(|step| replica.collect(step).unwrap()));
     scores.into_iter().map(|score| score.unwrap().to_bits()).collect()
 }
 
 /// Returns another order, which depends only on the case.
 fn shuffled(sequences: &[Sequence], orders: &[Index]) -> Vec<Sequence> {
     let mut sequences = sequences.to_vec();
-    for (at, order) in (1..sequences.len()).zip(orders.iter().cycle()) {
-        sequences.swap(at, order.index(at + 1));
+    for (index, order) in (1..sequences.len()).zip(orders.iter().cycle()) {
+        sequences.swap(index, order.index(index + 1));
     }
     sequences
 }
 
-fn check(case: &Case, replicas: &mut Replicas) -> Result<(), TestCaseError> {
+fn check_case(case: &Case, replicas: &mut Replicas) -> Result<(), TestCaseError> {
     let mut sequences = case.sequences.clone();
     for (threads, budget) in case.budgets.iter().enumerate() {
-        let bits = in_steps(&replicas.threads[threads], &sequences, *budget);
+        let bits = bits_in_steps(&replicas.by_threads[threads], &sequences, *budget);
         for (sequence, bits) in sequences.iter().zip(bits) {
             let alone = replicas.alone(sequence);
             prop_assert!(
@@ -147,9 +150,10 @@ fn check(case: &Case, replicas: &mut Replicas) -> Result<(), TestCaseError> {
         }
         sequences = shuffled(&sequences, &case.orders);
     }
+
     // once more, on another number of threads than the first time
     for sequence in &sequences {
-        let again = in_steps(&replicas.threads[1], std::slice::from_ref(sequence), 1);
+        let again = bits_in_steps(&replicas.by_threads[1], std::slice::from_ref(sequence), 1);
         prop_assert_eq!(again, [replicas.alone(sequence)]);
     }
     Ok(())
@@ -162,15 +166,16 @@ fn a_score_has_the_same_bits_in_any_batch() {
     let config = Config { cases: 16, failure_persistence: None, ..Config::default() };
     let mut runner = TestRunner::new(config);
     let replicas = std::cell::RefCell::new(&mut replicas);
+
     let outcome = runner.run(&case(), |case| {
         let mut replicas = replicas.borrow_mut();
-        replicas[case.checkpoint].iter_mut().try_for_each(|replicas| check(&case, replicas))
+        replicas[case.checkpoint].iter_mut().try_for_each(|replicas| check_case(&case, replicas))
     });
     outcome.unwrap_or_else(|error| panic!("{error}"));
 }
 
 /// Returns the bits of the scores that `assay score` prints for these lines, by id.
-fn printed(name: &str, flags: &[&str], lines: &[Value]) -> HashMap<String, u32> {
+fn printed_bits(name: &str, flags: &[&str], lines: &[Value]) -> HashMap<String, u32> {
     let scored = score(&golden(name), flags, jsonl(lines.iter().cloned()));
     let ids = scored.lines.iter().map(|line| line["id"].to_string());
     ids.zip(scored.all_scores().into_iter().map(f32::to_bits)).collect()
@@ -187,13 +192,14 @@ fn the_command_prints_the_same_bits_for_every_order_budget_and_number_of_threads
             [json!({ "id": id, "input_ids": ids }), half]
         };
         let mut lines: Vec<Value> = rows.iter().enumerate().flat_map(line).collect();
+
         for ranks in ["1", "2"] {
-            let reference = printed(name, &["--tensor-parallel", ranks, "--threads", "1"], &lines);
+            let reference = printed_bits(name, &["--tensor-parallel", ranks, "--threads", "1"], &lines);
             for (threads, budget) in [("2", "800"), ("3", "8192"), ("1", "1500")] {
                 lines.rotate_left(7);
                 lines.reverse();
                 let flags = ["--tensor-parallel", ranks, "--threads", threads, "--max-batch-tokens", budget];
-                assert_eq!(printed(name, &flags, &lines), reference, "{name}, {flags:?}");
+                assert_eq!(printed_bits(name, &flags, &lines), reference, "{name}, {flags:?}");
             }
         }
     }

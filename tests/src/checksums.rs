@@ -13,11 +13,11 @@ use tests::{GOLDEN, add_up, golden};
 use crate::replica;
 
 /// Length of the common prompt of all conversations but the last; long enough to be shared.
-const SHARED: usize = 24;
+const PROMPT_TOKENS: usize = 24;
 
 /// Returns three conversations of different lengths with a common prompt, and one without it.
 fn sequences() -> Vec<Arc<[u32]>> {
-    let prompt = 100..100 + SHARED as u32;
+    let prompt = 100..100 + PROMPT_TOKENS as u32;
     let tail = |first: u32, len: u32| prompt.clone().chain(first..first + len).collect();
     vec![tail(200, 9), tail(300, 40), tail(400, 3), (500..560).collect()]
 }
@@ -25,7 +25,7 @@ fn sequences() -> Vec<Arc<[u32]>> {
 /// Copies a checkpoint's weights and changes the first number of a token's embedding.
 pub(crate) fn with_another_row(name: &str, token: u32, folder: &Path) -> PathBuf {
     let mut bytes = std::fs::read(golden(name).join("model.safetensors")).unwrap();
-    let place = {
+    let offset = {
         let (_, header) = SafeTensors::read_metadata(&bytes).unwrap();
         let names = ["embed_tokens", "language_model.embed_tokens", "tok_embeddings"];
         let info = names.into_iter().find_map(|name| header.info(&format!("model.{name}.weight"))).unwrap();
@@ -35,18 +35,21 @@ pub(crate) fn with_another_row(name: &str, token: u32, folder: &Path) -> PathBuf
         let byte = row / info.shape[1] - 2;
         bytes.len() - header.data_len() + start + token as usize * row + byte
     };
-    bytes[place] ^= 0x40;
+    bytes[offset] ^= 0x40;
+
     let file = folder.join(format!("{name}.safetensors"));
     std::fs::write(&file, bytes).unwrap();
     file
 }
 
 /// Loads two ranks. The second one can have its own weights.
-fn ranks(name: &str, compute: &Compute, second: Option<PathBuf>) -> Vec<Model> {
+fn load_ranks(name: &str, compute: &Compute, second_weights: Option<PathBuf>) -> Vec<Model> {
     let folder = golden(name);
     let file = folder.join("config.json");
     let config = Config::parse(&file, &std::fs::read_to_string(&file).unwrap()).unwrap();
-    let weights = [folder.join("model.safetensors"), second.unwrap_or_else(|| folder.join("model.safetensors"))];
+    let weights =
+        [folder.join("model.safetensors"), second_weights.unwrap_or_else(|| folder.join("model.safetensors"))];
+
     let load = |(end, weights): (_, &PathBuf)| {
         Model::load(&config, &vec![weights.clone()].into(), Arc::new(end) as Arc<dyn Collective>, compute).unwrap().0
     };
@@ -57,21 +60,21 @@ fn ranks(name: &str, compute: &Compute, second: Option<PathBuf>) -> Vec<Model> {
 fn compute(ranks: &[Model], batches: [&PackedBatch; 2], checksum: Checksum) -> Vec<Partials> {
     std::thread::scope(|scope| {
         let run = |(rank, batch): (&'_ Model, &'_ PackedBatch)| rank.submit(batch, checksum).unwrap().wait().unwrap();
-        let started: Vec<_> = ranks.iter().zip(batches).map(|it| scope.spawn(move || run(it))).collect();
+        let started: Vec<_> = ranks.iter().zip(batches).map(|job| scope.spawn(move || run(job))).collect();
         started.into_iter().map(|rank| rank.join().unwrap()).collect()
     })
 }
 
 /// Returns true for each conversation with a score. Checks that the others fail because of rank 1's checksum.
-fn scored(partials: &[Partials]) -> Vec<bool> {
-    let one = |place| match add_up(partials, place) {
+fn has_scores(partials: &[Partials]) -> Vec<bool> {
+    let has_score = |conversation| match add_up(partials, conversation) {
         Ok(_) => true,
         Err(disagreement) => {
             assert_eq!(disagreement, Disagreement::Checksum { rank: 1 });
             false
         }
     };
-    (0..partials[0].len()).map(one).collect()
+    (0..partials[0].len()).map(has_score).collect()
 }
 
 fn devices() -> [Compute; 3] {
@@ -87,23 +90,24 @@ fn checkpoints() -> impl Iterator<Item = &'static str> {
 #[test]
 fn a_wrong_context_token_on_one_rank_fails_the_conversations_that_contain_it() {
     for (name, device) in checkpoints().flat_map(|name| devices().map(|device| (name, device))) {
-        let ranks = ranks(name, &device, None);
+        let ranks = load_ranks(name, &device, None);
         let good = replica::step(&sequences());
-        let with = |token: u32| {
-            let mut other = good.clone();
-            let place = other.tokens.iter().position(|&it| it == token).unwrap();
-            other.tokens[place] += 50;
-            other
+        let with_wrong_token = |token: u32| {
+            let mut batch = good.clone();
+            let position = batch.tokens.iter().position(|&id| id == token).unwrap();
+            batch.tokens[position] += 50;
+            batch
         };
-        let run = |other: &PackedBatch, checksum| scored(&compute(&ranks, [&good, other], checksum));
+        let run = |batch: &PackedBatch, checksum| has_scores(&compute(&ranks, [&good, batch], checksum));
+
         assert_eq!(run(&good, Checksum::Path), [true; 4], "{name}, {device:?}");
         // in the prompt, in the middle of one conversation, and at the end of one
-        assert_eq!(run(&with(105), Checksum::Path), [false, false, false, true], "{name}, {device:?}");
-        assert_eq!(run(&with(310), Checksum::Path), [true, false, true, true], "{name}, {device:?}");
-        assert_eq!(run(&with(402), Checksum::Path), [true, true, false, true], "{name}, {device:?}");
+        assert_eq!(run(&with_wrong_token(105), Checksum::Path), [false, false, false, true], "{name}, {device:?}");
+        assert_eq!(run(&with_wrong_token(310), Checksum::Path), [true, false, true, true], "{name}, {device:?}");
+        assert_eq!(run(&with_wrong_token(402), Checksum::Path), [true, true, false, true], "{name}, {device:?}");
         // the pooled rows are equal on both ranks, and wrong
         if device.device == Device::Cpu {
-            assert_eq!(run(&with(310), Checksum::Row), [true; 4], "{name}, {device:?}");
+            assert_eq!(run(&with_wrong_token(310), Checksum::Row), [true; 4], "{name}, {device:?}");
         }
     }
 }
@@ -112,10 +116,11 @@ fn a_wrong_context_token_on_one_rank_fails_the_conversations_that_contain_it() {
 fn a_wrong_embedding_row_on_one_rank_fails_the_conversations_that_use_it() {
     let folder = tempfile::tempdir().unwrap();
     for (name, device) in checkpoints().flat_map(|name| devices().map(|device| (name, device))) {
-        let other = with_another_row(name, 310, folder.path());
-        let ranks = ranks(name, &device, Some(other));
+        let wrong_weights = with_another_row(name, 310, folder.path());
+        let ranks = load_ranks(name, &device, Some(wrong_weights));
         let good = replica::step(&sequences());
-        let found = scored(&compute(&ranks, [&good, &good], Checksum::Path));
+
+        let found = has_scores(&compute(&ranks, [&good, &good], Checksum::Path));
         assert_eq!(found, [true, false, true, true], "{name}, {device:?}");
     }
 }

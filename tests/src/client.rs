@@ -19,7 +19,7 @@ use crate::assay::{CommandOutput, assay, command, jsonl, until};
 use crate::up::UpServer;
 
 /// Timeout for what commands and gateways do soon.
-const SOON: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs `assay score` with these endpoints.
 fn score(endpoints: &[&FakeGateway], flags: &[&str], input: &str) -> CommandOutput {
@@ -28,7 +28,7 @@ fn score(endpoints: &[&FakeGateway], flags: &[&str], input: &str) -> CommandOutp
 }
 
 /// Returns numbered lines.
-fn numbers(count: usize) -> String {
+fn numbered_lines(count: usize) -> String {
     jsonl((0..count).map(|number| json!({ "id": number, "text": number.to_string() })))
 }
 
@@ -49,7 +49,7 @@ fn check_numbers(call: &CommandOutput, count: usize) {
     }
 }
 
-fn read(path: &Path) -> Value {
+fn read_json(path: &Path) -> Value {
     serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
 }
 
@@ -61,12 +61,15 @@ fn output_keeps_the_input_order_when_answers_arrive_out_of_order() {
     let folder = tempfile::tempdir().unwrap();
     let stats = folder.path().join("stats.json");
     let flags = ["--stats", stats.to_str().unwrap(), "--tenant", "team-a", "--max-length", "50", "--truncate", "left"];
-    let call = score(&[&fake], &flags, &numbers(100));
+
+    let call = score(&[&fake], &flags, &numbered_lines(100));
     check_numbers(&call, 100);
-    let stats = read(&stats);
+
+    let stats = read_json(&stats);
     assert_eq!((&stats["conversations"], &stats["failed"], &stats["resent"]), (&json!(100), &json!(0), &json!(0)));
     assert_eq!((&stats["input_tokens"], &stats["fingerprint"]), (&json!(190), &json!("finger")));
     assert_eq!(stats.get("steps"), None);
+
     let notes = fake.notes();
     assert_eq!(notes.tenants, ["team-a"]);
     assert_eq!(notes.streams, [(1..=100).collect::<Vec<_>>()]);
@@ -87,18 +90,20 @@ fn invalid_lines_are_reported_in_place_and_do_not_stop_the_run() {
             json!({ "input_ids": [40] }),
             json!({ "text": "y" }),
         ]);
+
     let call = score(&[&fake], &[], &input);
     assert_eq!(call.status, Some(1), "{}", call.stderr);
+
     let lines = lines(&call);
     assert_eq!(lines[0], json!({ "id": "a", "scores": [2.5], "tokens": [2], "status": ["ok"] }));
-    let problem = |line: usize, item: usize| lines[line]["errors"][item].as_str().unwrap_or_default();
+    let error = |line: usize, item: usize| lines[line]["errors"][item].as_str().unwrap_or_default();
     // messages with additional fields are sent as a whole
     assert_eq!(lines[1], json!({ "scores": [0.2], "tokens": [1], "status": ["ok"] }));
-    assert!(problem(2, 0).starts_with("-:3: not a JSON object"), "{}", lines[2]);
+    assert!(error(2, 0).starts_with("-:3: not a JSON object"), "{}", lines[2]);
     assert_eq!(lines[3]["scores"], json!([0.15, null, null, -0.2]));
     assert_eq!(lines[3]["status"], json!(["ok", "invalid", "invalid", "ok"]));
-    assert_eq!(problem(3, 1), "-:4: responses[1]: content must be text, found the number 3");
-    assert_eq!(problem(3, 2), "-:4: \"x\" is no number");
+    assert_eq!(error(3, 1), "-:4: responses[1]: content must be text, found the number 3");
+    assert_eq!(error(3, 2), "-:4: \"x\" is no number");
     assert_eq!(lines[4], json!({ "scores": [4.0], "tokens": [2], "status": ["ok"] }));
     assert_eq!(lines[5]["status"], json!(["invalid"]));
     assert!(call.stderr.contains("4 of 9 conversations have no score"), "{}", call.stderr);
@@ -110,13 +115,15 @@ fn a_broken_stream_is_resumed() {
     let fake = FakeGateway::start(Behaviour { reversed: 4, breaks: [6, 9].into(), ..Behaviour::default() });
     let folder = tempfile::tempdir().unwrap();
     let stats = folder.path().join("stats.json");
-    check_numbers(&score(&[&fake], &["--stats", stats.to_str().unwrap()], &numbers(60)), 60);
+
+    check_numbers(&score(&[&fake], &["--stats", stats.to_str().unwrap()], &numbered_lines(60)), 60);
+
     let notes = fake.notes();
     assert_eq!((notes.streams.len(), notes.answers), (3, 60));
     assert!(notes.options.iter().all(Option::is_some), "each stream has options");
     let seen: BTreeSet<u64> = notes.streams.iter().flatten().copied().collect();
     assert_eq!(seen, (1..=60).collect());
-    assert!(read(&stats)["resent"].as_u64().unwrap() > 0);
+    assert!(read_json(&stats)["resent"].as_u64().unwrap() > 0);
 }
 
 #[test]
@@ -129,25 +136,27 @@ fn connecting_to_a_tls_or_admin_port_by_mistake_gives_a_hint() {
             let _ = stream.write_all(&[21, 3, 1, 0, 2, 2, 70]);
         }
     });
+
     let up = UpServer::start(&golden("gemma2-v4"), &[]);
     let ports = [(&*secured, "this port may require TLS"), (up.http(), "this is the admin port")];
     for (address, expected) in ports {
         for command in ["score", "status"] {
-            let call = assay(&[command, "--endpoint", &format!("http://{address}")], numbers(1).as_bytes());
+            let call = assay(&[command, "--endpoint", &format!("http://{address}")], numbered_lines(1).as_bytes());
             assert!(call.status == Some(2) && call.stderr.contains(expected), "{command}: {}", call.stderr);
         }
     }
+
     // a client that disconnects after all responses counts as a successful call
-    check_numbers_of(&up);
+    check_stream_is_counted(&up);
 }
 
 /// Scores lines with a real gateway, and checks that it counts the stream as successful.
 #[track_caller]
-fn check_numbers_of(up: &UpServer) {
-    let call = assay(&["score", "--endpoint", &up.endpoint], numbers(20).as_bytes());
+fn check_stream_is_counted(up: &UpServer) {
+    let call = assay(&["score", "--endpoint", &up.endpoint], numbered_lines(20).as_bytes());
     assert_eq!(call.status, Some(0), "{}", call.stderr);
     let counted = |code: &str| up.get("/metrics").1.contains(&format!("rpc=\"ScoreStream\",code=\"{code}"));
-    until("the stream is counted", SOON, || counted(""));
+    until("the stream is counted", WAIT_TIMEOUT, || counted(""));
     assert!(counted("ok\"} 1"), "{}", up.get("/metrics").1);
 }
 
@@ -158,7 +167,8 @@ fn the_next_endpoint_takes_over() {
     drop(dead);
     let fake = FakeGateway::start(Behaviour::default());
     let endpoints = format!("{address},http://{}", fake.address);
-    let call = assay(&["score", "--endpoint", &endpoints], numbers(20).as_bytes());
+
+    let call = assay(&["score", "--endpoint", &endpoints], numbered_lines(20).as_bytes());
     check_numbers(&call, 20);
     assert!(call.stderr.contains("trying again"), "{}", call.stderr);
 }
@@ -166,14 +176,17 @@ fn the_next_endpoint_takes_over() {
 #[test]
 fn a_gateway_that_dies_is_replaced_by_the_next() {
     let slow = || Behaviour { takes: Duration::from_millis(5), ..Behaviour::default() };
-    let (first, second) = (FakeGateway::start(slow()), FakeGateway::start(slow()));
+    let first = FakeGateway::start(slow());
+    let second = FakeGateway::start(slow());
     let endpoints = format!("{},{}", first.address, second.address);
+
     let call = std::thread::scope(|scope| {
-        let call = scope.spawn(|| assay(&["score", "--endpoint", &endpoints], numbers(200).as_bytes()));
-        until("50 answers", SOON, || first.notes().answers >= 50);
+        let call = scope.spawn(|| assay(&["score", "--endpoint", &endpoints], numbered_lines(200).as_bytes()));
+        until("50 answers", WAIT_TIMEOUT, || first.notes().answers >= 50);
         drop(first);
         call.join().unwrap()
     });
+
     check_numbers(&call, 200);
     assert!(second.notes().answers < 200);
 }
@@ -181,21 +194,24 @@ fn a_gateway_that_dies_is_replaced_by_the_next() {
 #[test]
 fn a_gateway_may_come_late() {
     let address = FakeGateway::start(Behaviour::default()).address.clone();
+
     let call = std::thread::scope(|scope| {
-        let call = scope.spawn(|| assay(&["score", "--endpoint", &address], numbers(20).as_bytes()));
+        let call = scope.spawn(|| assay(&["score", "--endpoint", &address], numbered_lines(20).as_bytes()));
         std::thread::sleep(Duration::from_millis(700));
         let _fake = FakeGateway::start_at(&address, Behaviour::default());
         call.join().unwrap()
     });
+
     check_numbers(&call, 20);
 }
 
 #[test]
 fn unavailable_items_are_resent_until_the_retry_time_ends() {
     let fake = FakeGateway::start(Behaviour { first_unavailable: true, ..Behaviour::default() });
-    check_numbers(&score(&[&fake], &[], &numbers(30)), 30);
+    check_numbers(&score(&[&fake], &[], &numbered_lines(30)), 30);
+
     let never = FakeGateway::start(Behaviour { never_available: true, ..Behaviour::default() });
-    let call = score(&[&never], &["--retry-for", "500ms"], &numbers(2));
+    let call = score(&[&never], &["--retry-for", "500ms"], &numbered_lines(2));
     assert_eq!(call.status, Some(1), "{}", call.stderr);
     let expected =
         json!({ "id": 0, "scores": [null], "tokens": [0], "status": ["unavailable"], "errors": ["-:1: no replica"] });
@@ -204,58 +220,71 @@ fn unavailable_items_are_resent_until_the_retry_time_ends() {
 
 #[test]
 fn an_unreachable_gateway_or_a_refusal_ends_the_command_with_status_2() {
-    let check = |call: CommandOutput, expected: &str| {
+    let check_refused = |call: CommandOutput, expected: &str| {
         assert_eq!((call.status, &*call.stdout), (Some(2), ""), "{}", call.stderr);
         assert!(call.stderr.contains(expected), "{}", call.stderr);
     };
+
     let address = FakeGateway::start(Behaviour::default()).address.clone();
     let folder = tempfile::tempdir().unwrap();
     let output = folder.path().join("scores.jsonl");
     std::fs::write(&output, "kept").unwrap();
     let flags = ["score", "--endpoint", &address, "--retry-for", "300ms", "--output", output.to_str().unwrap()];
-    check(assay(&flags, b""), "is it up, and is this the port for gRPC?");
+    check_refused(assay(&flags, b""), "is it up, and is this the port for gRPC?");
     assert_eq!(std::fs::read_to_string(&output).unwrap(), "kept");
+
     let fake = FakeGateway::start(Behaviour::default());
-    check(
+    check_refused(
         score(&[&fake], &["--model", "other"], ""),
         "the model other is not served: name one of fake; --model names it",
     );
-    check(score(&[&fake], &["--max-length", "101"], ""), "exceeds the model's limit of 100 tokens");
+    check_refused(score(&[&fake], &["--max-length", "101"], ""), "exceeds the model's limit of 100 tokens");
+
     let refuses = Some(Status::permission_denied("not for you"));
     let closed = FakeGateway::start(Behaviour { refuses, ..Behaviour::default() });
     let start = Instant::now();
-    check(score(&[&closed], &[], &numbers(3)), "not for you");
+    check_refused(score(&[&closed], &[], &numbered_lines(3)), "not for you");
     assert!(start.elapsed() < Duration::from_secs(10));
+
     let empty = FakeGateway::start(Behaviour { ready: 0, silent: true, ..Behaviour::default() });
-    check(score(&[&empty], &["--retry-for", "500ms"], &numbers(3)), "no replica of the model was ready for 0.5 s");
-    check(score(&[&fake], &["--threads", "2"], ""), "cannot be used with");
+    check_refused(
+        score(&[&empty], &["--retry-for", "500ms"], &numbered_lines(3)),
+        "no replica of the model was ready for 0.5 s",
+    );
+    check_refused(score(&[&fake], &["--threads", "2"], ""), "cannot be used with");
 }
 
 #[test]
 fn a_second_version_of_the_model_ends_the_run_unless_it_is_wanted() {
     let fake = || FakeGateway::start(Behaviour { upgraded_after: Some(20), ..Behaviour::default() });
-    let call = score(&[&fake()], &[], &numbers(50));
+    let call = score(&[&fake()], &[], &numbered_lines(50));
     assert_eq!((call.status, lines(&call).len()), (Some(2), 20), "{}", call.stderr);
     for part in ["fingerprint finger-2", "fingerprint finger,", "cannot be compared", "--mixed-versions"] {
         assert!(call.stderr.contains(part), "{part}: {}", call.stderr);
     }
+
     let folder = tempfile::tempdir().unwrap();
     let stats = folder.path().join("stats.json");
-    check_numbers(&score(&[&fake()], &["--mixed-versions", "--stats", stats.to_str().unwrap()], &numbers(50)), 50);
-    assert_eq!(read(&stats)["fingerprint"], "finger, finger-2");
+    check_numbers(
+        &score(&[&fake()], &["--mixed-versions", "--stats", stats.to_str().unwrap()], &numbered_lines(50)),
+        50,
+    );
+    assert_eq!(read_json(&stats)["fingerprint"], "finger, finger-2");
 }
 
 #[test]
 fn a_line_has_a_deadline_of_its_own() {
     let fake = FakeGateway::start(Behaviour { full: 3, ..Behaviour::default() });
-    check_numbers(&score(&[&fake], &["--timeout", "20s"], &numbers(10)), 10);
+    check_numbers(&score(&[&fake], &["--timeout", "20s"], &numbered_lines(10)), 10);
     assert_eq!(fake.notes().streams.len(), 0);
     assert!(fake.notes().timeouts.iter().all(|timeout| timeout == "20000000u"), "{:?}", fake.notes().timeouts);
+
     // the three calls that found no room come again with new numbers
     let mut places = fake.notes().places.clone();
     places.sort_by_key(|place| (place.len(), place.clone()));
     let (sequence, _) = places[0].split_once('-').unwrap();
     assert_eq!(places, (0..13).map(|number| format!("{sequence}-{number}")).collect::<Vec<_>>());
+
     let slow = FakeGateway::start(Behaviour { takes: Duration::from_secs(60), ..Behaviour::default() });
     let call = score(&[&slow], &["--timeout", "300ms"], &jsonl([json!({ "prompt": "q", "responses": ["1", "2"] })]));
     assert_eq!(call.status, Some(1), "{}", call.stderr);
@@ -268,20 +297,23 @@ fn the_number_of_lines_in_flight_is_bounded() {
     let fake = FakeGateway::start(Behaviour { silent: true, ..Behaviour::default() });
     let mut child = command(&["score", "--endpoint", &fake.address]).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
-    let taken = std::thread::scope(|scope| {
-        scope.spawn(move || drop(stdin.write_all(numbers(LINES).as_bytes())));
+
+    let in_flight = std::thread::scope(|scope| {
+        scope.spawn(move || drop(stdin.write_all(numbered_lines(LINES).as_bytes())));
         let count = || fake.notes().streams.first().map_or(0, Vec::len);
-        let (mut before, mut still) = (0, 0);
-        while still < 5 {
+        let mut last_count = 0;
+        let mut stable_polls = 0;
+        while stable_polls < 5 {
             std::thread::sleep(Duration::from_millis(100));
-            still = if count() == before && before > 0 { still + 1 } else { 0 };
-            before = count();
+            stable_polls = if count() == last_count && last_count > 0 { stable_polls + 1 } else { 0 };
+            last_count = count();
         }
         child.kill().unwrap();
         child.wait().unwrap();
-        before
+        last_count
     });
-    assert_eq!(taken, 1024);
+
+    assert_eq!(in_flight, 1024);
 }
 
 #[test]
@@ -290,11 +322,13 @@ fn an_answer_is_written_while_the_input_goes_on() {
     let mut child = command(&["score", "--endpoint", &fake.address]).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let mut answers = BufReader::new(child.stdout.take().unwrap()).lines();
+
     for number in 0..3 {
         stdin.write_all(jsonl([json!({ "text": number.to_string() })]).as_bytes()).unwrap();
         let line: Value = serde_json::from_str(&answers.next().unwrap().unwrap()).unwrap();
         assert_eq!(line["status"], json!(["ok"]));
     }
+
     drop(stdin);
     assert!(child.wait().unwrap().success());
 }
@@ -309,6 +343,7 @@ fn the_status_is_a_table_or_json() {
     assert!(call.stdout.starts_with("gateway fake-0\n\nMODEL  GENERATION"), "{}", call.stdout);
     let row = call.stdout.lines().find(|line| line.starts_with("replica-0")).unwrap();
     assert_eq!(row.split_whitespace().collect::<Vec<_>>(), ["replica-0", "fake", "ready", "0", "1/1", "serving"]);
+
     let call = assay(&["status", "--endpoint", &fake.address, "--json"], b"");
     let status: Value = serde_json::from_str(&call.stdout).unwrap();
     assert_eq!((&status["gateway"], &status["ready"]), (&json!("fake-0"), &json!(true)));
@@ -320,11 +355,13 @@ fn the_status_is_a_table_or_json() {
 fn status_exits_with_1_without_replicas_and_2_without_a_gateway() {
     let fake = FakeGateway::start(Behaviour { ready: 0, ..Behaviour::default() });
     assert_eq!(assay(&["status", "--endpoint", &fake.address], b"").status, Some(1));
+
     let address = fake.address.clone();
     drop(fake);
     let call = assay(&["status", "--endpoint", &address], b"");
     assert_eq!((call.status, &*call.stdout), (Some(2), ""));
     assert!(call.stderr.contains("refused") && call.stderr.contains("port for gRPC?"), "{}", call.stderr);
+
     let fake = FakeGateway::start(Behaviour::default());
     let both = format!("{address},{}", fake.address);
     assert_eq!(assay(&["status", "--endpoint", &both], b"").status, Some(0));
@@ -335,14 +372,16 @@ fn status_watch_measures_the_rate_between_readings() {
     let fake = FakeGateway::start(Behaviour::default());
     let mut child = command(&["status", "--endpoint", &fake.address, "--watch", "0.2", "--json"]).spawn().unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+
     let rates: Vec<f64> = lines
         .take(3)
         .map(|line| {
             serde_json::from_str::<Value>(&line.unwrap()).unwrap()["models"][0]["tokens_per_second"].as_f64().unwrap()
         })
         .collect();
+
     // the output is closed now, so the command ends
-    until("the command ends", SOON, || child.try_wait().unwrap().is_some());
+    until("the command ends", WAIT_TIMEOUT, || child.try_wait().unwrap().is_some());
     assert_eq!(rates[0], 7.0);
     // a thousand tokens in 0.2 s or somewhat more
     assert!(rates[1..].iter().all(|rate| (500.0..5100.0).contains(rate)), "{rates:?}");
@@ -356,15 +395,16 @@ fn bench(fake: &FakeGateway, flags: &[&str]) -> (CommandOutput, Value) {
     let json = folder.path().join("bench.json");
     let common = ["bench", "--endpoint", &fake.address, "--warmup", "200ms", "--duration", "800ms"];
     let call = assay(&[&common[..], &["--json", json.to_str().unwrap()], flags].concat(), b"");
-    (call, read(&json))
+    (call, read_json(&json))
 }
 
 /// Checks that the numbers of conversations, calls and histogram entries are consistent.
 #[track_caller]
-fn check_counts(report: &Value, conversations_a_call: u64) {
+fn check_counts(report: &Value, conversations_per_call: u64) {
     let count = |value: &Value| value.as_u64().unwrap();
     let statuses: u64 = report["statuses"].as_object().unwrap().values().map(count).sum();
-    assert_eq!(statuses, count(&report["calls"]) * conversations_a_call, "{report}");
+    assert_eq!(statuses, count(&report["calls"]) * conversations_per_call, "{report}");
+
     let answered: u64 = report["latency_histogram"].as_array().unwrap().iter().map(|step| count(&step[1])).sum();
     assert!(answered <= count(&report["calls"]), "{report}");
     assert_eq!(count(&report["conversations"]), report["statuses"].get("ok").map_or(0, count), "{report}");
@@ -377,10 +417,10 @@ fn check_counts(report: &Value, conversations_a_call: u64) {
 #[test]
 fn closed_loop_bench_keeps_the_given_concurrency() {
     let fake = FakeGateway::start(Behaviour { takes: Duration::from_millis(20), ..Behaviour::default() });
-    for (flags, a_call) in [(&["--batch", "3"][..], 3), (&["--stream"], 1)] {
+    for (flags, per_call) in [(&["--batch", "3"][..], 3), (&["--stream"], 1)] {
         let (call, report) = bench(&fake, &[&["--concurrency", "4", "--tokens", "5..9"], flags].concat());
         assert_eq!(call.status, Some(0), "{}{}", call.stdout, call.stderr);
-        check_counts(&report, a_call);
+        check_counts(&report, per_call);
         assert!(report["calls"].as_u64().unwrap() >= 10, "{report}");
         assert_eq!(
             (&report["unanswered"], &report["queue_seconds"]["p50"]),
@@ -388,6 +428,7 @@ fn closed_loop_bench_keeps_the_given_concurrency() {
         );
         assert!(call.stdout.contains("CONVERSATIONS/S") && call.stdout.contains("up to"), "{}", call.stdout);
     }
+
     // 4 concurrent calls of 20 ms for 0.8 s
     let calls = bench(&fake, &["--concurrency", "4"]).1["calls"].as_u64().unwrap();
     assert!((20..=180).contains(&calls), "{calls}");
@@ -404,6 +445,7 @@ fn open_loop_bench_measures_latency_from_the_scheduled_time() {
     assert_eq!(report["statuses"]["invalid"].as_u64(), report["calls"].as_u64().map(|calls| 2 * calls));
     let calls = report["calls"].as_u64().unwrap();
     assert!((40..130).contains(&calls), "{calls} calls of 80");
+
     // one stream responds every 20 ms, and 200 items arrive per second: the latency must include the time in the queue
     let slow = FakeGateway::start(Behaviour { takes: Duration::from_millis(20), ..Behaviour::default() });
     let (_, report) = bench(&slow, &["--rate", "200", "--stream"]);
@@ -419,6 +461,7 @@ fn bench_counts_refused_calls_by_status_code() {
     check_counts(&report, 1);
     assert_eq!(report["statuses"]["ResourceExhausted"], report["calls"]);
     assert_eq!(report["first_failure"], json!("ResourceExhausted: full"));
+
     let address = fake.address.clone();
     drop(fake);
     let call = assay(&["bench", "--endpoint", &address], b"");
@@ -431,9 +474,11 @@ fn a_bench_that_is_interrupted_reports_what_it_has() {
     let fake = FakeGateway::start(Behaviour { takes: Duration::from_millis(5), ..Behaviour::default() });
     let flags = ["bench", "--endpoint", &fake.address, "--warmup", "0", "--duration", "10m"];
     let child = command(&flags).spawn().unwrap();
-    until("100 answers", SOON, || fake.notes().answers >= 100);
+    until("100 answers", WAIT_TIMEOUT, || fake.notes().answers >= 100);
+
     let kill = std::process::Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
     assert!(kill.success());
+
     let output = child.wait_with_output().unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
     assert!(stdout.contains("CONVERSATIONS/S") && stdout.lines().any(|line| line.starts_with("ok ")), "{stdout}");

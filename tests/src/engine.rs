@@ -28,14 +28,14 @@ fn text(text: impl Into<String>) -> Item {
 }
 
 /// Returns items that are numbers, with the number as the token.
-fn numbers(count: usize) -> impl tokio_stream::Stream<Item = WorkItem<usize>> + Send {
+fn numbered_items(count: usize) -> impl tokio_stream::Stream<Item = WorkItem<usize>> + Send {
     tokio_stream::iter((0..count).map(|number| WorkItem::new(number, text(number.to_string()))))
 }
 
 /// Scores this number of items. Returns the responses and the number of retries.
 fn answers(fakes: &[&FakeGateway], options: Options, count: usize) -> (Vec<ItemAnswer<usize>>, u64) {
     run(async {
-        let mut scores = Client::connect(endpoints(fakes), options).await.unwrap().score(numbers(count));
+        let mut scores = Client::connect(endpoints(fakes), options).await.unwrap().score(numbered_items(count));
         let mut answers = Vec::new();
         while let Some(answer) = scores.next().await {
             answers.push(answer.unwrap());
@@ -47,7 +47,7 @@ fn answers(fakes: &[&FakeGateway], options: Options, count: usize) -> (Vec<ItemA
 
 /// Checks that each number has its own score, and returns the numbers.
 #[track_caller]
-fn check(answers: Vec<ItemAnswer<usize>>) -> Vec<usize> {
+fn check_answers(answers: Vec<ItemAnswer<usize>>) -> Vec<usize> {
     for ItemAnswer { token, results } in &answers {
         let score = results[0].as_ref().unwrap();
         assert_eq!((results.len(), Some(score.score)), (1, score_of(&token.to_string())), "{token}");
@@ -59,9 +59,10 @@ fn check(answers: Vec<ItemAnswer<usize>>) -> Vec<usize> {
 fn answers_come_in_input_or_completion_order_as_configured() {
     let fake = FakeGateway::start(Behaviour { reversed: 7, ..Behaviour::default() });
     let (in_order, _) = answers(&[&fake], Options::default(), 100);
-    assert_eq!(check(in_order), (0..100).collect::<Vec<_>>());
+    assert_eq!(check_answers(in_order), (0..100).collect::<Vec<_>>());
+
     let (as_done, _) = answers(&[&fake], Options { order: Order::AsDone, ..Options::default() }, 100);
-    let mut seen = check(as_done);
+    let mut seen = check_answers(as_done);
     assert_eq!(seen[..7], [6, 5, 4, 3, 2, 1, 0]);
     seen.sort_unstable();
     assert_eq!(seen, (0..100).collect::<Vec<_>>());
@@ -71,20 +72,23 @@ fn answers_come_in_input_or_completion_order_as_configured() {
 fn unanswered_items_are_resent_when_a_stream_breaks() {
     let fake = FakeGateway::start(Behaviour { reversed: 4, breaks: [6, 9].into(), ..Behaviour::default() });
     let (answers, resent) = answers(&[&fake], Options::default(), 60);
-    assert_eq!(check(answers), (0..60).collect::<Vec<_>>());
+    assert_eq!(check_answers(answers), (0..60).collect::<Vec<_>>());
     assert!(resent > 0 && fake.notes().streams.len() == 3, "{resent}");
 }
 
 #[test]
 fn a_gateway_that_goes_away_is_replaced() {
     let slow = || Behaviour { takes: Duration::from_millis(5), ..Behaviour::default() };
-    let (first, second) = (FakeGateway::start(slow()), FakeGateway::start(slow()));
-    let both = endpoints(&[&first, &second]);
+    let first = FakeGateway::start(slow());
+    let second = FakeGateway::start(slow());
+    let endpoints = endpoints(&[&first, &second]);
+
     let seen = run(async {
-        let (mut scores, mut seen) = (Client::connect(both, Options::default()).await.unwrap().score(numbers(200)), 0);
+        let mut scores = Client::connect(endpoints, Options::default()).await.unwrap().score(numbered_items(200));
+        let mut seen = 0;
         let mut first = Some(first);
         while let Some(answer) = scores.next().await {
-            check(vec![answer.unwrap()]);
+            check_answers(vec![answer.unwrap()]);
             seen += 1;
             if seen == 50 {
                 first = None;
@@ -93,13 +97,14 @@ fn a_gateway_that_goes_away_is_replaced() {
         assert!(first.is_none());
         seen
     });
+
     assert_eq!(seen, 200);
     assert!(second.notes().answers >= 100);
 }
 
 #[test]
 fn items_and_bytes_without_an_answer_are_bounded() {
-    let sent = |options: Options, bytes: usize| {
+    let items_sent = |options: Options, bytes: usize| {
         let fake = FakeGateway::start(Behaviour { silent: true, ..Behaviour::default() });
         let endless = std::iter::repeat_with(move || WorkItem::new((), text("1".repeat(bytes))));
         run(async {
@@ -110,28 +115,31 @@ fn items_and_bytes_without_an_answer_are_bounded() {
         let notes = fake.notes();
         notes.streams[0].len()
     };
-    assert_eq!(sent(Options { items: 10, ..Options::default() }, 10), 10);
+
+    assert_eq!(items_sent(Options { items: 10, ..Options::default() }, 10), 10);
     // the last item may exceed the limit
-    assert_eq!(sent(Options { bytes: 5000, ..Options::default() }, 1000), 5);
+    assert_eq!(items_sent(Options { bytes: 5000, ..Options::default() }, 1000), 5);
 }
 
 #[test]
 fn unavailable_items_are_resent_until_patience_ends() {
     let fake = FakeGateway::start(Behaviour { first_unavailable: true, ..Behaviour::default() });
-    let (some, resent) = answers(&[&fake], Options::default(), 30);
-    assert_eq!((check(some).len(), resent), (30, 30));
+    let (scored, resent) = answers(&[&fake], Options::default(), 30);
+    assert_eq!((check_answers(scored).len(), resent), (30, 30));
+
     let never = FakeGateway::start(Behaviour { never_available: true, ..Behaviour::default() });
-    let (none, _) = answers(&[&never], Options { patience: Duration::from_millis(500), ..Options::default() }, 2);
-    let failures = none.iter().map(|answer| answer.results[0].as_ref().unwrap_err().status).collect::<Vec<_>>();
+    let (failed, _) = answers(&[&never], Options { patience: Duration::from_millis(500), ..Options::default() }, 2);
+    let failures = failed.iter().map(|answer| answer.results[0].as_ref().unwrap_err().status).collect::<Vec<_>>();
     assert_eq!(failures, [Status::Unavailable; 2]);
 }
 
 #[test]
 fn items_can_have_their_own_timeout() {
     let fake = FakeGateway::start(Behaviour { full: 3, ..Behaviour::default() });
-    let (some, resent) =
+    let (scored, resent) =
         answers(&[&fake], Options { timeout: Some(Duration::from_secs(20)), ..Options::default() }, 10);
-    assert_eq!((check(some).len(), resent, fake.notes().streams.len()), (10, 3, 0));
+    assert_eq!((check_answers(scored).len(), resent, fake.notes().streams.len()), (10, 3, 0));
+
     let slow = FakeGateway::start(Behaviour { takes: Duration::from_secs(60), ..Behaviour::default() });
     let (late, _) = answers(&[&slow], Options { timeout: Some(Duration::from_millis(300)), ..Options::default() }, 1);
     assert_eq!(late[0].results[0].as_ref().unwrap_err().status, Status::DeadlineExceeded);
@@ -146,6 +154,7 @@ fn empty_and_oversized_items_keep_their_position() {
         WorkItem::new('c', text("2".repeat(99))),
         WorkItem::new('d', text("3")),
     ];
+
     run(async {
         let client = Client::connect(endpoints(&[&fake]), Options::default()).await.unwrap();
         let mut scores = client.score(tokio_stream::iter(work));
@@ -165,12 +174,14 @@ fn empty_and_oversized_items_keep_their_position() {
 fn cancelling_next_loses_no_answers() {
     let fake =
         FakeGateway::start(Behaviour { takes: Duration::from_millis(3), breaks: [9].into(), ..Behaviour::default() });
+
     run(async {
-        let mut scores = Client::connect(endpoints(&[&fake]), Options::default()).await.unwrap().score(numbers(40));
+        let mut scores =
+            Client::connect(endpoints(&[&fake]), Options::default()).await.unwrap().score(numbered_items(40));
         let mut seen = Vec::new();
         loop {
             match timeout(Duration::from_millis(1), scores.next()).await {
-                Ok(Some(answer)) => seen.extend(check(vec![answer.unwrap()])),
+                Ok(Some(answer)) => seen.extend(check_answers(vec![answer.unwrap()])),
                 Ok(None) => break,
                 Err(_) => {}
             }
@@ -184,10 +195,13 @@ fn connect_returns_typed_errors() {
     let fake = FakeGateway::start(Behaviour { models: vec!["a", "b"], ..Behaviour::default() });
     let refused = |options| run(Client::connect(endpoints(&[&fake]), options)).map(|_| ()).unwrap_err();
     assert!(matches!(refused(Options::default()), Error::Model { served, .. } if served == ["a", "b"]));
+
     let reading = proto::v1::Options { model: "a".to_owned(), max_length: 101, ..Default::default() };
     let error = refused(Options { reading, ..Options::default() });
     assert!(matches!(error, Error::Length { wanted: 101, limit: 100, .. }), "{error}");
+
     assert!(matches!(run(Client::connect(Vec::new(), Options::default())), Err(Error::NoEndpoint)));
+
     let gone = Endpoint::new("gone", Network::tcp(None, None), "127.0.0.1:1");
     let options = Options { patience: Duration::from_millis(100), ..Options::default() };
     let error = run(Client::connect(vec![gone], options)).map(|_| ()).unwrap_err();

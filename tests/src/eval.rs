@@ -21,20 +21,22 @@ const MODEL: &str = "qwen2";
 const SUBSETS: [&str; 5] = ["alpacaeval-easy", "mt-bench-hard", "donotanswer", "math-prm", "hep-rust"];
 
 /// A folder with rows in RewardBench's format.
-struct Set {
+struct EvalSet {
     folder: TempDir,
     rows: Vec<Value>,
 }
 
-impl Set {
+impl EvalSet {
     fn new(count: usize) -> Self {
         let row = |id: usize| {
-            let (prompt, subset) = (format!("What is {id} + {id}?"), SUBSETS[id % SUBSETS.len()]);
+            let prompt = format!("What is {id} + {id}?");
+            let subset = SUBSETS[id % SUBSETS.len()];
             // some rows have two equal responses: a tie
             let rejected = format!("{} apples", if id % 50 == 7 { 2 * id } else { 3 * id + 1 });
             json!({"prompt": prompt, "chosen": format!("{} apples", 2 * id), "rejected": rejected, "subset": subset, "id": id,
                 "chosen_model": "a", "rejected_model": "b"})
         };
+
         let set = Self { folder: tempfile::tempdir().unwrap(), rows: (0..count).map(row).collect() };
         fs::write(set.path("rows.jsonl"), jsonl(set.rows.clone())).unwrap();
         set
@@ -46,7 +48,8 @@ impl Set {
 
     /// Returns the arguments of an evaluation with this output folder.
     fn arguments(&self, output: &str) -> [String; 9] {
-        let (rows, model) = (self.path("rows.jsonl"), golden(MODEL).to_str().unwrap().to_owned());
+        let rows = self.path("rows.jsonl");
+        let model = golden(MODEL).to_str().unwrap().to_owned();
         ["eval", "rewardbench", &rows, "--model", &model, "--output", &self.path(output), "--threads", "1"]
             .map(str::to_owned)
     }
@@ -85,28 +88,34 @@ fn pair_judgements_match_hugging_face() {
     let folder = tempfile::tempdir().unwrap();
     let output = folder.path().to_str().unwrap();
     let up = UpServer::start(&golden("gemma2-v4"), &[]);
+
     let call = eval(&["rewardbench", rows.to_str().unwrap(), "--endpoint", &up.endpoint, "--output", output]);
     assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""));
+
     let read = |path: &Path| -> Vec<Row> { Rows::open(path).unwrap().map(|row| row.unwrap().unwrap()).collect() };
     let pairs =
         |rows: &[Row], column: &str| -> Vec<[f64; 2]> { rows.iter().map(|row| row.need(column).unwrap()).collect() };
     let expected = pairs(&read(&rows), "hugging_face");
     let scores = pairs(&read(&folder.path().join("scores.jsonl"))[1..], "scores");
     assert_eq!((scores.len(), expected.len()), (2985, 2985));
-    let scale = expected.iter().flatten().fold(0.0, |most, score| f64::max(most, score.abs()));
-    let (mut close, mut right) = (Vec::new(), 0);
-    for (number, (ours, theirs)) in scores.iter().zip(&expected).enumerate() {
-        let far = ours.iter().zip(theirs).any(|(ours, theirs)| (ours - theirs).abs() > 1e-5 * scale);
-        assert!(!far, "pair {number}: {ours:?}, and {theirs:?} by Hugging Face");
-        if (theirs[0] - theirs[1]).abs() > 1e-4 * scale {
-            assert_eq!(ours[0] > ours[1], theirs[0] > theirs[1], "pair {number}: {ours:?} {theirs:?}");
+
+    let scale = expected.iter().flatten().fold(0.0, |max, score| f64::max(max, score.abs()));
+    let mut near_ties = Vec::new();
+    let mut correct = 0;
+    for (number, (ours, reference)) in scores.iter().zip(&expected).enumerate() {
+        let is_far = ours.iter().zip(reference).any(|(ours, reference)| (ours - reference).abs() > 1e-5 * scale);
+        assert!(!is_far, "pair {number}: {ours:?}, and {reference:?} by Hugging Face");
+        if (reference[0] - reference[1]).abs() > 1e-4 * scale {
+            assert_eq!(ours[0] > ours[1], reference[0] > reference[1], "pair {number}: {ours:?} {reference:?}");
         } else {
-            close.push(number);
+            near_ties.push(number);
         }
-        right += usize::from(ours[0] > ours[1]);
+        correct += usize::from(ours[0] > ours[1]);
     }
-    let _ = writeln!(stderr(), "pairs whose scores are too close to hold anybody to their order: {close:?}");
-    assert!(close.len() < 10 && (1000..2000).contains(&right), "{} {right}", close.len());
+
+    let _ = writeln!(stderr(), "pairs whose scores are too close to hold anybody to their order: {near_ties:?}");
+    assert!(near_ties.len() < 10 && (1000..2000).contains(&correct), "{} {correct}", near_ties.len());
+
     // some conversations are longer than the limit of RewardBench's script
     let page = fs::read_to_string(folder.path().join("report.html")).unwrap();
     assert!(page.contains("2048 tokens; ") && !page.contains("2048 tokens; 0 were truncated"), "{output}");
@@ -114,29 +123,34 @@ fn pair_judgements_match_hugging_face() {
 
 #[test]
 fn an_evaluation_has_the_scores_of_assay_score_pair_by_pair() {
-    let set = Set::new(100);
+    let set = EvalSet::new(100);
     let call = set.evaluate("out");
     // two pairs have equal responses, which is reported and counts as wrong
     assert_eq!((call.status, call.stderr.matches("equal to a wrong one").count()), (Some(1), 2), "{}", call.stderr);
+
     let groups =
         set.rows.iter().map(|row| json!({"prompt": row["prompt"], "responses": [row["chosen"], row["rejected"]]}));
     let expected = score(&golden(MODEL), &[], jsonl(groups)).all_scores();
+
     let scores = set.json("out/scores.json");
     let column = |name: &str| -> Vec<f32> {
-        scores[name].as_array().unwrap().iter().map(|it| it[0].as_f64().unwrap() as f32).collect()
+        scores[name].as_array().unwrap().iter().map(|row| row[0].as_f64().unwrap() as f32).collect()
     };
-    let (chosen, rejected) = (column("scores_chosen"), column("scores_rejected"));
+    let chosen = column("scores_chosen");
+    let rejected = column("scores_rejected");
     let pairs: Vec<f32> = chosen.iter().zip(&rejected).flat_map(|(chosen, rejected)| [*chosen, *rejected]).collect();
     assert_eq!(pairs, expected);
     let text = json!([{"role": "user", "content": "What is 3 + 3?"}, {"role": "assistant", "content": "10 apples"}]);
     assert_eq!(scores["text_rejected"][3], text);
+
     // each of the score files gives the same table
     for file in ["out/scores.json", "out", "out/scores.jsonl"] {
         let again = eval(&["rewardbench", "--offline-scores", &set.path(file)]);
         assert_eq!((again.status, words(&again.stdout)), (Some(0), words(&call.stdout)), "{}", again.stderr);
     }
+
     let header = &set.json("out/evaluation.json")["header"];
-    assert!(header["fingerprint"].as_str().is_some_and(|it| it.len() > 12), "{header}");
+    assert!(header["fingerprint"].as_str().is_some_and(|fingerprint| fingerprint.len() > 12), "{header}");
     assert_eq!(
         [&header["dtype"], &header["bos"], &header["max_length"]],
         [&json!("f32"), &json!("not_used"), &json!(2048)]
@@ -144,32 +158,37 @@ fn an_evaluation_has_the_scores_of_assay_score_pair_by_pair() {
 }
 
 /// The packages that `tests/eval/official.py` needs.
-const OFFICIAL: [&str; 6] = ["--no-deps", "rewardbench==0.1.4", "numpy", "pandas", "python-dateutil", "six"];
+const OFFICIAL_PACKAGES: [&str; 6] = ["--no-deps", "rewardbench==0.1.4", "numpy", "pandas", "python-dateutil", "six"];
 
 /// Returns rows in RewardBench 2's format: one right response of four, or several right ones in the subset Ties.
 fn groups() -> impl Iterator<Item = Value> {
     let text = |number: usize| format!("{number} apples");
-    let four = (0..40).map(move |id| {
-        let (subset, rejected) = (["Math", "Factuality"][id % 2], [3 * id, 3 * id + 1, 3 * id + 1].map(text));
+    let best_of_four = (0..40).map(move |id| {
+let subset = ["Math", "Factuality"][id % 2];
+let rejected = [3 * id, 3 * id + 1, 3 * id + 1].map(text);
         json!({"id": id.to_string(), "prompt": "How many?", "chosen": [text(2 * id)], "rejected": rejected, "subset": subset})
     });
     let ties = (0..40).map(move |id| {
         let kind = ["ref", "tied"][id % 2];
-        let chosen: Vec<_> = (0..=2 * (id % 2)).map(|more| text(id / 2 + more)).collect();
+        let chosen: Vec<_> = (0..=2 * (id % 2)).map(|offset| text(id / 2 + offset)).collect();
         json!({"id": format!("{kind}:{}", id / 2), "prompt": "Some?", "chosen": chosen, "rejected": [text(90 + id)], "subset": "Ties"})
     });
-    four.chain(ties)
+    best_of_four.chain(ties)
 }
 
 #[test]
 fn official_functions_give_the_same_numbers() {
-    let Some(packages) = packages("rewardbench", &OFFICIAL) else { return };
-    let set = Set::new(200);
+    let Some(packages) = packages("rewardbench", &OFFICIAL_PACKAGES) else { return };
+    let set = EvalSet::new(200);
     set.evaluate("one");
+
     fs::write(set.path("groups.jsonl"), jsonl(groups())).unwrap();
-    let (model, rows, two) = (golden(MODEL), set.path("groups.jsonl"), set.path("two"));
+    let model = golden(MODEL);
+    let rows = set.path("groups.jsonl");
+    let two = set.path("two");
     let call = eval(&["rewardbench2", &rows, "--model", model.to_str().unwrap(), "--output", &two]);
     assert!(call.stdout.contains("TIES AS IN 0.1.4"), "{}{}", call.stdout, call.stderr);
+
     let mut script = Command::new("python3");
     script.arg(repo_root().join("tests/eval/official.py")).arg(packages);
     let official = script.args(["one", "two"].map(|name| set.path(name) + "/scores.json")).output().unwrap();
@@ -177,6 +196,7 @@ fn official_functions_give_the_same_numbers() {
     let official = String::from_utf8(official.stdout).unwrap();
     let official: Vec<BTreeMap<String, f64>> =
         official.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+
     for (name, official, version) in [("one", &official[0], 0), ("two", &official[1], 1)] {
         let table = &set.json(&format!("{name}/evaluation.json"))["table"];
         let lines = table["lines"].as_array().unwrap().iter().filter(|line| line["kind"] != "overall");
@@ -191,6 +211,7 @@ fn official_functions_give_the_same_numbers() {
             );
         }
     }
+
     // the results file has the numbers of the official tool
     for (subset, accuracy) in official[0].iter().filter(|(name, _)| SUBSETS.contains(&name.as_str())) {
         assert_eq!(set.json("one/results.json")[subset], *accuracy, "{subset}");
@@ -199,34 +220,43 @@ fn official_functions_give_the_same_numbers() {
 
 #[test]
 fn a_killed_evaluation_resumes_to_the_same_results() {
-    let set = Set::new(3000);
+    let set = EvalSet::new(3000);
     let path = set.path("killed/scores.jsonl");
     let arguments = set.arguments("killed");
     let mut child = command(&arguments.each_ref().map(String::as_str)).spawn().unwrap();
+
     let lines = || fs::read(&path).map_or(0, |text| text.iter().filter(|byte| **byte == b'\n').count());
     until("50 lines are scored", Duration::from_secs(120), || lines() >= 50);
     child.kill().unwrap();
     child.wait().unwrap();
     let before = lines();
     assert!(before < 3000, "it had come to its end");
-    let (went_on, whole) = (set.evaluate("killed"), set.evaluate("whole"));
-    assert_eq!((went_on.status, &went_on.stdout), (whole.status, &whole.stdout), "{}", went_on.stderr);
-    let (killed, whole) = (files(&set.path("killed")), files(&set.path("whole")));
-    assert_eq!(killed.keys().collect::<Vec<_>>(), whole.keys().collect::<Vec<_>>());
-    killed.iter().for_each(|(name, text)| assert!(*text == whole[name], "{name}"));
+
+    let resumed = set.evaluate("killed");
+    let uninterrupted = set.evaluate("whole");
+    assert_eq!((resumed.status, &resumed.stdout), (uninterrupted.status, &uninterrupted.stdout), "{}", resumed.stderr);
+
+    let killed = files(&set.path("killed"));
+    let uninterrupted = files(&set.path("whole"));
+    assert_eq!(killed.keys().collect::<Vec<_>>(), uninterrupted.keys().collect::<Vec<_>>());
+    killed.iter().for_each(|(name, text)| assert!(*text == uninterrupted[name], "{name}"));
 }
 
 #[test]
 fn models_are_put_side_by_side() {
-    let set = Set::new(60);
+    let set = EvalSet::new(60);
     set.evaluate("one");
     let mut arguments = set.arguments("other");
     golden("llama-sharded").to_str().unwrap().clone_into(&mut arguments[4]);
     assay(&arguments.each_ref().map(String::as_str), b"");
-    let card = repo_root().join("docs/leaderboard.jsonl");
-    let (one, other, both) = (set.path("one"), set.path("other"), set.path("both"));
-    let call = eval(&["--compare", &one, &other, card.to_str().unwrap(), "--output", &both]);
+
+    let leaderboard = repo_root().join("docs/leaderboard.jsonl");
+    let one = set.path("one");
+    let other = set.path("other");
+    let both = set.path("both");
+    let call = eval(&["--compare", &one, &other, leaderboard.to_str().unwrap(), "--output", &both]);
     assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""));
+
     let first = call.stdout.lines().nth(1).unwrap();
     assert!(first.starts_with('1') && first.contains("Skywork/Skywork-Reward-Gemma-2-27B-v0.2"), "{}", call.stdout);
     for part in ["CHAT HARD", "llama-sharded", "14  ", "DIFFERENCE", "LENGTH-CONTROLLED", "BETTER"] {
@@ -234,6 +264,7 @@ fn models_are_put_side_by_side() {
     }
     assert!(fs::read_to_string(set.path("both/comparison.md")).unwrap().starts_with("| Rank | Model |"));
     assert!(fs::read_to_string(set.path("both/comparison.html")).unwrap().contains("14 models"));
+
     // an evaluation of another model must not continue with these scores
     set.path("one").clone_into(&mut arguments[6]);
     let mixed = assay(&arguments.each_ref().map(String::as_str), b"");
@@ -242,24 +273,28 @@ fn models_are_put_side_by_side() {
 
 #[test]
 fn bad_rows_are_counted_and_listed() {
-    let set = Set::new(3);
+    let set = EvalSet::new(3);
     let rows = fs::read_to_string(set.path("rows.jsonl")).unwrap();
     let bad = "{\"prompt\": \"a\", \"chosen\": \"b\", \"subset\": \"shp\"}\nnope\n{\"prompt\": 3}\n{\"prompt\":";
     fs::write(set.path("rows.jsonl"), rows + bad).unwrap();
+
     let call = set.evaluate("out");
     assert_eq!(call.status, Some(1), "{}", call.stderr);
     for part in ["4 rows could not be used", "rows.jsonl:4: no column rejected", "rows.jsonl:5: not a JSON object"] {
         assert!(call.stderr.contains(part), "{part}: {}", call.stderr);
     }
+
     let evaluation = set.json("out/evaluation.json");
     assert_eq!((&evaluation["bad"]["count"], &evaluation["table"]["lines"][0]["rows"]), (&json!(4), &json!(3)));
 }
 
 #[test]
 fn invalid_arguments_exit_with_status_2_and_a_reason() {
-    let set = Set::new(1);
-    let (rows, model) = (set.path("rows.jsonl"), golden(MODEL));
+    let set = EvalSet::new(1);
+    let rows = set.path("rows.jsonl");
+    let model = golden(MODEL);
     let model = model.to_str().unwrap();
+
     for (arguments, problem) in [
         (vec!["rewardbench", &rows], "--model"),
         (vec!["benchmark", &rows, "--model", model], "rewardbench2"),

@@ -24,6 +24,7 @@ pub(crate) fn language_model() -> TempDir {
     for file in fs::read_dir(golden("llama-sharded")).unwrap().map(Result::unwrap) {
         fs::copy(file.path(), folder.path().join(file.file_name())).unwrap();
     }
+
     let path = folder.path().join("config.json");
     let mut config: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     config["architectures"] = json!(["LlamaForCausalLM"]);
@@ -49,14 +50,16 @@ pub(crate) fn head(folder: &Path) -> Vec<f32> {
     heads.next().unwrap()
 }
 
+/// Returns the dot product of features and a head.
 pub(crate) fn product(features: &Value, head: &[f32]) -> f64 {
     let features: Vec<f32> = serde_json::from_value(features.clone()).unwrap();
     assert_eq!(features.len(), head.len());
     features.iter().zip(head).map(|(x, w)| f64::from(*x) * f64::from(*w)).sum()
 }
 
+/// Checks that a run has succeeded without a warning, and returns its lines.
 #[track_caller]
-fn sound(scored: ScoreOutput) -> Vec<Value> {
+fn successful_lines(scored: ScoreOutput) -> Vec<Value> {
     assert_eq!((scored.call.status, scored.call.stderr.as_str()), (Some(0), ""));
     scored.lines
 }
@@ -64,12 +67,14 @@ fn sound(scored: ScoreOutput) -> Vec<Value> {
 #[test]
 fn features_and_head_make_the_golden_scores() {
     for name in GOLDEN {
-        let (rows, head) = (expected(name), head(&golden(name)));
+        let rows = expected(name);
+        let head = head(&golden(name));
         for ranks in ["1", "4"] {
             let flags = [&FEATURES[..], &["--tensor-parallel", ranks, "--threads", "2"]].concat();
-            for (row, line) in rows.iter().zip(sound(score(&golden(name), &flags, messages(&rows)))) {
-                let (reference, made) = (row["score"].as_f64().unwrap(), product(&line["features"][0], &head));
-                let error = (made - reference).abs() / reference.abs().max(1.0);
+            for (row, line) in rows.iter().zip(successful_lines(score(&golden(name), &flags, messages(&rows)))) {
+                let reference = row["score"].as_f64().unwrap();
+                let computed = product(&line["features"][0], &head);
+                let error = (computed - reference).abs() / reference.abs().max(1.0);
                 assert!(error < TOLERANCE, "{name}, {ranks} ranks, line {}: {error:.1e}", line["id"]);
                 assert!(line.get("scores").is_none());
             }
@@ -79,33 +84,39 @@ fn features_and_head_make_the_golden_scores() {
 
 #[test]
 fn language_models_have_features() {
-    let (model, input) = (language_model(), messages(&expected("llama-sharded")));
-    let features = sound(score(model.path(), &FEATURES, &input));
-    assert_eq!(features, sound(score(&golden("llama-sharded"), &FEATURES, &input)));
+    let model = language_model();
+    let input = messages(&expected("llama-sharded"));
+    let features = successful_lines(score(model.path(), &FEATURES, &input));
+    assert_eq!(features, successful_lines(score(&golden("llama-sharded"), &FEATURES, &input)));
+
     // also in files of other formats
     let folder = tempfile::tempdir().unwrap();
     let output = folder.path().join("features.parquet");
     score(model.path(), &[&FEATURES[..], &["--output", output.to_str().unwrap()]].concat(), &input);
     let read: Vec<Value> =
         Rows::open(&output).unwrap().map(|row| serde_json::from_str(row.unwrap().unwrap().text()).unwrap()).collect();
-    let of = |lines: &[Value]| lines.iter().map(|line| product(&line["features"][0], &[1.0; 64])).collect::<Vec<_>>();
-    assert_eq!(of(&read), of(&features));
+    let sums = |lines: &[Value]| lines.iter().map(|line| product(&line["features"][0], &[1.0; 64])).collect::<Vec<_>>();
+    assert_eq!(sums(&read), sums(&features));
 }
 
 #[test]
 fn a_server_gives_features_or_scores_and_says_which() {
-    let (model, input) = (language_model(), messages(&expected("llama-sharded")));
+    let model = language_model();
+    let input = messages(&expected("llama-sharded"));
     let up = UpServer::start(model.path(), &FEATURES);
-    let ask = |endpoint: &str, flags: &[&str]| {
+    let score_at = |endpoint: &str, flags: &[&str]| {
         assay(&[&["score", "--endpoint", endpoint][..], flags].concat(), input.as_bytes())
     };
-    let there = ask(&up.endpoint, &FEATURES);
-    assert_eq!((there.status, there.stderr.as_str()), (Some(0), ""));
-    let lines: Vec<Value> = there.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(lines, sound(score(model.path(), &FEATURES, &input)));
-    let scores = ask(&up.endpoint, &[]);
+
+    let remote = score_at(&up.endpoint, &FEATURES);
+    assert_eq!((remote.status, remote.stderr.as_str()), (Some(0), ""));
+    let lines: Vec<Value> = remote.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(lines, successful_lines(score(model.path(), &FEATURES, &input)));
+
+    let scores = score_at(&up.endpoint, &[]);
     assert_eq!(scores.status, Some(2));
     assert!(scores.stderr.contains("served for its features, not its scores; set --output-kind"), "{}", scores.stderr);
+
     let calls = [
         ("/get_reward", json!({ "query": ["hi there"] })),
         ("/verl/v1/embeddings", json!({ "input": "hi there" })),
@@ -117,7 +128,8 @@ fn a_server_gives_features_or_scores_and_says_which() {
         let is_refused = answer.to_string().contains("the model is served for its features, not its scores");
         assert!(status == 400 && is_refused, "{path}: {status} {answer}");
     }
+
     let up = UpServer::start(&golden("llama-sharded"), &[]);
-    let features = ask(&up.endpoint, &FEATURES);
+    let features = score_at(&up.endpoint, &FEATURES);
     assert!(features.status == Some(2) && features.stderr.contains("for its scores"), "{}", features.stderr);
 }

@@ -20,6 +20,7 @@ pub(crate) fn pairs(count: usize) -> TempDir {
         let [chosen, rejected] = [2 * id, 3 * id + 1].map(|sum| format!("{sum} apples"));
         json!({"id": id, "prompt": format!("What is {id} + {id}?"), "chosen": chosen, "rejected": rejected})
     };
+
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("pairs.jsonl"), jsonl((0..count).map(pair))).unwrap();
     folder
@@ -39,15 +40,16 @@ fn report(folder: &TempDir) -> Value {
 fn a_fitted_model_keeps_no_head_and_no_rule_of_its_backbone() {
     let openrlhf = json!({"architectures": ["RewardModel"], "value_head_prefix": "score", "normalize_reward": false});
     for fields in [openrlhf, json!({"reward_head": "lm_head"})] {
-        let (backbone, folder) = (ModelFolder::of(tests::EOS_PAD).set("config.json", &fields), pairs(20));
+        let backbone = ModelFolder::of(tests::EOS_PAD).set("config.json", &fields);
+        let folder = pairs(20);
         let call = fit(backbone.path(), &folder, &[]);
         assert_eq!(call.status, Some(0), "{}", call.stderr);
 
-        let made = folder.path().join("out");
-        let scored = score(&made, &[], fs::read_to_string(folder.path().join("pairs.jsonl")).unwrap());
-        let features = fs::read_to_string(made.join("features.jsonl")).unwrap();
+        let fitted = folder.path().join("out");
+        let scored = score(&fitted, &[], fs::read_to_string(folder.path().join("pairs.jsonl")).unwrap());
+        let features = fs::read_to_string(fitted.join("features.jsonl")).unwrap();
         let features: Value = serde_json::from_str(features.lines().next().unwrap()).unwrap();
-        check_score(scored.all_scores()[0], product(&features["features"][0], &head(&made)));
+        check_score(scored.all_scores()[0], product(&features["features"][0], &head(&fitted)));
     }
 }
 
@@ -56,6 +58,7 @@ fn the_pad_token_of_a_model_that_reads_images_is_written_to_its_text_config() {
     let backbone = ModelFolder::of("qwen3_5-images")
         .edit("config.json", |config| config["text_config"]["pad_token_id"] = Value::Null);
     let folder = pairs(20);
+
     assert_eq!(fit(backbone.path(), &folder, &[]).status, Some(0));
     let config: Value = serde_json::from_slice(&fs::read(folder.path().join("out/config.json")).unwrap()).unwrap();
     assert_eq!(config["text_config"]["pad_token_id"], 0);
@@ -63,49 +66,62 @@ fn the_pad_token_of_a_model_that_reads_images_is_written_to_its_text_config() {
 
 #[test]
 fn the_fitted_checkpoint_scores_with_its_head() {
-    let (model, folder) = (language_model(), pairs(120));
+    let model = language_model();
+    let folder = pairs(120);
     let call = fit(model.path(), &folder, &[]);
     assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""), "{}", call.stdout);
-    assert!(["the head", "shorter wins", "longer wins", "CHOSEN - REJECTED"].iter().all(|it| call.stdout.contains(it)));
-    let found = report(&folder);
-    assert!(found["rest"].as_f64().unwrap() < 1e-9, "{found}");
-    assert_eq!((&found["held_out"]["pairs"], &found["loss"]), (&json!(120), &json!("bradley-terry")));
+    assert!(
+        ["the head", "shorter wins", "longer wins", "CHOSEN - REJECTED"].iter().all(|text| call.stdout.contains(text))
+    );
 
-    let (made, input) = (folder.path().join("out"), fs::read_to_string(folder.path().join("pairs.jsonl")).unwrap());
-    let scored = score(&made, &[], &input);
+    let report = report(&folder);
+    assert!(report["rest"].as_f64().unwrap() < 1e-9, "{report}");
+    assert_eq!((&report["held_out"]["pairs"], &report["loss"]), (&json!(120), &json!("bradley-terry")));
+
+    let fitted = folder.path().join("out");
+    let input = fs::read_to_string(folder.path().join("pairs.jsonl")).unwrap();
+    let scored = score(&fitted, &[], &input);
     assert_eq!(scored.call.stderr, "", "all tensors are used");
-    let (scores, head) = (scored.all_scores(), head(&made));
-    let features = fs::read_to_string(made.join("features.jsonl")).unwrap();
+    let scores = scored.all_scores();
+    let head = head(&fitted);
+
+    let features = fs::read_to_string(fitted.join("features.jsonl")).unwrap();
     let features: Vec<Value> = features.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let products = features.iter().flat_map(|line| line["features"].as_array().unwrap()).map(|it| product(it, &head));
+    let products =
+        features.iter().flat_map(|line| line["features"].as_array().unwrap()).map(|features| product(features, &head));
     for (score, product) in scores.iter().zip(products) {
         assert!((f64::from(*score) - product).abs() < 1e-4 * product.abs().max(1.0), "{score} {product}");
     }
-    let right = scores.chunks(2).filter(|pair| pair[0] > pair[1]).count();
-    assert!(right > 70, "{right} of 120 pairs that it has seen");
+
+    let correct = scores.chunks(2).filter(|pair| pair[0] > pair[1]).count();
+    assert!(correct > 70, "{correct} of 120 pairs that it has seen");
 }
 
 #[test]
 fn transformers_can_pad_batches_for_the_fitted_checkpoint() {
-    let (folder, turn) = (pairs(20), "<|eot_id|>");
+    let folder = pairs(20);
+    let end_of_turn = "<|eot_id|>";
     // as Llama 3 is published: without a padding token, and with an end of turn that is also the end of text
     let model = language_model();
     let change = |file: &str, change: &dyn Fn(&mut Value)| {
         let path = model.path().join(file);
-        let mut read: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-        change(&mut read);
-        fs::write(path, read.to_string()).unwrap();
+        let mut json: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        change(&mut json);
+        fs::write(path, json.to_string()).unwrap();
     };
-    change("config.json", &|it| it["pad_token_id"] = Value::Null);
-    change("tokenizer_config.json", &|it| drop(it.as_object_mut().unwrap().remove("pad_token")));
+    change("config.json", &|json| json["pad_token_id"] = Value::Null);
+    change("tokenizer_config.json", &|json| drop(json.as_object_mut().unwrap().remove("pad_token")));
+
     let call = fit(model.path(), &folder, &[]);
     assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""), "{}", call.stdout);
+
     let read = |file: &str| -> Value {
         serde_json::from_slice(&fs::read(folder.path().join("out").join(file)).unwrap()).unwrap()
     };
-    let (config, tokenizer) = (read("config.json"), read("tokenizer_config.json"));
+    let config = read("config.json");
+    let tokenizer = read("tokenizer_config.json");
     assert_eq!((&config["pad_token_id"], &tokenizer["pad_token"]), (&json!(5), &json!("[PAD]")));
-    assert_eq!(tokenizer["eos_token"], turn);
+    assert_eq!(tokenizer["eos_token"], end_of_turn);
 
     // trl would use the end of a turn for padding, too
     let [pairs, output] = ["pairs.jsonl", "train"].map(|name| folder.path().join(name).to_str().unwrap().to_owned());
@@ -120,15 +136,19 @@ fn transformers_can_pad_batches_for_the_fitted_checkpoint() {
 
 #[test]
 fn features_are_computed_once() {
-    let (model, folder) = (golden("qwen2"), pairs(20));
+    let model = golden("qwen2");
+    let folder = pairs(20);
     assert_eq!(fit(&model, &folder, &[]).status, Some(0));
     let written = || fs::metadata(folder.path().join("out/features.jsonl")).unwrap().modified().unwrap();
-    let (before, first) = (written(), report(&folder));
+    let before = written();
+    let first = report(&folder);
+
     for loss in ["hinge", "margin-mse", "cross-entropy"] {
         let call = fit(&model, &folder, &["--loss", loss, "--l2", "1"]);
         assert_eq!((call.status, report(&folder)["loss"].as_str()), (Some(0), Some(loss)), "{}", call.stderr);
     }
     assert_eq!(before, written());
+
     // changed pairs need new features, and an invalid row is listed
     let mut rows = fs::OpenOptions::new().append(true).open(folder.path().join("pairs.jsonl")).unwrap();
     writeln!(rows, "{}", json!({"prompt": "a", "chosen": "b"})).unwrap();
@@ -141,42 +161,48 @@ fn features_are_computed_once() {
 
 #[test]
 fn cached_features_are_not_reused_for_other_pairs_or_models() {
-    let (model, folder, alone) = (golden("qwen2"), pairs(20), pairs(20));
+    let model = golden("qwen2");
+    let folder = pairs(20);
+    let fresh = pairs(20);
     let read = |folder: &TempDir| fs::read_to_string(folder.path().join("pairs.jsonl")).unwrap();
     assert_eq!(fit(&model, &folder, &[]).status, Some(0));
+
     // the same numbers of rows and bytes, but another order
-    let turned: String = read(&folder).lines().rev().map(|line| format!("{line}\n")).collect();
-    for folder in [&folder, &alone] {
-        fs::write(folder.path().join("pairs.jsonl"), &turned).unwrap();
+    let reversed: String = read(&folder).lines().rev().map(|line| format!("{line}\n")).collect();
+    for folder in [&folder, &fresh] {
+        fs::write(folder.path().join("pairs.jsonl"), &reversed).unwrap();
     }
+
     let weights = |folder: &TempDir| {
         assert_eq!(fit(&model, folder, &[]).status, Some(0));
         head(&folder.path().join("out"))
     };
-    assert_eq!(weights(&folder), weights(&alone));
+    assert_eq!(weights(&folder), weights(&fresh));
+
     // another backbone in the same folder replaces all files of the first
     let other = fit(&golden("llama-sharded"), &folder, &[]);
     assert_eq!((other.status, other.stderr.as_str()), (Some(0), ""));
-    assert_eq!(fit(&golden("llama-sharded"), &alone, &[]).status, Some(0));
-    let scores = |folder: &TempDir| score(&folder.path().join("out"), &[], &turned).all_scores();
-    assert_eq!(scores(&folder), scores(&alone));
+    assert_eq!(fit(&golden("llama-sharded"), &fresh, &[]).status, Some(0));
+    let scores = |folder: &TempDir| score(&folder.path().join("out"), &[], &reversed).all_scores();
+    assert_eq!(scores(&folder), scores(&fresh));
+
     // a model that this command has not created is not overwritten
-    let own = folder.path().join("out");
-    let call = fit(&own, &folder, &[]);
+    let existing_model = folder.path().join("out");
+    let call = fit(&existing_model, &folder, &[]);
     assert!(call.status == Some(2) && call.stderr.contains("this folder already contains a model"), "{}", call.stderr);
 }
 
 #[test]
 fn invalid_fit_options_are_refused_by_name() {
     let folder = pairs(4);
-    for (flags, said) in [
+    for (flags, message) in [
         (&["--loss", "focal"][..], "focal: is not convex"),
         (&["--loss", "hinge", "--temperature", "2"], "--temperature applies to bradley-terry"),
         (&["--l2", "0"], "l2 must be above 0"),
         (&["--folds", "5"], "the pairs have only 4 different prompts"),
     ] {
         let call = fit(&golden("qwen2"), &folder, flags);
-        assert!(call.status == Some(2) && call.stderr.contains(said), "{flags:?}: {}", call.stderr);
+        assert!(call.status == Some(2) && call.stderr.contains(message), "{flags:?}: {}", call.stderr);
     }
 }
 
@@ -189,12 +215,14 @@ fn the_head_is_scikit_learns_optimum() {
     for (count, l2) in [(40, "0.01"), (300, "0.1")] {
         let folder = pairs(count);
         assert_eq!(fit(&golden("qwen3"), &folder, &["--l2", l2]).status, Some(0));
+
         let script = repo_root().join("tests/fit/optimum.py");
         let mut python = Command::new("python3");
         let output = python.env("PYTHONPATH", &packages).arg(script).arg(folder.path().join("out")).arg(l2).output();
         let output = output.unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let apart: f64 = String::from_utf8(output.stdout).unwrap().trim().parse().unwrap();
-        assert!(apart < 1e-6, "{count} pairs: {apart:e} of the head's length");
+
+        let distance: f64 = String::from_utf8(output.stdout).unwrap().trim().parse().unwrap();
+        assert!(distance < 1e-6, "{count} pairs: {distance:e} of the head's length");
     }
 }

@@ -114,10 +114,8 @@ impl ModelFolder {
         let path = self.path().join(file);
         let mut tensors = if path.exists() { read_tensors(&path) } else { StoredTensors::new() };
         change(&mut tensors);
-
-        let views =
-            tensors.iter().map(|(name, it)| (name, TensorView::new(it.dtype, it.shape.clone(), &it.data).unwrap()));
-        self.write(file, safetensors::serialize(views, None).unwrap())
+        write_tensors(&path, &tensors);
+        self
     }
 
     /// Renames the tensors of a file.
@@ -153,16 +151,26 @@ impl ModelFolder {
 
     /// Returns true if the model's fingerprint names nothing besides its files and its numerics.
     pub(crate) fn has_plain_fingerprint(&self) -> bool {
-        let said = self.inspect(&[]);
+        let description = self.inspect(&[]);
         let checkpoint = checkpoint::locate(self.name(), &checkpoint::HubOptions::default()).unwrap();
-        let plain = checkpoint::fingerprint(&checkpoint.digest().unwrap(), said["numerics"].as_str().unwrap());
-        said["fingerprint"] == plain.to_string()
+        let plain = checkpoint::fingerprint(&checkpoint.digest().unwrap(), description["numerics"].as_str().unwrap());
+        description["fingerprint"] == plain.to_string()
     }
 }
 
 pub(crate) fn read_tensors(file: &Path) -> StoredTensors {
     let content = fs::read(file).unwrap();
-    let stored =
-        |it: TensorView<'_>| StoredTensor { dtype: it.dtype(), shape: it.shape().to_vec(), data: it.data().to_vec() };
-    SafeTensors::deserialize(&content).unwrap().tensors().into_iter().map(|(name, it)| (name, stored(it))).collect()
+    let stored = |view: TensorView<'_>| StoredTensor {
+        dtype: view.dtype(),
+        shape: view.shape().to_vec(),
+        data: view.data().to_vec(),
+    };
+    SafeTensors::deserialize(&content).unwrap().tensors().into_iter().map(|(name, view)| (name, stored(view))).collect()
+}
+
+pub(crate) fn write_tensors(file: &Path, tensors: &StoredTensors) {
+    let views = tensors
+        .iter()
+        .map(|(name, tensor)| (name, TensorView::new(tensor.dtype, tensor.shape.clone(), &tensor.data).unwrap()));
+    fs::write(file, safetensors::serialize(views, None).unwrap()).unwrap();
 }

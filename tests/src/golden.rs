@@ -15,6 +15,7 @@ use crate::replica;
 
 /// Hugging Face's own f32 is within 1e-5 of its float64.
 pub(crate) const TOLERANCE: f64 = 5e-5;
+
 /// Maximum error of bf16 against float64, relative to that of Hugging Face's own bf16.
 const BF16_TOLERANCE: f64 = 1.5;
 const RANKS: [usize; 3] = [1, 2, 4];
@@ -22,7 +23,7 @@ const RANKS: [usize; 3] = [1, 2, 4];
 const STEP_TOKENS: usize = 5000;
 /// Number of conversations that are scored with the GPU's kernels on the CPU, which is slow. The first two share their
 /// prompt.
-const PLAYED: usize = 8;
+const HOST_KERNEL_ROWS: usize = 8;
 
 /// The bits of scores by checkpoint and numerics. Each score is an f32 as eight hexadecimal digits, in order.
 type Bits = BTreeMap<String, BTreeMap<String, String>>;
@@ -41,7 +42,8 @@ pub(crate) fn check_scores(name: &str, found: &[f32], rows: &[Value]) {
 /// Checks the scores of a checkpoint on 1, 2 and 4 ranks, which have the same bits, and with the GPU's kernels on the CPU.
 pub(crate) fn check_on_ranks(
     name: &str,
-    (config, weights): (&Config, &WeightFiles),
+    config: &Config,
+    weights: &WeightFiles,
     sequences: &[Arc<[u32]>],
     rows: &[Value],
 ) {
@@ -51,6 +53,7 @@ pub(crate) fn check_on_ranks(
         check_scores(name, &scores, rows);
         scores
     };
+
     let one_rank = scores(1, Compute::default());
     for ranks in [2, 4] {
         assert_eq!(scores(ranks, Compute::default()), one_rank, "{name}, {ranks} ranks: other bits");
@@ -64,14 +67,16 @@ fn compute(device: Device, dtype: Dtype) -> Compute {
 
 /// Scores a checkpoint's conversations in one step, and checks that each has the same bits alone.
 fn scores(name: &str, compute: Compute, ranks: usize) -> Vec<f32> {
-    let (count, alone) = match compute.device {
+    let (count, check_alone) = match compute.device {
         Device::Cpu => (usize::MAX, true),
-        Device::HostKernels | Device::Cuda(_) => (PLAYED, ranks == 1),
+        Device::HostKernels | Device::Cuda(_) => (HOST_KERNEL_ROWS, ranks == 1),
     };
+
     let sequences: Vec<Arc<[u32]>> = expected(name).iter().take(count).map(|row| ids(row).into()).collect();
     let replica = replica::load_with(name, ranks, vec![compute; ranks]);
     let packed = replica::scores(&replica, &sequences);
-    for (number, (sequence, score)) in sequences.iter().zip(&packed).enumerate().filter(|_| alone) {
+
+    for (number, (sequence, score)) in sequences.iter().zip(&packed).enumerate().filter(|_| check_alone) {
         let alone = replica::scores(&replica, std::slice::from_ref(sequence));
         assert_eq!(alone[0].to_bits(), score.to_bits(), "{name}, {ranks} ranks: conversation {number} alone");
     }
@@ -84,19 +89,21 @@ fn numerics(name: &str, compute: Compute, ranks: usize) -> String {
 }
 
 /// Returns the error against Hugging Face's float64, relative to the allowed one.
-fn error(name: &str, dtype: Dtype, scores: &[f32]) -> f64 {
+fn relative_error(name: &str, dtype: Dtype, scores: &[f32]) -> f64 {
     let rows = expected(name);
     let number = |row: &Value, key: &str| row[key].as_f64().unwrap();
-    let apart = |(score, row): (&f32, &Value)| f64::from(*score) - number(row, "score");
-    let errors: Vec<f64> = scores.iter().zip(&rows).map(apart).collect();
+    let difference = |(score, row): (&f32, &Value)| f64::from(*score) - number(row, "score");
+    let errors: Vec<f64> = scores.iter().zip(&rows).map(difference).collect();
+
     if dtype == Dtype::F32 {
         let relative = errors.iter().zip(&rows).map(|(error, row)| error.abs() / number(row, "score").abs().max(1.0));
         return relative.fold(0.0, f64::max) / TOLERANCE;
     }
+
     let squares = |errors: &[f64]| errors.iter().map(|x| x * x).sum::<f64>();
-    let theirs: Vec<f64> =
+    let reference_errors: Vec<f64> =
         rows.iter().take(scores.len()).map(|row| number(row, "score_bf16") - number(row, "score")).collect();
-    (squares(&errors) / squares(&theirs)).sqrt() / BF16_TOLERANCE
+    (squares(&errors) / squares(&reference_errors)).sqrt() / BF16_TOLERANCE
 }
 
 // === bits ===
@@ -110,15 +117,15 @@ fn bits_file() -> PathBuf {
     repo_root().join("tests/golden/bits.json")
 }
 
-fn committed() -> Bits {
+fn committed_bits() -> Bits {
     serde_json::from_slice(&std::fs::read(bits_file()).unwrap()).unwrap()
 }
 
 /// Returns the committed scores of a checkpoint, if there are any for these numerics. Tests compare them with new ones.
 #[cfg(all(feature = "cuda", target_os = "linux"))]
 pub(crate) fn committed_scores(name: &str, compute: Compute, ranks: usize) -> Option<Vec<f32>> {
-    let all = committed();
-    let bits = all.get(name)?.get(&numerics(name, compute, ranks))?;
+    let stored = committed_bits();
+    let bits = stored.get(name)?.get(&numerics(name, compute, ranks))?;
     Some(bits.split(' ').map(|bits| f32::from_bits(u32::from_str_radix(bits, 16).unwrap())).collect())
 }
 
@@ -129,16 +136,17 @@ fn hex(scores: &[f32]) -> String {
 /// Adds bits to the file, which several tests write.
 fn commit(bits: Bits) {
     static FILE: Mutex<()> = Mutex::new(());
-    let _held = FILE.lock().unwrap();
-    let mut all = committed();
+    let _guard = FILE.lock().unwrap();
+
+    let mut stored = committed_bits();
     for (name, lines) in bits {
-        all.entry(name).or_default().extend(lines);
+        stored.entry(name).or_default().extend(lines);
     }
-    std::fs::write(bits_file(), serde_json::to_string_pretty(&all).unwrap() + "\n").unwrap();
+    std::fs::write(bits_file(), serde_json::to_string_pretty(&stored).unwrap() + "\n").unwrap();
 }
 
 fn check_bits(name: &str, line: &str, found: &str) {
-    match committed().get(name).and_then(|lines| lines.get(line)) {
+    match committed_bits().get(name).and_then(|lines| lines.get(line)) {
         Some(bits) => assert_eq!(
             found, bits,
             "{name}: other bits under {line:?}; if they are meant to change, so is the version of the kernels in that line, \
@@ -148,20 +156,23 @@ fn check_bits(name: &str, line: &str, found: &str) {
     }
 }
 
-fn check(device: Device, dtype: Dtype) {
+fn check_golden_scores(device: Device, dtype: Dtype) {
     let compute = compute(device, dtype);
     let mut bits = Bits::new();
     for name in GOLDEN {
         for ranks in RANKS {
             let scores = scores(name, compute, ranks);
-            let error = error(name, dtype, &scores);
+            let error = relative_error(name, dtype, &scores);
             println!("{name}, {device} {dtype}, {ranks} ranks: {error:.4} of the error that is allowed");
             assert!(error < 1.0, "{name}, {device} {dtype}, {ranks} ranks: {error:.2} times the error that is allowed");
-            let (line, found) = (numerics(name, compute, ranks), hex(&scores));
-            let known = bits.entry(name.to_owned()).or_default().entry(line).or_insert_with(|| found.clone());
-            assert_eq!(*known, found, "{name}, {ranks} ranks: other bits with the same numerics");
+
+            let line = numerics(name, compute, ranks);
+            let found = hex(&scores);
+            let first_bits = bits.entry(name.to_owned()).or_default().entry(line).or_insert_with(|| found.clone());
+            assert_eq!(*first_bits, found, "{name}, {ranks} ranks: other bits with the same numerics");
         }
     }
+
     if is_to_commit() {
         return commit(bits);
     }
@@ -172,41 +183,44 @@ fn check(device: Device, dtype: Dtype) {
 
 #[test]
 fn every_golden_score_matches_hugging_face_on_the_cpu() {
-    check(Device::Cpu, Dtype::F32);
+    check_golden_scores(Device::Cpu, Dtype::F32);
 }
 
 #[test]
 fn every_golden_score_matches_hugging_face_with_host_kernels_in_f32() {
-    check(Device::HostKernels, Dtype::F32);
+    check_golden_scores(Device::HostKernels, Dtype::F32);
 }
 
 #[test]
 fn every_golden_score_is_as_exact_as_hugging_face_with_host_kernels_in_bf16() {
-    check(Device::HostKernels, Dtype::Bf16);
+    check_golden_scores(Device::HostKernels, Dtype::Bf16);
 }
 
 #[test]
 fn a_conversation_that_ends_with_padding_is_scored_at_the_token_before() {
-    let (model, rows) = (golden(EOS_PAD), expected(EOS_PAD));
+    let model = golden(EOS_PAD);
+    let rows = expected(EOS_PAD);
     assert!(rows.iter().all(|row| ids(row).last() == Some(&4)), "they end with <|eot_id|>, which is the pad token");
+
     let padded = rows.iter().map(|row| json!({"input_ids": ([&ids(row)[..], &[4, 4]].concat())}));
-    let given = rows.iter().map(|row| json!({"input_ids": ids(row)}));
-    for input in [messages(&rows), jsonl(given), jsonl(padded)] {
+    let unpadded = rows.iter().map(|row| json!({"input_ids": ids(row)}));
+    for input in [messages(&rows), jsonl(unpadded), jsonl(padded)] {
         let scores = score(&model, &[], &input).all_scores();
-        assert!(error(EOS_PAD, Dtype::F32, &scores) < 1.0, "{scores:?}");
+        assert!(relative_error(EOS_PAD, Dtype::F32, &scores) < 1.0, "{scores:?}");
+
         let head = head(&model);
         let features = score(&model, &FEATURES, &input).lines;
-        let made: Vec<f32> = features.iter().map(|line| product(&line["features"][0], &head) as f32).collect();
-        assert!(error(EOS_PAD, Dtype::F32, &made) < 1.0, "{made:?}");
+        let from_features: Vec<f32> = features.iter().map(|line| product(&line["features"][0], &head) as f32).collect();
+        assert!(relative_error(EOS_PAD, Dtype::F32, &from_features) < 1.0, "{from_features:?}");
     }
 }
 
 #[test]
 fn committed_bits_belong_to_existing_golden_checkpoints() {
-    for (name, lines) in committed() {
+    for (name, lines) in committed_bits() {
         assert!(GOLDEN.contains(&name.as_str()) && golden(&name).is_dir(), "{name}");
         for (line, bits) in lines {
-            let count = if line.starts_with("cpu ") { expected(&name).len() } else { PLAYED };
+            let count = if line.starts_with("cpu ") { expected(&name).len() } else { HOST_KERNEL_ROWS };
             assert_eq!(bits.split(' ').count(), count, "{name}, {line:?}");
         }
     }

@@ -30,7 +30,7 @@ use crate::replica::{self, LocalReplica};
 use crate::worker;
 
 /// Tokens of the largest step.
-const STEP: usize = 5000;
+const STEP_TOKENS: usize = 5000;
 /// Error codes of cuda.h: CUDA_ERROR_OUT_OF_MEMORY, CUDA_ERROR_ILLEGAL_ADDRESS, CUDA_ERROR_LAUNCH_OUT_OF_RESOURCES,
 /// CUDA_ERROR_LAUNCH_FAILED.
 const OUT_OF_MEMORY: &str = "2";
@@ -48,7 +48,7 @@ const ALL_ALGORITHMS: u32 = 9;
 type RankResult = Result<Partials, model::Error>;
 
 fn compute(device: Device, dtype: Dtype) -> Compute {
-    Compute { device, dtype, step_tokens: STEP }
+    Compute { device, dtype, step_tokens: STEP_TOKENS }
 }
 
 /// Returns the first sequences of a golden checkpoint.
@@ -57,10 +57,11 @@ fn sequences(name: &str, count: usize) -> Vec<Arc<[u32]>> {
 }
 
 /// Loads one rank of a golden checkpoint.
-fn rank(name: &str, collective: Arc<dyn Collective>, compute: &Compute) -> Result<Model, model::Error> {
+fn load_rank(name: &str, collective: Arc<dyn Collective>, compute: &Compute) -> Result<Model, model::Error> {
     let folder = golden(name);
     let file = folder.join("config.json");
     let config = Config::parse(&file, &std::fs::read_to_string(&file).unwrap()).unwrap();
+
     let mut weights: Vec<PathBuf> = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     weights.retain(|path| path.extension().is_some_and(|extension| extension == "safetensors"));
     weights.sort();
@@ -68,8 +69,8 @@ fn rank(name: &str, collective: Arc<dyn Collective>, compute: &Compute) -> Resul
 }
 
 /// Returns the error of loading a rank of a golden checkpoint.
-fn refusal(name: &str, collective: Arc<dyn Collective>) -> String {
-    match rank(name, collective, &compute(Device::Cuda(0), Dtype::Bf16)) {
+fn load_error(name: &str, collective: Arc<dyn Collective>) -> String {
+    match load_rank(name, collective, &compute(Device::Cuda(0), Dtype::Bf16)) {
         Ok(_) => panic!("{name} has been loaded"),
         Err(error) => error.to_string(),
     }
@@ -77,12 +78,13 @@ fn refusal(name: &str, collective: Arc<dyn Collective>) -> String {
 
 /// Computes scores in steps of three sequences, with two steps in flight.
 fn scores(replica: &LocalReplica, sequences: &[Arc<[u32]>]) -> Vec<f32> {
-    let (mut scores, mut flying) = (Vec::new(), None);
+    let mut scores = Vec::new();
+    let mut in_flight = None;
     for step in sequences.chunks(3) {
         let next = replica.submit(replica::step(step));
-        scores.extend(flying.replace(next).into_iter().flat_map(|step| replica.collect(step).unwrap()));
+        scores.extend(in_flight.replace(next).into_iter().flat_map(|step| replica.collect(step).unwrap()));
     }
-    scores.extend(flying.into_iter().flat_map(|step| replica.collect(step).unwrap()));
+    scores.extend(in_flight.into_iter().flat_map(|step| replica.collect(step).unwrap()));
     scores.into_iter().map(Result::unwrap).collect()
 }
 
@@ -99,7 +101,7 @@ impl RankPair {
     fn load(name: &str, gpus: [usize; 2]) -> Self {
         let seats: Vec<_> = (0..2).map(|rank| Arc::new(Seat::new(rank, 2))).collect();
         let load = |(seat, gpu): (&Arc<Seat>, usize)| {
-            rank(name, Arc::clone(seat) as Arc<dyn Collective>, &compute(Device::Cuda(gpu), Dtype::Bf16)).unwrap()
+            load_rank(name, Arc::clone(seat) as Arc<dyn Collective>, &compute(Device::Cuda(gpu), Dtype::Bf16)).unwrap()
         };
         let models = seats.iter().zip(gpus).map(load).collect();
         let pair = Self { seats, models, batch: replica::step(&sequences(name, 4)) };
@@ -135,19 +137,24 @@ impl RankPair {
 }
 
 /// Checks that all checkpoints have the same bits on GPUs as with the kernels on the CPU, for any number of GPUs.
-fn the_bits_are_those_of_the_host(dtype: Dtype, check: impl Fn(&str, &[f32])) {
+fn check_bits_match_host(dtype: Dtype, check: impl Fn(&str, &[f32])) {
     // loading a model on a GPU takes longer for larger steps
     let compute = |device| Compute { step_tokens: 700, ..compute(device, dtype) };
+
     for name in GOLDEN {
         let sequences = sequences(name, 5);
         for ranks in [1, 2, 4] {
             let gpus = (0..ranks).map(|rank| compute(Device::Cuda(rank))).collect();
             let found = scores(&replica::load_with(name, ranks, gpus), &sequences);
             let host = compute(Device::HostKernels);
-            let wanted = committed_scores(name, host, ranks)
+            let expected = committed_scores(name, host, ranks)
                 .unwrap_or_else(|| replica::scores(&replica::load_with(name, ranks, vec![host; ranks]), &sequences));
             let bits = |scores: &[f32]| scores.iter().map(|score| score.to_bits()).collect::<Vec<_>>();
-            assert_eq!(bits(&found), bits(&wanted[..found.len()]), "{name}, {ranks} ranks: {found:?}, not {wanted:?}");
+            assert_eq!(
+                bits(&found),
+                bits(&expected[..found.len()]),
+                "{name}, {ranks} ranks: {found:?}, not {expected:?}"
+            );
             check(name, &found);
         }
     }
@@ -170,20 +177,23 @@ fn gpu_workers_connect_by_the_nccl_id_in_the_welcome_without_a_tcp_port() {
         runtime.block_on(async {
             let registry = Registry::memory();
             let leader = worker::start(&registry, worker_on_gpu(0)).await;
+
             let on_gpu =
                 |version| move |hello| wire::WorkerHello { nccl: Some(wire::Nccl { version, id: vec![] }), ..hello };
             let welcome = worker::claim_and_join(&registry, on_gpu(22_800)).await.unwrap();
             let id = welcome.nccl.as_ref().map(|nccl| (nccl.version, nccl.id.len()));
             assert_eq!((id, &*welcome.collective), (Some((22_800, 128)), ""));
+
             // workers without NCCL connect to rank 0 over TCP
             let without_nccl = |hello| wire::WorkerHello { nccl: None, ..hello };
             let welcome = worker::claim_and_join(&registry, without_nccl).await.unwrap();
             assert!(welcome.nccl.is_none() && !welcome.collective.is_empty(), "{welcome:?}");
             leader.abort();
+
             let found = worker::score_of_two(worker_on_gpu(0), worker_on_gpu(1)).await;
             let host = vec![compute(Device::HostKernels, Dtype::F32); 2];
-            let wanted = replica::scores(&replica::load_with("gemma2-v4", 2, host), &worker::sequences());
-            assert_eq!(found, wanted);
+            let expected = replica::scores(&replica::load_with("gemma2-v4", 2, host), &worker::sequences());
+            assert_eq!(found, expected);
         });
     });
 }
@@ -191,11 +201,11 @@ fn gpu_workers_connect_by_the_nccl_id_in_the_welcome_without_a_tcp_port() {
 #[test]
 fn scores_in_f32_match_hugging_face() {
     Machine::with(4).run(|| {
-        the_bits_are_those_of_the_host(Dtype::F32, |name, scores| {
+        check_bits_match_host(Dtype::F32, |name, scores| {
             for (row, score) in expected(name).iter().zip(scores) {
                 let reference = row["score"].as_f64().unwrap();
-                let apart = (f64::from(*score) - reference).abs() / reference.abs().max(1.0);
-                assert!(apart < TOLERANCE, "{name}: {score}, not {reference}");
+                let error = (f64::from(*score) - reference).abs() / reference.abs().max(1.0);
+                assert!(error < TOLERANCE, "{name}: {score}, not {reference}");
             }
         });
     });
@@ -204,7 +214,7 @@ fn scores_in_f32_match_hugging_face() {
 #[test]
 fn scores_in_bf16_match_the_host_kernels() {
     Machine::with(4).run(|| {
-        the_bits_are_those_of_the_host(Dtype::Bf16, |_, _| {});
+        check_bits_match_host(Dtype::Bf16, |_, _| {});
     });
 }
 
@@ -223,11 +233,11 @@ fn adapters_share_the_steps_of_two_gpus() {
 #[test]
 fn algorithms_whose_bits_depend_on_the_row_count_are_rejected() {
     Machine::with(1).set(ALGORITHMS, 7).run(|| {
-        let said = refusal("qwen3", Arc::new(Solo));
-        assert!(said.contains("none of cuBLASLt's 4 algorithms for weights ["), "{said}");
-        assert!(said.contains("] in bf16 gives a row the same bits whatever the number of rows ("), "{said}");
+        let error = load_error("qwen3", Arc::new(Solo));
+        assert!(error.contains("none of cuBLASLt's 4 algorithms for weights ["), "{error}");
+        assert!(error.contains("] in bf16 gives a row the same bits whatever the number of rows ("), "{error}");
         for objection in ["between 8192 and 1 rows", "between 8192 and 6144 rows, near row 4064", "8192 rows with"] {
-            assert!(said.contains(objection), "{objection}: {said}");
+            assert!(error.contains(objection), "{objection}: {error}");
         }
     });
 }
@@ -238,9 +248,10 @@ fn algorithms_whose_bits_depend_on_the_row_count_are_rejected() {
 fn matmuls_work_with_whole_tile_algorithms_and_a_failing_heuristic() {
     Machine::with(1).set(ALGORITHMS, ALL_ALGORITHMS - 1).run(|| {
         fault("cublasLtMatmulAlgoGetHeuristic 1 15"); // status: not supported
+
         let step = replica::step(&sequences("qwen3", 2));
         let scores = |device| {
-            let model = rank("qwen3", Arc::new(Solo), &compute(device, Dtype::Bf16)).unwrap();
+            let model = load_rank("qwen3", Arc::new(Solo), &compute(device, Dtype::Bf16)).unwrap();
             model.forward(&step).unwrap()
         };
         assert_eq!(scores(Device::Cuda(0)), scores(Device::HostKernels));
@@ -250,8 +261,8 @@ fn matmuls_work_with_whole_tile_algorithms_and_a_failing_heuristic() {
 #[test]
 fn a_library_of_another_version_is_refused() {
     Machine::with(1).set("FAKE_CUBLASLT_VERSION", 120_903).run(|| {
-        let said = refusal("qwen3", Arc::new(Solo));
-        assert_eq!(said, "libcublasLt.so.13 reports version 120903 instead of 13: reinstall cuBLAS 13");
+        let error = load_error("qwen3", Arc::new(Solo));
+        assert_eq!(error, "libcublasLt.so.13 reports version 120903 instead of 13: reinstall cuBLAS 13");
     });
 }
 
@@ -259,7 +270,7 @@ fn a_library_of_another_version_is_refused() {
 #[test]
 fn the_library_of_the_right_version_is_taken_whatever_others_there_are() {
     Machine::with(1).with_junk("libcublasLt.so").run(|| {
-        rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
+        load_rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
     });
 }
 
@@ -277,15 +288,15 @@ fn numerics_identify_the_matmul_arithmetic() {
 
 #[test]
 fn a_missing_library_is_named_before_anything_is_loaded() {
-    for (library, ranks, said) in [
+    for (library, ranks, message) in [
         ("libcuda.so.1", 1, "no NVIDIA driver: libcuda.so.1 is not found"),
         ("libcublasLt.so.13", 1, "libcublasLt.so.13 is not found: install CUDA 13's cuBLAS"),
         ("libnccl.so.2", 2, "NCCL cannot be loaded: "),
     ] {
-        Machine::with(1).without(library).set("TEST_SAID", said).set("TEST_RANKS", ranks).run(|| {
+        Machine::with(1).without(library).set("TEST_SAID", message).set("TEST_RANKS", ranks).run(|| {
             let ranks: usize = fake::told("TEST_RANKS").parse().unwrap();
-            let said = refusal("qwen3", Arc::new(Seat::new(0, ranks)));
-            assert!(said.starts_with(&fake::told("TEST_SAID")), "{said}");
+            let error = load_error("qwen3", Arc::new(Seat::new(0, ranks)));
+            assert!(error.starts_with(&fake::told("TEST_SAID")), "{error}");
         });
     }
 }
@@ -293,34 +304,34 @@ fn a_missing_library_is_named_before_anything_is_loaded() {
 #[test]
 fn a_gpu_computes_without_nccl() {
     Machine::with(1).without("libnccl.so.2").run(|| {
-        let model = rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
+        let model = load_rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
         model.forward(&replica::step(&sequences("qwen3", 2))).unwrap();
     });
 }
 
 #[test]
 fn gpus_that_are_not_there_or_too_old_are_refused() {
-    for (gpus, capability, said) in [
+    for (gpus, capability, message) in [
         (0, 9, "there is no GPU 0: this machine has 0"),
         (1, 7, "GPU 0 has compute capability 7.0: 8.0 (Ampere) or newer is needed"),
     ] {
-        Machine::with(gpus).set("FAKE_CUDA_CAPABILITY", capability).set("TEST_SAID", said).run(|| {
-            assert_eq!(refusal("qwen3", Arc::new(Solo)), fake::told("TEST_SAID"));
+        Machine::with(gpus).set("FAKE_CUDA_CAPABILITY", capability).set("TEST_SAID", message).run(|| {
+            assert_eq!(load_error("qwen3", Arc::new(Solo)), fake::told("TEST_SAID"));
         });
     }
 }
 
 #[test]
 fn too_little_memory_is_an_error_of_loading() {
-    for (memory, said) in [
+    for (memory, message) in [
         // not even for cuBLASLt
         (16 << 20, "GPU 0 has 0.02 of 0.02 GiB free, 0.03 GiB more are needed"),
         // the planned memory does not fit; nothing is allocated
         (280 << 20, "this rank needs 0.3 GiB of the GPU's memory, 0.2 GiB are free: weights 0.0 GiB in bf16"),
     ] {
-        Machine::with(1).set("FAKE_CUDA_MEMORY", memory).set("TEST_SAID", said).run(|| {
-            let found = refusal("gemma2-v4", Arc::new(Solo));
-            assert!(found.starts_with(&fake::told("TEST_SAID")), "{found}");
+        Machine::with(1).set("FAKE_CUDA_MEMORY", memory).set("TEST_SAID", message).run(|| {
+            let error = load_error("gemma2-v4", Arc::new(Solo));
+            assert!(error.starts_with(&fake::told("TEST_SAID")), "{error}");
         });
     }
 }
@@ -332,13 +343,13 @@ fn any_allocation_of_loading_may_fail() {
         for function in ["cuMemAlloc_v2", "cuMemHostAlloc"] {
             for nth in (1..).step_by(5) {
                 fault(&format!("{function} {nth} {OUT_OF_MEMORY}"));
-                let loaded = rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16));
+                let loaded = load_rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16));
                 let Err(error) = loaded else {
                     fault("nothing 1 1"); // replaces the fault that did not occur
                     break;
                 };
-                let said = error.to_string();
-                assert!(said.contains("more are needed") || said.contains("bytes of pinned memory"), "{said}");
+                let message = error.to_string();
+                assert!(message.contains("more are needed") || message.contains("bytes of pinned memory"), "{message}");
             }
         }
     });
@@ -350,8 +361,9 @@ fn a_step_allocates_nothing() {
         let pair = RankPair::load("gemma2-v4", [0, 1]);
         // a full step with sequences as short as possible
         let small = Compute { step_tokens: 256, ..compute(Device::Cuda(0), Dtype::Bf16) };
-        let model = rank("gemma2-v4", Arc::new(Solo), &small).unwrap();
+        let model = load_rank("gemma2-v4", Arc::new(Solo), &small).unwrap();
         let full = replica::step(&(0..256u32).map(|i| Arc::from([7 + i])).collect::<Vec<_>>());
+
         for function in ["cuMemAlloc_v2", "cuMemHostAlloc"] {
             fault(&format!("{function} 1 {OUT_OF_MEMORY}"));
             model.forward(&full).unwrap();
@@ -367,17 +379,20 @@ fn ranks_add_up_one_part_of_a_large_step_while_they_compute_the_other() {
     let folder = tempfile::tempdir().unwrap();
     Machine::with(2).set(TIMELINE, folder.path().join("timeline").display()).run(|| {
         let tokens = |seed: u32| (0..64).map(|i| 3 + (i * i + 31 * seed) % 700).collect::<Arc<[u32]>>();
-        let all: Vec<_> = (0..70).map(tokens).collect();
+        let sequences: Vec<_> = (0..70).map(tokens).collect();
         let gpus = (0..2).map(|gpu| compute(Device::Cuda(gpu), Dtype::Bf16)).collect();
         let replica = replica::load_with("llama-sharded", 2, gpus);
-        let apart: Vec<f32> = all.chunks(20).flat_map(|some| replica::scores(&replica, some)).collect();
+
+        let in_small_steps: Vec<f32> =
+            sequences.chunks(20).flat_map(|chunk| replica::scores(&replica, chunk)).collect();
         let small = timeline();
         assert_eq!(exchanges(&small).0, 0, "nothing is beside the sums of a small step");
-        assert_eq!(replica::scores(&replica, &all), apart);
+
+        assert_eq!(replica::scores(&replica, &sequences), in_small_steps);
         // exchanges without overlap: those of the last layer, which is computed for pooled rows only, and the last one
         // before it
-        let (beside, alone) = exchanges(&timeline()[small.len()..]);
-        assert!(beside > alone, "{beside} beside something, {alone} alone");
+        let (overlapped, alone) = exchanges(&timeline()[small.len()..]);
+        assert!(overlapped > alone, "{overlapped} beside something, {alone} alone");
     });
 }
 
@@ -389,7 +404,7 @@ fn a_waiting_rank_is_unblocked_when_its_peer_leaves() {
             let first = pair.good_step();
             // first in the stream, then while the ranks join
             for _ in 0..2 {
-                let waited = Instant::now();
+                let start = Instant::now();
                 std::thread::scope(|scope| {
                     let alone = scope.spawn(|| pair.step(&[0]).remove(0));
                     std::thread::sleep(Duration::from_millis(300));
@@ -398,9 +413,10 @@ fn a_waiting_rank_is_unblocked_when_its_peer_leaves() {
                     let error = alone.join().unwrap().unwrap_err();
                     assert_eq!(error.to_string(), "rank 0 has left the collective");
                 });
-                assert!(waited.elapsed() < Duration::from_secs(10));
+                assert!(start.elapsed() < Duration::from_secs(10));
                 pair.start_epoch();
             }
+
             assert_eq!(pair.good_step(), first);
         }
     });
@@ -410,14 +426,15 @@ fn a_waiting_rank_is_unblocked_when_its_peer_leaves() {
 #[test]
 fn ranks_that_form_slowly_are_waited_for() {
     Machine::with(2).set("FAKE_NCCL_FORMING", 1500).run(|| {
-        let hasty = |rank| {
+        let with_short_timeout = |rank| {
             let mut options = worker_on_gpu(rank);
             options.patience.forming = Duration::from_millis(700);
             options
         };
+
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let start = Instant::now();
-        let found = runtime.block_on(worker::score_of_two(hasty(0), hasty(1)));
+        let found = runtime.block_on(worker::score_of_two(with_short_timeout(0), with_short_timeout(1)));
         assert!(!found.is_empty() && start.elapsed() >= Duration::from_millis(1500));
     });
 }
@@ -446,7 +463,8 @@ fn a_library_error_fails_only_its_step() {
     Machine::with(2).run(|| {
         let pair = RankPair::load("qwen3", [0, 1]);
         let first = pair.good_step();
-        for what in [
+
+        for injected in [
             format!("cuLaunchKernel 1 {OUT_OF_RESOURCES}"),
             format!("cuLaunchKernel 17 {UNKNOWN}"),
             format!("cuMemcpyHtoDAsync_v2 1 {OUT_OF_RESOURCES}"),
@@ -458,19 +476,21 @@ fn a_library_error_fails_only_its_step() {
             "ncclCommInitRankConfig 1 2".to_owned(), // system error; it occurs only at the start of an epoch
             "ncclCommGetAsyncError 1 6".to_owned(),  // remote error
         ] {
-            fault(&what);
-            if what.contains("Init") {
+            fault(&injected);
+            if injected.contains("Init") {
                 pair.start_epoch();
             }
+
             let errors: Vec<String> =
                 pair.step(&[0, 1]).into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
-            println!("{what}: {errors:?}");
-            let (_, code) = what.rsplit_once(' ').unwrap();
+            println!("{injected}: {errors:?}");
+            let (_, code) = injected.rsplit_once(' ').unwrap();
             let names_code =
                 |error: &String| error.contains(&format!("error {code}")) || error.contains(&format!("status {code}"));
-            assert!(errors.iter().any(names_code), "{what}: {errors:?}");
+            assert!(errors.iter().any(names_code), "{injected}: {errors:?}");
+
             pair.start_epoch();
-            assert_eq!(pair.good_step(), first, "{what}");
+            assert_eq!(pair.good_step(), first, "{injected}");
         }
     });
 }
@@ -479,13 +499,14 @@ fn a_library_error_fails_only_its_step() {
 #[test]
 fn a_kernel_fault_fails_every_later_step() {
     Machine::with(1).excuse("left: ").run(|| {
-        let model = rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
+        let model = load_rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
         let batch = replica::step(&sequences("qwen3", 2));
         model.forward(&batch).unwrap();
+
         fault(&format!("cuLaunchKernel 20 {ILLEGAL_ADDRESS} late"));
         for _ in 0..4 {
-            let said = model.forward(&batch).unwrap_err().to_string();
-            assert!(said.starts_with("the device is lost: ") && said.contains("ILLEGAL_ADDRESS"), "{said}");
+            let error = model.forward(&batch).unwrap_err().to_string();
+            assert!(error.starts_with("the device is lost: ") && error.contains("ILLEGAL_ADDRESS"), "{error}");
         }
     });
 }
@@ -496,33 +517,37 @@ fn an_unknown_error_of_the_driver_is_reported_by_its_number() {
     Machine::with(1).excuse("left: ").run(|| {
         for function in ["cuStreamCreateWithPriority", "cuEventCreate", "cuMemHostAlloc", "cuModuleLoadData"] {
             fault(&format!("{function} 1 {UNKNOWN}"));
-            let said = refusal("qwen3", Arc::new(Solo));
-            assert!(said.ends_with(&format!(": error {UNKNOWN}")), "{function}: {said}");
+            let error = load_error("qwen3", Arc::new(Solo));
+            assert!(error.ends_with(&format!(": error {UNKNOWN}")), "{function}: {error}");
         }
-        let model = rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
+
+        let model = load_rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
         let batch = replica::step(&sequences("qwen3", 2));
         fault(&format!("cuLaunchKernel 20 {UNKNOWN} late"));
         for _ in 0..2 {
-            let said = model.forward(&batch).unwrap_err().to_string();
-            assert!(said.ends_with(&format!(": error {UNKNOWN}")) && !said.contains("lost"), "{said}");
+            let error = model.forward(&batch).unwrap_err().to_string();
+            assert!(error.ends_with(&format!(": error {UNKNOWN}")) && !error.contains("lost"), "{error}");
         }
+
         drop(model);
-        refusal("qwen3", Arc::new(Solo));
+        load_error("qwen3", Arc::new(Solo));
     });
 }
 
 /// The GPU fails during a probe, after which no epoch could be formed again, and while algorithms are tried.
 #[test]
 fn a_worker_whose_gpu_is_lost_ends_with_an_error() {
-    for what in [format!("cuLaunchKernel 30 {ILLEGAL_ADDRESS} late"), format!("cuEventSynchronize 20 {LAUNCH_FAILED}")]
+    for injected in
+        [format!("cuLaunchKernel 30 {ILLEGAL_ADDRESS} late"), format!("cuEventSynchronize 20 {LAUNCH_FAILED}")]
     {
-        let machine = Machine::with(1).excuse("left: ").starting_with(&what);
+        let machine = Machine::with(1).excuse("left: ").starting_with(&injected);
         let mut command = Command::new("timeout");
         command.arg("60").arg(assay::binary()).args(["up", "--device", "cuda", "--listen", "127.0.0.1:0"]);
         command.args(["--http", "127.0.0.1:0", "--max-batch-tokens", "256", "--model"]).arg(golden("qwen3"));
-        let (status, said) = machine.fails(command);
-        assert_eq!(status, Some(2), "{what}: {said}");
-        assert!(said.contains(" is lost: "), "{what}: {said}");
+
+        let (status, stderr) = machine.fails(command);
+        assert_eq!(status, Some(2), "{injected}: {stderr}");
+        assert!(stderr.contains(" is lost: "), "{injected}: {stderr}");
     }
 }
 
@@ -534,14 +559,17 @@ fn the_program_scores_on_gpus() {
         let input = folder.path().join("input.jsonl");
         let rows = expected("gemma2-v4");
         std::fs::write(&input, assay::messages(&rows)).unwrap();
+
         let mut command = Command::new(assay::binary());
         command.args(["score", "--device", "cuda", "--max-batch-tokens", "700", "--model"]).arg(golden("gemma2-v4"));
         command.arg("--input").arg(&input).args(flags);
+
         let printed = machine.call(command);
         let lines: Vec<serde_json::Value> = printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         assert_eq!(lines.len(), rows.len());
         for (line, row) in lines.iter().zip(&rows) {
-            let (score, reference) = (line["scores"][0].as_f64().unwrap(), row["score"].as_f64().unwrap());
+            let score = line["scores"][0].as_f64().unwrap();
+            let reference = row["score"].as_f64().unwrap();
             assert!((score - reference).abs() / reference.abs().max(1.0) < TOLERANCE, "{score}, not {reference}");
         }
     }
@@ -556,40 +584,46 @@ fn the_trials_program_runs() {
         command.args(arguments).arg("--golden").arg(golden(""));
         machine.call(command)
     };
+
     let described = run(&["device", "--device", "cuda:1"]);
     assert!(described.contains("\"Fake, sm_90\"") && described.contains("\"2.28.0\""), "{described}");
     assert!(described.contains("/libcublasLt.so.13\""), "{described}");
+
     let config = golden("qwen3").join("config.json");
     let shapes = ["--config", config.to_str().unwrap(), "--step-tokens", "300"];
     let kernels = run(&[&["kernels", "--device", "cuda:0", "--only", "norm,rope"], &shapes[..]].concat());
     let checks = |name: &str| kernels.lines().filter(|line| line.contains(&format!("\"check\":\"{name}"))).count();
     assert_eq!([checks("norm"), checks("rope"), checks("matmul of 300 rows"), checks("attention")], [18, 18, 12, 0]);
     assert!(kernels.lines().all(|line| line.contains("\"holds\":true")), "{kernels}");
+
     let algorithms = run(&[&["algorithms", "--device", "cuda:0"], &shapes[..]].concat());
-    let of = |text: &str| algorithms.lines().filter(|line| line.contains(text)).count();
+    let count = |text: &str| algorithms.lines().filter(|line| line.contains(text)).count();
     // six shapes in two dtypes: two algorithms are suitable and have different bits, four are not, and one returns an
     // error
-    assert_eq!([of("\"refused\":null"), of("differs between"), of("status 15")], [24, 36, 12], "{algorithms}");
-    small_steps_have_algorithms_of_their_own(&algorithms);
+    assert_eq!([count("\"refused\":null"), count("differs between"), count("status 15")], [24, 36, 12], "{algorithms}");
+    check_small_step_algorithms(&algorithms);
+
     let found = run(&["nccl", "--device", "cuda:0"]);
     assert!(found.contains("\"one_rank\":[\"exchange\",\"all-gather\"]"), "{found}");
+
     let found = run(&["tp2", "--device", "cuda:0,1", "--rows", "3"]);
     assert_eq!(found.lines().filter(|line| line.contains("\"dtype\":\"f32\"")).count(), GOLDEN.len(), "{found}");
 }
 
 /// Checks the algorithms that are chosen for small steps. The reference is slow for few rows. Some of the others
 /// compute the same bits up to the number of rows for which they are chosen.
-fn small_steps_have_algorithms_of_their_own(algorithms: &str) {
-    let mut taken: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
+fn check_small_step_algorithms(algorithms: &str) {
+    let mut chosen: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
     for line in algorithms.lines() {
         let line: serde_json::Value = serde_json::from_str(line).unwrap();
         let algorithm = &line["algorithm"];
         let id = algorithm["made_of"][0][1].as_u64().unwrap();
-        let most = algorithm["taken_for"].as_array().unwrap().iter().map(|most| most.as_u64().unwrap());
-        most.for_each(|most| _ = taken.entry(most).or_default().insert(id));
+        let max_rows = algorithm["taken_for"].as_array().unwrap().iter().map(|max_rows| max_rows.as_u64().unwrap());
+        max_rows.for_each(|max_rows| _ = chosen.entry(max_rows).or_default().insert(id));
     }
+
     // on a busy machine, the reference (7) may be measured as the fastest
-    let good: [(u64, &[u64]); 6] = [
+    let allowed: [(u64, &[u64]); 6] = [
         (128, &[3, 4, 5, 6, 7]),
         (256, &[4, 5, 6, 7]),
         (512, &[4, 6, 7]),
@@ -597,9 +631,13 @@ fn small_steps_have_algorithms_of_their_own(algorithms: &str) {
         (2048, &[4, 6, 7]),
         (8192, &[7]),
     ];
-    assert_eq!(taken.len(), good.len(), "{taken:?}");
-    for (most, good) in good {
-        assert!(taken[&most].iter().all(|id| good.contains(id)), "{most}: {taken:?}");
-        assert!(most == 8192 || taken[&most].len() > 1 || !taken[&most].contains(&7), "{most}: {taken:?}");
+
+    assert_eq!(chosen.len(), allowed.len(), "{chosen:?}");
+    for (max_rows, allowed) in allowed {
+        assert!(chosen[&max_rows].iter().all(|id| allowed.contains(id)), "{max_rows}: {chosen:?}");
+        assert!(
+            max_rows == 8192 || chosen[&max_rows].len() > 1 || !chosen[&max_rows].contains(&7),
+            "{max_rows}: {chosen:?}"
+        );
     }
 }

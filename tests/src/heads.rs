@@ -5,13 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use model::Config;
-use safetensors::tensor::TensorView;
-use safetensors::{SafeTensors, serialize};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{golden, repo_root};
 
 use crate::assay::{assay, ids, jsonl, messages, score};
+use crate::folder::{StoredTensors, WEIGHTS, read_tensors, write_tensors};
 use crate::golden::{TOLERANCE, check_on_ranks, check_scores};
 use crate::trainers::post;
 use crate::up::UpServer;
@@ -29,8 +28,6 @@ const HEADS: [(&str, &str); 9] = [
     ("value-head", "qwen3"),
 ];
 
-const WEIGHTS: &str = "model.safetensors";
-
 fn head(name: &str) -> PathBuf {
     repo_root().join("tests/golden/heads").join(name)
 }
@@ -39,56 +36,39 @@ pub(crate) fn rows(name: &str) -> Vec<Value> {
     serde_json::from_slice(&fs::read(head(name).join("expected.json")).unwrap()).unwrap()
 }
 
-/// Returns the contents of the weight files in a folder.
-fn weights(folder: &Path) -> Vec<Vec<u8>> {
+/// Returns the tensors of all weight files in a folder.
+fn folder_tensors(folder: &Path) -> StoredTensors {
     let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    files
-        .filter(|path| path.extension().is_some_and(|it| it == "safetensors"))
-        .map(|it| fs::read(it).unwrap())
-        .collect()
+    let weight_files = files.filter(|path| path.extension().is_some_and(|extension| extension == "safetensors"));
+    weight_files.flat_map(|path| read_tensors(&path)).collect()
 }
 
-/// Creates a checkpoint from a golden one and another head. With `beside`, the head is in a file of its own.
-pub(crate) fn with_head(name: &str, beside: bool) -> TempDir {
+/// Creates a checkpoint from a golden one and another head. With `separate_file`, the head is in a file of its own.
+pub(crate) fn with_head(name: &str, separate_file: bool) -> TempDir {
     let (_, base) = HEADS.iter().find(|(head, _)| *head == name).unwrap();
     let folder = tempfile::tempdir().unwrap();
     for file in ["tokenizer.json", "tokenizer_config.json", "chat_template.jinja"] {
-        let own = head(name).join(file);
-        let from = if own.exists() { own } else { golden(base).join(file) };
+        let head_file = head(name).join(file);
+        let from = if head_file.exists() { head_file } else { golden(base).join(file) };
         // some checkpoints have their template in the other file
         let _ = fs::copy(from, folder.path().join(file));
     }
     fs::copy(head(name).join("config.json"), folder.path().join("config.json")).unwrap();
-    let (base, own) = (weights(&golden(base)), weights(&head(name)));
-    let tensors = |files: &'_ [Vec<u8>]| -> Vec<(String, Vec<usize>, safetensors::Dtype, Vec<u8>)> {
-        let files = files.iter().map(|file| SafeTensors::deserialize(file).unwrap());
-        let tensors = files.flat_map(|file| {
-            let own =
-                |(name, it): (String, TensorView<'_>)| (name, it.shape().to_vec(), it.dtype(), it.data().to_vec());
-            file.tensors().into_iter().map(own).collect::<Vec<_>>()
-        });
-        tensors.collect()
-    };
-    let write = |file: &str, tensors: Vec<(String, Vec<usize>, safetensors::Dtype, Vec<u8>)>| {
-        let views = tensors
-            .iter()
-            .map(|(name, shape, dtype, data)| (name.clone(), TensorView::new(*dtype, shape.clone(), data).unwrap()));
-        fs::write(folder.path().join(file), serialize(views, None).unwrap()).unwrap();
-    };
-    let (mut base, own) = (tensors(&base), tensors(&own));
-    base.retain(|(name, ..)| name != "score.weight");
-    match beside {
-        true => {
-            write(WEIGHTS, base);
-            write("value_head.safetensors", own);
-        }
-        false => write(WEIGHTS, [base, own].concat()),
+
+    let mut tensors = folder_tensors(&golden(base));
+    tensors.remove("score.weight");
+    let head_tensors = folder_tensors(&head(name));
+    if separate_file {
+        write_tensors(&folder.path().join("value_head.safetensors"), &head_tensors);
+    } else {
+        tensors.extend(head_tensors);
     }
+    write_tensors(&folder.path().join(WEIGHTS), &tensors);
     folder
 }
 
 /// Returns the tokens that a gateway sends for a conversation: up to the last step, if the model scores steps.
-fn read_part(row: &Value) -> Vec<u32> {
+fn ids_to_last_step(row: &Value) -> Vec<u32> {
     const STEP_END: u32 = 758;
     let mut ids = ids(row);
     let last = ids.iter().rposition(|id| *id == STEP_END).filter(|_| row.get("steps").is_some());
@@ -99,20 +79,22 @@ fn read_part(row: &Value) -> Vec<u32> {
 #[test]
 fn scores_are_those_of_the_published_formulas() {
     for (name, _) in HEADS {
-        let (folder, rows) = (with_head(name, false), rows(name));
+        let folder = with_head(name, false);
+        let rows = rows(name);
         let path = folder.path().join("config.json");
         let config = Config::parse(&path, &fs::read_to_string(&path).unwrap()).unwrap();
-        let sequences: Vec<_> = rows.iter().map(|row| read_part(row).into()).collect();
-        check_on_ranks(name, (&config, &vec![folder.path().join(WEIGHTS)].into()), &sequences, &rows);
+        let sequences: Vec<_> = rows.iter().map(|row| ids_to_last_step(row).into()).collect();
+        check_on_ranks(name, &config, &vec![folder.path().join(WEIGHTS)].into(), &sequences, &rows);
     }
 }
 
 #[test]
 fn conversations_are_read_as_by_the_published_code() {
     for (name, _) in HEADS {
-        let (folder, rows) = (with_head(name, name == "value-head"), rows(name));
-        let given = jsonl(rows.iter().map(|row| json!({ "input_ids": row["input_ids"] })));
-        for input in [messages(&rows), given] {
+        let folder = with_head(name, name == "value-head");
+        let rows = rows(name);
+        let token_ids = jsonl(rows.iter().map(|row| json!({ "input_ids": row["input_ids"] })));
+        for input in [messages(&rows), token_ids] {
             let scored = score(folder.path(), &[], &input);
             assert_eq!((scored.call.status, scored.call.stderr.as_str()), (Some(0), ""), "{name}");
             check_scores(name, &scored.all_scores(), &rows);
@@ -123,26 +105,31 @@ fn conversations_are_read_as_by_the_published_code() {
 #[test]
 fn other_outputs_are_returned_by_name() {
     for (name, score_name) in [("armorm", "score"), ("labels", "helpful")] {
-        let (folder, rows) = (with_head(name, false), rows(name));
+        let folder = with_head(name, false);
+        let rows = rows(name);
         let described = assay(&["inspect", "--model", folder.path().to_str().unwrap()], b"").stdout;
         assert!(described.contains(&format!("\noutputs          {score_name}, ")), "{described}");
-        let check = |found: &Value, row: &Value| {
+
+        let check_outputs = |found: &Value, row: &Value| {
             let mut expected = row["outputs"].as_object().unwrap().clone();
             expected.shift_remove(score_name).unwrap();
             let found = found.as_object().unwrap();
             assert!(found.keys().eq(expected.keys()), "{found:?}");
             for (found, expected) in found.values().zip(expected.values()) {
-                let (found, expected) = (found.as_f64().unwrap(), expected.as_f64().unwrap());
+                let found = found.as_f64().unwrap();
+                let expected = expected.as_f64().unwrap();
                 assert!((found - expected).abs() < TOLERANCE, "{found}, expected {expected}");
             }
         };
+
         for ranks in ["1", "4"] {
             let lines = score(folder.path(), &["--tensor-parallel", ranks], messages(&rows)).lines;
             for (line, row) in lines.iter().zip(&rows) {
                 assert_eq!(line["score_name"], score_name);
-                check(&line["named_outputs"][0], row);
+                check_outputs(&line["named_outputs"][0], row);
             }
         }
+
         let up = UpServer::start(folder.path(), &[]);
         let body = json!({ "items": [{ "messages": rows[0]["messages"] }] });
         // the second result is cached
@@ -150,14 +137,17 @@ fn other_outputs_are_returned_by_name() {
             let (_, answer) = post(&up.endpoint, "/assay/v1/score", &body);
             let result = &answer["items"][0]["results"][0];
             assert_eq!((&result["score_name"], result.get("outputs")), (&json!(score_name), None));
-            check(&result["named_outputs"], &rows[0]);
+            check_outputs(&result["named_outputs"], &rows[0]);
         }
+
         let (status, answer) = post(&up.endpoint, "/vllm/classify", &json!({ "input": "a" }));
         assert!(status == 200 || answer.to_string().contains("start a response"), "{answer}");
     }
+
     let file = tempfile::tempdir().unwrap();
     let output = file.path().join("scores.parquet");
-    let (folder, rows) = (with_head("armorm", false), rows("armorm"));
+    let folder = with_head("armorm", false);
+    let rows = rows("armorm");
     let flags = ["--output", output.to_str().unwrap()];
     assert_eq!(score(folder.path(), &flags, messages(&rows)).call.status, Some(0));
 }
@@ -165,17 +155,19 @@ fn other_outputs_are_returned_by_name() {
 #[test]
 fn a_gate_needs_a_prompt() {
     let folder = with_head("armorm", false);
-    let (row, turn_end) = (&rows("armorm")[6], "<|eot_id|>");
+    let row = &rows("armorm")[6];
+    let turn_end = "<|eot_id|>";
     let refused =
         score(folder.path(), &[], jsonl([json!({ "text": "no response" }), json!({ "messages": row["messages"] })]));
     assert!(refused.lines[0]["errors"][0].as_str().unwrap().contains("no tokens that start a response"));
+
     // a score is read after each turn from the first response on, with the gate of the prompt before it
-    let read = score(folder.path(), &["--step-token", turn_end], messages(std::slice::from_ref(row))).lines;
+    let lines = score(folder.path(), &["--step-token", turn_end], messages(std::slice::from_ref(row))).lines;
     let ids = ids(row);
     let ends = (1..=ids.len()).filter(|end| ids[end - 1] == 4).map(|end| json!({ "input_ids": ids[..end] }));
     let alone: Vec<f32> = score(folder.path(), &[], jsonl(ends)).scores().into_iter().flatten().collect();
     assert!(alone.len() > 1);
-    let steps: Vec<f32> = serde_json::from_value(read[0]["steps"][0].clone()).unwrap();
+    let steps: Vec<f32> = serde_json::from_value(lines[0]["steps"][0].clone()).unwrap();
     assert_eq!(steps, alone);
 }
 
@@ -186,10 +178,16 @@ fn polar_reads_a_reference_and_a_response() {
     let flags = ["--chat-template", template.to_str().unwrap()];
     let prompt = json!([{ "role": "user", "content": "Count.", "reference": "One two." }]);
     let row = json!({ "prompt": prompt, "responses": ["Two one.", "One two."] });
+
     // the text that POLAR's client makes
     let text = |response: &str| json!({ "text": format!("Count.\nOne two.<|reward|>Count.\n{response}") });
     let texts = score(folder.path(), &[], jsonl([text("Two one."), text("One two.")])).all_scores();
     assert_eq!(score(folder.path(), &flags, jsonl([row])).scores(), texts.into_iter().map(Some).collect::<Vec<_>>());
-    let without = score(folder.path(), &flags, jsonl([json!({ "prompt": "Count.", "response": "One." })]));
-    assert!(without.lines[0]["errors"][0].as_str().unwrap().contains("POLAR needs a reference"), "{:?}", without.lines);
+
+    let no_reference = score(folder.path(), &flags, jsonl([json!({ "prompt": "Count.", "response": "One." })]));
+    assert!(
+        no_reference.lines[0]["errors"][0].as_str().unwrap().contains("POLAR needs a reference"),
+        "{:?}",
+        no_reference.lines
+    );
 }

@@ -7,7 +7,7 @@ use tests::{EOS_PAD, GOLDEN, golden};
 use crate::assay::{CommandOutput, assay, expected, ids, jsonl, messages, score};
 
 /// Expected rows of the description of each golden checkpoint.
-const SAID: [(&str, &[(&str, &str)]); 7] = [
+const DESCRIPTIONS: [(&str, &[(&str, &str)]); 7] = [
     (
         "gemma2-v4",
         &[
@@ -102,18 +102,20 @@ fn shown_ids(call: &CommandOutput) -> Vec<Vec<u32>> {
 
 #[test]
 fn a_model_is_described() {
-    for (name, said) in SAID {
+    for (name, expected_rows) in DESCRIPTIONS {
         let call = inspect(name, &[], "");
         assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""));
+
         let shown: Vec<(&str, &str)> =
             call.stdout.lines().map(|line| line.split_at(17)).map(|(name, value)| (name.trim(), value)).collect();
-        for (row, value) in said {
+        for (row, value) in expected_rows {
             let found = shown.iter().find(|(name, _)| name == row);
             assert!(
                 found.is_some_and(|(_, found)| found.starts_with(value)),
                 "{name}: {row} is {found:?}, not {value}"
             );
         }
+
         let names: Vec<&str> = shown.iter().map(|(name, _)| *name).collect();
         for row in ["model", "parameters", "memory", "numerics", "fingerprint"] {
             assert!(names.contains(&row), "{name}: no {row} in {names:?}");
@@ -126,31 +128,33 @@ fn fingerprints_stay_as_they_are() {
     // later rules apply to these: one is padded with its end of text, and one names another tokenizer class than it has
     for name in GOLDEN.into_iter().filter(|name| !["internlm2", "qwen3_5-images"].contains(name)) {
         let checkpoint = checkpoint::locate(golden(name).to_str().unwrap(), &HubOptions::default()).unwrap();
-        let said: Value = serde_json::from_str(&inspect(name, &["--json"], "").stdout).unwrap();
-        let plain = checkpoint::fingerprint(&checkpoint.digest().unwrap(), said["numerics"].as_str().unwrap());
-        assert_eq!(said["fingerprint"], plain.to_string(), "{name}: no rule that came later applies to it");
+        let description: Value = serde_json::from_str(&inspect(name, &["--json"], "").stdout).unwrap();
+        let plain = checkpoint::fingerprint(&checkpoint.digest().unwrap(), description["numerics"].as_str().unwrap());
+        assert_eq!(description["fingerprint"], plain.to_string(), "{name}: no rule that came later applies to it");
     }
+
     let checkpoint = checkpoint::locate(golden(EOS_PAD).to_str().unwrap(), &HubOptions::default()).unwrap();
-    let said: Value = serde_json::from_str(&inspect(EOS_PAD, &["--json"], "").stdout).unwrap();
-    let before = checkpoint::fingerprint(&checkpoint.digest().unwrap(), said["numerics"].as_str().unwrap());
-    assert_ne!(said["fingerprint"], before.to_string(), "its scores are others than they were");
+    let description: Value = serde_json::from_str(&inspect(EOS_PAD, &["--json"], "").stdout).unwrap();
+    let before = checkpoint::fingerprint(&checkpoint.digest().unwrap(), description["numerics"].as_str().unwrap());
+    assert_ne!(description["fingerprint"], before.to_string(), "its scores are others than they were");
 }
 
 #[test]
 fn json_output_describes_the_model_and_the_inputs() {
     let call = inspect("llama-sharded", &["--json", "--tensor-parallel", "2"], "");
     assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""));
-    let said: Value = serde_json::from_str(&call.stdout).unwrap();
+    let description: Value = serde_json::from_str(&call.stdout).unwrap();
     let values = json!({
         "architecture": "Llama", "layers": 3, "rope_theta": 500000.0, "rope_scaling": "llama3", "soft_cap": null,
         "windows": [null, null, null], "limit": 131072, "dtype": "f32", "ranks": 2,
     });
     for (name, value) in values.as_object().unwrap() {
-        assert_eq!(&said[name], value, "{name}");
+        assert_eq!(&description[name], value, "{name}");
     }
+
     let text = inspect("llama-sharded", &["--tensor-parallel", "2"], "");
     for name in ["fingerprint", "numerics"] {
-        assert!(text.stdout.contains(said[name].as_str().unwrap()), "{name} of {said}");
+        assert!(text.stdout.contains(description[name].as_str().unwrap()), "{name} of {description}");
     }
 
     let rows = &expected("llama-sharded")[..2];
@@ -158,11 +162,13 @@ fn json_output_describes_the_model_and_the_inputs() {
     let call = inspect("llama-sharded", &["--json", "--input", "-"], &input);
     assert_eq!(call.status, Some(1));
     let lines: Vec<Value> = call.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+
     for ((line, row), number) in lines.iter().zip(rows).zip(1..) {
         assert_eq!((&line["line"], &line["conversation"]), (&json!(number), &json!(1)));
         assert_eq!(line["input_ids"], json!(ids(row)), "{line}");
         assert!(line["error"].is_null() && line["text"].is_string() && line["bos"].is_string(), "{line}");
     }
+
     assert!(lines[2]["conversation"].is_null(), "{}", lines[2]);
     assert!(lines[2]["error"].as_str().unwrap().starts_with("not a JSON object"), "{}", lines[2]);
     assert_eq!(lines.len(), 4);
@@ -176,6 +182,7 @@ fn the_token_ids_are_hugging_faces() {
         assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""));
         assert_eq!(shown_ids(&call), expected.iter().map(ids).collect::<Vec<_>>(), "{name}");
         assert_eq!(rows(&call, "text ").len(), expected.len());
+
         let tokens: Vec<Vec<String>> =
             rows(&call, "tokens ").into_iter().map(|tokens| serde_json::from_str(tokens).unwrap()).collect();
         assert!(tokens.iter().zip(&expected).all(|(tokens, row)| tokens.len() == ids(row).len()));
@@ -190,17 +197,19 @@ fn rendering_bos_handling_and_errors_of_inputs_are_shown() {
     assert_eq!(rows(&call, "text ")[0], text);
     assert_eq!(rows(&call, "bos "), ["added", "added"]);
     assert!(call.stdout.contains("-:1, conversation 2\n"), "{}", call.stdout);
-    let two = inspect("gemma2-v5", &["--input", "-"], "{\"text\": \"<bos><bos>a\"}\n{\"input_ids\": [7]}");
-    assert_eq!(rows(&two, "bos "), ["1 too many were taken away", "token ids are taken as they are"]);
-    assert_eq!(shown_ids(&two)[0][0], 2);
-    assert_eq!(shown_ids(&two)[1], [7]);
+
+    let unusual = inspect("gemma2-v5", &["--input", "-"], "{\"text\": \"<bos><bos>a\"}\n{\"input_ids\": [7]}");
+    assert_eq!(rows(&unusual, "bos "), ["1 too many were taken away", "token ids are taken as they are"]);
+    assert_eq!(shown_ids(&unusual)[0][0], 2);
+    assert_eq!(shown_ids(&unusual)[1], [7]);
 
     let ended = inspect(EOS_PAD, &["--input", "-"], "{\"input_ids\": [0, 7, 8, 4]}\n{\"input_ids\": [0, 4, 8]}");
     assert_eq!((rows(&ended, "scored at "), shown_ids(&ended)[0].len()), (vec!["token 3", "token 3"], 4));
 
     let long = messages(&expected("gemma2-v4")[..1]);
-    let cut = inspect("gemma2-v4", &["--input", "-", "--max-length", "30", "--truncate", "left"], &long);
-    assert_eq!((cut.status, rows(&cut, "length ")), (Some(0), vec!["30 tokens, truncated from 229"]));
+    let truncated = inspect("gemma2-v4", &["--input", "-", "--max-length", "30", "--truncate", "left"], &long);
+    assert_eq!((truncated.status, rows(&truncated, "length ")), (Some(0), vec!["30 tokens, truncated from 229"]));
+
     let refused = inspect("gemma2-v4", &["--input", "-", "--max-length", "30"], &long);
     assert_eq!(refused.status, Some(1));
     assert_eq!(rows(&refused, "error "), ["at least 229 tokens exceed the limit of 30"]);
@@ -228,23 +237,28 @@ fn special_tokens_in_content_are_tokens_by_default_and_plain_text_when_strict() 
         let count = |call: &CommandOutput| shown_ids(call)[0].iter().filter(|shown| **shown == id).count();
         let show =
             |line: &Value, flags: &[&str]| inspect(name, &[&["--input", "-"], flags].concat(), &jsonl([line.clone()]));
-        let (plain, meant) = (line(" "), line(token));
-        let of_the_template = count(&show(&plain, &[]));
-        let (default, strict) = (show(&meant, &[]), show(&meant, &["--strict-special-tokens"]));
-        assert_eq!(count(&default), of_the_template + 2, "{name}, {token}");
-        assert_eq!(count(&strict), of_the_template, "{name}, {token}");
+
+        let plain = line(" ");
+        let with_token = line(token);
+        let template_count = count(&show(&plain, &[]));
+        let default = show(&with_token, &[]);
+        let strict = show(&with_token, &["--strict-special-tokens"]);
+        assert_eq!(count(&default), template_count + 2, "{name}, {token}");
+        assert_eq!(count(&strict), template_count, "{name}, {token}");
         assert_eq!(rows(&default, "text "), rows(&strict, "text "), "{name}, {token}");
+
         // the flag changes neither input without such text, nor text that is already rendered
         let rendered = json!({ "text": format!("a{token}b") });
         for line in [plain, rendered] {
             let strict = shown_ids(&show(&line, &["--strict-special-tokens"]));
             assert_eq!(shown_ids(&show(&line, &[])), strict, "{name}, {token}");
         }
+
         // `assay score` reads the same tokens
         let scores = |line: Value, flags: &[&str]| score(&golden(name), flags, jsonl([line])).all_scores();
         for (call, flags) in [(default, &[][..]), (strict, &["--strict-special-tokens"][..])] {
             let read = json!({ "input_ids": shown_ids(&call)[0] });
-            assert_eq!(scores(meant.clone(), flags), scores(read, &[]), "{name}, {token}, {flags:?}");
+            assert_eq!(scores(with_token.clone(), flags), scores(read, &[]), "{name}, {token}, {flags:?}");
         }
     }
 }

@@ -23,34 +23,33 @@ pub(crate) fn sources() -> Vec<(String, String)> {
 
 /// Returns the first word of each doc comment, with its line.
 fn first_words(text: &str) -> Vec<(usize, &str)> {
-    let doc = |line: &'_ str| -> Option<usize> {
-        let line = line.trim_start();
-        ["///", "//!"].iter().any(|mark| line.starts_with(mark)).then_some(3)
-    };
-    let (mut found, mut inside) = (Vec::new(), false);
+    let mut words = Vec::new();
+    let mut in_comment = false;
     for (number, line) in text.lines().enumerate() {
-        let marked = doc(line);
-        if let Some(mark) = marked
-            && !inside
+        let line = line.trim_start();
+        let comment = line.strip_prefix("///").or_else(|| line.strip_prefix("//!"));
+        if let Some(comment) = comment
+            && !in_comment
         {
-            found.push((number + 1, line.trim_start()[mark..].split_whitespace().next().unwrap_or_default()));
+            words.push((number + 1, comment.split_whitespace().next().unwrap_or_default()));
         }
-        inside = marked.is_some();
+        in_comment = comment.is_some();
     }
-    found
+    words
 }
 
 /// Returns the name of the type that a line defines. Associated types are not counted.
 fn defined_type(line: &str) -> Option<&str> {
-    let plain = line.trim_start();
-    let visibility = match plain.strip_prefix("pub(") {
-        Some(rest) => rest.split_once(") ").map_or(plain, |(_, rest)| rest),
-        None => plain.strip_prefix("pub ").unwrap_or(plain),
+    let trimmed = line.trim_start();
+    let definition = match trimmed.strip_prefix("pub(") {
+        Some(rest) => rest.split_once(") ").map_or(trimmed, |(_, rest)| rest),
+        None => trimmed.strip_prefix("pub ").unwrap_or(trimmed),
     };
-    let (keyword, rest) = visibility.split_once(' ')?;
+
+    let (keyword, rest) = definition.split_once(' ')?;
     let is_type = match keyword {
         "struct" | "enum" | "union" | "trait" => true,
-        "type" => plain.len() == line.len(),
+        "type" => trimmed.len() == line.len(),
         _ => false,
     };
     is_type.then(|| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default())
@@ -58,18 +57,20 @@ fn defined_type(line: &str) -> Option<&str> {
 
 #[test]
 fn doc_comments_start_with_a_noun_or_a_verb() {
-    let (mut all, mut found) = (0, Vec::new());
+    let mut comments = 0;
+    let mut problems = Vec::new();
     for (name, text) in sources() {
         for (line, word) in first_words(&text) {
-            all += 1;
+            comments += 1;
             if QUESTIONS.contains(&word) {
-                found.push(format!("{name}:{line}: starts with {word:?}: say what the item is"));
+                problems.push(format!("{name}:{line}: starts with {word:?}: say what the item is"));
             }
         }
     }
-    assert!(all > 1000, "only {all} doc comments were found");
-    if found.len() * 50 > all {
-        none(&found);
+
+    assert!(comments > 1000, "only {comments} doc comments were found");
+    if problems.len() * 50 > comments {
+        none(&problems);
     }
 }
 
@@ -83,15 +84,17 @@ fn few_types_have_the_same_name() {
             }
         }
     }
-    let many = places.iter().filter(|(_, places)| places.len() > MAX_NAMESAKES);
-    none(
-        &many.map(|(name, places)| format!("{name} is defined {} times: {places:?}", places.len())).collect::<Vec<_>>(),
-    );
+
+    let overused = places.iter().filter(|(_, places)| places.len() > MAX_NAMESAKES);
+    let problems: Vec<_> =
+        overused.map(|(name, places)| format!("{name} is defined {} times: {places:?}", places.len())).collect();
+    none(&problems);
 }
 
 #[test]
 fn offences_are_found() {
     assert_eq!(first_words("/// How it is.\n/// What\nfn f() {}\n    //! The x"), [(1, "How"), (4, "The")]);
+
     let defined =
         ["pub(crate) struct A<T> {", "enum B {", "    type C = u8;", "type D = u8;", "pub trait E {}", "fn f()"];
     assert_eq!(defined.map(defined_type), [Some("A"), Some("B"), None, Some("D"), Some("E"), None]);

@@ -36,6 +36,7 @@ pub fn add_up(ranks: &[Partials], conversation: usize) -> Result<Outputs, Disagr
     let stamp = Stamp { generation: 0, epoch: 0, step: 0 };
     let outputs = ranks.first().map_or(1, Partials::outputs);
     let expected = Expected { ranks: ranks.len(), outputs, generation: 0, epoch: 0 };
+
     let steps = (0..).map(|rank| RankStep { rank, stamp });
     let contributions = steps.zip(ranks).filter_map(|(step, partials)| Some((step, partials.get(conversation)?)));
     protocol::add_up(expected, contributions).map(|(outputs, _)| outputs)

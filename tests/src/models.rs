@@ -23,9 +23,11 @@ fn first_column(text: &str, section: &str) -> Vec<String> {
 #[test]
 fn every_architecture_and_head_is_in_the_docs() {
     let text = fs::read_to_string(repo_root().join("docs/models.md")).unwrap();
+
     let mut architectures = ARCHITECTURES.map(|blueprint| blueprint.model_type);
     architectures.sort_unstable();
     assert_eq!(first_column(&text, "Architectures"), architectures);
+
     let mut documented = first_column(&text, "Reward heads");
     let mut heads = heads::ALL.map(|head| head.id);
     documented.sort_unstable();

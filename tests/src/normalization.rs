@@ -22,26 +22,31 @@ fn evaluated() -> TempDir {
     for file in fs::read_dir(golden(MODEL)).unwrap().map(Result::unwrap) {
         fs::copy(file.path(), folder.path().join(file.file_name())).unwrap();
     }
+
     let path = folder.path().join("config.json");
     let mut config: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-    (config["mean"], config["std"]) = (json!(MEAN), json!(DEVIATION));
+    config["mean"] = json!(MEAN);
+    config["std"] = json!(DEVIATION);
     fs::write(path, config.to_string()).unwrap();
     folder
 }
 
 #[test]
 fn scores_are_normalized_on_request_only() {
-    let (folder, rows) = (evaluated(), expected(MODEL));
+    let folder = evaluated();
+    let rows = expected(MODEL);
     let input = messages(&rows[..3]);
     let raw = score(&golden(MODEL), &[], &input).all_scores();
     let normalized: Vec<f32> = raw.iter().map(|raw| ((f64::from(*raw) - MEAN) / DEVIATION) as f32).collect();
+
     assert_eq!(score(folder.path(), &[], &input).all_scores(), raw);
     assert_eq!(score(folder.path(), &["--normalize"], &input).all_scores(), normalized);
 
     let up = UpServer::start(folder.path(), &[]);
-    let there = assay(&["score", "--endpoint", &up.endpoint, "--normalize"], input.as_bytes());
-    let line: Value = serde_json::from_str(there.stdout.lines().next().unwrap()).unwrap();
+    let remote = assay(&["score", "--endpoint", &up.endpoint, "--normalize"], input.as_bytes());
+    let line: Value = serde_json::from_str(remote.stdout.lines().next().unwrap()).unwrap();
     assert_eq!(line["scores"][0].as_f64().unwrap() as f32, normalized[0]);
+
     let ask = |options: Value| {
         let body = json!({ "items": [{ "messages": rows[0]["messages"] }], "options": options });
         let (status, answer) = post(&up.endpoint, "/assay/v1/score", &body);
@@ -61,18 +66,22 @@ fn models_without_mean_and_std_refuse_to_normalize() {
     let call = |model: &Path, flags: &[&str]| {
         assay(&[&["score", "--normalize", "--model", model.to_str().unwrap()], flags].concat(), input.as_bytes())
     };
+
     let refused = call(&golden(MODEL), &[]);
     assert!(refused.status == Some(2) && refused.stderr.contains("has no mean and std"), "{}", refused.stderr);
+
     let features = call(evaluated().path(), &FEATURES);
-    let said = features.stdout + &features.stderr;
-    assert!(features.status != Some(0) && said.contains("only scores can be normalized"), "{said}");
+    let output = features.stdout + &features.stderr;
+    assert!(features.status != Some(0) && output.contains("only scores can be normalized"), "{output}");
 }
 
 #[test]
 fn the_normalization_of_a_base_does_not_apply_to_an_adapter() {
-    let (folder, adapter) = (evaluated(), golden("adapters").join("qwen3-lora"));
+    let folder = evaluated();
+    let adapter = golden("adapters").join("qwen3-lora");
     let [model, adapter] = [folder.path(), &adapter].map(|path| path.to_str().unwrap());
     let input = messages(&expected(MODEL)[..1]);
+
     let refused = assay(&["score", "--normalize", "--model", model, "--adapter", adapter], input.as_bytes());
     assert!(refused.status == Some(2) && refused.stderr.contains("has no mean and std"), "{}", refused.stderr);
 }

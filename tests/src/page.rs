@@ -14,6 +14,7 @@ use crate::tools::{report, skip};
 use crate::up::UpServer;
 
 const CHROMIUM: &str = "/usr/bin/chromium";
+
 /// Flags that permit no connections but those to the page's server, and leave no files behind.
 const FLAGS: [&str; 12] = [
     "--headless",
@@ -30,23 +31,25 @@ const FLAGS: [&str; 12] = [
     "--lang=en",
     "--dump-dom",
 ];
+
 /// Timeout of the browser in seconds.
-const PATIENCE: &str = "90";
+const BROWSER_TIMEOUT: &str = "90";
+
 const HOSTILE: &str =
     "<script>document.title = \"owned\"</script><img src=x onerror='document.title = \"owned\"'> & \"it's\"";
 /// The same as escaped text in a document.
-const SHOWN: &str = "&lt;script&gt;document.title = \"owned\"&lt;/script&gt;&lt;img src=x onerror='document.title = \"owned\"'&gt; &amp; \"it's\"";
+const HOSTILE_ESCAPED: &str = "&lt;script&gt;document.title = \"owned\"&lt;/script&gt;&lt;img src=x onerror='document.title = \"owned\"'&gt; &amp; \"it's\"";
 
-/// Returns true if there is no browser.
-fn no_browser() -> bool {
-    let none = !Path::new(CHROMIUM).exists();
-    if none {
-        let why = format!("{CHROMIUM} is not there, the page is not tested (apt: chromium)");
-        let is_root = std::fs::metadata("/proc/self").is_ok_and(|it| it.uid() == 0);
+/// Returns true if there is no browser, and reports that the test is skipped.
+fn skip_without_browser() -> bool {
+    let is_missing = !Path::new(CHROMIUM).exists();
+    if is_missing {
+        let reason = format!("{CHROMIUM} is not there, the page is not tested (apt: chromium)");
+        let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
         // without root, CI cannot install it
-        if is_root { skip(&why) } else { report(&why) }
+        if is_root { skip(&reason) } else { report(&reason) }
     }
-    none
+    is_missing
 }
 
 /// Returns the document after its scripts ran for some seconds.
@@ -54,7 +57,8 @@ fn document(url: &str) -> String {
     let home = tempfile::tempdir().unwrap();
     let data = format!("--user-data-dir={}", home.path().display());
     let mut command = Command::new("timeout");
-    command.args([PATIENCE, CHROMIUM]).args(FLAGS).arg(data).arg(url).env("HOME", home.path());
+    command.args([BROWSER_TIMEOUT, CHROMIUM]).args(FLAGS).arg(data).arg(url).env("HOME", home.path());
+
     let browser = command.stdin(Stdio::null()).stderr(Stdio::null()).output().unwrap();
     assert_ne!(browser.status.code(), Some(124), "the browser does not end");
     String::from_utf8(browser.stdout).unwrap()
@@ -77,7 +81,7 @@ fn contents<'a>(document: &'a str, opening: &str) -> Vec<&'a str> {
 }
 
 #[track_caller]
-fn check(document: &str, texts: &[&str]) {
+fn check_contains(document: &str, texts: &[&str]) {
     for text in texts {
         assert!(document.contains(text), "{text} is not in\n{document}");
     }
@@ -85,39 +89,46 @@ fn check(document: &str, texts: &[&str]) {
 
 #[test]
 fn the_page_shows_ranks_and_responses_sorted_by_score() {
-    if no_browser() {
+    if skip_without_browser() {
         return;
     }
+
     let responses = ["Yes.", HOSTILE, "No, and this is why: 2 + 2 = 4."];
     let input = jsonl([json!({ "prompt": "Is it so?", "responses": responses })]);
     let model = golden("gemma2-v4");
     let scores = score(&model, &["--tensor-parallel", "2"], &input).all_scores();
+
     let up = UpServer::start(&model, &["--tensor-parallel", "2"]);
     for change in ["sleep", "wake"] {
         let changed = assay(&["models", change, "--endpoint", &format!("http://{}", up.endpoint)], b"");
         assert_eq!(changed.status, Some(0), "{}", changed.stderr);
     }
+
     let mut fields = vec![("prompt", "Is it so?")];
     fields.extend(responses.map(|response| ("response", response)));
     let document = document(&link(&up.endpoint, &fields));
-    check(&document, &["rank 0 serving", "rank 1 serving", "replica-0", "gemma2-v4", "live", "<td>wake</td>"]);
+
+    check_contains(&document, &["rank 0 serving", "rank 1 serving", "replica-0", "gemma2-v4", "live", "<td>wake</td>"]);
     let mut ranked = scores.clone();
     ranked.sort_by(|a, b| b.total_cmp(a));
     let expected: Vec<String> = ranked.iter().map(ToString::to_string).collect();
     assert_eq!(contents(&document, "<span class=\"score\">"), expected);
+
     // external input is shown as text
-    check(&document, &[SHOWN]);
+    check_contains(&document, &[HOSTILE_ESCAPED]);
     assert!(!document.contains("<title>owned"), "{document}");
 }
 
 #[test]
 fn the_page_shows_scoring_errors() {
-    if no_browser() {
+    if skip_without_browser() {
         return;
     }
+
     let up = UpServer::start(&golden("gemma2-v4"), &[]);
     let document =
         document(&link(&up.endpoint, &[("model", "another"), ("prompt", "Is it so?"), ("response", "Yes.")]));
-    check(&document, &["another", "class=\"fault\""]);
+
+    check_contains(&document, &["another", "class=\"fault\""]);
     assert_eq!(contents(&document, "<span class=\"score\">"), [""; 0]);
 }

@@ -21,6 +21,7 @@ fn gemma3_with_a_vision_tower_is_served_for_text() {
             "text_config": text_config, "vision_config": {"hidden_size": 16}, "mm_tokens_per_image": 4,
         });
     };
+
     // as on the hub, and as in the memory of transformers
     for (backbone, tower) in
         [("language_model.model.", "vision_tower."), ("model.language_model.", "model.vision_tower.")]
@@ -46,6 +47,7 @@ fn qwen3_5_keeps_combining_marks_in_its_words() {
         vocab.insert("q\u{cc}".to_owned(), id);
     };
     // as Qwen publishes it, and as transformers saves it
+
     for (class, has_plain_fingerprint) in [("Qwen2Tokenizer", false), ("Qwen3_5Tokenizer", true)] {
         let folder = ModelFolder::of("qwen3_5-images").edit("tokenizer.json", with_merge);
         let folder = folder.set("tokenizer_config.json", &json!({"tokenizer_class": class}));
@@ -86,6 +88,7 @@ fn internlm2_starts_with_its_sentencepiece_model() {
             tensors.extend(read_tensors(&head.join("head.safetensors")));
         })
     };
+
     let added =
         [(0, "<unk>"), (1, "<s>"), (2, "</s>"), (700, "<|reward|>"), (766, "<|im_end|>"), (767, "<|im_start|>")];
     let added =

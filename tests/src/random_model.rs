@@ -24,9 +24,10 @@ pub const KV_HEADS: usize = 4;
 pub const HEAD_DIM: usize = 128;
 /// The width of the MLP.
 pub const INTERMEDIATE: usize = 4096;
+
 const VOCAB: usize = 4096;
 /// The first id of ordinary tokens.
-const FIRST: usize = 300;
+const FIRST_ORDINARY_TOKEN: usize = 300;
 
 /// The checkpoint on disk.
 pub struct OnDisk {
@@ -74,11 +75,13 @@ pub fn write_qwen3_5(folder: &Path) -> Result<OnDisk> {
 
 fn write_checkpoint(folder: &Path, config: &Value) -> Result<OnDisk> {
     std::fs::create_dir_all(folder)?;
-    let (path, text) = (folder.join("config.json"), config.to_string());
+    let path = folder.join("config.json");
+    let text = config.to_string();
     std::fs::write(&path, &text)?;
     for file in ["tokenizer.json", "tokenizer_config.json", "chat_template.jinja"] {
         std::fs::copy(crate::golden("gemma2-v5").join(file), folder.join(file))?;
     }
+
     let config = Config::parse(&path, &text)?;
     let weights = folder.join("model.safetensors");
     write_tensors(&mut TokenRng::new(0), shapes(&config), &weights)?;
@@ -93,6 +96,7 @@ pub fn write_adapter(base: &Config, folder: &Path, seed: u64, rank: usize) -> Re
     std::fs::create_dir_all(folder)?;
     let config = json!({ "peft_type": "LORA", "r": rank, "lora_alpha": rank });
     std::fs::write(folder.join("adapter_config.json"), config.to_string())?;
+
     let mut random = TokenRng::new(seed);
     let mut tensors = Vec::new();
     for (name, shape) in shapes(base) {
@@ -106,6 +110,7 @@ pub fn write_adapter(base: &Config, folder: &Path, seed: u64, rank: usize) -> Re
             _ => {}
         }
     }
+
     let weights = folder.join("adapter_model.safetensors");
     write_tensors(&mut random, tensors, &weights)?;
     Ok(folder.to_owned())
@@ -137,6 +142,7 @@ fn shapes(config: &Config) -> BTreeMap<String, Vec<usize>> {
     matrices.extend(shard.head());
     let mut vectors = vec![shard.final_norm()];
     let mut shapes = BTreeMap::new();
+
     for layer in (0..config.layers.len()).map(|number| shard.layer(number)) {
         matrices.extend(layer.matrices().cloned());
         vectors.extend(layer.norms.iter().cloned());
@@ -147,6 +153,7 @@ fn shapes(config: &Config) -> BTreeMap<String, Vec<usize>> {
             vectors.extend([rule.decay_bias, rule.decay_rate, rule.norm]);
         }
     }
+
     shapes.extend(matrices.into_iter().map(|matrix| (matrix.name, matrix.shape.to_vec())));
     shapes.extend(vectors.into_iter().map(|vector| (vector.name, vec![vector.len])));
     shapes
@@ -154,7 +161,8 @@ fn shapes(config: &Config) -> BTreeMap<String, Vec<usize>> {
 
 /// Returns random weights whose scale keeps the activations stable over the layers.
 fn noise(random: &mut TokenRng, shape: &[usize]) -> Vec<u8> {
-    let (scale, count) = ((3.0 / shape[shape.len() - 1] as f32).sqrt(), shape.iter().product::<usize>());
+    let scale = (3.0 / shape[shape.len() - 1] as f32).sqrt();
+    let count = shape.iter().product::<usize>();
     let mut bytes = vec![0; count * size_of::<f32>()];
     bytes.as_chunks_mut().0.iter_mut().for_each(|number| *number = (random.unit() * scale).to_le_bytes());
     bytes
@@ -185,9 +193,13 @@ impl TokenRng {
         (self.next() >> 40) as f32 / (1 << 23) as f32 - 1.0
     }
 
-    /// Returns the token ids of a conversation: a prefix, and a random number of further tokens in the range `more`.
-    pub fn conversation(&mut self, prefix: &[u32], more: Range<usize>) -> Arc<[u32]> {
-        let more = self.range(more);
-        prefix.iter().copied().chain((0..more).map(|_| self.range(FIRST..VOCAB) as u32)).collect()
+    /// Returns the token ids of a conversation: a prefix, and a random number of further tokens in the range `extra_tokens`.
+    pub fn conversation(&mut self, prefix: &[u32], extra_tokens: Range<usize>) -> Arc<[u32]> {
+        let extra_tokens = self.range(extra_tokens);
+        prefix
+            .iter()
+            .copied()
+            .chain((0..extra_tokens).map(|_| self.range(FIRST_ORDINARY_TOKEN..VOCAB) as u32))
+            .collect()
     }
 }

@@ -13,7 +13,7 @@ use crate::heads::with_head;
 const OPENRLHF_LLAMA: f64 = -21.152_512;
 const OPENRLHF_QWEN: f64 = 4.601_945;
 
-fn of_openrlhf(name: &str) -> ModelFolder {
+fn openrlhf_model(name: &str) -> ModelFolder {
     let fields = json!({"architectures": ["RewardModel"], "value_head_prefix": "score", "normalize_reward": false});
     ModelFolder::of(name).set("config.json", &fields)
 }
@@ -28,25 +28,26 @@ fn tokens(folder: &ModelFolder, flags: &[&str], input: &str) -> Vec<u32> {
 
 #[test]
 fn models_of_openrlhf_are_read_at_eos() {
-    check_score(of_openrlhf(EOS_PAD).score(&[]), OPENRLHF_LLAMA);
-    let qwen = of_openrlhf("qwen3");
+    check_score(openrlhf_model(EOS_PAD).score(&[]), OPENRLHF_LLAMA);
+    let qwen = openrlhf_model("qwen3");
     check_score(qwen.score(&[]), OPENRLHF_QWEN);
     assert!(!qwen.has_plain_fingerprint());
 
-    let said = qwen.inspect(&[]);
-    assert_eq!(said["rule"], "that of OpenRLHF (openrlhf), from value_head_prefix in config.json");
-    assert_eq!(said["pooling"], "at the last token");
+    let description = qwen.inspect(&[]);
+    assert_eq!(description["rule"], "that of OpenRLHF (openrlhf), from value_head_prefix in config.json");
+    assert_eq!(description["pooling"], "at the last token");
 }
 
 #[test]
 fn the_ending_of_openrlhf_holds_for_texts_truncation_and_features() {
-    let (folder, plain) = (of_openrlhf("qwen3"), ModelFolder::of("qwen3"));
+    let folder = openrlhf_model("qwen3");
+    let plain = ModelFolder::of("qwen3");
     let text = |text: &str| jsonl([json!({"text": text})]);
     assert_eq!(tokens(&folder, &[], &text("four\n\n")), tokens(&plain, &[], &text("four <|im_end|>")));
 
-    let whole = tokens(&folder, &[], &question());
-    let cut = tokens(&folder, &["--max-length", "8", "--truncate", "right"], &question());
-    assert_eq!(cut, [&whole[..7], &whole[whole.len() - 1..]].concat());
+    let full = tokens(&folder, &[], &question());
+    let truncated = tokens(&folder, &["--max-length", "8", "--truncate", "right"], &question());
+    assert_eq!(truncated, [&full[..7], &full[full.len() - 1..]].concat());
 
     let head = head(&golden("qwen3"));
     let features = score(folder.path(), &FEATURES, question()).lines;
@@ -106,7 +107,8 @@ fn two_heads_need_a_choice_that_the_fingerprint_names() {
 fn the_label_of_the_score_is_a_flag() {
     let folder = with_head("labels", false);
     let line = |flags: &[&str]| score(folder.path(), flags, question());
-    let (helpful, honest) = (line(&[]), line(&["--score-label", "honest"]));
+    let helpful = line(&[]);
+    let honest = line(&["--score-label", "honest"]);
     assert_eq!(honest.lines[0]["scores"][0], helpful.lines[0]["named_outputs"][0]["honest"]);
     assert_ne!(honest.stats["fingerprint"], helpful.stats["fingerprint"]);
     assert_eq!(line(&["--score-label", "helpful"]).stats["fingerprint"], helpful.stats["fingerprint"]);
@@ -123,11 +125,11 @@ fn bos_follows_the_trainer_or_the_flag() {
     assert_eq!(with_bos[0], 0);
     assert_eq!(tokens(&without_bos(), &["--bos", "as-written"], &input), with_bos[1..]);
 
-    let of_trl = without_bos().write("training_args.bin", "trl.trainer.reward_config\0chat_template_path");
-    assert_eq!(tokens(&of_trl, &[], &input), with_bos[1..]);
-    assert_eq!(tokens(&of_trl, &["--bos", "one"], &input), with_bos);
-    assert_ne!(of_trl.inspect(&[])["fingerprint"], without_bos().inspect(&[])["fingerprint"]);
-    assert_eq!(of_trl.inspect(&["--bos", "one"])["fingerprint"], without_bos().inspect(&[])["fingerprint"]);
+    let trl_model = without_bos().write("training_args.bin", "trl.trainer.reward_config\0chat_template_path");
+    assert_eq!(tokens(&trl_model, &[], &input), with_bos[1..]);
+    assert_eq!(tokens(&trl_model, &["--bos", "one"], &input), with_bos);
+    assert_ne!(trl_model.inspect(&[])["fingerprint"], without_bos().inspect(&[])["fingerprint"]);
+    assert_eq!(trl_model.inspect(&["--bos", "one"])["fingerprint"], without_bos().inspect(&[])["fingerprint"]);
 }
 
 #[test]
@@ -135,7 +137,7 @@ fn a_head_under_another_name_is_described() {
     let wrapped = ModelFolder::of("qwen3").rename_tensors(WEIGHTS, |name| format!("module.{name}"));
     assert_eq!(wrapped.inspect(&[])["head"], "linear: module.score.weight");
 
-    let renamed = of_openrlhf("qwen3").set("config.json", &json!({"value_head_prefix": "value_head"}));
+    let renamed = openrlhf_model("qwen3").set("config.json", &json!({"value_head_prefix": "value_head"}));
     let renamed = renamed.rename_tensors(WEIGHTS, |name| name.replace("score.", "value_head."));
     assert_eq!(renamed.inspect(&[])["head"], "linear: value_head.weight");
     check_score(renamed.score(&[]), OPENRLHF_QWEN);

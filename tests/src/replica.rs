@@ -53,14 +53,15 @@ pub(crate) fn load_from(
 ) -> LocalReplica {
     let world_size = computes.len();
     let options = RanksOptions { config, weights: weights.into(), ranks: 0..world_size, world_size, threads, computes };
+
     let ranks = Ranks::load(&options).unwrap();
     assert_eq!(ranks.warnings(), Vec::<String>::new());
-    ranks.take_seats(ends(world_size));
+    ranks.take_seats(collectives(world_size));
     LocalReplica { ranks }
 }
 
 /// Returns the ends of a collective over threads.
-fn ends(world_size: usize) -> Vec<Arc<dyn Collective>> {
+fn collectives(world_size: usize) -> Vec<Arc<dyn Collective>> {
     match world_size {
         1 => vec![Arc::new(Solo)],
         _ => threads(world_size).into_iter().map(|end| Arc::new(end) as Arc<dyn Collective>).collect(),
@@ -86,8 +87,8 @@ impl LocalReplica {
     pub(crate) fn submit(&self, batch: PackedBatch) -> SubmittedStep {
         let sequences = batch.ends.len();
         let (sender, answers) = channel();
-        let done = move |rank, answer| sender.send((rank, answer)).unwrap();
-        self.ranks.compute(&Arc::new(batch), &(Arc::new(done) as shard::StepCallback)).unwrap();
+        let on_done = move |rank, answer| sender.send((rank, answer)).unwrap();
+        self.ranks.compute(&Arc::new(batch), &(Arc::new(on_done) as shard::StepCallback)).unwrap();
         SubmittedStep { sequences, answers }
     }
 
@@ -98,12 +99,13 @@ impl LocalReplica {
 
     /// Waits for a step and adds up the ranks' contributions.
     pub(crate) fn collect(&self, SubmittedStep { sequences, answers }: SubmittedStep) -> Result<StepScores, Error> {
-        let mut all = vec![None; self.ranks.numbers().len()];
+        let mut partials = vec![None; self.ranks.numbers().len()];
         for (rank, answer) in answers {
             // other ranks may wait for the one that failed
-            all[rank] = Some(answer.inspect_err(|_| self.ranks.leave_seats())?);
+            partials[rank] = Some(answer.inspect_err(|_| self.ranks.leave_seats())?);
         }
-        let all: Vec<_> = all.into_iter().map(Option::unwrap).collect();
-        Ok((0..sequences).map(|sequence| add_up(&all, sequence).map(|outputs| outputs.score)).collect())
+
+        let partials: Vec<_> = partials.into_iter().map(Option::unwrap).collect();
+        Ok((0..sequences).map(|sequence| add_up(&partials, sequence).map(|outputs| outputs.score)).collect())
     }
 }

@@ -68,7 +68,7 @@ pub(crate) const INVALID: &[(&str, &str)] = &[
 ];
 
 /// Invalid command lines, with parts of the error message. `MODEL` stands for an existing model.
-const WRONG_CALLS: &[(&[&str], &[&str])] = &[
+const INVALID_CALLS: &[(&[&str], &[&str])] = &[
     (&[], &["Usage"]),
     (&["scores"], &["unrecognized subcommand"]),
     (&["score"], &["--model"]),
@@ -92,7 +92,7 @@ const WRONG_CALLS: &[(&[&str], &[&str])] = &[
 ];
 
 /// A valid line.
-const SOUND: &str = r#"{"prompt": "How many?", "responses": ["Four."]}"#;
+const VALID: &str = r#"{"prompt": "How many?", "responses": ["Four."]}"#;
 
 /// Returns the rendered chat template of a line, as `inspect` shows it.
 fn rendered(name: &str, line: &str) -> String {
@@ -149,18 +149,21 @@ fn a_printed_score_is_the_score_to_the_last_bit() {
 
 #[test]
 fn a_line_that_cannot_be_scored_says_why_and_the_others_go_on() {
-    let lines: Vec<&str> = INVALID.iter().flat_map(|(line, _)| [*line, SOUND]).collect();
+    let lines: Vec<&str> = INVALID.iter().flat_map(|(line, _)| [*line, VALID]).collect();
     let ScoreOutput { call, lines, stats, input } = score(&golden(MODEL), &[], lines.join("\n"));
+
     assert_eq!((call.status, lines.len()), (Some(1), 2 * INVALID.len()));
     for (number, (pair, (line, message))) in lines.chunks(2).zip(INVALID).enumerate() {
-        let (failed, sound) = (&pair[0], &pair[1]);
+        let failed = &pair[0];
+        let valid = &pair[1];
         assert_eq!((&failed["scores"], &failed["tokens"]), (&json!([null]), &json!([0])), "{line}");
         assert_eq!(failed["status"], json!(["invalid"]), "{line}");
         let error = failed["errors"][0].as_str().unwrap();
         assert!(error.starts_with(&format!("{input}:{}: ", 2 * number + 1)), "{line}: {error}");
         assert!(error.contains(message), "{line}: {error}");
-        assert_eq!(sound, &lines[1], "after {line}");
+        assert_eq!(valid, &lines[1], "after {line}");
     }
+
     assert_eq!(lines[1]["status"], json!(["ok"]));
     assert_eq!(lines[1].get("errors"), None);
     assert_eq!((&stats["conversations"], &stats["failed"]), (&json!(INVALID.len()), &json!(INVALID.len())));
@@ -173,6 +176,7 @@ fn invalid_utf8_crlf_and_blank_lines_each_get_an_output_line() {
     input.extend_from_slice(b"{\"text\": \"hello\"}\r\n");
     input.extend_from_slice(b"\r\n\0\n\n");
     input.extend_from_slice(b"{\"text\": \"hello\"}");
+
     let scored = score(&golden(MODEL), &[], input);
     let ok: Vec<bool> = scored.scores().iter().map(Option::is_some).collect();
     assert_eq!(ok, [false, true, false, false, false, true]);
@@ -186,6 +190,7 @@ fn very_long_lines_are_scored_or_reported_as_too_long() {
     let note = "x".repeat(6 << 20);
     let long = "word ".repeat(100_000);
     let lines = [json!({ "note": note, "text": "hello" }), json!({ "text": long }), json!({ "text": "hello" })];
+
     let scored = score(&golden(MODEL), &[], jsonl(lines));
     assert_eq!(scored.lines[0], scored.lines[2]);
     assert_eq!(scored.lines[1]["status"], json!(["too_long"]));
@@ -203,12 +208,14 @@ fn a_custom_chat_template_changes_scores_and_fingerprint() {
         let turns = [json!({ "role": "user", "content": "hello" }), json!({ "role": "assistant", "content": "hello" })];
         jsonl([json!({ "messages": turns }), json!({ "text": "hellohello" })])
     };
-    let own = score(&golden(MODEL), &[], lines());
-    let other = score(&golden(MODEL), &["--chat-template", template.to_str().unwrap()], lines());
-    assert_ne!(own.lines[0], own.lines[1]);
-    assert_eq!(other.lines[0], other.lines[1]);
-    assert_eq!(own.lines[1], other.lines[1]);
-    assert_ne!(own.stats["fingerprint"], other.stats["fingerprint"]);
+
+    let builtin = score(&golden(MODEL), &[], lines());
+    let custom = score(&golden(MODEL), &["--chat-template", template.to_str().unwrap()], lines());
+
+    assert_ne!(builtin.lines[0], builtin.lines[1]);
+    assert_eq!(custom.lines[0], custom.lines[1]);
+    assert_eq!(builtin.lines[1], custom.lines[1]);
+    assert_ne!(builtin.stats["fingerprint"], custom.stats["fingerprint"]);
 }
 
 #[test]
@@ -228,7 +235,9 @@ fn ids_come_back_as_they_were_written() {
     ];
     let text = |id: &&str| format!("{{\"id\": {id}, \"text\": \"hi\"}}\n{{\"messages\": [], \"id\" :{id} }}\n");
     let input: String = written.iter().map(text).collect();
+
     let scored = score(&golden(MODEL), &[], input + "{\"text\": \"hi\"}\n");
+
     let mut lines = scored.call.stdout.lines();
     for id in written {
         for status in ["ok", "invalid"] {
@@ -250,7 +259,9 @@ fn an_invalid_response_does_not_affect_the_rest_of_its_group() {
         json!({ "id": 2, "prompt": [{ "role": "robot", "content": "a" }], "responses": ["a", null, "b"] }),
         json!({ "id": 3, "text": "hi", "responses": ["the caller's", null] }),
     ]);
+
     let scored = score(&golden(MODEL), &[], input);
+
     let group = &scored.lines[0];
     let ok = [true, false, true, true, false, false, false, true];
     assert_eq!(statuses(group), ok.map(|ok| if ok { "ok" } else { "invalid" }));
@@ -259,9 +270,11 @@ fn an_invalid_response_does_not_affect_the_rest_of_its_group() {
         let named = |error: &str| error.contains(&format!(":1: responses[{i}]"));
         assert!(group["errors"][i].as_str().is_none_or(named), "{}", group["errors"][i]);
     }
+
     assert_eq!(group["scores"][0], group["scores"][3]);
     assert_eq!(group["scores"][0], group["scores"][7]);
     assert_ne!(group["scores"][0], group["scores"][2]);
+
     assert_eq!(statuses(&scored.lines[1]), ["invalid"; 3]);
     assert!(scored.lines[1]["errors"][0].as_str().unwrap().contains("prompt[0].role"));
     assert_eq!(statuses(&scored.lines[2]), ["ok"]);
@@ -273,24 +286,30 @@ fn an_invalid_response_does_not_affect_the_rest_of_its_group() {
 fn extra_and_null_columns_do_not_change_a_row() {
     let turns =
         |answer: &str| json!([{ "role": "user", "content": "2 + 2?" }, { "role": "assistant", "content": answer }]);
-    let (chosen, rejected) = (turns("4"), turns("5"));
+    let chosen = turns("4");
+    let rejected = turns("5");
     let pairs = [
         json!({ "prompt": "2 + 2?", "responses": ["4", "5"] }),
         json!({ "prompt": "2 + 2?", "chosen": "4", "rejected": "5" }),
         json!({ "prompt": "2 + 2?", "chosen": chosen, "rejected": rejected, "messages": chosen, "score_chosen": 8.0 }),
         json!({ "chosen": chosen, "rejected": rejected, "text": "2 + 2 4", "tools": [], "chat_template_kwargs": {} }),
     ];
-    let one = [
+    let singles = [
         json!({ "messages": chosen }),
         json!({ "prompt": "2 + 2?", "response": "4", "chosen": null, "rejected": null, "messages": null }),
         json!({ "prompt": "2 + 2?", "messages": chosen, "documents": [] }),
     ];
     let unread = "{\"id\": NaN, \"prompt\": \"2 + 2?\", \"response\": \"4\", \"label\": -Infinity, \"chosen\": NaN}\n";
-    let rows = jsonl(pairs.iter().chain(&one).cloned()) + unread;
+    let rows = jsonl(pairs.iter().chain(&singles).cloned()) + unread;
+
     let scored = score(&golden(MODEL), &[], &rows);
     let scores: Vec<_> = scored.lines.iter().map(|line| &line["scores"]).collect();
-    assert!(scores[..4].iter().all(|it| *it == scores[0]) && scores[0][1].is_f64(), "{}", scored.call.stdout);
-    assert!(scores[4..].iter().all(|it| **it == json!([scores[0][0]])), "{}", scored.call.stdout);
+    assert!(
+        scores[..4].iter().all(|row_scores| *row_scores == scores[0]) && scores[0][1].is_f64(),
+        "{}",
+        scored.call.stdout
+    );
+    assert!(scores[4..].iter().all(|row_scores| **row_scores == json!([scores[0][0]])), "{}", scored.call.stdout);
     assert_eq!(scored.lines[7]["id"], Value::Null);
 
     // `inspect` shows the tokens that are scored
@@ -307,7 +326,7 @@ fn extra_and_null_columns_do_not_change_a_row() {
     let named = jsonl([json!({ "q": "2 + 2?", "a": { "b": "4" }, "text": 3 })]);
     assert_eq!(
         shown(&named, &["--column", "prompt=q", "--column", "response=a.b"]),
-        shown(&jsonl([one[0].clone()]), &[])
+        shown(&jsonl([singles[0].clone()]), &[])
     );
 }
 
@@ -318,7 +337,7 @@ fn messages_groups_text_and_ids_are_the_same_conversation() {
     for (name, bos) in
         GOLDEN.into_iter().zip(["<bos>", "<bos>", "<bos>", "<s>", "<|begin_of_text|>", "<s>", "", "", "", ""])
     {
-        let text = rendered(name, SOUND);
+        let text = rendered(name, VALID);
         let text = text.strip_prefix(bos).unwrap_or(&text);
         let user = json!({ "role": "user", "content": "How many?" });
         let input = jsonl([
@@ -329,6 +348,7 @@ fn messages_groups_text_and_ids_are_the_same_conversation() {
             json!({ "text": format!("{bos}{text}") }),
             json!({ "text": format!("{bos}{bos}{text}") }),
         ]);
+
         let scored = score(&golden(name), &[], &input);
         assert!(same_bits(&scored.all_scores()), "{name}: {}", scored.call.stdout);
         assert!(scored.lines.iter().all(|line| line["tokens"] == scored.lines[0]["tokens"]));
@@ -345,8 +365,10 @@ fn a_conversation_beyond_the_limit_is_refused_with_both_lengths() {
     assert_eq!((&scored.lines[0]["scores"], &scored.lines[0]["tokens"]), (&json!([null]), &json!([long])));
     let error = scored.lines[0]["errors"][0].as_str().unwrap();
     assert!(error.contains(&format!("{long} tokens exceed the limit of 45")), "{error}");
+
     // exactly as long as the limit
     assert_eq!((&scored.lines[2]["status"], &scored.lines[2]["tokens"]), (&json!(["ok"]), &json!([45])));
+
     // the default limit is the step's budget if that is less than the model's limit
     let scored = score(&golden(MODEL), &["--max-batch-tokens", "200"], messages(&rows[..3]));
     let error = scored.lines[0]["errors"][0].as_str().unwrap();
@@ -358,16 +380,16 @@ fn truncation_keeps_the_side_and_the_bos_that_it_promises() {
     const LIMIT: usize = 40;
     for name in GOLDEN {
         let rows = expected(name);
-        let all = ids(&rows[0]);
+        let full = ids(&rows[0]);
         let bos = usize::from(!name.starts_with("qwen"));
-        let left = [&all[..bos], &all[all.len() - (LIMIT - bos)..]].concat();
-        for (side, kept) in [("left", left.as_slice()), ("right", &all[..LIMIT])] {
+        let left = [&full[..bos], &full[full.len() - (LIMIT - bos)..]].concat();
+        for (side, remaining) in [("left", left.as_slice()), ("right", &full[..LIMIT])] {
             let flags = ["--max-length", &LIMIT.to_string(), "--truncate", side];
-            let cut = score(&golden(name), &flags, messages(&rows[..1]));
-            let whole = score(&golden(name), &[], jsonl([json!({ "input_ids": kept })]));
-            assert_eq!(cut.lines[0]["status"], json!(["truncated"]));
-            assert_eq!((&cut.lines[0]["tokens"], cut.lines[0].get("errors")), (&json!([LIMIT]), None));
-            assert!(same_bits(&[cut.all_scores(), whole.all_scores()].concat()), "{name}, {side}");
+            let truncated = score(&golden(name), &flags, messages(&rows[..1]));
+            let reference = score(&golden(name), &[], jsonl([json!({ "input_ids": remaining })]));
+            assert_eq!(truncated.lines[0]["status"], json!(["truncated"]));
+            assert_eq!((&truncated.lines[0]["tokens"], truncated.lines[0].get("errors")), (&json!([LIMIT]), None));
+            assert!(same_bits(&[truncated.all_scores(), reference.all_scores()].concat()), "{name}, {side}");
         }
     }
 }
@@ -377,7 +399,7 @@ fn truncation_keeps_the_side_and_the_bos_that_it_promises() {
 #[test]
 fn a_wrong_call_ends_with_status_2_and_says_what_is_wrong() {
     let model = golden(MODEL);
-    for (arguments, words) in WRONG_CALLS {
+    for (arguments, words) in INVALID_CALLS {
         let arguments: Vec<_> =
             arguments.iter().map(|argument| argument.replace("MODEL", model.to_str().unwrap())).collect();
         let call = assay(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), b"");
@@ -404,11 +426,13 @@ fn files_and_pipes_give_the_same_answers() {
     let output = folder.path().join("scores.jsonl");
     let input = messages(&expected(MODEL));
     let model = golden(MODEL);
+
     let piped = assay(&["score", "--model", model.to_str().unwrap()], input.as_bytes());
-    let filed = score(&model, &["--output", output.to_str().unwrap()], &input);
-    assert_eq!((filed.call.status, filed.call.stdout.as_str()), (Some(0), ""));
+    let from_file = score(&model, &["--output", output.to_str().unwrap()], &input);
+
+    assert_eq!((from_file.call.status, from_file.call.stdout.as_str()), (Some(0), ""));
     assert_eq!(std::fs::read_to_string(&output).unwrap(), piped.stdout);
-    assert!(Path::new(&filed.input).parent() != output.parent());
+    assert!(Path::new(&from_file.input).parent() != output.parent());
 }
 
 /// Runs `assay score` with these flags. Returns the exit status and standard error.
@@ -426,7 +450,11 @@ fn no_file_is_overwritten_by_mistake() {
     std::fs::write(path("in"), line).unwrap();
     std::fs::write(path("old"), "precious").unwrap();
     std::os::unix::fs::symlink(path("in"), path("link")).unwrap();
-    let (input, old, link, new) = (path("in"), path("old"), path("link"), path("new"));
+
+    let input = path("in");
+    let old = path("old");
+    let link = path("link");
+    let new = path("new");
     let calls: [(&[&str], &str); 6] = [
         (&["--input", &input, "--output", &input], "--output is the input file"),
         (&["--input", &input, "--output", &link], "--output is the input file"),
@@ -435,15 +463,17 @@ fn no_file_is_overwritten_by_mistake() {
         (&["--input", &input, "--output", &old, "--tensor-parallel", "3"], "world sizes that fit"),
         (&["--input", &input, "--output", &new, "--stats", "/nowhere/stats"], "/nowhere/stats"),
     ];
+
     for (flags, problem) in calls {
-        let (code, errors) = score_files(flags);
-        assert_eq!(code, Some(2), "{flags:?}: {errors}");
-        assert!(errors.contains(problem), "{flags:?}: {errors}");
+        let (code, stderr) = score_files(flags);
+        assert_eq!(code, Some(2), "{flags:?}: {stderr}");
+        assert!(stderr.contains(problem), "{flags:?}: {stderr}");
         assert_eq!(std::fs::read_to_string(path("in")).unwrap(), line, "{flags:?}");
         assert_eq!(std::fs::read_to_string(path("old")).unwrap(), "precious", "{flags:?}");
     }
-    let (code, errors) = score_files(&["--input", &input, "--output", &old]);
-    assert_eq!((code, errors.as_str()), (Some(0), ""));
+
+    let (code, stderr) = score_files(&["--input", &input, "--output", &old]);
+    assert_eq!((code, stderr.as_str()), (Some(0), ""));
     assert!(std::fs::read_to_string(path("old")).unwrap().starts_with("{\"scores\":["), "replaced as a whole");
 }
 
@@ -454,8 +484,9 @@ fn failures_are_summarized_and_rows_with_tools_are_refused() {
     let turns = r#"[{"role": "user", "content": "a"}, {"role": "assistant", "content": "b"}]"#;
     let lines = format!("{{\"messages\": {turns}}}\n{{\"messages\": {turns}, \"tools\": [{{\"name\": \"f\"}}]}}\n");
     std::fs::write(path("in"), lines).unwrap();
-    let (code, errors) = score_files(&["--input", &path("in"), "--output", &path("out")]);
+
+    let (code, stderr) = score_files(&["--input", &path("in"), "--output", &path("out")]);
     assert_eq!(code, Some(1));
-    assert!(errors.contains("1 of 2 conversations have no score; the first: "), "{errors}");
-    assert!(errors.contains("in:2: tools are not supported"), "{errors}");
+    assert!(stderr.contains("1 of 2 conversations have no score; the first: "), "{stderr}");
+    assert!(stderr.contains("in:2: tools are not supported"), "{stderr}");
 }

@@ -15,8 +15,10 @@ fn distinct_prefixes(sequences: &[Vec<u32>]) -> usize {
 }
 
 fn common_prefix(sequences: &[Vec<u32>]) -> usize {
-    let same = |at: usize| sequences.iter().all(|sequence| sequence.get(at).is_some_and(|id| *id == sequences[0][at]));
-    (0..sequences[0].len()).take_while(|at| same(*at)).count()
+    let same = |position: usize| {
+        sequences.iter().all(|sequence| sequence.get(position).is_some_and(|id| *id == sequences[0][position]))
+    };
+    (0..sequences[0].len()).take_while(|position| same(*position)).count()
 }
 
 /// Returns the token ids that `inspect` shows.
@@ -50,19 +52,21 @@ fn a_group_computes_its_prompt_once() {
             json!({ "messages": turns })
         };
         let as_messages = jsonl(responses.iter().map(alone));
+
         let sequences = inspected(name, &as_group);
         assert_eq!(sequences, inspected(name, &as_messages));
         let shared = common_prefix(&sequences);
-        let own: usize = sequences.iter().map(|sequence| sequence.len() - shared).sum();
+        let unshared: usize = sequences.iter().map(|sequence| sequence.len() - shared).sum();
         assert!(shared >= 16, "{name}: {shared} tokens are too few to prove anything");
-        assert_eq!(distinct_prefixes(&sequences), shared + own);
-        for (input, most_steps) in [(as_group, 1), (as_messages, 7)] {
+        assert_eq!(distinct_prefixes(&sequences), shared + unshared);
+
+        for (input, max_steps) in [(as_group, 1), (as_messages, 7)] {
             let scored = score(&golden(name), &[], &input);
             assert_eq!(scored.all_scores().len(), 8);
             let total: usize = sequences.iter().map(Vec::len).sum();
             let steps = steps(&scored);
-            assert!(steps <= most_steps, "{name}: {steps} steps");
-            assert_eq!(scored.stats["computed_tokens"], json!(steps * shared + own), "{name}");
+            assert!(steps <= max_steps, "{name}: {steps} steps");
+            assert_eq!(scored.stats["computed_tokens"], json!(steps * shared + unshared), "{name}");
             assert_eq!(scored.stats["input_tokens"], json!(total), "{name}");
             assert_eq!(scored.stats["conversations"], json!(8), "{name}");
         }
@@ -76,6 +80,7 @@ fn a_group_beyond_the_budget_computes_its_prompt_once_a_step() {
         let (prompt, responses) = group(24);
         let input = jsonl([json!({ "prompt": prompt, "responses": responses })]);
         let sequences = inspected(name, &input);
+
         // the steps, filled in order
         let mut steps: Vec<Vec<Vec<u32>>> = vec![Vec::new()];
         for sequence in &sequences {
@@ -86,11 +91,13 @@ fn a_group_beyond_the_budget_computes_its_prompt_once_a_step() {
                 steps.push(vec![sequence]);
             }
         }
+
         let computed: usize = steps.iter().map(|step| distinct_prefixes(step)).sum();
         let shared = common_prefix(&sequences);
-        let own: usize = sequences.iter().map(|sequence| sequence.len() - shared).sum();
+        let unshared: usize = sequences.iter().map(|sequence| sequence.len() - shared).sum();
         assert!(steps.len() > 2, "{name}: {} steps are too few to prove anything", steps.len());
-        assert_eq!(computed, steps.len() * shared + own);
+        assert_eq!(computed, steps.len() * shared + unshared);
+
         let scored = score(&golden(name), &["--max-batch-tokens", &BUDGET.to_string()], &input);
         assert_eq!(scored.stats["computed_tokens"], json!(computed), "{name}");
         assert_eq!(scored.stats["steps"], json!(steps.len()), "{name}");
@@ -103,10 +110,12 @@ fn equal_conversations_are_computed_once() {
     let row = &expected("qwen3")[0];
     let (response, prompt) = row["messages"].as_array().unwrap().split_last().unwrap();
     let as_group = jsonl([json!({ "prompt": prompt, "responses": vec![&response["content"]; 20] })]);
-    for (input, most_steps) in [(as_group, 1), (messages(&vec![row.clone(); 20]), 19)] {
+
+    for (input, max_steps) in [(as_group, 1), (messages(&vec![row.clone(); 20]), 19)] {
         let scored = score(&golden("qwen3"), &[], input);
-        let (tokens, steps) = (ids(row).len(), steps(&scored));
-        assert!(steps <= most_steps, "{steps} steps");
+        let tokens = ids(row).len();
+        let steps = steps(&scored);
+        assert!(steps <= max_steps, "{steps} steps");
         assert_eq!(
             (&scored.stats["computed_tokens"], &scored.stats["input_tokens"]),
             (&json!(steps * tokens), &json!(20 * tokens))
@@ -121,14 +130,17 @@ fn stats_count_only_the_tokens_of_scored_conversations() {
     let input =
         messages(&rows[..3]) + "nope\n" + &messages(&rows[..1]) + "{\"prompt\": \"a\", \"responses\": [null]}\n";
     let scored = score(&golden("llama-sharded"), &["--max-length", "290"], input);
+
     let stats = &scored.stats;
     // the first conversation and its copy are longer than 290 tokens
     assert_eq!((&stats["conversations"], &stats["failed"]), (&json!(2), &json!(4)), "{}", scored.call.stdout);
     assert_eq!(stats["input_tokens"], json!(ids(&rows[1]).len() + ids(&rows[2]).len()));
+
     let seconds = |key: &str| stats[key].as_f64().unwrap();
     assert!(seconds("load_seconds") > 0.0 && seconds("seconds") > 0.0);
     let rate = stats["input_tokens"].as_f64().unwrap() / seconds("seconds");
     assert!((seconds("tokens_per_second") / rate - 1.0).abs() < 1e-6);
+
     let nothing = score(&golden("llama-sharded"), &[], "").stats;
     for key in ["conversations", "failed", "input_tokens", "computed_tokens", "steps"] {
         assert_eq!(nothing[key], json!(0), "{key}");
@@ -139,7 +151,7 @@ fn stats_count_only_the_tokens_of_scored_conversations() {
 fn the_fingerprint_tells_models_apart_and_not_the_number_of_ranks() {
     let mut seen = HashSet::new();
     for name in GOLDEN {
-        let mut of_model = HashSet::new();
+        let mut fingerprints = HashSet::new();
         for ranks in ["1", "2"] {
             let flags = ["--tensor-parallel", ranks];
             let fingerprint = score(&golden(name), &flags, "").stats["fingerprint"].as_str().unwrap().to_owned();
@@ -148,13 +160,18 @@ fn the_fingerprint_tells_models_apart_and_not_the_number_of_ranks() {
                 score(&golden(name), &flags, "").stats["fingerprint"],
                 "{name}: not the same twice"
             );
+
             let model = golden(name);
             let call = assay(&["inspect", "--model", model.to_str().unwrap(), flags[0], flags[1]], b"");
             let shown = call.stdout.lines().find_map(|line| line.strip_prefix("fingerprint")).map(str::trim);
             assert_eq!(shown, Some(fingerprint.as_str()), "{name}");
-            of_model.insert(fingerprint);
+            fingerprints.insert(fingerprint);
         }
-        assert_eq!(of_model.len(), 1, "{name}: 1 and 2 ranks compute the same bits");
-        assert!(of_model.into_iter().all(|one| seen.insert(one)), "{name} has the fingerprint of another model");
+
+        assert_eq!(fingerprints.len(), 1, "{name}: 1 and 2 ranks compute the same bits");
+        assert!(
+            fingerprints.into_iter().all(|fingerprint| seen.insert(fingerprint)),
+            "{name} has the fingerprint of another model"
+        );
     }
 }

@@ -15,7 +15,7 @@ use crate::assay::{command, expected, ids, jsonl};
 const MODEL: &str = "qwen3";
 
 /// Timeout for a line.
-const FOREVER: Duration = Duration::from_secs(60);
+const LINE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A run on pipes. It is killed when it is dropped.
 struct Pipe(Child);
@@ -53,13 +53,15 @@ fn each_line_is_answered_while_the_input_pipe_stays_open() {
     let mut pipe = spawn(&[]);
     let mut input = pipe.0.stdin.take().unwrap();
     let answers = lines(pipe.0.stdout.take().unwrap());
+
     for (id, row) in expected(MODEL).iter().enumerate() {
         input.write_all(jsonl([json!({ "id": id, "input_ids": ids(row) })]).as_bytes()).unwrap();
-        let answer = answers.recv_timeout(FOREVER).expect("an answer while the pipe is open");
+        let answer = answers.recv_timeout(LINE_TIMEOUT).expect("an answer while the pipe is open");
         assert_eq!((&answer["id"], &answer["status"]), (&json!(id), &json!(["ok"])));
     }
+
     input.write_all(b"nope\n").unwrap();
-    assert_eq!(answers.recv_timeout(FOREVER).unwrap()["status"], json!(["invalid"]));
+    assert_eq!(answers.recv_timeout(LINE_TIMEOUT).unwrap()["status"], json!(["invalid"]));
     drop(input);
     assert_eq!(pipe.0.wait().unwrap().code(), Some(1));
 }
@@ -73,6 +75,7 @@ fn answers_come_while_a_slow_input_goes_on() {
     let mut input = pipe.0.stdin.take().unwrap();
     let answers = lines(pipe.0.stdout.take().unwrap());
     let written = AtomicUsize::new(0);
+
     std::thread::scope(|scope| {
         // duplicates add no tokens to a step, so it never becomes full
         scope.spawn(|| {
@@ -84,9 +87,10 @@ fn answers_come_while_a_slow_input_goes_on() {
             }
             drop(input);
         });
-        let first = answers.recv_timeout(FOREVER).unwrap();
-        let so_far = written.load(Ordering::Relaxed);
-        assert!(so_far < LINES / 2, "the first answer came after {so_far} of {LINES} lines");
+
+        let first = answers.recv_timeout(LINE_TIMEOUT).unwrap();
+        let lines_written = written.load(Ordering::Relaxed);
+        assert!(lines_written < LINES / 2, "the first answer came after {lines_written} of {LINES} lines");
         assert_eq!(first["tokens"], json!([long[0].len()]));
         assert_eq!(answers.iter().filter(|answer| *answer == first).count(), LINES - 1);
     });
@@ -100,13 +104,15 @@ fn an_output_that_is_closed_ends_the_call_without_a_panic() {
     let mut output = BufReader::new(pipe.0.stdout.take().unwrap());
     let line = jsonl([json!({ "text": "hello" })]);
     let writer = std::thread::spawn(move || while input.write_all(line.as_bytes()).is_ok() {});
+
     let mut first = String::new();
     output.read_line(&mut first).unwrap();
     assert!(first.contains("\"ok\""), "{first}");
+
     drop(output);
-    let errors = std::io::read_to_string(pipe.0.stderr.take().unwrap()).unwrap();
-    assert_eq!(pipe.0.wait().unwrap().code(), Some(1), "{errors}");
-    assert_eq!(errors, "", "whoever closed it knows");
+    let stderr = std::io::read_to_string(pipe.0.stderr.take().unwrap()).unwrap();
+    assert_eq!(pipe.0.wait().unwrap().code(), Some(1), "{stderr}");
+    assert_eq!(stderr, "", "whoever closed it knows");
     writer.join().unwrap();
 }
 
@@ -119,6 +125,7 @@ fn peak_memory(input: &str) -> (u64, String) {
     let flags =
         ["--input", &path("input"), "--output", &path("output"), "--max-batch-tokens", "2048", "--threads", "2"];
     let mut pipe = spawn(&flags);
+
     let status = format!("/proc/{}/status", pipe.0.id());
     let mut peak = 0;
     let code = loop {
@@ -131,6 +138,7 @@ fn peak_memory(input: &str) -> (u64, String) {
             None => std::thread::sleep(Duration::from_millis(1)),
         }
     };
+
     assert!(matches!(code, Some(0 | 1)), "{code:?}");
     (peak, std::fs::read_to_string(path("output")).unwrap())
 }
@@ -139,23 +147,28 @@ fn peak_memory(input: &str) -> (u64, String) {
 #[test]
 fn memory_does_not_grow_with_the_input() {
     const LINES: usize = 500;
-    const MOST: u64 = 30 << 10;
+    const MAX_GROWTH_KIB: u64 = 30 << 10;
     let peak = |input: &str, lines: usize| {
         let (peak, output) = peak_memory(input);
         assert_eq!(output.lines().count(), lines);
         peak
     };
+
     // large lines that are fast to compute: six tokens, and a long additional field
     let note = "x".repeat(8 << 10);
     let line = |i: usize| json!({ "id": i, "input_ids": [1, 2, i % 700, i / 700, 3, 4], "note": note });
     let small = peak(&jsonl((0..LINES).map(line)), LINES);
     let large = peak(&jsonl((0..20 * LINES).map(line)), 20 * LINES);
     assert!(small > 1 << 10, "a peak of {small} KiB cannot be");
-    assert!(large < small + MOST, "{small} KiB for {LINES} lines, {large} KiB for 20 times as many");
+    assert!(large < small + MAX_GROWTH_KIB, "{small} KiB for {LINES} lines, {large} KiB for 20 times as many");
+
     // lines that need no step wait for an earlier one that does
-    let bad = format!("{}{}", jsonl([line(0)]), "nope\n".repeat(400 * LINES));
-    let bad = peak(&bad, 400 * LINES + 1);
-    assert!(bad < small + MOST, "{small} KiB for {LINES} lines, {bad} KiB for many that cannot be read");
+    let invalid = format!("{}{}", jsonl([line(0)]), "nope\n".repeat(400 * LINES));
+    let invalid = peak(&invalid, 400 * LINES + 1);
+    assert!(
+        invalid < small + MAX_GROWTH_KIB,
+        "{small} KiB for {LINES} lines, {invalid} KiB for many that cannot be read"
+    );
 }
 
 #[cfg(target_os = "linux")]
@@ -163,6 +176,7 @@ fn memory_does_not_grow_with_the_input() {
 fn a_line_of_twenty_megabytes_takes_little_memory() {
     let words = "many words that are as good as others, ";
     let line = |bytes: usize| json!({ "text": words.repeat(bytes / words.len()) });
+
     let (peak, output) = peak_memory(&jsonl([20_000_000, 40].map(line)));
     let lines: Vec<&str> = output.lines().collect();
     assert!(lines.len() == 2 && lines[0].contains("too_long") && lines[1].contains("\"ok\""), "{output}");

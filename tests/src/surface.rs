@@ -1,7 +1,7 @@
 //! Compares everything that users depend on with the lists in `tests/surface/`.
 //!
 //! Each test makes one list anew: from descriptions in the program, from its output, or from names in the source. An
-//! entry that is missing or changed is a failure. A new entry has to be added with [`COMMIT`], which never removes one.
+//! entry that is missing or changed is a failure. A new entry has to be added with [`COMMIT_COMMAND`], which never removes one.
 
 mod grpc;
 mod output;
@@ -17,7 +17,7 @@ use tests::{golden, repo_root};
 use crate::assay::assay;
 use crate::up::{UpServer, get};
 
-const COMMIT: &str = "COMMIT_SURFACE=1 cargo test -p tests --test tests -- surface";
+const COMMIT_COMMAND: &str = "COMMIT_SURFACE=1 cargo test -p tests --test tests -- surface";
 
 fn read(path: &str) -> String {
     fs::read_to_string(repo_root().join(path)).unwrap()
@@ -32,17 +32,21 @@ fn listed(list: &str) -> BTreeSet<String> {
 /// Compares a list with the entries that exist.
 #[track_caller]
 fn compare(list: &str, entries: impl IntoIterator<Item = String>) {
-    let (listed, entries) = (listed(list), entries.into_iter().collect::<BTreeSet<_>>());
+    let listed = listed(list);
+    let entries = entries.into_iter().collect::<BTreeSet<_>>();
     let lines = |entries: Vec<&String>| entries.into_iter().map(|entry| format!("{entry}\n")).collect::<String>();
+
     let is_to_commit = std::env::vars_os().any(|(name, _)| name == "COMMIT_SURFACE");
     if is_to_commit {
         fs::write(repo_root().join("tests/surface").join(list), lines(entries.union(&listed).collect())).unwrap();
     }
+
     let missing = lines(listed.difference(&entries).collect());
     let advice = "Users depend on them. If something has a new name, keep the old one as an alias.";
     assert!(missing.is_empty(), "missing or changed in {list}:\n{missing}{advice}");
+
     let new = lines(entries.difference(&listed).collect());
-    assert!(new.is_empty() || is_to_commit, "new in {list}:\n{new}Add them with {COMMIT}");
+    assert!(new.is_empty() || is_to_commit, "new in {list}:\n{new}Add them with {COMMIT_COMMAND}");
 }
 
 #[test]
@@ -56,7 +60,9 @@ fn commands() {
 /// without a default have an empty text.
 fn settings(service: &str) -> BTreeMap<String, String> {
     let shown = assay(&["config", "show", service], b"").stdout;
-    let (mut table, mut settings) = (String::new(), BTreeMap::new());
+    let mut table = String::new();
+    let mut settings = BTreeMap::new();
+
     for line in shown.lines().filter(|line| !line.starts_with("# ")) {
         let example = line.strip_prefix('#');
         let line = example.unwrap_or(line);
@@ -111,14 +117,19 @@ fn describe(path: &str, schema: &Value, entries: &mut Vec<String>) {
 }
 
 /// Returns the requests and responses of Assay's own REST API, from its OpenAPI description.
-fn own_api() -> Vec<String> {
+fn rest_api() -> Vec<String> {
     let up = UpServer::start(&golden("qwen2"), &[]);
     let (_, answer) = get(&up.endpoint, "/openapi.json", "localhost");
     let description: Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+
     let mut entries = Vec::new();
     for (path, methods) in description["paths"].as_object().unwrap() {
         for operation in methods.as_object().unwrap().values() {
-            let headers = operation["parameters"].as_array().into_iter().flatten().flat_map(|it| it["name"].as_str());
+            let headers = operation["parameters"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .flat_map(|parameter| parameter["name"].as_str());
             entries.extend(headers.map(|name| format!("request {path} header {name}")));
             let schema = |message: &Value| message["content"]["application/json"]["schema"].clone();
             describe(&format!("request {path}"), &schema(&operation["requestBody"]), &mut entries);
@@ -132,7 +143,7 @@ fn own_api() -> Vec<String> {
 
 #[test]
 fn http() {
-    let mut entries = [gateway::endpoints(), own_api()].concat();
+    let mut entries = [gateway::endpoints(), rest_api()].concat();
     entries.extend(source::common_fields(&read("services/gateway/src/http/fields.rs")));
     for (name, text) in source::files("services/gateway/src/http") {
         // its types are in the description
@@ -162,7 +173,10 @@ fn metrics() {
 
 #[test]
 fn chart() {
-    let (text, mut path, mut entries) = (read("helm/assay/values.yaml"), Vec::new(), Vec::new());
+    let text = read("helm/assay/values.yaml");
+    let mut path = Vec::new();
+    let mut entries = Vec::new();
+
     for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
         let Some((name, default)) = line.split_once(':') else { continue };
         // a map is indented by two blanks, and any other value is in the line of its name
@@ -174,6 +188,7 @@ fn chart() {
             entries.push(format!("{}:{default}", path.join(".")));
         }
     }
+
     compare("chart.txt", entries);
 }
 

@@ -9,7 +9,7 @@ use crate::assay::{CommandOutput, assay, expected, messages, until};
 use crate::up::UpServer;
 
 /// Maximum time until a gateway notices a changed file of keys.
-const SOON: Duration = Duration::from_secs(20);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs `assay keys` and returns its output.
 #[track_caller]
@@ -28,9 +28,9 @@ fn scores(up: &UpServer, key: &str) -> CommandOutput {
 
 /// Waits until the gateway accepts this key, or refuses it.
 #[track_caller]
-fn until_key(up: &UpServer, key: &str, works: bool) {
-    let what = if works { "the key works" } else { "the key is refused" };
-    until(what, SOON, || (scores(up, key).status == Some(0)) == works);
+fn wait_for_key(up: &UpServer, key: &str, works: bool) {
+    let description = if works { "the key works" } else { "the key is refused" };
+    until(description, RELOAD_TIMEOUT, || (scores(up, key).status == Some(0)) == works);
 }
 
 #[test]
@@ -44,21 +44,25 @@ fn keys_are_created_required_rotated_and_revoked() {
     let refused = scores(&up, "");
     assert_eq!(refused.status, Some(2));
     assert!(refused.stderr.contains("a key is needed"), "{}", refused.stderr);
+
     let scored = scores(&up, &key);
     assert_eq!((scored.status, scored.stdout.lines().count()), (Some(0), 2), "{}", scored.stderr);
+
     let status = assay(&["status", "--endpoint", &up.endpoint, "--api-key", &key], b"");
     assert_eq!(status.status, Some(0), "{}", status.stderr);
     assert_eq!(assay(&["status", "--endpoint", &up.endpoint], b"").status, Some(2));
 
     let second = keys("rotate first --overlap 0s", &file);
-    until_key(&up, &second, true);
+    wait_for_key(&up, &second, true);
     assert_eq!(scores(&up, &key).status, Some(2));
+
     let other = keys("create --tenant other --models none", &file);
-    until_key(&up, &second, true);
+    wait_for_key(&up, &second, true);
     let listed = keys("list", &file);
     assert!(listed.contains("first") && listed.contains("other") && !listed.contains(&second[10..]), "{listed}");
+
     keys("revoke first", &file);
-    until_key(&up, &second, false);
+    wait_for_key(&up, &second, false);
     let forbidden = scores(&up, &other);
     assert!(forbidden.stdout.contains("may not use the model"), "{}{}", forbidden.stdout, forbidden.stderr);
 }
@@ -67,22 +71,25 @@ fn keys_are_created_required_rotated_and_revoked() {
 fn every_replaced_secret_is_good_until_its_time_is_over() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("keys.toml").display().to_string();
-    let mut made = vec![keys("create --tenant lab --id first", &file)];
+    let mut secrets = vec![keys("create --tenant lab --id first", &file)];
     let up = UpServer::start(&golden("gemma2-v4"), &["--keys", &file]);
+
     for _ in 0..3 {
-        made.push(keys("rotate first", &file));
+        secrets.push(keys("rotate first", &file));
     }
-    until_key(&up, &made[3], true);
-    for key in &made {
+    wait_for_key(&up, &secrets[3], true);
+    for key in &secrets {
         assert_eq!(scores(&up, key).status, Some(0), "{key}");
     }
     assert_eq!(keys("list", &file).lines().count(), 2);
+
     // without an overlap only the new secret is valid, and a revoked key is not
     let last = keys("rotate first --overlap 0s", &file);
-    until_key(&up, &last, true);
-    assert!(made.iter().all(|key| scores(&up, key).status == Some(2)));
+    wait_for_key(&up, &last, true);
+    assert!(secrets.iter().all(|key| scores(&up, key).status == Some(2)));
+
     keys("revoke first", &file);
-    until_key(&up, &last, false);
+    wait_for_key(&up, &last, false);
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "[keys]\n");
 }
 
@@ -90,7 +97,9 @@ fn every_replaced_secret_is_good_until_its_time_is_over() {
 fn a_run_stops_at_a_spent_budget_and_resumes_with_another_key() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).display().to_string();
-    let (file, input, output) = (path("keys.toml"), path("rows.jsonl"), path("scores.jsonl"));
+    let file = path("keys.toml");
+    let input = path("rows.jsonl");
+    let output = path("scores.jsonl");
     let [poor, rich] =
         ["create --tenant poor --budget 500/month", "create --tenant rich"].map(|line| keys(line, &file));
     let up = UpServer::start(&golden("gemma2-v4"), &["--keys", &file]);
@@ -100,13 +109,15 @@ fn a_run_stops_at_a_spent_budget_and_resumes_with_another_key() {
         let files = ["--input", &input, "--output", &output];
         assay(&[&["score", "--endpoint", &up.endpoint, "--api-key", key], &files[..]].concat(), b"")
     };
+
     let start = Instant::now();
     let stopped = score(&poor);
     assert_eq!(stopped.status, Some(2), "{}", stopped.stderr);
     assert!(stopped.stderr.contains("500 tokens a month: retry in"), "{}", stopped.stderr);
-    assert!(start.elapsed() < SOON, "nobody waits for another month");
-    let done = score(&rich);
-    assert_eq!(done.status, Some(0), "{}", done.stderr);
+    assert!(start.elapsed() < RELOAD_TIMEOUT, "nobody waits for another month");
+
+    let resumed = score(&rich);
+    assert_eq!(resumed.status, Some(0), "{}", resumed.stderr);
     let scores = std::fs::read_to_string(&output).unwrap();
     assert_eq!(scores.lines().count(), rows.lines().count());
     assert!(scores.lines().all(|line| line.contains(r#""status":["ok"]"#)), "{scores}");

@@ -225,7 +225,7 @@ const SELF: &str = "tests/src/tidy.rs";
 
 // === the workspace, as cargo sees it ===
 
-/// What the map speaks about: a crate, and the dependencies that end up in its build.
+/// A crate of the workspace, and the dependencies that end up in its build.
 struct Package {
     name: String,
     folder: String,
@@ -247,11 +247,12 @@ fn workspace() -> Vec<Package> {
         .output()
         .expect("cargo metadata starts");
     assert!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
+
     let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo metadata is JSON");
-    metadata["packages"].as_array().unwrap().iter().map(|package| package_of(package, &root)).collect()
+    metadata["packages"].as_array().unwrap().iter().map(|package| parse_package(package, &root)).collect()
 }
 
-fn package_of(package: &Value, root: &Path) -> Package {
+fn parse_package(package: &Value, root: &Path) -> Package {
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let manifest = PathBuf::from(text(&package["manifest_path"]));
     let dependency =
@@ -271,31 +272,35 @@ fn relative(path: &Path, root: &Path) -> String {
 
 // === the checks ===
 
-/// Everything in which these crates leave the map.
-fn off_the_map(packages: &[Package]) -> Vec<String> {
+/// Returns every difference between these crates and the map.
+fn map_violations(packages: &[Package]) -> Vec<String> {
     let places: BTreeMap<_, _> = MAP.iter().map(|(name, folder, edges)| (*name, (*folder, *edges))).collect();
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     for package in packages.iter().filter(|package| package.name != TESTS) {
         let Some((folder, edges)) = places.get(package.name.as_str()) else {
-            found.push(format!("{} is not in the table in ARCHITECTURE.md", package.name));
+            problems.push(format!("{} is not in the table in ARCHITECTURE.md", package.name));
             continue;
         };
         if package.folder != *folder {
-            found.push(format!("{} lies in {}, its place is {folder}", package.name, package.folder));
+            problems.push(format!("{} lies in {}, its place is {folder}", package.name, package.folder));
         }
-        let refused = |dependency: &&Dependency| refusal(&package.name, edges, dependency).is_some();
-        found.extend(package.dependencies.iter().filter(refused).map(|dependency| {
-            let why = refusal(&package.name, edges, dependency).unwrap_or_default();
-            format!("{} -> {}: {why} (see the table in ARCHITECTURE.md)", package.name, dependency.name)
-        }));
+        for dependency in &package.dependencies {
+            if let Some(reason) = refusal(&package.name, edges, dependency) {
+                problems.push(format!(
+                    "{} -> {}: {reason} (see the table in ARCHITECTURE.md)",
+                    package.name, dependency.name
+                ));
+            }
+        }
     }
-    found
+    problems
 }
 
-/// Why this edge is not on the map; None if it is.
+/// Returns the reason why a dependency is not allowed, or `None` if it is.
 fn refusal(from: &str, edges: &[&str], to: &Dependency) -> Option<String> {
     let name = to.name.as_str();
     let place = MAP.iter().find(|(known, ..)| *known == name);
+
     if to.dev {
         let service = place.is_some_and(|(_, folder, _)| folder.starts_with("services/"));
         return (service && name != from).then(|| "services are tested from the tests crate".to_owned());
@@ -303,36 +308,41 @@ fn refusal(from: &str, edges: &[&str], to: &Dependency) -> Option<String> {
     if name == TESTS {
         return Some("the tests are no part of the product".to_owned());
     }
+
     if place.is_some() {
-        let may = if edges.is_empty() { "no other crate of ours".to_owned() } else { edges.join(", ") };
-        return (!edges.contains(&name)).then(|| format!("{from} may depend on {may}"));
+        let allowed = if edges.is_empty() { "no other crate of ours".to_owned() } else { edges.join(", ") };
+        return (!edges.contains(&name)).then(|| format!("{from} may depend on {allowed}"));
     }
+
     let (_, linkers) = LINKS.iter().find(|(known, _)| *known == name)?;
-    let may = if linkers.is_empty() { "nobody".to_owned() } else { linkers.join(", ") };
-    (!linkers.contains(&from)).then(|| format!("{name} may be linked by {may}"))
+    let allowed = if linkers.is_empty() { "nobody".to_owned() } else { linkers.join(", ") };
+    (!linkers.contains(&from)).then(|| format!("{name} may be linked by {allowed}"))
 }
 
-/// Everything that this file says and may not.
-fn out_of_place(path: &str, text: &str) -> Vec<String> {
+/// Returns every violation of the rules in a file.
+fn rule_violations(path: &str, text: &str) -> Vec<String> {
     let extension = path.rsplit_once('.').map_or("", |(_, extension)| extension);
-    let in_test = path.ends_with("/tests.rs");
-    let of_tests = in_test || path.starts_with("tests/") || path.contains("/tests/");
-    let mut found = Vec::new();
+    let is_unit_test = path.ends_with("/tests.rs");
+    let is_test_code = is_unit_test || path.starts_with("tests/") || path.contains("/tests/");
+
+    let mut problems = Vec::new();
     for rule in RULES.iter().filter(|rule| rule.extensions.contains(&extension) && path != SELF) {
-        let is_exempt = (rule.needle == "std::env" && in_test) || (rule.in_tests && !of_tests);
+        let is_exempt = (rule.needle == "std::env" && is_unit_test) || (rule.in_tests && !is_test_code);
         if is_exempt || rule.allowed.iter().any(|place| path.starts_with(place)) {
             continue;
         }
+
         let lines = text.lines().enumerate();
         let hits = lines.filter(|(_, line)| {
             line.contains(rule.needle) && (rule.in_comments || !line.trim_start().starts_with("//"))
         });
-        found.extend(hits.map(|(n, _)| format!("{path}:{}: {:?}: {}", n + 1, rule.needle, rule.why)));
+        problems.extend(hits.map(|(n, _)| format!("{path}:{}: {:?}: {}", n + 1, rule.needle, rule.why)));
     }
+
     if extension == "rs" && !opens_with_a_paragraph(text) {
-        found.push(format!("{path}:1: a file opens with a paragraph (//!) that says what it is for"));
+        problems.push(format!("{path}:1: a file opens with a paragraph (//!) that says what it is for"));
     }
-    found
+    problems
 }
 
 fn opens_with_a_paragraph(text: &str) -> bool {
@@ -345,7 +355,7 @@ pub(crate) fn crate_folders() -> impl Iterator<Item = &'static str> {
     MAP.iter().map(|(_, folder, _)| *folder)
 }
 
-/// The files that people wrote, with their paths from the root.
+/// Returns the files that people wrote, with their paths from the root.
 pub(crate) fn files() -> Vec<(String, PathBuf)> {
     let root = repo_root();
     let mut folders = vec![root.clone()];
@@ -354,19 +364,26 @@ pub(crate) fn files() -> Vec<(String, PathBuf)> {
         for entry in fs::read_dir(&folder).unwrap() {
             let path = entry.unwrap().path();
             let name = relative(&path, &root);
-            let hidden = name.starts_with('.') && !matches!(name.as_str(), ".ci" | ".github" | ".cargo");
-            let made = name == "target" || path.join("pyvenv.cfg").exists() || path.join("CACHEDIR.TAG").exists();
-            let data = GOLDEN.iter().chain([&EOS_PAD, &"adapters"]).any(|checkpoint| path == golden(checkpoint));
-            match path.is_dir() {
-                _ if hidden || made || data => {}
-                true => folders.push(path),
-                false => found.push((name, path)),
+
+            let is_hidden = name.starts_with('.') && !matches!(name.as_str(), ".ci" | ".github" | ".cargo");
+            let is_generated =
+                name == "target" || path.join("pyvenv.cfg").exists() || path.join("CACHEDIR.TAG").exists();
+            let is_data = GOLDEN.iter().chain([&EOS_PAD, &"adapters"]).any(|checkpoint| path == golden(checkpoint));
+            if is_hidden || is_generated || is_data {
+                continue;
+            }
+
+            if path.is_dir() {
+                folders.push(path);
+            } else {
+                found.push((name, path));
             }
         }
     }
     found
 }
 
+/// Fails the test with a list of the problems, if there are any.
 #[track_caller]
 pub(crate) fn none(found: &[String]) {
     assert!(found.is_empty(), "\n  {}\n", found.join("\n  "));
@@ -376,26 +393,26 @@ pub(crate) fn none(found: &[String]) {
 
 #[test]
 fn every_dependency_is_allowed_by_the_architecture_map() {
-    none(&off_the_map(&workspace()));
+    none(&map_violations(&workspace()));
 }
 
 #[test]
 fn every_crate_is_private_and_takes_the_workspace_lints() {
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     for package in workspace() {
         let manifest = format!("{}/Cargo.toml", package.folder);
         let text = fs::read_to_string(repo_root().join(&manifest)).unwrap();
         if !text.contains("[lints]\nworkspace = true") {
-            found.push(format!("{manifest}: [lints] workspace = true is missing"));
+            problems.push(format!("{manifest}: [lints] workspace = true is missing"));
         }
         if package.published {
-            found.push(format!("{manifest}: publish.workspace = true is missing"));
+            problems.push(format!("{manifest}: publish.workspace = true is missing"));
         }
         if package.version != VERSION {
-            found.push(format!("{manifest}: version is {}, expected version.workspace = true", package.version));
+            problems.push(format!("{manifest}: version is {}, expected version.workspace = true", package.version));
         }
     }
-    none(&found);
+    none(&problems);
 }
 
 #[test]
@@ -408,6 +425,7 @@ fn images_and_pages_name_the_version_of_the_program() {
         ("docs/upgrade.md", "# Upgrade to "),
         ("clients/python/src/assay_reward/__init__.py", "__version__ = \""),
     ];
+
     let missing = named.into_iter().filter(|(file, before)| {
         let text = fs::read_to_string(repo_root().join(file)).unwrap();
         !text.contains(&format!("{before}{VERSION}"))
@@ -417,36 +435,40 @@ fn images_and_pages_name_the_version_of_the_program() {
 
 #[test]
 fn every_file_follows_the_placement_rules() {
-    let mut found = Vec::new();
-    let mut read = 0;
+    let mut problems = Vec::new();
+    let mut files_read = 0;
     for (name, path) in files() {
         let Ok(text) = fs::read_to_string(&path) else { continue };
-        read += 1;
-        found.extend(out_of_place(&name, &text));
+        files_read += 1;
+        problems.extend(rule_violations(&name, &text));
     }
-    assert!(read > 20, "the walk found only {read} files");
-    none(&found);
+
+    assert!(files_read > 20, "the walk found only {files_read} files");
+    none(&problems);
 }
 
 #[test]
 fn the_architecture_is_one_short_page_that_names_every_crate() {
     let text = fs::read_to_string(repo_root().join("ARCHITECTURE.md")).expect("ARCHITECTURE.md exists");
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     if text.lines().count() >= 200 {
-        found.push(format!("ARCHITECTURE.md has {} lines, a map has under 200", text.lines().count()));
+        problems.push(format!("ARCHITECTURE.md has {} lines, a map has under 200", text.lines().count()));
     }
     let unnamed = workspace().into_iter().filter(|package| package.name != TESTS && !text.contains(&package.folder));
-    found.extend(unnamed.map(|package| format!("ARCHITECTURE.md does not name {}", package.folder)));
-    none(&found);
+    problems.extend(unnamed.map(|package| format!("ARCHITECTURE.md does not name {}", package.folder)));
+    none(&problems);
 }
 
 #[test]
 fn a_forbidden_dependency_is_detected() {
     let offences = |name: &str, folder: &str, dependency: &str, dev: bool| {
         let dependencies = vec![Dependency { name: dependency.to_owned(), dev }];
-        let (name, folder, version) = (name.to_owned(), folder.to_owned(), VERSION.to_owned());
-        off_the_map(&[Package { name, folder, version, published: false, dependencies }])
+        let name = name.to_owned();
+        let folder = folder.to_owned();
+        let version = VERSION.to_owned();
+        map_violations(&[Package { name, folder, version, published: false, dependencies }])
     };
+
     let expected = "prompt -> model: prompt may depend on architecture (see the table in ARCHITECTURE.md)".to_owned();
     assert_eq!(offences("prompt", "crates/prompt", "model", false), [expected]);
     assert_eq!(offences("model", "crates/model", "collective", false), [""; 0]);
@@ -464,7 +486,8 @@ fn a_forbidden_dependency_is_detected() {
 #[test]
 fn a_file_out_of_place_is_found() {
     let opening = "//! Says at some length what this file is for.\n";
-    let offences = |path: &str, line: &str| out_of_place(path, &format!("{opening}{line}\n")).len();
+    let offences = |path: &str, line: &str| rule_violations(path, &format!("{opening}{line}\n")).len();
+
     assert_eq!(offences("crates/prompt/src/lib.rs", "#[cfg(feature = \"cuda\")]"), 1);
     assert_eq!(offences("crates/model/src/lib.rs", "#[cfg(feature = \"cuda\")]"), 0);
     assert_eq!(offences("crates/model/src/lib.rs", "let home = std::env::var(\"HOME\");"), 1);
@@ -476,6 +499,6 @@ fn a_file_out_of_place_is_found() {
     assert_eq!(offences("crates/model/src/tests.rs", "thread::sleep(SOON);"), 1);
     assert_eq!(offences("services/gateway/src/tests/keys.rs", "sleep(SOON).await;"), 1);
     assert_eq!(offences("services/gateway/src/gateway.rs", "sleep(SOON).await;"), 0);
-    assert_eq!(out_of_place("crates/model/src/lib.rs", "use std::fs;\n").len(), 1);
-    assert_eq!(out_of_place("crates/model/src/lib.rs", "//! placeholder\n").len(), 1);
+    assert_eq!(rule_violations("crates/model/src/lib.rs", "use std::fs;\n").len(), 1);
+    assert_eq!(rule_violations("crates/model/src/lib.rs", "//! placeholder\n").len(), 1);
 }

@@ -7,25 +7,25 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// Reports that a test is skipped.
-pub(crate) fn report(why: &str) {
+pub(crate) fn report(reason: &str) {
     // written to stderr directly, so that it is also visible if the test passes
-    let _ = writeln!(stderr(), "SKIPPED: {why}");
+    let _ = writeln!(stderr(), "SKIPPED: {reason}");
 }
 
 /// Reports that a test is skipped because a tool is missing. In CI the test fails: `scripts/deps.sh` installs the tools.
 #[expect(clippy::disallowed_methods, reason = "CI sets this variable")]
-pub(crate) fn skip(why: &str) {
-    assert!(std::env::var("CI").as_deref() != Ok("true"), "{why}");
-    report(why);
+pub(crate) fn skip(reason: &str) {
+    assert!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");
+    report(reason);
 }
 
 /// Returns true if there is a `python3`.
 pub(crate) fn has_python() -> bool {
-    let has = Command::new("python3").arg("--version").stdout(Stdio::null()).status().is_ok();
-    if !has {
+    let is_installed = Command::new("python3").arg("--version").stdout(Stdio::null()).status().is_ok();
+    if !is_installed {
         skip("there is no python3");
     }
-    has
+    is_installed
 }
 
 /// Returns a folder that tests share, and a lock on it. Hold the lock while filling the folder: other threads and
@@ -41,14 +41,14 @@ pub(crate) fn locked_folder(name: &str) -> (PathBuf, File) {
 }
 
 /// Installs packages with `pip install` into a folder for PYTHONPATH, once. Returns `None` if that fails.
-pub(crate) fn packages(name: &str, wanted: &[&str]) -> Option<PathBuf> {
+pub(crate) fn packages(name: &str, requirements: &[&str]) -> Option<PathBuf> {
     let (folder, _lock) = locked_folder(name);
     if folder.join("done").exists() {
         return Some(folder);
     }
 
     let mut pip = Command::new("python3");
-    pip.args(["-m", "pip", "install", "--quiet", "--upgrade", "--target"]).arg(&folder).args(wanted);
+    pip.args(["-m", "pip", "install", "--quiet", "--upgrade", "--target"]).arg(&folder).args(requirements);
     let problem = match pip.output() {
         Ok(done) if done.status.success() => return fs::write(folder.join("done"), "").ok().map(|()| folder),
         Ok(failed) => String::from_utf8_lossy(&failed.stderr).into_owned(),

@@ -22,12 +22,13 @@ fn three_training_steps_match_pytorch() {
     let recorded: Value =
         serde_json::from_slice(&fs::read(repo_root().join("tests/golden/training.json")).unwrap()).unwrap();
     let name = recorded["model"].as_str().unwrap();
-    let found = checkpoint::locate(golden(name).to_str().unwrap(), &HubOptions::default()).unwrap();
-    let config = fs::read_to_string(&found.config).unwrap();
-    let config = Config::parse_for(Output::Features, &found.config, &config).unwrap();
-    let weights = StoredWeights::open(&config, &found.weights.into()).unwrap();
+    let checkpoint = checkpoint::locate(golden(name).to_str().unwrap(), &HubOptions::default()).unwrap();
+    let config = fs::read_to_string(&checkpoint.config).unwrap();
+    let config = Config::parse_for(Output::Features, &checkpoint.config, &config).unwrap();
+    let weights = StoredWeights::open(&config, &checkpoint.weights.into()).unwrap();
     let read = |name: &str, shape: &[usize]| weights.tensor(name, shape).map_err(|error| error.to_string());
     let stored = StoredModel { read: &read, frequencies: weights.frequencies() };
+
     let settings = TrainerSettings {
         method: Method::Full,
         layers: config.layers.len(),
@@ -48,17 +49,19 @@ fn three_training_steps_match_pytorch() {
     };
     let pairs: Vec<_> = recorded["pairs"].as_array().unwrap().iter().map(pair).collect();
     let pairs: Vec<_> = pairs.iter().collect();
-    let near = |found: f64, expected: &Value, tolerance: f64| {
+
+    let check_near = |found: f64, expected: &Value, tolerance: f64| {
         let expected = expected.as_f64().unwrap();
         assert!((found - expected).abs() < tolerance * expected.abs().max(1.0), "{found}, expected {expected}");
     };
+
     for step in recorded["steps"].as_array().unwrap() {
         let report = trainer.step(&pairs).unwrap();
-        near(report.loss, &step["loss"], 1e-4);
-        near(report.gradient, &step["gradient"], 1e-4);
+        check_near(report.loss, &step["loss"], 1e-4);
+        check_near(report.gradient, &step["gradient"], 1e-4);
     }
     for (rewards, expected) in trainer.rewards(&pairs).unwrap().iter().zip(recorded["rewards"].as_array().unwrap()) {
-        [0, 1].into_iter().for_each(|side| near(rewards[side], &expected[side], 1e-4));
+        [0, 1].into_iter().for_each(|side| check_near(rewards[side], &expected[side], 1e-4));
     }
 }
 
@@ -88,13 +91,17 @@ fn trained_models_score_as_in_training() {
         (&golden("qwen3_5"), &["--rank", "4", "--learning-rate", "1e-3"]),
         (language_model.path(), &["--full", "--schedule", "linear", "--learning-rate", "1e-4"]),
     ];
+
     for (model, flags) in runs {
         let folder = pairs(24);
         let call = train(model, &folder, &[flags, &["--batch-size", "8", "--held-out", "0.3"]].concat());
         assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""), "{flags:?}: {}", call.stdout);
-        assert!(["a fitted head", "the trained model", "longer wins"].iter().all(|it| call.stdout.contains(it)));
-        let found = report(&folder);
-        assert!(found["best_step"].as_u64().unwrap() > 0, "{flags:?}: no step was better than the first head: {found}");
+        assert!(["a fitted head", "the trained model", "longer wins"].iter().all(|text| call.stdout.contains(text)));
+        let report = report(&folder);
+        assert!(
+            report["best_step"].as_u64().unwrap() > 0,
+            "{flags:?}: no step was better than the first head: {report}"
+        );
 
         let out = folder.path().join("out");
         let scored = score(&out, &[], fs::read(folder.path().join("pairs.jsonl")).unwrap());
@@ -104,9 +111,11 @@ fn trained_models_score_as_in_training() {
         for line in held_out.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()) {
             let row: usize = line["row"].as_str().unwrap().rsplit(':').next().unwrap().parse().unwrap();
             for side in 0..2 {
-                let (inside, outside) = (&line["rewards"][side], &scored.lines[row - 1]["scores"][side]);
-                let (inside, outside) = (inside.as_f64().unwrap(), outside.as_f64().unwrap());
-                assert!((inside - outside).abs() < 5e-5 * outside.abs().max(1.0), "{flags:?}: {inside}, {outside}");
+                let trained = &line["rewards"][side];
+                let served = &scored.lines[row - 1]["scores"][side];
+                let trained = trained.as_f64().unwrap();
+                let served = served.as_f64().unwrap();
+                assert!((trained - served).abs() < 5e-5 * served.abs().max(1.0), "{flags:?}: {trained}, {served}");
             }
         }
     }
@@ -114,10 +123,11 @@ fn trained_models_score_as_in_training() {
 
 #[test]
 fn an_interrupted_run_ends_with_the_same_bits() {
-    let (model, flags) =
-        (golden("qwen3"), ["--layers", "2", "--batch-size", "4", "--epochs", "6", "--evaluate-every", "3"]);
-    let (whole, interrupted) = (pairs(40), pairs(40));
-    assert_eq!(train(&model, &whole, &flags).status, Some(0));
+    let model = golden("qwen3");
+    let flags = ["--layers", "2", "--batch-size", "4", "--epochs", "6", "--evaluate-every", "3"];
+    let uninterrupted = pairs(40);
+    let interrupted = pairs(40);
+    assert_eq!(train(&model, &uninterrupted, &flags).status, Some(0));
 
     let state = interrupted.path().join("out/state.safetensors");
     let steps = || {
@@ -126,25 +136,29 @@ fn an_interrupted_run_ends_with_the_same_bits() {
         let progress: Value = serde_json::from_str(header.metadata().as_ref()?.get("progress")?).ok()?;
         Some(progress["losses"].as_array()?.len())
     };
+
     let mut run = command(&arguments(&model, &interrupted, &flags).iter().map(String::as_str).collect::<Vec<_>>());
     let mut run = run.spawn().unwrap();
     until("the run has a state", Duration::from_secs(120), || steps().is_some_and(|steps| steps > 0));
     run.kill().unwrap();
     run.wait().unwrap();
     assert!(steps().unwrap() < 12, "the run ended before it was killed");
+
     let again = train(&model, &interrupted, &flags);
     assert_eq!((again.status, again.stderr.as_str()), (Some(0), ""));
+
     let read = |folder: &TempDir, file: &str| fs::read(folder.path().join("out").join(file)).unwrap();
     let weights = "adapter_model.safetensors";
-    assert!(read(&whole, weights) == read(&interrupted, weights), "{weights} differs");
+    assert!(read(&uninterrupted, weights) == read(&interrupted, weights), "{weights} differs");
     for field in ["losses", "evaluations", "held_out_pairs"] {
-        assert_eq!(report(&whole)[field], report(&interrupted)[field]);
+        assert_eq!(report(&uninterrupted)[field], report(&interrupted)[field]);
     }
 
     // a finished run is not repeated, and other settings do not continue it
     let written = || fs::metadata(&state).unwrap().modified().unwrap();
     let before = written();
     assert_eq!((train(&model, &interrupted, &flags).stdout, written()), (again.stdout, before));
+
     let call = train(&model, &interrupted, &[&flags[..], &["--alpha", "8"]].concat());
     assert!(
         call.status == Some(2) && call.stderr.contains("the folder has a run with a different method"),
@@ -156,7 +170,7 @@ fn an_interrupted_run_ends_with_the_same_bits() {
 #[test]
 fn invalid_training_options_are_refused_by_name() {
     let folder = pairs(4);
-    for (flags, said) in [
+    for (flags, message) in [
         (&["--layers", "9"][..], "the model has 3 layers, so 9 cannot be trained"),
         (&["--target-modules", "wqkv"], "wqkv is not a module of this model; it has q_proj, k_proj"),
         (&["--loss", "hinge", "--loss-parameter", "2"], "hinge has no parameter"),
@@ -164,6 +178,6 @@ fn invalid_training_options_are_refused_by_name() {
         (&["--learning-rate", "0"], "--learning-rate must be above 0"),
     ] {
         let call = train(&golden("qwen2"), &folder, flags);
-        assert!(call.status == Some(2) && call.stderr.contains(said), "{flags:?}: {}", call.stderr);
+        assert!(call.status == Some(2) && call.stderr.contains(message), "{flags:?}: {}", call.stderr);
     }
 }

@@ -76,7 +76,7 @@ impl Manifest {
     fn table(&self) -> String {
         let mut lines =
             vec!["| trainer | version | formats | architectures |".to_owned(), "|---|---|---|---|".to_owned()];
-        for runs in self.runs.chunk_by(|one, next| one.trainer == next.trainer) {
+        for runs in self.runs.chunk_by(|run, next| run.trainer == next.trainer) {
             let formats = list_once(runs.iter().map(TrainingRun::format));
             let architectures = list_once(runs.iter().map(|run| run.architecture.as_str()));
             lines.push(format!("| {} | {} | {formats} | {architectures} |", runs[0].trainer, runs[0].version));

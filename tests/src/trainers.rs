@@ -15,7 +15,8 @@ const TOLERANCE: f64 = 5e-5;
 
 /// Sends a request like aiohttp's over a new connection.
 pub(crate) fn post(address: &str, path: &str, body: &Value) -> (u16, Value) {
-    let (mut stream, body) = (TcpStream::connect(address).unwrap(), body.to_string());
+    let mut stream = TcpStream::connect(address).unwrap();
+    let body = body.to_string();
     write!(
         stream,
         "POST {path} HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json\r\nAccept: */*\r\n\
@@ -24,6 +25,7 @@ pub(crate) fn post(address: &str, path: &str, body: &Value) -> (u16, Value) {
         body.len()
     )
     .unwrap();
+
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -39,11 +41,13 @@ fn trainers_get_the_golden_scores() {
         assert_eq!(status, 200, "{path}: {answer}");
         answer.pointer(pointer).and_then(Value::as_f64).unwrap_or_else(|| panic!("{path}: {answer}"))
     };
+
     for row in expected(name).iter().take(4) {
         let messages = &row["messages"];
         let (_, shown) = post(&up.endpoint, "/assay/v1/tokenize", &json!({ "items": [{ "messages": messages }] }));
         let shown = &shown["items"][0]["results"][0];
         assert_eq!(shown["ids"], json!(ids(row)));
+
         let text = &shown["text"];
         let stripped = text.as_str().unwrap().trim_start_matches("<bos>");
         let scores = [
@@ -57,6 +61,7 @@ fn trainers_get_the_golden_scores() {
             score("/v1/score/evaluation", json!({ "model": "model", "messages": [text] }), "/scores/0"),
             score("/ms-swift/v1/chat/completions", json!({ "messages": messages }), "/choices/0/message/content"),
         ];
+
         assert!(scores.iter().all(|score| *score == scores[0]), "{scores:?}");
         let golden = row["score"].as_f64().unwrap();
         assert!((scores[0] - golden).abs() < TOLERANCE, "{} {golden}", scores[0]);

@@ -20,7 +20,7 @@ use crate::broken_model;
 use crate::score::INVALID;
 
 /// Timeout for responses, and for the server to end.
-const SOON: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server that runs until it is dropped.
 pub(crate) struct UpServer {
@@ -42,9 +42,9 @@ impl UpServer {
     /// Starts a server whose flags or settings make it log its addresses.
     fn spawn(arguments: &[&str]) -> Self {
         let mut child = command(arguments).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
-        let log = lines_of(child.stderr.take().unwrap());
-        let http = address(&log, "http address=");
-        let endpoint = address(&log, "the gateway serves address=");
+        let log = read_lines(child.stderr.take().unwrap());
+        let http = wait_for_address(&log, "http address=");
+        let endpoint = wait_for_address(&log, "the gateway serves address=");
         Self { child, endpoint, http, _log: log }
     }
 
@@ -66,7 +66,7 @@ impl UpServer {
     }
 
     /// Sends SIGTERM and returns the exit status.
-    fn leave(mut self) -> Option<i32> {
+    fn terminate(mut self) -> Option<i32> {
         let pid = self.child.id().to_string();
         assert!(std::process::Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
         self.child.wait().unwrap().code()
@@ -89,7 +89,7 @@ pub(crate) fn get(address: &str, path: &str, host: &str) -> (u16, String) {
     (answer.split(' ').nth(1).unwrap().parse().unwrap(), answer)
 }
 
-fn lines_of(stderr: impl std::io::Read + Send + 'static) -> Receiver<String> {
+fn read_lines(stderr: impl std::io::Read + Send + 'static) -> Receiver<String> {
     let (sender, lines) = channel();
     std::thread::spawn(move || {
         for line in BufReader::new(stderr).lines().map_while(Result::ok) {
@@ -101,19 +101,19 @@ fn lines_of(stderr: impl std::io::Read + Send + 'static) -> Receiver<String> {
 }
 
 /// Waits for a log line with this text and returns the address behind it.
-fn address(log: &Receiver<String>, text: &str) -> String {
-    let mut said = Vec::new();
+fn wait_for_address(log: &Receiver<String>, text: &str) -> String {
+    let mut skipped = Vec::new();
     loop {
-        let line = log.recv_timeout(Duration::from_secs(60)).unwrap_or_else(|_| panic!("no {text:?} in {said:#?}"));
+        let line = log.recv_timeout(Duration::from_secs(60)).unwrap_or_else(|_| panic!("no {text:?} in {skipped:#?}"));
         if let Some((_, address)) = line.split_once(text) {
             return address.trim_matches('"').to_owned();
         }
-        said.push(line);
+        skipped.push(line);
     }
 }
 
 /// Returns valid lines of all kinds, and invalid ones.
-fn lines(name: &str) -> String {
+fn mixed_input(name: &str) -> String {
     let rows = expected(name);
     let messages = rows.iter().enumerate().map(|(id, row)| json!({ "id": id, "messages": row["messages"] }));
     let token_ids = rows.iter().map(|row| json!({ "input_ids": ids(row) }));
@@ -125,10 +125,11 @@ fn lines(name: &str) -> String {
         json!({ "messages": [{ "role": "user", "content": "and nobody answers" }] }),
         json!({ "text": "" }),
     ];
+
     // templates may use additional fields of a message; each model's template treats them differently
     let call =
         json!({ "id": "1", "type": "function", "function": { "name": "add", "arguments": { "a": 2, "b": 1.50 } } });
-    let more = [
+    let with_extra_fields = [
         json!({ "messages": [{ "role": "user", "name": "Jane", "content": "hi" }, { "role": "assistant", "content": "ho" }] }),
         json!({ "messages": [
             { "role": "user", "content": "2 + 1.5?" },
@@ -139,18 +140,20 @@ fn lines(name: &str) -> String {
         json!({ "messages": [{ "role": "user", "content": "hi" }, { "role": "assistant", "tool_calls": [call] }] }),
         json!({ "messages": [{ "role": "user", "content": "hi" }, { "role": "assistant", "content": "", "tool_calls": [call] }] }),
     ];
+
     let broken = INVALID.iter().map(|(line, _)| format!("{line}\n")).collect::<String>();
-    jsonl(messages.chain(token_ids).chain(others).chain(more)) + &broken
+    jsonl(messages.chain(token_ids).chain(others).chain(with_extra_fields)) + &broken
 }
 
 #[test]
 fn the_output_is_the_same_with_a_server_and_without() {
     for name in GOLDEN {
-        let input = lines(name);
+        let input = mixed_input(name);
         let local = score(&golden(name), &["--tensor-parallel", "2", "--max-batch-tokens", "2048"], &input);
         let flags = ["--tensor-parallel", "2", "--replicas", "2", "--threads", "2", "--max-batch-tokens", "2048"];
         let up = UpServer::start(&golden(name), &flags);
         assert_eq!(up.get("/readyz").0, 200);
+
         for _ in 0..2 {
             let remote = assay(&["score", "--endpoint", &up.endpoint], input.as_bytes());
             assert_eq!(remote.status, Some(1), "{}", remote.stderr);
@@ -161,7 +164,8 @@ fn the_output_is_the_same_with_a_server_and_without() {
             }
             assert_eq!(remote.stdout, local);
         }
-        assert_eq!(up.leave(), Some(0));
+
+        assert_eq!(up.terminate(), Some(0));
     }
 }
 
@@ -175,12 +179,14 @@ fn a_client_that_does_nothing_for_seconds_keeps_its_stream() {
         let mut client = RewardServiceClient::connect(format!("http://{}", up.endpoint)).await.unwrap();
         client.score_stream(tokio_stream::wrappers::ReceiverStream::new(stream)).await.unwrap().into_inner()
     });
+
     // nothing responds to pings meanwhile
     std::thread::sleep(Duration::from_secs(5));
+
     let item = Some(v1::Item::from(v1::item::Input::Text("a text".to_owned())));
     let answer = runtime.block_on(async {
         requests.send(v1::ScoreStreamRequest { id: 1, item, options: None }).await.unwrap();
-        timeout(SOON, answers.message()).await.unwrap().unwrap().unwrap()
+        timeout(WAIT_TIMEOUT, answers.message()).await.unwrap().unwrap().unwrap()
     });
     assert_eq!(answer.item.unwrap().results[0].status(), v1::Status::Ok);
 }
@@ -188,22 +194,27 @@ fn a_client_that_does_nothing_for_seconds_keeps_its_stream() {
 #[test]
 fn a_server_reports_status_health_and_metrics() {
     let up = UpServer::start(&golden("gemma2-v4"), &["--name", "small", "--max-batch-tokens", "2048"]);
+
     let status = assay(&["status", "--endpoint", &up.endpoint, "--json"], b"");
     assert_eq!(status.status, Some(0), "{}", status.stderr);
     let status: Value = serde_json::from_str(&status.stdout).unwrap();
     assert!(status.to_string().contains("small"), "{status}");
+
     let scored = assay(&["score", "--endpoint", &up.endpoint, "--model", "small"], b"{\"text\": \"hello\"}\n");
     assert_eq!(scored.status, Some(0), "{}", scored.stderr);
     let unknown = assay(&["score", "--endpoint", &up.endpoint, "--model", "large"], b"{\"text\": \"hello\"}\n");
     assert_eq!(unknown.status, Some(2));
     assert!(unknown.stderr.contains("large") && unknown.stderr.contains("small"), "{}", unknown.stderr);
+
     // DNS rebinding: a page of another site sends its own name as the host
     let page = |host: &str| get(up.endpoint.rsplit('/').next().unwrap(), "/api/status", host).0;
     assert_eq!((page("localhost:7600"), page("127.0.0.1"), page("rebound.example")), (200, 200, 421));
+
     // the page moved from the admin port to this one
     let (code, answer) = up.get("/");
     let (_, port) = up.endpoint.rsplit_once(':').unwrap();
     assert!(code == 307 && answer.contains(&format!("location: http://assay:{port}/\r\n")), "{answer}");
+
     let (code, metrics) = up.get("/metrics");
     assert_eq!(code, 200);
     for name in [
@@ -215,13 +226,15 @@ fn a_server_reports_status_health_and_metrics() {
         assert!(metrics.contains(name), "{name} is not in\n{metrics}");
     }
     assert!(metrics.contains("status=\"ok\""), "{metrics}");
+
     // a metric without a description has no HELP line
     let described = |line: &str| metrics.contains(&line.replacen("# TYPE", "# HELP", 1));
     let types = metrics.lines().filter_map(|line| line.rsplit_once(' ').filter(|_| line.starts_with("# TYPE")));
     let unknown: Vec<_> = types.filter(|(metric, _)| !described(&format!("{metric} "))).collect();
     assert!(unknown.is_empty(), "nobody says what these are: {unknown:?}");
+
     assert_eq!(up.get("/livez").0, 200);
-    assert_eq!(up.leave(), Some(0));
+    assert_eq!(up.terminate(), Some(0));
 }
 
 #[test]
@@ -240,21 +253,27 @@ fn non_finite_scores_are_errors_and_the_server_keeps_running() {
 #[test]
 fn clients_without_the_right_certificate_are_refused() {
     let authority = CertificateAuthority::new();
-    let (ca, Identity { certificate, key }) = (authority.ca(), authority.sign("127.0.0.1"));
+    let ca = authority.ca();
+    let Identity { certificate, key } = authority.sign("127.0.0.1");
+
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("gateway.toml");
     let tls = format!("[tls]\ncertificate = {certificate:?}\nkey = {key:?}\nclient_ca = {ca:?}\n");
     std::fs::write(&config, tls).unwrap();
     let config = config.to_str().unwrap();
+
     let up = UpServer::start(&golden("gemma2-v4"), &["--config", config, "--max-batch-tokens", "2048"]);
     let endpoint = format!("https://{}", up.endpoint);
     let call = |flags: &[&str]| {
         let arguments = [&["score", "--retry-for", "1s", "--endpoint", &endpoint], flags].concat();
         assay(&arguments, b"{\"text\": \"hello\"}\n")
     };
-    let (ca, certificate, key) = (ca.to_str().unwrap(), certificate.to_str().unwrap(), key.to_str().unwrap());
-    let right = call(&["--ca", ca, "--certificate", certificate, "--key", key]);
-    assert_eq!(right.status, Some(0), "{}", right.stderr);
+
+    let ca = ca.to_str().unwrap();
+    let certificate = certificate.to_str().unwrap();
+    let key = key.to_str().unwrap();
+    let authenticated = call(&["--ca", ca, "--certificate", certificate, "--key", key]);
+    assert_eq!(authenticated.status, Some(0), "{}", authenticated.stderr);
     assert_eq!(call(&["--ca", ca]).status, Some(2), "without a certificate");
     assert_eq!(call(&[]).status, Some(2), "of an authority that nobody knows");
 }
@@ -270,17 +289,20 @@ fn a_server_takes_its_ports_and_its_model_from_its_settings() {
         golden("gemma2-v4")
     );
     std::fs::write(&file, settings).unwrap();
+
     let up = UpServer::spawn(&["up", "--config", file.to_str().unwrap(), "--max-batch-tokens", "2048"]);
     assert_eq!(up.get("/readyz").0, 200);
     let status = assay(&["status", "--endpoint", &up.endpoint, "--json"], b"");
     assert!(status.stdout.contains("small"), "{}", status.stdout);
+
     let long = jsonl([json!({ "input_ids": vec![7; 101] })]);
     let scored = assay(&["score", "--endpoint", &up.endpoint], long.as_bytes());
     assert!(scored.stdout.contains("too_long"), "{}", scored.stdout);
+
     let model = golden("gemma2-v4");
     let flags = ["--model", model.to_str().unwrap(), "--max-length", "200", "--max-batch-tokens", "100"];
-    let never = assay(&[&["up"], &flags[..]].concat(), b"");
-    assert!(never.stderr.contains("--max-length 200 needs --max-batch-tokens 200 or more"), "{}", never.stderr);
+    let refused = assay(&[&["up"], &flags[..]].concat(), b"");
+    assert!(refused.stderr.contains("--max-length 200 needs --max-batch-tokens 200 or more"), "{}", refused.stderr);
 }
 
 #[test]
@@ -288,35 +310,40 @@ fn settings_are_checked_before_anything_starts() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("gateway.toml");
     let file = file.to_str().unwrap();
+
     let shown = assay(&["config", "show", "gateway"], b"");
     std::fs::write(file, &shown.stdout).unwrap();
     let good = assay(&["config", "check", "gateway", file], b"");
     assert_eq!((good.status, good.stdout), (Some(0), format!("{file}: good\n")), "{}", good.stderr);
+
     // a shared file may leave the model to a flag
     std::fs::write(file, "[dialects]\npreferred = [\"ms-swift\"]\n").unwrap();
     let shared = assay(&["config", "check", "gateway", file], b"");
     assert!(shared.status == Some(0) && shared.stdout.contains("start the service with --model"), "{}", shared.stderr);
+
     std::fs::write(file, "[limits]\nqueue_token = 5\n").unwrap();
     for arguments in [&["config", "check", "gateway", file][..], &["gateway", "--config", file]] {
         let bad = assay(arguments, b"");
         assert_eq!(bad.status, Some(2));
         assert!(bad.stderr.contains("gateway.toml:2") && bad.stderr.contains("queue_token"), "{}", bad.stderr);
     }
+
     let up = |settings: &str| {
         std::fs::write(file, settings).unwrap();
         let call = assay(&["up", "--config", file], b"");
         (call.status, call.stderr)
     };
     let model = "models = [{ model = \"m\" }]\n";
-    for (settings, said) in [
+    for (settings, message) in [
         (String::new(), "no model is served: give --model, or [[models]] in the file"),
         (format!("{model}[limits]\nqueue_tokens = 0"), "limits.queue_tokens: expected at least 1"),
         (format!("{model}[shards.client]\ndomain = \"d\""), "shards: assay up connects to its shards in memory"),
     ] {
         let (status, stderr) = up(&settings);
         assert_eq!(status, Some(2), "{settings}");
-        assert!(stderr.contains(said), "{stderr}");
+        assert!(stderr.contains(message), "{stderr}");
     }
+
     let nothing = assay(&["shard"], b"");
     assert_eq!(nothing.status, Some(2));
     assert!(nothing.stderr.contains("--model"), "{}", nothing.stderr);
@@ -324,12 +351,15 @@ fn settings_are_checked_before_anything_starts() {
 
 #[test]
 fn several_models_are_served_on_the_same_cores() {
-    let (names, folder) = (["gemma2-v4", "qwen3"], tempfile::tempdir().unwrap());
+    let names = ["gemma2-v4", "qwen3"];
+    let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("gateway.toml");
     std::fs::write(&file, names.map(|name| format!("[[models]]\nmodel = {:?}\n", golden(name))).concat()).unwrap();
+
     let ports = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "info"];
     let up = UpServer::spawn(&[&["up", "--config", file.to_str().unwrap()], &ports[..]].concat());
     let endpoint = format!("http://{}", up.endpoint);
+
     for name in names {
         let input = messages(&expected(name));
         let flags = ["--endpoint", &endpoint, "--retry-for", "60s"];
@@ -341,12 +371,13 @@ fn several_models_are_served_on_the_same_cores() {
 #[test]
 fn idle_sockets_beyond_the_descriptor_limit_do_not_block_clients() {
     let up = UpServer::start(&golden("gemma2-v4"), &[]);
-    let few = ["--nofile=64:64", "--pid", &up.child.id().to_string()];
-    assert!(std::process::Command::new("prlimit").args(few).status().unwrap().success());
+    let limit_flags = ["--nofile=64:64", "--pid", &up.child.id().to_string()];
+    assert!(std::process::Command::new("prlimit").args(limit_flags).status().unwrap().success());
+
     let silent: Vec<_> = (0..200).map(|_| TcpStream::connect(&up.endpoint).unwrap()).collect();
     let scored = assay(&["score", "--endpoint", &up.endpoint], br#"{"text": "a text"}"#);
     assert_eq!(scored.status, Some(0), "{}", scored.stderr);
-    assert_eq!(up.leave(), Some(0));
+    assert_eq!(up.terminate(), Some(0));
     drop(silent);
 }
 
@@ -358,23 +389,27 @@ async fn a_full_log_pipe_does_not_block_the_server() {
     let flags = ["up", "--listen", &listen, "--http", "none", "--threads", "1", "--log", "trace", "--model"];
     let mut command = command(&[&flags[..], &[model.to_str().unwrap()]].concat());
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
+
     // waits for the server
     let scored = assay(&["score", "--endpoint", &listen], b"{\"text\": \"hello\"}\n");
     assert_eq!(scored.status, Some(0), "{}", scored.stderr);
+
     let mut client = RewardServiceClient::connect(format!("http://{listen}")).await.unwrap();
     for _ in 0..200 {
         let input = Some(v1::item::Input::Text("hello".to_owned()));
         let request = v1::ScoreRequest { items: vec![v1::Item { input, ..v1::Item::default() }], options: None };
-        let answer = timeout(SOON, client.score(request)).await.expect("it waits for its log").unwrap();
+        let answer = timeout(WAIT_TIMEOUT, client.score(request)).await.expect("it waits for its log").unwrap();
         assert_eq!(answer.into_inner().items[0].results[0].status(), v1::Status::Ok);
     }
+
     drop(client);
     let pid = child.id().to_string();
     assert!(std::process::Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-    until("the server ends", SOON, || child.try_wait().unwrap().is_some());
+    until("the server ends", WAIT_TIMEOUT, || child.try_wait().unwrap().is_some());
     assert_eq!(child.wait().unwrap().code(), Some(0));
+
     // the log was larger than the pipe's buffer
-    let mut said = Vec::new();
-    child.stderr.take().unwrap().read_to_end(&mut said).unwrap();
-    assert!(said.len() >= 60_000, "{} bytes", said.len());
+    let mut log = Vec::new();
+    child.stderr.take().unwrap().read_to_end(&mut log).unwrap();
+    assert!(log.len() >= 60_000, "{} bytes", log.len());
 }

@@ -33,9 +33,9 @@ use crate::replica;
 
 const MODEL: &str = "gemma2-v4";
 const STEP_TOKENS: usize = 2048;
-const LONG: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time in which a leader learns of a new claim, on a busy machine.
-const KNOWN: Duration = Duration::from_secs(3);
+const CLAIM_NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A worker in this process.
 pub(crate) struct Running {
@@ -107,7 +107,8 @@ pub(crate) async fn serving(registry: &Registry, after: u64) -> Leading {
 /// Does the same for any replica.
 pub(crate) async fn serving_in(registry: &Registry, replica: &str, after: u64) -> Leading {
     let folder = Key::new(format!("replicas/{replica}")).unwrap().below();
-    let end = tokio::time::Instant::now() + LONG;
+    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
+
     loop {
         let members = registry.list(&folder).await.unwrap();
         let leader = members.iter().find(|member| member.key.as_str().ends_with("ranks/0"));
@@ -115,22 +116,22 @@ pub(crate) async fn serving_in(registry: &Registry, replica: &str, after: u64) -
             |member: &Member| Leading { record: RankRecord::decode(&*member.value).unwrap(), holder: member.holder };
         match leader.map(leading) {
             Some(leading) if leading.state() == RankState::Serving && leading.epoch > after => return leading,
-            record => assert!(tokio::time::Instant::now() < end, "not serving: {record:?}"),
+            record => assert!(tokio::time::Instant::now() < deadline, "not serving: {record:?}"),
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// Waits for a rank's record and returns it.
-async fn record(registry: &Registry, rank: u32) -> RankRecord {
+async fn wait_for_record(registry: &Registry, rank: u32) -> RankRecord {
     let key = Key::new(protocol::registry::rank("a", rank)).unwrap();
-    let end = tokio::time::Instant::now() + LONG;
+    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
     loop {
         let members = registry.list(&key.folder()).await.unwrap();
         if let Some(member) = members.iter().find(|member| member.key == key) {
             return RankRecord::decode(&*member.value).unwrap();
         }
-        assert!(tokio::time::Instant::now() < end, "no record of rank {rank}");
+        assert!(tokio::time::Instant::now() < deadline, "no record of rank {rank}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -155,15 +156,15 @@ pub(crate) fn gateway_hello(leading: &Leading, speaks: Versions, digest: &str) -
 
 /// Connects to a leader with this hello.
 pub(crate) async fn introduce(record: &RankRecord, hello: wire::GatewayHello) -> Result<LeaderConnection, Status> {
-    let channel = Network::tcp(None, None).dial(&record.address, LONG).await.unwrap();
-    let (line, outgoing) = mpsc::channel(1024);
-    send_message(&line, ToReplica::Hello(hello)).await;
+    let channel = Network::tcp(None, None).dial(&record.address, WAIT_TIMEOUT).await.unwrap();
+    let (sender, outgoing) = mpsc::channel(1024);
+    send_message(&sender, ToReplica::Hello(hello)).await;
     let answers = LeaderServiceClient::new(channel).attach(ReceiverStream::new(outgoing)).await?.into_inner();
-    Ok((line, answers))
+    Ok((sender, answers))
 }
 
-pub(crate) async fn send_message(line: &mpsc::Sender<wire::AttachRequest>, message: ToReplica) {
-    line.send(wire::AttachRequest { message: Some(message) }).await.unwrap();
+pub(crate) async fn send_message(sender: &mpsc::Sender<wire::AttachRequest>, message: ToReplica) {
+    sender.send(wire::AttachRequest { message: Some(message) }).await.unwrap();
 }
 
 pub(crate) fn piece(number: u64, tails: &[&[u32]]) -> ToReplica {
@@ -197,7 +198,8 @@ pub(crate) async fn sums(answers: &mut Streaming<wire::AttachResponse>, count: u
         for computed in results.computed {
             assert_eq!(computed.logits.len(), results.ranks.len());
             assert!(computed.checksums.iter().all(|checksum| *checksum == computed.checksums[0]));
-            let before = sums[computed.piece as usize].replace(computed.logits.iter().fold(0.0, |sum, it| sum + it));
+            let before =
+                sums[computed.piece as usize].replace(computed.logits.iter().fold(0.0, |sum, logit| sum + logit));
             assert_eq!(before, None, "answered twice");
         }
     }
@@ -209,12 +211,12 @@ pub(crate) fn sequences() -> Vec<Arc<[u32]>> {
 }
 
 pub(crate) async fn score(record: &Leading, digest: &str) -> Vec<f32> {
-    let (line, mut answers) = attach(record, digest, record.epoch).await.unwrap();
+    let (sender, mut answers) = attach(record, digest, record.epoch).await.unwrap();
     let sequences = sequences();
     for (number, sequence) in sequences.iter().enumerate() {
-        send_message(&line, piece(number as u64, &[sequence])).await;
+        send_message(&sender, piece(number as u64, &[sequence])).await;
     }
-    tokio::time::timeout(LONG, sums(&mut answers, sequences.len())).await.unwrap()
+    tokio::time::timeout(WAIT_TIMEOUT, sums(&mut answers, sequences.len())).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -229,14 +231,16 @@ async fn ranks_in_one_process_and_in_several_compute_the_same_bits() {
             for ranks in split.clone() {
                 running.push(start(&registry, options(ranks, world_size)).await);
             }
+
             let scores = score(&serving(&registry, 0).await, "t").await;
             assert_eq!(scores, expected, "{split:?}");
+
             // a worker releases its claims when it leaves
             for worker in &running {
                 worker.stop.cancel();
             }
             for worker in running {
-                let left = tokio::time::timeout(LONG, worker.task).await;
+                let left = tokio::time::timeout(WAIT_TIMEOUT, worker.task).await;
                 left.unwrap_or_else(|_| panic!("{split:?}: a worker does not leave")).unwrap().unwrap();
             }
             assert_eq!(registry.list(&Key::new("replicas").unwrap().below()).await.unwrap(), []);
@@ -258,7 +262,7 @@ async fn an_adapter_is_offered_only_to_gateways_that_have_its_rules() {
     {
         let adapter_rules = rules.map(|rules| ("padded".to_owned(), rules.to_owned())).into_iter().collect();
         let hello = wire::GatewayHello { adapter_rules, ..gateway_hello(&leading, Versions::CURRENT, "t") };
-        let (_line, mut answers) = introduce(&leading, hello).await.unwrap();
+        let (_sender, mut answers) = introduce(&leading, hello).await.unwrap();
         let FromReplica::Welcome(welcome) = answers.message().await.unwrap().unwrap().message.unwrap() else {
             panic!()
         };
@@ -271,19 +275,20 @@ pub(crate) async fn score_of_two(leader: WorkerOptions, follower: WorkerOptions)
     let registry = Registry::memory();
     let workers = [start(&registry, leader).await, start(&registry, follower).await];
     let scores = score(&serving(&registry, 0).await, "t").await;
+
     workers.iter().for_each(|worker| worker.stop.cancel());
     for worker in workers {
-        tokio::time::timeout(LONG, worker.task).await.expect("it leaves").unwrap().unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, worker.task).await.expect("it leaves").unwrap().unwrap();
     }
     scores
 }
 
 /// Joins a leader with this hello and returns its response.
 pub(crate) async fn join(record: &RankRecord, hello: wire::WorkerHello) -> Result<wire::LeaderWelcome, Status> {
-    let channel = Network::tcp(None, None).dial(&record.address, LONG).await.unwrap();
-    let (line, outgoing) = mpsc::channel(8);
+    let channel = Network::tcp(None, None).dial(&record.address, WAIT_TIMEOUT).await.unwrap();
+    let (sender, outgoing) = mpsc::channel(8);
     let hello = wire::join_request::Message::Hello(hello);
-    line.send(wire::JoinRequest { message: Some(hello) }).await.unwrap();
+    sender.send(wire::JoinRequest { message: Some(hello) }).await.unwrap();
     let mut messages = LeaderServiceClient::new(channel).join(ReceiverStream::new(outgoing)).await?.into_inner();
     match messages.message().await?.and_then(|first| first.message) {
         Some(wire::join_response::Message::Welcome(welcome)) => Ok(welcome),
@@ -311,36 +316,43 @@ pub(crate) async fn claim_and_join(
     registry: &Registry,
     hello: impl Fn(wire::WorkerHello) -> wire::WorkerHello,
 ) -> Result<wire::LeaderWelcome, Status> {
-    let member = |key: String| async move {
+    let find_member = |key: String| async move {
         let key = Key::new(key).unwrap();
         registry.list(&key.folder()).await.unwrap().into_iter().find(|member| member.key == key)
     };
-    let end = tokio::time::Instant::now() + LONG;
+
+    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
     let record = loop {
-        let record = member(protocol::registry::rank("a", 0)).await.map(|it| RankRecord::decode(&*it.value).unwrap());
+        let record = find_member(protocol::registry::rank("a", 0))
+            .await
+            .map(|member| RankRecord::decode(&*member.value).unwrap());
         match record {
             Some(record) if matches!(record.state(), RankState::Ready | RankState::Serving) => break record,
-            record => assert!(tokio::time::Instant::now() < end, "not ready: {record:?}"),
+            record => assert!(tokio::time::Instant::now() < deadline, "not ready: {record:?}"),
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
+
     // the registry has a ready rank 1 now
-    let (key, incarnation) = (Key::new(protocol::registry::rank("a", 1)).unwrap(), Incarnation::random());
+    let key = Key::new(protocol::registry::rank("a", 1)).unwrap();
+    let incarnation = Incarnation::random();
     let claim = registry.claim(&[key], incarnation, &record.encode_to_vec()).await.unwrap();
-    let known_by = tokio::time::Instant::now() + KNOWN;
+
+    let claim_deadline = tokio::time::Instant::now() + CLAIM_NOTICE_TIMEOUT;
     let answer = loop {
-        if let Some(epoch) = member(protocol::registry::epoch("a")).await.map(|member| member.revision) {
+        if let Some(epoch) = find_member(protocol::registry::epoch("a")).await.map(|member| member.revision) {
             match join(&record, hello(worker_hello(&record, epoch, incarnation))).await {
                 // the epoch has ended, and another one follows
                 Err(status) if status.message().contains("epoch") => {}
                 // the leader may learn of the claim later than this test
-                Err(status) if status.message().contains("claim") && tokio::time::Instant::now() < known_by => {}
+                Err(status) if status.message().contains("claim") && tokio::time::Instant::now() < claim_deadline => {}
                 answer => break answer,
             }
         }
-        assert!(tokio::time::Instant::now() < end, "nobody is taken in");
+        assert!(tokio::time::Instant::now() < deadline, "nobody is taken in");
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
+
     claim.release().await.unwrap();
     answer
 }
@@ -350,43 +362,45 @@ async fn gateways_of_version_1_or_without_a_proof_are_refused_with_a_reason() {
     let registry = Registry::memory();
     let _worker = start(&registry, options(0..1, 1)).await;
     let record = serving(&registry, 0).await;
+
     let unproven = wire::GatewayHello { leader: Vec::new(), ..gateway_hello(&record, Versions::CURRENT, "t") };
-    for (hello, why) in [
+    for (hello, reason) in [
         (gateway_hello(&record, OLD, "t"), "no common version of the inner protocol: 2 to 2 here, 1 to 1 there"),
         (unproven, "a gateway must name the replica's leader since version 2 of the inner protocol"),
     ] {
         let refused = introduce(&record, hello).await.err().unwrap();
-        assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, why));
+        assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, reason));
     }
+
     assert_eq!(score(&record, "t").await.len(), sequences().len(), "the others are served");
 }
 
 /// Sends all kinds of requests to a leader without having a claim, with a guessed epoch. Returns the error messages.
 async fn probe_as_stranger(record: &RankRecord, open: u64) -> Vec<String> {
-    let mut heard = Vec::new();
-    let me = Incarnation::random();
+    let mut errors = Vec::new();
+    let incarnation = Incarnation::random();
     for (speaks, epoch) in
-        [OLD, Versions::CURRENT].into_iter().flat_map(|it| [0, open, open + 1].map(|epoch| (it, epoch)))
+        [OLD, Versions::CURRENT].into_iter().flat_map(|versions| [0, open, open + 1].map(|epoch| (versions, epoch)))
     {
         let hello = wire::WorkerHello {
             protocol: Some(speaks.into()),
             fingerprint: "guessed".to_owned(),
-            ..worker_hello(record, epoch, me)
+            ..worker_hello(record, epoch, incarnation)
         };
         // also for no ranks at all, and for ranks that the replica does not have
         for (first_rank, ranks) in [(1, 1), (1, 0), (9, 1)] {
-            heard.push(join(record, wire::WorkerHello { first_rank, ranks, ..hello.clone() }).await.unwrap_err());
+            errors.push(join(record, wire::WorkerHello { first_rank, ranks, ..hello.clone() }).await.unwrap_err());
         }
         let hello = wire::GatewayHello {
             protocol: Some(speaks.into()),
             epoch,
             text_digest: "t".to_owned(),
-            leader: me.number().to_be_bytes().to_vec(),
+            leader: incarnation.number().to_be_bytes().to_vec(),
             ..wire::GatewayHello::default()
         };
-        heard.extend(introduce(record, hello).await.err());
+        errors.extend(introduce(record, hello).await.err());
     }
-    heard.into_iter().map(|status| status.message().to_owned()).collect()
+    errors.into_iter().map(|status| status.message().to_owned()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -397,28 +411,32 @@ async fn strangers_learn_no_epoch_or_fingerprint_and_cannot_block_forming() {
     for _ in 0..7000 {
         other.update(b"").await.unwrap();
     }
+
     let options = |ranks| {
         let options = options(ranks, 2);
         let connections = ConnectionLimits { most: NonZeroUsize::new(100).unwrap(), ..ConnectionLimits::default() };
         WorkerOptions { fingerprint: "finger-4711".to_owned(), connections, ..options }
     };
     let _leader = start(&registry, options(0..1)).await;
-    let leader = record(&registry, 0).await;
+    let leader = wait_for_record(&registry, 0).await;
+
     // more connections than the limit; some send nothing, others a part of HTTP/2's preface
-    let begin = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let silent = |number: usize| {
         let mut stream = std::net::TcpStream::connect(&leader.address).unwrap();
-        stream.write_all(&begin[..number % (begin.len() + 1)]).unwrap();
+        stream.write_all(&preface[..number % (preface.len() + 1)]).unwrap();
         stream
     };
     let silent: Vec<_> = (0..200).map(silent).collect();
+
     let _follower = start(&registry, options(1..2)).await;
     let leading = tokio::time::timeout(Patience::default().forming, serving(&registry, 0)).await.unwrap();
     drop(silent);
-    let heard = probe_as_stranger(&leader, leading.epoch).await;
-    assert!(heard.len() > 6 && leading.epoch > 7000);
-    for said in heard {
-        assert!(!said.contains("4711") && !said.contains(&leading.epoch.to_string()), "{said}");
+
+    let errors = probe_as_stranger(&leader, leading.epoch).await;
+    assert!(errors.len() > 6 && leading.epoch > 7000);
+    for message in errors {
+        assert!(!message.contains("4711") && !message.contains(&leading.epoch.to_string()), "{message}");
     }
     assert_eq!(score(&leading, "t").await.len(), sequences().len());
 }
@@ -429,8 +447,9 @@ async fn a_drain_with_nothing_left_is_finished_at_once() {
     let patience = Patience { drain: Duration::ZERO, ..Patience::default() };
     let worker = start(&registry, WorkerOptions { patience, ..options(0..1, 1) }).await;
     serving(&registry, 0).await;
+
     worker.stop.cancel();
-    assert_eq!(tokio::time::timeout(LONG, worker.task).await.unwrap().unwrap().unwrap(), Ended::Finished);
+    assert_eq!(tokio::time::timeout(WAIT_TIMEOUT, worker.task).await.unwrap().unwrap().unwrap(), Ended::Finished);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -439,14 +458,17 @@ async fn a_drain_that_abandons_work_ends_as_gave_up() {
     let patience = Patience { drain: Duration::ZERO, ..Patience::default() };
     let worker = start(&registry, WorkerOptions { patience, ..options(0..1, 1) }).await;
     let record = serving(&registry, 0).await;
-    let (line, mut answers) = attach(&record, "t", record.epoch).await.unwrap();
+
+    let (sender, mut answers) = attach(&record, "t", record.epoch).await.unwrap();
     for (number, sequence) in sequences().iter().enumerate() {
-        send_message(&line, piece(number as u64, &[sequence])).await;
+        send_message(&sender, piece(number as u64, &[sequence])).await;
     }
+
     // wait until one of several steps is done
     while !matches!(answers.message().await.unwrap().unwrap().message, Some(FromReplica::Results(_))) {}
+
     worker.stop.cancel();
-    assert_eq!(tokio::time::timeout(LONG, worker.task).await.unwrap().unwrap().unwrap(), Ended::GaveUp);
+    assert_eq!(tokio::time::timeout(WAIT_TIMEOUT, worker.task).await.unwrap().unwrap().unwrap(), Ended::GaveUp);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -455,6 +477,7 @@ async fn a_deleted_claim_is_restored_without_ending_the_epoch() {
     let _worker = start(&registry, options(0..1, 1)).await;
     let before = serving(&registry, 0).await;
     let key = Key::new(protocol::registry::rank("a", 0)).unwrap();
+
     for _ in 0..3 {
         let member = registry.list(&key.folder()).await.unwrap().remove(0);
         // this removes the record with this revision, as etcdctl would
@@ -468,22 +491,25 @@ async fn a_deleted_claim_is_restored_without_ending_the_epoch() {
 /// Returns for each sequence if the ranks' checksums agree, when rank 1 has other weights than rank 0.
 async fn agreements(weights: PathBuf) -> Vec<bool> {
     let registry = Registry::memory();
-    let mut other = options(1..2, 2);
-    other.ranks.weights = vec![weights].into();
-    let workers = [start(&registry, options(0..1, 2)).await, start(&registry, other).await];
+    let mut follower = options(1..2, 2);
+    follower.ranks.weights = vec![weights].into();
+    let workers = [start(&registry, options(0..1, 2)).await, start(&registry, follower).await];
+
     let record = serving(&registry, 0).await;
-    let (line, mut answers) = attach(&record, "t", record.epoch).await.unwrap();
+    let (sender, mut answers) = attach(&record, "t", record.epoch).await.unwrap();
     let sequences = sequences();
     let tails: Vec<&[u32]> = sequences.iter().map(|sequence| &**sequence).collect();
-    send_message(&line, piece(0, &tails)).await;
+    send_message(&sender, piece(0, &tails)).await;
+
     let mut agree = vec![None; sequences.len()];
     while agree.iter().any(Option::is_none) {
-        let message = tokio::time::timeout(LONG, answers.message()).await.unwrap().unwrap().unwrap();
+        let message = tokio::time::timeout(WAIT_TIMEOUT, answers.message()).await.unwrap().unwrap().unwrap();
         let Some(FromReplica::Results(results)) = message.message else { continue };
         for computed in results.computed {
             agree[computed.conversation as usize] = Some(computed.checksums[0] == computed.checksums[1]);
         }
     }
+
     workers.iter().for_each(Running::abort);
     agree.into_iter().map(Option::unwrap).collect()
 }
@@ -492,9 +518,10 @@ async fn agreements(weights: PathBuf) -> Vec<bool> {
 async fn checksums_detect_a_wrong_embedding_on_one_rank() {
     let folder = tempfile::tempdir().unwrap();
     // the first step of an epoch has the lowest ids
-    let counts = |token: &u32| sequences().iter().filter(|sequence| sequence.contains(token)).count();
-    let all = sequences().len();
-    let token = (100..700).find(|token| (1..all).contains(&counts(token))).unwrap();
+    let occurrences = |token: &u32| sequences().iter().filter(|sequence| sequence.contains(token)).count();
+    let total = sequences().len();
+    let token = (100..700).find(|token| (1..total).contains(&occurrences(token))).unwrap();
+
     let weights = crate::checksums::with_another_row(MODEL, token, folder.path());
     let unseen: Vec<bool> = sequences().iter().map(|sequence| !sequence.contains(&token)).collect();
     assert_eq!(agreements(weights).await, unseen);
@@ -507,18 +534,21 @@ async fn a_worker_that_dies_ends_the_epoch_and_the_next_one_gives_the_same_bits(
     let mut follower = start(&registry, options(1..2, 2)).await;
     let mut record = serving(&registry, 0).await;
     let scores = score(&record, "t").await;
+
     for _ in 0..3 {
-        let (_line, mut answers) = attach(&record, "t", record.epoch).await.unwrap();
+        let (_sender, mut answers) = attach(&record, "t", record.epoch).await.unwrap();
         follower.task.abort();
         // the connection to the gateway ends with the epoch
         let ended = async { while let Ok(Some(_)) = answers.message().await {} };
-        tokio::time::timeout(LONG, ended).await.unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, ended).await.unwrap();
+
         follower = start(&registry, options(1..2, 2)).await;
         record = serving(&registry, record.epoch).await;
         assert_eq!(score(&record, "t").await, scores);
     }
+
     leader.stop.cancel();
-    tokio::time::timeout(LONG, leader.task).await.unwrap().unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, leader.task).await.unwrap().unwrap().unwrap();
     drop(follower);
 }
 
@@ -531,39 +561,46 @@ async fn mismatched_gateways_and_invalid_pieces_are_refused_with_a_reason() {
         let record = record.clone();
         async move { attach(&record, digest, epoch).await.err().unwrap() }
     };
+
     let other = refused("another", record.epoch).await;
     assert_eq!(other.code(), Code::FailedPrecondition);
     assert!(other.message().contains("tokenizer"), "{other}");
+
     let past = refused("t", record.epoch + 7).await;
     assert_eq!(past.code(), Code::Unavailable);
 
     // errors of a piece concern single conversations
-    let (line, mut answers) = attach(&record, "t", record.epoch).await.unwrap();
+    let (sender, mut answers) = attach(&record, "t", record.epoch).await.unwrap();
     let good = &*sequences()[0];
-    send_message(&line, piece(3, &[good, &[9_999_999], &vec![5; 2049], &[]])).await;
-    let (mut rejected, mut scored) = (Vec::new(), 0);
+    send_message(&sender, piece(3, &[good, &[9_999_999], &vec![5; 2049], &[]])).await;
+
+    let mut rejected = Vec::new();
+    let mut scored = 0;
     while rejected.len() < 3 || scored < 1 {
         match answers.message().await.unwrap().unwrap().message.unwrap() {
-            FromReplica::Rejections(of_piece) => rejected.extend(of_piece.rejections),
+            FromReplica::Rejections(batch) => rejected.extend(batch.rejections),
             FromReplica::Results(results) => scored += results.computed.len(),
             _ => {}
         }
     }
-    let problems: Vec<_> = rejected.iter().map(|it| (it.conversation, it.problem.as_str())).collect();
+
+    let problems: Vec<_> =
+        rejected.iter().map(|rejection| (rejection.conversation, rejection.problem.as_str())).collect();
     assert_eq!(problems.len(), 3);
     assert!(problems[0].0 == 1 && problems[0].1.contains("outside the vocabulary"), "{problems:?}");
     assert!(problems[1].0 == 2 && problems[1].1.contains("2049 tokens"), "{problems:?}");
     assert!(problems[2].0 == 3 && problems[2].1.contains("empty"), "{problems:?}");
+
     // a piece that is sent again before it is computed is a protocol error
     for _ in 0..50 {
-        send_message(&line, piece(7, &[good])).await;
+        send_message(&sender, piece(7, &[good])).await;
     }
-    let turned_out = loop {
+    let status = loop {
         match answers.message().await {
             Ok(Some(_)) => {}
             Ok(None) => panic!("the line ended without a reason"),
             Err(status) => break status,
         }
     };
-    assert_eq!(turned_out.code(), Code::InvalidArgument);
+    assert_eq!(status.code(), Code::InvalidArgument);
 }

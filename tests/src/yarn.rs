@@ -50,7 +50,7 @@ impl YarnModel {
 #[test]
 fn yarn_matches_hugging_face_in_both_forward_passes() {
     for YarnModel { name, folder, config, sequences, rows } in YarnModel::all() {
-        check_on_ranks(&name, (&config, &vec![folder.path().join("model.safetensors")].into()), &sequences, &rows);
+        check_on_ranks(&name, &config, &vec![folder.path().join("model.safetensors")].into(), &sequences, &rows);
     }
 }
 

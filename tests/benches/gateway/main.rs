@@ -24,7 +24,7 @@ use discovery::etcd_cluster::EtcdCluster;
 use runtime::Network;
 use tests::golden;
 
-use self::fake::{Conduct, FakeReplica};
+use self::fake::{FakeReplica, ReplicaBehavior};
 use self::process::GatewayProcess;
 
 /// The model whose tokenizer the gateway uses.
@@ -43,7 +43,7 @@ async fn main() {
     load::latency(&gateway);
     http::cost(&gateway).await;
     drop(gateway);
-    replica.set(Conduct::NoCredit);
+    replica.set_behavior(ReplicaBehavior::NoCredit);
     memory::bench(&etcd.endpoint(0), &golden(MODEL)).await;
 }
 
@@ -53,7 +53,7 @@ async fn replica(registry: &Registry) -> FakeReplica {
     let config = std::fs::read_to_string(&checkpoint.config).unwrap();
     let config = model::Config::parse(&checkpoint.config, &config).unwrap();
     let mut replica = FakeReplica::start("127.0.0.1:0", registry, &Network::tcp(None, None)).await;
-    replica.change(|it| {
+    replica.configure(|it| {
         it.model = MODEL.to_owned();
         it.text_digest = checkpoint.text_digest().unwrap().to_string();
         (it.welcome.vocab, it.welcome.step_tokens) = (config.vocab as u32, STEP);

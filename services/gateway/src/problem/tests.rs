@@ -20,6 +20,7 @@ fn check(
     let text = problem.to_string();
     let status = Status::from(problem);
     assert_eq!((status.code(), status.message()), (code, &*text));
+
     let retry_delay = status.get_details_retry_info().and_then(|info| info.retry_delay);
     assert_eq!(retry_delay, retry_after);
     assert!(retry_after.is_none_or(|_| text.contains("retry in 2.5 s")), "{text}");
@@ -72,6 +73,7 @@ fn a_conversation_without_a_score_says_why() {
         (v1::Status::Unavailable, format!("{deadline}: no replica"))
     );
     assert_eq!(convert(&ScoringFailure::Unavailable, outage).0, v1::Status::Unavailable);
+
     let not_finite = ScoringFailure::Disagreement(Disagreement::NotFinite);
     assert_eq!(convert(&not_finite, outage), (v1::Status::Internal, "the score is not a finite number".to_owned()));
 }

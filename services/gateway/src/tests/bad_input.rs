@@ -22,23 +22,23 @@ use tonic_types::StatusExt;
 use tower::ServiceExt as _;
 
 use super::cluster::*;
-use super::fake::{Conduct, FakeReplica, score};
+use super::fake::{FakeReplica, ReplicaBehavior, score};
 use crate::{Gateway, ServiceLimits, ServiceOptions, StartError, TENANT_KEY};
 
 const MODELS: [&str; 5] = ["good", "infinite", "none", "rows", "text"];
 const RPCS: [&str; 4] = ["Score", "ScoreStream", "Tokenize", "ListModels"];
-const TIMEOUT: &str = "grpc-timeout";
+const TIMEOUT_HEADER: &str = "grpc-timeout";
 
 /// The gateway's limit for a message, in bytes.
-const LARGEST: usize = 512 << 10;
+const MAX_MESSAGE_BYTES: usize = 512 << 10;
 /// The deadline for requests that no replica can compute.
-const SHORT: &str = "500m";
+const SHORT_TIMEOUT: &str = "500m";
 /// The client's error if its timer fires before the response arrives. That can happen on a busy machine.
-const LATE: &str = "Timeout expired";
+const CLIENT_TIMEOUT_MESSAGE: &str = "Timeout expired";
 /// Time for a request to arrive before the call is aborted.
-const ARRIVES: Duration = Duration::from_millis(20);
+const ARRIVAL_TIME: Duration = Duration::from_millis(20);
 /// A placeholder for bytes that are not valid UTF-8.
-const NO_TEXT: &str = "????";
+const NOT_UTF8: &str = "????";
 
 /// A test case: its name, the request, and the expected responses of the four RPCs.
 struct TestCase(&'static str, TestInput, [ExpectedResponse; 4]);
@@ -47,10 +47,10 @@ struct TestCase(&'static str, TestInput, [ExpectedResponse; 4]);
 enum TestInput {
     /// Items in the request type of each RPC. `ListModels` gets those of `Score`, as unknown fields.
     Items(Vec<v1::Item>, v1::Options),
-    /// The same, with `NO_TEXT` replaced by invalid UTF-8.
-    NoText(Vec<v1::Item>),
+    /// The same, with `NOT_UTF8` replaced by invalid UTF-8.
+    NotUtf8(Vec<v1::Item>),
     /// A valid request with an additional metadata entry.
-    With(&'static str, String),
+    WithMetadata(&'static str, String),
     /// A message of these bytes, the same for all RPCs.
     Message(Vec<u8>),
     /// A raw request body, with or without valid frames.
@@ -65,13 +65,13 @@ enum ExpectedResponse {
     /// The call succeeds. Every conversation has this status and an error that contains this text.
     Each(Status, &'static str),
     /// The call succeeds without a message.
-    Nothing,
+    NoMessage,
     /// The call returns the list of models.
-    Listed,
+    ModelList,
 }
 
-use ExpectedResponse::{Each, Fails, Listed, Nothing};
-use TestInput::{Frames, Items, NoText, With};
+use ExpectedResponse::{Each, Fails, ModelList, NoMessage};
+use TestInput::{Frames, Items, NotUtf8, WithMetadata};
 
 /// The encoded messages of a response, or its error.
 type RawResponse = Result<Vec<Vec<u8>>, tonic::Status>;
@@ -92,20 +92,23 @@ impl Decoder for RawDecoder {
 
 /// Starts the gateway and its replicas. The first one is that of `good`.
 async fn start() -> (TestCluster, Vec<FakeReplica>) {
-    let limits = ServiceLimits { message: LARGEST, ..limits() };
+    let limits = ServiceLimits { message: MAX_MESSAGE_BYTES, ..limits() };
     let options = ServiceOptions { models: MODELS.map(model).into(), limits, ..options() };
     let (cluster, mut fakes) = TestCluster::with(options, &[]).await;
-    let conducts = [Conduct::Respond, Conduct::NotFinite, Conduct::OtherRows, Conduct::Respond];
-    for (name, conduct) in ["good", "infinite", "rows", "text"].into_iter().zip(conducts) {
+
+    let behaviors =
+        [ReplicaBehavior::Respond, ReplicaBehavior::NotFinite, ReplicaBehavior::OtherRows, ReplicaBehavior::Respond];
+    for (name, behavior) in ["good", "infinite", "rows", "text"].into_iter().zip(behaviors) {
         let mut fake = cluster.fake(name).await;
-        fake.change(|it| it.model = name.to_owned());
+        fake.configure(|served| served.model = name.to_owned());
         if name == "text" {
-            fake.change(|it| it.text_digest = "other".to_owned());
+            fake.configure(|served| served.text_digest = "other".to_owned());
         }
-        fake.set(conduct);
+        fake.set_behavior(behavior);
         fake.announce().await;
         fakes.push(fake);
     }
+
     cluster.until(|_, ready| ready == 3).await;
     cluster.until_state("text", ReplicaState::Refused).await;
     (cluster, fakes)
@@ -119,7 +122,7 @@ async fn check_good_score(cluster: &TestCluster, after: &str) {
     assert_eq!(response.items[0].results[0].score, Some(score(&[2, 5, 6])), "after {after}: {response:?}");
 }
 
-// === what is sent ===
+// === requests ===
 
 fn options_of(model: &str) -> v1::Options {
     v1::Options { model: model.to_owned(), ..v1::Options::default() }
@@ -142,8 +145,8 @@ fn frame(message: &impl Message) -> Vec<u8> {
 
 fn metadata(input: &TestInput) -> Option<(&'static str, &str)> {
     match input {
-        With(key, value) => Some((*key, value.as_str())),
-        Items(_, options) if ["none", "text"].contains(&&*options.model) => Some((TIMEOUT, SHORT)),
+        WithMetadata(key, value) => Some((*key, value.as_str())),
+        Items(_, options) if ["none", "text"].contains(&&*options.model) => Some((TIMEOUT_HEADER, SHORT_TIMEOUT)),
         _ => None,
     }
 }
@@ -151,11 +154,11 @@ fn metadata(input: &TestInput) -> Option<(&'static str, &str)> {
 fn body(rpc: &str, input: &TestInput) -> Vec<u8> {
     match input {
         Items(items, options) => requests(rpc, items, options),
-        With(..) => requests(rpc, &[text("hello")], &options_of("good")),
-        NoText(items) => {
+        WithMetadata(..) => requests(rpc, &[text("hello")], &options_of("good")),
+        NotUtf8(items) => {
             let mut body = requests(rpc, items, &options_of("good"));
-            let at = body.windows(NO_TEXT.len()).position(|window| window == NO_TEXT.as_bytes()).unwrap();
-            body[at..at + NO_TEXT.len()].copy_from_slice(b"\xff\xfe\xc0\x80");
+            let start = body.windows(NOT_UTF8.len()).position(|window| window == NOT_UTF8.as_bytes()).unwrap();
+            body[start..start + NOT_UTF8.len()].copy_from_slice(b"\xff\xfe\xc0\x80");
             body
         }
         TestInput::Message(message) => framed(message),
@@ -164,14 +167,14 @@ fn body(rpc: &str, input: &TestInput) -> Vec<u8> {
 }
 
 fn requests(rpc: &str, items: &[v1::Item], options: &v1::Options) -> Vec<u8> {
-    let (owned, options) = (items.to_vec(), Some(options.clone()));
+    let owned = items.to_vec();
+    let options = Some(options.clone());
     match rpc {
         "Tokenize" => frame(&v1::TokenizeRequest { items: owned, options }),
         "ScoreStream" => {
-            let request = |(id, item): (u64, &v1::Item)| {
-                frame(&v1::ScoreStreamRequest { id, item: Some(item.clone()), options: options.clone() })
-            };
-            (0..).zip(items).flat_map(request).collect()
+            let request =
+                |id, item: &v1::Item| v1::ScoreStreamRequest { id, item: Some(item.clone()), options: options.clone() };
+            (0..).zip(items).flat_map(|(id, item)| frame(&request(id, item))).collect()
         }
         _ => frame(&v1::ScoreRequest { items: owned, options }),
     }
@@ -183,13 +186,16 @@ async fn call(channel: Channel, rpc: &str, metadata: Option<(&'static str, &str)
     let request = request.header("content-type", "application/grpc").header("te", "trailers");
     let request = metadata.into_iter().fold(request, |request, (key, value)| request.header(key, value));
     let request = request.body(tonic::body::Body::new(body)).unwrap();
+
     let response = channel.oneshot(request).await.map_err(|error| tonic::Status::from_error(error.into()))?;
+
     // the header of a response without messages has the status
     if let Some(status) = tonic::Status::from_header_map(response.headers())
         && status.code() != Code::Ok
     {
         return Err(status);
     }
+
     let mut answers = Streaming::new_response(RawDecoder, response.into_body(), StatusCode::OK, None, None);
     let mut messages = Vec::new();
     while let Some(message) = answers.message().await? {
@@ -199,18 +205,18 @@ async fn call(channel: Channel, rpc: &str, metadata: Option<(&'static str, &str)
 }
 
 /// Sends a request to an RPC.
-async fn ask(cluster: &TestCluster, rpc: &str, input: &TestInput) -> RawResponse {
+async fn send_input(cluster: &TestCluster, rpc: &str, input: &TestInput) -> RawResponse {
     for _ in 0..5 {
         let body = Body::from_stream(tokio_stream::once(Ok::<_, Infallible>(body(rpc, input))));
         let answer = call(cluster.channel.clone(), rpc, metadata(input), body).await;
-        if !matches!(&answer, Err(status) if status.message() == LATE) {
+        if !matches!(&answer, Err(status) if status.message() == CLIENT_TIMEOUT_MESSAGE) {
             return answer;
         }
     }
     panic!("{rpc} is late again and again");
 }
 
-// === what is received ===
+// === responses ===
 
 /// Returns the status and the error of all conversations, and the number of scores.
 fn results(rpc: &str, messages: &[Vec<u8>]) -> (Vec<(Status, String)>, usize) {
@@ -222,139 +228,157 @@ fn results(rpc: &str, messages: &[Vec<u8>]) -> (Vec<(Status, String)>, usize) {
             _ => {
                 let items = v1::TokenizeResponse::decode(&**message).unwrap().items;
                 let tokenized = items.into_iter().flat_map(|item| item.conversations);
-                return (tokenized.map(|it| (it.status(), it.error.clone())).collect(), 0);
+                return (tokenized.map(|result| (result.status(), result.error.clone())).collect(), 0);
             }
         }
     }
+
     let results: Vec<v1::Result> = results.into_iter().flat_map(|item| item.results).collect();
     let scores = results.iter().filter(|result| result.score.is_some()).count();
     (results.into_iter().map(|result| (result.status(), result.error)).collect(), scores)
 }
 
 fn check(case: &str, rpc: &str, answer: RawResponse, expected: ExpectedResponse) {
-    let at = format!("{case}, {rpc}");
-    if let Fails(code, words) = expected {
-        let status = answer.expect_err(&at);
-        assert_eq!(status.code(), code, "{at}: {status}");
-        assert!(status.message().contains(words), "{at}: no {words:?} in {status}");
+    let context = format!("{case}, {rpc}");
+    if let Fails(code, message_part) = expected {
+        let status = answer.expect_err(&context);
+        assert_eq!(status.code(), code, "{context}: {status}");
+        assert!(status.message().contains(message_part), "{context}: no {message_part:?} in {status}");
         return;
     }
-    let messages = answer.unwrap_or_else(|status| panic!("{at}: {status}"));
+
+    let messages = answer.unwrap_or_else(|status| panic!("{context}: {status}"));
     match expected {
-        Each(status, words) => {
+        Each(status, message_part) => {
             let (found, scores) = results(rpc, &messages);
-            assert!(!found.is_empty(), "{at}");
-            let right = |(found, error): &(Status, String)| *found == status && error.contains(words);
-            assert!(found.iter().all(right), "{at}: {:?}", found.iter().find(|it| !right(it)));
-            assert_eq!(scores, 0, "{at}");
+            assert!(!found.is_empty(), "{context}");
+            let is_expected = |(found, error): &(Status, String)| *found == status && error.contains(message_part);
+            assert!(found.iter().all(is_expected), "{context}: {:?}", found.iter().find(|result| !is_expected(result)));
+            assert_eq!(scores, 0, "{context}");
         }
-        Listed => {
+        ModelList => {
             let models = v1::ListModelsResponse::decode(&*messages[0]).unwrap().models;
-            let ready: Vec<_> = models.iter().map(|it| (&*it.name, it.replicas_ready)).collect();
-            assert_eq!(ready, [("good", 1), ("infinite", 1), ("none", 0), ("rows", 1), ("text", 0)], "{at}");
+            let ready: Vec<_> = models.iter().map(|model| (&*model.name, model.replicas_ready)).collect();
+            assert_eq!(ready, [("good", 1), ("infinite", 1), ("none", 0), ("rows", 1), ("text", 0)], "{context}");
         }
-        Nothing | Fails(..) => assert!(messages.is_empty(), "{at}"),
+        NoMessage | Fails(..) => assert!(messages.is_empty(), "{context}"),
     }
 }
 
 // === the cases ===
 
 /// Creates a case whose items fail separately.
-fn each(name: &'static str, items: Vec<v1::Item>, status: Status, words: &'static str) -> TestCase {
-    let each = Each(status, words);
-    TestCase(name, Items(items, options_of("good")), [each, each, each, Listed])
+fn failing_items(name: &'static str, items: Vec<v1::Item>, status: Status, message_part: &'static str) -> TestCase {
+    let each = Each(status, message_part);
+    TestCase(name, Items(items, options_of("good")), [each, each, each, ModelList])
 }
 
 /// Creates a case whose calls fail. Items of a stream fail separately.
-fn refused(name: &'static str, item: v1::Item, options: v1::Options, code: Code, words: &'static str) -> TestCase {
-    let fails = Fails(code, words);
-    TestCase(name, Items(vec![item], options), [fails, Each(Status::Invalid, words), fails, Listed])
+fn refused(
+    name: &'static str,
+    item: v1::Item,
+    options: v1::Options,
+    code: Code,
+    message_part: &'static str,
+) -> TestCase {
+    let fails = Fails(code, message_part);
+    TestCase(name, Items(vec![item], options), [fails, Each(Status::Invalid, message_part), fails, ModelList])
 }
 
 /// Creates a case for a model without a working replica: the items can be tokenized but not scored.
-fn unscored(name: &'static str, model: &str, status: Status, words: &'static str) -> TestCase {
-    let scores = Each(status, words);
-    TestCase(name, Items(vec![ids(&[2, 5, 6])], options_of(model)), [scores, scores, Each(Status::Ok, ""), Listed])
+fn unscored(name: &'static str, model: &str, status: Status, message_part: &'static str) -> TestCase {
+    let scores = Each(status, message_part);
+    TestCase(name, Items(vec![ids(&[2, 5, 6])], options_of(model)), [scores, scores, Each(Status::Ok, ""), ModelList])
 }
 
 /// Creates a case whose body cannot be parsed by any RPC.
-fn unread(name: &'static str, input: TestInput, code: Code) -> TestCase {
+fn unparsable(name: &'static str, input: TestInput, code: Code) -> TestCase {
     TestCase(name, input, [Fails(code, ""); 4])
 }
 
-fn of_items() -> Vec<TestCase> {
+fn item_cases() -> Vec<TestCase> {
     let invalid = Status::Invalid;
     let none = Fails(Code::InvalidArgument, "items: the list is empty");
     let too_long = "513 tokens exceed the limit of 512";
     vec![
-        TestCase("no items", Items(Vec::new(), options_of("good")), [none, Nothing, none, Listed]),
-        each("an empty item", vec![v1::Item::default()], invalid, "the item is empty"),
-        each("no messages", vec![messages(&[])], invalid, "empty"),
-        each("no text", vec![text("")], invalid, "text is empty"),
-        each("no token ids", vec![ids(&[])], invalid, "token_ids: the list is empty"),
-        each("no responses", vec![group("p", &[])], invalid, ""),
-        each("another role", vec![messages(&[("user", "a"), ("robot", "b")])], invalid, "unknown role"),
-        each("nobody answers", vec![messages(&[("user", "a")])], invalid, "the last turn must be the assistant's"),
-        each("wrong token ids", vec![ids(&[2, 768]), ids(&[u32::MAX])], invalid, "outside the vocabulary"),
-        each("too many tokens", vec![ids(&[5; LONGEST + 1])], Status::TooLong, too_long),
-        each("many empty items", vec![v1::Item::default(); 5000], invalid, "the item is empty"),
+        TestCase("no items", Items(Vec::new(), options_of("good")), [none, NoMessage, none, ModelList]),
+        failing_items("an empty item", vec![v1::Item::default()], invalid, "the item is empty"),
+        failing_items("no messages", vec![messages(&[])], invalid, "empty"),
+        failing_items("no text", vec![text("")], invalid, "text is empty"),
+        failing_items("no token ids", vec![ids(&[])], invalid, "token_ids: the list is empty"),
+        failing_items("no responses", vec![group("p", &[])], invalid, ""),
+        failing_items("another role", vec![messages(&[("user", "a"), ("robot", "b")])], invalid, "unknown role"),
+        failing_items(
+            "nobody answers",
+            vec![messages(&[("user", "a")])],
+            invalid,
+            "the last turn must be the assistant's",
+        ),
+        failing_items("wrong token ids", vec![ids(&[2, 768]), ids(&[u32::MAX])], invalid, "outside the vocabulary"),
+        failing_items("too many tokens", vec![ids(&[5; MAX_LENGTH + 1])], Status::TooLong, too_long),
+        failing_items("many empty items", vec![v1::Item::default(); 5000], invalid, "the item is empty"),
     ]
 }
 
-fn of_options() -> Vec<TestCase> {
-    let (good, bad) = (|| options_of("good"), Code::InvalidArgument);
+fn option_cases() -> Vec<TestCase> {
+    let good = || options_of("good");
+    let bad = Code::InvalidArgument;
     let unnamed = "options.model: name one of good, infinite, none, rows, text";
     let unknown = "the model \"large\" is not served; served models: good, infinite, none, rows, text";
-    let most = "options.max_length: 513 exceeds the model's limit of 512 tokens";
+    let above_limit = "options.max_length: 513 exceeds the model's limit of 512 tokens";
     let long = v1::Options { max_length: 513, ..good() };
     let truncated = v1::Options { truncation: 9, ..good() };
     let many = group(&"x".repeat(400_000), &[""; 800]);
-    let room = "bytes of conversations exceed";
+    let out_of_memory = "bytes of conversations exceed";
     vec![
         refused("no model", text("a"), options_of(""), bad, unnamed),
         refused("unknown model", text("a"), options_of("large"), Code::NotFound, unknown),
-        refused("a limit above the model's", text("a"), long, bad, most),
+        refused("a limit above the model's", text("a"), long, bad, above_limit),
         refused("unknown truncation", text("a"), truncated, bad, "options.truncation: unknown value 9"),
-        refused("a prompt for each of many", many, good(), Code::ResourceExhausted, room),
+        refused("a prompt for each of many", many, good(), Code::ResourceExhausted, out_of_memory),
     ]
 }
 
-fn of_bytes() -> Vec<TestCase> {
-    let no_text = |name, item| {
+fn encoding_cases() -> Vec<TestCase> {
+    let not_utf8 = |name, item| {
         let fails = Fails(Code::Internal, "");
         // unknown fields are skipped without a check for UTF-8
-        TestCase(name, NoText(vec![item]), [fails, fails, fails, Listed])
+        TestCase(name, NotUtf8(vec![item]), [fails, fails, fails, ModelList])
     };
     let half = &framed(&[0x0a, 0x05, 0x1a, 0x03, b'a', b'b', b'c'])[..9];
     vec![
-        no_text("a text that is no UTF-8", text(NO_TEXT)),
-        no_text("a role that is no UTF-8", messages(&[(NO_TEXT, "a")])),
-        no_text("a content that is no UTF-8", messages(&[("user", "a"), ("assistant", NO_TEXT)])),
-        unread("bytes that are no message", TestInput::Message(b"\xff\xff\xff".to_vec()), Code::Internal),
-        unread("a message that ends early", TestInput::Message(vec![0x0a, 0x7f, 1, 2]), Code::Internal),
-        unread("a frame that ends early", Frames(half.to_vec()), Code::Internal),
-        unread("a huge message", TestInput::Message(frame(&text(&"x".repeat(LARGEST)))), Code::OutOfRange),
-        unread("a message said to be huge", Frames(vec![0, 0xff, 0xff, 0xff, 0xff, 1, 2, 3]), Code::OutOfRange),
-        unread("a message said to be compressed", Frames(vec![1, 0, 0, 0, 0]), Code::Internal),
-        unread("a frame of no kind", Frames(vec![7, 0, 0, 0, 0]), Code::Internal),
+        not_utf8("a text that is no UTF-8", text(NOT_UTF8)),
+        not_utf8("a role that is no UTF-8", messages(&[(NOT_UTF8, "a")])),
+        not_utf8("a content that is no UTF-8", messages(&[("user", "a"), ("assistant", NOT_UTF8)])),
+        unparsable("bytes that are no message", TestInput::Message(b"\xff\xff\xff".to_vec()), Code::Internal),
+        unparsable("a message that ends early", TestInput::Message(vec![0x0a, 0x7f, 1, 2]), Code::Internal),
+        unparsable("a frame that ends early", Frames(half.to_vec()), Code::Internal),
+        unparsable(
+            "a huge message",
+            TestInput::Message(frame(&text(&"x".repeat(MAX_MESSAGE_BYTES)))),
+            Code::OutOfRange,
+        ),
+        unparsable("a message said to be huge", Frames(vec![0, 0xff, 0xff, 0xff, 0xff, 1, 2, 3]), Code::OutOfRange),
+        unparsable("a message said to be compressed", Frames(vec![1, 0, 0, 0, 0]), Code::Internal),
+        unparsable("a frame of no kind", Frames(vec![7, 0, 0, 0, 0]), Code::Internal),
     ]
 }
 
-fn of_metadata() -> Vec<TestCase> {
+fn metadata_cases() -> Vec<TestCase> {
     let refused = |name, key, value: &str, code| {
         let fails = Fails(code, if key == TENANT_KEY { TENANT_KEY } else { "" });
-        TestCase(name, With(key, value.to_owned()), [fails, fails, fails, Listed])
+        TestCase(name, WithMetadata(key, value.to_owned()), [fails, fails, fails, ModelList])
     };
     vec![
-        refused("a deadline that has passed", TIMEOUT, "0S", Code::DeadlineExceeded),
-        refused("a deadline that passes at once", TIMEOUT, "1n", Code::DeadlineExceeded),
-        refused("a deadline that is none", TIMEOUT, "soon", Code::InvalidArgument),
+        refused("a deadline that has passed", TIMEOUT_HEADER, "0S", Code::DeadlineExceeded),
+        refused("a deadline that passes at once", TIMEOUT_HEADER, "1n", Code::DeadlineExceeded),
+        refused("a deadline that is none", TIMEOUT_HEADER, "soon", Code::InvalidArgument),
         refused("a tenant without a name", TENANT_KEY, "", Code::InvalidArgument),
         refused("a tenant with a long name", TENANT_KEY, &"x".repeat(65), Code::InvalidArgument),
     ]
 }
 
-fn of_replicas() -> Vec<TestCase> {
+fn replica_cases() -> Vec<TestCase> {
     vec![
         unscored("a score that is not finite", "infinite", Status::Internal, "finite"),
         unscored("another row on one rank", "rows", Status::Internal, "computed different rows"),
@@ -368,15 +392,17 @@ fn of_replicas() -> Vec<TestCase> {
 #[tokio::test]
 async fn bad_input_has_its_code_on_every_rpc_and_the_gateway_goes_on() {
     let (cluster, _fakes) = start().await;
-    let cases = [of_items(), of_options(), of_bytes(), of_metadata(), of_replicas()].into_iter().flatten();
+    let cases =
+        [item_cases(), option_cases(), encoding_cases(), metadata_cases(), replica_cases()].into_iter().flatten();
+
     for TestCase(name, input, expected) in cases {
-        let answers = join_all(RPCS.map(|rpc| ask(&cluster, rpc, &input))).await;
+        let answers = join_all(RPCS.map(|rpc| send_input(&cluster, rpc, &input))).await;
         for ((rpc, answer), expected) in RPCS.into_iter().zip(answers).zip(expected) {
             check(name, rpc, answer, expected);
         }
         check_good_score(&cluster, name).await;
     }
-    let unknown = ask(&cluster, "Guess", &Frames(Vec::new())).await;
+    let unknown = send_input(&cluster, "Guess", &Frames(Vec::new())).await;
     assert_eq!(code(unknown).0, Code::Unimplemented);
 }
 
@@ -384,24 +410,29 @@ async fn bad_input_has_its_code_on_every_rpc_and_the_gateway_goes_on() {
 #[tokio::test]
 async fn a_call_that_is_aborted_leaves_nothing_behind() {
     let (cluster, fakes) = start().await;
-    fakes[0].set(Conduct::Hold);
-    for (rpc, hangs_up) in RPCS.into_iter().flat_map(|rpc| [(rpc, false), (rpc, true)]) {
-        let whole = requests(rpc, &vec![ids(&[5; 50]); 10], &options_of("good"));
-        for length in [whole.len(), whole.len() - 7, 3] {
-            let channel = match hangs_up {
-                true => cluster.network.dial("gateway", Duration::from_secs(1)).await.unwrap(),
-                false => cluster.channel.clone(),
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
+
+    for (rpc, closes_connection) in RPCS.into_iter().flat_map(|rpc| [(rpc, false), (rpc, true)]) {
+        let body = requests(rpc, &vec![ids(&[5; 50]); 10], &options_of("good"));
+        for length in [body.len(), body.len() - 7, 3] {
+            let channel = if closes_connection {
+                cluster.network.dial("gateway", Duration::from_secs(1)).await.unwrap()
+            } else {
+                cluster.channel.clone()
             };
-            let (sends, sent) = mpsc::channel(2);
-            sends.send(Ok(whole[..length].to_vec())).await.unwrap();
-            let ended = timeout(ARRIVES, call(channel, rpc, None, Body::from_stream(ReceiverStream::new(sent)))).await;
+
+            let (sender, receiver) = mpsc::channel(2);
+            sender.send(Ok(body[..length].to_vec())).await.unwrap();
+            let ended =
+                timeout(ARRIVAL_TIME, call(channel, rpc, None, Body::from_stream(ReceiverStream::new(receiver)))).await;
             assert!(ended.is_err(), "{rpc}: {ended:?}");
             // the client resets the stream once its body fails; it may be gone already
-            let _ = sends.send(Err(io::Error::from(io::ErrorKind::ConnectionAborted))).await;
+            let _ = sender.send(Err(io::Error::from(io::ErrorKind::ConnectionAborted))).await;
         }
     }
-    cluster.until_held(0).await;
-    fakes[0].set(Conduct::Respond);
+
+    cluster.until_unanswered(0).await;
+    fakes[0].set_behavior(ReplicaBehavior::Respond);
     check_good_score(&cluster, "aborted calls").await;
 }
 
@@ -410,20 +441,24 @@ async fn a_full_queue_refuses_calls_with_a_retry_delay() {
     let mut options = options();
     options.limits.queue_conversations = 4;
     let (cluster, fakes) = TestCluster::with(options, &["a"]).await;
+
     let (found, why) = code(cluster.score(vec![text("a"); 3]).await);
     assert_eq!(found, Code::ResourceExhausted, "{why}");
-    fakes[0].set(Conduct::Hold);
+
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
     let mut client = cluster.client.clone();
     let request = v1::ScoreRequest { items: vec![text("a"); 2], options: None };
     let held = tokio::spawn(async move { client.score(request).await });
-    cluster.until_held(2).await;
+    cluster.until_unanswered(2).await;
+
     let status = cluster.score(vec![text("a")]).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
     assert!(status.message().starts_with("the tenant's share of the queue is full, retry in"), "{status}");
+
     let delay = status.get_details_retry_info().unwrap().retry_delay.unwrap();
     assert!(delay > Duration::ZERO);
     held.abort();
-    cluster.until_held(0).await;
+    cluster.until_unanswered(0).await;
 }
 
 #[tokio::test]
@@ -433,6 +468,7 @@ async fn a_gateway_that_could_serve_nothing_does_not_start() {
         let network = runtime::Network::memory();
         Gateway::start(options, discovery::Registry::memory(), network).map(drop).unwrap_err()
     };
+
     assert!(matches!(start(vec![]), StartError::NoModels));
     assert!(matches!(start(vec![model("m"), model("m")]), StartError::SameName(name) if name == "m"));
     assert!(matches!(start(vec![model("")]), StartError::Model(_)));

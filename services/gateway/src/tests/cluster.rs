@@ -22,43 +22,46 @@ use tonic::transport::Channel;
 use super::fake::{DIGEST, FakeReplica, VOCAB};
 use crate::{Gateway, Observer, ServeError, ServedModel, ServiceLimits, ServiceOptions};
 
-pub(super) const LONGEST: usize = 512;
+/// Maximum number of tokens of a conversation.
+pub(super) const MAX_LENGTH: usize = 512;
 
+/// A gateway that serves on a network in memory, and a client of it.
 pub(super) struct TestCluster {
+    /// The registry.
     pub(super) memory: Memory,
     pub(super) network: Network,
     pub(super) observer: Observer,
-    pub(super) page: Router,
+    /// The routes of the gateway, for HTTP requests without the network.
+    pub(super) router: Router,
     pub(super) client: RewardServiceClient<Channel>,
     pub(super) channel: Channel,
     pub(super) shutdown: CancellationToken,
     pub(super) serving: JoinHandle<Result<Ended, ServeError>>,
 }
 
+/// Reads a file of the checkpoint whose tokenizer the tests use.
 pub(super) fn golden(file: &str) -> Vec<u8> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/gemma2-v4");
     std::fs::read(folder.join(file)).unwrap()
 }
 
 pub(super) fn encoder() -> Encoder {
-    let (tokenizer, tokenizer_config) = (golden("tokenizer.json"), Some(golden("tokenizer_config.json")));
+    let tokenizer = golden("tokenizer.json");
+    let tokenizer_config = Some(golden("tokenizer_config.json"));
     Encoder::new(&Sources { tokenizer, tokenizer_config, vocab_size: Some(VOCAB), ..Sources::default() }).unwrap()
 }
 
 pub(super) fn model(name: &str) -> ServedModel {
-    let (name, text_digest) = (name.to_owned(), DIGEST.to_owned());
-    let aliases = vec![format!("/models/{name}")];
-    let (architecture, max_length) = ("Gemma2".to_owned(), LONGEST);
     ServedModel {
-        name,
-        aliases,
+        name: name.to_owned(),
+        aliases: vec![format!("/models/{name}")],
         adapters: Vec::new(),
         encoder: encoder(),
-        architecture,
+        architecture: "Gemma2".to_owned(),
         pools_tokens: false,
-        max_length,
+        max_length: MAX_LENGTH,
         vocab: VOCAB,
-        text_digest,
+        text_digest: DIGEST.to_owned(),
     }
 }
 
@@ -94,17 +97,24 @@ impl TestCluster {
         Self::with(options(), replicas).await
     }
 
+    /// Does the same with these options.
     pub(super) async fn with(options: ServiceOptions, replicas: &[&str]) -> (Self, Vec<FakeReplica>) {
-        let (memory, network) = (Memory::new(), Network::memory());
+        let memory = Memory::new();
+        let network = Network::memory();
         let gateway = Gateway::start(options, memory.registry(), network.clone()).unwrap();
-        let (observer, page) = (gateway.observer(), gateway.routes(Default::default(), "gateway").unwrap());
+        let observer = gateway.observer();
+        let router = gateway.routes(Default::default(), "gateway").unwrap();
+
         let listener = network.listen("gateway").await.unwrap();
-        let (server, shutdown) = (network.server(ServerLimits::default()), CancellationToken::new());
+        let server = network.server(ServerLimits::default());
+        let shutdown = CancellationToken::new();
         let stop = shutdown.clone();
         let serving = tokio::spawn(async move { gateway.serve(server, Default::default(), listener, stop).await });
+
         let channel = network.dial("gateway", Duration::from_secs(1)).await.unwrap();
         let client = RewardServiceClient::new(channel.clone()).max_encoding_message_size(usize::MAX);
-        let cluster = Self { memory, network, observer, page, client, channel, shutdown, serving };
+        let cluster = Self { memory, network, observer, router, client, channel, shutdown, serving };
+
         let mut fakes = Vec::new();
         for name in replicas {
             let mut fake = cluster.fake(name).await;
@@ -122,18 +132,18 @@ impl TestCluster {
 
     /// Waits until the replicas, and the number of those that accept work, satisfy a condition.
     #[track_caller]
-    pub(super) fn until(&self, like_this: impl Fn(&[v1::ReplicaStatus], u32) -> bool) -> impl Future<Output = ()> {
+    pub(super) fn until(&self, condition: impl Fn(&[v1::ReplicaStatus], u32) -> bool) -> impl Future<Output = ()> {
         let observer = self.observer.clone();
-        let place = std::panic::Location::caller();
+        let location = std::panic::Location::caller();
         async move {
             let start = Instant::now();
             loop {
                 let status = observer.status().await;
                 let ready = status.models.iter().map(|model| model.replicas_ready).sum();
-                if like_this(&status.replicas, ready) {
+                if condition(&status.replicas, ready) {
                     return;
                 }
-                assert!(start.elapsed() < Duration::from_secs(10), "{place}: {status:#?}");
+                assert!(start.elapsed() < Duration::from_secs(10), "{location}: {status:#?}");
                 sleep(Duration::from_millis(2)).await;
             }
         }
@@ -142,44 +152,52 @@ impl TestCluster {
     /// Waits until a replica has this state for the gateway.
     #[track_caller]
     pub(super) fn until_state(&self, name: &'static str, state: v1::ReplicaState) -> impl Future<Output = ()> {
-        self.until(move |replicas, _| replicas.iter().any(|it| it.name == name && it.state() == state))
+        self.until(move |replicas, _| replicas.iter().any(|replica| replica.name == name && replica.state() == state))
     }
 
     /// Waits until a replica has a reason that starts with this text.
     #[track_caller]
     pub(super) fn until_reason(&self, name: &'static str, reason: &'static str) -> impl Future<Output = ()> {
-        let so =
-            move |it: &v1::ReplicaStatus| it.name == name && !it.reason.is_empty() && it.reason.starts_with(reason);
-        self.until(move |replicas, _| replicas.iter().any(so))
+        let condition = move |replica: &v1::ReplicaStatus| {
+            replica.name == name && !replica.reason.is_empty() && replica.reason.starts_with(reason)
+        };
+        self.until(move |replicas, _| replicas.iter().any(condition))
     }
 
     /// Returns the number of conversations without an answer.
-    pub(super) async fn held(&self) -> u64 {
+    pub(super) async fn unanswered(&self) -> u64 {
         self.observer.status().await.models[0].conversations
     }
 
     /// Waits until this many conversations have no answer.
-    pub(super) async fn until_held(&self, conversations: u64) {
+    pub(super) async fn until_unanswered(&self, conversations: u64) {
         let start = Instant::now();
-        while self.held().await != conversations {
-            assert!(start.elapsed() < Duration::from_secs(10), "{} are held", self.held().await);
+        while self.unanswered().await != conversations {
+            assert!(start.elapsed() < Duration::from_secs(10), "{} are held", self.unanswered().await);
             sleep(Duration::from_millis(2)).await;
         }
     }
 
+    /// Scores items over gRPC. Returns the result of each conversation.
     pub(super) async fn score(&self, items: Vec<v1::Item>) -> Result<Vec<v1::Result>, tonic::Status> {
         let response = self.client.clone().score(v1::ScoreRequest { items, options: None }).await?;
         Ok(response.into_inner().items.into_iter().flat_map(|item| item.results).collect())
     }
 
+    /// Returns the score of an item with one conversation, over gRPC.
+    pub(super) async fn score_of(&self, item: v1::Item) -> f32 {
+        self.score(vec![item]).await.unwrap()[0].score.unwrap()
+    }
+
     /// Scores a conversation that must fail. Returns its status and error.
     #[track_caller]
-    pub(super) fn fails(&self, timeout: Duration) -> impl Future<Output = (v1::Status, String)> {
+    pub(super) fn score_failure(&self, timeout: Duration) -> impl Future<Output = (v1::Status, String)> {
         let mut client = self.client.clone();
         async move {
             let mut request = tonic::Request::new(v1::ScoreRequest { items: vec![text("a b")], options: None });
             request.set_timeout(timeout);
             let response = client.score(request).await.unwrap().into_inner();
+
             let result = &response.items[0].results[0];
             assert_eq!(result.score, None);
             (result.status(), result.error.clone())
@@ -189,24 +207,25 @@ impl TestCluster {
 
 /// Waits until a condition is true.
 #[track_caller]
-pub(super) fn until(mut so: impl FnMut() -> bool) -> impl Future<Output = ()> {
-    let place = std::panic::Location::caller();
+pub(super) fn until(mut condition: impl FnMut() -> bool) -> impl Future<Output = ()> {
+    let location = std::panic::Location::caller();
     async move {
         let start = Instant::now();
-        while !so() {
-            assert!(start.elapsed() < Duration::from_secs(10), "{place}: never");
+        while !condition() {
+            assert!(start.elapsed() < Duration::from_secs(10), "{location}: never");
             sleep(Duration::from_millis(2)).await;
         }
     }
 }
 
+/// Returns the code and the message of a call that has failed.
 #[track_caller]
 pub(super) fn code<T: std::fmt::Debug>(result: Result<T, tonic::Status>) -> (Code, String) {
     let status = result.unwrap_err();
     (status.code(), status.message().to_owned())
 }
 
-// === what is asked ===
+// === items ===
 
 pub(super) fn item(input: Input) -> v1::Item {
     input.into()
@@ -221,11 +240,12 @@ pub(super) fn ids(ids: &[u32]) -> v1::Item {
 }
 
 pub(super) fn turns(turns: &[(&str, &str)]) -> v1::Messages {
-    let message = |(role, content): &(&str, &str)| {
-        let (role, content) = ((*role).to_owned(), (*content).to_owned());
-        v1::Message { role, content, ..v1::Message::default() }
+    let message = |role: &str, content: &str| v1::Message {
+        role: role.to_owned(),
+        content: content.to_owned(),
+        ..v1::Message::default()
     };
-    v1::Messages { messages: turns.iter().map(message).collect() }
+    v1::Messages { messages: turns.iter().map(|(role, content)| message(role, content)).collect() }
 }
 
 pub(super) fn conversation(prompt: &str, response: &str) -> v1::Item {
@@ -234,5 +254,8 @@ pub(super) fn conversation(prompt: &str, response: &str) -> v1::Item {
 
 pub(super) fn group(prompt: &str, responses: &[&str]) -> v1::Item {
     let prompt = Some(v1::group::Prompt::Text(prompt.to_owned()));
-    item(Input::Group(v1::Group { prompt, responses: responses.iter().map(|it| (*it).to_owned()).collect() }))
+    item(Input::Group(v1::Group {
+        prompt,
+        responses: responses.iter().map(|response| (*response).to_owned()).collect(),
+    }))
 }

@@ -15,21 +15,14 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::cluster::*;
-use super::fake::Conduct;
-use super::page::{HttpAnswer, JSON, ask};
+use super::fake::ReplicaBehavior;
+use super::http::{JSON, get, post, send};
 use crate::{Dialects, ServiceLimits, ServiceOptions};
-
-async fn post(cluster: &TestCluster, path: &str, body: &str) -> HttpAnswer {
-    ask(cluster.page.clone(), path, &[JSON], Some(body.to_owned())).await
-}
-
-/// Returns the score of an item from the RPC.
-async fn expected(cluster: &TestCluster, item: proto::v1::Item) -> f32 {
-    cluster.score(vec![item]).await.unwrap()[0].score.unwrap()
-}
 
 /// A rendered text. The calls below contain it as Python's json writes it.
 const TEXT: &str = "<bos>hé 😀";
+
+/// Calls with `TEXT`: the path, the body, and a JSON pointer to the score in the response.
 pub(super) const CALLS_WITH_TEXT: &[(&str, &str, &str)] = &[
     ("/get_reward", r#"{"query": ["<bos>h\u00e9 \ud83d\ude00"], "prompts": ["h"], "labels": [null]}"#, "/rewards/0"),
     ("/openrlhf/get_reward", r#"{"query": ["<bos>h\u00e9 \ud83d\ude00"]}"#, "/scores/0"),
@@ -116,35 +109,39 @@ pub(super) const CALLS_WITH_TURNS: &[(&str, &str, &str)] = &[
 #[tokio::test]
 async fn every_dialect_returns_the_same_score_as_grpc() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
-    let (of_text, of_turns) = (expected(&cluster, text(TEXT)).await, expected(&cluster, conversation("p", "r")).await);
-    let calls = CALLS_WITH_TEXT.iter().map(|call| (call, of_text));
-    for ((path, body, pointer), score) in calls.chain(CALLS_WITH_TURNS.iter().map(|call| (call, of_turns))) {
+    let text_score = cluster.score_of(text(TEXT)).await;
+    let turns_score = cluster.score_of(conversation("p", "r")).await;
+
+    let calls = CALLS_WITH_TEXT.iter().map(|call| (call, text_score));
+    for ((path, body, pointer), score) in calls.chain(CALLS_WITH_TURNS.iter().map(|call| (call, turns_score))) {
         let answer = post(&cluster, path, body).await;
         assert_eq!(answer.status, 200, "{path} {body}: {}", answer.text);
-        let found = answer.json().pointer(pointer).and_then(Value::as_f64);
-        assert_eq!(found, Some(f64::from(score)), "{path} {body}: {}", answer.text);
+        let actual = answer.json().pointer(pointer).and_then(Value::as_f64);
+        assert_eq!(actual, Some(f64::from(score)), "{path} {body}: {}", answer.text);
         let header = |name: &str| answer.headers[name].to_str().unwrap().to_owned();
         assert_eq!([header("x-assay-generation"), header("x-assay-fingerprint")], ["3", "fingerprint"], "{path}");
         assert!(header("server-timing").starts_with("queue;dur="), "{path}");
     }
     let nim = r#"{"model":"m","messages":[{"role":"user","content":"p"},{"role":"assistant","content":"r"}]}"#;
-    let said = post(&cluster, "/v1/chat/completions", nim).await.json();
-    assert_eq!(said["choices"][0]["message"]["content"], format!("reward:{of_turns}"));
-    let token = json!({ "token": "reward", "bytes": null, "logprob": of_turns, "top_logprobs": [] });
-    assert_eq!(said["choices"][0]["logprobs"]["content"], json!([token]));
+    let json = post(&cluster, "/v1/chat/completions", nim).await.json();
+    assert_eq!(json["choices"][0]["message"]["content"], format!("reward:{turns_score}"));
+
+    let token = json!({ "token": "reward", "bytes": null, "logprob": turns_score, "top_logprobs": [] });
+    assert_eq!(json["choices"][0]["logprobs"]["content"], json!([token]));
 }
 
 #[tokio::test]
 async fn a_body_of_any_dialect_is_explained() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     let turns = r#"{"items":[{"prompt":"p","responses":["r"]}]}"#;
-    let own = post(&cluster, "/assay/v1/tokenize", turns).await.json()["items"][0]["results"][0].take();
-    assert_eq!(own["status"], "ok");
+    let expected_text = post(&cluster, "/assay/v1/tokenize", turns).await.json()["items"][0]["results"][0].take();
+    assert_eq!(expected_text["status"], "ok");
+
     for (path, body, _) in CALLS_WITH_TURNS.iter().filter(|(path, ..)| !path.starts_with("/assay")) {
         let answer = post(&cluster, &format!("/assay/v1/explain{path}"), body).await;
         let items = answer.json()["items"].take();
         let mut results = items.as_array().into_iter().flatten().flat_map(|item| item["results"].as_array().unwrap());
-        assert!(results.any(|result| *result == own), "{path}: {}", answer.text);
+        assert!(results.any(|result| *result == expected_text), "{path}: {}", answer.text);
     }
     let rendered = "<|im_start|>user\np<|im_end|>\n<|im_start|>assistant\nr<|im_end|>\n";
     let tensor = json!({ "name": "text", "shape": [1], "datatype": "BYTES", "data": [rendered] });
@@ -152,7 +149,11 @@ async fn a_body_of_any_dialect_is_explained() {
         [("/get_reward", json!({ "query": [rendered] })), ("/v2/models/m/infer", json!({ "inputs": [tensor] }))]
     {
         let path = format!("/assay/v1/explain{path}?template=own");
-        assert_eq!(post(&cluster, &path, &body.to_string()).await.json()["items"][0]["results"][0], own, "{path}");
+        assert_eq!(
+            post(&cluster, &path, &body.to_string()).await.json()["items"][0]["results"][0],
+            expected_text,
+            "{path}"
+        );
     }
     assert_eq!(fakes[0].pieces(), 0);
 }
@@ -176,21 +177,26 @@ async fn rollouts_are_summed_up_for_all_tasks_and_for_each() {
         { "_ng_task_index": 2, "_ng_rollout_index": 0, "reward": 4, "agent_ref": { "name": "a" } },
     ]);
     let body = json!({ "verify_responses": rollouts }).to_string();
-    let said = post(&cluster, "/nemo-gym/aggregate_metrics", &body).await.json();
+
+    let json = post(&cluster, "/nemo-gym/aggregate_metrics", &body).await.json();
     let summary = |task: &Value, name: &str| {
-        let value = |what: &str| task[format!("{what}/{name}")].as_f64().unwrap();
+        let value = |statistic: &str| task[format!("{statistic}/{name}")].as_f64().unwrap();
         ["mean", "max", "min", "median", "std"].map(value)
     };
+
     // computed with Python's statistics.stdev
     let deviation = 3.278719262151;
-    let found = summary(&said["agent_metrics"], "reward");
-    assert!((found[4] - deviation).abs() < 1e-9, "{found:?}");
-    assert_eq!(found[..4], [1.0, 4.0, -2.5, 1.5]);
-    assert_eq!(said["key_metrics"], json!({ "mean/is_right": 0.5, "mean/reward": 1.0, "mean/total_tokens": 10.0 }));
-    let tasks = said["group_level_metrics"].as_array().unwrap();
+
+    let actual = summary(&json["agent_metrics"], "reward");
+    assert!((actual[4] - deviation).abs() < 1e-9, "{actual:?}");
+    assert_eq!(actual[..4], [1.0, 4.0, -2.5, 1.5]);
+    assert_eq!(json["key_metrics"], json!({ "mean/is_right": 0.5, "mean/reward": 1.0, "mean/total_tokens": 10.0 }));
+
+    let tasks = json["group_level_metrics"].as_array().unwrap();
     assert_eq!(tasks.iter().map(|task| task["_ng_task_index"].as_u64()).collect::<Vec<_>>(), [Some(2), Some(7)]);
     assert_eq!(summary(&tasks[0], "reward"), [4.0, 4.0, 4.0, 4.0, 0.0]);
     assert_eq!(summary(&tasks[1], "reward"), [-0.5, 1.5, -2.5, -0.5, 8.0_f64.sqrt()]);
+
     let none = post(&cluster, "/aggregate_metrics", r#"{"verify_responses": []}"#).await.json();
     assert_eq!(none, json!({ "group_level_metrics": [], "agent_metrics": {}, "key_metrics": {} }));
 }
@@ -200,7 +206,7 @@ async fn classify_accepts_put_requests() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let request = runtime::axum::http::Request::put("/classify").header(JSON.0, JSON.1);
     let request = request.body(Body::from(r#"{"text": "a"}"#)).unwrap();
-    assert_eq!(tower::ServiceExt::oneshot(cluster.page.clone(), request).await.unwrap().status(), 200);
+    assert_eq!(tower::ServiceExt::oneshot(cluster.router.clone(), request).await.unwrap().status(), 200);
 }
 
 #[tokio::test]
@@ -208,20 +214,22 @@ async fn tensors_come_and_go_as_bytes() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let header = r#"{"parameters":{"binary_data_output":true},"inputs":[{"name":"text","shape":[2],"datatype":"BYTES","parameters":{"binary_data_size":10}}]}"#;
     let body = format!("{header}\u{1}\0\0\0a\u{1}\0\0\0b");
-    let length = header.len().to_string();
-    let headers = [("inference-header-content-length", &*length)];
+
     let request = runtime::axum::http::Request::builder().method("POST").uri("/v2/models/m/infer");
-    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    let request = request.header("inference-header-content-length", header.len());
+
     let answer =
-        tower::ServiceExt::oneshot(cluster.page.clone(), request.body(Body::from(body)).unwrap()).await.unwrap();
+        tower::ServiceExt::oneshot(cluster.router.clone(), request.body(Body::from(body)).unwrap()).await.unwrap();
     assert_eq!(answer.status(), 200);
+
     let length: usize = answer.headers()["inference-header-content-length"].to_str().unwrap().parse().unwrap();
     let body = runtime::axum::body::to_bytes(answer.into_body(), usize::MAX).await.unwrap();
-    let (said, bytes) = body.split_at(length);
-    let said: Value = serde_json::from_slice(said).unwrap();
-    assert_eq!(said["outputs"][0]["parameters"]["binary_data_size"], 8);
+    let (json, bytes) = body.split_at(length);
+    let json: Value = serde_json::from_slice(json).unwrap();
+    assert_eq!(json["outputs"][0]["parameters"]["binary_data_size"], 8);
+
     let scores: Vec<_> = bytes.as_chunks::<4>().0.iter().map(|bytes| f32::from_le_bytes(*bytes)).collect();
-    assert_eq!(scores, [expected(&cluster, text("a")).await, expected(&cluster, text("b")).await]);
+    assert_eq!(scores, [cluster.score_of(text("a")).await, cluster.score_of(text("b")).await]);
 }
 
 #[tokio::test]
@@ -263,10 +271,12 @@ async fn unsupported_and_invalid_dialect_fields_are_refused_by_name() {
         ("/assay/v1/score", json!({ "items": [] }), 400, "the list is empty"),
         ("/assay/v1/score", json!({ "items": [{}], "options": { "max_length": 9999 } }), 400, "options.max_length"),
     ];
-    for (path, body, status, why) in cases {
+
+    for (path, body, status, message) in cases {
         let answer = post(&cluster, path, &body.to_string()).await;
-        let fits = answer.status.as_u16() == status && answer.json().to_string().replace("\\\"", "\"").contains(why);
-        assert!(fits, "{path} {body}: {} {}", answer.status, answer.text);
+        let is_expected =
+            answer.status.as_u16() == status && answer.json().to_string().replace("\\\"", "\"").contains(message);
+        assert!(is_expected, "{path} {body}: {} {}", answer.status, answer.text);
     }
     for body in ["", "{", "[]", "null", r#"{"input": "\ud800"}"#, "{} {}"] {
         for (path, ..) in CALLS_WITH_TEXT.iter().chain(CALLS_WITH_TURNS) {
@@ -274,18 +284,20 @@ async fn unsupported_and_invalid_dialect_fields_are_refused_by_name() {
             assert!(answer.status.is_client_error(), "{path} {body}: {} {}", answer.status, answer.text);
         }
     }
+
     // a body with one changed character is accepted or refused, and does not harm the gateway
     for (path, body, _) in CALLS_WITH_TEXT.iter().chain(CALLS_WITH_TURNS) {
-        for (number, (at, letter)) in body.char_indices().enumerate().step_by(4) {
-            let other = ["\"", "[", "}", "0", "-", "\0", ""][number % 7];
-            let body = format!("{}{other}{}", &body[..at], &body[at + letter.len_utf8()..]);
+        for (index, (offset, character)) in body.char_indices().enumerate().step_by(4) {
+            let replacement = ["\"", "[", "}", "0", "-", "\0", ""][index % 7];
+            let body = format!("{}{replacement}{}", &body[..offset], &body[offset + character.len_utf8()..]);
             let answer = post(&cluster, path, &body).await;
             assert!(!answer.status.is_server_error(), "{path} {body}: {} {}", answer.status, answer.text);
         }
     }
+
     // a form of another website can send this, so it is not accepted
     let form = [("content-type", "text/plain")];
-    let answer = ask(cluster.page.clone(), "/classify", &form, Some(r#"{"input": "a"}"#.to_owned())).await;
+    let answer = send(cluster.router.clone(), "/classify", &form, Some(r#"{"input": "a"}"#.to_owned())).await;
     assert_eq!(answer.status, 400);
 }
 
@@ -294,7 +306,8 @@ async fn pooling_returns_rows_for_the_task_token_classify_and_for_models_that_ha
     for pools_tokens in [false, true] {
         let models = vec![crate::ServedModel { pools_tokens, ..model("m") }];
         let (cluster, _fakes) = TestCluster::with(ServiceOptions { models, ..options() }, &["a"]).await;
-        let score = expected(&cluster, text("a")).await;
+        let score = cluster.score_of(text("a")).await;
+
         for (task, has_rows) in [(None, pools_tokens), (Some("token_classify"), true), (Some("classify"), false)] {
             let answer = post(&cluster, "/pooling", &json!({ "input": "a", "task": task }).to_string()).await;
             let data = if has_rows { json!([[score]]) } else { json!([score]) };
@@ -306,11 +319,12 @@ async fn pooling_returns_rows_for_the_task_token_classify_and_for_models_that_ha
 #[tokio::test]
 async fn probabilities_are_returned_only_on_request() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
-    let score = f64::from(expected(&cluster, text("a")).await);
+    let score = f64::from(cluster.score_of(text("a")).await);
     let answer = post(&cluster, "/classify", r#"{"input": "a", "use_activation": true}"#).await;
-    let found = answer.json()["data"][0]["probs"][0].as_f64().unwrap();
-    assert!((found - 1.0 / (1.0 + (-score).exp())).abs() < 1e-6, "{score} {found}");
+    let actual = answer.json()["data"][0]["probs"][0].as_f64().unwrap();
+    assert!((actual - 1.0 / (1.0 + (-score).exp())).abs() < 1e-6, "{score} {actual}");
     assert_eq!(answer.headers["x-assay-activation"], "sigmoid");
+
     let answer = post(&cluster, "/predict", r#"{"inputs":"a"}"#).await;
     assert_eq!(answer.headers["x-assay-activation"], "none");
 }
@@ -319,21 +333,31 @@ async fn probabilities_are_returned_only_on_request() {
 async fn query_parameters_set_model_and_truncation() {
     let options = ServiceOptions { models: vec![model("m"), model("n")], ..options() };
     let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;
-    let (body, long) = (r#"{"query": ["a b c d e f"]}"#, json!({ "query": ["word ".repeat(1000)] }).to_string());
+    let body = r#"{"query": ["a b c d e f"]}"#;
+    let long = json!({ "query": ["word ".repeat(1000)] }).to_string();
+
     assert_eq!(post(&cluster, "/get_reward", body).await.status, 400);
     assert_eq!(post(&cluster, "/get_reward?model=m", body).await.status, 200);
     assert_eq!(post(&cluster, "/get_reward?model=m", &long).await.status, 400);
     assert_eq!(post(&cluster, "/get_reward?model=m&truncation=left", &long).await.status, 200);
     assert_eq!(post(&cluster, "/get_reward?model=m&max_length=3&truncation=right", body).await.status, 200);
+
     // truncation on the default side
     let long = "word ".repeat(1000);
-    let cut = json!({ "model": "m", "input": long, "truncate_prompt_tokens": -1 }).to_string();
-    let all = json!({ "model": "m", "inputs": long, "truncate": true }).to_string();
-    for (path, body) in [("/classify", cut), ("/tei/predict", all)] {
+    let vllm = json!({ "model": "m", "input": long, "truncate_prompt_tokens": -1 }).to_string();
+    let tei = json!({ "model": "m", "inputs": long, "truncate": true }).to_string();
+    for (path, body) in [("/classify", vllm), ("/tei/predict", tei)] {
         assert_eq!(post(&cluster, path, &body).await.status, 400);
         let answer = post(&cluster, &format!("{path}?truncation=left"), &body).await;
         assert_eq!(answer.status, 200, "{path}: {}", answer.text);
     }
+}
+
+/// Returns an object with the fields of both.
+fn merged(base: &Value, extra: Value) -> Value {
+    let mut fields = base.as_object().unwrap().clone();
+    fields.extend(extra.as_object().unwrap().clone());
+    Value::Object(fields)
 }
 
 #[tokio::test]
@@ -344,17 +368,14 @@ async fn bodies_that_write_out_the_defaults_of_their_server_are_read() {
         "request_id": "1", "priority": 0, "mm_processor_kwargs": null, "cache_salt": null, "use_activation": null,
         "add_special_tokens": true,
     });
-    let with = |more: Value| {
-        let fields = vllm.as_object().unwrap().clone().into_iter().chain(more.as_object().unwrap().clone());
-        Value::Object(fields.collect()).to_string()
-    };
-    let pairs = json!({ "max_tokens_per_query": 0, "max_tokens_per_doc": 0, "instruction": null, "chat_template_kwargs": null });
-    let pairs = |more: Value| {
-        with(Value::Object(
-            pairs.as_object().unwrap().clone().into_iter().chain(more.as_object().unwrap().clone()).collect(),
-        ))
-    };
-    let encoding = json!({ "encoding_format": "float", "embed_dtype": "float32", "endianness": "native", "dimensions": null, "input": "a" });
+    let pairs = json!({
+        "max_tokens_per_query": 0, "max_tokens_per_doc": 0, "instruction": null, "chat_template_kwargs": null,
+    });
+    let vllm_body = |extra| merged(&vllm, extra).to_string();
+    let pairs_body = |extra| vllm_body(merged(&pairs, extra));
+    let encoding = json!({
+        "encoding_format": "float", "embed_dtype": "float32", "endianness": "native", "dimensions": null, "input": "a",
+    });
     let turns = json!({
         "messages": [{ "role": "user", "content": "p" }, { "role": "assistant", "content": "r" }],
         "add_generation_prompt": false, "continue_final_message": false, "chat_template": null,
@@ -369,16 +390,18 @@ async fn bodies_that_write_out_the_defaults_of_their_server_are_read() {
         "log_metrics": true, "modalities": null, "is_cross_encoder_request": false, "lora_path": null,
         "background": false, "dimensions": null, "return_pooled_hidden_states": false,
     });
+
     let calls = [
-        ("/classify", with(json!({ "input": "a" }))),
-        ("/classify", with(turns)),
-        ("/pooling", with(encoding.clone())),
-        ("/v1/embeddings", with(encoding)),
-        ("/score", pairs(json!({ "text_1": "p", "text_2": "r" }))),
-        ("/rerank", pairs(json!({ "query": "p", "documents": ["r"], "top_n": 0 }))),
+        ("/classify", vllm_body(json!({ "input": "a" }))),
+        ("/classify", vllm_body(turns)),
+        ("/pooling", vllm_body(encoding.clone())),
+        ("/v1/embeddings", vllm_body(encoding)),
+        ("/score", pairs_body(json!({ "text_1": "p", "text_2": "r" }))),
+        ("/rerank", pairs_body(json!({ "query": "p", "documents": ["r"], "top_n": 0 }))),
         ("/tokenize", tokenize.to_string()),
         ("/sglang/classify", sglang.to_string()),
     ];
+
     for (path, body) in calls {
         let answer = post(&cluster, path, &body).await;
         assert_eq!(answer.status, 200, "{path} {body}: {}", answer.text);
@@ -390,19 +413,20 @@ async fn questions_and_documents_are_cut_as_vllm_cuts_them() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let (query, document) = ("What is two and two?", "It is four, and not five.");
     let encoder = encoder();
-    let [short_query, short] = [query, document].map(|text| encoder.cut(text, 3).unwrap());
-    assert!(short.len() < document.len() && document.starts_with(short), "{short}");
-    let score = expected(&cluster, conversation(short_query, short)).await;
+    let [short_query, short_document] = [query, document].map(|text| encoder.cut(text, 3).unwrap());
+    assert!(short_document.len() < document.len() && document.starts_with(short_document), "{short_document}");
+
+    let score = cluster.score_of(conversation(short_query, short_document)).await;
     let limits = json!({ "max_tokens_per_query": 3, "max_tokens_per_doc": 3 });
-    let body = |more: Value| {
-        let fields = limits.as_object().unwrap().clone().into_iter().chain(more.as_object().unwrap().clone());
-        Value::Object(fields.collect()).to_string()
-    };
+    let body = |extra| merged(&limits, extra);
+
     let rerank = post(&cluster, "/rerank", &body(json!({ "query": query, "documents": [document] }))).await.json();
     assert_eq!(rerank["results"][0]["relevance_score"].as_f64(), Some(score.into()), "{rerank}");
+
     let pairs = json!({ "text_1": [query, "x"], "text_2": [document, "y"] });
     let pairs = post(&cluster, "/score", &body(pairs)).await.json();
     assert_eq!(pairs["data"][0]["score"].as_f64(), Some(score.into()), "{pairs}");
+
     let long = json!({ "query": "p", "documents": ["word ".repeat(1000)], "truncate_prompt_tokens": 20 });
     assert!(post(&cluster, "/rerank", &long.to_string()).await.text.contains("say truncation_side, too"));
     assert_eq!(post(&cluster, "/rerank?truncation=left", &long.to_string()).await.status, 200);
@@ -411,21 +435,25 @@ async fn questions_and_documents_are_cut_as_vllm_cuts_them() {
 #[tokio::test]
 async fn kserve_and_sglang_metadata_routes_describe_the_model() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
-    let get = async |path: &str| {
-        let answer = ask(cluster.page.clone(), path, &[], None).await;
+    let get_json = async |path: &str| {
+        let answer = get(&cluster, path).await;
         (answer.status.as_u16(), answer.json())
     };
-    assert_eq!(get("/v2/health/live").await, (200, json!({ "live": true })));
-    assert_eq!(get("/v2/health/ready").await, (200, json!({ "live": true, "ready": true })));
+
+    assert_eq!(get_json("/v2/health/live").await, (200, json!({ "live": true })));
+    assert_eq!(get_json("/v2/health/ready").await, (200, json!({ "live": true, "ready": true })));
+
     for path in ["/v2/models/m/ready", "/v2/models/m/versions/1/ready", "/kserve/v2/models/%2Fmodels%2fm/ready"] {
-        assert_eq!(get(path).await, (200, json!({ "name": "m", "ready": true })), "{path}");
+        assert_eq!(get_json(path).await, (200, json!({ "name": "m", "ready": true })), "{path}");
     }
-    assert_eq!((get("/v2/models/x/ready").await.0, get("/v2/models/%ff/ready").await.0), (404, 400));
-    assert_eq!(get("/v2/models/m/versions/1").await.1["name"], "m");
-    let info = get("/model_info").await.1;
-    assert_eq!(info, get("/sglang/get_model_info").await.1);
-    let found = ["served_model_name", "weight_version", "model_type"].map(|field| info[field].as_str().unwrap());
-    assert_eq!((found, &info["architectures"]), (["m", "3", "gemma2"], &json!(["Gemma2ForSequenceClassification"])));
+    assert_eq!((get_json("/v2/models/x/ready").await.0, get_json("/v2/models/%ff/ready").await.0), (404, 400));
+    assert_eq!(get_json("/v2/models/m/versions/1").await.1["name"], "m");
+
+    let info = get_json("/model_info").await.1;
+    assert_eq!(info, get_json("/sglang/get_model_info").await.1);
+
+    let actual = ["served_model_name", "weight_version", "model_type"].map(|field| info[field].as_str().unwrap());
+    assert_eq!((actual, &info["architectures"]), (["m", "3", "gemma2"], &json!(["Gemma2ForSequenceClassification"])));
 }
 
 #[tokio::test]
@@ -433,8 +461,10 @@ async fn texts_of_another_template_are_rerendered_if_configured() {
     let dialects = Dialects { own_template: vec!["openrlhf".to_owned()], ..Dialects::default() };
     let (cluster, _fakes) = TestCluster::with(ServiceOptions { dialects, ..options() }, &["a"]).await;
     let rendered = "<|im_start|>user\np<|im_end|>\n<|im_start|>assistant\nr<|im_end|>\n";
-    let (given, own) = (expected(&cluster, text(rendered)).await, expected(&cluster, conversation("p", "r")).await);
+    let given = cluster.score_of(text(rendered)).await;
+    let own = cluster.score_of(conversation("p", "r")).await;
     assert_ne!(given, own);
+
     let body = json!({ "query": [rendered] }).to_string();
     for (path, score, template) in [("/get_reward", own, "own"), ("/get_reward?template=given", given, "given")] {
         let answer = post(&cluster, path, &body).await;
@@ -461,7 +491,8 @@ fn no_number_is_given_for_a_conversation_without_a_score() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (cluster, fakes) = runtime.block_on(TestCluster::start(&["a"]));
     let texts = proptest::collection::vec(prop_oneof![3 => Just("fine"), 1 => Just(""), 1 => Just(LONG)], 1..5);
-    let conduct = prop_oneof![3 => Just(Conduct::Respond), 1 => Just(Conduct::NotFinite), 1 => Just(Conduct::Fail)];
+    let behavior = prop_oneof![3 => Just(ReplicaBehavior::Respond), 1 => Just(ReplicaBehavior::NotFinite), 1 => Just(ReplicaBehavior::Fail)];
+
     let bodies: [(&str, MakeBody); 8] = [
         ("/get_reward", |texts| json!({ "query": texts })),
         ("/classify", |texts| json!({ "input": texts })),
@@ -475,23 +506,26 @@ fn no_number_is_given_for_a_conversation_without_a_score() {
             |texts| json!({ "inputs": [{ "name": "t", "datatype": "BYTES", "shape": [texts.len()], "data": texts }] }),
         ),
     ];
+
     let mut runner = TestRunner::new(Config { cases: 24, ..Config::default() });
-    let mixture = (texts, conduct).prop_map(|(texts, conduct)| {
+    let mixture = (texts, behavior).prop_map(|(texts, behavior)| {
         let text = |text: &str| if text == LONG { "word ".repeat(1000) } else { text.to_owned() };
-        (texts.into_iter().map(text).collect::<Vec<_>>(), conduct)
+        (texts.into_iter().map(text).collect::<Vec<_>>(), behavior)
     });
-    let tested = runner.run(&mixture, |(texts, conduct)| {
-        fakes[0].set(conduct);
-        let all_scored = conduct == Conduct::Respond && texts.iter().all(|text| text == "fine");
+
+    let tested = runner.run(&mixture, |(texts, behavior)| {
+        fakes[0].set_behavior(behavior);
+        let all_scored = behavior == ReplicaBehavior::Respond && texts.iter().all(|text| text == "fine");
         for (path, body) in bodies {
             let answer = runtime.block_on(post(&cluster, path, &body(&texts).to_string()));
             proptest::prop_assert_eq!(answer.status == 200, all_scored, "{} {}", path, answer.text);
         }
+
         let items: Vec<_> = texts.iter().map(|text| json!({ "text": text })).collect();
         let answer = runtime.block_on(post(&cluster, "/assay/v1/score", &json!({ "items": items }).to_string())).json();
-        for (number, text) in texts.iter().enumerate() {
-            let result = &answer["items"][number]["results"][0];
-            let is_scored = conduct == Conduct::Respond && text == "fine";
+        for (index, text) in texts.iter().enumerate() {
+            let result = &answer["items"][index]["results"][0];
+            let is_scored = behavior == ReplicaBehavior::Respond && text == "fine";
             proptest::prop_assert_eq!(result["score"].is_number(), is_scored, "{}", result);
             proptest::prop_assert_eq!(result["problem"].is_object(), !is_scored, "{}", result);
         }
@@ -504,60 +538,71 @@ fn no_number_is_given_for_a_conversation_without_a_score() {
 async fn trainers_wait_for_a_full_queue_and_other_clients_get_429() {
     let limits = ServiceLimits { queue_conversations: 2, ..limits() };
     let (cluster, fakes) = TestCluster::with(ServiceOptions { limits, ..options() }, &["a"]).await;
-    fakes[0].set(Conduct::Hold);
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
     let call = |path: &'static str, body: &'static str| {
-        let page = cluster.page.clone();
-        tokio::spawn(async move { ask(page, path, &[JSON], Some(body.to_owned())).await })
+        let router = cluster.router.clone();
+        tokio::spawn(async move { send(router, path, &[JSON], Some(body.to_owned())).await })
     };
     let reward = r#"{"query": ["a"]}"#;
+
     let held = call("/get_reward", reward);
-    cluster.until_held(1).await;
+    cluster.until_unanswered(1).await;
     let refused = call("/rerank", r#"{"query": "a", "documents": ["b"]}"#).await.unwrap();
     assert!(refused.status == 429 && refused.headers.contains_key("retry-after"), "{}", refused.text);
+
     // a client that does not retry gets the error only when its timeout ends
     let late = call("/get_reward?timeout=0.2", reward).await.unwrap();
     assert_eq!(late.status, 503, "{}", late.text);
-    let waits = call("/get_reward", reward);
+
+    let waiting = call("/get_reward", reward);
     sleep(Duration::from_millis(50)).await;
-    assert!(!waits.is_finished());
+    assert!(!waiting.is_finished());
+
     // a client that leaves frees its place at once
     held.abort();
-    fakes[0].set(Conduct::Respond);
-    assert_eq!(waits.await.unwrap().status, 200);
+    fakes[0].set_behavior(ReplicaBehavior::Respond);
+    assert_eq!(waiting.await.unwrap().status, 200);
 }
 
 #[tokio::test]
 async fn trainer_requests_outlast_a_short_replica_outage() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
-    fakes[0].set(Conduct::Die);
+    fakes[0].set_behavior(ReplicaBehavior::Die);
+
     let refused = post(&cluster, "/rerank", r#"{"query": "a", "documents": ["b"]}"#).await;
     assert_eq!(refused.status, 503, "{}", refused.text);
-    let (page, before) = (cluster.page.clone(), fakes[0].pieces());
+
+    let router = cluster.router.clone();
+    let before = fakes[0].pieces();
     let body = Some(r#"{"query": ["a"]}"#.to_owned());
-    let waits = tokio::spawn(async move { ask(page, "/get_reward", &[JSON], body).await });
+    let waiting = tokio::spawn(async move { send(router, "/get_reward", &[JSON], body).await });
+
     // as many attempts as a piece has
     until(|| fakes[0].pieces() == before + 3).await;
-    fakes[0].set(Conduct::Respond);
-    assert_eq!(waits.await.unwrap().status, 200);
+    fakes[0].set_behavior(ReplicaBehavior::Respond);
+    assert_eq!(waiting.await.unwrap().status, 200);
 }
 
 #[tokio::test]
 async fn a_connection_that_breaks_frees_its_place() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
-    fakes[0].set(Conduct::Hold);
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
+
     let network = Network::tcp(None, None);
     let listener = network.listen("127.0.0.1:0").await.unwrap();
     let address = listener.address().to_owned();
     let server =
-        network.server(ConnectionLimits::default()).serve(listener, cluster.page.clone(), CancellationToken::new());
+        network.server(ConnectionLimits::default()).serve(listener, cluster.router.clone(), CancellationToken::new());
     let server = tokio::spawn(server);
+
     let body = r#"{"query": ["a"]}"#;
     let head = format!("POST /get_reward HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json");
     let mut client = TcpStream::connect(&address).unwrap();
     write!(client, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
-    cluster.until_held(1).await;
+    cluster.until_unanswered(1).await;
+
     drop(client);
-    cluster.until_held(0).await;
+    cluster.until_unanswered(0).await;
     server.abort();
 }
 
@@ -565,15 +610,19 @@ async fn a_connection_that_breaks_frees_its_place() {
 async fn a_row_fails_alone_and_says_where() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let body = r#"{"items":[{"prompt":"p","responses":["a",7,"b"],"own":[1e999,"\ud800"]},{"input_ids":[1,9999]},{"chosen":"x"}],"options":{"max_length":100}}"#;
+
     let answer = post(&cluster, "/assay/v1/score", body).await;
     assert_eq!(answer.status, 200, "{}", answer.text);
+
     let items = answer.json()["items"].take();
     let group = cluster.score(vec![group("p", &["a", "b"])]).await.unwrap();
-    let scores = items[0]["results"].as_array().unwrap().iter().map(|it| it["score"].as_f64()).collect::<Vec<_>>();
-    let expected = |number: usize| group[number].score.map(f64::from);
+    let scores =
+        items[0]["results"].as_array().unwrap().iter().map(|result| result["score"].as_f64()).collect::<Vec<_>>();
+    let expected = |index: usize| group[index].score.map(f64::from);
     assert_eq!(scores, [expected(0), None, expected(1)]);
-    let problem = |item: usize, number: usize| {
-        let problem = &items[item]["results"][number]["problem"];
+
+    let problem = |item: usize, index: usize| {
+        let problem = &items[item]["results"][index]["problem"];
         (problem["code"].as_str().unwrap(), problem["path"].as_str().unwrap())
     };
     assert_eq!(problem(0, 1), ("not_text", "responses[1]"));
@@ -584,51 +633,59 @@ async fn a_row_fails_alone_and_says_where() {
 #[tokio::test]
 async fn responses_match_the_openapi_description() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
-    let description = ask(cluster.page.clone(), "/openapi.json", &[], None).await.json();
+    let description = get(&cluster, "/openapi.json").await.json();
     let rows = json!({ "items": [{ "text": "a" }, { "text": "a b ".repeat(999) }, { "text": "" }] });
     let calls =
         [("/assay/v1/score", Some(rows.clone())), ("/assay/v1/tokenize", Some(rows)), ("/assay/v1/models", None)];
     assert_eq!(description["paths"].as_object().unwrap().len(), calls.len());
+
     for (path, body) in calls {
         let method = if body.is_some() { "post" } else { "get" };
         let operation = &description["paths"][path][method];
-        let schema = |of: &Value| of["content"]["application/json"]["schema"].clone();
+        let schema = |message: &Value| message["content"]["application/json"]["schema"].clone();
         if let Some(body) = &body {
-            fits(&schema(&operation["requestBody"]), body, path);
+            assert_fits(&schema(&operation["requestBody"]), body, path);
         }
-        let answer = ask(cluster.page.clone(), path, &[JSON], body.map(|body| body.to_string())).await;
+        let answer = send(cluster.router.clone(), path, &[JSON], body.map(|body| body.to_string())).await;
         assert_eq!(answer.status, 200, "{}", answer.text);
-        fits(&schema(&operation["responses"]["200"]), &answer.json(), path);
-        let wrong = post(&cluster, "/assay/v1/score", "{}").await.json();
-        fits(&schema(&operation["responses"]["default"]), &wrong, path);
+        assert_fits(&schema(&operation["responses"]["200"]), &answer.json(), path);
+        let error = post(&cluster, "/assay/v1/score", "{}").await.json();
+        assert_fits(&schema(&operation["responses"]["default"]), &error, path);
     }
 }
 
 /// Checks a value against the subset of JSON Schema that the description uses. Fields that the schema does not name are
 /// an error.
 #[track_caller]
-fn fits(schema: &Value, value: &Value, at: &str) {
+fn assert_fits(schema: &Value, value: &Value, path: &str) {
     if let Some(kinds) = schema["oneOf"].as_array().or(schema["anyOf"].as_array()) {
-        let has = |kind: &Value| {
+        let matches = |kind: &Value| {
             let required = kind["required"].as_array().into_iter().flatten();
-            required.clone().all(|field| value.get(field.as_str().unwrap()).is_some()) && is_a(&kind["type"], value)
+            required.clone().all(|field| value.get(field.as_str().unwrap()).is_some()) && has_type(&kind["type"], value)
         };
-        let kind = kinds.iter().find(|kind| has(kind)).unwrap_or_else(|| panic!("{at}: {value} is none of {kinds:?}"));
-        return fits(kind, value, at);
+        let kind =
+            kinds.iter().find(|kind| matches(kind)).unwrap_or_else(|| panic!("{path}: {value} is none of {kinds:?}"));
+        return assert_fits(kind, value, path);
     }
-    assert!(is_a(&schema["type"], value), "{at}: {value} is no {}", schema["type"]);
+
+    assert!(has_type(&schema["type"], value), "{path}: {value} is no {}", schema["type"]);
+
     for field in schema["required"].as_array().into_iter().flatten() {
-        assert!(value.get(field.as_str().unwrap()).is_some(), "{at}: {field} is missing in {value}");
+        assert!(value.get(field.as_str().unwrap()).is_some(), "{path}: {field} is missing in {value}");
     }
+
     for (field, value) in value.as_object().into_iter().flatten() {
-        let known = schema["properties"].get(field).unwrap_or_else(|| panic!("{at}: {field} is not described"));
-        fits(known, value, &format!("{at}.{field}"));
+        let field_schema =
+            schema["properties"].get(field).unwrap_or_else(|| panic!("{path}: {field} is not described"));
+        assert_fits(field_schema, value, &format!("{path}.{field}"));
     }
-    value.as_array().into_iter().flatten().for_each(|value| fits(&schema["items"], value, at));
+    for element in value.as_array().into_iter().flatten() {
+        assert_fits(&schema["items"], element, path);
+    }
 }
 
-fn is_a(kind: &Value, value: &Value) -> bool {
-    let is = |kind: &Value| match kind.as_str() {
+fn has_type(kind: &Value, value: &Value) -> bool {
+    let is_type = |kind: &Value| match kind.as_str() {
         Some("object") => value.is_object(),
         Some("array") => value.is_array(),
         Some("string") => value.is_string(),
@@ -638,5 +695,5 @@ fn is_a(kind: &Value, value: &Value) -> bool {
         Some("null") => value.is_null(),
         _ => false,
     };
-    kind.is_null() || is(kind) || kind.as_array().is_some_and(|kinds| kinds.iter().any(is))
+    kind.is_null() || is_type(kind) || kind.as_array().is_some_and(|kinds| kinds.iter().any(is_type))
 }

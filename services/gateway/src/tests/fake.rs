@@ -9,8 +9,8 @@ use discovery::{Claim, Incarnation, Key, Registry};
 use futures_util::StreamExt as _;
 use proto::Message as _;
 use proto::shard::v1 as wire;
-use proto::shard::v1::attach_request::Message as Asked;
-use proto::shard::v1::attach_response::Message as Said;
+use proto::shard::v1::attach_request::Message as RequestMessage;
+use proto::shard::v1::attach_response::Message as ResponseMessage;
 use proto::shard::v1::leader_service_server::{LeaderService, LeaderServiceServer};
 use runtime::Network;
 use runtime::server::ConnectionLimits;
@@ -21,34 +21,45 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
-pub(crate) const STEP: u64 = 16_384;
+pub(crate) const STEP_TOKENS: u64 = 16_384;
 pub(crate) const DIGEST: &str = "digest";
 pub(crate) const VOCAB: u32 = 768;
+
 /// Maximum number of pieces that are answered in one message, like those of a step.
-const PIECES: usize = 256;
+const MAX_BATCH_PIECES: usize = 256;
 /// Maximum number of pieces that are recorded.
-const REMEMBERED: usize = 1000;
+const MAX_RECORDED_PIECES: usize = 1000;
 
 /// The behaviour of a replica when it gets a piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Conduct {
+pub(crate) enum ReplicaBehavior {
+    /// Answers correctly.
     Respond,
+    /// Never answers.
     Hold,
+    /// Ends the link with an error.
     Die,
+    /// Answers with a logit that is NaN.
     NotFinite,
+    /// Answers with checksums that differ between the ranks.
     OtherRows,
+    /// Answers without the stamp of the second rank.
     NoStamp,
+    /// Answers with the logit of only one rank.
     OneLogit,
+    /// Rejects the piece without a problem.
     Decline,
+    /// Rejects the piece with a problem.
     Fail,
-    Nonsense,
+    /// Sends a message without content, which violates the protocol.
+    EmptyMessage,
     /// Grants no credits to gateways that attach.
     NoCredit,
 }
 
 /// The properties that a replica reports.
 #[derive(Clone)]
-pub(crate) struct Served {
+pub(crate) struct ReplicaProperties {
     pub(crate) model: String,
     /// The digest that the gateway's tokenizer must have.
     pub(crate) text_digest: String,
@@ -57,20 +68,25 @@ pub(crate) struct Served {
 
 /// The state of a replica, with a record of what it received.
 pub(crate) struct State {
-    conduct: Mutex<Conduct>,
-    served: Mutex<Served>,
+    behavior: Mutex<ReplicaBehavior>,
+    properties: Mutex<ReplicaProperties>,
+    /// Number of gateways that have sent a hello.
     pub(crate) attached: AtomicUsize,
-    /// The first pieces, and the number of all.
+    /// The first pieces that arrived.
     pub(crate) pieces: Mutex<Vec<wire::Piece>>,
-    came: AtomicUsize,
+    /// Number of all pieces that arrived.
+    received: AtomicUsize,
     pub(crate) withdrawn: AtomicUsize,
-    cut: Mutex<CancellationToken>,
-    pub(crate) lines: Mutex<Vec<mpsc::UnboundedSender<Result<wire::AttachResponse, Status>>>>,
+    /// Cancelled to end the tasks of all links.
+    disconnect: Mutex<CancellationToken>,
+    pub(crate) links: Mutex<Vec<mpsc::UnboundedSender<Result<wire::AttachResponse, Status>>>>,
 }
 
+/// The gRPC service of a replica's leader.
 #[derive(Clone)]
 struct Leader(Arc<State>);
 
+/// A running replica. Dropping it stops its server.
 pub(crate) struct FakeReplica {
     pub(crate) state: Arc<State>,
     claim: Option<Claim>,
@@ -96,23 +112,29 @@ impl FakeReplica {
             generation: 3,
             fingerprint: "fingerprint".to_owned(),
             ranks: 2,
-            step_tokens: STEP,
+            step_tokens: STEP_TOKENS,
             vocab: VOCAB,
             outputs: 0,
             ..wire::ReplicaWelcome::default()
         };
         let state = Arc::new(State {
-            conduct: Mutex::new(Conduct::Respond),
-            served: Mutex::new(Served { model: "m".to_owned(), text_digest: DIGEST.to_owned(), welcome }),
+            behavior: Mutex::new(ReplicaBehavior::Respond),
+            properties: Mutex::new(ReplicaProperties {
+                model: "m".to_owned(),
+                text_digest: DIGEST.to_owned(),
+                welcome,
+            }),
             attached: AtomicUsize::new(0),
             pieces: Mutex::default(),
-            came: AtomicUsize::new(0),
+            received: AtomicUsize::new(0),
             withdrawn: AtomicUsize::new(0),
-            cut: Mutex::default(),
-            lines: Mutex::default(),
+            disconnect: Mutex::default(),
+            links: Mutex::default(),
         });
+
         let listener = network.listen(address).await.unwrap();
-        let (address, registry) = (listener.address().to_owned(), registry.clone());
+        let address = listener.address().to_owned();
+        let registry = registry.clone();
         let leader = LeaderServiceServer::new(Leader(Arc::clone(&state))).max_decoding_message_size(usize::MAX);
         let routes = Routes::new(leader).into_axum_router();
         let server = network.server(ConnectionLimits::default()).serve(listener, routes, CancellationToken::new());
@@ -120,17 +142,18 @@ impl FakeReplica {
     }
 
     /// Sets the behaviour from now on.
-    pub(crate) fn set(&self, conduct: Conduct) {
-        *self.state.conduct.lock().unwrap() = conduct;
+    pub(crate) fn set_behavior(&self, behavior: ReplicaBehavior) {
+        *self.state.behavior.lock().unwrap() = behavior;
     }
 
     /// Changes the reported properties from now on.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut Served)) {
-        change(&mut self.state.served.lock().unwrap());
+    pub(crate) fn configure(&self, change: impl FnOnce(&mut ReplicaProperties)) {
+        change(&mut self.state.properties.lock().unwrap());
     }
 
+    /// Returns the record that describes its leader now.
     pub(crate) fn record(&self) -> wire::RankRecord {
-        let Served { model, welcome, .. } = self.state.served();
+        let ReplicaProperties { model, welcome, .. } = self.state.properties();
         wire::RankRecord {
             model,
             state: wire::RankState::Serving.into(),
@@ -153,6 +176,7 @@ impl FakeReplica {
         self.write(&record.encode_to_vec()).await;
     }
 
+    /// Writes any bytes as its record.
     pub(crate) async fn write(&mut self, value: &[u8]) {
         match &self.claim {
             Some(claim) => claim.update(value).await.unwrap(),
@@ -164,35 +188,37 @@ impl FakeReplica {
     }
 
     /// Removes its record from the registry.
-    pub(crate) async fn forget(&mut self) {
+    pub(crate) async fn deregister(&mut self) {
         self.claim.take().unwrap().release().await.unwrap();
     }
 
     /// Starts an epoch.
-    pub(crate) async fn open(&mut self, epoch: u64) {
-        self.change(|it| it.welcome.epoch = epoch);
+    pub(crate) async fn open_epoch(&mut self, epoch: u64) {
+        self.configure(|properties| properties.welcome.epoch = epoch);
         self.announce().await;
     }
 
     /// Breaks all connections.
-    pub(crate) fn cut(&self) {
-        self.state.lines.lock().unwrap().clear();
-        std::mem::take(&mut *self.state.cut.lock().unwrap()).cancel();
+    pub(crate) fn disconnect(&self) {
+        self.state.links.lock().unwrap().clear();
+        std::mem::take(&mut *self.state.disconnect.lock().unwrap()).cancel();
     }
 
     /// Sends a message on all connections.
-    pub(crate) fn say(&self, said: &Said) {
-        for line in self.state.lines.lock().unwrap().iter() {
-            let _ = line.send(Ok(wire::AttachResponse { message: Some(said.clone()) }));
+    pub(crate) fn broadcast(&self, message: &ResponseMessage) {
+        for link in self.state.links.lock().unwrap().iter() {
+            let _ = link.send(Ok(wire::AttachResponse { message: Some(message.clone()) }));
         }
     }
 
+    /// Returns the number of times that a gateway has attached.
     pub(crate) fn attached(&self) -> usize {
         self.state.attached.load(SeqCst)
     }
 
+    /// Returns the number of pieces that it has received.
     pub(crate) fn pieces(&self) -> usize {
-        self.state.came.load(SeqCst)
+        self.state.received.load(SeqCst)
     }
 }
 
@@ -208,11 +234,12 @@ impl LeaderService for Leader {
         request: Request<Streaming<wire::AttachRequest>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
         let mut inbound = request.into_inner();
-        let Some(Asked::Hello(hello)) = inbound.message().await?.and_then(|first| first.message) else {
+        let Some(RequestMessage::Hello(hello)) = inbound.message().await?.and_then(|first| first.message) else {
             return Err(Status::invalid_argument("no hello"));
         };
         self.0.attached.fetch_add(1, SeqCst);
-        let Served { text_digest, welcome, .. } = self.0.served();
+
+        let ReplicaProperties { text_digest, welcome, .. } = self.0.properties();
         if hello.text_digest != text_digest {
             return Err(Status::failed_precondition("another tokenizer"));
         }
@@ -220,25 +247,27 @@ impl LeaderService for Leader {
         if !(range.lowest..=range.highest).contains(&welcome.protocol) {
             return Err(Status::failed_precondition("no common version"));
         }
-        let (line, outbound) = mpsc::unbounded_channel();
+
+        let (link, outbound) = mpsc::unbounded_channel();
         let credits = wire::Credits { tokens: welcome.step_tokens as i64, tenant: None };
-        let credits = (self.0.conduct() != Conduct::NoCredit).then_some(Said::Credits(credits));
-        for said in [Said::Welcome(welcome.clone())].into_iter().chain(credits) {
-            let _ = line.send(Ok(wire::AttachResponse { message: Some(said) }));
+        let credits = (self.0.behavior() != ReplicaBehavior::NoCredit).then_some(ResponseMessage::Credits(credits));
+        for message in [ResponseMessage::Welcome(welcome.clone())].into_iter().chain(credits) {
+            let _ = link.send(Ok(wire::AttachResponse { message: Some(message) }));
         }
-        self.0.lines.lock().unwrap().push(line.clone());
+        self.0.links.lock().unwrap().push(link.clone());
+
         let state = Arc::clone(&self.0);
-        let cut = state.cut.lock().unwrap().clone();
-        tokio::spawn(cut.run_until_cancelled_owned(async move {
-            let mut inbound = inbound.ready_chunks(PIECES);
+        let disconnect = state.disconnect.lock().unwrap().clone();
+        tokio::spawn(disconnect.run_until_cancelled_owned(async move {
+            let mut inbound = inbound.ready_chunks(MAX_BATCH_PIECES);
             while let Some(requests) = inbound.next().await {
-                let Some(said) = state.hear(requests, &welcome) else {
-                    state.lines.lock().unwrap().clear();
-                    let _ = line.send(Err(Status::unavailable("dead")));
+                let Some(responses) = state.handle_requests(requests, &welcome) else {
+                    state.links.lock().unwrap().clear();
+                    let _ = link.send(Err(Status::unavailable("dead")));
                     return;
                 };
-                for message in said {
-                    let _ = line.send(Ok(wire::AttachResponse { message }));
+                for message in responses {
+                    let _ = link.send(Ok(wire::AttachResponse { message }));
                 }
             }
         }));
@@ -256,53 +285,56 @@ impl LeaderService for Leader {
 // === impl State ===
 
 impl State {
-    fn conduct(&self) -> Conduct {
-        *self.conduct.lock().unwrap()
+    fn behavior(&self) -> ReplicaBehavior {
+        *self.behavior.lock().unwrap()
     }
 
-    fn served(&self) -> Served {
-        self.served.lock().unwrap().clone()
+    fn properties(&self) -> ReplicaProperties {
+        self.properties.lock().unwrap().clone()
     }
 
     /// Returns the responses to a batch of requests; None if the replica is to die.
-    fn hear(
+    fn handle_requests(
         &self,
         requests: Vec<Result<wire::AttachRequest, Status>>,
         welcome: &wire::ReplicaWelcome,
-    ) -> Option<Vec<Option<Said>>> {
+    ) -> Option<Vec<Option<ResponseMessage>>> {
         let mut pieces = Vec::new();
         for request in requests {
-            match request.map(|it| it.message) {
-                Ok(Some(Asked::Piece(piece))) => pieces.push(piece),
-                Ok(Some(Asked::Withdrawal(_))) => drop(self.withdrawn.fetch_add(1, SeqCst)),
+            match request.map(|request| request.message) {
+                Ok(Some(RequestMessage::Piece(piece))) => pieces.push(piece),
+                Ok(Some(RequestMessage::Withdrawal(_))) => drop(self.withdrawn.fetch_add(1, SeqCst)),
                 // credits do not depend on demand, and the connection may end
-                Ok(Some(Asked::Demand(_))) | Err(_) => {}
+                Ok(Some(RequestMessage::Demand(_))) | Err(_) => {}
                 Ok(other) => panic!("{other:?}"),
             }
         }
-        let (said, came) = (self.answer(&pieces, welcome), pieces.len());
-        let mut remembered = self.pieces.lock().unwrap();
-        let room = REMEMBERED.saturating_sub(remembered.len());
-        remembered.extend(pieces.into_iter().take(room));
-        self.came.fetch_add(came, SeqCst);
-        said
+
+        let responses = self.answer(&pieces, welcome);
+        let received = pieces.len();
+        let mut recorded = self.pieces.lock().unwrap();
+        let room = MAX_RECORDED_PIECES.saturating_sub(recorded.len());
+        recorded.extend(pieces.into_iter().take(room));
+        self.received.fetch_add(received, SeqCst);
+        responses
     }
 
-    fn answer(&self, pieces: &[wire::Piece], welcome: &wire::ReplicaWelcome) -> Option<Vec<Option<Said>>> {
-        let conduct = self.conduct();
-        let said = match conduct {
+    fn answer(&self, pieces: &[wire::Piece], welcome: &wire::ReplicaWelcome) -> Option<Vec<Option<ResponseMessage>>> {
+        let behavior = self.behavior();
+        let response = match behavior {
             _ if pieces.is_empty() => return Some(Vec::new()),
-            Conduct::Hold | Conduct::NoCredit => return Some(Vec::new()),
-            Conduct::Die => return None,
-            Conduct::Nonsense => return Some(vec![None]),
-            Conduct::Decline => rejections(pieces, ""),
-            Conduct::Fail => rejections(pieces, "no memory"),
-            _ => results(pieces, welcome, conduct),
+            ReplicaBehavior::Hold | ReplicaBehavior::NoCredit => return Some(Vec::new()),
+            ReplicaBehavior::Die => return None,
+            ReplicaBehavior::EmptyMessage => return Some(vec![None]),
+            ReplicaBehavior::Decline => rejections(pieces, ""),
+            ReplicaBehavior::Fail => rejections(pieces, "no memory"),
+            _ => results(pieces, welcome, behavior),
         };
+
         let tokens =
             |piece: &wire::Piece| piece.prefix.len() + piece.tails.iter().map(|tail| tail.ids.len()).sum::<usize>();
         let tokens = pieces.iter().map(tokens).sum::<usize>() as i64;
-        Some(vec![Some(said), Some(Said::Credits(wire::Credits { tokens, tenant: None }))])
+        Some(vec![Some(response), Some(ResponseMessage::Credits(wire::Credits { tokens, tenant: None }))])
     }
 }
 
@@ -311,32 +343,34 @@ fn tails(pieces: &[wire::Piece]) -> impl Iterator<Item = (&wire::Piece, &wire::T
     pieces.iter().flat_map(|piece| piece.tails.iter().map(move |tail| (piece, tail)))
 }
 
-fn rejections(pieces: &[wire::Piece], problem: &str) -> Said {
-    let rejection = |(piece, tail): (&wire::Piece, &wire::Tail)| wire::Rejection {
+fn rejections(pieces: &[wire::Piece], problem: &str) -> ResponseMessage {
+    let rejection = |piece: &wire::Piece, tail: &wire::Tail| wire::Rejection {
         piece: piece.piece,
         attempt: piece.attempt,
         conversation: tail.conversation,
         problem: problem.to_owned(),
     };
-    Said::Rejections(wire::Rejections { rejections: tails(pieces).map(rejection).collect() })
+    let rejections = tails(pieces).map(|(piece, tail)| rejection(piece, tail)).collect();
+    ResponseMessage::Rejections(wire::Rejections { rejections })
 }
 
 /// Builds the results of a step. Each output after the first has its index as value, contributed by rank 0 alone.
-fn results(pieces: &[wire::Piece], welcome: &wire::ReplicaWelcome, conduct: Conduct) -> Said {
+fn results(pieces: &[wire::Piece], welcome: &wire::ReplicaWelcome, behavior: ReplicaBehavior) -> ResponseMessage {
     let outputs = welcome.outputs.max(1);
-    let computed = |(piece, tail): (&wire::Piece, &wire::Tail)| {
+    let computed = |piece: &wire::Piece, tail: &wire::Tail| {
         let score = score(piece.prefix.iter().chain(&tail.ids));
-        let logit = if conduct == Conduct::NotFinite { f32::NAN } else { 1.0 };
+        let logit = if behavior == ReplicaBehavior::NotFinite { f32::NAN } else { 1.0 };
         let others = (1..outputs).map(|output| output as f32);
-        let of_ranks = std::iter::once(score - 1.0).chain(others).chain([logit]).chain((1..outputs).map(|_| 0.0));
-        let logits = if conduct == Conduct::OneLogit { vec![1.0] } else { of_ranks.collect() };
+        let rank_logits = std::iter::once(score - 1.0).chain(others).chain([logit]).chain((1..outputs).map(|_| 0.0));
+        let logits = if behavior == ReplicaBehavior::OneLogit { vec![1.0] } else { rank_logits.collect() };
+
         wire::Computed {
             piece: piece.piece,
             attempt: piece.attempt,
             conversation: tail.conversation,
             tokens: tail.ids.len() as u32,
             logits,
-            checksums: vec![9, if conduct == Conduct::OtherRows { 8 } else { 9 }],
+            checksums: vec![9, if behavior == ReplicaBehavior::OtherRows { 8 } else { 9 }],
             // the score after n tokens is n
             reads: tail
                 .reads
@@ -345,8 +379,10 @@ fn results(pieces: &[wire::Piece], welcome: &wire::ReplicaWelcome, conduct: Cond
                 .collect(),
         }
     };
+
     let stamp = wire::Stamp { generation: welcome.generation, epoch: welcome.epoch, step: 1 };
-    let stamped = |rank| wire::RankStep { rank, stamp: (conduct != Conduct::NoStamp || rank == 0).then_some(stamp) };
-    let computed = tails(pieces).map(computed).collect();
-    Said::Results(wire::Results { ranks: (0..welcome.ranks).map(stamped).collect(), computed, micros: 1 })
+    let stamped =
+        |rank| wire::RankStep { rank, stamp: (behavior != ReplicaBehavior::NoStamp || rank == 0).then_some(stamp) };
+    let computed = tails(pieces).map(|(piece, tail)| computed(piece, tail)).collect();
+    ResponseMessage::Results(wire::Results { ranks: (0..welcome.ranks).map(stamped).collect(), computed, micros: 1 })
 }

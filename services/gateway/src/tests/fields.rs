@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::cluster::*;
 use super::dialects::{CALLS_WITH_TEXT, CALLS_WITH_TURNS};
-use super::page::{HttpAnswer, JSON, ask};
+use super::http::post;
 use crate::http::dialects::DIALECTS;
 use crate::http::endpoints;
 
@@ -16,10 +16,6 @@ use crate::http::endpoints;
 const WITHOUT_TABLE: [&str; 2] = ["assay", "nemo-gym"];
 /// Paths that read no body.
 const WITHOUT_BODY: [&str; 2] = ["/sleep", "/wake_up"];
-
-async fn post(cluster: &TestCluster, path: &str, body: &Value) -> HttpAnswer {
-    ask(cluster.page.clone(), path, &[JSON], Some(body.to_string())).await
-}
 
 /// Returns fields with a value, and the error that the table has for them.
 fn probes() -> [(&'static str, Value, Option<&'static str>); 5] {
@@ -68,9 +64,11 @@ async fn every_path_of_every_dialect_applies_the_table_of_fields() {
         for (field, value, error) in probes() {
             let mut body = valid.clone();
             body[field] = value;
+
             let answer = post(&cluster, &path, &body).await;
-            let fits = error.map_or(answer.status == 200, |error| answer.status == 400 && answer.text.contains(error));
-            assert!(fits, "{path} {body}: {} {}", answer.status, answer.text);
+            let is_expected =
+                error.map_or(answer.status == 200, |error| answer.status == 400 && answer.text.contains(error));
+            assert!(is_expected, "{path} {body}: {} {}", answer.status, answer.text);
         }
     }
 }
@@ -96,6 +94,7 @@ async fn parameters_over_grpc_follow_the_table_of_fields() {
         };
         let parameters = [(field.to_owned(), oip::InferParameter { parameter_choice: Some(choice) })].into();
         let request = oip::ModelInferRequest { inputs: vec![tensor.clone()], parameters, ..Default::default() };
+
         let answer = GrpcInferenceServiceClient::new(cluster.channel.clone()).model_infer(request).await;
         match error {
             None => assert!(answer.is_ok(), "{field}: {answer:?}"),
@@ -107,7 +106,7 @@ async fn parameters_over_grpc_follow_the_table_of_fields() {
 #[tokio::test]
 async fn clients_of_text_embeddings_inference_get_a_score_for_every_text() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
-    let score = cluster.score(vec![conversation("p", "r")]).await.unwrap()[0].score.unwrap();
+    let score = cluster.score_of(conversation("p", "r")).await;
     let probability = (1.0 / (1.0 + (-f64::from(score)).exp())) as f32;
     let texts = json!(["r", "s"]);
     let litellm = json!({ "raw_scores": false, "truncate": false, "truncation_direction": "Right", "query": "p",
@@ -120,6 +119,7 @@ async fn clients_of_text_embeddings_inference_get_a_score_for_every_text() {
         ("kotaemon", json!({ "query": "p", "texts": texts, "is_truncated": true }), score),
         ("for two servers", json!({ "query": "p", "texts": texts, "documents": texts, "top_n": 1 }), score),
     ];
+
     for path in ["/rerank", "/tei/rerank"] {
         for (client, body, expected) in &cases {
             let answer = post(&cluster, path, body).await;

@@ -40,7 +40,7 @@ const BODIES: &[&str] = &[
 
 thread_local! {
     /// A gateway with a full queue, so that valid requests are refused at once.
-    static DOOR: (Runtime, TestCluster) = {
+    static GATEWAY: (Runtime, TestCluster) = {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let limits = ServiceLimits { queue_tokens: 1, ..limits() };
         let (cluster, _) = runtime.block_on(TestCluster::with(ServiceOptions { limits, ..options() }, &[]));
@@ -48,26 +48,28 @@ thread_local! {
     };
 }
 
-/// Sends a body to a path. Both are in `bytes`.
-fn body(bytes: &[u8]) {
+/// Posts a body to a path. The path is the first line of `bytes`.
+fn post_body(bytes: &[u8]) {
     let (path, body) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n').unwrap_or_default());
     let request = Request::post(path).header("content-type", "application/json").body(Body::from(body.to_vec()));
+
     // an invalid path never gets this far
     let Ok(request) = request else { return };
-    let answer = DOOR.with(|(runtime, cluster)| {
+
+    let status = GATEWAY.with(|(runtime, cluster)| {
         runtime.block_on(async {
-            let answer = cluster.page.clone().oneshot(request).await.unwrap();
+            let answer = cluster.router.clone().oneshot(request).await.unwrap();
             let status = answer.status();
             to_bytes(answer.into_body(), usize::MAX).await.unwrap();
             status
         })
     });
-    assert_ne!(answer, StatusCode::INTERNAL_SERVER_ERROR);
+    assert_ne!(status, StatusCode::INTERNAL_SERVER_ERROR);
 }
 
 #[test]
 fn fuzz_bodies_of_http() {
     let calls = CALLS_WITH_TEXT.iter().chain(CALLS_WITH_TURNS).map(|(path, body, _)| format!("{path}\n{body}"));
     let seeds: Vec<_> = calls.chain(BODIES.iter().map(|&body| body.to_owned())).map(String::into_bytes).collect();
-    run("bodies of HTTP", Kind::Parser, &seeds, body);
+    run("bodies of HTTP", Kind::Parser, &seeds, post_body);
 }

@@ -11,7 +11,7 @@ use tonic::Code;
 use super::cluster::*;
 use super::dialects::{CALLS_WITH_TEXT, CALLS_WITH_TURNS};
 use super::fake::FakeReplica;
-use super::page::{HttpAnswer, JSON, ask};
+use super::http::{JSON, post, send};
 use crate::{ServiceLimits, ServiceOptions};
 
 const REFUSED: &str = "the model is served for its features, not its scores";
@@ -21,14 +21,10 @@ async fn start(outputs: u32) -> (TestCluster, FakeReplica) {
     let limits = ServiceLimits { score_cache: 1 << 20, ..limits() };
     let (cluster, _) = TestCluster::with(ServiceOptions { limits, ..options() }, &[]).await;
     let mut fake = cluster.fake("a").await;
-    fake.change(|it| it.welcome.outputs = outputs);
+    fake.configure(|properties| properties.welcome.outputs = outputs);
     fake.announce().await;
     cluster.observer.until(true).await;
     (cluster, fake)
-}
-
-async fn post(cluster: &TestCluster, path: &str, body: &str) -> HttpAnswer {
-    ask(cluster.page.clone(), path, &[JSON], Some(body.to_owned())).await
 }
 
 async fn results(cluster: &TestCluster, output: Output) -> Result<Vec<v1::Result>, tonic::Status> {
@@ -46,23 +42,32 @@ async fn no_dialect_takes_a_feature_for_a_reward() {
         let answer = post(&cluster, path, body).await;
         assert!(answer.status == 400 && answer.text.contains(REFUSED), "{path}: {} {}", answer.status, answer.text);
     }
-    let refused =
-        |found: (Code, String)| assert!(found.0 == Code::InvalidArgument && found.1.contains(REFUSED), "{found:?}");
-    refused(code(cluster.score(vec![text("a")]).await));
-    refused(code(results(&cluster, Output::Score).await));
+    let assert_refused = |error: (Code, String)| {
+        let (code, message) = error;
+        assert!(code == Code::InvalidArgument && message.contains(REFUSED), "{code:?} {message}");
+    };
+    assert_refused(code(cluster.score(vec![text("a")]).await));
+    assert_refused(code(results(&cluster, Output::Score).await));
+
     let mut client = PredictClient::new(cluster.channel.clone());
     let inputs = "a".to_owned();
-    refused(code(client.predict(tei::PredictRequest { inputs, ..tei::PredictRequest::default() }).await));
-    let (query, texts) = ("a".to_owned(), vec!["b".to_owned()]);
-    let asked = tei::RerankRequest { query, texts, ..tei::RerankRequest::default() };
-    refused(code(RerankClient::new(cluster.channel.clone()).rerank(asked).await));
+    assert_refused(code(client.predict(tei::PredictRequest { inputs, ..tei::PredictRequest::default() }).await));
+
+    let query = "a".to_owned();
+    let texts = vec!["b".to_owned()];
+    let request = tei::RerankRequest { query, texts, ..tei::RerankRequest::default() };
+    assert_refused(code(RerankClient::new(cluster.channel.clone()).rerank(request).await));
+
     let contents = Some(oip::InferTensorContents { bytes_contents: vec![b"a".into()], ..Default::default() });
-    let (name, datatype, shape) = ("text".to_owned(), "BYTES".to_owned(), vec![1]);
+    let name = "text".to_owned();
+    let datatype = "BYTES".to_owned();
+    let shape = vec![1];
     let tensor = oip::model_infer_request::InferInputTensor { name, datatype, shape, contents, ..Default::default() };
-    let asked = oip::ModelInferRequest { model_name: "m".to_owned(), inputs: vec![tensor], ..Default::default() };
-    refused(code(GrpcInferenceServiceClient::new(cluster.channel.clone()).model_infer(asked).await));
-    let asked = v1::ScoreStreamRequest { id: 1, item: Some(group("p", &["a", "b"])), options: None };
-    let mut answers = cluster.client.clone().score_stream(tokio_stream::iter([asked])).await.unwrap().into_inner();
+    let request = oip::ModelInferRequest { model_name: "m".to_owned(), inputs: vec![tensor], ..Default::default() };
+    assert_refused(code(GrpcInferenceServiceClient::new(cluster.channel.clone()).model_infer(request).await));
+
+    let request = v1::ScoreStreamRequest { id: 1, item: Some(group("p", &["a", "b"])), options: None };
+    let mut answers = cluster.client.clone().score_stream(tokio_stream::iter([request])).await.unwrap().into_inner();
     for result in answers.message().await.unwrap().unwrap().item.unwrap().results {
         let code = result.problem.as_ref().map(v1::Problem::code);
         assert_eq!((result.status(), result.score, code), (Status::Invalid, None, Some(ProblemCode::OtherOutput)));
@@ -77,13 +82,18 @@ async fn features_are_returned_only_on_request() {
         let result = results(&cluster, Output::Features).await.unwrap().remove(0);
         assert_eq!((result.status(), result.score, &result.outputs[1..]), (Status::Ok, None, &[1.0, 2.0][..]));
     }
+
     // the cached result is not returned as a score either
     assert_eq!((fake.pieces(), code(results(&cluster, Output::Score).await).0), (1, Code::InvalidArgument));
+
     // older replicas do not report that they have one output
     for outputs in [0, 1] {
         let (cluster, fake) = start(outputs).await;
-        let (found, why) = code(results(&cluster, Output::Features).await);
-        assert!(found == Code::InvalidArgument && why.contains("for its scores, not its features"), "{found:?} {why}");
+        let (actual, message) = code(results(&cluster, Output::Features).await);
+        assert!(
+            actual == Code::InvalidArgument && message.contains("for its scores, not its features"),
+            "{actual:?} {message}"
+        );
         assert_eq!(fake.pieces(), 0);
         let result = results(&cluster, Output::Unspecified).await.unwrap().remove(0);
         assert!(result.score.is_some() && result.outputs.is_empty(), "{result:?}");
@@ -93,14 +103,15 @@ async fn features_are_returned_only_on_request() {
 #[tokio::test]
 async fn a_reward_request_queued_before_a_features_replica_joins_is_refused() {
     let (cluster, _) = TestCluster::start(&[]).await;
-    let page = cluster.page.clone();
+    let router = cluster.router.clone();
     let body = Some(r#"{"query": ["a"]}"#.to_owned());
-    let waits = tokio::spawn(async move { ask(page, "/get_reward", &[JSON], body).await });
-    cluster.until_held(1).await;
+    let call = tokio::spawn(async move { send(router, "/get_reward", &[JSON], body).await });
+    cluster.until_unanswered(1).await;
+
     let mut fake = cluster.fake("a").await;
-    fake.change(|it| it.welcome.outputs = 3);
+    fake.configure(|properties| properties.welcome.outputs = 3);
     fake.announce().await;
-    let answer = waits.await.unwrap();
+    let answer = call.await.unwrap();
     assert!(answer.status == 400 && answer.text.contains(REFUSED), "{} {}", answer.status, answer.text);
 }
 
@@ -109,8 +120,9 @@ async fn the_kind_that_a_replica_announces_counts_and_not_its_number_of_outputs(
     let (cluster, _) = TestCluster::start(&[]).await;
     let mut fake = cluster.fake("a").await;
     let features = i32::from(proto::shard::v1::ReadoutKind::Features);
+
     // one output, and a kind of a later release
-    fake.change(|it| it.welcome.readout_kinds = vec![99, features]);
+    fake.configure(|properties| properties.welcome.readout_kinds = vec![99, features]);
     fake.announce().await;
     cluster.observer.until(true).await;
 

@@ -10,27 +10,30 @@ use proto::v1::{ReplicaState, Status};
 use tokio::time::sleep;
 
 use super::cluster::*;
-use super::fake::{Conduct, score};
+use super::fake::{ReplicaBehavior, score};
 use crate::{Gateway, ServiceOptions};
 
-const SHORT: Duration = Duration::from_millis(500);
-const LONG: Duration = Duration::from_secs(10);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
+const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test]
 async fn pieces_of_a_dead_replica_are_computed_by_another() {
     let (cluster, fakes) = TestCluster::start(&["a", "b"]).await;
-    fakes[1].set(Conduct::Hold);
+    fakes[1].set_behavior(ReplicaBehavior::Hold);
     let mut client = cluster.client.clone();
     let items = (0..20).map(|id| ids(&[id, 2, 3])).collect();
-    let asks = tokio::spawn(async move {
+    let call = tokio::spawn(async move {
         client.score(proto::v1::ScoreRequest { items, options: None }).await.unwrap().into_inner().items
     });
+
     until(|| fakes[0].pieces() + fakes[1].pieces() == 20).await;
     let held = fakes[1].pieces();
-    assert!(held > 0 && cluster.held().await as usize >= held);
-    fakes[1].cut();
-    let items = asks.await.unwrap();
+    assert!(held > 0 && cluster.unanswered().await as usize >= held);
+
+    fakes[1].disconnect();
+    let items = call.await.unwrap();
     assert!(fakes[0].pieces() >= 20);
+
     for (id, item) in (0..).zip(items) {
         assert_eq!(item.results[0].score, Some(score(&[id, 2, 3])));
     }
@@ -39,7 +42,8 @@ async fn pieces_of_a_dead_replica_are_computed_by_another() {
 #[tokio::test]
 async fn a_replica_that_crashes_on_every_piece_loses_no_scores() {
     let (cluster, fakes) = TestCluster::start(&["a", "b"]).await;
-    fakes[0].set(Conduct::Die);
+    fakes[0].set_behavior(ReplicaBehavior::Die);
+
     for id in 0..10 {
         assert_eq!(cluster.score(vec![ids(&[id, 2])]).await.unwrap()[0].score, Some(score(&[id, 2])));
     }
@@ -49,9 +53,9 @@ async fn a_replica_that_crashes_on_every_piece_loses_no_scores() {
 #[tokio::test]
 async fn a_broken_link_is_reopened() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
-    for lines in 2..5 {
-        fakes[0].cut();
-        until(|| fakes[0].attached() == lines).await;
+    for attached in 2..5 {
+        fakes[0].disconnect();
+        until(|| fakes[0].attached() == attached).await;
     }
     cluster.until_state("a", ReplicaState::Ready).await;
     assert!(cluster.score(vec![text("a")]).await.unwrap()[0].score.is_some());
@@ -60,24 +64,28 @@ async fn a_broken_link_is_reopened() {
 #[tokio::test]
 async fn calls_without_a_ready_replica_fail_with_the_reason() {
     let (cluster, _fakes) = TestCluster::start(&[]).await;
-    let (status, why) = cluster.fails(SHORT).await;
+    let (status, reason) = cluster.score_failure(SHORT_TIMEOUT).await;
     assert_eq!(status, Status::Unavailable);
-    assert!(why.ends_with("no replica of the model is registered"), "{why}");
+    assert!(reason.ends_with("no replica of the model is registered"), "{reason}");
+
     let mut fakes = Vec::new();
     for name in ["a", "b"] {
         let mut fake = cluster.fake(name).await;
-        fake.change(|it| it.text_digest = "other".to_owned());
+        fake.configure(|properties| properties.text_digest = "other".to_owned());
         fake.announce().await;
         fakes.push(fake);
     }
+
     cluster.until_reason("a", "refuses this gateway: another tokenizer").await;
     cluster.until_reason("b", "refuses this gateway: another tokenizer").await;
     assert!(!cluster.observer.is_ready());
-    let (status, why) = cluster.fails(SHORT).await;
+
+    let (status, reason) = cluster.score_failure(SHORT_TIMEOUT).await;
     assert_eq!(status, Status::Unavailable);
-    assert!(why.contains("no replica of the model is ready: 2 of them"), "{why}");
+    assert!(reason.contains("no replica of the model is ready: 2 of them"), "{reason}");
+
     // the suitable replica is used as soon as it joins
-    fakes[0].change(|it| it.text_digest = super::fake::DIGEST.to_owned());
+    fakes[0].configure(|properties| properties.text_digest = super::fake::DIGEST.to_owned());
     cluster.observer.until(true).await;
     assert!(cluster.score(vec![text("a")]).await.unwrap()[0].score.is_some());
 }
@@ -85,28 +93,28 @@ async fn calls_without_a_ready_replica_fail_with_the_reason() {
 #[tokio::test]
 async fn invalid_replica_results_are_retried_and_never_become_scores() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
-    for (conduct, attempts, expected) in [
-        (Conduct::OtherRows, 3, "ranks 0 and 1 computed different rows"),
-        (Conduct::NotFinite, 2, "the score is not a finite number"),
-        (Conduct::NoStamp, 3, "the replica failed: rank 1 did not identify its step"),
-        (Conduct::OneLogit, 3, "the replica failed: 1 partial logits and 2 checksums, for 1 outputs each"),
-        (Conduct::Fail, 3, "the replica failed: no memory"),
+    for (behavior, attempts, expected) in [
+        (ReplicaBehavior::OtherRows, 3, "ranks 0 and 1 computed different rows"),
+        (ReplicaBehavior::NotFinite, 2, "the score is not a finite number"),
+        (ReplicaBehavior::NoStamp, 3, "the replica failed: rank 1 did not identify its step"),
+        (ReplicaBehavior::OneLogit, 3, "the replica failed: 1 partial logits and 2 checksums, for 1 outputs each"),
+        (ReplicaBehavior::Fail, 3, "the replica failed: no memory"),
     ] {
-        fakes[0].set(conduct);
+        fakes[0].set_behavior(behavior);
         let before = fakes[0].pieces();
-        assert_eq!(cluster.fails(LONG).await, (Status::Internal, expected.to_owned()));
-        assert_eq!(fakes[0].pieces() - before, attempts, "{conduct:?}");
+        assert_eq!(cluster.score_failure(LONG_TIMEOUT).await, (Status::Internal, expected.to_owned()));
+        assert_eq!(fakes[0].pieces() - before, attempts, "{behavior:?}");
     }
-    fakes[0].set(Conduct::Respond);
+    fakes[0].set_behavior(ReplicaBehavior::Respond);
     assert!(cluster.score(vec![text("a")]).await.unwrap()[0].score.is_some());
 }
 
 #[tokio::test]
 async fn a_replica_that_violates_the_protocol_is_disconnected() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
-    fakes[0].set(Conduct::Nonsense);
-    let (status, why) = cluster.fails(LONG).await;
-    assert_eq!(status, Status::Unavailable, "{why}");
+    fakes[0].set_behavior(ReplicaBehavior::EmptyMessage);
+    let (status, reason) = cluster.score_failure(LONG_TIMEOUT).await;
+    assert_eq!(status, Status::Unavailable, "{reason}");
     assert_eq!((fakes[0].attached() >= 3, fakes[0].pieces()), (true, 3));
 }
 
@@ -116,12 +124,15 @@ async fn one_version_is_served_at_a_time() {
     let mut others = Vec::new();
     for name in ["b", "c"] {
         let mut fake = cluster.fake(name).await;
-        fake.change(|it| (it.welcome.fingerprint, it.welcome.generation) = ("new".to_owned(), 4));
-        fake.open(7).await;
+        fake.configure(|properties| {
+            properties.welcome.fingerprint = "new".to_owned();
+            properties.welcome.generation = 4;
+        });
+        fake.open_epoch(7).await;
         if name == "b" {
             cluster.until_state("b", ReplicaState::Standby).await;
-            let why = "another version is served, this replica has generation 4 and fingerprint new";
-            cluster.until_reason("b", why).await;
+            let reason = "another version is served, this replica has generation 4 and fingerprint new";
+            cluster.until_reason("b", reason).await;
             // a gateway that starts now, without history, serves the same version
             for _ in 0..3 {
                 let next = Gateway::start(options(), cluster.memory.registry(), cluster.network.clone()).unwrap();
@@ -135,9 +146,11 @@ async fn one_version_is_served_at_a_time() {
         }
         others.push(fake);
     }
+
     cluster.until_state("a", ReplicaState::Standby).await;
     let results = cluster.score(vec![text("a"); 10]).await.unwrap();
     assert!(results.iter().all(|result| (&*result.fingerprint, result.generation) == ("new", 4)));
+
     let model = &cluster.observer.status().await.models[0];
     assert_eq!((model.replicas_ready, model.replicas_standby), (2, 1));
 }
@@ -145,22 +158,25 @@ async fn one_version_is_served_at_a_time() {
 #[tokio::test]
 async fn an_expired_lease_does_not_close_the_link() {
     let (cluster, mut fakes) = TestCluster::start(&["a"]).await;
-    fakes[0].forget().await;
+    fakes[0].deregister().await;
     cluster.until(|replicas, _| replicas[0].ranks.is_empty()).await;
     assert!(cluster.score(vec![text("a")]).await.unwrap()[0].score.is_some());
+
     cluster.memory.break_watches();
     fakes[0].announce().await;
     cluster.until(|replicas, _| !replicas[0].ranks.is_empty()).await;
     cluster.memory.break_watches();
     sleep(Duration::from_millis(50)).await;
     assert_eq!((fakes[0].attached(), cluster.observer.is_ready()), (1, true));
+
     // without a record, a broken link is not opened again
-    fakes[0].forget().await;
+    fakes[0].deregister().await;
     cluster.until(|replicas, _| replicas[0].ranks.is_empty()).await;
-    fakes[0].cut();
+    fakes[0].disconnect();
     cluster.until(|replicas, ready| replicas.is_empty() && ready == 0).await;
     sleep(Duration::from_millis(100)).await;
     assert_eq!(fakes[0].attached(), 1);
+
     fakes[0].announce().await;
     cluster.until_state("a", ReplicaState::Ready).await;
 }
@@ -168,49 +184,55 @@ async fn an_expired_lease_does_not_close_the_link() {
 #[tokio::test]
 async fn a_newer_epoch_replaces_the_link_and_an_older_one_does_not() {
     let (cluster, mut fakes) = TestCluster::start(&["a"]).await;
-    fakes[0].set(Conduct::Hold);
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
     let mut client = cluster.client.clone();
     let request = proto::v1::ScoreRequest { items: vec![ids(&[1, 2])], options: None };
-    let asks = tokio::spawn(async move { client.score(request).await.unwrap().into_inner() });
+    let call = tokio::spawn(async move { client.score(request).await.unwrap().into_inner() });
     until(|| fakes[0].pieces() == 1).await;
-    fakes[0].set(Conduct::Respond);
-    fakes[0].open(5).await;
-    assert_eq!(asks.await.unwrap().items[0].results[0].score, Some(score(&[1, 2])));
+
+    fakes[0].set_behavior(ReplicaBehavior::Respond);
+    fakes[0].open_epoch(5).await;
+    assert_eq!(call.await.unwrap().items[0].results[0].score, Some(score(&[1, 2])));
     assert_eq!(fakes[0].attached(), 2);
-    fakes[0].open(4).await;
+
+    fakes[0].open_epoch(4).await;
     sleep(Duration::from_millis(50)).await;
     assert_eq!(fakes[0].attached(), 2);
     assert!(cluster.score(vec![text("a")]).await.unwrap()[0].score.is_some());
+
     // the record says epoch 6 and the leader is in another one
-    fakes[0].open(6).await;
+    fakes[0].open_epoch(6).await;
     cluster.until(|replicas, ready| replicas[0].epoch == 6 && ready == 1).await;
-    fakes[0].change(|it| it.welcome.epoch = 7);
-    fakes[0].cut();
+    fakes[0].configure(|properties| properties.welcome.epoch = 7);
+    fakes[0].disconnect();
     cluster.until_reason("a", "is incompatible: it is in epoch 7, not 6").await;
 }
 
 #[tokio::test]
 async fn draining_and_declining_replicas_get_no_new_pieces() {
     let (cluster, fakes) = TestCluster::start(&["a", "b"]).await;
-    fakes[0].say(&wire::attach_response::Message::Draining(wire::Draining {}));
+    fakes[0].broadcast(&wire::attach_response::Message::Draining(wire::Draining {}));
     cluster.until_state("a", ReplicaState::Draining).await;
     let results = cluster.score((0..10).map(|id| ids(&[id])).collect()).await.unwrap();
     assert!(results.iter().all(|result| result.score.is_some()));
     assert_eq!((fakes[0].pieces(), fakes[1].pieces()), (0, 10));
+
     // a replica that only declines gets no more work either
-    fakes[1].set(Conduct::Decline);
-    let (status, why) = cluster.fails(SHORT).await;
-    assert_eq!((status, fakes[1].pieces()), (Status::DeadlineExceeded, 11), "{why}");
+    fakes[1].set_behavior(ReplicaBehavior::Decline);
+    let (status, reason) = cluster.score_failure(SHORT_TIMEOUT).await;
+    assert_eq!((status, fakes[1].pieces()), (Status::DeadlineExceeded, 11), "{reason}");
 }
 
 #[tokio::test]
 async fn only_replicas_with_a_common_protocol_version_are_used() {
     let options = ServiceOptions { protocol: protocol::Versions { lowest: 2, highest: 3 }, ..options() };
     let (cluster, _fakes) = TestCluster::with(options, &[]).await;
-    let (mut old, mut next) = (cluster.fake("old").await, cluster.fake("next").await);
-    old.change(|served| served.welcome.protocol = 1);
+    let mut old = cluster.fake("old").await;
+    let mut next = cluster.fake("next").await;
+    old.configure(|served| served.welcome.protocol = 1);
     old.announce().await;
     next.announce().await;
+
     cluster.until_state("next", ReplicaState::Ready).await;
     cluster.until_reason("old", "refuses this gateway: no common version").await;
 }
@@ -223,17 +245,19 @@ async fn records_that_make_no_sense_are_ignored() {
         let (registry, key) = (registry.clone(), Key::new(key).unwrap());
         async move { registry.claim(&[key], Incarnation::random(), &value).await.unwrap() }
     };
+
     let _claims = [
         claim("replicas/b/ranks/0", b"\xff\xff".to_vec()).await,
         claim("replicas/c/ranks/x", b"\xff".to_vec()).await,
         claim("replicas/a/epoch", wire::EpochRecord { address: "h".to_owned() }.encode_to_vec()).await,
         claim("replicas", Vec::new()).await,
     ];
+
     let mut other = cluster.fake("d").await;
     let record = wire::RankRecord { model: "x".to_owned(), ..other.record() };
     other.write(&record.encode_to_vec()).await;
     cluster.until_reason("d", "the model \"x\" is not served here").await;
-    let names: Vec<_> = cluster.observer.status().await.replicas.into_iter().map(|it| it.name).collect();
+    let names: Vec<_> = cluster.observer.status().await.replicas.into_iter().map(|replica| replica.name).collect();
     assert_eq!((names, other.attached()), (vec!["a".to_owned(), "d".to_owned()], 0));
     assert!(cluster.score(vec![text("a")]).await.unwrap()[0].score.is_some());
 }
@@ -254,10 +278,10 @@ async fn a_replica_of_an_alias_belongs_to_the_model() {
 async fn a_replica_with_steps_that_are_too_small_is_not_used() {
     let (cluster, _fakes) = TestCluster::start(&[]).await;
     let mut small = cluster.fake("small").await;
-    small.change(|it| it.welcome.step_tokens = 511);
+    small.configure(|properties| properties.welcome.step_tokens = 511);
     small.announce().await;
-    let why = "is incompatible: its steps hold 511 tokens, but a conversation may have 512";
-    cluster.until_reason("small", why).await;
+    let reason = "is incompatible: its steps hold 511 tokens, but a conversation may have 512";
+    cluster.until_reason("small", reason).await;
 }
 
 #[tokio::test]

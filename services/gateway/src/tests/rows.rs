@@ -1,10 +1,10 @@
 //! Tests that rows over the REST API are the same as rows of a file: pairs, and additional keys with any value.
 
 use super::cluster::*;
-use super::page::{HttpAnswer, JSON, ask};
+use super::http::{HttpAnswer, post};
 
-async fn post(cluster: &TestCluster, body: &str) -> HttpAnswer {
-    ask(cluster.page.clone(), "/assay/v1/score", &[JSON], Some(body.to_owned())).await
+async fn post_rows(cluster: &TestCluster, body: &str) -> HttpAnswer {
+    post(cluster, "/assay/v1/score", body).await
 }
 
 #[tokio::test]
@@ -12,7 +12,8 @@ async fn pairs_get_two_scores_and_unread_columns_are_ignored() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let turns =
         |answer| format!(r#"[{{"role": "user", "content": "p"}}, {{"role": "assistant", "content": "{answer}"}}]"#);
-    let (chosen, rejected) = (turns("a"), turns("b"));
+    let chosen = turns("a");
+    let rejected = turns("b");
     let rows = [
         r#"{"prompt": "p", "chosen": "a", "rejected": "b", "margin": NaN}"#.to_owned(),
         format!(r#"{{"chosen": {chosen}, "rejected": {rejected}, "messages": {chosen}, "prompt": "p"}}"#),
@@ -20,9 +21,11 @@ async fn pairs_get_two_scores_and_unread_columns_are_ignored() {
             r#"{{"prompt": "p", "chosen": {chosen}, "rejected": ["b"], "label": [-Infinity, "]}}"], "tools": []}}"#
         ),
     ];
+
     let answer =
-        post(&cluster, &format!(r#"{{"items": [{}], "options": {{"max_length": 100}}}}"#, rows.join(","))).await;
+        post_rows(&cluster, &format!(r#"{{"items": [{}], "options": {{"max_length": 100}}}}"#, rows.join(","))).await;
     assert_eq!(answer.status, 200, "{}", answer.text);
+
     let group = cluster.score(vec![group("p", &["a", "b"])]).await.unwrap();
     let expected: Vec<_> = group.iter().map(|result| result.score.map(f64::from)).collect();
     for item in answer.json()["items"].as_array().unwrap() {
@@ -43,7 +46,7 @@ async fn a_body_that_is_no_json_says_so() {
         (r#"{"items": [{"text": "a"}], "option": {}}"#, "unknown field `option`"),
         ("{}", "missing field `items`"),
     ] {
-        let answer = post(&cluster, body).await;
+        let answer = post_rows(&cluster, body).await;
         assert!(answer.status == 400 && answer.text.contains(problem), "{body}: {}", answer.text);
     }
 }

@@ -11,33 +11,33 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Request, Streaming};
 
 use super::cluster::*;
-use super::fake::{Conduct, score};
+use super::fake::{ReplicaBehavior, score};
 use crate::{ServiceLimits, ServiceOptions};
 
-type Asks = mpsc::UnboundedSender<v1::ScoreStreamRequest>;
+type RequestSender = mpsc::UnboundedSender<v1::ScoreStreamRequest>;
 
-async fn open(cluster: &TestCluster) -> (Asks, Streaming<v1::ScoreStreamResponse>) {
-    let (asks, outbound) = mpsc::unbounded_channel();
+async fn open_stream(cluster: &TestCluster) -> (RequestSender, Streaming<v1::ScoreStreamResponse>) {
+    let (requests, outbound) = mpsc::unbounded_channel();
     let outbound = UnboundedReceiverStream::new(outbound);
-    (asks, cluster.client.clone().score_stream(outbound).await.unwrap().into_inner())
+    (requests, cluster.client.clone().score_stream(outbound).await.unwrap().into_inner())
 }
 
-fn ask(id: u64, item: v1::Item) -> v1::ScoreStreamRequest {
+fn request(id: u64, item: v1::Item) -> v1::ScoreStreamRequest {
     v1::ScoreStreamRequest { id, item: Some(item), options: None }
 }
 
-fn max_length(id: u64, item: v1::Item, max_length: u32) -> v1::ScoreStreamRequest {
+fn truncating_request(id: u64, item: v1::Item, max_length: u32) -> v1::ScoreStreamRequest {
     let truncation = v1::Truncation::Right.into();
     let options = Some(v1::Options { max_length, truncation, ..Default::default() });
-    v1::ScoreStreamRequest { options, ..ask(id, item) }
+    v1::ScoreStreamRequest { options, ..request(id, item) }
 }
 
-async fn all(mut answers: Streaming<v1::ScoreStreamResponse>) -> BTreeMap<u64, v1::ScoreStreamResponse> {
-    let mut found = BTreeMap::new();
+async fn collect_answers(mut answers: Streaming<v1::ScoreStreamResponse>) -> BTreeMap<u64, v1::ScoreStreamResponse> {
+    let mut by_id = BTreeMap::new();
     while let Some(answer) = answers.message().await.unwrap() {
-        assert!(found.insert(answer.id, answer).is_none());
+        assert!(by_id.insert(answer.id, answer).is_none());
     }
-    found
+    by_id
 }
 
 fn statuses(answer: &v1::ScoreStreamResponse) -> Vec<Status> {
@@ -47,14 +47,17 @@ fn statuses(answer: &v1::ScoreStreamResponse) -> Vec<Status> {
 #[tokio::test]
 async fn every_item_is_answered_under_its_id() {
     let (cluster, _fakes) = TestCluster::start(&["a", "b"]).await;
-    let (asks, answers) = open(&cluster).await;
+    let (requests, answers) = open_stream(&cluster).await;
+
     for id in 0..500_u32 {
-        asks.send(ask(id.into(), ids(&[id, 1, 2]))).unwrap();
+        requests.send(request(id.into(), ids(&[id, 1, 2]))).unwrap();
     }
-    asks.send(ask(500, group("p", &["a", "b", "c"]))).unwrap();
-    drop(asks);
-    let answers = all(answers).await;
+    requests.send(request(500, group("p", &["a", "b", "c"]))).unwrap();
+    drop(requests);
+
+    let answers = collect_answers(answers).await;
     assert_eq!(answers.len(), 501);
+
     for id in 0..500 {
         let answer = &answers[&id.into()];
         assert_eq!(answer.item.as_ref().unwrap().results[0].score, Some(score(&[id, 1, 2])));
@@ -66,20 +69,28 @@ async fn every_item_is_answered_under_its_id() {
 #[tokio::test]
 async fn stream_options_persist_until_replaced_and_a_bad_item_fails_alone() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
-    let (asks, answers) = open(&cluster).await;
+    let (requests, answers) = open_stream(&cluster).await;
     let unknown = Some(v1::Options { model: "x".to_owned(), ..Default::default() });
-    asks.send(ask(0, ids(&[1; 9]))).unwrap();
-    asks.send(max_length(1, ids(&[1; 9]), 4)).unwrap();
-    asks.send(ask(2, ids(&[1; 9]))).unwrap();
-    asks.send(max_length(3, group("p", &["a", "b"]), 9999)).unwrap();
-    asks.send(v1::ScoreStreamRequest { options: unknown, ..ask(4, ids(&[1])) }).unwrap();
-    asks.send(v1::ScoreStreamRequest { item: None, ..max_length(5, ids(&[1]), 0) }).unwrap();
-    asks.send(ask(6, ids(&[1; 9]))).unwrap();
-    drop(asks);
-    let answers = all(answers).await;
-    let found: Vec<_> = answers.values().map(statuses).collect();
-    let (ok, cut, bad) = (Status::Ok, Status::Truncated, Status::Invalid);
-    assert_eq!(found, [vec![ok], vec![cut], vec![cut], vec![bad; 2], vec![bad], vec![bad], vec![ok]]);
+
+    requests.send(request(0, ids(&[1; 9]))).unwrap();
+    requests.send(truncating_request(1, ids(&[1; 9]), 4)).unwrap();
+    requests.send(request(2, ids(&[1; 9]))).unwrap();
+    requests.send(truncating_request(3, group("p", &["a", "b"]), 9999)).unwrap();
+    requests.send(v1::ScoreStreamRequest { options: unknown, ..request(4, ids(&[1])) }).unwrap();
+    requests.send(v1::ScoreStreamRequest { item: None, ..truncating_request(5, ids(&[1]), 0) }).unwrap();
+    requests.send(request(6, ids(&[1; 9]))).unwrap();
+    drop(requests);
+
+    let answers = collect_answers(answers).await;
+    let actual: Vec<_> = answers.values().map(statuses).collect();
+    let ok = Status::Ok;
+    let truncated = Status::Truncated;
+    let invalid = Status::Invalid;
+    assert_eq!(
+        actual,
+        [vec![ok], vec![truncated], vec![truncated], vec![invalid; 2], vec![invalid], vec![invalid], vec![ok]]
+    );
+
     let error = |id| answers[&id].item.as_ref().unwrap().results[0].error.clone();
     assert_eq!(error(3), "options.max_length: 9999 exceeds the model's limit of 512 tokens");
     assert_eq!(error(4), "the model \"x\" is not served; served models: m");
@@ -91,16 +102,20 @@ async fn a_stream_is_not_read_beyond_its_limit_of_open_items() {
     let options =
         ServiceOptions { limits: ServiceLimits { stream_items: 3.try_into().unwrap(), ..limits() }, ..options() };
     let (cluster, fakes) = TestCluster::with(options, &["a"]).await;
-    fakes[0].set(Conduct::Hold);
-    let (asks, answers) = open(&cluster).await;
-    (0..10).for_each(|id| asks.send(ask(id, ids(&[1, 2]))).unwrap());
-    cluster.until_held(3).await;
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
+
+    let (requests, answers) = open_stream(&cluster).await;
+    for id in 0..10 {
+        requests.send(request(id, ids(&[1, 2]))).unwrap();
+    }
+    cluster.until_unanswered(3).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert_eq!((cluster.held().await, fakes[0].pieces()), (3, 3));
-    fakes[0].set(Conduct::Respond);
-    fakes[0].cut();
-    drop(asks);
-    assert_eq!(all(answers).await.len(), 10);
+    assert_eq!((cluster.unanswered().await, fakes[0].pieces()), (3, 3));
+
+    fakes[0].set_behavior(ReplicaBehavior::Respond);
+    fakes[0].disconnect();
+    drop(requests);
+    assert_eq!(collect_answers(answers).await.len(), 10);
 }
 
 #[tokio::test]
@@ -108,10 +123,14 @@ async fn a_stream_waits_while_the_queue_is_full() {
     let mut options = options();
     options.limits.queue_conversations = 4;
     let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;
-    let (asks, answers) = open(&cluster).await;
-    (0..30).for_each(|id| asks.send(ask(id, ids(&[1, 2]))).unwrap());
-    drop(asks);
-    let answers = all(answers).await;
+
+    let (requests, answers) = open_stream(&cluster).await;
+    for id in 0..30 {
+        requests.send(request(id, ids(&[1, 2]))).unwrap();
+    }
+    drop(requests);
+
+    let answers = collect_answers(answers).await;
     assert!(answers.values().all(|answer| statuses(answer) == [Status::Ok]), "{answers:?}");
     assert_eq!(answers.len(), 30);
 }
@@ -119,19 +138,22 @@ async fn a_stream_waits_while_the_queue_is_full() {
 #[tokio::test]
 async fn reusing_the_id_of_an_unanswered_item_ends_the_stream() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
-    fakes[0].set(Conduct::Hold);
-    let (asks, mut answers) = open(&cluster).await;
-    asks.send(ask(7, ids(&[1]))).unwrap();
-    cluster.until_held(1).await;
-    asks.send(ask(7, ids(&[1]))).unwrap();
-    let found = code(answers.message().await);
-    assert_eq!(found, (Code::InvalidArgument, "id: an item with id 7 is still pending".to_owned()));
-    cluster.until_held(0).await;
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
+
+    let (requests, mut answers) = open_stream(&cluster).await;
+    requests.send(request(7, ids(&[1]))).unwrap();
+    cluster.until_unanswered(1).await;
+    requests.send(request(7, ids(&[1]))).unwrap();
+    let actual = code(answers.message().await);
+    assert_eq!(actual, (Code::InvalidArgument, "id: an item with id 7 is still pending".to_owned()));
+
+    cluster.until_unanswered(0).await;
+
     // an id may be used again after its answer
-    fakes[0].set(Conduct::Respond);
-    let (asks, mut answers) = open(&cluster).await;
+    fakes[0].set_behavior(ReplicaBehavior::Respond);
+    let (requests, mut answers) = open_stream(&cluster).await;
     for _ in 0..2 {
-        asks.send(ask(7, ids(&[1]))).unwrap();
+        requests.send(request(7, ids(&[1]))).unwrap();
         assert_eq!(answers.message().await.unwrap().unwrap().id, 7);
     }
 }
@@ -139,26 +161,31 @@ async fn reusing_the_id_of_an_unanswered_item_ends_the_stream() {
 #[tokio::test]
 async fn items_of_a_disconnected_client_are_withdrawn() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
-    fakes[0].set(Conduct::Hold);
-    let (asks, answers) = open(&cluster).await;
-    (0..5).for_each(|id| asks.send(ask(id, ids(&[1, 2]))).unwrap());
-    cluster.until_held(5).await;
-    drop((answers, asks));
-    cluster.until_held(0).await;
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
+    let (requests, answers) = open_stream(&cluster).await;
+    for id in 0..5 {
+        requests.send(request(id, ids(&[1, 2]))).unwrap();
+    }
+    cluster.until_unanswered(5).await;
+
+    drop((answers, requests));
+    cluster.until_unanswered(0).await;
     until(|| fakes[0].state.withdrawn.load(std::sync::atomic::Ordering::SeqCst) == 5).await;
 }
 
 #[tokio::test]
 async fn a_stream_ends_at_its_deadline_with_answers_to_all() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
-    fakes[0].set(Conduct::Hold);
-    let (asks, outbound) = mpsc::unbounded_channel();
-    let mut request = Request::new(UnboundedReceiverStream::new(outbound));
-    request.set_timeout(Duration::from_millis(600));
-    let mut answers = cluster.client.clone().score_stream(request).await.unwrap().into_inner();
-    asks.send(ask(1, ids(&[1]))).unwrap();
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
+    let (requests, outbound) = mpsc::unbounded_channel();
+    let mut stream_request = Request::new(UnboundedReceiverStream::new(outbound));
+    stream_request.set_timeout(Duration::from_millis(600));
+    let mut answers = cluster.client.clone().score_stream(stream_request).await.unwrap().into_inner();
+
+    requests.send(request(1, ids(&[1]))).unwrap();
     let answer = answers.message().await.unwrap().unwrap();
     assert_eq!(statuses(&answer), [Status::DeadlineExceeded]);
+
     let end = timeout(Duration::from_secs(5), answers.message()).await.unwrap();
     assert_eq!(code(end).0, Code::DeadlineExceeded);
 }

@@ -6,13 +6,13 @@ use proto::v1::version_service_client::VersionServiceClient;
 use proto::v1::{self, ChangeVersionsRequest, VersionAction};
 use runtime::axum::body::Body;
 use runtime::axum::http::Request;
-use tonic::Code;
+use tonic::{Code, Streaming};
 use tower::ServiceExt as _;
 
 use super::cluster::*;
-use super::fake::Conduct;
-use super::keys::{keyed, with_key};
-use super::page::JSON;
+use super::fake::{FakeReplica, ReplicaBehavior};
+use super::http::JSON;
+use super::keys::{options_with_keys, with_key};
 
 fn change(action: VersionAction, generation: u64) -> ChangeVersionsRequest {
     let source = "/new".to_owned();
@@ -28,34 +28,60 @@ async fn generation(cluster: &TestCluster, options: v1::Options) -> Result<u64, 
     Ok(answer.items[0].results[0].generation)
 }
 
+/// Starts a replica with the weights of generation 4, and waits until it is on standby.
+async fn start_standby(cluster: &TestCluster) -> FakeReplica {
+    let mut fake = cluster.fake("c").await;
+    fake.configure(|properties| {
+        properties.welcome.fingerprint = "new".to_owned();
+        properties.welcome.generation = 4;
+    });
+    fake.open_epoch(7).await;
+    cluster.until_state("c", v1::ReplicaState::Standby).await;
+    fake
+}
+
+/// Reads a comparison to its end, and returns its last state.
+async fn final_comparison(mut responses: Streaming<v1::CompareVersionsResponse>) -> v1::VersionComparison {
+    let mut last = v1::VersionComparison::default();
+    while let Some(response) = responses.message().await.unwrap() {
+        last = response.comparison.unwrap();
+    }
+    last
+}
+
 #[tokio::test]
 async fn a_promotion_decides_which_weights_requests_get() {
     let (cluster, _fakes) = TestCluster::start(&["a", "b"]).await;
-    let mut new = cluster.fake("c").await;
-    new.change(|it| (it.welcome.fingerprint, it.welcome.generation) = ("new".to_owned(), 4));
-    new.open(7).await;
-    cluster.until_state("c", v1::ReplicaState::Standby).await;
-    let exact = |generation| v1::Options { generation, ..v1::Options::default() };
-    let least = |min_generation| v1::Options { min_generation, ..v1::Options::default() };
+    let mut new = start_standby(&cluster).await;
+    let exactly = |generation| v1::Options { generation, ..v1::Options::default() };
+    let at_least = |min_generation| v1::Options { min_generation, ..v1::Options::default() };
+
     assert_eq!(generation(&cluster, v1::Options::default()).await, Ok(3));
-    assert_eq!(generation(&cluster, exact(4)).await, Ok(4));
-    let (code, message) = generation(&cluster, exact(5)).await.unwrap_err();
+    assert_eq!(generation(&cluster, exactly(4)).await, Ok(4));
+
+    let (code, message) = generation(&cluster, exactly(5)).await.unwrap_err();
     assert_eq!((code, &*message), (Code::Unavailable, "no replica is ready with generation 5"));
-    let (code, message) = generation(&cluster, least(4)).await.unwrap_err();
+
+    let (code, message) = generation(&cluster, at_least(4)).await.unwrap_err();
     assert_eq!((code, &*message), (Code::Unavailable, "generation 4 is not served yet; the served generation is 3"));
+
     let mut versions = VersionServiceClient::new(cluster.channel.clone());
+
     // a request for the new weights waits until they are promoted
     let (waiting, promoted) =
-        tokio::join!(generation(&cluster, least(4)), versions.change_versions(change(VersionAction::Promote, 4)));
+        tokio::join!(generation(&cluster, at_least(4)), versions.change_versions(change(VersionAction::Promote, 4)));
     assert_eq!((waiting, promoted.unwrap().into_inner().generation), (Ok(4), 4));
     assert_eq!(generation(&cluster, v1::Options::default()).await, Ok(4));
+
     let listed = versions.list_versions(v1::ListVersionsRequest::default()).await.unwrap().into_inner();
     let listed = listed.versions.unwrap();
-    let seen: Vec<_> = listed.versions.iter().map(|it| (it.generation, it.is_served, it.replicas_ready)).collect();
-    assert_eq!((seen, listed.previous), (vec![(3, false, 2), (4, true, 1)], 3));
+    let summary: Vec<_> =
+        listed.versions.iter().map(|version| (version.generation, version.is_served, version.replicas_ready)).collect();
+    assert_eq!((summary, listed.previous), (vec![(3, false, 2), (4, true, 1)], 3));
+
     // the promoted version is served, or none
-    new.forget().await;
-    new.cut();
+    new.deregister().await;
+    new.disconnect();
     cluster.until(|_, ready| ready == 0).await;
     assert_eq!(generation(&cluster, v1::Options::default()).await, Ok(0));
 }
@@ -63,53 +89,50 @@ async fn a_promotion_decides_which_weights_requests_get() {
 #[tokio::test]
 async fn a_loaded_version_is_compared_with_the_served_one_on_live_traffic() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
-    let mut new = cluster.fake("c").await;
-    new.change(|it| (it.welcome.fingerprint, it.welcome.generation) = ("new".to_owned(), 4));
-    new.open(7).await;
-    cluster.until_state("c", v1::ReplicaState::Standby).await;
+    let new = start_standby(&cluster).await;
     let mut versions = VersionServiceClient::new(cluster.channel.clone());
-    let wanted =
+    let request =
         |generation| v1::CompareVersionsRequest { generation, share: 1.0, conversations: 4, ..Default::default() };
-    let refused = versions.compare_versions(wanted(3)).await.unwrap_err();
+
+    let refused = versions.compare_versions(request(3)).await.unwrap_err();
     assert_eq!(refused.message(), "generation: 3 is the served version: name another loaded version");
-    let mut comparisons = versions.compare_versions(wanted(4)).await.unwrap().into_inner();
-    let second = versions.compare_versions(wanted(4)).await.unwrap_err();
+
+    let comparisons = versions.compare_versions(request(4)).await.unwrap().into_inner();
+    let second = versions.compare_versions(request(4)).await.unwrap_err();
     assert!(second.message().contains("another comparison"), "{second}");
+
     let answers = cluster.score(vec![group("a", &["b", "c c", "d"]), text("e")]).await.unwrap();
     assert!(answers.iter().all(|answer| answer.generation == 3));
-    let mut last = v1::VersionComparison::default();
-    while let Some(response) = comparisons.message().await.unwrap() {
-        last = response.comparison.unwrap();
-    }
+
+    let last = final_comparison(comparisons).await;
     let v1::VersionComparison { generation, served, conversations, greatest, pairs, agreement, .. } = last;
     assert_eq!((generation, served, conversations, greatest, pairs, agreement), (4, 3, 4, 0.0, 3, 1.0));
+
     // only what clients got is counted, and charged
     let status = cluster.observer.status().await;
     assert_eq!((status.models[0].scores, status.usage[0].scores), (4, 4));
     assert_eq!(new.state.pieces.lock().unwrap().len(), 4);
+
     // the next one may start
-    versions.compare_versions(wanted(4)).await.unwrap();
+    versions.compare_versions(request(4)).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_lagging_comparison_skips_conversations_and_does_not_block_requests() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
-    let mut new = cluster.fake("c").await;
-    new.change(|it| (it.welcome.fingerprint, it.welcome.generation) = ("new".to_owned(), 4));
-    new.set(Conduct::Hold);
-    new.open(7).await;
-    cluster.until_state("c", v1::ReplicaState::Standby).await;
+    let new = start_standby(&cluster).await;
+    new.set_behavior(ReplicaBehavior::Hold);
     let mut versions = VersionServiceClient::new(cluster.channel.clone());
-    let wanted = v1::CompareVersionsRequest { generation: 4, share: 1.0, seconds: 0.5, ..Default::default() };
-    let mut comparisons = versions.compare_versions(wanted).await.unwrap().into_inner();
+    let request = v1::CompareVersionsRequest { generation: 4, share: 1.0, seconds: 0.5, ..Default::default() };
+    let comparisons = versions.compare_versions(request).await.unwrap().into_inner();
+
     for _ in 0..4 {
         let items = (0..50).map(|number| text(&format!("a {number}"))).collect();
         assert!(cluster.score(items).await.unwrap().iter().all(|answer| answer.generation == 3));
     }
-    let mut last = v1::VersionComparison::default();
-    while let Some(response) = comparisons.message().await.unwrap() {
-        last = response.comparison.unwrap();
-    }
+
+    let last = final_comparison(comparisons).await;
+
     // one is being scored, and 64 wait
     assert_eq!((last.conversations, last.skipped), (0, 200 - 65));
 }
@@ -125,7 +148,7 @@ async fn a_comparison_over_http_returns_when_it_has_ended() {
         (r#"{"generation": 4, "text": true}"#, 400),
     ] {
         let request = Request::post("/assay/v1/versions/compare").header(JSON.0, JSON.1);
-        let response = cluster.page.clone().oneshot(request.body(Body::from(body)).unwrap()).await.unwrap();
+        let response = cluster.router.clone().oneshot(request.body(Body::from(body)).unwrap()).await.unwrap();
         assert_eq!(response.status().as_u16(), expected, "{body}");
     }
 }
@@ -134,24 +157,24 @@ async fn a_comparison_over_http_returns_when_it_has_ended() {
 async fn a_comparison_ends_when_its_version_is_gone() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let mut versions = VersionServiceClient::new(cluster.channel.clone());
-    let wanted = v1::CompareVersionsRequest { generation: 9, share: 1.0, ..Default::default() };
-    let mut comparisons = versions.compare_versions(wanted).await.unwrap().into_inner();
+    let request = v1::CompareVersionsRequest { generation: 9, share: 1.0, ..Default::default() };
+    let comparisons = versions.compare_versions(request).await.unwrap().into_inner();
+
     cluster.score(vec![text("a")]).await.unwrap();
-    let mut last = v1::VersionComparison::default();
-    while let Some(response) = comparisons.message().await.unwrap() {
-        last = response.comparison.unwrap();
-    }
+    let last = final_comparison(comparisons).await;
     assert_eq!((last.conversations, &*last.problem), (0, "no replica is ready with generation 9"));
 }
 
 #[tokio::test]
 async fn only_keys_that_may_manage_models_change_versions() {
-    let (options, keys, _folder) = keyed(&[("lab", ""), ("operator", "manages_models = true")]);
+    let (options, keys, _folder) = options_with_keys(&[("lab", ""), ("operator", "manages_models = true")]);
     let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;
     let mut versions = VersionServiceClient::new(cluster.channel.clone());
+
     let refused = versions.change_versions(with_key(change(VersionAction::Load, 0), &keys[0])).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
     assert!(refused.message().contains("--manages-models"), "{}", refused.message());
+
     let loaded = versions.change_versions(with_key(change(VersionAction::Load, 0), &keys[1])).await.unwrap();
     assert_eq!(loaded.into_inner().generation, 4);
 }
@@ -162,7 +185,7 @@ async fn web_pages_cannot_change_versions_without_a_key() {
     for (origin, expected) in [(Some("https://other.example"), 403), (None, 200)] {
         let request = Request::post("/assay/v1/versions/wake");
         let request = origin.into_iter().fold(request, |request, origin| request.header("origin", origin));
-        let response = cluster.page.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+        let response = cluster.router.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
         assert_eq!(response.status().as_u16(), expected, "{origin:?}");
     }
 }

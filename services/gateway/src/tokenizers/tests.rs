@@ -37,6 +37,7 @@ async fn run_order(specs: Vec<(&'static str, usize)>) -> Vec<&'static str> {
 
     let mut first = std::pin::pin!(first);
     assert!(futures_util::poll!(&mut first).is_pending());
+
     let mut queued = futures_util::future::join_all(jobs);
     assert!(futures_util::poll!(&mut queued).is_pending());
 
@@ -44,6 +45,7 @@ async fn run_order(specs: Vec<(&'static str, usize)>) -> Vec<&'static str> {
     assert_eq!(first.await, Ok(()));
     assert!(queued.await.iter().all(Result::is_ok));
     assert_eq!(ran.lock().unwrap().len(), count);
+
     let ran = ran.lock().unwrap();
     ran.clone()
 }
@@ -125,6 +127,7 @@ async fn expired_and_cancelled_jobs_stop_and_free_their_thread() {
 
     let late = Instant::now() + Duration::from_millis(20);
     assert_eq!(tokenizers.run(cost("a", 1 << 20), late, endless(&stopped)).await, Err(JobError::TooLate));
+
     // this job waits for its turn, and gets it
     assert_eq!(tokenizers.run(cost("a", 1 << 20), deadline(), |_| 1).await, Ok(1));
 
@@ -136,6 +139,7 @@ async fn expired_and_cancelled_jobs_stop_and_free_their_thread() {
     // a job that never started is forgotten, and one that exceeds the memory limit does not start
     let never = tokenizers.run(cost("a", MEMORY_LIMIT), Instant::now(), |_| 3);
     assert!(matches!(never.await, Err(JobError::TooLate) | Ok(3)));
+
     let large = JobCost { memory: MEMORY_LIMIT + 1, ..cost("a", 1) };
     assert_eq!(tokenizers.run(large, deadline(), |_| ()).await, Err(JobError::TooLarge));
 }

@@ -28,6 +28,7 @@ fn assert_fails(item: v1::Item, conversations: usize, code: Code, path: &str, me
 
     let problem = result.problem.unwrap();
     assert_eq!((input.conversations, problem.code(), &*problem.path), (conversations, code, path));
+
     let separator = if path.is_empty() { "" } else { "." };
     assert_eq!(result.error, format!("items[3]{separator}{path}: {message}"));
     assert_eq!(problem.message, message);
@@ -40,6 +41,7 @@ fn a_bad_item_names_its_place() {
 
     assert_fails(v1::Item::default(), 1, Code::Empty, "", "the item is empty");
     assert_fails(item(WireInput::Messages(turns.clone())), 1, Code::UnknownRole, "messages[1].role", unknown);
+
     let prompt = Some(Prompt::Messages(turns));
     assert_fails(group(prompt, &["a", "b"]), 2, Code::UnknownRole, "prompt[1].role", unknown);
     assert_fails(group(None, &["a"]), 1, Code::Empty, "", "the prompt is empty");
@@ -72,6 +74,7 @@ fn tool_calls_and_extra_fields_of_a_message_reach_the_template() {
         "messages[0].tool_calls",
         "expected a JSON list, found JSON of another type",
     );
+
     let null = v1::Message { extra: r#"{"role":"user","content":null}"#.to_owned(), ..v1::Message::default() };
     assert_fails(item_with(null), 1, Code::NotText, "messages[0].content", "content must be text, found nothing");
 }

@@ -24,9 +24,8 @@ pub(super) fn description() -> Value {
     let request_body =
         json!({ "required": true, "content": { "application/json": { "schema": input_schema::<RowsRequest>() } } });
     let header = |name: &str, kind: &str, description: &str| {
-        json!({
-            "name": name, "in": "header", "schema": { "type": kind }, "description": description,
-        })
+        let schema = json!({ "type": kind });
+        json!({ "name": name, "in": "header", "schema": schema, "description": description })
     };
     let headers = json!([
         header("x-assay-timeout", "number", "Timeout of the request in seconds."),
@@ -35,7 +34,9 @@ pub(super) fn description() -> Value {
     ]);
     let post = |summary: &str, response_schema: Schema| {
         let responses = responses(response_schema);
-        json!({ "post": { "summary": summary, "parameters": headers, "requestBody": request_body, "responses": responses } })
+        json!({
+            "post": { "summary": summary, "parameters": headers, "requestBody": request_body, "responses": responses },
+        })
     };
 
     let score = post("Returns the scores of conversations.", output_schema::<RowScores>());

@@ -28,7 +28,6 @@ pub(crate) struct Caller {
     pub(crate) deadline: Instant,
     /// Time until which the caller waits for room within the limits of its key, if it waits at all.
     pub(crate) limits_deadline: Instant,
-    /// The id of the request.
     pub(crate) request_id: Arc<str>,
     /// The trace context; empty if there is none.
     pub(crate) traceparent: Arc<str>,

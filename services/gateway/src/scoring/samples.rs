@@ -109,13 +109,13 @@ impl Sampler {
     }
 }
 
-// === impl SampleOrder ===
+// === impl Subscription ===
 
 impl Subscription {
     /// Decides by chance. A fixed pattern might always choose the first response of a pair.
     fn chooses_next(&self) -> bool {
-        let index = self.seen.fetch_add(1, Ordering::Relaxed);
-        (self.random.hash_one(index) as f64) < self.share * u64::MAX as f64
+        let number = self.seen.fetch_add(1, Ordering::Relaxed);
+        (self.random.hash_one(number) as f64) < self.share * u64::MAX as f64
     }
 }
 

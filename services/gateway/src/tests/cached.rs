@@ -32,7 +32,6 @@ fn rewards(cluster: &TestCluster, key: &str, texts: &[&str]) -> JoinHandle<HttpA
 #[track_caller]
 fn cached(answer: &HttpAnswer) -> u32 {
     assert_eq!(answer.status, 200, "{}", answer.text);
-
     answer.headers["x-assay-cached"].to_str().unwrap().parse().unwrap()
 }
 

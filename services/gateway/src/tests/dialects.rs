@@ -461,12 +461,14 @@ async fn texts_of_another_template_are_rerendered_if_configured() {
     let dialects = Dialects { own_template: vec!["openrlhf".to_owned()], ..Dialects::default() };
     let (cluster, _fakes) = TestCluster::with(ServiceOptions { dialects, ..options() }, &["a"]).await;
     let rendered = "<|im_start|>user\np<|im_end|>\n<|im_start|>assistant\nr<|im_end|>\n";
-    let given = cluster.score_of(text(rendered)).await;
-    let own = cluster.score_of(conversation("p", "r")).await;
-    assert_ne!(given, own);
+    let text_score = cluster.score_of(text(rendered)).await;
+    let turns_score = cluster.score_of(conversation("p", "r")).await;
+    assert_ne!(text_score, turns_score);
 
     let body = json!({ "query": [rendered] }).to_string();
-    for (path, score, template) in [("/get_reward", own, "own"), ("/get_reward?template=given", given, "given")] {
+    for (path, score, template) in
+        [("/get_reward", turns_score, "own"), ("/get_reward?template=given", text_score, "given")]
+    {
         let answer = post(&cluster, path, &body).await;
         assert_eq!(
             (answer.json()["rewards"][0].as_f64(), &answer.headers["x-assay-template"]),

@@ -19,6 +19,7 @@ pub(in crate::http) const SWIFT: Route = Route::post("/v1/chat/completions", &CL
 
 const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from_secs(300)), error_body: openai_error };
 
+/// A request for a chat completion. Its messages are the conversation to score.
 #[derive(Deserialize)]
 struct Body {
     model: Option<String>,
@@ -37,6 +38,7 @@ struct NimBody(Body);
 #[serde(transparent)]
 struct SwiftBody(Body);
 
+/// A response whose one message has content of type `C`.
 #[derive(Serialize)]
 struct Completion<C> {
     id: String,

@@ -39,6 +39,7 @@ const CLIENTS: ClientProfile = ClientProfile { wait_timeout: None, error_body: p
 /// Header with the length of the JSON in bytes, if tensors follow it.
 const JSON_LENGTH_HEADER: HeaderName = HeaderName::from_static("inference-header-content-length");
 
+/// The JSON part of a request.
 #[derive(Deserialize)]
 struct InferRequest {
     id: Option<String>,
@@ -56,6 +57,7 @@ struct InferRequest {
     _others: OtherFields,
 }
 
+/// A tensor whose elements are in `data`, or in the bytes after the JSON.
 #[derive(Deserialize)]
 struct InputTensor {
     name: String,
@@ -78,6 +80,7 @@ struct RequestedOutput {
     _others: OtherFields,
 }
 
+/// The parameters of a request or a tensor. They say which tensors are sent as bytes.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Parameters {
@@ -88,6 +91,7 @@ struct Parameters {
     _others: OtherFields,
 }
 
+/// The JSON part of a response.
 #[derive(Serialize)]
 struct InferResponse {
     model_name: String,
@@ -96,6 +100,7 @@ struct InferResponse {
     outputs: [OutputTensor; 1],
 }
 
+/// The scores: in `data`, or in the bytes after the JSON, whose size is then in `parameters`.
 #[derive(Serialize)]
 struct OutputTensor {
     name: String,

@@ -30,6 +30,7 @@ enum Encoding {
     Float,
 }
 
+/// An entry in the response.
 #[derive(Serialize)]
 struct PooledScore {
     index: usize,

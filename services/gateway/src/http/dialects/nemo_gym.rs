@@ -37,6 +37,7 @@ struct Rollout {
     row: Map<String, Value>,
 }
 
+/// The response of `/verify`.
 #[derive(Serialize)]
 struct VerifiedRollout {
     #[serde(flatten)]

@@ -27,6 +27,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
 const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from_secs(300)), error_body: openai_error };
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// A request to `/tokenize`.
 #[derive(Deserialize)]
 struct Tokenized {
     model: Option<String>,

@@ -20,6 +20,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[Route::post("/get_reward", &CLIEN
 /// Clients time out after 180 s. After five failures of any kind, they train without rewards.
 const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from_secs(180)), error_body: plain_error };
 
+/// A request: one rendered conversation, or a list of them.
 #[derive(Deserialize)]
 struct Queries {
     query: Strings,

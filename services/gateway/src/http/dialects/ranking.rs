@@ -19,6 +19,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
 
 const CLIENTS: ClientProfile = ClientProfile { wait_timeout: None, error_body: plain_error };
 
+/// A request to rank passages by their relevance to a query.
 #[derive(Deserialize)]
 struct Ranking {
     model: Option<String>,
@@ -70,8 +71,8 @@ impl ScoreBody for Ranking {
 
     fn into_response(self, scores: ScoringResult) -> RankedPassages {
         let usage = TokenUsage::new(&scores);
-        let rank = |index, conversation: &ConversationScore| PassageRank { index, logit: conversation.score() };
-        let mut rankings: Vec<_> = (0..).zip(&scores.conversations).map(|(index, score)| rank(index, score)).collect();
+        let logits = scores.conversations.iter().map(ConversationScore::score);
+        let mut rankings: Vec<_> = logits.enumerate().map(|(index, logit)| PassageRank { index, logit }).collect();
 
         rankings.sort_by(|a, b| b.logit.total_cmp(&a.logit));
         rankings.truncate(self.top_k.unwrap_or(usize::MAX));

@@ -29,6 +29,7 @@ const CLIENTS: ClientProfile = ClientProfile {
     },
 };
 
+/// A request to `/score`: queries in `text_1`, and documents in `text_2`. One query is paired with all documents.
 #[derive(Deserialize)]
 struct PairsRequest {
     model: Option<String>,
@@ -46,6 +47,7 @@ struct PairsRequest {
     _others: OtherFields,
 }
 
+/// A request to `/rerank`.
 #[derive(Deserialize)]
 struct Ranking {
     model: Option<String>,
@@ -65,6 +67,7 @@ struct Ranking {
     _others: OtherFields,
 }
 
+/// An entry in the response of `/score`.
 #[derive(Serialize)]
 struct PairScore {
     index: usize,

@@ -37,6 +37,7 @@ const CLIENTS: ClientProfile = ClientProfile {
     error_body: |problem, _| json!({ "error": { "message": problem.to_string() } }),
 };
 
+/// A request to `/classify`.
 #[derive(Deserialize)]
 struct ClassifyRequest {
     model: Option<String>,
@@ -57,6 +58,7 @@ enum ClassifyResponse {
     Many(Vec<Embedded>),
 }
 
+/// The result of a conversation. The embedding holds its score.
 #[derive(Serialize)]
 struct Embedded {
     embedding: Vec<f32>,
@@ -88,6 +90,7 @@ struct ScoreItemsRequest {
     _others: OtherFields,
 }
 
+/// The response of `/v1/score`.
 #[derive(Serialize)]
 struct ItemScores {
     /// A row of one logit for each item.

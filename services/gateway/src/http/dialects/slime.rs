@@ -16,6 +16,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[Route::post("/reward", &CLIENTS, 
 
 const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from_secs(120)), error_body: plain_error };
 
+/// A request: a prompt and its response.
 #[derive(Deserialize)]
 struct Sample {
     /// Messages or a text. A text that starts like a rendered template is used as it is, and any other text is a

@@ -41,6 +41,7 @@ struct PredictOptions {
     raw_scores: Option<bool>,
 }
 
+/// A request to `/predict`.
 #[derive(Deserialize)]
 pub(crate) struct Predict {
     pub(crate) model: Option<String>,
@@ -63,6 +64,7 @@ pub(crate) enum PredictInputs {
     Many(Vec<Strings>),
 }
 
+/// A request to `/rerank`.
 #[derive(Deserialize)]
 pub(crate) struct Rerank {
     pub(crate) model: Option<String>,
@@ -86,6 +88,7 @@ pub(crate) struct LabelScore {
     pub(crate) label: String,
 }
 
+/// The response of `/predict`. It is a list if the request has one.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(crate) enum Predicted {
@@ -93,6 +96,7 @@ pub(crate) enum Predicted {
     Many(Vec<LabelScores>),
 }
 
+/// An entry in the response of `/rerank`.
 #[derive(Serialize)]
 pub(crate) struct RankedText {
     pub(crate) index: usize,

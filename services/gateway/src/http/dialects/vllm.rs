@@ -78,22 +78,27 @@ enum Numbers {
     Steps(Vec<[f32; 2]>),
 }
 
+/// A request to `/classify`.
 #[derive(Deserialize)]
 #[serde(transparent)]
 struct Classify(Body);
 
+/// A request to `/pooling`.
 #[derive(Deserialize)]
 #[serde(transparent)]
 struct Pooling(Body);
 
+/// A request to `/pooling` from a client that always expects rows.
 #[derive(Deserialize)]
 #[serde(transparent)]
 struct TokenPooling(Body);
 
+/// A request to `/v1/embeddings`.
 #[derive(Deserialize)]
 #[serde(transparent)]
 struct Embeddings(Body);
 
+/// An entry in the response of `/classify`. `probs` holds logits, unless the request asks for probabilities.
 #[derive(Serialize)]
 struct Classification {
     index: usize,
@@ -102,6 +107,7 @@ struct Classification {
     num_classes: usize,
 }
 
+/// An entry in the response of `/pooling`.
 #[derive(Serialize)]
 struct Pooled {
     index: usize,
@@ -109,6 +115,7 @@ struct Pooled {
     data: Numbers,
 }
 
+/// An entry in the response of `/v1/embeddings`. The embedding holds the score.
 #[derive(Serialize)]
 struct Embedding {
     index: usize,
@@ -178,7 +185,7 @@ impl ScoreBody for Classify {
 
     fn into_response(self, scores: ScoringResult) -> OpenAiList<Classification> {
         OpenAiList::new("classify", scores, |index, ConversationScore { outputs: probs, .. }| {
-            let best = probs.iter().enumerate().max_by(|(_, a), (_, b)| a.total_cmp(b)).map_or(0, |(index, _)| index);
+            let best = probs.iter().enumerate().max_by(|(_, a), (_, b)| a.total_cmp(b)).map_or(0, |(class, _)| class);
             Classification { index, label: format!("LABEL_{best}"), num_classes: probs.len(), probs }
         })
     }

@@ -10,7 +10,7 @@ fn numbers_that_json_does_not_have_are_null() {
         (r#"[-1, "Infinity \\\" NaN"]"#, r#"[-1, "Infinity \\\" NaN"]"#),
         (r#""NaN\"#, r#""NaN\"#),
     ];
-    for (given, expected) in cases {
-        assert_eq!(String::from_utf8_lossy(&replace_non_finite(given.as_bytes())), expected);
+    for (body, expected) in cases {
+        assert_eq!(String::from_utf8_lossy(&replace_non_finite(body.as_bytes())), expected);
     }
 }

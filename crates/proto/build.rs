@@ -8,6 +8,7 @@ const FILES: [&str; 6] = [
     "inference/inference.proto",
     "tei/v1/tei.proto",
 ];
+
 /// Messages that can also be serialized as JSON.
 const SERIALIZED: [&str; 14] = [
     "GetStatusResponse", "ModelStatus", "TenantStatus", "ReplicaStatus", "RankStatus", "Usage", "ScoreSpread",
@@ -15,8 +16,10 @@ const SERIALIZED: [&str; 14] = [
     "ReplacementProgress",
 ];
 /// Enum fields of these messages, with the functions that serialize them as words.
-const WORDS: [(&str, &str); 2] =
-    [("ReplicaStatus.state", "crate::words::state"), ("RankStatus.progress", "crate::words::progress")];
+const SERIALIZED_AS_WORDS: [(&str, &str); 2] = [
+    ("ReplicaStatus.state", "crate::words::serialize_state"),
+    ("RankStatus.progress", "crate::words::serialize_progress"),
+];
 /// Fields of these messages that JSON leaves out.
 const NOT_SERIALIZED: [&str; 2] = ["VersionChange.action", "VersionChange.generation"];
 
@@ -24,15 +27,17 @@ const NOT_SERIALIZED: [&str; 2] = ["VersionChange.action", "VersionChange.genera
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = "../../proto";
     println!("cargo::rerun-if-changed={root}");
+
     let descriptors = protox::compile(FILES, [root])?;
     let bytes = protox::prost::Message::encode_to_vec(&descriptors);
     std::fs::write(std::path::Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin"), bytes)?;
+
     let mut generator = tonic_prost_build::configure();
     for message in SERIALIZED {
         generator = generator.type_attribute(format!("assay.v1.{message}"), "#[derive(serde::Serialize)]");
     }
-    for (field, writer) in WORDS {
-        let attribute = format!("#[serde(serialize_with = {writer:?})]");
+    for (field, serializer) in SERIALIZED_AS_WORDS {
+        let attribute = format!("#[serde(serialize_with = {serializer:?})]");
         generator = generator.field_attribute(format!("assay.v1.{field}"), attribute);
     }
     for field in NOT_SERIALIZED {

@@ -1,21 +1,21 @@
 //! Rust types of the gRPC protocols, generated from `proto/`: the public API, the inner protocol, and the protocols of
 //! other servers that the gateway also serves. Status messages can be serialized as JSON too.
 
+mod convert;
 mod item;
-mod score;
-mod weight;
+mod memory;
 mod words;
 
 use std::time::Duration;
 
 pub use prost::Message;
 
-pub use self::weight::weight;
+pub use self::memory::weight;
 
 /// Declares a module with the types that are generated from a package of `proto/`.
 macro_rules! package {
-    ($(#[$about:meta])* $name:ident, $package:literal) => {
-        $(#[$about])*
+    ($(#[$attributes:meta])* $name:ident, $package:literal) => {
+        $(#[$attributes])*
         #[allow(missing_docs, clippy::all, clippy::too_many_lines, reason = "generated from the proto files")]
         pub mod $name {
             tonic::include_proto!($package);

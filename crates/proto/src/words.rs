@@ -44,10 +44,12 @@ impl RankProgress {
     }
 }
 
-pub(crate) fn state<S: Serializer>(state: &i32, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&ReplicaState::try_from(*state).unwrap_or_default().word())
+/// Serializes a [`ReplicaState`] as a word.
+pub(crate) fn serialize_state<S: Serializer>(state: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&ReplicaState::try_from(*state).unwrap_or_default().word())
 }
 
-pub(crate) fn progress<S: Serializer>(progress: &i32, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&RankProgress::try_from(*progress).unwrap_or_default().word())
+/// Serializes a [`RankProgress`] as a word.
+pub(crate) fn serialize_progress<S: Serializer>(progress: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&RankProgress::try_from(*progress).unwrap_or_default().word())
 }

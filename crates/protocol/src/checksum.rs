@@ -23,15 +23,17 @@ pub const fn fold(checksum: u64, word: u64) -> u64 {
 /// Returns a checksum of a token id and the bits of its embedded row.
 pub fn of_embedded(token: u32, row: &[f32]) -> u64 {
     let mut lanes: [u64; LANES] = [1, 2, 3, 4];
-    let (pairs, rest) = row.as_chunks::<{ 2 * LANES }>();
-    for numbers in pairs {
-        for (lane, pair) in lanes.iter_mut().zip(numbers.as_chunks::<2>().0) {
+    let (chunks, rest) = row.as_chunks::<{ 2 * LANES }>();
+
+    for chunk in chunks {
+        for (lane, pair) in lanes.iter_mut().zip(chunk.as_chunks::<2>().0) {
             *lane = fold(*lane, u64::from(pair[0].to_bits()) << 32 | u64::from(pair[1].to_bits()));
         }
     }
-    for (place, number) in rest.iter().enumerate() {
-        lanes[place % LANES] = fold(lanes[place % LANES], u64::from(number.to_bits()));
+    for (index, value) in rest.iter().enumerate() {
+        lanes[index % LANES] = fold(lanes[index % LANES], u64::from(value.to_bits()));
     }
+
     lanes.into_iter().fold(u64::from(token), fold)
 }
 

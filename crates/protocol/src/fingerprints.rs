@@ -24,7 +24,7 @@ impl Fingerprints {
         if adapter.is_empty() { Some(&self.model) } else { self.adapters.get(adapter) }
     }
 
-    /// Adds the earlier fingerprints of the weights with this one, and returns it.
+    /// Stores the fingerprints that earlier kernels gave to the weights with `fingerprint`. Returns `fingerprint`.
     pub fn add(&mut self, fingerprint: String, earlier: Vec<String>) -> Arc<str> {
         let fingerprint = Arc::<str>::from(fingerprint);
         if !earlier.is_empty() {
@@ -39,7 +39,7 @@ impl Fingerprints {
         std::iter::once(fingerprint).chain(earlier.map(|earlier| &**earlier))
     }
 
-    /// Returns the earlier fingerprints of the weights with this one.
+    /// Returns the fingerprints that earlier kernels gave to the weights with `fingerprint`.
     pub fn earlier_of(&self, fingerprint: &str) -> Vec<String> {
         self.same_weights(fingerprint).skip(1).map(str::to_owned).collect()
     }

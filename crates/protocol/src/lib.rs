@@ -3,37 +3,40 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `promise` | the checks that partial logits must pass before they are added up to a score |
+//! | `sum` | the checks that partial logits must pass before they are added up to a score |
 //! | `partials` | partial logits and checksums of ranks |
-//! | `names` | ids of steps and pieces, and a gateway's demand |
-//! | `readout` | what is read of a conversation, and where |
+//! | `ids` | ids of steps and pieces |
+//! | `piece` | pieces of work, and a gateway's demand |
+//! | `readout` | the values that are read of a conversation, and their positions |
 //! | `answer` | answers of a replica |
 //! | [`checksum`] | checksums that all ranks must agree on |
 //! | `fingerprints` | fingerprints of a replica's model and adapters |
 //! | `prefix` | common prefixes of token sequences |
 //! | `versions` | versions of the inner protocol |
 //! | [`registry`] | registry keys of a replica |
-//! | `turns` | the order of large and small requests of a tenant |
+//! | `request_order` | the order of large and small requests of a tenant |
 
 mod answer;
 pub mod checksum;
 mod fingerprints;
-mod names;
+mod ids;
 mod partials;
+mod piece;
 mod prefix;
-mod promise;
 mod readout;
 pub mod registry;
-mod turns;
+mod request_order;
+mod sum;
 mod versions;
 
 pub use self::answer::{ReplicaAnswer, Reply};
 pub use self::checksum::Checksum;
 pub use self::fingerprints::Fingerprints;
-pub use self::names::{Demand, Piece, PieceId, Stamp, Tag, Tail};
-pub use self::partials::{Misshapen, Partial, Partials};
+pub use self::ids::{PieceId, Stamp, Tag};
+pub use self::partials::{Partial, Partials, ShapeMismatch};
+pub use self::piece::{Demand, Piece, Tail};
 pub use self::prefix::{SHORTEST_SHARE, common_prefix, shared_prefix};
-pub use self::promise::{Disagreement, Expected, Outputs, RankStep, add_up};
 pub use self::readout::{Readout, ReadoutKind};
-pub use self::turns::{RequestOrder, RequestPosition, Size};
+pub use self::request_order::{RequestOrder, RequestPosition, Size};
+pub use self::sum::{Disagreement, Expected, Outputs, RankStep, add_up};
 pub use self::versions::{NoCommonVersion, Versions};

@@ -24,7 +24,7 @@ pub struct Partials {
 /// The error for values and checksums whose numbers do not match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{values} partial logits and {checksums} checksums, for {outputs} outputs each")]
-pub struct Misshapen {
+pub struct ShapeMismatch {
     /// Number of values.
     pub values: usize,
     /// Number of checksums.
@@ -45,11 +45,11 @@ impl Partials {
     ///
     /// # Errors
     /// If there are not `outputs` values for each checksum, or if `outputs` is 0.
-    pub fn new(outputs: usize, values: Vec<f32>, checksums: Vec<u64>) -> Result<Self, Misshapen> {
-        match outputs > 0 && Some(values.len()) == checksums.len().checked_mul(outputs) {
-            true => Ok(Self { outputs, values, checksums }),
-            false => Err(Misshapen { values: values.len(), checksums: checksums.len(), outputs }),
+    pub fn new(outputs: usize, values: Vec<f32>, checksums: Vec<u64>) -> Result<Self, ShapeMismatch> {
+        if outputs == 0 || Some(values.len()) != checksums.len().checked_mul(outputs) {
+            return Err(ShapeMismatch { values: values.len(), checksums: checksums.len(), outputs });
         }
+        Ok(Self { outputs, values, checksums })
     }
 
     /// Returns the number of values of each entry.
@@ -68,9 +68,9 @@ impl Partials {
     }
 
     /// Returns an entry by its index.
-    pub fn get(&self, place: usize) -> Option<Partial<'_>> {
-        let checksum = *self.checksums.get(place)?;
-        Some(Partial { values: self.values.chunks_exact(self.outputs).nth(place)?, checksum })
+    pub fn get(&self, index: usize) -> Option<Partial<'_>> {
+        let checksum = *self.checksums.get(index)?;
+        Some(Partial { values: self.values.chunks_exact(self.outputs).nth(index)?, checksum })
     }
 
     /// Returns all entries in order.
@@ -89,15 +89,19 @@ impl Partials {
     /// Extends each checksum to cover the conversation's token ids and embedded rows, whose checksums are in `paths`.
     #[must_use]
     pub fn along(mut self, paths: &[u64]) -> Self {
-        self.checksums.iter_mut().zip(paths).for_each(|(checksum, path)| *checksum = fold(*path, *checksum));
+        for (checksum, path) in self.checksums.iter_mut().zip(paths) {
+            *checksum = fold(*path, *checksum);
+        }
         self
     }
 
     /// Returns the entries with these indices, in this order. Invalid indices are skipped.
     #[must_use]
-    pub fn select(&self, places: &[usize]) -> Self {
+    pub fn select(&self, indices: &[usize]) -> Self {
         let mut selected = Self::empty(self.outputs);
-        places.iter().filter_map(|&place| self.get(place)).for_each(|partial| selected.push(partial));
+        for partial in indices.iter().filter_map(|&index| self.get(index)) {
+            selected.push(partial);
+        }
         selected
     }
 

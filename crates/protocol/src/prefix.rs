@@ -12,5 +12,6 @@ pub fn common_prefix(a: &[u32], b: &[u32]) -> usize {
 /// Returns the number of tokens that are computed once for both sequences: their common prefix, or 0 if it is too
 /// short.
 pub fn shared_prefix(a: &[u32], b: &[u32]) -> usize {
-    Some(common_prefix(a, b)).filter(|&common| common >= SHORTEST_SHARE).unwrap_or_default()
+    let length = common_prefix(a, b);
+    if length >= SHORTEST_SHARE { length } else { 0 }
 }

@@ -1,5 +1,5 @@
-//! What is read of a conversation, and where. Only the edge of a gateway and the head of a model act on the kind.
-//! Everything between them passes it on.
+//! The values that are read of a conversation, and their positions. Only the edge of a gateway and the head of a model
+//! act on the kind of values. Everything between them passes it on.
 
 use std::sync::Arc;
 

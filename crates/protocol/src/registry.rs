@@ -1,6 +1,10 @@
-//! Registry keys of replicas: `replicas/<replica>/ranks/<rank>` holds the record of a rank, `replicas/<replica>/epoch`
-//! the open epoch, and `replicas/=models/<model>` the weights that the replicas of a model hold. All are in one folder, so
-//! that gateways learn of every change in the same order.
+//! Registry keys of replicas. All are in one folder, so that gateways learn of every change in the same order.
+//!
+//! | key | value |
+//! |---|---|
+//! | `replicas/<replica>/ranks/<rank>` | the record of a rank |
+//! | `replicas/<replica>/epoch` | the open epoch |
+//! | `replicas/=models/<model>` | the weights that the replicas of a model hold |
 
 /// The folder of all replicas.
 pub const REPLICAS: &str = "replicas";
@@ -44,12 +48,12 @@ pub fn epoch(replica: &str) -> String {
 
 /// Returns the key of a model's record.
 pub fn model(model: &str) -> String {
-    format!("{REPLICAS}/{MODELS}/{}", part(model))
+    format!("{REPLICAS}/{MODELS}/{}", escape(model))
 }
 
 /// Returns the replica of one of several models that a process serves. `process` is the replica of its settings.
 pub fn replica_of_model(process: &str, model: &str) -> String {
-    format!("{process}:{}", part(model))
+    format!("{process}:{}", escape(model))
 }
 
 /// Returns the replica of a version that was loaded later. It has its own ranks and epochs, so it needs its own keys.
@@ -65,25 +69,30 @@ pub fn legacy_configured_replica(replica: &str, generation: u64) -> &str {
 }
 
 /// Returns a name as a part of a key. Characters that a key cannot have are written as `=` and their hexadecimal code.
-fn part(name: &str) -> String {
-    let mut part = String::new();
+fn escape(name: &str) -> String {
+    let mut escaped = String::new();
     for byte in name.bytes() {
-        match byte.is_ascii_alphanumeric() || b"-_.:@+".contains(&byte) {
-            true => part.push(byte.into()),
-            false => part.push_str(&format!("={byte:02x}")),
+        if byte.is_ascii_alphanumeric() || b"-_.:@+".contains(&byte) {
+            escaped.push(byte.into());
+        } else {
+            escaped.push_str(&format!("={byte:02x}"));
         }
     }
-    part
+    escaped
 }
 
 /// Parses a key; None if it has another form.
 pub fn read(key: &str) -> Option<ReplicaKey<'_>> {
     let (replica, entry) = key.strip_prefix(REPLICAS)?.strip_prefix('/')?.split_once('/')?;
-    match entry {
-        _ if replica == MODELS => Some(ReplicaKey::Model),
-        "epoch" => Some(ReplicaKey::Epoch { replica }),
-        _ => Some(ReplicaKey::Rank { replica, rank: entry.strip_prefix("ranks/")?.parse().ok()? }),
+    if replica == MODELS {
+        return Some(ReplicaKey::Model);
     }
+    if entry == "epoch" {
+        return Some(ReplicaKey::Epoch { replica });
+    }
+
+    let rank = entry.strip_prefix("ranks/")?.parse().ok()?;
+    Some(ReplicaKey::Rank { replica, rank })
 }
 
 #[cfg(test)]

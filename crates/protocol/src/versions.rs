@@ -39,10 +39,11 @@ impl Versions {
     /// [`NoCommonVersion`] if there is none. Version 0 does not exist.
     pub fn common(self, theirs: Self) -> Result<u32, NoCommonVersion> {
         let version = self.highest.min(theirs.highest);
-        match version >= self.lowest.max(theirs.lowest).max(1) {
-            true => Ok(version),
-            false => Err(NoCommonVersion { ours: self, theirs }),
+        let lowest = self.lowest.max(theirs.lowest).max(1);
+        if version < lowest {
+            return Err(NoCommonVersion { ours: self, theirs });
         }
+        Ok(version)
     }
 }
 

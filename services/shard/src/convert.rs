@@ -13,7 +13,7 @@ use wire::join_response::Message as ToWorker;
 
 use crate::leader::ComputeStep;
 
-fn stamp(stamp: Option<wire::Stamp>) -> Result<Stamp, String> {
+fn decode_stamp(stamp: Option<wire::Stamp>) -> Result<Stamp, String> {
     Ok(stamp.ok_or("a message without a stamp")?.into())
 }
 
@@ -21,31 +21,35 @@ fn stamp(stamp: Option<wire::Stamp>) -> Result<Stamp, String> {
 
 /// Maximum bytes of partial logits in one message. A single sequence may exceed it. Gateways read messages of up to 64
 /// MB.
-const TOGETHER: usize = 16 << 20;
+const MAX_RESULT_BYTES: usize = 16 << 20;
 
 /// Converts the results of a step into one message, or into several if the head has many outputs.
-pub(crate) fn results(answers: Vec<ReplicaAnswer>, took: Duration) -> Vec<wire::AttachResponse> {
-    let (mut steps, mut computed) = (Arc::default(), Vec::with_capacity(answers.len()));
+pub(crate) fn encode_results(answers: Vec<ReplicaAnswer>, duration: Duration) -> Vec<wire::AttachResponse> {
+    let mut steps = Arc::default();
+    let mut computed = Vec::with_capacity(answers.len());
     for ReplicaAnswer { tag, conversation, reply } in answers {
         if let Reply::Computed { ranks, partials, tokens, reads } = reply {
             steps = ranks;
-            computed.push(wire::Computed::new((tag, conversation as u32), tokens, partials, reads));
+            computed.push(wire::Computed::new(tag, conversation as u32, tokens, partials, reads));
         }
     }
     let ranks: Vec<wire::RankStep> = steps.iter().map(|step| (*step).into()).collect();
-    let each = computed.first().map_or(0, |first| size_of_val(&*first.logits));
-    let (together, micros) = ((TOGETHER / each.max(1)).max(1), took.as_micros() as u64);
+    let micros = duration.as_micros() as u64;
+
+    let bytes_per_result = computed.first().map_or(0, |first| size_of_val(&*first.logits));
+    let results_per_message = (MAX_RESULT_BYTES / bytes_per_result.max(1)).max(1);
+
     let mut messages = Vec::new();
     while !computed.is_empty() {
-        let later = computed.split_off(together.min(computed.len()));
+        let rest = computed.split_off(results_per_message.min(computed.len()));
         let results = wire::Results { ranks: ranks.clone(), computed, micros };
         messages.push(to_gateway(ToGateway::Results(results)));
-        computed = later;
+        computed = rest;
     }
     messages
 }
 
-pub(crate) fn rejections(answers: Vec<ReplicaAnswer>) -> wire::AttachResponse {
+pub(crate) fn encode_rejections(answers: Vec<ReplicaAnswer>) -> wire::AttachResponse {
     let rejection = |ReplicaAnswer { tag, conversation, reply }| wire::Rejection {
         piece: tag.piece.0,
         attempt: tag.attempt,
@@ -61,19 +65,20 @@ pub(crate) fn to_gateway(message: ToGateway) -> wire::AttachResponse {
 
 // === between leaders and workers ===
 
-pub(crate) fn step(work: &ComputeStep) -> wire::Step {
-    let segment = |segment: &Segment| wire::Segment {
+pub(crate) fn encode_step(step: &ComputeStep) -> wire::Step {
+    let encode_segment = |segment: &Segment| wire::Segment {
         length: segment.rows.len() as u32,
         position: segment.position as u32,
         parent: segment.parent.map_or(0, |parent| parent as u32 + 1),
         adapter: segment.adapter as u32,
     };
+
     wire::Step {
-        stamp: Some(work.stamp.into()),
-        tokens: work.batch.tokens.clone(),
-        segments: work.batch.segments.iter().map(segment).collect(),
-        ends: work.batch.ends.iter().map(|&end| end as u32).collect(),
-        traceparent: work.trace.as_deref().unwrap_or_default().to_owned(),
+        stamp: Some(step.stamp.into()),
+        tokens: step.batch.tokens.clone(),
+        segments: step.batch.segments.iter().map(encode_segment).collect(),
+        ends: step.batch.ends.iter().map(|&end| end as u32).collect(),
+        traceparent: step.trace.as_deref().unwrap_or_default().to_owned(),
     }
 }
 
@@ -81,13 +86,15 @@ pub(crate) fn step(work: &ComputeStep) -> wire::Step {
 ///
 /// # Errors
 /// If its segments are not a prefix tree over its tokens.
-pub(crate) fn work(step: wire::Step) -> Result<ComputeStep, String> {
-    let stamp = stamp(step.stamp)?;
+pub(crate) fn decode_step(step: wire::Step) -> Result<ComputeStep, String> {
+    let stamp = decode_stamp(step.stamp)?;
+
     let mut segments: Vec<Segment> = Vec::with_capacity(step.segments.len());
     let mut row = 0usize;
     for (number, segment) in step.segments.iter().enumerate() {
         let rows = row..row + segment.length as usize;
         row = rows.end;
+        // parents count from 1 on the wire, and 0 stands for none
         let parent = (segment.parent as usize).checked_sub(1);
         let position = match parent.map(|parent| segments.get(parent)) {
             None => 0,
@@ -102,19 +109,21 @@ pub(crate) fn work(step: wire::Step) -> Result<ComputeStep, String> {
     if row != step.tokens.len() {
         return Err(format!("the segments have {row} tokens, but the step has {}", step.tokens.len()));
     }
+
     let ends: Vec<usize> = step.ends.iter().map(|&end| end as usize).collect();
     if ends.is_empty() || ends.iter().any(|&end| end >= segments.len()) {
         return Err("a sequence does not end in a valid segment".to_owned());
     }
+
     let batch = Arc::new(PackedBatch { tokens: step.tokens, segments, ends });
     Ok(ComputeStep { stamp, batch, trace: (!step.traceparent.is_empty()).then(|| step.traceparent.into()) })
 }
 
-pub(crate) fn ticket(nccl: wire::Nccl) -> Ticket {
+pub(crate) fn decode_ticket(nccl: wire::Nccl) -> Ticket {
     Ticket { version: nccl.version, id: nccl.id }
 }
 
-pub(crate) fn nccl(ticket: &Ticket) -> wire::Nccl {
+pub(crate) fn encode_ticket(ticket: &Ticket) -> wire::Nccl {
     wire::Nccl { version: ticket.version, id: ticket.id.clone() }
 }
 
@@ -122,29 +131,29 @@ pub(crate) fn to_worker(message: ToWorker) -> wire::JoinResponse {
     wire::JoinResponse { message: Some(message) }
 }
 
-pub(crate) fn partials(RankStep { rank, stamp }: RankStep, partials: Partials) -> wire::Partials {
+pub(crate) fn encode_partials(RankStep { rank, stamp }: RankStep, partials: Partials) -> wire::Partials {
     wire::Partials { stamp: Some(stamp.into()), ranks: vec![wire::RankPartials::new(rank as u32, partials)] }
 }
 
-/// Converts the partial logits of the worker that owns the ranks `owned`, for a head with this many outputs.
+/// Converts the partial logits of the worker that owns the ranks `owned_ranks`, for a head with this many outputs.
 ///
 /// # Errors
 /// If they are of other ranks, or if the number of logits does not match the number of checksums.
-pub(crate) fn of_ranks(
+pub(crate) fn decode_partials(
     partials: wire::Partials,
-    owned: &std::ops::Range<usize>,
+    owned_ranks: &std::ops::Range<usize>,
     outputs: usize,
 ) -> Result<Vec<(RankStep, Partials)>, String> {
-    let stamp = stamp(partials.stamp)?;
-    let of_rank = |of_rank: wire::RankPartials| {
-        let rank = of_rank.rank as usize;
-        if !owned.contains(&rank) {
+    let stamp = decode_stamp(partials.stamp)?;
+    let decode_rank = |message: wire::RankPartials| {
+        let rank = message.rank as usize;
+        if !owned_ranks.contains(&rank) {
             return Err(format!("partial logits of rank {rank}, which the worker does not own"));
         }
-        let partials = of_rank.into_partials(outputs).map_err(|error| format!("rank {rank} sent {error}"))?;
+        let partials = message.into_partials(outputs).map_err(|error| format!("rank {rank} sent {error}"))?;
         Ok((RankStep { rank, stamp }, partials))
     };
-    partials.ranks.into_iter().map(of_rank).collect()
+    partials.ranks.into_iter().map(decode_rank).collect()
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use tonic::service::Routes;
 
 use crate::Error;
 use crate::worker::membership::Membership;
-use crate::worker::{Computed, Port, SharedDevices, Worker, WorkerOptions, largest};
+use crate::worker::{Computed, Port, SharedDevices, Worker, WorkerOptions, max_message_bytes};
 
 /// Finds the files of a version and returns the options of its worker. It may download them, so it blocks.
 pub type OpenVersion = Arc<dyn Fn(&WeightsSource) -> Result<WorkerOptions, String> + Send + Sync>;
@@ -43,22 +43,22 @@ pub struct Host {
     states: watch::Sender<VersionStates>,
 }
 
-/// The changes of a model's record.
-struct Records {
+/// A watch of the changes of a model's record.
+struct RecordWatch {
     key: Key,
     watch: Watch,
 }
 
 /// The running versions.
-struct Running {
+struct RunningVersions {
     host: Host,
     port: Port,
-    held: BTreeMap<u64, Held>,
+    held: BTreeMap<u64, HeldVersion>,
     tasks: JoinSet<(u64, Result<Ended, Error>)>,
 }
 
 /// A version that is held, or that still finishes its work.
-struct Held {
+struct HeldVersion {
     /// None for the version of the settings.
     source: Option<WeightsSource>,
     stop: CancellationToken,
@@ -67,27 +67,35 @@ struct Held {
 /// Time to wait for the registry at the start. Without an answer the version of the settings is loaded.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before a version that could not be loaded is tried again.
-const RETRY: Duration = Duration::from_secs(30);
+const LOAD_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Time limit for releasing a claim in the registry.
-const RELEASE: Duration = Duration::from_secs(3);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 // === impl Host ===
 
 impl Host {
     /// Creates a host that holds the version of the settings, and opens others with `open`.
     pub fn new(options: WorkerOptions, open: OpenVersion, registry: Registry, network: Network) -> Self {
-        let (computed, devices, states) = Default::default();
-        Self { options, open, registry, network, computed, devices, states }
+        Self {
+            options,
+            open,
+            registry,
+            network,
+            computed: Arc::default(),
+            devices: Arc::default(),
+            states: watch::Sender::default(),
+        }
     }
 
     /// Creates a host for each model of a process. They share the devices, and one receiver gets the states of all.
     pub fn of_models(models: Vec<(WorkerOptions, OpenVersion)>, registry: &Registry, network: &Network) -> Vec<Self> {
-        let (devices, states) = (Arc::<SharedDevices>::default(), watch::Sender::default());
-        let host = |(options, open)| {
+        let devices = Arc::<SharedDevices>::default();
+        let states = watch::Sender::default();
+        let create_host = |(options, open)| {
             let host = Self::new(options, open, registry.clone(), network.clone());
             Self { devices: Arc::clone(&devices), states: states.clone(), ..host }
         };
-        models.into_iter().map(host).collect()
+        models.into_iter().map(create_host).collect()
     }
 
     /// Returns the counters of computed steps and tokens.
@@ -100,8 +108,8 @@ impl Host {
         self.states.subscribe()
     }
 
-    /// Holds the versions of all models, and serves `others` such as health on the same port, until `stop` is cancelled
-    /// and accepted work is done or has timed out.
+    /// Holds the versions of all models, and serves `other_routes` such as health on the same port, until `stop` is
+    /// cancelled and accepted work is done or has timed out.
     ///
     /// # Errors
     /// If the version of the settings cannot be loaded, the registry refuses the worker, or a device is lost. A version
@@ -109,46 +117,52 @@ impl Host {
     pub fn run(
         hosts: Vec<Self>,
         listener: Listener,
-        others: Routes,
+        other_routes: Routes,
         stop: CancellationToken,
     ) -> BoxFuture<'static, Result<Ended, Error>> {
         // boxed, because each crate that awaits an `async fn` compiles it again, here with the whole worker
-        Box::pin(Self::run_all(hosts, listener, others, stop))
+        Box::pin(Self::run_all(hosts, listener, other_routes, stop))
     }
 
     async fn run_all(
         hosts: Vec<Self>,
         listener: Listener,
-        others: Routes,
+        other_routes: Routes,
         stop: CancellationToken,
     ) -> Result<Ended, Error> {
-        let Some(widest) = hosts.iter().max_by_key(|host| largest(&host.options)) else { return Ok(Ended::Finished) };
-        let port = widest.worker(widest.options.clone()).open_port(listener, others);
-        let (mut running, mut all) = (JoinSet::new(), Ended::Finished);
+        // the port must accept the largest message of any model
+        let Some(largest) = hosts.iter().max_by_key(|host| max_message_bytes(&host.options)) else {
+            return Ok(Ended::Finished);
+        };
+        let port = largest.worker(largest.options.clone()).open_port(listener, other_routes);
+
+        let mut tasks = JoinSet::new();
+        let mut outcome = Ended::Finished;
         for host in hosts {
-            running.spawn(host.hold(port.clone(), stop.clone()));
+            tasks.spawn(host.run_model(port.clone(), stop.clone()));
         }
-        while let Some(ended) = running.join_next().await {
-            all = all.and(ended.map_err(task_failed)??);
+        while let Some(ended) = tasks.join_next().await {
+            outcome = outcome.and(ended.map_err(task_failed)??);
         }
-        Ok(all)
+        Ok(outcome)
     }
 
     /// Holds the versions of one model.
-    async fn hold(self, port: Port, stop: CancellationToken) -> Result<Ended, Error> {
-        let mut records = Records::watch(&self.registry, &self.options.model)?;
-        let mut running = Running { host: self, port, held: BTreeMap::new(), tasks: JoinSet::new() };
+    async fn run_model(self, port: Port, stop: CancellationToken) -> Result<Ended, Error> {
+        let mut records = RecordWatch::new(&self.registry, &self.options.model)?;
+        let mut running = RunningVersions { host: self, port, held: BTreeMap::new(), tasks: JoinSet::new() };
         let mut record = tokio::select! {
             record = timeout(REGISTRY_TIMEOUT, records.next()) => record.unwrap_or_default(),
             () = stop.cancelled() => return Ok(Ended::Finished),
         };
+
         loop {
-            running.hold(&record);
+            running.reconcile(&record);
             tokio::select! {
                 next = records.next() => record = next,
                 Some(ended) = running.tasks.join_next() => {
                     let (generation, ended) = ended.map_err(task_failed)?;
-                    running.ended(generation, ended)?;
+                    running.handle_end(generation, ended)?;
                 }
                 () = stop.cancelled() => return running.leave().await,
             }
@@ -158,15 +172,16 @@ impl Host {
     fn worker(&self, options: WorkerOptions) -> Worker {
         Worker::new(options, self.registry.clone(), self.network.clone())
             .with_configured_replica(self.options.replica.clone())
-            .counting(self.computed())
-            .sharing(Arc::clone(&self.devices))
+            .with_counters(self.computed())
+            .with_devices(Arc::clone(&self.devices))
     }
 
     /// Runs the worker of a version until it is told to stop. Keeps its state up to date.
     async fn run_worker(&self, options: WorkerOptions, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
-        let (version, worker) = ((options.model.clone(), options.generation), self.worker(options));
+        let version = (options.model.clone(), options.generation);
+        let worker = self.worker(options);
         let mut record = worker.record();
-        let follow = async {
+        let publish_state = async {
             loop {
                 let state = record.borrow_and_update().state();
                 self.states.send_modify(|states| {
@@ -177,9 +192,10 @@ impl Host {
                 }
             }
         };
+
         let ended = tokio::select! {
             ended = worker.run_at(port, stop) => ended,
-            () = follow => Ok(Ended::Finished),
+            () = publish_state => Ok(Ended::Finished),
         };
         self.states.send_modify(|states| {
             states.remove(&version);
@@ -190,7 +206,7 @@ impl Host {
     /// Loads a version and runs its worker until it is told to stop. After an error it tries again.
     async fn run_loaded(&self, source: &WeightsSource, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
         loop {
-            let problem = match self.open(source, &stop).await {
+            let problem = match self.open_version(source, &stop).await {
                 None => return Ok(Ended::Finished),
                 Some(Err(problem)) => problem,
                 Some(Ok(options)) => match self.run_worker(options, port, stop.clone()).await {
@@ -198,10 +214,11 @@ impl Host {
                     ended => return ended,
                 },
             };
+
             tracing::error!(generation = source.generation, problem, "cannot load the version, trying again later");
-            let announced = self.announce(source, problem);
-            let stopped = timeout(RETRY, stop.cancelled()).await;
-            announced.release(RELEASE).await;
+            let membership = self.announce(source, problem);
+            let stopped = timeout(LOAD_RETRY_DELAY, stop.cancelled()).await;
+            membership.release(RELEASE_TIMEOUT).await;
             if stopped.is_ok() {
                 return Ok(Ended::Finished);
             }
@@ -209,41 +226,48 @@ impl Host {
     }
 
     /// Finds the files of a version, and checks that gateways can use it. Returns None if it was told to stop.
-    async fn open(&self, source: &WeightsSource, stop: &CancellationToken) -> Option<Result<WorkerOptions, String>> {
-        let announced = self.announce(source, String::new());
-        let (open, wanted) = (Arc::clone(&self.open), source.clone());
-        let opening = tokio::task::spawn_blocking(move || open(&wanted));
+    async fn open_version(
+        &self,
+        source: &WeightsSource,
+        stop: &CancellationToken,
+    ) -> Option<Result<WorkerOptions, String>> {
+        let membership = self.announce(source, String::new());
+        let open = Arc::clone(&self.open);
+        let source_to_open = source.clone();
+        let opening = tokio::task::spawn_blocking(move || open(&source_to_open));
         let opened = stop.run_until_cancelled(opening).await;
-        announced.release(RELEASE).await;
+        membership.release(RELEASE_TIMEOUT).await;
+
         let opened = opened?.unwrap_or_else(|_| Err("opening its files failed".to_owned()));
-        Some(opened.and_then(|options| self.beside(source.generation, options)))
+        Some(opened.and_then(|options| self.loaded_version_options(source.generation, options)))
     }
 
-    /// Returns the options of a version that is held beside that of the settings.
-    fn beside(&self, generation: u64, options: WorkerOptions) -> Result<WorkerOptions, String> {
-        let own = &self.options;
-        if options.text_digest != own.text_digest {
+    /// Returns the options of a version that was loaded later, with the names and the address of the settings.
+    fn loaded_version_options(&self, generation: u64, options: WorkerOptions) -> Result<WorkerOptions, String> {
+        let configured = &self.options;
+        if options.text_digest != configured.text_digest {
             return Err("its config, tokenizer or chat template differ from those of the served model, so gateways \
                 cannot use it: serve it under another name"
                 .to_owned());
         }
         Ok(WorkerOptions {
-            model: own.model.clone(),
-            replica: self.replica(generation),
+            model: configured.model.clone(),
+            replica: self.replica_name(generation),
             generation,
-            advertise: own.advertise.clone(),
+            advertise: configured.advertise.clone(),
             ..options
         })
     }
 
     /// Returns the name of the replica for a version that was loaded later.
-    fn replica(&self, generation: u64) -> String {
+    fn replica_name(&self, generation: u64) -> String {
         protocol::registry::replica_of_version(&self.options.replica, generation)
     }
 
     /// Writes records for the ranks of a version that has no worker yet.
     fn announce(&self, source: &WeightsSource, problem: String) -> Membership {
-        let (options, replica) = (&self.options, self.replica(source.generation));
+        let options = &self.options;
+        let replica = self.replica_name(source.generation);
         let record = RankRecord {
             model: options.model.clone(),
             state: RankState::Loading.into(),
@@ -254,6 +278,7 @@ impl Host {
             configured_replica: options.replica.clone(),
             ..RankRecord::default()
         };
+
         let keys = options.ranks.ranks.clone().map(|rank| Key::new(protocol::registry::rank(&replica, rank as u32)));
         // the name was checked with that of the settings' replica
         let keys = keys.filter_map(Result::ok).collect();
@@ -261,10 +286,10 @@ impl Host {
     }
 }
 
-// === impl Records ===
+// === impl RecordWatch ===
 
-impl Records {
-    fn watch(registry: &Registry, model: &str) -> Result<Self, Error> {
+impl RecordWatch {
+    fn new(registry: &Registry, model: &str) -> Result<Self, Error> {
         let key = Key::new(protocol::registry::model(model))?;
         Ok(Self { watch: registry.watch(&key.folder()), key })
     }
@@ -288,22 +313,24 @@ impl Records {
     }
 }
 
-// === impl Running ===
+// === impl RunningVersions ===
 
-impl Running {
+impl RunningVersions {
     /// Stops the versions that the record does not want, and then starts those that are missing.
-    fn hold(&mut self, record: &ModelRecord) {
-        let wanted = wanted(record, &self.host.options.replica, self.host.options.generation);
+    fn reconcile(&mut self, record: &ModelRecord) {
+        let wanted = wanted_versions(record, &self.host.options.replica, self.host.options.generation);
         for (generation, held) in &self.held {
             if wanted.get(generation) != Some(&held.source) && !held.stop.is_cancelled() {
                 tracing::info!(generation, "unloading a version");
                 held.stop.cancel();
             }
         }
+
         // a new version may need the memory of those that still finish their work
         if self.held.values().any(|held| held.stop.is_cancelled()) {
             return;
         }
+
         for (generation, source) in wanted {
             if !self.held.contains_key(&generation) {
                 self.start(generation, source);
@@ -312,8 +339,11 @@ impl Running {
     }
 
     fn start(&mut self, generation: u64, source: Option<WeightsSource>) {
-        let (host, port, stop) = (self.host.clone(), self.port.clone(), CancellationToken::new());
-        self.held.insert(generation, Held { source: source.clone(), stop: stop.clone() });
+        let host = self.host.clone();
+        let port = self.port.clone();
+        let stop = CancellationToken::new();
+        self.held.insert(generation, HeldVersion { source: source.clone(), stop: stop.clone() });
+
         self.tasks.spawn(async move {
             let ended = match source {
                 None => host.run_worker(host.options.clone(), &port, stop).await,
@@ -324,7 +354,7 @@ impl Running {
     }
 
     /// Handles the end of a version.
-    fn ended(&mut self, generation: u64, ended: Result<Ended, Error>) -> Result<(), Error> {
+    fn handle_end(&mut self, generation: u64, ended: Result<Ended, Error>) -> Result<(), Error> {
         self.held.remove(&generation);
         if ended? == Ended::GaveUp {
             tracing::warn!(generation, "the version was unloaded before all of its work was done");
@@ -334,13 +364,16 @@ impl Running {
 
     /// Stops all versions and waits for them.
     async fn leave(mut self) -> Result<Ended, Error> {
-        self.held.values().for_each(|held| held.stop.cancel());
-        let mut all = Ended::Finished;
+        for held in self.held.values() {
+            held.stop.cancel();
+        }
+
+        let mut outcome = Ended::Finished;
         while let Some(ended) = self.tasks.join_next().await {
             let (_, ended) = ended.map_err(task_failed)?;
-            all = all.and(ended?);
+            outcome = outcome.and(ended?);
         }
-        Ok(all)
+        Ok(outcome)
     }
 }
 
@@ -348,18 +381,26 @@ fn task_failed(_: JoinError) -> Error {
     Error::Option("a version's task has failed".to_owned())
 }
 
-/// Returns the versions that a replica has to hold, with their sources. `own` is the generation of the settings, whose
-/// source is None.
-fn wanted(record: &ModelRecord, replica: &str, own: u64) -> BTreeMap<u64, Option<WeightsSource>> {
+/// Returns the versions that a replica has to hold, with their sources. The version of the settings has no source.
+fn wanted_versions(
+    record: &ModelRecord,
+    replica: &str,
+    configured_generation: u64,
+) -> BTreeMap<u64, Option<WeightsSource>> {
     if record.asleep {
         return BTreeMap::new();
     }
-    let loaded = record.versions.iter().map(|source| (source.generation, Some(source.clone())));
-    let own = (!record.unloaded.contains(&own)).then_some((own, None));
-    let mut wanted: BTreeMap<_, _> = loaded.chain(own).collect();
+
+    let mut wanted: BTreeMap<_, _> =
+        record.versions.iter().map(|source| (source.generation, Some(source.clone()))).collect();
+    if !record.unloaded.contains(&configured_generation) {
+        wanted.insert(configured_generation, None);
+    }
+
+    // during a replacement, memory holds only one of the two versions
     if let Some(VersionReplacement { generation, replaced, replicas }) = &record.replacement {
-        // one of the two has to leave the memory
-        wanted.remove(if replicas.iter().any(|told| told == replica) { replaced } else { generation });
+        let has_switched = replicas.iter().any(|name| name == replica);
+        wanted.remove(if has_switched { replaced } else { generation });
     }
     wanted
 }

@@ -33,7 +33,7 @@ pub const METRICS: &[Metric] = &[
     Metric::gauge("assay_shard_waiting_sequences", "Conversations that wait for a step"),
 ];
 
-const STATES: [(RankState, &str); 4] = [
+const STATE_LABELS: [(RankState, &str); 4] = [
     (RankState::Loading, "loading"),
     (RankState::Ready, "waiting"),
     (RankState::Serving, "serving"),
@@ -41,21 +41,21 @@ const STATES: [(RankState, &str); 4] = [
 ];
 
 /// Records the worker's state and epoch.
-pub(crate) fn state(replica: &str, state: RankState, epoch: u64) {
-    for (each, name) in STATES {
-        let is = f64::from(u8::from(each == state));
-        gauge!("assay_shard_state", "replica" => replica.to_owned(), "state" => name).set(is);
+pub(crate) fn record_state(replica: &str, state: RankState, epoch: u64) {
+    for (candidate, name) in STATE_LABELS {
+        let is_current = f64::from(u8::from(candidate == state));
+        gauge!("assay_shard_state", "replica" => replica.to_owned(), "state" => name).set(is_current);
     }
     gauge!("assay_shard_epoch", "replica" => replica.to_owned()).set(epoch as f64);
 }
 
 /// Counts an epoch that ended unexpectedly.
-pub(crate) fn epoch_ended(replica: &str) {
+pub(crate) fn record_broken_epoch(replica: &str) {
     counter!("assay_shard_epochs_ended_total", "replica" => replica.to_owned()).increment(1);
 }
 
 /// Records a step that is sent to the ranks.
-pub(crate) fn step(replica: &str, sequences: usize, tokens: usize, budget: usize) {
+pub(crate) fn record_step(replica: &str, sequences: usize, tokens: usize, budget: usize) {
     counter!("assay_shard_steps_total", "replica" => replica.to_owned()).increment(1);
     counter!("assay_shard_sequences_total", "replica" => replica.to_owned()).increment(sequences as u64);
     counter!("assay_shard_tokens_computed_total", "replica" => replica.to_owned()).increment(tokens as u64);
@@ -64,11 +64,11 @@ pub(crate) fn step(replica: &str, sequences: usize, tokens: usize, budget: usize
 }
 
 /// Records the duration of a computed step.
-pub(crate) fn step_took(replica: &str, took: Duration) {
-    histogram!("assay_shard_step_seconds", "replica" => replica.to_owned()).record(took.as_secs_f64());
+pub(crate) fn record_step_duration(replica: &str, duration: Duration) {
+    histogram!("assay_shard_step_seconds", "replica" => replica.to_owned()).record(duration.as_secs_f64());
 }
 
 /// Records the number of sequences in the queue.
-pub(crate) fn waiting(replica: &str, sequences: usize) {
+pub(crate) fn record_queue_length(replica: &str, sequences: usize) {
     gauge!("assay_shard_waiting_sequences", "replica" => replica.to_owned()).set(sequences as f64);
 }

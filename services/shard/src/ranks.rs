@@ -38,21 +38,28 @@ pub struct RanksOptions {
 
 /// Ranks with loaded weights, and their threads.
 pub struct Ranks {
-    first: usize,
+    first_rank: usize,
     ranks: Vec<Submitter>,
     warnings: Vec<String>,
-    lost: Arc<Lost>,
+    /// The first device that was lost.
+    lost_device: Arc<OnceLock<LostDevice>>,
 }
 
-/// The first rank whose device was lost, with the device's error message.
-type Lost = OnceLock<(usize, String)>;
+/// A rank whose device was lost.
+#[derive(Clone)]
+struct LostDevice {
+    rank: usize,
+    /// The device's error message.
+    problem: String,
+}
 
 /// A callback that receives a rank's number and its results for a step.
 pub type StepCallback = Arc<dyn Fn(usize, Result<Partials, model::Error>) + Send + Sync>;
 
+/// A step for one rank.
 struct Job {
     batch: Arc<PackedBatch>,
-    done: StepCallback,
+    callback: StepCallback,
 }
 
 /// The handle of a rank's thread. The thread handles messages until this handle is dropped, which waits for it to end.
@@ -67,12 +74,13 @@ type Submitter = RankThread<Job>;
 type Waiter = RankThread<SubmittedStep>;
 
 /// Leaves the seat when its thread ends or panics, so that the other ranks do not wait for this one.
-struct Leaver(Arc<Seat>);
+struct LeaveOnDrop(Arc<Seat>);
 
 /// A submitted step, or the error of submitting it, with the callback for its results.
 type SubmittedStep = (Result<Pending, model::Error>, StepCallback);
 
-type Loaded = Sender<Result<Vec<String>, model::Error>>;
+/// Receives the result of loading a rank: its warnings, or an error.
+type LoadSender = Sender<Result<Vec<String>, model::Error>>;
 
 // === impl Ranks ===
 
@@ -83,26 +91,31 @@ impl Ranks {
     /// If the model cannot be split into this many ranks or cannot be loaded.
     pub fn load(options: &RanksOptions) -> Result<Self, Error> {
         options.config.check_world_size(options.world_size).map_err(model::Error::from)?;
-        let (count, computes) = (options.ranks.len(), options.computes.len());
-        if count != computes {
-            return Err(Error::Option(format!("{count} ranks need {count} devices, found {computes}")));
+        let count = options.ranks.len();
+        let devices = options.computes.len();
+        if count != devices {
+            return Err(Error::Option(format!("{count} ranks need {count} devices, found {devices}")));
         }
-        let (loaded, loads) = channel();
-        let lost = Arc::new(Lost::new());
-        let start = |(rank, compute)| Submitter::start(options, rank, compute, (loaded.clone(), &lost));
+
+        let (load_sender, load_results) = channel();
+        let lost_device = Arc::default();
+        let start = |(rank, compute)| Submitter::start(options, rank, compute, load_sender.clone(), &lost_device);
         let mut ranks = options.ranks.clone().zip(&options.computes).map(start).collect::<Result<Vec<_>, _>>()?;
-        drop(loaded);
+        // the results end when the threads have dropped their clones too
+        drop(load_sender);
+
         let mut warnings = Vec::new();
-        for load in loads {
-            warnings.append(&mut load?);
+        for result in load_results {
+            warnings.append(&mut result?);
         }
         // a thread that panicked has reported nothing
         if let Some(rank) = ranks.iter_mut().position(|rank| rank.thread.as_ref().is_none_or(JoinHandle::is_finished)) {
             return Err(Error::RankStopped(options.ranks.start + rank));
         }
+
         warnings.sort_unstable();
         warnings.dedup();
-        Ok(Self { first: options.ranks.start, ranks, warnings, lost })
+        Ok(Self { first_rank: options.ranks.start, ranks, warnings, lost_device })
     }
 
     /// Returns warnings about the checkpoint.
@@ -115,13 +128,15 @@ impl Ranks {
     /// # Errors
     /// [`Error::DeviceLost`] after a step has failed because a rank's device was lost.
     pub fn check(&self) -> Result<(), Error> {
-        let lost = self.lost.get().cloned();
-        lost.map_or(Ok(()), |(rank, problem)| Err(Error::DeviceLost { rank, problem }))
+        match self.lost_device.get().cloned() {
+            Some(LostDevice { rank, problem }) => Err(Error::DeviceLost { rank, problem }),
+            None => Ok(()),
+        }
     }
 
     /// Returns the numbers of the ranks.
     pub fn numbers(&self) -> Range<usize> {
-        self.first..self.first + self.ranks.len()
+        self.first_rank..self.first_rank + self.ranks.len()
     }
 
     /// Joins the ranks to a collective, with one handle for each rank, in rank order.
@@ -133,17 +148,19 @@ impl Ranks {
 
     /// Leaves the collective. Ranks that wait for others in it fail.
     pub fn leave_seats(&self) {
-        self.ranks.iter().for_each(|rank| rank.seat.leave());
+        for rank in &self.ranks {
+            rank.seat.leave();
+        }
     }
 
-    /// Queues a step on all ranks. `done` is called once for each rank, on a thread of that rank.
+    /// Queues a step on all ranks. `callback` is called once for each rank, on a thread of that rank.
     ///
     /// # Errors
     /// [`Error::RankStopped`] if the thread of a rank has ended.
-    pub fn compute(&self, batch: &Arc<PackedBatch>, done: &StepCallback) -> Result<(), Error> {
+    pub fn compute(&self, batch: &Arc<PackedBatch>, callback: &StepCallback) -> Result<(), Error> {
         for (number, rank) in self.numbers().zip(&self.ranks) {
             let jobs = rank.inbox.as_ref().ok_or(Error::RankStopped(number))?;
-            let job = Job { batch: Arc::clone(batch), done: Arc::clone(done) };
+            let job = Job { batch: Arc::clone(batch), callback: Arc::clone(callback) };
             jobs.send(job).map_err(|_| Error::RankStopped(number))?;
         }
         Ok(())
@@ -153,52 +170,61 @@ impl Ranks {
 // === impl Submitter ===
 
 impl Submitter {
+    /// Starts the threads of a rank. They load its weights, report the result, and then compute its jobs.
     fn start(
         options: &RanksOptions,
         rank: usize,
         compute: &Compute,
-        (loaded, lost): (Loaded, &Arc<Lost>),
+        load_sender: LoadSender,
+        lost_device: &Arc<OnceLock<LostDevice>>,
     ) -> Result<Self, Error> {
-        let failed = |problem: String| Error::Threads { rank, problem };
+        let thread_error = |problem: String| Error::Threads { rank, problem };
         let pool = ThreadPoolBuilder::new()
             .num_threads((options.threads / options.ranks.len()).max(1))
             .thread_name(move |thread| format!("rank-{rank}-{thread}"))
             .build()
-            .map_err(|error| failed(error.to_string()))?;
+            .map_err(|error| thread_error(error.to_string()))?;
         let (jobs, inbox) = channel::<Job>();
+
         let seat = Arc::new(Seat::new(rank, options.world_size));
-        let waiter = Waiter::start(&seat, lost).map_err(|error| failed(error.to_string()))?;
-        let (options, compute, leaver) = (options.clone(), *compute, Leaver(Arc::clone(&seat)));
+        let waiter = Waiter::start(&seat, lost_device).map_err(|error| thread_error(error.to_string()))?;
+        let options = options.clone();
+        let compute = *compute;
+        let seat_guard = LeaveOnDrop(Arc::clone(&seat));
+
         let work = move || {
-            let collective = Arc::clone(&leaver.0) as Arc<dyn Collective>;
+            let collective = Arc::clone(&seat_guard.0) as Arc<dyn Collective>;
             let started = Instant::now();
             let load = || Model::load(&options.config, &options.weights, collective, &compute);
-            let Some(model) = report(pool.install(load), loaded) else { return };
+            let Some(model) = report_load(pool.install(load), load_sender) else { return };
             log_load_rate(&model, rank, &compute, started);
             waiter.serve(inbox, |batch| pool.install(|| model.submit(batch, Checksum::Path)));
         };
         let thread = Builder::new().name(format!("rank-{rank}")).spawn(work);
-        let thread = thread.map_err(|error| failed(error.to_string()))?;
+
+        let thread = thread.map_err(|error| thread_error(error.to_string()))?;
         Ok(Self { seat, inbox: Some(jobs), thread: Some(thread) })
     }
 }
 
 /// Logs how fast the weights were loaded, to diagnose slow starts.
 fn log_load_rate(model: &Model, rank: usize, compute: &Compute, started: Instant) {
-    let (gigabytes, seconds) = (model.weight_bytes() as f64 / 1e9, started.elapsed().as_secs_f64());
-    let (device, rate) = (compute.device, gigabytes / seconds.max(1e-9));
+    let gigabytes = model.weight_bytes() as f64 / 1e9;
+    let seconds = started.elapsed().as_secs_f64();
+    let device = compute.device;
+    let rate = gigabytes / seconds.max(1e-9);
     tracing::info!(rank, %device, "loaded {gigabytes:.2} GB of weights in {seconds:.1} s, {rate:.2} GB/s");
 }
 
 /// Reports the result of loading. The receiver may be gone.
-fn report(load: Result<(Model, Vec<String>), model::Error>, loaded: Loaded) -> Option<Model> {
-    match load {
+fn report_load(result: Result<(Model, Vec<String>), model::Error>, load_sender: LoadSender) -> Option<Model> {
+    match result {
         Ok((model, warnings)) => {
-            let _ = loaded.send(Ok(warnings));
+            let _ = load_sender.send(Ok(warnings));
             Some(model)
         }
         Err(error) => {
-            let _ = loaded.send(Err(error));
+            let _ = load_sender.send(Err(error));
             None
         }
     }
@@ -207,21 +233,24 @@ fn report(load: Result<(Model, Vec<String>), model::Error>, loaded: Loaded) -> O
 // === impl Waiter ===
 
 impl Waiter {
-    fn start(seat: &Arc<Seat>, lost: &Arc<Lost>) -> std::io::Result<Self> {
+    fn start(seat: &Arc<Seat>, lost_device: &Arc<OnceLock<LostDevice>>) -> std::io::Result<Self> {
         let (steps, inbox) = channel::<SubmittedStep>();
-        let lost = Arc::clone(lost);
-        let (rank, leaver) = (seat.rank(), Leaver(Arc::clone(seat)));
+        let lost_device = Arc::clone(lost_device);
+        let rank = seat.rank();
+        let seat_guard = LeaveOnDrop(Arc::clone(seat));
+
         let wait = move || {
-            let _leaver = leaver;
-            for (step, done) in inbox {
-                let waited = step.and_then(Pending::wait);
-                if let Err(model::Error::DeviceLost(problem)) = &waited {
+            let _seat_guard = seat_guard;
+            for (step, callback) in inbox {
+                let result = step.and_then(Pending::wait);
+                if let Err(model::Error::DeviceLost(problem)) = &result {
                     // set before the callback, so that `check` fails as soon as the error is known
-                    let _ = lost.set((rank, problem.clone()));
+                    let _ = lost_device.set(LostDevice { rank, problem: problem.clone() });
                 }
-                done(rank, waited);
+                callback(rank, result);
             }
         };
+
         let thread = Builder::new().name(format!("rank-{rank}-wait")).spawn(wait)?;
         Ok(Self { seat: Arc::clone(seat), inbox: Some(steps), thread: Some(thread) })
     }
@@ -230,8 +259,8 @@ impl Waiter {
     /// has ended.
     fn serve(self, inbox: Receiver<Job>, submit: impl Fn(&PackedBatch) -> Result<Pending, model::Error>) {
         let Some(steps) = &self.inbox else { return };
-        for Job { batch, done } in inbox {
-            if steps.send((submit(&batch), done)).is_err() {
+        for Job { batch, callback } in inbox {
+            if steps.send((submit(&batch), callback)).is_err() {
                 return;
             }
         }
@@ -250,7 +279,7 @@ impl<M> Drop for RankThread<M> {
     }
 }
 
-impl Drop for Leaver {
+impl Drop for LeaveOnDrop {
     fn drop(&mut self) {
         self.0.leave();
     }

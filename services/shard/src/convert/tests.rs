@@ -8,7 +8,7 @@ use wire::join_request::Message as FromWorker;
 
 use super::*;
 
-fn packed() -> ComputeStep {
+fn example_step() -> ComputeStep {
     let mut packer = Packer::default();
     let shared = 0u32..20;
     for tail in [&[100, 101][..], &[200], &[]] {
@@ -21,53 +21,55 @@ fn packed() -> ComputeStep {
 
 #[test]
 fn a_step_survives_the_wire() {
-    let work_before = packed();
-    assert_eq!(work(step(&work_before)), Ok(work_before));
+    let original = example_step();
+    assert_eq!(decode_step(encode_step(&original)), Ok(original));
 }
 
 #[test]
 fn malformed_steps_are_refused() {
-    let spoiled = |spoil: fn(&mut wire::Step)| {
-        let mut step = step(&packed());
-        spoil(&mut step);
-        work(step).unwrap_err()
+    let error_after = |damage: fn(&mut wire::Step)| {
+        let mut step = encode_step(&example_step());
+        damage(&mut step);
+        decode_step(step).unwrap_err()
     };
-    assert!(spoiled(|step| step.stamp = None).contains("without a stamp"));
-    assert!(spoiled(|step| step.tokens.truncate(3)).contains("but the step has"));
-    assert!(spoiled(|step| step.ends[0] = 99).contains("does not end in a valid segment"));
-    assert!(spoiled(|step| step.ends.clear()).contains("does not end in a valid segment"));
-    assert!(spoiled(|step| step.segments[0].parent = 2).contains("comes before its parent"));
-    assert!(spoiled(|step| step.segments[0].length = 0).contains("does not continue"));
-    assert!(spoiled(|step| step.segments.last_mut().unwrap().position = 7).contains("does not continue"));
+    assert!(error_after(|step| step.stamp = None).contains("without a stamp"));
+    assert!(error_after(|step| step.tokens.truncate(3)).contains("but the step has"));
+    assert!(error_after(|step| step.ends[0] = 99).contains("does not end in a valid segment"));
+    assert!(error_after(|step| step.ends.clear()).contains("does not end in a valid segment"));
+    assert!(error_after(|step| step.segments[0].parent = 2).contains("comes before its parent"));
+    assert!(error_after(|step| step.segments[0].length = 0).contains("does not continue"));
+    assert!(error_after(|step| step.segments.last_mut().unwrap().position = 7).contains("does not continue"));
 }
 
 #[test]
 fn partial_logits_come_from_the_ranks_that_the_worker_owns() {
     let step = RankStep { rank: 2, stamp: Stamp { generation: 1, epoch: 2, step: 3 } };
     let sent = Partials::new(2, vec![f32::NAN, -0.0], vec![7]).unwrap();
-    let message = || partials(step, sent.clone());
-    let got = of_ranks(message(), &(2..4), 2).unwrap();
-    let [(got_step, got)] = &got[..] else { panic!("{got:?}") };
+    let message = || encode_partials(step, sent.clone());
+
+    let received = decode_partials(message(), &(2..4), 2).unwrap();
+    let [(received_step, received)] = &received[..] else { panic!("{received:?}") };
     let bits = |partials: &Partials| {
         let (values, checksums) = partials.clone().into_parts();
         (values.into_iter().map(f32::to_bits).collect::<Vec<_>>(), checksums)
     };
-    assert_eq!((*got_step, bits(got)), (step, bits(&sent)));
-    assert!(of_ranks(message(), &(0..2), 2).is_err());
-    let other_head = of_ranks(message(), &(2..4), 1).unwrap_err();
-    assert_eq!(other_head, "rank 2 sent 2 partial logits and 1 checksums, for 1 outputs each");
+    assert_eq!((*received_step, bits(received)), (step, bits(&sent)));
+
+    assert!(decode_partials(message(), &(0..2), 2).is_err());
+    let error = decode_partials(message(), &(2..4), 1).unwrap_err();
+    assert_eq!(error, "rank 2 sent 2 partial logits and 1 checksums, for 1 outputs each");
 }
 
 /// Decodes bytes as each kind of message from gateways, workers and leaders.
-fn message(bytes: &[u8]) {
+fn decode_any_message(bytes: &[u8]) {
     if let Ok(wire::AttachRequest { message: Some(FromGateway::Piece(piece)) }) = wire::AttachRequest::decode(bytes) {
         piece.received(Duration::ZERO, protocol::ReadoutKind::Score);
     }
     if let Ok(wire::JoinRequest { message: Some(FromWorker::Partials(sent)) }) = wire::JoinRequest::decode(bytes) {
-        drop(of_ranks(sent, &(0..4), 1));
+        drop(decode_partials(sent, &(0..4), 1));
     }
     if let Ok(wire::JoinResponse { message: Some(ToWorker::Step(sent)) }) = wire::JoinResponse::decode(bytes) {
-        drop(work(sent));
+        drop(decode_step(sent));
     }
 }
 
@@ -76,18 +78,20 @@ fn fuzz_the_inner_protocol() {
     let tails = vec![wire::Tail { conversation: 1, ids: vec![7, 300], ..wire::Tail::default() }];
     let piece = wire::Piece { piece: 9, attempt: 1, prefix: vec![1, 2, 70_000], tails, ..wire::Piece::default() };
     let stamp = Stamp { generation: 3, epoch: 8, step: 21 };
-    let partials = partials(RankStep { rank: 1, stamp }, Partials::new(1, vec![1.5, -2.0], vec![3, 4]).unwrap());
+    let partials = encode_partials(RankStep { rank: 1, stamp }, Partials::new(1, vec![1.5, -2.0], vec![3, 4]).unwrap());
+
     let corpus = [
         wire::AttachRequest { message: Some(FromGateway::Piece(piece)) }.encode_to_vec(),
         wire::JoinRequest { message: Some(FromWorker::Partials(partials)) }.encode_to_vec(),
-        to_worker(ToWorker::Step(step(&packed()))).encode_to_vec(),
+        to_worker(ToWorker::Step(encode_step(&example_step()))).encode_to_vec(),
     ];
-    fuzz::run("the inner protocol", fuzz::Kind::Parser, &corpus, message);
+    fuzz::run("the inner protocol", fuzz::Kind::Parser, &corpus, decode_any_message);
 }
 
 #[test]
 fn results_of_many_outputs_go_in_several_messages() {
-    let (outputs, sequences) = (1 << 20, 9);
+    let outputs = 1 << 20;
+    let sequences = 9;
     let stamp = Stamp { generation: 1, epoch: 2, step: 3 };
     let ranks: Arc<[_]> = [0, 1].map(|rank| RankStep { rank, stamp }).into();
     let answer = |conversation| {
@@ -95,7 +99,8 @@ fn results_of_many_outputs_go_in_several_messages() {
         let reply = Reply::Computed { ranks: Arc::clone(&ranks), partials, tokens: 1, reads: Vec::new() };
         ReplicaAnswer { tag: Tag { piece: PieceId(1), attempt: 1 }, conversation, reply }
     };
-    let messages = results((0..sequences).map(answer).collect(), Duration::ZERO);
+
+    let messages = encode_results((0..sequences).map(answer).collect(), Duration::ZERO);
     let counts = messages.into_iter().map(|message| match message.message {
         Some(ToGateway::Results(results)) => (results.ranks.len(), results.computed.len()),
         other => panic!("{other:?}"),

@@ -3,8 +3,8 @@
 //! Gateways report how many tokens of each tenant are in their queues. When a step has room beyond the leader's own
 //! queue and the credits that are already granted, credits are granted as follows:
 //! - The tenant that was granted the fewest tokens relative to its weight goes first.
-//! - Among the gateways of a tenant the order is that of [`RequestOrder`]: a large request that was started is finished before
-//!   another one is started.
+//! - Among the gateways of a tenant the order is that of [`RequestOrder`]: a large request that was started is finished
+//!   before another one is started.
 //! - Each grant is large enough for the next piece.
 //!
 //! The gateway sends the pieces that fit. Then it returns the unused credits and reports its queue again. It may report
@@ -46,24 +46,26 @@ pub struct Change {
 /// The credits and the demand of all gateways.
 #[derive(Debug)]
 pub struct Credits {
+    /// Maximum number of tokens in a step.
     budget: u64,
     accounts: BTreeMap<GatewayId, Account>,
     /// Credits that are granted and for which room in a step is reserved.
     granted: u64,
-    payers: HashMap<Payer, Payments>,
+    payers: HashMap<Payer, PayerState>,
     /// All payers, ordered by the tokens they were charged for, relative to their weight.
-    turns: BTreeSet<(u64, Payer)>,
+    payer_order: BTreeSet<(u64, Payer)>,
     /// The charge of the last payer that was served. New payers start from here.
-    clock: u64,
+    virtual_time: u64,
 }
 
+/// The credits of one gateway.
 #[derive(Debug)]
 struct Account {
-    manner: Manner,
+    mode: Manner,
     /// Credits that were granted and not used; negative if more was sent.
     balance: i64,
     /// Number of rounds in which the gateway had credits and sent nothing.
-    silent: u32,
+    silent_rounds: u32,
 }
 
 /// The party that granted tokens are charged to.
@@ -73,45 +75,53 @@ enum Payer {
     Tenant(Arc<str>),
 }
 
+/// The charge of a payer, and the demand that is open for it.
 #[derive(Debug)]
-struct Payments {
+struct PayerState {
     weight: u32,
-    /// Tokens that were granted, divided by the weight and multiplied by [`SCALE`].
+    /// Tokens that were granted, divided by the weight and multiplied by [`TOKEN_COST`].
     charged: u64,
     /// The demand of each gateway.
-    wants: BTreeMap<GatewayId, Want>,
-    turns: RequestOrder<GatewayId>,
+    demands: BTreeMap<GatewayId, GatewayDemand>,
+    request_order: RequestOrder<GatewayId>,
 }
 
 /// The demand of one gateway for one tenant.
 #[derive(Debug)]
-struct Want {
-    /// Tokens of the next piece, and of all pieces.
-    next: u64,
-    all: u64,
+struct GatewayDemand {
+    /// Tokens of the next piece.
+    next_tokens: u64,
+    /// Tokens of all pieces.
+    total_tokens: u64,
     /// True if part of the next piece's request was granted before.
     is_begun: bool,
-    place: RequestPosition,
+    position: RequestPosition,
 }
 
 /// The charge for one token at weight 1.
-const SCALE: u64 = 1 << 16;
+const TOKEN_COST: u64 = 1 << 16;
 /// Number of rounds for which room is reserved for unused credits.
-const ROUNDS: u32 = 2;
+const MAX_SILENT_ROUNDS: u32 = 2;
 /// Maximum size of a single piece, in steps. A gateway may have cut the piece for a replica with larger steps.
-const LARGEST: u64 = 8;
+const MAX_PIECE_STEPS: u64 = 8;
 /// A request is small if it has at most a step's tokens divided by this. Gateways use the same number.
-const SMALL: u64 = 2;
+const SMALL_REQUEST_DIVISOR: u64 = 2;
 /// A grant has a step's tokens divided by this, or as many as the next piece if that is more.
-const TURN: u64 = 8;
+const GRANT_DIVISOR: u64 = 8;
 
 // === impl Credits ===
 
 impl Credits {
     /// Creates credits for a replica without gateways. `budget` is the maximum number of tokens in a step.
     pub fn new(budget: u64) -> Self {
-        let (accounts, payers, turns) = (BTreeMap::new(), HashMap::new(), BTreeSet::new());
-        Self { budget, accounts, granted: 0, payers, turns, clock: 0 }
+        Self {
+            budget,
+            accounts: BTreeMap::new(),
+            granted: 0,
+            payers: HashMap::new(),
+            payer_order: BTreeSet::new(),
+            virtual_time: 0,
+        }
     }
 
     /// Returns the unused credits of a gateway; negative if it has sent more than it was granted.
@@ -120,19 +130,21 @@ impl Credits {
     }
 
     /// Adds a gateway without credits.
-    pub fn connect(&mut self, gateway: GatewayId, manner: Manner) {
-        self.accounts.insert(gateway, Account { manner, balance: 0, silent: 0 });
-        if manner == Manner::Takes {
+    pub fn connect(&mut self, gateway: GatewayId, mode: Manner) {
+        self.accounts.insert(gateway, Account { mode, balance: 0, silent_rounds: 0 });
+        if mode == Manner::Takes {
             // any demand is enough: a grant covers at least one piece
-            self.want(Payer::Gateway(gateway), gateway, &Demand { weight: 1, tokens: 1, next: 1, ..Demand::default() });
+            let demand = Demand { weight: 1, tokens: 1, next: 1, ..Demand::default() };
+            self.set_demand(Payer::Gateway(gateway), gateway, &demand);
         }
     }
 
     /// Removes a gateway and its credits.
     pub fn disconnect(&mut self, gateway: GatewayId) {
-        self.add(gateway, i64::MIN);
+        // frees the room that is reserved for its credits
+        self.add_to_balance(gateway, i64::MIN);
         self.accounts.remove(&gateway);
-        self.forget(gateway);
+        self.remove_demand(gateway);
     }
 
     /// Returns the credits for which room is reserved.
@@ -142,8 +154,8 @@ impl Credits {
 
     /// Returns the weights of the tenants whose demand is not met, or was met recently.
     pub fn tenants(&self) -> BTreeMap<Arc<str>, u32> {
-        let tenant = |(payer, payments): (&Payer, &Payments)| match payer {
-            Payer::Tenant(tenant) => Some((Arc::clone(tenant), payments.weight)),
+        let tenant = |(payer, state): (&Payer, &PayerState)| match payer {
+            Payer::Tenant(tenant) => Some((Arc::clone(tenant), state.weight)),
             Payer::Gateway(_) => None,
         };
         self.payers.iter().filter_map(tenant).collect()
@@ -151,117 +163,134 @@ impl Credits {
 
     /// Ends a round. Call this after each step that was formed, and regularly while no step is.
     pub fn end_round(&mut self) {
-        let mut gone = Vec::new();
-        for (gateway, account) in self.accounts.iter_mut().filter(|(_, account)| account.kept() > 0) {
-            let kept = account.kept();
-            account.silent += 1;
-            if account.kept() == 0 {
-                self.granted -= kept;
-                gone.push(*gateway);
+        let mut expired = Vec::new();
+        for (gateway, account) in self.accounts.iter_mut().filter(|(_, account)| account.reserved() > 0) {
+            let reserved = account.reserved();
+            account.silent_rounds += 1;
+            if account.reserved() == 0 {
+                self.granted -= reserved;
+                expired.push(*gateway);
             }
         }
-        gone.into_iter().for_each(|gateway| self.forget(gateway));
+
+        for gateway in expired {
+            self.remove_demand(gateway);
+        }
     }
 
     /// Removes the demand of a gateway.
-    fn forget(&mut self, gateway: GatewayId) {
-        self.payers.values_mut().for_each(|payments| payments.forget(gateway));
+    fn remove_demand(&mut self, gateway: GatewayId) {
+        for state in self.payers.values_mut() {
+            state.remove_demand(gateway);
+        }
     }
 
     /// Deducts the tokens of a piece from the credits of the gateway that sent it.
-    pub fn spent(&mut self, gateway: GatewayId, tokens: u64) {
-        self.add(gateway, signed(tokens).saturating_neg());
+    pub fn spend(&mut self, gateway: GatewayId, tokens: u64) {
+        self.add_to_balance(gateway, saturating_i64(tokens).saturating_neg());
         self.add_overdraft_demand(gateway);
     }
 
     /// Adds a demand for the tokens that a gateway has sent beyond its credits, and for some more if it reports no
     /// demand.
     fn add_overdraft_demand(&mut self, gateway: GatewayId) {
-        let Some(&Account { balance, manner, .. }) = self.accounts.get(&gateway) else { return };
-        let more = match manner {
+        let Some(&Account { balance, mode, .. }) = self.accounts.get(&gateway) else { return };
+        let advance = match mode {
             Manner::Asks => 0,
             // such gateways may have stopped sending: together they reserve at most half a step
             Manner::Takes => (self.budget / 2 / self.accounts.len() as u64).max(1),
         };
-        let missing = balance.min(0).unsigned_abs() + more;
+
+        let missing = balance.min(0).unsigned_abs() + advance;
         if balance <= 0 && missing > 0 {
             let demand = Demand { weight: 1, tokens: missing, next: missing, ..Demand::default() };
-            self.want(Payer::Gateway(gateway), gateway, &demand);
+            self.set_demand(Payer::Gateway(gateway), gateway, &demand);
         }
     }
 
     /// Updates the demand of a gateway for one tenant.
-    pub fn wanted(&mut self, gateway: GatewayId, demand: Demand) {
+    pub fn update_demand(&mut self, gateway: GatewayId, demand: Demand) {
         if !self.accounts.contains_key(&gateway) {
             return;
         }
-        let (payer, unused) = (Payer::Tenant(Arc::clone(&demand.tenant)), demand.unused);
-        self.add(gateway, signed(unused).saturating_neg());
+        let payer = Payer::Tenant(Arc::clone(&demand.tenant));
+        let unused = demand.unused;
+
+        // unused credits are returned, and the tenant gets back what it was charged for them
+        self.add_to_balance(gateway, saturating_i64(unused).saturating_neg());
         self.add_overdraft_demand(gateway);
         self.charge(&payer, |charged, weight| charged.saturating_sub(cost(unused, weight)));
-        self.want(payer, gateway, &demand);
+        self.set_demand(payer, gateway, &demand);
     }
 
-    /// Grants the credits that fit into the next step beside `waiting`, the tokens in the leader's queue.
+    /// Grants the credits that fit into the next step beside `queued_tokens`, the tokens in the leader's queue.
     #[must_use]
-    pub fn grant(&mut self, waiting: u64) -> Vec<Change> {
-        let mut changes: BTreeMap<(GatewayId, Payer), u64> = BTreeMap::new();
-        while waiting + self.granted < self.budget
-            && let Some((charged, payer)) = self.turns.first().cloned()
+    pub fn grant(&mut self, queued_tokens: u64) -> Vec<Change> {
+        let mut grants: BTreeMap<(GatewayId, Payer), u64> = BTreeMap::new();
+        while queued_tokens + self.granted < self.budget
+            && let Some((charged, payer)) = self.payer_order.first().cloned()
         {
-            self.clock = self.clock.max(charged);
-            match self.payers.get_mut(&payer).and_then(|payments| payments.next(self.budget / TURN)) {
+            self.virtual_time = self.virtual_time.max(charged);
+            let turn_tokens = self.budget / GRANT_DIVISOR;
+            match self.payers.get_mut(&payer).and_then(|state| state.take_turn(turn_tokens)) {
                 Some((gateway, tokens)) => {
                     self.charge(&payer, |charged, weight| charged.saturating_add(cost(tokens, weight).max(1)));
-                    self.add(gateway, signed(tokens));
-                    *changes.entry((gateway, payer)).or_default() += tokens;
+                    self.add_to_balance(gateway, saturating_i64(tokens));
+                    *grants.entry((gateway, payer)).or_default() += tokens;
                 }
                 // the payer has no demand, and all others have been granted as much since
                 None => {
-                    self.turns.pop_first();
+                    self.payer_order.pop_first();
                     self.payers.remove(&payer);
                 }
             }
         }
-        let change = |((gateway, payer), tokens)| match payer {
+
+        let to_grant = |((gateway, payer), tokens)| match payer {
             Payer::Gateway(_) => Change { gateway, tenant: None, tokens },
             Payer::Tenant(tenant) => Change { gateway, tenant: Some(tenant), tokens },
         };
-        changes.into_iter().map(change).collect()
+        grants.into_iter().map(to_grant).collect()
     }
 
-    fn want(&mut self, payer: Payer, gateway: GatewayId, demand: &Demand) {
-        let (clock, budget) = (self.clock, self.budget);
-        let new = || Payments { weight: 1, charged: clock, wants: BTreeMap::new(), turns: RequestOrder::default() };
-        let payments = self.payers.entry(payer.clone()).or_insert_with(new);
-        payments.weight = demand.weight.max(1);
-        payments.want(gateway, demand, budget);
-        self.turns.insert((payments.charged, payer));
+    /// Replaces the demand of a gateway for a payer. Adds the payer if it is new.
+    fn set_demand(&mut self, payer: Payer, gateway: GatewayId, demand: &Demand) {
+        let state = self.payers.entry(payer.clone()).or_insert_with(|| PayerState {
+            weight: 1,
+            charged: self.virtual_time,
+            demands: BTreeMap::new(),
+            request_order: RequestOrder::default(),
+        });
+        state.weight = demand.weight.max(1);
+        state.set_demand(gateway, demand, self.budget);
+        self.payer_order.insert((state.charged, payer));
     }
 
-    fn charge(&mut self, payer: &Payer, how: impl FnOnce(u64, u32) -> u64) {
-        if let Some(payments) = self.payers.get_mut(payer) {
-            self.turns.remove(&(payments.charged, payer.clone()));
-            payments.charged = how(payments.charged, payments.weight);
-            self.turns.insert((payments.charged, payer.clone()));
+    /// Changes the charge of a payer. `update` receives its charge and its weight.
+    fn charge(&mut self, payer: &Payer, update: impl FnOnce(u64, u32) -> u64) {
+        if let Some(state) = self.payers.get_mut(payer) {
+            self.payer_order.remove(&(state.charged, payer.clone()));
+            state.charged = update(state.charged, state.weight);
+            self.payer_order.insert((state.charged, payer.clone()));
         }
     }
 
-    fn add(&mut self, gateway: GatewayId, tokens: i64) {
+    fn add_to_balance(&mut self, gateway: GatewayId, tokens: i64) {
         if let Some(account) = self.accounts.get_mut(&gateway) {
-            self.granted -= account.kept();
+            self.granted -= account.reserved();
             account.balance = account.balance.saturating_add(tokens);
-            account.silent = 0;
-            self.granted += account.kept();
+            account.silent_rounds = 0;
+            self.granted += account.reserved();
         }
     }
 }
 
+/// Returns the charge for tokens of a payer with this weight.
 fn cost(tokens: u64, weight: u32) -> u64 {
-    tokens.saturating_mul(SCALE) / u64::from(weight.max(1))
+    tokens.saturating_mul(TOKEN_COST) / u64::from(weight.max(1))
 }
 
-fn signed(tokens: u64) -> i64 {
+fn saturating_i64(tokens: u64) -> i64 {
     i64::try_from(tokens).unwrap_or(i64::MAX)
 }
 
@@ -269,50 +298,58 @@ fn signed(tokens: u64) -> i64 {
 
 impl Account {
     /// Returns the credits for which room is reserved.
-    fn kept(&self) -> u64 {
-        if self.silent < ROUNDS { self.balance.max(0).unsigned_abs() } else { 0 }
+    fn reserved(&self) -> u64 {
+        if self.silent_rounds < MAX_SILENT_ROUNDS { self.balance.max(0).unsigned_abs() } else { 0 }
     }
 }
 
-// === impl Payments ===
+// === impl PayerState ===
 
-impl Payments {
+impl PayerState {
     /// Updates the demand of a gateway. `budget` is the maximum number of tokens in a step.
-    fn want(&mut self, gateway: GatewayId, demand: &Demand, budget: u64) {
-        let &Demand { tokens: all, next, call, begun: is_begun, .. } = demand;
-        if all == 0 {
-            return self.forget(gateway);
+    fn set_demand(&mut self, gateway: GatewayId, demand: &Demand, budget: u64) {
+        if demand.tokens == 0 {
+            return self.remove_demand(gateway);
         }
-        let (next, size) = (next.min(budget.saturating_mul(LARGEST)), Size::of(call, budget / SMALL));
-        let known = self.wants.get(&gateway).map(|want| (want.place, want.is_begun));
-        let place = match known {
-            // small requests are interchangeable, so the place is kept
-            Some((place, known)) if place.size() == size && (size == Size::default() || known == is_begun) => place,
-            known => {
-                known.into_iter().for_each(|(place, _)| self.turns.leave(place));
-                self.turns.enter(gateway, size, is_begun)
+
+        let is_begun = demand.begun;
+        let size = Size::of(demand.call, budget / SMALL_REQUEST_DIVISOR);
+        // small requests are interchangeable, so they keep the position
+        let is_small = size == Size::default();
+        let position = match self.demands.get(&gateway) {
+            Some(previous) if previous.position.size() == size && (is_small || previous.is_begun == is_begun) => {
+                previous.position
             }
+            Some(previous) => {
+                self.request_order.leave(previous.position);
+                self.request_order.enter(gateway, size, is_begun)
+            }
+            None => self.request_order.enter(gateway, size, is_begun),
         };
-        self.wants.insert(gateway, Want { next, all, is_begun, place });
+
+        let next_tokens = demand.next.min(budget.saturating_mul(MAX_PIECE_STEPS));
+        self.demands.insert(gateway, GatewayDemand { next_tokens, total_tokens: demand.tokens, is_begun, position });
     }
 
-    fn forget(&mut self, gateway: GatewayId) {
-        if let Some(want) = self.wants.remove(&gateway) {
-            self.turns.leave(want.place);
+    fn remove_demand(&mut self, gateway: GatewayId) {
+        if let Some(demand) = self.demands.remove(&gateway) {
+            self.request_order.leave(demand.position);
         }
     }
 
-    /// Returns the next gateway in turn and the number of tokens that it is granted.
-    fn next(&mut self, turn: u64) -> Option<(GatewayId, u64)> {
-        let (place, gateway) = self.turns.first()?;
-        let want = self.wants.get_mut(&gateway)?;
-        let tokens = want.all.min(turn).max(want.next);
-        want.all = want.all.saturating_sub(tokens);
+    /// Grants about `turn_tokens` to the next gateway in turn. Returns the gateway and its number of tokens.
+    fn take_turn(&mut self, turn_tokens: u64) -> Option<(GatewayId, u64)> {
+        let (position, gateway) = self.request_order.first()?;
+        let demand = self.demands.get_mut(&gateway)?;
+        let tokens = demand.total_tokens.min(turn_tokens).max(demand.next_tokens);
+
+        demand.total_tokens = demand.total_tokens.saturating_sub(tokens);
         // the piece after the next one may be as large
-        (want.next, want.is_begun) = (want.next.min(want.all), true);
-        want.place = self.turns.pass(place);
-        if want.all == 0 {
-            self.forget(gateway);
+        demand.next_tokens = demand.next_tokens.min(demand.total_tokens);
+        demand.is_begun = true;
+        demand.position = self.request_order.pass(position);
+        if demand.total_tokens == 0 {
+            self.remove_demand(gateway);
         }
         Some((gateway, tokens))
     }

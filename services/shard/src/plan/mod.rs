@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::{PackedBatch, Packer};
-use protocol::{Piece, Tag};
+use protocol::{Readout, Tag};
 
 pub use self::credits::{Change, Credits, Manner};
 pub use self::device_time::{DeviceDemand, DeviceTime};
@@ -39,11 +39,30 @@ pub struct GatewayId(pub u64);
 
 /// Conversations of one piece that are computed in the same step: the whole piece, or as much of it as fits into a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Item {
+pub struct AcceptedPiece {
     /// The gateway that sent the piece.
     pub gateway: GatewayId,
-    /// The piece. It has no prefix: each tail has all tokens of its conversation.
-    pub piece: Piece,
+    /// The id that answers refer to.
+    pub tag: Tag,
+    /// The conversations.
+    pub sequences: Vec<TokenSequence>,
+    /// True if the piece goes before others.
+    pub urgent: bool,
+    /// Time after which nobody needs the results.
+    pub deadline: Duration,
+    /// The `traceparent` of the piece's trace; empty if there is none.
+    pub traceparent: Arc<str>,
+}
+
+/// A conversation as the ranks compute it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TokenSequence {
+    /// The number of the conversation in the request's item.
+    pub conversation: u32,
+    /// All token ids of the conversation, after the id of its adapter if it has one.
+    pub ids: Arc<[u32]>,
+    /// The values to return.
+    pub readout: Readout,
 }
 
 /// Settings for filling steps.
@@ -54,7 +73,7 @@ pub struct Settings {
     /// Number of the oldest pieces from which the next one is selected.
     pub look_ahead: usize,
     /// Number of steps that may skip the oldest piece. The next step starts with it.
-    pub patience: u32,
+    pub max_skips: u32,
     /// Time that a partial step waits for more pieces after the last arrival. Zero for interactive use.
     pub linger: Duration,
 }
@@ -80,8 +99,10 @@ pub enum SequenceError {
 pub struct Planner {
     settings: Settings,
     queue: PieceQueue,
-    /// The oldest piece in the queue, and the number of steps that have skipped it since it became the oldest.
-    oldest: (Option<u64>, u32),
+    /// The arrival number of the oldest piece after the last step.
+    oldest: Option<u64>,
+    /// Number of steps that have skipped this piece since it became the oldest.
+    oldest_skips: u32,
 }
 
 // === impl Settings ===
@@ -89,7 +110,7 @@ pub struct Planner {
 impl Settings {
     /// Returns the default settings for steps of up to `budget` tokens.
     pub const fn new(budget: usize) -> Self {
-        Self { budget, look_ahead: 64, patience: 4, linger: Duration::ZERO }
+        Self { budget, look_ahead: 64, max_skips: 4, linger: Duration::ZERO }
     }
 
     /// Checks that a sequence of this many tokens fits into a step.
@@ -97,11 +118,13 @@ impl Settings {
     /// # Errors
     /// [`SequenceError`] if the sequence is empty or too long.
     pub fn check(&self, tokens: usize) -> Result<(), SequenceError> {
-        match (tokens, self.budget) {
-            (0, _) => Err(SequenceError::Empty),
-            (tokens, budget) if tokens > budget => Err(SequenceError::TooLong { tokens, budget }),
-            _ => Ok(()),
+        if tokens == 0 {
+            return Err(SequenceError::Empty);
         }
+        if tokens > self.budget {
+            return Err(SequenceError::TooLong { tokens, budget: self.budget });
+        }
+        Ok(())
     }
 }
 
@@ -110,30 +133,31 @@ impl Settings {
 impl Planner {
     /// Creates an empty planner.
     pub fn new(settings: Settings) -> Self {
-        Self { settings, queue: PieceQueue::default(), oldest: (None, 0) }
+        Self { settings, queue: PieceQueue::default(), oldest: None, oldest_skips: 0 }
     }
 
     /// Adds a piece whose sequences have been checked. A piece that is larger than a step is split.
-    pub fn push(&mut self, Item { gateway, mut piece }: Item) {
+    pub fn push(&mut self, mut piece: AcceptedPiece) {
         let mut packer = Packer::default();
         let mut part = Vec::new();
-        for tail in std::mem::take(&mut piece.tails) {
-            if !packer.fits(&tail.ids, self.settings.budget) {
-                let tails = std::mem::take(&mut part);
-                self.queue.push(Item { gateway, piece: Piece { tails, ..piece.clone() } }, packer.tokens());
+        for sequence in std::mem::take(&mut piece.sequences) {
+            if !packer.fits(&sequence.ids, self.settings.budget) {
+                let sequences = std::mem::take(&mut part);
+                self.queue.push(AcceptedPiece { sequences, ..piece.clone() }, packer.tokens());
                 packer = Packer::default();
             }
-            packer.push(Arc::clone(&tail.ids));
-            part.push(tail);
+            packer.push(Arc::clone(&sequence.ids));
+            part.push(sequence);
         }
+
         if !part.is_empty() {
-            self.queue.push(Item { gateway, piece: Piece { tails: part, ..piece } }, packer.tokens());
+            self.queue.push(AcceptedPiece { sequences: part, ..piece }, packer.tokens());
         }
     }
 
     /// Returns true if any part of the piece is in the queue.
-    pub fn holds(&self, gateway: GatewayId, tag: Tag) -> bool {
-        self.queue.holds(gateway, tag)
+    pub fn contains(&self, gateway: GatewayId, tag: Tag) -> bool {
+        self.queue.contains(gateway, tag)
     }
 
     /// Removes a piece that the gateway has withdrawn from the queue.
@@ -143,25 +167,32 @@ impl Planner {
 
     /// Removes all pieces of a gateway from the queue.
     pub fn disconnect(&mut self, gateway: GatewayId) {
-        self.queue.retain(|item| item.gateway != gateway);
+        self.queue.retain(|piece| piece.gateway != gateway);
     }
 
-    /// Forms the next step; None if the queue is empty. Returns its packed sequences, and the pieces that they belong to
-    /// in the same order. Pieces whose deadline is before `begins`, the start of the step, are dropped. Pieces with a
-    /// deadline up to `due` take precedence.
-    pub fn next_step(&mut self, begins: Duration, due: Duration) -> Option<(PackedBatch, Vec<Item>)> {
-        self.queue.retain(|item| item.piece.deadline > begins);
-        let (mut packer, mut items) = (Packer::default(), Vec::new());
-        let (oldest, passed) = self.oldest;
-        let mut first = oldest.filter(|_| oldest == self.queue.oldest() && passed >= self.settings.patience);
-        while let Some(place) = first.take().or_else(|| self.queue.choose(&packer, &self.settings, due)) {
-            let Some(item) = self.queue.remove(place) else { break };
-            item.piece.tails.iter().for_each(|tail| packer.push(Arc::clone(&tail.ids)));
-            items.push(item);
+    /// Forms the step that starts at `starts_at`; None if the queue is empty. Returns its packed sequences, and the pieces
+    /// that they belong to in the same order. Pieces whose deadline has passed by then are dropped. Pieces with a deadline
+    /// up to `due` take precedence.
+    pub fn next_step(&mut self, starts_at: Duration, due: Duration) -> Option<(PackedBatch, Vec<AcceptedPiece>)> {
+        self.queue.retain(|piece| piece.deadline > starts_at);
+
+        let is_starving = self.oldest == self.queue.oldest() && self.oldest_skips >= self.settings.max_skips;
+        let mut starving = self.oldest.filter(|_| is_starving);
+        let mut packer = Packer::default();
+        let mut pieces = Vec::new();
+        while let Some(arrival) = starving.take().or_else(|| self.queue.choose(&packer, &self.settings, due)) {
+            let Some(piece) = self.queue.remove(arrival) else { break };
+            for sequence in &piece.sequences {
+                packer.push(Arc::clone(&sequence.ids));
+            }
+            pieces.push(piece);
         }
-        let now_oldest = self.queue.oldest();
-        self.oldest = (now_oldest, if now_oldest == oldest { passed + 1 } else { 1 });
-        (!items.is_empty()).then(|| (packer.pack(), items))
+
+        let oldest = self.queue.oldest();
+        self.oldest_skips = if oldest == self.oldest { self.oldest_skips + 1 } else { 1 };
+        self.oldest = oldest;
+
+        (!pieces.is_empty()).then(|| (packer.pack(), pieces))
     }
 
     /// Returns the number of sequences in the queue.

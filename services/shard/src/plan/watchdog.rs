@@ -17,47 +17,57 @@ pub struct Allowance {
 /// Tracks the steps that were sent to the ranks, which compute them one after another.
 #[derive(Debug)]
 pub struct Watchdog {
-    allowance: Allowance,
-    /// The number and the tokens of each unfinished step, oldest first.
-    steps: VecDeque<(u64, usize)>,
+    time_limit: Allowance,
+    /// The unfinished steps, oldest first.
+    steps: VecDeque<RunningStep>,
     /// Start of the oldest step: when it was sent, or when the step before it was finished.
-    progress: Duration,
+    oldest_started_at: Duration,
     /// Tokens of finished steps, and the seconds they took. Both decay, so that recent steps count more.
     tokens: f64,
     seconds: f64,
 }
 
+/// A step that the ranks have not finished.
+#[derive(Debug)]
+struct RunningStep {
+    number: u64,
+    tokens: usize,
+}
+
 /// The factor by which earlier measurements decay with each new one.
-const KEPT: f64 = 0.9;
-/// The next step is sent to the ranks when the current one is done to this fraction, minus [`LEAD`].
-const DONE: f64 = 0.75;
-const LEAD: Duration = Duration::from_millis(20);
+const DECAY: f64 = 0.9;
+
+/// The next step is sent to the ranks when the current one is done to this fraction, minus [`PLAN_AHEAD_MARGIN`].
+const PLAN_AHEAD_FRACTION: f64 = 0.75;
+/// A margin for planning the next step and sending it.
+const PLAN_AHEAD_MARGIN: Duration = Duration::from_millis(20);
 
 // === impl Watchdog ===
 
 impl Watchdog {
     /// Creates a watchdog without steps or measurements.
-    pub fn new(allowance: Allowance) -> Self {
-        Self { allowance, steps: VecDeque::new(), progress: Duration::ZERO, tokens: 0.0, seconds: 0.0 }
+    pub fn new(time_limit: Allowance) -> Self {
+        Self { time_limit, steps: VecDeque::new(), oldest_started_at: Duration::ZERO, tokens: 0.0, seconds: 0.0 }
     }
 
     /// Records a step that was sent to the ranks.
-    pub fn started(&mut self, now: Duration, step: u64, tokens: usize) {
+    pub fn start_step(&mut self, now: Duration, step: u64, tokens: usize) {
         if self.steps.is_empty() {
-            self.progress = now;
+            self.oldest_started_at = now;
         }
-        self.steps.push_back((step, tokens));
+        self.steps.push_back(RunningStep { number: step, tokens });
     }
 
     /// Records that all ranks have finished the oldest step, and returns its duration. Returns None if `step` is not
     /// the oldest.
-    pub fn finished(&mut self, now: Duration, step: u64) -> Option<Duration> {
-        let (_, tokens) = self.steps.pop_front_if(|(oldest, _)| *oldest == step)?;
-        let took = now.saturating_sub(self.progress);
-        self.progress = now;
-        self.tokens = self.tokens * KEPT + tokens as f64;
-        self.seconds = self.seconds * KEPT + took.as_secs_f64();
-        Some(took)
+    pub fn finish_step(&mut self, now: Duration, step: u64) -> Option<Duration> {
+        let RunningStep { tokens, .. } = self.steps.pop_front_if(|oldest| oldest.number == step)?;
+        let duration = now.saturating_sub(self.oldest_started_at);
+        self.oldest_started_at = now;
+
+        self.tokens = self.tokens * DECAY + tokens as f64;
+        self.seconds = self.seconds * DECAY + duration.as_secs_f64();
+        Some(duration)
     }
 
     /// Returns the tokens computed per second, idle time excluded; None before the first measurement.
@@ -68,36 +78,38 @@ impl Watchdog {
     /// Returns the time at which the step after the oldest should be sent to the ranks: early enough to keep them busy,
     /// and late enough to include recent arrivals. Zero before the first measurement.
     pub fn next_due(&self) -> Duration {
-        let Some((&(_, tokens), rate)) = self.steps.front().zip(self.rate()) else { return Duration::ZERO };
-        self.progress.saturating_add(time_for(DONE * tokens as f64, rate).saturating_sub(LEAD))
+        let Some((oldest, rate)) = self.steps.front().zip(self.rate()) else { return Duration::ZERO };
+        let mostly_done = duration_at_rate(PLAN_AHEAD_FRACTION * oldest.tokens as f64, rate);
+        self.oldest_started_at.saturating_add(mostly_done.saturating_sub(PLAN_AHEAD_MARGIN))
     }
 
     /// Returns the expected duration of a step with this many tokens; zero before the first measurement.
-    pub fn takes(&self, tokens: usize) -> Duration {
-        self.rate().map_or(Duration::ZERO, |rate| time_for(tokens as f64, rate))
+    pub fn expected_duration(&self, tokens: usize) -> Duration {
+        self.rate().map_or(Duration::ZERO, |rate| duration_at_rate(tokens as f64, rate))
     }
 
     /// Returns the time at which the ranks will have finished all their steps; zero if they are idle.
     pub fn free_at(&self) -> Duration {
-        let tokens = self.steps.iter().map(|(_, tokens)| tokens).sum();
-        if tokens == 0 { Duration::ZERO } else { self.progress.saturating_add(self.takes(tokens)) }
+        let tokens = self.steps.iter().map(|step| step.tokens).sum();
+        if tokens == 0 { Duration::ZERO } else { self.oldest_started_at.saturating_add(self.expected_duration(tokens)) }
     }
 
     /// Returns the time at which the oldest step is overdue; None if the ranks are idle.
     pub fn overdue_at(&self) -> Option<Duration> {
-        let (_, tokens) = self.steps.front()?;
-        let Allowance { least, factor, slowest } = self.allowance;
+        let oldest = self.steps.front()?;
+        let Allowance { least, factor, slowest } = self.time_limit;
         let rate = self.rate().unwrap_or(slowest).max(slowest);
-        Some(self.progress.saturating_add(least.saturating_add(time_for(factor * *tokens as f64, rate))))
+        let limit = least.saturating_add(duration_at_rate(factor * oldest.tokens as f64, rate));
+        Some(self.oldest_started_at.saturating_add(limit))
     }
 
     /// Returns the number of the oldest step if it is overdue.
     pub fn overdue(&self, now: Duration) -> Option<u64> {
-        let (step, _) = self.steps.front()?;
-        self.overdue_at().filter(|at| *at <= now).map(|_| *step)
+        let oldest = self.steps.front()?;
+        (self.overdue_at()? <= now).then_some(oldest.number)
     }
 }
 
-fn time_for(tokens: f64, rate: f64) -> Duration {
+fn duration_at_rate(tokens: f64, rate: f64) -> Duration {
     Duration::try_from_secs_f64(tokens / rate).unwrap_or(Duration::MAX)
 }

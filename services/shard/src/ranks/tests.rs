@@ -11,7 +11,7 @@ use model::{Packer, Segment};
 
 use super::*;
 
-const LONG: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result with which the device ends a step.
 type StepOutcome = Result<f32, &'static str>;
@@ -20,7 +20,7 @@ type StepOutcome = Result<f32, &'static str>;
 struct RankBench {
     seat: Arc<Seat>,
     jobs: Sender<Job>,
-    done: StepCallback,
+    callback: StepCallback,
     /// The number of tokens of each submitted step, and a sender for its result.
     submitted: Receiver<(usize, Sender<StepOutcome>)>,
     answers: Receiver<Result<f32, String>>,
@@ -34,27 +34,30 @@ impl RankBench {
         let seat = Arc::new(Seat::new(0, 1));
         seat.take(Arc::new(Solo));
         let waiter = Waiter::start(&seat, &Arc::default()).unwrap();
+
         let (jobs, inbox) = channel();
-        let (submits, submitted) = channel();
+        let (submit_sender, submitted) = channel();
         let (answer, answers) = channel();
         let submit = move |batch: &PackedBatch| {
             if batch.tokens.is_empty() {
                 return Err(model::Error::Device("refused".to_owned()));
             }
-            let (end, ended) = channel::<StepOutcome>();
-            submits.send((batch.tokens.len(), end)).unwrap();
-            Ok(Pending::later(move || match ended.recv().unwrap() {
+            let (outcome_sender, outcome) = channel::<StepOutcome>();
+            submit_sender.send((batch.tokens.len(), outcome_sender)).unwrap();
+            Ok(Pending::later(move || match outcome.recv().unwrap() {
                 Ok(logit) => Ok(Partials::new(1, vec![logit], vec![0]).unwrap()),
                 Err(problem) => Err(model::Error::Device(problem.to_owned())),
             }))
         };
+
         let answer = Mutex::new(answer);
-        let done: StepCallback = Arc::new(move |_, computed| {
+        let callback: StepCallback = Arc::new(move |_, computed| {
             let logit = computed.map(|partials| partials.get(0).unwrap().values[0]).map_err(|error| error.to_string());
             let _ = answer.lock().unwrap().send(logit);
         });
+
         let rank = spawn(move || waiter.serve(inbox, submit));
-        Self { seat, jobs, done, submitted, answers, rank }
+        Self { seat, jobs, callback, submitted, answers, rank }
     }
 
     /// Sends a step with this many tokens to the rank.
@@ -67,21 +70,21 @@ impl RankBench {
                 packer.pack()
             }
         };
-        let _ = self.jobs.send(Job { batch: Arc::new(batch), done: Arc::clone(&self.done) });
+        let _ = self.jobs.send(Job { batch: Arc::new(batch), callback: Arc::clone(&self.callback) });
     }
 
     /// Returns the sender for the result of the next submitted step.
     fn submitted(&self, tokens: usize) -> Sender<StepOutcome> {
-        let (found, end) = self.submitted.recv_timeout(LONG).unwrap();
-        assert_eq!(found, tokens);
-        end
+        let (actual_tokens, outcome_sender) = self.submitted.recv_timeout(TIMEOUT).unwrap();
+        assert_eq!(actual_tokens, tokens);
+        outcome_sender
     }
 
     fn answer(&self) -> Result<f32, String> {
-        self.answers.recv_timeout(LONG).unwrap()
+        self.answers.recv_timeout(TIMEOUT).unwrap()
     }
 
-    fn sits(&self) -> bool {
+    fn is_seated(&self) -> bool {
         !matches!(self.seat.broadcast(None, 0), Err(collective::Error::RankLeft { .. }))
     }
 }
@@ -91,12 +94,14 @@ fn a_step_is_submitted_while_the_one_before_is_computed_and_answers_keep_the_ord
     let bench = RankBench::new();
     bench.compute(1);
     bench.compute(2);
-    let (first, second) = (bench.submitted(1), bench.submitted(2));
+    let first = bench.submitted(1);
+    let second = bench.submitted(2);
+
     second.send(Ok(2.0)).unwrap();
     assert_eq!(bench.answers.recv_timeout(Duration::from_millis(50)), Err(RecvTimeoutError::Timeout));
     first.send(Ok(1.0)).unwrap();
     assert_eq!((bench.answer(), bench.answer()), (Ok(1.0), Ok(2.0)));
-    assert!(bench.sits());
+    assert!(bench.is_seated());
 }
 
 #[test]
@@ -105,25 +110,30 @@ fn a_step_that_fails_is_answered_in_its_turn_and_others_go_on() {
     for tokens in [1, 0, 2, 3] {
         bench.compute(tokens);
     }
-    let (first, second, third) = (bench.submitted(1), bench.submitted(2), bench.submitted(3));
+    let first = bench.submitted(1);
+    let second = bench.submitted(2);
+    let third = bench.submitted(3);
+
     third.send(Ok(3.0)).unwrap();
     second.send(Err("broke")).unwrap();
     first.send(Ok(1.0)).unwrap();
     let answers: Vec<_> = (0..4).map(|_| bench.answer()).collect();
     assert_eq!(answers, [Ok(1.0), Err("refused".to_owned()), Err("broke".to_owned()), Ok(3.0)]);
-    assert!(bench.sits());
+    assert!(bench.is_seated());
 }
 
 #[test]
 fn a_stopping_rank_waits_for_its_steps_and_leaves_the_collective() {
     let bench = RankBench::new();
     bench.compute(1);
-    let end = bench.submitted(1);
+    let outcome_sender = bench.submitted(1);
+
     let RankBench { seat, jobs, answers, rank, .. } = bench;
     drop(jobs);
     std::thread::sleep(Duration::from_millis(20));
     assert!(!rank.is_finished());
-    end.send(Ok(1.0)).unwrap();
+
+    outcome_sender.send(Ok(1.0)).unwrap();
     rank.join().unwrap();
     assert_eq!(answers.try_recv(), Ok(Ok(1.0)));
     assert!(matches!(seat.broadcast(None, 0), Err(collective::Error::RankLeft { .. })));
@@ -135,14 +145,15 @@ fn a_panic_while_waiting_for_a_step_ends_the_rank() {
     bench.compute(1);
     // the device fails without a result
     drop(bench.submitted(1));
-    let end = std::time::Instant::now() + LONG;
-    while bench.sits() {
-        assert!(std::time::Instant::now() < end);
+    let deadline = std::time::Instant::now() + TIMEOUT;
+    while bench.is_seated() {
+        assert!(std::time::Instant::now() < deadline);
         std::thread::sleep(Duration::from_millis(1));
     }
+
     bench.compute(2);
-    let RankBench { answers, rank, done, .. } = bench;
+    let RankBench { answers, rank, callback, .. } = bench;
     rank.join().unwrap();
-    drop(done);
-    assert!(answers.recv_timeout(LONG).is_err(), "nothing was computed");
+    drop(callback);
+    assert!(answers.recv_timeout(TIMEOUT).is_err(), "nothing was computed");
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use collective::TcpGroup;
 use proto::shard::v1 as wire;
-use protocol::Versions;
+use protocol::{Partials, RankStep, Versions};
 use runtime::net::{in_full, status_in_full};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -16,35 +16,39 @@ use wire::join_request::Message as ToLeader;
 use wire::join_response::Message as FromLeader;
 use wire::leader_service_client::LeaderServiceClient;
 
-use super::meeting::{self, Ends};
-use super::server::largest;
-use super::{Context, EpochOutcome, LocalRanks, LocalResult, Reason};
-use crate::convert::{partials, ticket, work};
+use super::local_ranks::LocalRanks;
+use super::port::max_message_bytes;
+use super::rendezvous::{self, Collectives};
+use super::roster::EpochInfo;
+use super::{Context, EpochOutcome, Reason};
+use crate::convert::{decode_step, decode_ticket, encode_partials};
 
 /// Maximum number of queued messages to the leader.
-const OUTGOING: usize = 256;
+const OUTBOX_CAPACITY: usize = 256;
 
 /// Takes part in one epoch. Only the leader knows whether all accepted work was done, so this never reports that work
 /// was given up.
-pub(super) async fn follow(context: &Context, locals: &mut LocalRanks<'_>) -> EpochOutcome {
+pub(super) async fn follow(context: &Context, local_ranks: &mut LocalRanks<'_>) -> EpochOutcome {
     let mut roster = context.roster.clone();
     let opened = async {
         context.membership.claim().await;
         // the sender of the roster outlives the context
         roster.wait_for(|roster| roster.epoch.is_some()).await.ok().and_then(|roster| roster.epoch.clone())
     };
-    let (epoch, address) = tokio::select! {
+    let EpochInfo { number: epoch, leader_address: address } = tokio::select! {
         Some(opened) = opened => opened,
         () = context.stop.cancelled() => return EpochOutcome::Left,
     };
+
     let joined = tokio::select! {
-        joined = JoinedEpoch::join(context, &mut *locals, epoch, &address) => joined,
+        joined = JoinedEpoch::join(context, &mut *local_ranks, epoch, &address) => joined,
         () = context.stop.cancelled() => return EpochOutcome::Left,
     };
+
     match joined {
         Ok(mut joined) => {
             context.set_state(wire::RankState::Serving, epoch);
-            let reason = joined.serve(context, locals).await;
+            let reason = joined.serve(context, local_ranks).await;
             if context.stop.is_cancelled() { EpochOutcome::Left } else { EpochOutcome::Broken(reason) }
         }
         Err(reason) => EpochOutcome::Broken(format!("epoch {epoch} of {address}: {reason}")),
@@ -62,12 +66,18 @@ struct JoinedEpoch {
 
 impl JoinedEpoch {
     /// Connects to the leader, and joins this worker's ranks to the collective.
-    async fn join(context: &Context, locals: &mut LocalRanks<'_>, epoch: u64, address: &str) -> Result<Self, Reason> {
-        let patience = context.options.patience;
-        let channel = context.network.dial(address, patience.forming).await.map_err(|error| in_full(&error))?;
-        let mut leader = LeaderServiceClient::new(channel).max_decoding_message_size(largest(&context.options));
-        let (outbox, outgoing) = mpsc::channel(OUTGOING);
+    async fn join(
+        context: &Context,
+        local_ranks: &mut LocalRanks<'_>,
+        epoch: u64,
+        address: &str,
+    ) -> Result<Self, Reason> {
         let options = &context.options;
+        let timeouts = options.patience;
+        let channel = context.network.dial(address, timeouts.forming).await.map_err(|error| in_full(&error))?;
+        let mut leader = LeaderServiceClient::new(channel).max_decoding_message_size(max_message_bytes(options));
+
+        let (outbox, outgoing) = mpsc::channel(OUTBOX_CAPACITY);
         let nccl = context.nccl_version()?.map(|version| wire::Nccl { version, id: Vec::new() });
         let hello = wire::WorkerHello {
             protocol: Some(Versions::CURRENT.into()),
@@ -79,7 +89,8 @@ impl JoinedEpoch {
             incarnation: context.incarnation.number().to_be_bytes().to_vec(),
             nccl,
         };
-        tell(&outbox, ToLeader::Hello(hello))?;
+        send(&outbox, ToLeader::Hello(hello))?;
+
         let welcome = async {
             let response = leader.join(ReceiverStream::new(outgoing)).await;
             let mut messages = response.map_err(|status| status_in_full(&status))?.into_inner();
@@ -90,7 +101,7 @@ impl JoinedEpoch {
             }
         };
         // the leader sends the welcome only after the slowest worker has joined
-        let (messages, welcome) = timeout(patience.forming * 2, welcome)
+        let (messages, welcome) = timeout(timeouts.forming * 2, welcome)
             .await
             .map_err(|_| "timed out waiting for the leader's welcome")??;
         if !Versions::CURRENT.contains(welcome.protocol) {
@@ -99,72 +110,77 @@ impl JoinedEpoch {
         if welcome.checksum() != wire::Checksum::Path {
             return Err("the leader requires an unknown kind of checksum".to_owned());
         }
-        let session = TcpGroup {
+
+        let group = TcpGroup {
             id: epoch,
             world_size: options.ranks.world_size,
-            forming: patience.forming,
-            silence: patience.meeting,
+            forming: timeouts.forming,
+            silence: timeouts.meeting,
         };
-        let (ranks, world_size) = (options.ranks.ranks.clone(), options.ranks.world_size);
-        let collectives = match welcome.nccl.map(ticket) {
-            Some(ticket) => meeting::by_nccl(ranks, world_size, &ticket),
-            None => meet(&welcome.collective, ranks, session).await?,
+        let ranks = options.ranks.ranks.clone();
+        let collectives = match welcome.nccl.map(decode_ticket) {
+            Some(ticket) => rendezvous::by_nccl(ranks, options.ranks.world_size, &ticket),
+            None => connect_to_rank_0(&welcome.collective, ranks, group).await?,
         };
-        locals.ranks.take_seats(collectives);
-        tell(&outbox, ToLeader::Seated(wire::Seated {}))?;
+        local_ranks.ranks.take_seats(collectives);
+        send(&outbox, ToLeader::Seated(wire::Seated {}))?;
         Ok(Self { epoch, outbox, messages })
     }
 
     /// Computes the leader's steps. Returns the reason for the end of the epoch.
-    async fn serve(&mut self, context: &Context, locals: &mut LocalRanks<'_>) -> Reason {
-        let patience = context.options.patience;
-        let mut beat = interval(patience.heartbeat);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut heard = Instant::now();
-        let mut leaving = false;
+    async fn serve(&mut self, context: &Context, local_ranks: &mut LocalRanks<'_>) -> Reason {
+        let timeouts = context.options.patience;
+        let mut heartbeat = interval(timeouts.heartbeat);
+        heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut last_heard = Instant::now();
+        let mut is_leaving = false;
+
         loop {
-            let done = tokio::select! {
+            let result = tokio::select! {
                 message = self.messages.message() => {
-                    heard = Instant::now();
+                    last_heard = Instant::now();
                     match message {
-                        Ok(Some(message)) => self.handle_message(message, locals),
+                        Ok(Some(message)) => self.handle_message(message, local_ranks),
                         Ok(None) => Err("the leader has ended the epoch".to_owned()),
                         Err(status) => Err(format!("the stream to the leader failed: {}", status_in_full(&status))),
                     }
                 }
-                Some(local) = locals.results.recv() => self.answer(local),
-                _ = beat.tick() => match heard.elapsed() {
-                    silence if silence > patience.silence => Err(format!("the leader has been silent for {silence:.1?}")),
-                    _ => tell(&self.outbox, ToLeader::Heartbeat(wire::Heartbeat {})),
+                Some((step, result)) = local_ranks.results.recv() => self.send_result(step, result),
+                _ = heartbeat.tick() => match last_heard.elapsed() {
+                    silence if silence > timeouts.silence => {
+                        Err(format!("the leader has been silent for {silence:.1?}"))
+                    }
+                    _ => send(&self.outbox, ToLeader::Heartbeat(wire::Heartbeat {})),
                 },
-                () = context.stop.cancelled(), if !leaving => {
-                    leaving = true;
+                () = context.stop.cancelled(), if !is_leaving => {
+                    is_leaving = true;
                     context.set_state(wire::RankState::Draining, self.epoch);
-                    tell(&self.outbox, ToLeader::Leaving(wire::Leaving {}))
+                    send(&self.outbox, ToLeader::Leaving(wire::Leaving {}))
                 }
             };
-            if let Err(reason) = done {
+            if let Err(reason) = result {
                 return reason;
             }
         }
     }
 
-    fn handle_message(&self, message: wire::JoinResponse, locals: &LocalRanks<'_>) -> Result<(), Reason> {
+    fn handle_message(&self, message: wire::JoinResponse, local_ranks: &LocalRanks<'_>) -> Result<(), Reason> {
         match message.message {
-            Some(FromLeader::Step(step)) => locals.compute(&work(step)?).map_err(|error| error.to_string()),
+            Some(FromLeader::Step(step)) => local_ranks.compute(&decode_step(step)?).map_err(|error| error.to_string()),
             Some(FromLeader::Welcome(_)) => Err("the leader welcomed this worker twice".to_owned()),
             // a heartbeat, or a message of a newer protocol version
             Some(FromLeader::Heartbeat(_)) | None => Ok(()),
         }
     }
 
-    fn answer(&self, (step, computed): LocalResult) -> Result<(), Reason> {
-        match computed {
-            Ok(computed) => tell(&self.outbox, ToLeader::Partials(partials(step, computed))),
+    /// Sends the result of a local rank to the leader. A failure also ends the epoch.
+    fn send_result(&self, step: RankStep, result: Result<Partials, Reason>) -> Result<(), Reason> {
+        match result {
+            Ok(partials) => send(&self.outbox, ToLeader::Partials(encode_partials(step, partials))),
             Err(problem) => {
                 // the leader may have ended the epoch already
                 let failed = wire::Failed { stamp: Some(step.stamp.into()), problem: problem.clone() };
-                let _ = tell(&self.outbox, ToLeader::Failed(failed));
+                let _ = send(&self.outbox, ToLeader::Failed(failed));
                 Err(problem)
             }
         }
@@ -172,14 +188,14 @@ impl JoinedEpoch {
 }
 
 /// Sends a message to the leader.
-fn tell(outbox: &mpsc::Sender<wire::JoinRequest>, message: ToLeader) -> Result<(), Reason> {
+fn send(outbox: &mpsc::Sender<wire::JoinRequest>, message: ToLeader) -> Result<(), Reason> {
     let sent = outbox.try_send(wire::JoinRequest { message: Some(message) });
     sent.map_err(|_| "the leader is not reading its messages".to_owned())
 }
 
 /// Connects the ranks of this process to rank 0.
-async fn meet(address: &str, ranks: Range<usize>, session: TcpGroup) -> Result<Ends, Reason> {
-    let address = tokio::net::lookup_host(address).await.ok().and_then(|mut found| found.next());
+async fn connect_to_rank_0(address: &str, ranks: Range<usize>, group: TcpGroup) -> Result<Collectives, Reason> {
+    let address = tokio::net::lookup_host(address).await.ok().and_then(|mut addresses| addresses.next());
     let address = address.ok_or("cannot resolve the address of the leader's collective")?;
-    meeting::over_tcp(ranks, address, None, session).await
+    rendezvous::over_tcp(ranks, address, None, group).await
 }

@@ -11,7 +11,7 @@ use tonic::Status;
 use wire::attach_request::Message as FromGateway;
 use wire::attach_response::Message as ToGateway;
 
-use super::server::{AcceptedStream, Outbox};
+use super::lobby::{AcceptedStream, GatewayStream, Outbox};
 use crate::convert;
 use crate::leader::{LeaderAction, LeaderEvent};
 use crate::plan::{GatewayId, Manner};
@@ -20,12 +20,12 @@ use crate::plan::{GatewayId, Manner};
 pub(super) struct Gateways {
     started: Instant,
     default_kind: ReadoutKind,
-    attached: BTreeMap<GatewayId, Attached>,
+    attached: BTreeMap<GatewayId, AttachedGateway>,
     readers: JoinSet<()>,
-    next: u64,
+    last_id: u64,
 }
 
-struct Attached {
+struct AttachedGateway {
     name: String,
     outbox: Outbox<wire::AttachResponse>,
 }
@@ -36,21 +36,18 @@ impl Gateways {
     /// Creates an empty set. Times are measured from `started`. Conversations that name no kind of readout get
     /// `default_kind`.
     pub(super) fn new(started: Instant, default_kind: ReadoutKind) -> Self {
-        Self { started, default_kind, attached: BTreeMap::new(), readers: JoinSet::new(), next: 0 }
+        Self { started, default_kind, attached: BTreeMap::new(), readers: JoinSet::new(), last_id: 0 }
     }
 
     /// Adds a gateway. Its messages are sent to `events`, and at the end [`LeaderEvent::Detached`].
-    pub(super) fn attach(
-        &mut self,
-        call: AcceptedStream<wire::GatewayHello, wire::AttachRequest, wire::AttachResponse>,
-        events: mpsc::Sender<LeaderEvent>,
-    ) -> LeaderEvent {
-        let AcceptedStream { hello, version, mut requests, outbox } = call;
-        self.next += 1;
-        let id = GatewayId(self.next);
+    pub(super) fn attach(&mut self, stream: GatewayStream, events: mpsc::Sender<LeaderEvent>) -> LeaderEvent {
+        let AcceptedStream { hello, version, mut requests, outbox } = stream;
+        self.last_id += 1;
+        let id = GatewayId(self.last_id);
         tracing::info!(gateway = hello.gateway, version, "gateway attached");
-        let manner = if hello.demands { Manner::Asks } else { Manner::Takes };
-        self.attached.insert(id, Attached { name: hello.gateway, outbox });
+        let mode = if hello.demands { Manner::Asks } else { Manner::Takes };
+        self.attached.insert(id, AttachedGateway { name: hello.gateway, outbox });
+
         let started = self.started;
         let default_kind = self.default_kind;
         self.readers.spawn(async move {
@@ -72,11 +69,12 @@ impl Gateways {
             // the receiver is gone if the epoch has ended
             let _ = events.send(LeaderEvent::Detached(id)).await;
         });
-        LeaderEvent::Attached(id, manner)
+
+        LeaderEvent::Attached(id, mode)
     }
 
     /// Removes a gateway that has disconnected.
-    pub(super) fn detached(&mut self, id: GatewayId) {
+    pub(super) fn detach(&mut self, id: GatewayId) {
         if let Some(attached) = self.attached.remove(&id) {
             tracing::info!(gateway = attached.name, "gateway detached");
         }
@@ -84,7 +82,7 @@ impl Gateways {
     }
 
     /// Sends a heartbeat to all gateways, so that they notice a leader that is gone even during a long step.
-    pub(super) fn beat(&self) {
+    pub(super) fn send_heartbeats(&self) {
         for attached in self.attached.values() {
             let credits = ToGateway::Credits(wire::Credits::default());
             // a full outbox is handled when the next real message is sent
@@ -94,15 +92,15 @@ impl Gateways {
 
     /// Sends the message of an action to its gateway. A gateway that does not read its messages is removed; the
     /// returned event must then be handled.
-    pub(super) fn tell(&mut self, action: LeaderAction) -> Option<LeaderEvent> {
+    pub(super) fn send(&mut self, action: LeaderAction) -> Option<LeaderEvent> {
         let (id, messages) = match action {
-            LeaderAction::Credit(change) => {
-                let tenant = change.tenant.map(|tenant| tenant.to_string());
-                let credits = ToGateway::Credits(wire::Credits { tokens: change.tokens as i64, tenant });
-                (change.gateway, vec![convert::to_gateway(credits)])
+            LeaderAction::Credit(grant) => {
+                let tenant = grant.tenant.map(|tenant| tenant.to_string());
+                let credits = ToGateway::Credits(wire::Credits { tokens: grant.tokens as i64, tenant });
+                (grant.gateway, vec![convert::to_gateway(credits)])
             }
-            LeaderAction::Answer(id, answers, took) => (id, convert::results(answers, took)),
-            LeaderAction::Reject(id, rejections) => (id, vec![convert::rejections(rejections)]),
+            LeaderAction::Answer(id, answers, duration) => (id, convert::encode_results(answers, duration)),
+            LeaderAction::Reject(id, rejections) => (id, vec![convert::encode_rejections(rejections)]),
             LeaderAction::Draining(id) => (id, vec![convert::to_gateway(ToGateway::Draining(wire::Draining {}))]),
             LeaderAction::Detach(id, problem) => {
                 if let Some(attached) = self.attached.remove(&id) {
@@ -113,11 +111,13 @@ impl Gateways {
             }
             LeaderAction::Compute(_) | LeaderAction::End(_) => return None,
         };
+
         let outbox = &self.attached.get(&id)?.outbox;
-        let is_read = messages.into_iter().all(|message| outbox.try_send(Ok(message)).is_ok());
-        (!is_read).then(|| {
-            self.detached(id);
-            LeaderEvent::Detached(id)
-        })
+        let is_sent = messages.into_iter().all(|message| outbox.try_send(Ok(message)).is_ok());
+        if is_sent {
+            return None;
+        }
+        self.detach(id);
+        Some(LeaderEvent::Detached(id))
     }
 }

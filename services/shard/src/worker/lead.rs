@@ -15,29 +15,30 @@ use runtime::net::host;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 
-use super::crew::{Crew, News};
-use super::devices::DevicePlace;
+use super::devices::DeviceSlot;
+use super::followers::{FollowerEvent, Followers};
 use super::gateways::Gateways;
-use super::server::{Arrival, OpenEpoch};
-use super::{Context, EpochOutcome, LocalRanks, Reason, WorkerOptions};
+use super::lobby::{Arrival, OpenEpoch};
+use super::local_ranks::LocalRanks;
+use super::{Context, EpochOutcome, Reason, WorkerOptions};
 use crate::leader::{ComputeStep, EpochEnd, Leader, LeaderAction, LeaderEvent, Settings};
 use crate::plan;
 use crate::{RanksOptions, metrics};
 
 /// Capacity of the queues of incoming connections and gateway messages.
-const INBOX: usize = 1024;
+const INBOX_CAPACITY: usize = 1024;
 /// Maximum number of messages that are handled before the next step is planned.
-const BATCH: usize = 4096;
+const MAX_EVENTS_PER_PLAN: usize = 4096;
 
 /// Runs one epoch as its leader.
-pub(super) async fn lead(context: &Context, locals: &mut LocalRanks<'_>) -> EpochOutcome {
+pub(super) async fn lead(context: &Context, local_ranks: &mut LocalRanks<'_>) -> EpochOutcome {
     let opened = async {
         let claim = context.membership.claim().await;
         let world_size = context.options.ranks.world_size;
         let mut roster = context.roster.clone();
         // the sender of the roster outlives the context
         let _ = roster.wait_for(|roster| roster.is_complete(world_size)).await;
-        open(context, &claim).await
+        open_epoch(context, &claim).await
     };
     let number = tokio::select! {
         number = opened => match number {
@@ -46,19 +47,22 @@ pub(super) async fn lead(context: &Context, locals: &mut LocalRanks<'_>) -> Epoc
         },
         () = context.stop.cancelled() => return EpochOutcome::Left,
     };
-    let over = match Epoch::new(context, locals, number).run().await {
+
+    let outcome = match Epoch::new(context, local_ranks, number).run().await {
         Ok(()) => EpochOutcome::Left,
         Err(reason) if context.stop.is_cancelled() => EpochOutcome::GaveUp(reason),
         Err(reason) => EpochOutcome::Broken(reason),
     };
+
     let closing = context.registry.close_epoch(&context.epoch_key, number);
     if timeout(context.options.patience.silence, closing).await.is_err() {
         tracing::warn!(epoch = number, "cannot reach the registry to close the epoch");
     }
-    over
+    outcome
 }
 
-async fn open(context: &Context, claim: &Arc<Claim>) -> Result<u64, Reason> {
+/// Opens an epoch in the registry, and returns its number.
+async fn open_epoch(context: &Context, claim: &Arc<Claim>) -> Result<u64, Reason> {
     let record = EpochRecord { address: context.address.clone() };
     let number = claim.open_epoch(&context.epoch_key, &record.encode_to_vec()).await;
     number.map_err(|error| format!("cannot open an epoch: {error}"))
@@ -67,125 +71,110 @@ async fn open(context: &Context, claim: &Arc<Claim>) -> Result<u64, Reason> {
 /// An epoch that this worker leads.
 struct Epoch<'a, 'b> {
     context: &'a Context,
-    locals: &'a mut LocalRanks<'b>,
+    local_ranks: &'a mut LocalRanks<'b>,
     number: u64,
     open_epoch: OpenEpoch,
     arrivals: mpsc::Receiver<Arrival>,
-    crew: Crew,
+    followers: Followers,
     started: Instant,
 }
 
 /// An epoch that serves gateways.
-struct Serving<'a, 'b> {
+struct ServingEpoch<'a, 'b> {
     epoch: Epoch<'a, 'b>,
     leader: Leader,
-    devices: DevicePlace,
+    devices: DeviceSlot,
     gateways: Gateways,
     events: mpsc::Receiver<LeaderEvent>,
-    sender: mpsc::Sender<LeaderEvent>,
+    event_sender: mpsc::Sender<LeaderEvent>,
     /// Deadline for finishing accepted work during a drain.
-    drained_by: Option<Instant>,
+    drain_deadline: Option<Instant>,
 }
 
 // === impl Epoch ===
 
 impl<'a, 'b> Epoch<'a, 'b> {
-    fn new(context: &'a Context, locals: &'a mut LocalRanks<'b>, number: u64) -> Self {
-        let (sender, arrivals) = mpsc::channel(INBOX);
+    fn new(context: &'a Context, local_ranks: &'a mut LocalRanks<'b>, number: u64) -> Self {
+        let (sender, arrivals) = mpsc::channel(INBOX_CAPACITY);
         let open_epoch = context.lobby.open(number, sender);
         let RanksOptions { world_size, config, .. } = &context.options.ranks;
-        let crew = Crew::new(*world_size, locals.ranks.numbers(), config.outputs());
-        Self { context, locals, number, open_epoch, arrivals, crew, started: Instant::now() }
+        let followers = Followers::new(*world_size, local_ranks.ranks.numbers(), config.outputs());
+        Self { context, local_ranks, number, open_epoch, arrivals, followers, started: Instant::now() }
     }
 
+    /// Forms the epoch, and serves gateways until it ends.
     async fn run(mut self) -> Result<(), Reason> {
-        let patience = self.context.options.patience;
+        let timeouts = self.context.options.patience;
         let stop = self.context.stop.clone();
         let formed = async {
-            timeout(patience.forming, self.gather())
+            timeout(timeouts.forming, self.wait_for_followers())
                 .await
                 .map_err(|_| "not all workers joined in time".to_owned())??;
-            self.meet().await?;
+            self.connect_ranks().await?;
             self.probe().await
         };
         let probe = tokio::select! {
             probe = formed => probe?,
             () = stop.cancelled() => return Ok(()),
         };
+
         tracing::info!(epoch = self.number, replica = self.context.options.replica, "the replica serves");
         self.context.set_state(RankState::Serving, self.number);
-        self.open_epoch.serve();
-        Serving::new(self, probe).run().await
+        self.open_epoch.accept_gateways();
+        ServingEpoch::new(self, probe).run().await
     }
 
     /// Waits until all ranks of the replica have joined.
-    async fn gather(&mut self) -> Result<(), Reason> {
-        while !self.crew.is_complete() {
+    async fn wait_for_followers(&mut self) -> Result<(), Reason> {
+        while !self.followers.is_complete() {
             tokio::select! {
                 // the open epoch holds a sender, so this is never None
-                arrival = self.arrivals.recv() => if let Some(Arrival::Worker(call)) = arrival {
-                    self.crew.join(call);
+                arrival = self.arrivals.recv() => if let Some(Arrival::Worker(stream)) = arrival {
+                    self.followers.join(stream);
                 },
                 // a worker that leaves again ends this attempt at once
-                news = self.crew.next() => drop(news?),
+                event = self.followers.next() => drop(event?),
             }
         }
         Ok(())
     }
 
     /// Connects the ranks of all workers in a collective.
-    async fn meet(&mut self) -> Result<(), Reason> {
-        let patience = self.context.options.patience;
+    async fn connect_ranks(&mut self) -> Result<(), Reason> {
+        let timeouts = self.context.options.patience;
         let world_size = self.context.options.ranks.world_size;
-        let session = TcpGroup { id: self.number, world_size, forming: patience.forming, silence: patience.meeting };
-        let host = host_of(&self.context.address);
-        let nccl = if self.crew.is_alone() { None } else { self.context.nccl_version()? };
-        let collectives = self.crew.meet(&host, session, nccl).await?;
-        self.locals.ranks.take_seats(collectives);
+        let group = TcpGroup { id: self.number, world_size, forming: timeouts.forming, silence: timeouts.meeting };
+        let host = collective_host(&self.context.address);
+        let nccl_version = if self.followers.is_alone() { None } else { self.context.nccl_version()? };
+        let collectives = self.followers.connect_ranks(&host, group, nccl_version).await?;
+        self.local_ranks.ranks.take_seats(collectives);
+
         let seated = async {
-            while !self.crew.is_seated() {
-                self.crew.next().await?;
+            while !self.followers.is_seated() {
+                self.followers.next().await?;
             }
             Ok(())
         };
-        timeout(patience.forming, seated)
+        timeout(timeouts.forming, seated)
             .await
             .map_err(|_| "not all workers connected to each other in time".to_owned())?
     }
 
     /// Lets all ranks compute one step, before gateways rely on them. Returns its number of tokens and its duration.
     async fn probe(&mut self) -> Result<(usize, Duration), Reason> {
-        let batch = probe(&self.context.options);
+        let batch = probe_batch(&self.context.options);
         let tokens = batch.tokens.len();
         let stamp = Stamp { step: 0, ..self.first_stamp() };
         let start = Instant::now();
         self.compute(&ComputeStep { stamp, batch: Arc::new(batch), trace: None })?;
-        let allowance = self.context.options.patience.allowance();
-        let most = allowance.least.as_secs_f64() + allowance.factor * tokens as f64 / allowance.slowest;
-        let most = Duration::try_from_secs_f64(most).unwrap_or(Duration::MAX);
-        let mut ranks: BTreeMap<usize, Partials> = BTreeMap::new();
-        let world_size = self.context.options.ranks.world_size;
-        let answers = async {
-            let mut beat = interval(self.context.options.patience.heartbeat);
-            while ranks.len() < world_size {
-                let computed = tokio::select! {
-                    Some((step, partials)) = self.locals.results.recv() => vec![(step, partials?)],
-                    news = self.crew.next() => match news? {
-                        News::Computed(computed) => computed,
-                        _ => Vec::new(),
-                    },
-                    _ = beat.tick() => {
-                        self.crew.beat(self.context.options.patience.silence)?;
-                        Vec::new()
-                    }
-                };
-                let of_probe = computed.into_iter().filter(|(step, _)| step.stamp == stamp);
-                ranks.extend(of_probe.map(|(step, partials)| (step.rank, partials)));
-            }
-            Ok::<_, Reason>(())
-        };
-        timeout(most, answers).await.map_err(|_| "the first step is overdue".to_owned())??;
-        let mut checksums = ranks.values().map(|partials| partials.get(0).map(|partial| partial.checksum));
+
+        let limit = self.context.options.patience.step_time_limit();
+        let max_seconds = limit.least.as_secs_f64() + limit.factor * tokens as f64 / limit.slowest;
+        let max_duration = Duration::try_from_secs_f64(max_seconds).unwrap_or(Duration::MAX);
+        let results = timeout(max_duration, self.collect_results(stamp)).await;
+        let results = results.map_err(|_| "the first step is overdue".to_owned())??;
+
+        let mut checksums = results.values().map(|partials| partials.get(0).map(|partial| partial.checksum));
         let first = checksums.next().flatten().ok_or("a rank returned no result")?;
         if let Some(rank) = checksums.position(|checksum| checksum != Some(first)) {
             return Err(format!("ranks 0 and {} computed different rows in the first step", rank + 1));
@@ -193,40 +182,67 @@ impl<'a, 'b> Epoch<'a, 'b> {
         Ok((tokens, start.elapsed()))
     }
 
+    /// Waits for the results of all ranks for a step, and sends heartbeats meanwhile. Returns them by rank.
+    async fn collect_results(&mut self, stamp: Stamp) -> Result<BTreeMap<usize, Partials>, Reason> {
+        let options = &self.context.options;
+        let mut heartbeat = interval(options.patience.heartbeat);
+        let mut results = BTreeMap::new();
+
+        while results.len() < options.ranks.world_size {
+            let computed = tokio::select! {
+                Some((step, partials)) = self.local_ranks.results.recv() => vec![(step, partials?)],
+                event = self.followers.next() => match event? {
+                    FollowerEvent::Computed(computed) => computed,
+                    _ => Vec::new(),
+                },
+                _ = heartbeat.tick() => {
+                    self.followers.send_heartbeats(options.patience.silence)?;
+                    Vec::new()
+                }
+            };
+            for (step, partials) in computed {
+                if step.stamp == stamp {
+                    results.insert(step.rank, partials);
+                }
+            }
+        }
+        Ok(results)
+    }
+
     fn first_stamp(&self) -> Stamp {
         Stamp { generation: self.context.options.generation, epoch: self.number, step: 0 }
     }
 
-    fn compute(&self, work: &ComputeStep) -> Result<(), Reason> {
-        self.crew.compute(work)?;
-        self.locals.compute(work).map_err(|error| error.to_string())
+    /// Sends a step to all ranks of the replica.
+    fn compute(&self, step: &ComputeStep) -> Result<(), Reason> {
+        self.followers.send_step(step)?;
+        self.local_ranks.compute(step).map_err(|error| error.to_string())
     }
 }
 
 /// Creates the first step of an epoch. It is small on CPUs. On GPUs it has the maximum size, to prove that it fits into
 /// their memory.
-fn probe(options: &WorkerOptions) -> PackedBatch {
+fn probe_batch(options: &WorkerOptions) -> PackedBatch {
     let RanksOptions { config, computes, .. } = &options.ranks;
-    let tokens = match computes.iter().all(|compute| compute.device == Device::Cpu) {
-        true => options.probe.min(options.step_tokens),
-        false => options.step_tokens,
-    };
+    let is_on_cpus = computes.iter().all(|compute| compute.device == Device::Cpu);
+    let tokens = if is_on_cpus { options.probe.min(options.step_tokens) } else { options.step_tokens };
+
     let mut packer = Packer::default();
-    for first in (0..tokens).step_by(config.max_positions) {
-        let last = tokens.min(first + config.max_positions);
-        packer.push((first..last).map(|token| (token % config.vocab) as u32).collect());
+    for start in (0..tokens).step_by(config.max_positions) {
+        let end = tokens.min(start + config.max_positions);
+        packer.push((start..end).map(|token| (token % config.vocab) as u32).collect());
     }
     packer.pack()
 }
 
-/// Returns the host of `host:port`. An address without a port is in this process.
-fn host_of(address: &str) -> String {
+/// Returns the host at which rank 0 listens for the others. An address without a port is in this process.
+fn collective_host(address: &str) -> String {
     if address.contains(':') { host(address).to_owned() } else { "127.0.0.1".to_owned() }
 }
 
-// === impl Serving ===
+// === impl ServingEpoch ===
 
-impl<'a, 'b> Serving<'a, 'b> {
+impl<'a, 'b> ServingEpoch<'a, 'b> {
     fn new(epoch: Epoch<'a, 'b>, probe: (usize, Duration)) -> Self {
         let options = &epoch.context.options;
         let settings = Settings {
@@ -234,69 +250,76 @@ impl<'a, 'b> Serving<'a, 'b> {
             stamp: epoch.first_stamp(),
             ranks: options.ranks.world_size,
             vocab: options.ranks.config.vocab,
-            allowance: options.patience.allowance(),
+            allowance: options.patience.step_time_limit(),
         };
-        let (sender, events) = mpsc::channel(INBOX);
+
+        let (event_sender, events) = mpsc::channel(INBOX_CAPACITY);
         let gateways = Gateways::new(epoch.started, epoch.context.lobby.readout_kind);
         let adapters = options.fingerprints.adapters.keys().cloned().collect();
         let leader = Leader::new(settings, Some(probe)).with_adapters(adapters);
-        let leader = leader.only_a_base(options.fingerprints.is_only_a_base);
-        let devices = DevicePlace::new(&epoch.context.devices);
-        Self { epoch, leader, devices, gateways, events, sender, drained_by: None }
+        let leader = leader.with_only_a_base(options.fingerprints.is_only_a_base);
+        let devices = DeviceSlot::new(&epoch.context.devices);
+        Self { epoch, leader, devices, gateways, events, event_sender, drain_deadline: None }
     }
 
     async fn run(mut self) -> Result<(), Reason> {
-        let patience = self.epoch.context.options.patience;
-        let mut beat = interval(patience.heartbeat);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let timeouts = self.epoch.context.options.patience;
+        let mut heartbeat = interval(timeouts.heartbeat);
+        heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let stop = self.epoch.context.stop.clone();
+
         loop {
             let mut actions = Vec::new();
             let wakes_at = self.leader.wakes_at().map(|at| self.epoch.started + at);
             tokio::select! {
                 event = self.events.recv() => self.handle_events(event, &mut actions),
                 Some(arrival) = self.epoch.arrivals.recv() => self.handle_arrival(arrival, &mut actions),
-                Some((step, partials)) = self.epoch.locals.results.recv() => {
+                Some((step, partials)) = self.epoch.local_ranks.results.recv() => {
                     self.handle(LeaderEvent::Computed(step, partials?), &mut actions);
                 }
-                news = self.epoch.crew.next() => self.handle_news(news?, &mut actions),
-                _ = beat.tick() => {
-                    self.epoch.crew.beat(patience.silence)?;
-                    self.gateways.beat();
+                event = self.epoch.followers.next() => self.handle_follower_event(event?, &mut actions),
+                _ = heartbeat.tick() => {
+                    self.epoch.followers.send_heartbeats(timeouts.silence)?;
+                    self.gateways.send_heartbeats();
                 }
                 () = sleep_until(wakes_at.unwrap_or_else(Instant::now).into()), if wakes_at.is_some() => {}
-                () = self.devices.turn() => {}
-                () = stop.cancelled(), if self.drained_by.is_none() => self.drain(&mut actions),
+                () = self.devices.wait_for_turn() => {}
+                () = stop.cancelled(), if self.drain_deadline.is_none() => self.drain(&mut actions),
             }
+
             self.devices.advance(&mut self.leader, self.epoch.started.elapsed(), &mut actions);
-            if let Some(ending) = self.carry_out(actions)? {
-                return match ending {
+            if let Some(end) = self.carry_out(actions)? {
+                return match end {
                     EpochEnd::Drained if stop.is_cancelled() => Ok(()),
-                    ending => Err(ending.to_string()),
+                    end => Err(end.to_string()),
                 };
             }
-            if self.drained_by.is_some_and(|by| Instant::now() > by) {
-                return Err(format!("accepted work was not finished within {:?}", patience.drain));
+
+            if self.drain_deadline.is_some_and(|deadline| Instant::now() > deadline) {
+                return Err(format!("accepted work was not finished within {:?}", timeouts.drain));
             }
         }
     }
 
     fn handle(&mut self, event: LeaderEvent, actions: &mut Vec<LeaderAction>) {
         if let LeaderEvent::Detached(id) = event {
-            self.gateways.detached(id);
+            self.gateways.detach(id);
         }
-        let (now, before) = (self.epoch.started.elapsed(), self.leader.stats().steps);
+
+        let now = self.epoch.started.elapsed();
+        let steps_before = self.leader.stats().steps;
         self.leader.handle(now, event, actions);
+
         let stats = self.leader.stats();
-        if stats.steps > before {
-            metrics::step_took(&self.epoch.context.options.replica, stats.took);
+        if stats.steps > steps_before {
+            metrics::record_step_duration(&self.epoch.context.options.replica, stats.last_step_duration);
         }
     }
 
     /// Handles all gateway messages that have arrived by now.
     fn handle_events(&mut self, first: Option<LeaderEvent>, actions: &mut Vec<LeaderAction>) {
         let mut next = first;
-        for _ in 0..BATCH {
+        for _ in 0..MAX_EVENTS_PER_PLAN {
             let Some(event) = next else { return };
             self.handle(event, actions);
             next = self.events.try_recv().ok();
@@ -308,33 +331,33 @@ impl<'a, 'b> Serving<'a, 'b> {
 
     fn handle_arrival(&mut self, arrival: Arrival, actions: &mut Vec<LeaderAction>) {
         match arrival {
-            Arrival::Gateway(call) => {
-                let event = self.gateways.attach(call, self.sender.clone());
+            Arrival::Gateway(stream) => {
+                let event = self.gateways.attach(stream, self.event_sender.clone());
                 self.handle(event, actions);
             }
-            // there is no free rank, so the crew refuses the worker
-            Arrival::Worker(call) => self.epoch.crew.join(call),
+            // there is no free rank, so the worker is refused
+            Arrival::Worker(stream) => self.epoch.followers.join(stream),
         }
     }
 
-    fn handle_news(&mut self, news: News, actions: &mut Vec<LeaderAction>) {
-        match news {
-            News::Computed(computed) => {
+    fn handle_follower_event(&mut self, event: FollowerEvent, actions: &mut Vec<LeaderAction>) {
+        match event {
+            FollowerEvent::Computed(computed) => {
                 for (step, partials) in computed {
                     self.handle(LeaderEvent::Computed(step, partials), actions);
                 }
             }
-            News::Leaving(ranks) => {
+            FollowerEvent::Leaving(ranks) => {
                 tracing::info!(?ranks, "a worker is leaving");
                 self.drain(actions);
             }
-            News::None => {}
+            FollowerEvent::None => {}
         }
     }
 
     /// Starts to drain. The registry is updated first.
     fn drain(&mut self, actions: &mut Vec<LeaderAction>) {
-        self.drained_by.get_or_insert_with(|| Instant::now() + self.epoch.context.options.patience.drain);
+        self.drain_deadline.get_or_insert_with(|| Instant::now() + self.epoch.context.options.patience.drain);
         self.epoch.context.set_state(RankState::Draining, self.epoch.number);
         self.handle(LeaderEvent::Drain, actions);
     }
@@ -343,18 +366,19 @@ impl<'a, 'b> Serving<'a, 'b> {
     fn carry_out(&mut self, actions: Vec<LeaderAction>) -> Result<Option<EpochEnd>, Reason> {
         for action in actions {
             match action {
-                LeaderAction::Compute(work) => {
+                LeaderAction::Compute(step) => {
                     let options = &self.epoch.context.options;
-                    let (sequences, tokens) = (work.batch.ends.len(), work.batch.tokens.len());
+                    let sequences = step.batch.ends.len();
+                    let tokens = step.batch.tokens.len();
                     self.epoch.context.computed.add(tokens);
-                    metrics::step(&options.replica, sequences, tokens, options.step_tokens);
-                    metrics::waiting(&options.replica, self.leader.stats().waiting);
-                    self.epoch.compute(&work)?;
+                    metrics::record_step(&options.replica, sequences, tokens, options.step_tokens);
+                    metrics::record_queue_length(&options.replica, self.leader.stats().waiting);
+                    self.epoch.compute(&step)?;
                 }
-                LeaderAction::End(ending) => return Ok(Some(ending)),
+                LeaderAction::End(end) => return Ok(Some(end)),
                 action => {
-                    if let Some(gone) = self.gateways.tell(action) {
-                        self.handle(gone, &mut Vec::new());
+                    if let Some(detached) = self.gateways.send(action) {
+                        self.handle(detached, &mut Vec::new());
                     }
                 }
             }

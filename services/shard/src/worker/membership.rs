@@ -12,7 +12,9 @@ use tokio::task::JoinHandle;
 
 /// The claims of a worker, and the task that holds them.
 pub(crate) struct Membership {
+    /// The claim; None while it is not held.
     claim: Arc<watch::Sender<Option<Arc<Claim>>>>,
+    /// The error with which the task has ended.
     refused: watch::Receiver<Option<Arc<Error>>>,
     task: JoinHandle<()>,
 }
@@ -27,7 +29,9 @@ struct ClaimHolder {
 }
 
 /// Pause after a failed write.
-const AGAIN: Duration = Duration::from_millis(500);
+const UPDATE_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Interval at which a release checks that the task has dropped the claim.
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 // === impl Membership ===
 
@@ -78,21 +82,23 @@ impl Membership {
     }
 
     /// Releases the claims, so that gateways and other workers notice at once.
-    pub(crate) async fn release(&self, patience: Duration) {
+    pub(crate) async fn release(&self, timeout: Duration) {
         self.task.abort();
         let mut claim = self.claim.send_replace(None);
+
         let release = async {
             // the task drops its own reference when it ends
-            while let Some(held) = claim.take() {
-                match Arc::try_unwrap(held) {
+            while let Some(shared) = claim.take() {
+                match Arc::try_unwrap(shared) {
                     Ok(claim) => return claim.release().await,
-                    Err(held) => claim = Some(held),
+                    Err(shared) => claim = Some(shared),
                 }
-                tokio::time::sleep(Duration::from_millis(5)).await;
+                tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
             }
             Ok(())
         };
-        match tokio::time::timeout(patience, release).await {
+
+        match tokio::time::timeout(timeout, release).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "cannot release the claims, they expire with their lease"),
             Err(_) => tracing::warn!("cannot reach the registry, the claims expire with their lease"),
@@ -117,22 +123,25 @@ impl ClaimHolder {
                 Ok(claim) => Arc::new(claim),
                 Err(error) => return error,
             };
+
             self.claim.send_replace(Some(Arc::clone(&claim)));
-            self.keep(&claim).await;
+            self.keep_updated(&claim).await;
+
             tracing::warn!(key = %self.keys[0], "lost the claim of this worker's ranks, claiming again");
             self.claim.send_replace(None);
         }
     }
 
     /// Updates the record whenever it changes, until the claim is lost: its lease has ended or a key was removed.
-    async fn keep(&mut self, claim: &Claim) {
+    async fn keep_updated(&mut self, claim: &Claim) {
         let mut watch = self.registry.watch(&self.keys[0].folder());
         loop {
             tokio::select! {
                 () = claim.lost() => return,
-                () = missed(&mut watch, &self.keys, self.incarnation) => {}
+                () = wait_until_displaced(&mut watch, &self.keys, self.incarnation) => {}
                 changed = self.record.changed() => if changed.is_err() { std::future::pending::<()>().await },
             }
+
             loop {
                 let record = self.record.borrow_and_update().encode_to_vec();
                 match claim.update(&record).await {
@@ -140,24 +149,24 @@ impl ClaimHolder {
                     Err(Error::Lost { .. }) => return,
                     Err(error) => tracing::warn!(%error, "cannot update this worker's record in the registry"),
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(UPDATE_RETRY_DELAY).await;
             }
         }
     }
 }
 
 /// Returns when one of the keys is missing or held by another incarnation, according to the registry.
-async fn missed(watch: &mut Watch, keys: &[Key], holder: Incarnation) {
+async fn wait_until_displaced(watch: &mut Watch, keys: &[Key], holder: Incarnation) {
     loop {
-        let missed = match watch.next().await {
+        let is_displaced = match watch.next().await {
             Event::Reset(members) => {
-                let held = |key: &Key| members.iter().any(|member| member.key == *key && member.holder == holder);
-                !keys.iter().all(held)
+                let is_held = |key: &Key| members.iter().any(|member| member.key == *key && member.holder == holder);
+                !keys.iter().all(is_held)
             }
             Event::Add(member) => member.holder != holder && keys.contains(&member.key),
             Event::Remove(key) => keys.contains(&key),
         };
-        if missed {
+        if is_displaced {
             return;
         }
     }

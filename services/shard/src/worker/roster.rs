@@ -11,9 +11,22 @@ use tokio::sync::watch;
 /// The records of a replica in the registry.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Roster {
-    ranks: BTreeMap<u32, (Incarnation, RankRecord)>,
-    /// The number of the open epoch, and the address of its leader.
-    pub(super) epoch: Option<(u64, String)>,
+    ranks: BTreeMap<u32, ClaimedRank>,
+    /// The open epoch.
+    pub(super) epoch: Option<EpochInfo>,
+}
+
+/// An open epoch, as the registry describes it.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct EpochInfo {
+    pub(super) number: u64,
+    pub(super) leader_address: String,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct ClaimedRank {
+    holder: Incarnation,
+    record: RankRecord,
 }
 
 /// Watches the registry's folder of a replica, in a task that ends when the last receiver is dropped.
@@ -37,23 +50,25 @@ pub(super) fn watch(registry: &Registry, folder: &Key) -> watch::Receiver<Roster
 impl Roster {
     /// Returns true if every rank of a replica of this size is ready for an epoch, according to the registry.
     pub(super) fn is_complete(&self, world_size: usize) -> bool {
-        let waits = |rank: u32| {
-            let state = self.ranks.get(&rank).map(|(_, record)| record.state());
+        let is_ready = |rank: u32| {
+            let state = self.ranks.get(&rank).map(|claimed| claimed.record.state());
             matches!(state, Some(RankState::Ready | RankState::Serving))
         };
-        (0..world_size as u32).all(waits)
+        (0..world_size as u32).all(is_ready)
     }
 
     /// Returns true if this incarnation holds the claim of a rank, according to the registry.
     pub(super) fn is_held_by(&self, rank: u32, incarnation: Incarnation) -> bool {
-        self.ranks.get(&rank).is_some_and(|(holder, _)| *holder == incarnation)
+        self.ranks.get(&rank).is_some_and(|claimed| claimed.holder == incarnation)
     }
 
     fn apply(&mut self, event: Event) {
         match event {
             Event::Reset(members) => {
                 *self = Self::default();
-                members.iter().for_each(|member| self.add(member));
+                for member in &members {
+                    self.add(member);
+                }
             }
             Event::Add(member) => self.add(&member),
             Event::Remove(key) => match registry::read(key.as_str()) {
@@ -67,11 +82,11 @@ impl Roster {
     fn add(&mut self, member: &Member) {
         match registry::read(member.key.as_str()) {
             Some(ReplicaKey::Rank { rank, .. }) => match RankRecord::decode(&*member.value) {
-                Ok(record) => drop(self.ranks.insert(rank, (member.holder, record))),
+                Ok(record) => drop(self.ranks.insert(rank, ClaimedRank { holder: member.holder, record })),
                 Err(error) => tracing::warn!(key = %member.key, %error, "invalid rank record"),
             },
             Some(ReplicaKey::Epoch { .. }) => match EpochRecord::decode(&*member.value) {
-                Ok(record) => self.epoch = Some((member.revision, record.address)),
+                Ok(record) => self.epoch = Some(EpochInfo { number: member.revision, leader_address: record.address }),
                 Err(error) => tracing::warn!(key = %member.key, %error, "invalid epoch record"),
             },
             Some(ReplicaKey::Model) | None => {}

@@ -44,8 +44,8 @@ pub(super) fn piece(number: u64, prefix: Vec<u32>, tails: Vec<(u32, Vec<u32>)>) 
 
 /// Returns the partial logits of a rank for this many sequences.
 pub(super) fn partials(rank: usize, step: u64, sequences: usize) -> Partials {
-    let values = (0..sequences).map(|place| (1000 * rank + place) as f32).collect();
-    Partials::new(1, values, (0..sequences as u64).map(|place| step * 1000 + place).collect()).unwrap()
+    let values = (0..sequences).map(|index| (1000 * rank + index) as f32).collect();
+    Partials::new(1, values, (0..sequences as u64).map(|index| step * 1000 + index).collect()).unwrap()
 }
 
 /// Returns the steps and the partial results of all ranks, and panics on any other reply.
@@ -66,20 +66,27 @@ pub(super) fn settings() -> Settings {
 pub(super) struct LeaderBench {
     pub(super) leader: Leader,
     pub(super) now: Duration,
-    /// Steps that each rank still has to compute, and the number of sequences of each step.
-    pub(super) ready: [VecDeque<u64>; RANKS],
+    /// The steps that each rank still has to compute.
+    pub(super) pending_steps: [VecDeque<u64>; RANKS],
+    /// The number of sequences of each step.
     sequences: HashMap<u64, usize>,
     pub(super) answered: Vec<(GatewayId, Tag)>,
     /// True if gateways need no credits.
-    pub(super) endless_credit: bool,
+    pub(super) has_unlimited_credits: bool,
 }
 
 // === impl LeaderBench ===
 
 impl LeaderBench {
     pub(super) fn new(leader: Leader) -> Self {
-        let (ready, sequences, answered) = Default::default();
-        Self { leader, now: Duration::from_secs(100), ready, sequences, answered, endless_credit: false }
+        Self {
+            leader,
+            now: Duration::from_secs(100),
+            pending_steps: Default::default(),
+            sequences: HashMap::new(),
+            answered: Vec::new(),
+            has_unlimited_credits: false,
+        }
     }
 
     /// Creates a bench with gateways, numbered from 1, that have credits.
@@ -104,32 +111,33 @@ impl LeaderBench {
         let mut actions = Vec::new();
         self.leader.advance(self.now, &mut actions);
         actions.retain(|action| !matches!(action, LeaderAction::Credit(_)));
+
         for action in &actions {
-            if let LeaderAction::Compute(work) = action {
-                self.sequences.insert(work.stamp.step, work.batch.ends.len());
+            if let LeaderAction::Compute(step) = action {
+                self.sequences.insert(step.stamp.step, step.batch.ends.len());
             }
         }
         actions
     }
 
-    pub(super) fn happens(&mut self, event: LeaderEvent) -> Vec<LeaderAction> {
+    pub(super) fn handle_and_advance(&mut self, event: LeaderEvent) -> Vec<LeaderAction> {
         let mut actions = self.handle(event);
         actions.extend(self.advance());
         actions
     }
 
-    pub(super) fn arrives(&mut self, gateway: GatewayId, piece: Piece) -> Vec<LeaderAction> {
-        if self.endless_credit {
+    pub(super) fn send_piece(&mut self, gateway: GatewayId, piece: Piece) -> Vec<LeaderAction> {
+        if self.has_unlimited_credits {
             self.leader.credits.disconnect(gateway);
             self.leader.credits.connect(gateway, Manner::Takes);
         }
-        self.happens(LeaderEvent::Arrived(gateway, piece))
+        self.handle_and_advance(LeaderEvent::Arrived(gateway, piece))
     }
 
     /// Handles an event that must lead to a step.
     pub(super) fn compute(&mut self, event: LeaderEvent) -> ComputeStep {
-        match <[LeaderAction; 1]>::try_from(self.happens(event)) {
-            Ok([LeaderAction::Compute(work)]) => work,
+        match <[LeaderAction; 1]>::try_from(self.handle_and_advance(event)) {
+            Ok([LeaderAction::Compute(step)]) => step,
             other => panic!("not one step: {other:?}"),
         }
     }
@@ -137,8 +145,8 @@ impl LeaderBench {
     /// Reports that a rank has computed a step.
     pub(super) fn computed(&mut self, rank: usize, step: u64) -> Vec<LeaderAction> {
         let sequences = self.sequences.get(&step).copied().unwrap_or_default();
-        let of = RankStep { rank, stamp: Stamp { step, ..STAMP } };
-        self.happens(LeaderEvent::Computed(of, partials(rank, step, sequences)))
+        let rank_step = RankStep { rank, stamp: Stamp { step, ..STAMP } };
+        self.handle_and_advance(LeaderEvent::Computed(rank_step, partials(rank, step, sequences)))
     }
 
     /// Reports that all ranks have computed a step.
@@ -153,19 +161,21 @@ impl LeaderBench {
     }
 
     /// Records steps and results, and checks that they match.
-    pub(super) fn note(&mut self, actions: &[LeaderAction]) {
+    pub(super) fn record_actions(&mut self, actions: &[LeaderAction]) {
         for action in actions {
             match action {
-                LeaderAction::Compute(work) => self.ready.iter_mut().for_each(|steps| steps.push_back(work.stamp.step)),
+                LeaderAction::Compute(step) => {
+                    self.pending_steps.iter_mut().for_each(|steps| steps.push_back(step.stamp.step))
+                }
                 LeaderAction::Answer(gateway, answers, _) => {
                     for ReplicaAnswer { tag, reply, .. } in answers {
                         let (ranks, found) = computed(reply);
                         // the checksum has the step and the index
-                        let place = (found.get(0).unwrap().checksum % 1000) as usize;
-                        for (rank, (said, partial)) in ranks.iter().zip(found.iter()).enumerate() {
-                            let step = said.stamp.step;
-                            assert_eq!(*said, RankStep { rank, stamp: Stamp { step, ..STAMP } });
-                            assert_eq!(Some(partial), partials(rank, step, place + 1).get(place));
+                        let index = (found.get(0).unwrap().checksum % 1000) as usize;
+                        for (rank, (reported, partial)) in ranks.iter().zip(found.iter()).enumerate() {
+                            let step = reported.stamp.step;
+                            assert_eq!(*reported, RankStep { rank, stamp: Stamp { step, ..STAMP } });
+                            assert_eq!(Some(partial), partials(rank, step, index + 1).get(index));
                         }
                         assert_eq!((ranks.len(), found.len()), (RANKS, RANKS));
                         assert!(!self.answered.contains(&(*gateway, *tag)), "{tag:?} is answered twice");
@@ -178,7 +188,7 @@ impl LeaderBench {
     }
 
     /// Advances the time until nothing is left to do or a step is overdue.
-    pub(super) fn idle(&mut self) {
+    pub(super) fn run_until_idle(&mut self) {
         let overdue = self.leader.watchdog.overdue_at();
         while let Some(wakes_at) = self.leader.wakes_at() {
             assert!(wakes_at > self.now);
@@ -192,7 +202,7 @@ impl LeaderBench {
 
     /// Checks that no step is computed and the queue is empty.
     #[track_caller]
-    pub(super) fn nothing_is_left(&self) {
+    pub(super) fn assert_idle(&self) {
         assert!(self.leader.in_flight.is_empty() && self.leader.planner.is_empty());
     }
 }

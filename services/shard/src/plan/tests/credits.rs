@@ -10,65 +10,79 @@ use super::*;
 const BUDGET: u64 = 1000;
 
 /// Gateways with a number of tokens for each tenant, in pieces of one size, which they send as credits permit.
-struct Market {
+struct CreditBench {
     credits: Credits,
     backlogs: BTreeMap<(GatewayId, &'static str), u64>,
     weights: BTreeMap<&'static str, u32>,
-    piece: u64,
+    piece_tokens: u64,
     /// Tokens in the leader's queue, and all tokens that have arrived, by tenant.
-    waiting: u64,
+    queued_tokens: u64,
     sent: BTreeMap<&'static str, u64>,
 }
 
-impl Market {
-    fn new(piece: u64, weights: &[(&'static str, u32)]) -> Self {
-        let (credits, weights) = (Credits::new(BUDGET), weights.iter().copied().collect());
-        Self { credits, backlogs: BTreeMap::new(), weights, piece, waiting: 0, sent: BTreeMap::new() }
+impl CreditBench {
+    fn new(piece_tokens: u64, weights: &[(&'static str, u32)]) -> Self {
+        Self {
+            credits: Credits::new(BUDGET),
+            backlogs: BTreeMap::new(),
+            weights: weights.iter().copied().collect(),
+            piece_tokens,
+            queued_tokens: 0,
+            sent: BTreeMap::new(),
+        }
     }
 
-    fn has(&mut self, gateway: u64, tenant: &'static str, tokens: u64) {
+    fn set_backlog(&mut self, gateway: u64, tenant: &'static str, tokens: u64) {
         if self.credits.balance(GatewayId(gateway)).is_none() {
             self.credits.connect(GatewayId(gateway), Manner::Asks);
         }
         self.backlogs.insert((GatewayId(gateway), tenant), tokens);
-        self.says(GatewayId(gateway), tenant, 0);
+        self.report_demand(GatewayId(gateway), tenant, 0);
     }
 
-    fn says(&mut self, gateway: GatewayId, tenant: &'static str, unused: u64) {
+    fn report_demand(&mut self, gateway: GatewayId, tenant: &'static str, unused: u64) {
         let tokens = self.backlogs[&(gateway, tenant)];
-        let (weight, next) = (self.weights[tenant], self.piece.min(tokens));
-        self.credits
-            .wanted(gateway, Demand { tenant: tenant.into(), weight, tokens, next, unused, ..Demand::default() });
+        let weight = self.weights[tenant];
+        let next = self.piece_tokens.min(tokens);
+        self.credits.update_demand(
+            gateway,
+            Demand { tenant: tenant.into(), weight, tokens, next, unused, ..Demand::default() },
+        );
     }
 
     /// Grants credits and lets the gateways send the pieces that fit, until nothing more is granted.
     fn fill(&mut self) {
         loop {
-            let changes = self.credits.grant(self.waiting);
-            if changes.is_empty() {
+            let grants = self.credits.grant(self.queued_tokens);
+            if grants.is_empty() {
                 break;
             }
-            for Change { gateway, tenant, tokens } in changes {
+
+            for Change { gateway, tenant, tokens } in grants {
                 let tenant = *self.weights.keys().find(|name| Some(**name) == tenant.as_deref()).unwrap();
                 let backlog = self.backlogs.get_mut(&(gateway, tenant)).unwrap();
-                let sends = tokens / self.piece * self.piece;
-                assert!(sends <= *backlog && sends > 0, "{sends} of {backlog} tokens for {tokens} credits");
-                *backlog -= sends;
-                self.waiting += sends;
-                *self.sent.entry(tenant).or_default() += sends;
-                self.credits.spent(gateway, sends);
-                self.says(gateway, tenant, tokens - sends);
+                let sent_tokens = tokens / self.piece_tokens * self.piece_tokens;
+                assert!(
+                    sent_tokens <= *backlog && sent_tokens > 0,
+                    "{sent_tokens} of {backlog} tokens for {tokens} credits"
+                );
+                *backlog -= sent_tokens;
+                self.queued_tokens += sent_tokens;
+                *self.sent.entry(tenant).or_default() += sent_tokens;
+                self.credits.spend(gateway, sent_tokens);
+                self.report_demand(gateway, tenant, tokens - sent_tokens);
             }
-            let kept = |(gateway, _): &(GatewayId, _)| self.credits.balance(*gateway) != Some(0);
-            assert!(!self.backlogs.keys().any(kept), "what was not used is given back");
+
+            let has_credits = |(gateway, _): &(GatewayId, _)| self.credits.balance(*gateway) != Some(0);
+            assert!(!self.backlogs.keys().any(has_credits), "what was not used is given back");
         }
-        assert!(self.waiting < BUDGET + self.piece.max(BUDGET / 8), "{} tokens wait", self.waiting);
+        assert!(self.queued_tokens < BUDGET + self.piece_tokens.max(BUDGET / 8), "{} tokens wait", self.queued_tokens);
     }
 
-    fn steps(&mut self, steps: u64) {
-        for _ in 0..steps {
+    fn run_steps(&mut self, count: u64) {
+        for _ in 0..count {
             self.fill();
-            self.waiting = self.waiting.saturating_sub(BUDGET);
+            self.queued_tokens = self.queued_tokens.saturating_sub(BUDGET);
         }
     }
 }
@@ -78,27 +92,33 @@ proptest! {
     fn tenants_share_by_weight_however_many_gateways_send_for_them(
         piece in 1u64..=BUDGET, gateways in 1u64..20, weight in 1u32..5,
     ) {
-        let mut market = Market::new(piece, &[("one", weight), ("all", 1)]);
-        let much = piece * 1_000_000;
-        market.has(0, "one", much);
-        (0..gateways).for_each(|gateway| market.has(gateway, "all", much));
-        market.steps(200);
-        let (one, all) = (market.sent["one"] as f64, market.sent["all"] as f64);
-        prop_assert!((one / all / f64::from(weight) - 1.0).abs() < 0.05, "{} to {} tokens", one, all);
+        let mut bench = CreditBench::new(piece, &[("one", weight), ("all", 1)]);
+        let backlog = piece * 1_000_000;
+        bench.set_backlog(0, "one", backlog);
+        (0..gateways).for_each(|gateway| bench.set_backlog(gateway, "all", backlog));
+        bench.run_steps(200);
+
+        let one_gateway = bench.sent["one"] as f64;
+        let all_gateways = bench.sent["all"] as f64;
+        let ratio = one_gateway / all_gateways / f64::from(weight);
+        prop_assert!((ratio - 1.0).abs() < 0.05, "{} to {} tokens", one_gateway, all_gateways);
+
         // the gateways of a tenant are served equally
-        let sent = |gateway| much - market.backlogs[&(GatewayId(gateway), "all")];
-        let (least, most) = ((0..gateways).map(sent).min().unwrap(), (0..gateways).map(sent).max().unwrap());
-        prop_assert!(most - least <= most / 10 + 2 * piece.max(BUDGET / 8), "{} to {} tokens", least, most);
+        let sent = |gateway| backlog - bench.backlogs[&(GatewayId(gateway), "all")];
+        let min = (0..gateways).map(sent).min().unwrap();
+        let max = (0..gateways).map(sent).max().unwrap();
+        prop_assert!(max - min <= max / 10 + 2 * piece.max(BUDGET / 8), "{} to {} tokens", min, max);
     }
 
     #[test]
     fn gateways_that_report_no_demand_get_credits_up_to_half_a_step_in_total(
-        gateways in 1u64..20, sends in prop::collection::vec((0u64..20, 1u64..400), 1..200),
+        gateways in 1u64..20, pieces in prop::collection::vec((0u64..20, 1u64..400), 1..200),
     ) {
         let mut credits = Credits::new(BUDGET);
         (0..gateways).for_each(|gateway| credits.connect(GatewayId(gateway), Manner::Takes));
         let mut balances: BTreeMap<GatewayId, i64> = BTreeMap::new();
-        for (gateway, tokens) in sends {
+
+        for (gateway, tokens) in pieces {
             for Change { gateway, tenant, tokens } in credits.grant(0) {
                 prop_assert_eq!(tenant, None);
                 *balances.entry(gateway).or_default() += tokens as i64;
@@ -107,7 +127,7 @@ proptest! {
             prop_assert!(balances.values().sum::<i64>() as u64 <= BUDGET / 2 + gateways);
             let gateway = GatewayId(gateway % gateways);
             *balances.get_mut(&gateway).unwrap() -= tokens as i64;
-            credits.spent(gateway, tokens);
+            credits.spend(gateway, tokens);
             prop_assert_eq!(credits.balance(gateway), Some(balances[&gateway]));
         }
     }
@@ -116,19 +136,23 @@ proptest! {
 #[test]
 fn a_large_call_that_one_gateway_has_begun_is_finished_before_another_begins_one() {
     let mut credits = Credits::new(BUDGET);
-    let wants =
+    let demand =
         |call, begun| Demand { tenant: "a".into(), weight: 1, tokens: 9000, next: 1000, call, begun, unused: 0 };
     let mut order = Vec::new();
     for gateway in [1, 2, 3].map(GatewayId) {
         credits.connect(gateway, Manner::Asks);
-        credits.wanted(gateway, wants(if gateway.0 == 3 { 100 } else { 3000 }, false));
+        credits.update_demand(gateway, demand(if gateway.0 == 3 { 100 } else { 3000 }, false));
     }
+
     for sent in 1..=10 {
         let [Change { gateway, tokens: 1000, .. }] = credits.grant(0)[..] else { panic!("one piece fills the step") };
         order.push(gateway.0);
-        credits.spent(gateway, 1000);
-        let of_it = order.iter().filter(|it| **it == gateway.0).count();
-        credits.wanted(gateway, if gateway.0 == 3 { wants(100, false) } else { wants(3000, of_it % 3 > 0) });
+        credits.spend(gateway, 1000);
+        let pieces_sent = order.iter().filter(|id| **id == gateway.0).count();
+        credits.update_demand(
+            gateway,
+            if gateway.0 == 3 { demand(100, false) } else { demand(3000, pieces_sent % 3 > 0) },
+        );
         assert_eq!(order.len(), sent);
     }
     assert_eq!(order, [1, 3, 1, 3, 1, 3, 2, 3, 2, 3]);
@@ -136,61 +160,70 @@ fn a_large_call_that_one_gateway_has_begun_is_finished_before_another_begins_one
 
 #[test]
 fn a_tenant_that_was_idle_gets_an_equal_share_and_no_more() {
-    let mut market = Market::new(10, &[("a", 1), ("b", 1)]);
-    market.has(0, "a", 1_000_000);
-    market.steps(50);
-    market.has(1, "b", 1_000_000);
-    market.sent.clear();
-    market.steps(20);
-    let (a, b) = (market.sent["a"] as f64, market.sent["b"] as f64);
+    let mut bench = CreditBench::new(10, &[("a", 1), ("b", 1)]);
+    bench.set_backlog(0, "a", 1_000_000);
+    bench.run_steps(50);
+
+    bench.set_backlog(1, "b", 1_000_000);
+    bench.sent.clear();
+    bench.run_steps(20);
+
+    let a = bench.sent["a"] as f64;
+    let b = bench.sent["b"] as f64;
     assert!((a / b - 1.0).abs() < 0.02, "{a} to {b} tokens");
 }
 
 #[test]
 fn overdrawn_credits_are_repaid_when_there_is_room() {
-    let (mut credits, gateway) = (Credits::new(BUDGET), GatewayId(1));
+    let mut credits = Credits::new(BUDGET);
+    let gateway = GatewayId(1);
     credits.connect(gateway, Manner::Asks);
     assert_eq!(credits.grant(0), [], "nothing is wanted");
-    credits.spent(gateway, 100);
+
+    credits.spend(gateway, 100);
     assert_eq!((credits.grant(BUDGET), credits.balance(gateway)), (vec![], Some(-100)));
     assert_eq!(credits.grant(BUDGET - 1), [Change { gateway, tenant: None, tokens: 100 }]);
     assert_eq!((credits.grant(0), credits.balance(gateway)), (vec![], Some(0)));
+
     // also if returned credits had covered the debt
     let demand =
         |tokens, unused| Demand { tenant: "a".into(), weight: 1, tokens, next: tokens, unused, ..Demand::default() };
-    credits.wanted(gateway, demand(50, 0));
+    credits.update_demand(gateway, demand(50, 0));
     assert_eq!(credits.grant(0).len(), 1);
-    credits.spent(gateway, 20);
-    credits.wanted(gateway, demand(0, 50));
+    credits.spend(gateway, 20);
+    credits.update_demand(gateway, demand(0, 50));
     assert_eq!(credits.grant(0), [Change { gateway, tenant: None, tokens: 20 }]);
 }
 
 #[test]
 fn credits_of_an_unresponsive_gateway_go_to_others() {
-    let mut market = Market::new(10, &[("a", 1)]);
-    market.has(0, "a", 5_000);
-    assert_eq!(market.credits.grant(0).len(), 1);
-    market.has(1, "a", 5_000);
-    market.credits.end_round();
-    assert_eq!((market.credits.grant(0), market.credits.granted()), (vec![], BUDGET));
-    market.credits.end_round();
-    assert_eq!(market.credits.granted(), 0);
-    assert!(market.credits.grant(0).iter().all(|change| change.gateway == GatewayId(1)));
+    let mut bench = CreditBench::new(10, &[("a", 1)]);
+    bench.set_backlog(0, "a", 5_000);
+    assert_eq!(bench.credits.grant(0).len(), 1);
+    bench.set_backlog(1, "a", 5_000);
+
+    bench.credits.end_round();
+    assert_eq!((bench.credits.grant(0), bench.credits.granted()), (vec![], BUDGET));
+    bench.credits.end_round();
+    assert_eq!(bench.credits.granted(), 0);
+    assert!(bench.credits.grant(0).iter().all(|grant| grant.gateway == GatewayId(1)));
+
     // the gateway responds after all, and gets credits again
-    market.credits.spent(GatewayId(0), BUDGET);
-    market.says(GatewayId(0), "a", 0);
-    market.credits.disconnect(GatewayId(1));
-    assert_eq!(market.credits.grant(0)[0].gateway, GatewayId(0));
+    bench.credits.spend(GatewayId(0), BUDGET);
+    bench.report_demand(GatewayId(0), "a", 0);
+    bench.credits.disconnect(GatewayId(1));
+    assert_eq!(bench.credits.grant(0)[0].gateway, GatewayId(0));
 }
 
 #[test]
 fn credits_of_a_disconnected_gateway_go_to_others() {
-    let mut market = Market::new(10, &[("a", 1)]);
-    market.has(0, "a", 5_000);
-    assert_eq!(market.credits.grant(0).iter().map(|change| change.tokens).sum::<u64>(), BUDGET);
-    market.has(1, "a", 5_000);
-    assert_eq!(market.credits.grant(0), []);
-    market.credits.disconnect(GatewayId(0));
-    assert!(market.credits.grant(0).iter().all(|change| change.gateway == GatewayId(1)));
-    assert_eq!(market.credits.balance(GatewayId(1)), Some(BUDGET as i64));
+    let mut bench = CreditBench::new(10, &[("a", 1)]);
+    bench.set_backlog(0, "a", 5_000);
+    assert_eq!(bench.credits.grant(0).iter().map(|grant| grant.tokens).sum::<u64>(), BUDGET);
+
+    bench.set_backlog(1, "a", 5_000);
+    assert_eq!(bench.credits.grant(0), []);
+    bench.credits.disconnect(GatewayId(0));
+    assert!(bench.credits.grant(0).iter().all(|grant| grant.gateway == GatewayId(1)));
+    assert_eq!(bench.credits.balance(GatewayId(1)), Some(BUDGET as i64));
 }

@@ -9,7 +9,8 @@ fn the_watchdog_assumes_the_slowest_rate_without_a_measurement() {
     let mut watchdog = Watchdog::new(ALLOWANCE);
     assert_eq!((watchdog.overdue_at(), watchdog.rate()), (None, None));
     assert_eq!(watchdog.overdue(seconds(1000)), None, "nothing to do is no reason to hurry");
-    watchdog.started(seconds(1000), 1, 200);
+
+    watchdog.start_step(seconds(1000), 1, 200);
     assert_eq!(watchdog.overdue_at(), Some(seconds(1000 + 2 + 4 * 2)));
     assert_eq!(watchdog.overdue(seconds(1009)), None);
     assert_eq!(watchdog.overdue(seconds(1010)), Some(1));
@@ -18,13 +19,15 @@ fn the_watchdog_assumes_the_slowest_rate_without_a_measurement() {
 #[test]
 fn a_measured_rate_shortens_the_deadline_and_a_slow_one_does_not_stretch_it() {
     let mut watchdog = Watchdog::new(ALLOWANCE);
-    watchdog.started(seconds(0), 1, 2000);
-    assert_eq!(watchdog.finished(seconds(2), 1), Some(seconds(2)));
+    watchdog.start_step(seconds(0), 1, 2000);
+    assert_eq!(watchdog.finish_step(seconds(2), 1), Some(seconds(2)));
     assert_eq!(watchdog.rate(), Some(1000.0));
-    watchdog.started(seconds(10), 2, 500);
+
+    watchdog.start_step(seconds(10), 2, 500);
     assert_eq!(watchdog.overdue_at(), Some(seconds(10 + 2 + 2)));
-    assert_eq!(watchdog.finished(seconds(10_000), 2), Some(seconds(9990)));
-    watchdog.started(seconds(10_000), 3, 500);
+
+    assert_eq!(watchdog.finish_step(seconds(10_000), 2), Some(seconds(9990)));
+    watchdog.start_step(seconds(10_000), 3, 500);
     assert_eq!(watchdog.overdue_at(), Some(seconds(10_000 + 2 + 20)));
 }
 
@@ -32,8 +35,8 @@ fn a_measured_rate_shortens_the_deadline_and_a_slow_one_does_not_stretch_it() {
 fn steps_at_the_same_rate_leave_the_rate_as_it_is() {
     let mut watchdog = Watchdog::new(ALLOWANCE);
     for step in 1..20 {
-        watchdog.started(seconds(10 * step), step, 500);
-        watchdog.finished(seconds(10 * step + 2), step);
+        watchdog.start_step(seconds(10 * step), step, 500);
+        watchdog.finish_step(seconds(10 * step + 2), step);
     }
     assert!((watchdog.rate().unwrap() - 250.0).abs() < 1e-6);
 }
@@ -41,13 +44,14 @@ fn steps_at_the_same_rate_leave_the_rate_as_it_is() {
 #[test]
 fn the_allowance_of_a_queued_step_starts_when_the_previous_one_ends() {
     let mut watchdog = Watchdog::new(ALLOWANCE);
-    watchdog.started(seconds(0), 1, 100);
-    watchdog.started(seconds(1), 2, 100);
+    watchdog.start_step(seconds(0), 1, 100);
+    watchdog.start_step(seconds(1), 2, 100);
+
     assert_eq!(watchdog.overdue(seconds(6)), Some(1));
-    assert_eq!(watchdog.finished(seconds(4), 2), None, "not its turn");
-    assert_eq!(watchdog.finished(seconds(4), 1), Some(seconds(4)));
+    assert_eq!(watchdog.finish_step(seconds(4), 2), None, "not its turn");
+    assert_eq!(watchdog.finish_step(seconds(4), 1), Some(seconds(4)));
     assert_eq!(watchdog.overdue_at(), Some(seconds(4 + 2 + 4)));
-    assert_eq!(watchdog.finished(seconds(5), 2), Some(seconds(1)));
+    assert_eq!(watchdog.finish_step(seconds(5), 2), Some(seconds(1)));
     assert_eq!(watchdog.overdue_at(), None);
 }
 
@@ -56,12 +60,13 @@ proptest! {
     fn steps_within_the_slowdown_factor_are_never_overdue(
         rate in 100.0f64..1e6, steps in prop::collection::vec((1usize..10_000, 0.5f64..1.9), 1..50),
     ) {
-        let (mut watchdog, mut now) = (Watchdog::new(ALLOWANCE), seconds(1));
-        for (number, (tokens, slower)) in (1..).zip(steps) {
-            watchdog.started(now, number, tokens);
-            now += Duration::from_secs_f64(slower * tokens as f64 / rate);
+        let mut watchdog = Watchdog::new(ALLOWANCE);
+        let mut now = seconds(1);
+        for (number, (tokens, slowdown)) in (1..).zip(steps) {
+            watchdog.start_step(now, number, tokens);
+            now += Duration::from_secs_f64(slowdown * tokens as f64 / rate);
             prop_assert_eq!(watchdog.overdue(now), None);
-            prop_assert!(watchdog.finished(now, number).is_some());
+            prop_assert!(watchdog.finish_step(now, number).is_some());
             now += seconds(number);
         }
     }

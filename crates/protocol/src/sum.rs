@@ -9,8 +9,8 @@
 //! head, and all heads on CPUs, are computed by rank 0 alone. The other ranks contribute zeros, so the sum is exact, and
 //! still send their checksum of the pooled row.
 //!
-//! A different checksum fails only the conversations that have it, not the step. An error in a token or its embedded
-//! row on one rank thus fails the conversations with that token (see [`Checksum::Path`](crate::Checksum::Path)).
+//! A different checksum fails only the conversations that have it, not the step. A checksum covers all token ids and
+//! embedded rows of a conversation. An error in one of them on one rank thus fails the conversations with that token.
 
 use crate::{Partial, Stamp};
 
@@ -113,11 +113,13 @@ pub fn add_up<'a>(
     let mut ranks = ranks.into_iter().fuse();
     let mut outputs = Outputs { score: 0.0, others: vec![0.0; expected.outputs.saturating_sub(1)].into() };
     let mut first = None;
+
     for rank in 0..expected.ranks {
         let (RankStep { stamp, .. }, Partial { values, checksum }) =
-            ranks.next().filter(|(of, _)| of.rank == rank).ok_or(Disagreement::Missing { rank })?;
+            ranks.next().filter(|(step, _)| step.rank == rank).ok_or(Disagreement::Missing { rank })?;
         let (first_stamp, first_checksum) = *first.get_or_insert((stamp, checksum));
-        if (first_stamp.epoch, first_stamp.generation) != (expected.epoch, expected.generation) {
+
+        if first_stamp.epoch != expected.epoch || first_stamp.generation != expected.generation {
             return Err(Disagreement::Stale { found: first_stamp, expected });
         }
         if stamp != first_stamp {
@@ -126,16 +128,21 @@ pub fn add_up<'a>(
         if checksum != first_checksum {
             return Err(Disagreement::Checksum { rank });
         }
+
         if !outputs.add(values) {
             return Err(Disagreement::Outputs { rank, found: values.len(), outputs: expected.outputs });
         }
     }
+
     let (stamp, _) = first.ok_or(Disagreement::Missing { rank: 0 })?;
-    match ranks.count() {
-        0 if outputs.iter().all(f32::is_finite) => Ok((outputs, stamp)),
-        0 => Err(Disagreement::NotFinite),
-        more => Err(Disagreement::TooMany { found: expected.ranks + more, ranks: expected.ranks }),
+    let surplus = ranks.count();
+    if surplus > 0 {
+        return Err(Disagreement::TooMany { found: expected.ranks + surplus, ranks: expected.ranks });
     }
+    if !outputs.iter().all(f32::is_finite) {
+        return Err(Disagreement::NotFinite);
+    }
+    Ok((outputs, stamp))
 }
 
 // === impl Outputs ===
@@ -148,11 +155,15 @@ impl Outputs {
 
     /// Adds the values of a rank. Returns false if their number does not match.
     fn add(&mut self, values: &[f32]) -> bool {
-        let Some((first, others)) = values.split_first().filter(|(_, others)| others.len() == self.others.len()) else {
+        let Some((first, others)) = values.split_first() else { return false };
+        if others.len() != self.others.len() {
             return false;
-        };
+        }
+
         self.score += first;
-        self.others.iter_mut().zip(others).for_each(|(sum, value)| *sum += value);
+        for (sum, value) in self.others.iter_mut().zip(others) {
+            *sum += value;
+        }
         true
     }
 }

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::{
-    Demand, Misshapen, Partials, Piece, PieceId, RankStep, Readout, ReadoutKind, Stamp, Tag, Tail, Versions,
+    Demand, Partials, Piece, PieceId, RankStep, Readout, ReadoutKind, ShapeMismatch, Stamp, Tag, Tail, Versions,
 };
 
 use crate::shard::v1 as wire;
+
+// === steps and versions ===
 
 impl From<Stamp> for wire::Stamp {
     fn from(Stamp { generation, epoch, step }: Stamp) -> Self {
@@ -88,17 +90,18 @@ impl wire::Piece {
     /// Converts a piece that is sent at `now`, on the clock of its deadline.
     pub fn sent(piece: &Piece, now: Duration) -> Self {
         let timeout = piece.deadline.saturating_sub(now);
-        let tail = |Tail { conversation, ids, readout }: &Tail| wire::Tail {
+        let convert_tail = |Tail { conversation, ids, readout }: &Tail| wire::Tail {
             conversation: *conversation,
             ids: ids.to_vec(),
             reads: readout.positions.to_vec(),
             readout_kind: wire::ReadoutKind::from(readout.kind).into(),
         };
+
         Self {
             piece: piece.tag.piece.0,
             attempt: piece.tag.attempt,
             prefix: piece.prefix.to_vec(),
-            tails: piece.tails.iter().map(tail).collect(),
+            tails: piece.tails.iter().map(convert_tail).collect(),
             timeout_micros: u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX),
             traceparent: piece.traceparent.to_string(),
             urgent: piece.urgent,
@@ -109,16 +112,17 @@ impl wire::Piece {
     /// Converts the message back. It was received at `now`, on the receiver's clock. Conversations that name no kind of
     /// readout get `default_kind`.
     pub fn received(self, now: Duration, default_kind: ReadoutKind) -> Piece {
-        let tail = |tail: wire::Tail| {
+        let convert_tail = |tail: wire::Tail| {
             let kind = tail.readout_kind().specified().unwrap_or(default_kind);
             // Arc::from allocates even for an empty vector
             let positions = if tail.reads.is_empty() { Arc::default() } else { tail.reads.into() };
             Tail { conversation: tail.conversation, ids: tail.ids.into(), readout: Readout { positions, kind } }
         };
+
         Piece {
             tag: tag(self.piece, self.attempt),
             prefix: self.prefix.into(),
-            tails: self.tails.into_iter().map(tail).collect(),
+            tails: self.tails.into_iter().map(convert_tail).collect(),
             urgent: self.urgent,
             adapter: self.adapter.into(),
             deadline: now.saturating_add(Duration::from_micros(self.timeout_micros)),
@@ -161,13 +165,14 @@ impl wire::Rejection {
 
 impl wire::Computed {
     /// Converts the partial results of a conversation, by its piece and its number.
-    pub fn new((tag, conversation): (Tag, u32), tokens: u32, partials: Partials, reads: Vec<Partials>) -> Self {
-        let (Tag { piece: PieceId(piece), attempt }, (logits, checksums)) = (tag, partials.into_parts());
-        let read = |read: Partials| {
+    pub fn new(tag: Tag, conversation: u32, tokens: u32, partials: Partials, reads: Vec<Partials>) -> Self {
+        let Tag { piece: PieceId(piece), attempt } = tag;
+        let (logits, checksums) = partials.into_parts();
+        let convert_read = |read: Partials| {
             let (logits, checksums) = read.into_parts();
             wire::Read { logits, checksums }
         };
-        let reads = reads.into_iter().map(read).collect();
+        let reads = reads.into_iter().map(convert_read).collect();
         Self { piece, attempt, conversation, tokens, logits, checksums, reads }
     }
 
@@ -194,7 +199,7 @@ impl wire::RankPartials {
     ///
     /// # Errors
     /// If the number of logits does not match the number of checksums.
-    pub fn into_partials(self, outputs: usize) -> Result<Partials, Misshapen> {
+    pub fn into_partials(self, outputs: usize) -> Result<Partials, ShapeMismatch> {
         Partials::new(outputs, self.logits, self.checksums)
     }
 }

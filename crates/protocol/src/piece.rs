@@ -1,33 +1,9 @@
-//! Ids of steps and pieces, the conversations of a piece, and the demand that a gateway reports.
+//! Pieces of work that gateways send to replicas, and the demand that they report.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::Readout;
-
-/// The id of a step. All results of the step carry it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Stamp {
-    /// The generation of the weights.
-    pub generation: u64,
-    /// The epoch of the replica.
-    pub epoch: u64,
-    /// The number of the step in the epoch. Numbers increase.
-    pub step: u64,
-}
-
-/// The id of a piece. The gateway assigns it and never reuses it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PieceId(pub u64);
-
-/// The id of one attempt to compute a piece. Answers carry it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Tag {
-    /// The piece.
-    pub piece: PieceId,
-    /// Number of the attempt, from 1.
-    pub attempt: u32,
-}
+use crate::{Readout, Tag};
 
 /// Conversations with a common prompt that are sent together. Their tokens fit into one step.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,20 +4,22 @@ use super::*;
 
 /// Serves requests of these sizes, one turn at a time, and returns the order.
 fn order(calls: &[(char, u64)]) -> String {
-    let (mut turns, mut left) = (RequestOrder::default(), BTreeMap::new());
-    for (who, tokens) in calls {
-        turns.enter(*who, Size::of(*tokens, 1), false);
-        left.insert(*who, *tokens);
+    let mut requests = RequestOrder::default();
+    let mut remaining = BTreeMap::new();
+    for (sender, tokens) in calls {
+        requests.enter(*sender, Size::of(*tokens, 1), false);
+        remaining.insert(*sender, *tokens);
     }
+
     let mut order = String::new();
-    while let Some((place, who)) = turns.first() {
-        order.push(who);
-        let left = left.get_mut(&who).unwrap();
-        *left -= 1;
-        if *left > 0 {
-            turns.pass(place);
+    while let Some((position, sender)) = requests.first() {
+        order.push(sender);
+        let remaining = remaining.get_mut(&sender).unwrap();
+        *remaining -= 1;
+        if *remaining > 0 {
+            requests.pass(position);
         } else {
-            turns.leave(place);
+            requests.leave(position);
         }
     }
     order
@@ -45,12 +47,14 @@ fn much_smaller_calls_are_interleaved_with_large_ones() {
 
 #[test]
 fn started_calls_go_before_new_ones() {
-    let (mut turns, size) = (RequestOrder::default(), Size::of(5, 1));
-    let first = turns.enter('a', size, false);
-    let begun = turns.enter('b', size, true);
-    assert_eq!((turns.first(), turns.count(size)), (Some((begun, 'b')), 2));
-    turns.leave(begun);
-    assert_eq!(turns.first(), Some((first, 'a')));
-    turns.leave(first);
-    assert_eq!((turns.first(), turns.count(size)), (None, 0));
+    let mut requests = RequestOrder::default();
+    let size = Size::of(5, 1);
+    let first = requests.enter('a', size, false);
+    let begun = requests.enter('b', size, true);
+    assert_eq!((requests.first(), requests.count(size)), (Some((begun, 'b')), 2));
+
+    requests.leave(begun);
+    assert_eq!(requests.first(), Some((first, 'a')));
+    requests.leave(first);
+    assert_eq!((requests.first(), requests.count(size)), (None, 0));
 }

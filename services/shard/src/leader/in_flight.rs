@@ -1,0 +1,111 @@
+//! A step that was sent to the ranks. It collects their results, and turns them into an answer for each conversation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use model::PackedBatch;
+use protocol::{Partials, RankStep, ReplicaAnswer, Reply, Stamp};
+
+use crate::plan::{AcceptedPiece, GatewayId, TokenSequence};
+
+/// A step that was sent to the ranks.
+///
+/// The results of a rank have an entry for the end of each sequence, followed by an entry for each read position.
+#[derive(Debug)]
+pub(super) struct InFlightStep {
+    pub(super) stamp: Stamp,
+    pub(super) batch: Arc<PackedBatch>,
+    pieces: Vec<AcceptedPiece>,
+    /// The layout of each sequence, in the order of the batch.
+    layouts: Vec<SequenceLayout>,
+    /// The results of each rank, once they have arrived.
+    results: Vec<Option<(RankStep, Partials)>>,
+}
+
+/// The part of a sequence in a step.
+#[derive(Debug)]
+struct SequenceLayout {
+    /// Number of tokens that no other sequence shares.
+    unshared_tokens: usize,
+    /// The indices of its read positions in the results of a rank.
+    reads: Range<usize>,
+}
+
+// === impl InFlightStep ===
+
+impl InFlightStep {
+    /// Creates a step for this many ranks. Adds the read positions of the pieces to `batch`, which has their sequences.
+    pub(super) fn new(stamp: Stamp, batch: PackedBatch, pieces: Vec<AcceptedPiece>, ranks: usize) -> Self {
+        let sequence_count = sequences(&pieces).count();
+        let mut reads = Vec::new();
+        let mut layouts = Vec::with_capacity(sequence_count);
+        for (index, (sequence, unshared_tokens)) in sequences(&pieces).zip(batch.unshared()).enumerate() {
+            let positions = &sequence.readout.positions;
+            let first_read = sequence_count + reads.len();
+            reads.extend(positions.iter().map(|position| (index, *position as usize)));
+            layouts.push(SequenceLayout { unshared_tokens, reads: first_read..first_read + positions.len() });
+        }
+
+        let batch = Arc::new(batch.with_reads(&reads));
+        Self { stamp, batch, pieces, layouts, results: vec![None; ranks] }
+    }
+
+    /// Returns the number of tokens of all sequences, with shared prefixes counted for each.
+    pub(super) fn input_tokens(&self) -> u64 {
+        sequences(&self.pieces).map(|sequence| model::tokens(&sequence.ids) as u64).sum()
+    }
+
+    /// Returns true if the rank exists and has not sent its results.
+    pub(super) fn is_waiting_for(&self, rank: usize) -> bool {
+        self.results.get(rank).is_some_and(Option::is_none)
+    }
+
+    /// Stores the results of a rank that the step is waiting for.
+    pub(super) fn add_results(&mut self, rank_step: RankStep, partials: Partials) {
+        self.results[rank_step.rank] = Some((rank_step, partials));
+    }
+
+    /// Returns true if all ranks have sent their results.
+    pub(super) fn is_complete(&self) -> bool {
+        self.results.iter().all(Option::is_some)
+    }
+
+    /// Returns the answers for the conversations of these gateways.
+    pub(super) fn into_answers(self, gateways: &BTreeSet<GatewayId>) -> BTreeMap<GatewayId, Vec<ReplicaAnswer>> {
+        let (ranks, results): (Vec<RankStep>, Vec<Partials>) = self.results.into_iter().flatten().unzip();
+        let ranks = Arc::from(ranks);
+        let conversations =
+            self.pieces.iter().flat_map(|piece| piece.sequences.iter().map(move |sequence| (piece, sequence)));
+
+        let mut answers: BTreeMap<GatewayId, Vec<ReplicaAnswer>> = BTreeMap::new();
+        for (index, ((piece, sequence), layout)) in conversations.zip(self.layouts).enumerate() {
+            if !gateways.contains(&piece.gateway) {
+                continue;
+            }
+            let reply = Reply::Computed {
+                ranks: Arc::clone(&ranks),
+                partials: gather(&results, index),
+                tokens: layout.unshared_tokens as u32,
+                reads: layout.reads.map(|read| gather(&results, read)).collect(),
+            };
+            let answer = ReplicaAnswer { tag: piece.tag, conversation: sequence.conversation as usize, reply };
+            answers.entry(piece.gateway).or_default().push(answer);
+        }
+        answers
+    }
+}
+
+/// Returns the sequences of a step, in the order of its batch.
+fn sequences(pieces: &[AcceptedPiece]) -> impl Iterator<Item = &TokenSequence> {
+    pieces.iter().flat_map(|piece| &piece.sequences)
+}
+
+/// Collects the entry at `index` from the results of all ranks, in rank order.
+fn gather(results: &[Partials], index: usize) -> Partials {
+    let mut gathered = Partials::empty(results.first().map_or(1, Partials::outputs));
+    for partial in results.iter().filter_map(|partials| partials.get(index)) {
+        gathered.push(partial);
+    }
+    gathered
+}

@@ -1,0 +1,83 @@
+//! The ranks of this process during one epoch. It passes steps to their threads, and their results to async code.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use protocol::{Partials, RankStep};
+use runtime::trace::{self, STAGE};
+use tokio::sync::mpsc;
+use tracing::Span;
+
+use super::Reason;
+use crate::Error;
+use crate::leader::ComputeStep;
+use crate::ranks::{Ranks, StepCallback};
+
+/// The partial logits of one rank of this process for one step, or the reason why the rank failed.
+type LocalResult = (RankStep, Result<Partials, Reason>);
+
+/// The ranks of this process during one epoch.
+pub(super) struct LocalRanks<'a> {
+    pub(super) ranks: &'a Ranks,
+    result_sender: mpsc::UnboundedSender<LocalResult>,
+    pub(super) results: mpsc::UnboundedReceiver<LocalResult>,
+    /// A counter of steps in progress: the callback of each step holds a clone.
+    busy: Arc<()>,
+}
+
+/// Interval at which ranks are checked that still compute after the end of their epoch.
+const QUIESCE_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+// === impl LocalRanks ===
+
+impl<'a> LocalRanks<'a> {
+    pub(super) fn new(ranks: &'a Ranks) -> Self {
+        let (result_sender, results) = mpsc::unbounded_channel();
+        Self { ranks, result_sender, results, busy: Arc::new(()) }
+    }
+
+    /// Sends a step to the ranks. The results arrive in `results`.
+    pub(super) fn compute(&self, step: &ComputeStep) -> Result<(), Error> {
+        let stamp = step.stamp;
+        let sender = self.result_sender.clone();
+        let busy = Arc::clone(&self.busy);
+        let first_rank = self.ranks.numbers().start;
+        let spans: Vec<_> = self.ranks.numbers().map(|rank| Mutex::new(step_span(step, rank))).collect();
+
+        let callback: StepCallback = Arc::new(move |rank, partials| {
+            // moves the clone into the callback
+            let _busy = &busy;
+            // a rank's span ends when the rank has finished
+            if let Some(span) = spans.get(rank - first_rank) {
+                *span.lock().unwrap_or_else(PoisonError::into_inner) = Span::none();
+            }
+
+            let partials = partials.map_err(|error: model::Error| format!("rank {rank} failed: {error}"));
+            // the receiver is gone if the epoch has ended
+            let _ = sender.send((RankStep { rank, stamp }, partials));
+        });
+        self.ranks.compute(&step.batch, &callback)
+    }
+
+    /// Leaves the collective and waits until no rank computes any more.
+    pub(super) async fn quiesce(self, timeout: Duration) -> Result<(), Error> {
+        self.ranks.leave_seats();
+        let idle = async {
+            while Arc::strong_count(&self.busy) > 1 {
+                tokio::time::sleep(QUIESCE_POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(timeout, idle).await.map_err(|_| Error::Stuck(timeout))
+    }
+}
+
+/// Creates the span of one rank's part in a step, as a child of the step's trace.
+fn step_span(step: &ComputeStep, rank: usize) -> Span {
+    let tokens = step.batch.tokens.len();
+    let sequences = step.batch.ends.len();
+    let span = tracing::debug_span!(target: STAGE, "step", rank, step = step.stamp.step, tokens, sequences);
+    if let Some(trace) = &step.trace {
+        trace::set_parent(&span, trace);
+    }
+    span
+}

@@ -1,0 +1,114 @@
+//! The options and timeouts of a worker.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use protocol::Fingerprints;
+use runtime::config::{DurationText, Unusable, ensure};
+use runtime::server::ConnectionLimits;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::plan::Allowance;
+use crate::ranks::RanksOptions;
+
+/// Options of a worker.
+#[derive(Debug, Clone)]
+pub struct WorkerOptions {
+    /// The name of the model that clients use.
+    pub model: String,
+    /// The name of the replica; unique in the cluster.
+    pub replica: String,
+    /// The ranks of this worker and their model.
+    pub ranks: RanksOptions,
+    /// The generation of the weights.
+    pub generation: u64,
+    /// The fingerprint of everything that affects the bits of any score of the replica. All of its workers must have the
+    /// same one.
+    pub fingerprint: String,
+    /// The fingerprints of the model and of each adapter, in the order of the ranks' adapters.
+    pub fingerprints: Fingerprints,
+    /// A digest of config, tokenizer and chat template. Gateways must have the same one.
+    pub text_digest: String,
+    /// For each adapter that is not encoded like the model, a digest of its rules. Gateways must have the same one to
+    /// use it.
+    pub adapter_rules: BTreeMap<String, String>,
+    /// Maximum number of tokens in a step.
+    pub step_tokens: usize,
+    /// Time that a partial step waits for more pieces after the last arrival.
+    pub linger: Duration,
+    /// Number of tokens in the first step of an epoch, on CPUs.
+    pub probe: usize,
+    /// The address under which others reach this worker; None for the address it listens on.
+    pub advertise: Option<String>,
+    /// Timeouts.
+    pub patience: Patience,
+    /// The limits of incoming connections.
+    pub connections: ConnectionLimits,
+}
+
+/// Timeouts of a worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct Patience {
+    /// Interval of heartbeats between the workers of a replica.
+    #[serde(with = "DurationText")]
+    pub heartbeat: Duration,
+    /// Time without a message after which a worker is considered gone.
+    #[serde(with = "DurationText")]
+    pub silence: Duration,
+    /// Time limit for the ranks to connect to each other at the start of an epoch.
+    #[serde(with = "DurationText")]
+    pub forming: Duration,
+    /// Time limit for ranks that wait for another rank within a step, if nothing else shows that it is gone.
+    #[serde(with = "DurationText")]
+    pub meeting: Duration,
+    /// Minimum time limit of a step. Ten times the expected duration at the measured rate is added to it.
+    #[serde(with = "DurationText")]
+    pub step: Duration,
+    /// Time limit for finishing accepted work after the worker was told to stop.
+    #[serde(with = "DurationText")]
+    pub drain: Duration,
+    /// Time limit for ranks to return from a step after its epoch has ended.
+    #[serde(with = "DurationText")]
+    pub quiesce: Duration,
+}
+
+/// Default number of tokens in the first step of an epoch, on CPUs.
+pub const PROBE: usize = 32;
+
+// === impl Patience ===
+
+impl Default for Patience {
+    fn default() -> Self {
+        Self {
+            heartbeat: Duration::from_millis(500),
+            silence: Duration::from_secs(2),
+            forming: Duration::from_secs(5),
+            meeting: Duration::from_secs(60),
+            step: Duration::from_secs(10),
+            drain: Duration::from_secs(60),
+            quiesce: Duration::from_secs(60),
+        }
+    }
+}
+
+impl Patience {
+    /// Checks that the timeouts can work.
+    ///
+    /// # Errors
+    /// [`Unusable`], with the name of the setting.
+    pub fn check(&self) -> Result<(), Unusable> {
+        let Self { heartbeat, silence, forming, meeting, quiesce, .. } = *self;
+        ensure(!heartbeat.is_zero(), "patience.heartbeat", "more than 0s")?;
+        ensure(silence > heartbeat, "patience.silence", "more than patience.heartbeat")?;
+        ensure(!forming.is_zero(), "patience.forming", "more than 0s")?;
+        ensure(!meeting.is_zero(), "patience.meeting", "more than 0s")?;
+        ensure(!quiesce.is_zero(), "patience.quiesce", "more than 0s")
+    }
+
+    /// Returns the time limit of a step.
+    pub(super) fn step_time_limit(&self) -> Allowance {
+        Allowance { least: self.step, factor: 10.0, slowest: 1.0 }
+    }
+}

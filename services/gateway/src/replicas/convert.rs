@@ -14,53 +14,63 @@ pub(crate) enum Outgoing {
     /// Cancel a piece.
     Withdraw(Tag),
     /// Report demand.
-    Ask(Demand),
+    Demand(Demand),
 }
 
 /// Converts an outgoing command to a message.
-pub(super) fn request(outgoing: Outgoing) -> wire::AttachRequest {
+pub(super) fn encode_request(outgoing: Outgoing) -> wire::AttachRequest {
     let message = match outgoing {
         Outgoing::Piece(piece, start) => Request::Piece(wire::Piece::sent(&piece, start.elapsed())),
         Outgoing::Withdraw(tag) => Request::Withdrawal(tag.into()),
-        Outgoing::Ask(demand) => Request::Demand(demand.into()),
+        Outgoing::Demand(demand) => Request::Demand(demand.into()),
     };
     wire::AttachRequest { message: Some(message) }
 }
 
 /// Converts the results of a step, for a head with this number of outputs. An incomplete result becomes a failure,
 /// never a score.
-pub(super) fn results(results: wire::Results, outputs: usize) -> Vec<ReplicaAnswer> {
+pub(super) fn decode_results(results: wire::Results, outputs: usize) -> Vec<ReplicaAnswer> {
     let wire::Results { ranks, computed, .. } = results;
     let ranks: Result<Arc<[RankStep]>, String> = ranks.into_iter().map(RankStep::try_from).collect();
+
     let answer = |computed: wire::Computed| {
-        let (tag, conversation, tokens) = (computed.tag(), computed.conversation as usize, computed.tokens);
-        let computed = ranks.clone().and_then(|ranks| {
-            let wire::Computed { logits, checksums, reads, .. } = computed;
-            let of_read = |read: wire::Read| partials(&ranks, read.logits, read.checksums, outputs);
-            let reads = reads.into_iter().map(of_read).collect::<Result<_, _>>()?;
-            Ok((partials(&ranks, logits, checksums, outputs)?, reads, ranks))
-        });
-        let reply = match computed {
-            Ok((partials, reads, ranks)) => Reply::Computed { ranks, partials, tokens, reads },
-            Err(problem) => Reply::Failed(problem),
-        };
-        ReplicaAnswer { tag, conversation, reply }
+        let tag = computed.tag();
+        let conversation = computed.conversation as usize;
+        let reply = ranks.clone().and_then(|ranks| decode_reply(computed, ranks, outputs));
+        ReplicaAnswer { tag, conversation, reply: reply.unwrap_or_else(Reply::Failed) }
     };
     computed.into_iter().map(answer).collect()
 }
 
-fn partials(ranks: &[RankStep], logits: Vec<f32>, checksums: Vec<u64>, outputs: usize) -> Result<Partials, String> {
+/// Converts the results of one conversation.
+fn decode_reply(computed: wire::Computed, ranks: Arc<[RankStep]>, outputs: usize) -> Result<Reply, String> {
+    let wire::Computed { tokens, logits, checksums, reads, .. } = computed;
+    let decode_read = |read: wire::Read| decode_partials(&ranks, read.logits, read.checksums, outputs);
+    let reads = reads.into_iter().map(decode_read).collect::<Result<_, _>>()?;
+    let partials = decode_partials(&ranks, logits, checksums, outputs)?;
+    Ok(Reply::Computed { ranks, partials, tokens, reads })
+}
+
+/// Converts the partial logits at one position. There must be an entry for each rank.
+fn decode_partials(
+    ranks: &[RankStep],
+    logits: Vec<f32>,
+    checksums: Vec<u64>,
+    outputs: usize,
+) -> Result<Partials, String> {
     let partials = Partials::new(outputs, logits, checksums).map_err(|error| error.to_string())?;
-    match partials.len() == ranks.len() {
-        true => Ok(partials),
-        false => {
-            Err(format!("received partial logits of {} ranks, but {} ranks are listed", partials.len(), ranks.len()))
-        }
+    if partials.len() != ranks.len() {
+        return Err(format!(
+            "received partial logits of {} ranks, but {} ranks are listed",
+            partials.len(),
+            ranks.len()
+        ));
     }
+    Ok(partials)
 }
 
 /// Converts rejections to answers without a score.
-pub(super) fn rejections(rejections: wire::Rejections) -> Vec<ReplicaAnswer> {
+pub(super) fn decode_rejections(rejections: wire::Rejections) -> Vec<ReplicaAnswer> {
     let answer = |rejection: wire::Rejection| ReplicaAnswer {
         tag: rejection.tag(),
         conversation: rejection.conversation as usize,

@@ -40,37 +40,40 @@ const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 impl Dialer {
     /// Opens a link to a leader in this epoch, sends what arrives in `outgoing`, and passes the leader's messages to
-    /// `tell`. Returns the reason when the link ends.
+    /// `on_event`. Returns the reason when the link ends.
     pub(crate) async fn run(
         &self,
-        to: (LinkId, &RankHolder),
+        link: LinkId,
+        leader: &RankHolder,
         outgoing: mpsc::UnboundedReceiver<Outgoing>,
-        tell: impl Fn(Event),
+        on_event: impl Fn(Event),
     ) -> NoLink {
-        match self.talk(to, outgoing, tell).await {
+        match self.forward_messages(link, leader, outgoing, on_event).await {
             Ok(never) => match never {},
-            Err(why) => why,
+            Err(reason) => reason,
         }
     }
 
-    async fn talk(
+    async fn forward_messages(
         &self,
-        (link, leader): (LinkId, &RankHolder),
+        link: LinkId,
+        leader: &RankHolder,
         outgoing: mpsc::UnboundedReceiver<Outgoing>,
-        tell: impl Fn(Event),
+        on_event: impl Fn(Event),
     ) -> Result<Infallible, NoLink> {
-        let greeted = timeout(CONNECT_TIMEOUT, self.greet(leader, outgoing)).await;
-        let (mut responses, welcome) = greeted.map_err(|_| NoLink::Silent)??;
+        let handshake = timeout(CONNECT_TIMEOUT, self.handshake(leader, outgoing)).await;
+        let (mut responses, welcome) = handshake.map_err(|_| NoLink::Silent)??;
         let outputs = welcome.outputs.max(1) as usize;
-        tell(Event::Welcomed { link, welcome });
+        on_event(Event::Welcomed { link, welcome });
+
         loop {
-            let message = responses.message().await.map_err(broken)?.ok_or(NoLink::Closed)?;
-            tell(heard(link, message, outputs)?);
+            let message = responses.message().await.map_err(link_error)?.ok_or(NoLink::Closed)?;
+            on_event(decode_response(link, message, outputs)?);
         }
     }
 
     /// Dials, sends the hello and waits for the welcome.
-    async fn greet(
+    async fn handshake(
         &self,
         leader: &RankHolder,
         outgoing: mpsc::UnboundedReceiver<Outgoing>,
@@ -78,6 +81,7 @@ impl Dialer {
         let dialed = self.network.dial(&leader.address, CONNECT_TIMEOUT).await;
         let channel = dialed.map_err(|error| NoLink::Unreachable(in_full(&error)))?;
         let mut client = LeaderServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+
         let hello = Request::Hello(GatewayHello {
             protocol: Some(self.protocol.into()),
             gateway: self.gateway.to_string(),
@@ -88,46 +92,54 @@ impl Dialer {
             leader: leader.incarnation.to_be_bytes().to_vec(),
         });
         let hello = tokio_stream::once(AttachRequest { message: Some(hello) });
-        let requests = hello.chain(UnboundedReceiverStream::new(outgoing).map(convert::request));
-        let mut responses = client.attach(requests).await.map_err(broken)?.into_inner();
-        match responses.message().await.map_err(broken)?.ok_or(NoLink::Closed)?.message {
-            Some(Response::Welcome(welcome)) => Ok((responses, welcomed(welcome))),
+        let requests = hello.chain(UnboundedReceiverStream::new(outgoing).map(convert::encode_request));
+
+        let mut responses = client.attach(requests).await.map_err(link_error)?.into_inner();
+        match responses.message().await.map_err(link_error)?.ok_or(NoLink::Closed)?.message {
+            Some(Response::Welcome(welcome)) => Ok((responses, decode_welcome(welcome))),
             _ => Err(NoLink::Protocol("the first message is not a welcome")),
         }
     }
 }
 
-fn welcomed(welcome: wire::ReplicaWelcome) -> Welcome {
+fn decode_welcome(welcome: wire::ReplicaWelcome) -> Welcome {
     let offered_kinds = welcome.offered_kinds();
     let wire::ReplicaWelcome { protocol, epoch, generation, fingerprint, ranks, step_tokens, vocab, outputs, .. } =
         welcome;
     let version = Version { generation, fingerprint: fingerprint.into() };
+
     let mut fingerprints = Fingerprints { is_only_a_base: welcome.is_only_a_base, ..Fingerprints::default() };
     fingerprints.model = fingerprints.add(welcome.model_fingerprint, welcome.earlier_fingerprints);
     for wire::Adapter { name, fingerprint, earlier_fingerprints } in welcome.adapters {
         let fingerprint = fingerprints.add(fingerprint, earlier_fingerprints);
         fingerprints.adapters.insert(name.into(), fingerprint);
     }
+
     let output_names = welcome.output_names.into();
     Welcome { protocol, epoch, version, ranks, outputs, output_names, offered_kinds, step_tokens, vocab, fingerprints }
 }
 
 /// Converts a message that follows the welcome, for a head with this number of outputs.
-fn heard(link: LinkId, message: AttachResponse, outputs: usize) -> Result<Event, NoLink> {
+fn decode_response(link: LinkId, message: AttachResponse, outputs: usize) -> Result<Event, NoLink> {
     match message.message {
         Some(Response::Credits(wire::Credits { tokens, tenant })) => {
             let tenant = tenant.map(|tenant| TenantId::new(&tenant));
             Ok(Event::Granted { link, tenant, tokens })
         }
-        Some(Response::Results(results)) => Ok(Event::Answered { link, answers: convert::results(results, outputs) }),
-        Some(Response::Rejections(those)) => Ok(Event::Answered { link, answers: convert::rejections(those) }),
+        Some(Response::Results(results)) => {
+            Ok(Event::Answered { link, answers: convert::decode_results(results, outputs) })
+        }
+        Some(Response::Rejections(rejections)) => {
+            Ok(Event::Answered { link, answers: convert::decode_rejections(rejections) })
+        }
         Some(Response::Draining(wire::Draining {})) => Ok(Event::Draining(link)),
         Some(Response::Welcome(_)) => Err(NoLink::Protocol("a second welcome")),
         None => Err(NoLink::Protocol("a message of an unknown kind")),
     }
 }
 
-fn broken(status: Status) -> NoLink {
+/// Converts the status with which a stream has failed.
+fn link_error(status: Status) -> NoLink {
     match status.code() {
         Code::FailedPrecondition | Code::InvalidArgument | Code::Unimplemented | Code::PermissionDenied => {
             NoLink::Refuses(status.message().to_owned())

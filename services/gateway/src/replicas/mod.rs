@@ -13,12 +13,15 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::convert::Outgoing;
 pub(crate) use self::link::Dialer;
 
-/// Keys with invalid records that a warning was logged for. After [`COMPLAINTS`] keys the set is cleared, and warnings
-/// repeat.
+/// Converts the events of the registry, and warns once of each invalid record.
 #[derive(Default)]
-struct Complaints(HashSet<Key>);
+struct EventReader {
+    /// The keys that a warning was logged for.
+    warned_keys: HashSet<Key>,
+}
 
-const COMPLAINTS: usize = 1024;
+/// Maximum number of these keys. Beyond it they are forgotten, and warnings repeat.
+const MAX_WARNED_KEYS: usize = 1024;
 
 /// Other names of models, each with the name that the model is served by.
 pub(crate) type Aliases = HashMap<String, String>;
@@ -36,18 +39,21 @@ pub(crate) async fn follow(
         Err(error) => return tracing::error!(%error, "the registry folder of the replicas is not a valid key"),
     };
     let mut watch = registry.watch(&folder);
-    let mut complaints = Complaints::default();
-    let served = |name: &mut String| {
+    let mut reader = EventReader::default();
+    let resolve_alias = |name: &mut String| {
         if let Some(served) = aliases.get(name) {
             name.clone_from(served);
         }
     };
+
     while let Some(event) = stop.run_until_cancelled(watch.next()).await {
-        for mut change in complaints.changes(event) {
+        for mut change in reader.changes(event) {
             match &mut change {
-                RegistryChange::Reset(records) => records.iter_mut().for_each(|record| served(&mut record.model)),
-                RegistryChange::Written(record) => served(&mut record.model),
-                RegistryChange::Promoted { model, .. } => served(model),
+                RegistryChange::Reset(records) => {
+                    records.iter_mut().for_each(|record| resolve_alias(&mut record.model))
+                }
+                RegistryChange::Written(record) => resolve_alias(&mut record.model),
+                RegistryChange::Promoted { model, .. } => resolve_alias(model),
                 RegistryChange::Removed { .. } => {}
             }
             publish(change);
@@ -55,38 +61,37 @@ pub(crate) async fn follow(
     }
 }
 
-// === impl Complaints ===
+// === impl EventReader ===
 
-impl Complaints {
+impl EventReader {
     /// Converts an event of the registry. Promotions come first, so that no other version is served even for a moment.
     fn changes(&mut self, event: discovery::Event) -> Vec<RegistryChange> {
         match event {
             discovery::Event::Reset(members) => {
-                let records = members.iter().filter_map(|member| self.read(member)).collect();
-                members.iter().filter_map(record::promoted).chain([RegistryChange::Reset(records)]).collect()
+                let records = members.iter().filter_map(|member| self.read_rank(member)).collect();
+                members.iter().filter_map(record::read_promotion).chain([RegistryChange::Reset(records)]).collect()
             }
             discovery::Event::Add(member) => {
-                let written = self.read(&member).map(RegistryChange::Written);
-                written.or_else(|| record::promoted(&member)).into_iter().collect()
+                let written = self.read_rank(&member).map(RegistryChange::Written);
+                written.or_else(|| record::read_promotion(&member)).into_iter().collect()
             }
             discovery::Event::Remove(key) => {
-                let removed =
-                    |(replica, rank): (&str, u32)| RegistryChange::Removed { replica: replica.to_owned(), rank };
-                record::place(&key).map(removed).into_iter().collect()
+                let Some((replica, rank)) = record::parse_rank_key(&key) else { return Vec::new() };
+                vec![RegistryChange::Removed { replica: replica.to_owned(), rank }]
             }
         }
     }
 
     /// Returns the record of a rank. Returns None if the key is not a rank's, or if the record is invalid; that is
     /// logged.
-    fn read(&mut self, member: &Member) -> Option<Record> {
-        match record::read(member) {
+    fn read_rank(&mut self, member: &Member) -> Option<Record> {
+        match record::read_rank(member) {
             Ok(record) => record,
             Err(problem) => {
-                if self.0.len() >= COMPLAINTS {
-                    self.0.clear();
+                if self.warned_keys.len() >= MAX_WARNED_KEYS {
+                    self.warned_keys.clear();
                 }
-                if self.0.insert(member.key.clone()) {
+                if self.warned_keys.insert(member.key.clone()) {
                     tracing::warn!(key = %member.key, problem, "ignoring an invalid replica record");
                 }
                 None

@@ -7,7 +7,7 @@ use proto::shard::v1::{ModelRecord, RankRecord, RankState};
 use protocol::registry::{self, ReplicaKey};
 
 /// Returns the replica and the rank of a key; None for other keys.
-pub(super) fn place(key: &Key) -> Option<(&str, u32)> {
+pub(super) fn parse_rank_key(key: &Key) -> Option<(&str, u32)> {
     match registry::read(key.as_str())? {
         ReplicaKey::Rank { replica, rank } => Some((replica, rank)),
         ReplicaKey::Epoch { .. } | ReplicaKey::Model => None,
@@ -15,16 +15,19 @@ pub(super) fn place(key: &Key) -> Option<(&str, u32)> {
 }
 
 /// Returns the promoted generation if the entry is the record of a model.
-pub(super) fn promoted(member: &Member) -> Option<RegistryChange> {
-    let is_model = registry::read(member.key.as_str()) == Some(ReplicaKey::Model);
-    let ModelRecord { model, promoted, .. } = is_model.then(|| ModelRecord::decode(&*member.value).ok())??;
+pub(super) fn read_promotion(member: &Member) -> Option<RegistryChange> {
+    if registry::read(member.key.as_str()) != Some(ReplicaKey::Model) {
+        return None;
+    }
+    let ModelRecord { model, promoted, .. } = ModelRecord::decode(&*member.value).ok()?;
     Some(RegistryChange::Promoted { model, generation: (promoted > 0).then_some(promoted) })
 }
 
 /// Parses the record of a rank; None if the key is not a rank's.
-pub(super) fn read(member: &Member) -> Result<Option<Record>, String> {
-    let Some((replica, rank)) = place(&member.key) else { return Ok(None) };
+pub(super) fn read_rank(member: &Member) -> Result<Option<Record>, String> {
+    let Some((replica, rank)) = parse_rank_key(&member.key) else { return Ok(None) };
     let record = RankRecord::decode(&*member.value).map_err(|error| error.to_string())?;
+
     let state = match RankState::try_from(record.state) {
         Ok(RankState::Loading) => RankPhase::Loading,
         Ok(RankState::Ready) => RankPhase::Ready,
@@ -38,6 +41,7 @@ pub(super) fn read(member: &Member) -> Result<Option<Record>, String> {
     if state == RankPhase::Serving && (record.address.is_empty() || record.epoch == 0) {
         return Err("it is serving, but has no address or no epoch".to_owned());
     }
+
     let configured_replica = if record.configured_replica.is_empty() {
         registry::legacy_configured_replica(replica, record.generation).to_owned()
     } else {

@@ -17,7 +17,7 @@ pub(crate) struct Handle {
     inbox: mpsc::UnboundedSender<Command>,
     start: Instant,
     serving: watch::Receiver<Serving>,
-    next: Arc<AtomicU64>,
+    next_request_id: Arc<AtomicU64>,
 }
 
 /// A read-only handle that does not keep the task alive.
@@ -55,17 +55,17 @@ impl Handle {
         start: Instant,
         serving: watch::Receiver<Serving>,
     ) -> Self {
-        Self { inbox, start, serving, next: Arc::default() }
+        Self { inbox, start, serving, next_request_id: Arc::default() }
     }
 
     /// Returns a new id for a request.
     pub(crate) fn new_id(&self) -> RequestId {
-        RequestId(self.next.fetch_add(1, Ordering::Relaxed))
+        RequestId(self.next_request_id.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Converts a time to the task's clock.
-    pub(crate) fn time(&self, at: Instant) -> Time {
-        Time::new(at.saturating_duration_since(self.start))
+    pub(crate) fn time(&self, instant: Instant) -> Time {
+        Time::new(instant.saturating_duration_since(self.start))
     }
 
     /// Scores all items. Returns the outcome of each conversation, in any order. Requests are admitted in the order of
@@ -81,12 +81,12 @@ impl Handle {
 
     fn admit(&self, request: ScoringRequest, is_counted: bool) -> impl Future<Output = Outcomes> {
         let id = request.id;
-        let (answer, answered) = oneshot::channel();
-        self.tell(Command::Admit(Admit { request, is_counted, span: Span::current(), answer }));
+        let (answer, receiver) = oneshot::channel();
+        self.send_command(Command::Admit(Admit { request, is_counted, span: Span::current(), answer }));
 
         let cancel = CancelRequestOnDrop { inbox: &self.inbox, request: Some(id) };
         async move {
-            let outcomes = answered.await;
+            let outcomes = receiver.await;
             cancel.disarm();
             Ok(outcomes.map_err(|_| RequestError::Ended)??)
         }
@@ -94,12 +94,12 @@ impl Handle {
 
     /// Passes on an event from the registry.
     pub(crate) fn happened(&self, event: Event) {
-        self.tell(Command::Happened(event));
+        self.send_command(Command::Event(event));
     }
 
     /// Explains to a client why no replica of the model accepts work.
     pub(crate) async fn why_none(&self, model: &str) -> String {
-        let replicas = self.watcher().observe().await.map_or_else(Vec::new, |it| it.replicas);
+        let replicas = self.watcher().observe().await.map_or_else(Vec::new, |observation| observation.replicas);
         why_none(replicas.iter().filter(|replica| replica.model == model))
     }
 
@@ -114,7 +114,7 @@ impl Handle {
     }
 
     /// Sends a command. If the task has ended, callers that wait for an answer see that their channel is closed.
-    fn tell(&self, command: Command) {
+    fn send_command(&self, command: Command) {
         let _ = self.inbox.send(command);
     }
 }
@@ -128,9 +128,9 @@ impl Watcher {
     }
 
     /// Passes on an event from a replica.
-    pub(super) fn happened(&self, event: Event) {
+    pub(super) fn send_event(&self, event: Event) {
         if let Some(inbox) = self.inbox.upgrade() {
-            let _ = inbox.send(Command::Happened(event));
+            let _ = inbox.send(Command::Event(event));
         }
     }
 
@@ -141,9 +141,9 @@ impl Watcher {
 
     /// Returns a snapshot of the task's state; None if the task has ended.
     pub(crate) async fn observe(&self) -> Option<Observation> {
-        let (answer, answered) = oneshot::channel();
+        let (answer, receiver) = oneshot::channel();
         self.inbox.upgrade()?.send(Command::Observe(answer)).ok()?;
-        answered.await.ok()
+        receiver.await.ok()
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) enum Command {
     /// A client no longer waits for its request.
     Cancel(RequestId),
     /// An event from the registry or a replica.
-    Happened(Event),
+    Event(Event),
     /// Requests a snapshot of the task's state.
     Observe(oneshot::Sender<Observation>),
 }
@@ -74,6 +74,7 @@ pub(crate) struct Totals {
     pub(crate) tokens: u64,
 }
 
+/// The task of a model.
 pub(crate) struct Runner {
     model: Arc<str>,
     core: Core,
@@ -88,7 +89,7 @@ pub(crate) struct Runner {
     serving: watch::Sender<Serving>,
     scored: BTreeMap<Arc<str>, Totals>,
     /// Tenants that have queue gauges.
-    gauges: Vec<String>,
+    tenants_with_gauges: Vec<String>,
 }
 
 /// A request without a complete answer.
@@ -106,9 +107,9 @@ struct OpenRequest {
 }
 
 /// Maximum number of commands taken at a time.
-const BATCH: usize = 256;
+const MAX_COMMANDS_PER_BATCH: usize = 256;
 /// Interval at which gauges are set.
-const REPORT: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 // === impl Runner ===
 
@@ -116,32 +117,46 @@ impl Runner {
     /// Creates a runner that has not been started, and a handle to it.
     pub(crate) fn new(model: Arc<str>, core: Core, accounts: Arc<Accounts>, dialer: Dialer) -> (Self, Handle) {
         let (sender, inbox) = mpsc::unbounded_channel();
-        let (serving, state) = watch::channel(Serving::default());
+        let (serving, serving_receiver) = watch::channel(Serving::default());
         let start = Instant::now();
-        let handle = Handle::new(sender, start, state);
+        let handle = Handle::new(sender, start, serving_receiver);
         let watcher = handle.watcher();
-        let (requests, links, dialer) = (HashMap::new(), HashMap::new(), Arc::new(dialer));
-        let (scored, gauges) = (BTreeMap::new(), Vec::new());
-        let runner =
-            Self { model, core, accounts, start, inbox, watcher, requests, dialer, links, serving, scored, gauges };
+
+        let runner = Self {
+            model,
+            core,
+            accounts,
+            start,
+            inbox,
+            watcher,
+            requests: HashMap::new(),
+            dialer: Arc::new(dialer),
+            links: HashMap::new(),
+            serving,
+            scored: BTreeMap::new(),
+            tenants_with_gauges: Vec::new(),
+        };
         (runner, handle)
     }
 
     /// Runs until all handles are dropped. Its links close with it.
     pub(crate) async fn run(mut self) {
-        let mut commands = Vec::with_capacity(BATCH);
-        let mut report = interval(REPORT);
+        let mut commands = Vec::with_capacity(MAX_COMMANDS_PER_BATCH);
+        let mut report = interval(REPORT_INTERVAL);
         report.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
-            let wakes = self.core.wakes_at().map(|time| self.start + time.since(Time::default()));
+            let wakes_at = self.core.wakes_at().map(|time| self.start + time.since(Time::default()));
             tokio::select! {
                 biased;
-                received = self.inbox.recv_many(&mut commands, BATCH) => {
+                received = self.inbox.recv_many(&mut commands, MAX_COMMANDS_PER_BATCH) => {
                     if received == 0 {
                         return;
                     }
                 }
-                () = sleep_until(wakes.unwrap_or(self.start)), if wakes.is_some() => self.handle_event(Event::Tick),
+                () = sleep_until(wakes_at.unwrap_or(self.start)), if wakes_at.is_some() => {
+                    self.handle_event(Event::Tick);
+                }
                 _ = report.tick() => self.report(),
             }
             for command in commands.drain(..) {
@@ -161,7 +176,7 @@ impl Runner {
                 self.requests.remove(&request);
                 self.handle_event(Event::Cancel(request));
             }
-            Command::Happened(event) => {
+            Command::Event(event) => {
                 if let Event::Ended { link, .. } = &event {
                     self.links.remove(link);
                 }
@@ -171,7 +186,8 @@ impl Runner {
         }
     }
 
-    fn admit(&mut self, Admit { request, is_counted, span, answer }: Admit) {
+    fn admit(&mut self, admit: Admit) {
+        let Admit { request, is_counted, span, answer } = admit;
         let conversations = request.conversations() as usize;
         let open = OpenRequest {
             answer,
@@ -194,80 +210,89 @@ impl Runner {
                 CoreAction::Refuse { request, refusal } => self.refuse(request, refusal),
                 CoreAction::Dial { link, replica, leader } => self.dial(link, replica, leader),
                 CoreAction::HangUp { link } => drop(self.links.remove(&link)),
-                CoreAction::Serving(serving) => self.serve(serving),
-                CoreAction::Send { link, request, piece } => self.send(link, request, piece),
-                CoreAction::Ask { link, demand } => self.tell(link, Outgoing::Ask(demand)),
-                CoreAction::Withdraw { link, tag } => self.tell(link, Outgoing::Withdraw(tag)),
+                CoreAction::Serving(serving) => self.publish_serving(serving),
+                CoreAction::Send { link, request, piece } => self.send_piece(link, request, piece),
+                CoreAction::Ask { link, demand } => self.send_to_link(link, Outgoing::Demand(demand)),
+                CoreAction::Withdraw { link, tag } => self.send_to_link(link, Outgoing::Withdraw(tag)),
                 CoreAction::Answer(outcome) => self.answer(outcome),
             }
         }
     }
 
     fn refuse(&mut self, request: RequestId, refusal: AdmissionError) {
-        if let Some(waiting) = self.requests.remove(&request) {
+        if let Some(open) = self.requests.remove(&request) {
             // ignore callers that have gone
-            let _ = waiting.answer.send(Err(refusal));
+            let _ = open.answer.send(Err(refusal));
         }
     }
 
     fn dial(&mut self, link: LinkId, replica: String, leader: RankHolder) {
         let (outbox, outgoing) = mpsc::unbounded_channel();
-        let (dialer, watcher) = (Arc::clone(&self.dialer), self.watcher.clone());
+        let dialer = Arc::clone(&self.dialer);
+        let watcher = self.watcher.clone();
         let task = tokio::spawn(async move {
-            let why = dialer.run((link, &leader), outgoing, |event| watcher.happened(event)).await;
+            let why = dialer.run(link, &leader, outgoing, |event| watcher.send_event(event)).await;
             tracing::info!(replica, epoch = leader.epoch, %why, "no link to a replica");
-            watcher.happened(Event::Ended { link, why });
+            watcher.send_event(Event::Ended { link, why });
         });
         self.links.insert(link, LinkHandle { outbox, _task: AbortOnDropHandle::new(task) });
     }
 
-    fn serve(&mut self, serving: Serving) {
+    fn publish_serving(&mut self, serving: Serving) {
         metrics::replicas(&self.model, &serving);
-        let before = self.serving.send_replace(serving.clone());
-        if let Some(version) = serving.version.filter(|version| before.version.as_ref() != Some(version)) {
-            let (generation, fingerprint) = (version.generation, &version.fingerprint);
+        let previous = self.serving.send_replace(serving.clone());
+        if let Some(version) = serving.version.filter(|version| previous.version.as_ref() != Some(version)) {
+            let generation = version.generation;
+            let fingerprint = &version.fingerprint;
             tracing::info!(model = &*self.model, generation, %fingerprint, "serving");
         }
     }
 
-    fn send(&mut self, link: LinkId, request: RequestId, piece: Piece) {
+    fn send_piece(&mut self, link: LinkId, request: RequestId, piece: Piece) {
+        // the stage of a request changes from "queue" to "compute" when all of it has been sent once
         if piece.tag.attempt == 1
-            && let Some(waiting) = self.requests.get_mut(&request)
+            && let Some(open) = self.requests.get_mut(&request)
         {
-            waiting.unsent = waiting.unsent.saturating_sub(piece.tails.len());
-            if waiting.unsent == 0 {
-                waiting._stage = tracing::debug_span!(target: STAGE, parent: &waiting.parent, "compute");
+            open.unsent = open.unsent.saturating_sub(piece.tails.len());
+            if open.unsent == 0 {
+                open._stage = tracing::debug_span!(target: STAGE, parent: &open.parent, "compute");
             }
         }
-        self.tell(link, Outgoing::Piece(piece, self.start));
+        self.send_to_link(link, Outgoing::Piece(piece, self.start));
     }
 
     /// Sends a message to a replica. If its connection has just ended, the message is lost; the event for that follows.
-    fn tell(&self, link: LinkId, what: Outgoing) {
+    fn send_to_link(&self, link: LinkId, message: Outgoing) {
         if let Some(link) = self.links.get(&link) {
-            let _ = link.outbox.send(what);
+            let _ = link.outbox.send(message);
         }
     }
 
+    /// Stores the outcome of a conversation, and answers its request if this was the last one.
     fn answer(&mut self, outcome: ScoringOutcome) {
         let request = outcome.request;
-        let Some(waiting) = self.requests.get_mut(&request) else { return };
-        if outcome.result.is_ok() && waiting.is_counted {
-            let scored = self.scored.entry(Arc::clone(&waiting.adapter)).or_default();
+        let Some(open) = self.requests.get_mut(&request) else { return };
+        if outcome.result.is_ok() && open.is_counted {
+            let scored = self.scored.entry(Arc::clone(&open.adapter)).or_default();
             scored.scores += 1;
             scored.tokens += outcome.tokens;
         }
-        waiting.outcomes.push(outcome);
-        if waiting.outcomes.len() == waiting.conversations
-            && let Some(waiting) = self.requests.remove(&request)
+
+        open.outcomes.push(outcome);
+        if open.outcomes.len() == open.conversations
+            && let Some(open) = self.requests.remove(&request)
         {
-            let _ = waiting.answer.send(Ok(waiting.outcomes));
+            let _ = open.answer.send(Ok(open.outcomes));
         }
     }
 
     fn observe(&self) -> Observation {
-        let (stats, replicas) = (self.core.stats(), self.core.replicas().collect());
-        Observation { stats, waiting: self.waiting(), scored: self.scored.clone(), replicas }
+        Observation {
+            stats: self.core.stats(),
+            waiting: self.waiting(),
+            scored: self.scored.clone(),
+            replicas: self.core.replicas().collect(),
+        }
     }
 
     fn waiting(&self) -> Vec<v1::TenantStatus> {
@@ -280,23 +305,34 @@ impl Runner {
         self.core.waiting(self.now()).map(backlog).collect()
     }
 
+    /// Sets the gauges.
     fn report(&mut self) {
         let waiting = self.waiting();
         metrics::core(&self.model, &self.core.stats());
         metrics::promoted(&self.model, self.core.promoted());
-        let replicas = self.core.replicas().filter(|replica| *replica.model == *self.model);
-        let unready = replicas.fold((0, 0), |(loading, failed), replica| match replica.has_failed() {
-            true => (loading, failed + 1),
-            false => (loading + usize::from(replica.is_loading()), failed),
-        });
-        metrics::unready_replicas(&self.model, unready);
+
+        let mut loading = 0;
+        let mut failed = 0;
+        for replica in self.core.replicas().filter(|replica| *replica.model == *self.model) {
+            if replica.has_failed() {
+                failed += 1;
+            } else if replica.is_loading() {
+                loading += 1;
+            }
+        }
+        metrics::unready_replicas(&self.model, (loading, failed));
+
         let label = |tenant: &str| self.accounts.label(tenant);
-        self.gauges = metrics::waiting(&self.model, label, &waiting, std::mem::take(&mut self.gauges));
+        self.tenants_with_gauges =
+            metrics::waiting(&self.model, label, &waiting, std::mem::take(&mut self.tenants_with_gauges));
     }
 }
 
 impl Drop for Runner {
     fn drop(&mut self) {
-        self.serving.send_modify(|serving| (serving.ready, serving.standby) = (0, 0));
+        self.serving.send_modify(|serving| {
+            serving.ready = 0;
+            serving.standby = 0;
+        });
     }
 }

@@ -57,6 +57,7 @@ pub(crate) use self::input::ScoreInput;
 pub(crate) use self::lane::{CallLane, StreamLane};
 pub(crate) use self::model::{Model, ModelListing};
 pub(crate) use self::options::CallOptions;
+pub(crate) use self::readout::check_offered;
 pub(crate) use self::samples::{ServedScore, TrafficSample, TrafficSamples};
 use self::sequence::Sequences;
 pub(crate) use self::tokenize::TokenizedText;

@@ -61,7 +61,7 @@ impl ScorePlace {
 }
 
 /// Returns an error unless replicas offer the wanted kind. An empty offer is one that is not known yet.
-pub(super) fn check_offered(wanted: ReadoutKind, offered: &[ReadoutKind]) -> Result<(), Problem> {
+pub(crate) fn check_offered(wanted: ReadoutKind, offered: &[ReadoutKind]) -> Result<(), Problem> {
     if offered.is_empty() || offered.contains(&wanted) {
         return Ok(());
     }

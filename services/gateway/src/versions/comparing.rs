@@ -19,7 +19,7 @@ use super::Versions;
 use super::differences::ScoreDifferences;
 use crate::problem::Problem;
 use crate::runner::RequestError;
-use crate::scoring::{Model, ScoringService, ServedScore, TrafficSample, TrafficSamples};
+use crate::scoring::{Model, ScoringService, ServedScore, TrafficSample, TrafficSamples, check_offered};
 use crate::tenants::Account;
 
 /// A running comparison.
@@ -27,11 +27,13 @@ struct LiveComparison {
     scoring: Arc<ScoringService>,
     model: Arc<Model>,
     account: Account,
+    /// The generation that is compared.
     generation: u64,
+    /// The generation that was served at the start.
     served: u64,
     /// Number of conversations after which it ends.
-    most: u64,
-    length: Duration,
+    max_conversations: u64,
+    duration: Duration,
     samples: TrafficSamples,
     differences: ScoreDifferences,
     skipped: u64,
@@ -43,20 +45,21 @@ struct LiveComparison {
 /// The reason why a comparison ends early; empty if it does not.
 type EndReason = String;
 
-/// Defaults and limits of a comparison.
-const SHARE: f64 = 0.05;
-const CONVERSATIONS: u64 = 1000;
-const MOST_CONVERSATIONS: u64 = 1_000_000;
-const LENGTH: Duration = Duration::from_secs(600);
-const LONGEST: f64 = 24.0 * 3600.0;
+// defaults and limits of a comparison
+const DEFAULT_SHARE: f64 = 0.05;
+const DEFAULT_CONVERSATIONS: u64 = 1000;
+const MAX_CONVERSATIONS: u64 = 1_000_000;
+const DEFAULT_DURATION: Duration = Duration::from_secs(600);
+const MAX_SECONDS: f64 = 24.0 * 3600.0;
+
 /// Time to rest after a conversation, as a multiple of the time that it took.
-const REST: u32 = 9;
+const REST_FACTOR: u32 = 9;
 /// Age at which a sample is dropped because the gateway is busy.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MAX_SAMPLE_AGE: Duration = Duration::from_secs(10);
 /// Time limit for the score of a conversation.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const SCORE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which a busy gateway is checked.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The tenant in whose name replicas compute the scores.
 const TENANT: &str = "assay models compare";
 
@@ -71,41 +74,43 @@ impl Versions {
         request: &v1::CompareVersionsRequest,
     ) -> Result<watch::Receiver<v1::VersionComparison>, Problem> {
         let v1::CompareVersionsRequest { ref model, generation, share, conversations, seconds } = *request;
-        let (account, model) = self.permitted(headers, model)?;
-        let share = if share == 0.0 { SHARE } else { share };
+        let (account, model) = self.authorize(headers, model)?;
+        let share = if share == 0.0 { DEFAULT_SHARE } else { share };
+
         if !(share > 0.0 && share <= 1.0) {
             return Err(Problem::bad_request("share", "expected a share above 0 and at most 1"));
         }
-        if !(0.0..=LONGEST).contains(&seconds) {
-            return Err(Problem::bad_request("seconds", format!("expected at most {LONGEST}")));
+        if !(0.0..=MAX_SECONDS).contains(&seconds) {
+            return Err(Problem::bad_request("seconds", format!("expected at most {MAX_SECONDS}")));
         }
-        if conversations > MOST_CONVERSATIONS {
-            return Err(Problem::bad_request("conversations", format!("expected at most {MOST_CONVERSATIONS}")));
+        if conversations > MAX_CONVERSATIONS {
+            return Err(Problem::bad_request("conversations", format!("expected at most {MAX_CONVERSATIONS}")));
         }
-        let offered = model.offered_kinds();
-        if !offered.is_empty() && !offered.contains(&ReadoutKind::Score) {
-            return Err(Problem::new(
-                Code::OtherOutput,
-                "the model is served for its features, which cannot be ranked",
-            ));
-        }
+
+        let not_rankable =
+            |_| Problem::new(Code::OtherOutput, "the model is served for its features, which cannot be ranked");
+        check_offered(ReadoutKind::Score, &model.offered_kinds()).map_err(not_rankable)?;
+
         let served = model.runner.serving().version.map(|version| version.generation);
         let served = served.ok_or_else(|| Problem::new(Code::Unavailable, "no version is served yet"))?;
         if served == generation {
             let message = format!("{generation} is the served version: name another loaded version");
             return Err(Problem::bad_request("generation", message));
         }
-        let running = || Problem::new(Code::Unavailable, "another comparison of this model is running on this gateway");
-        let samples = model.sampler.start(share).ok_or_else(running)?;
+
+        let already_running =
+            || Problem::new(Code::Unavailable, "another comparison of this model is running on this gateway");
+        let samples = model.sampler.start(share).ok_or_else(already_running)?;
         self.scoring.accounts.record_change(&account, &model.base, &format!("compare {generation}"));
+
         let comparison = LiveComparison {
             scoring: Arc::clone(&self.scoring),
             model,
             account,
             generation,
             served,
-            most: if conversations == 0 { CONVERSATIONS } else { conversations },
-            length: if seconds == 0.0 { LENGTH } else { Duration::from_secs_f64(seconds) },
+            max_conversations: if conversations == 0 { DEFAULT_CONVERSATIONS } else { conversations },
+            duration: if seconds == 0.0 { DEFAULT_DURATION } else { Duration::from_secs_f64(seconds) },
             samples,
             differences: ScoreDifferences::default(),
             skipped: 0,
@@ -122,61 +127,65 @@ impl Versions {
 
 impl LiveComparison {
     /// Compares samples until the limits are reached, and reports the comparison after each.
-    async fn run(mut self, report: watch::Sender<v1::VersionComparison>) {
-        let (scoring, end) = (Arc::clone(&self.scoring), Instant::now() + self.length);
-        let all = async {
-            while self.differences.count() < self.most {
+    async fn run(mut self, reports: watch::Sender<v1::VersionComparison>) {
+        let scoring = Arc::clone(&self.scoring);
+        let deadline = Instant::now() + self.duration;
+
+        let comparing = async {
+            while self.differences.count() < self.max_conversations {
                 let Some(sample) = self.samples.next().await else { break };
-                if let Err(why) = self.compare(sample).await {
-                    return why;
+                if let Err(reason) = self.compare(sample).await {
+                    return reason;
                 }
-                report.send_replace(self.report(EndReason::new()));
+                reports.send_replace(self.report(EndReason::new()));
             }
             EndReason::new()
         };
-        let why = tokio::select! {
-            why = all => why,
-            () = sleep_until(end) => EndReason::new(),
-            () = report.closed() => EndReason::new(),
+
+        let reason = tokio::select! {
+            reason = comparing => reason,
+            () = sleep_until(deadline) => EndReason::new(),
+            () = reports.closed() => EndReason::new(),
             () = scoring.ending.cancelled() => "the gateway is shutting down".to_owned(),
         };
-        report.send_replace(self.report(why));
+        reports.send_replace(self.report(reason));
     }
 
     /// Scores the conversations of a sample, and adds them to the comparison.
     async fn compare(&mut self, sample: TrafficSample) -> Result<(), EndReason> {
         let mut compared = Vec::with_capacity(sample.served.len());
-        for (done, served) in sample.served.iter().enumerate() {
+        for (index, served) in sample.served.iter().enumerate() {
             if served.generation != self.served {
                 return Err(format!("generation {} is served now", served.generation));
             }
-            if !self.until_quiet(sample.taken).await {
-                self.skipped += (sample.served.len() - done) as u64;
+            if !self.wait_until_idle(sample.taken).await {
+                self.skipped += (sample.served.len() - index) as u64;
                 break;
             }
+
             let start = Instant::now();
             match self.score(&sample, served).await? {
-                Some(score) => compared.push(conversation(&sample, served, score)),
+                Some(score) => compared.push(compared_conversation(&sample, served, score)),
                 None => self.failed += 1,
             }
-            self.rests_until = Instant::now() + REST * start.elapsed();
+            self.rests_until = Instant::now() + REST_FACTOR * start.elapsed();
         }
         self.differences.add(compared, self.account.sees(sample.tenant.as_str()));
         Ok(())
     }
 
-    /// Waits until this may use the replicas. Returns false if the sample has become too old.
-    async fn until_quiet(&self, taken: Instant) -> bool {
+    /// Waits until the rest is over and no request waits for a replica. Returns false if the sample has become too old.
+    async fn wait_until_idle(&self, taken: Instant) -> bool {
         sleep_until(self.rests_until).await;
         loop {
             let observed = self.model.runner.watcher().observe().await;
             if observed.is_some_and(|observed| observed.stats.waiting_tokens == 0) {
                 return true;
             }
-            if taken.elapsed() > PATIENCE {
+            if taken.elapsed() > MAX_SAMPLE_AGE {
                 return false;
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -190,12 +199,13 @@ impl LiveComparison {
             lane: LaneId(u64::MAX),
             is_row: false,
             received: runner.time(Instant::now()),
-            deadline: runner.time(Instant::now() + TIMEOUT),
+            deadline: runner.time(Instant::now() + SCORE_TIMEOUT),
             traceparent: Arc::default(),
             adapter: Arc::default(),
             generation: Some(self.generation),
             items: vec![sample.item.only(&[served.number])],
         };
+
         match runner.score_uncounted(request).await {
             Ok(outcomes) => {
                 let computed = outcomes.into_iter().find_map(|outcome| outcome.result.ok());
@@ -220,12 +230,12 @@ impl LiveComparison {
     }
 }
 
-fn conversation(sample: &TrafficSample, served: &ServedScore, compared: f32) -> ComparedConversation {
-    let small = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+fn compared_conversation(sample: &TrafficSample, served: &ServedScore, compared: f32) -> ComparedConversation {
+    let saturating_u32 = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     ComparedConversation {
         request: sample.request.to_string(),
-        item: small(served.place.0),
-        conversation: small(served.place.1),
+        item: saturating_u32(served.place.0),
+        conversation: saturating_u32(served.place.1),
         tenant: sample.tenant.as_str().to_owned(),
         tokens: u32::try_from(served.tokens).unwrap_or(u32::MAX),
         served: served.score,

@@ -8,49 +8,65 @@ pub struct ScoreDifferences {
     count: u64,
     mean: f64,
     /// Sum of the squares of the deviations from the mean.
-    squares: f64,
+    squared_deviations: f64,
     greatest: f64,
-    in_groups: PairOrder,
-    single: PairOrder,
-    /// Conversations without others of their prompt, to pair the next ones with.
-    kept: Vec<(ComparedConversation, bool)>,
+    /// Pairs of responses to one prompt.
+    group_pairs: PairStats,
+    /// Pairs of conversations without others of their prompt.
+    single_pairs: PairStats,
+    /// These conversations, to pair the next ones with.
+    singles: Vec<SingleConversation>,
+}
+
+/// A conversation without others of its prompt.
+#[derive(Debug)]
+struct SingleConversation {
+    conversation: ComparedConversation,
+    is_shown: bool,
 }
 
 /// The pairs of one kind.
 #[derive(Debug, Default)]
-struct PairOrder {
+struct PairStats {
     pairs: u64,
+    /// Number of pairs that both versions order in the same way.
     agreed: u64,
     worst: Vec<ComparedPair>,
 }
 
 /// Number of pairs to remember.
-const WORST: usize = 10;
+const MAX_WORST_PAIRS: usize = 10;
 /// Maximum number of single conversations that others are paired with.
-const KEPT: usize = 10_000;
+const MAX_SINGLES: usize = 10_000;
 
 // === impl ScoreDifferences ===
 
 impl ScoreDifferences {
     /// Adds the conversations of one prompt. They are among the worst pairs only if `is_shown` is true.
     pub fn add(&mut self, group: Vec<ComparedConversation>, is_shown: bool) {
-        for one in &group {
-            let difference = f64::from(one.compared) - f64::from(one.served);
+        // Welford's algorithm
+        for conversation in &group {
+            let difference = f64::from(conversation.compared) - f64::from(conversation.served);
             self.count += 1;
-            let before = difference - self.mean;
-            self.mean += before / self.count as f64;
-            self.squares += before * (difference - self.mean);
+            let deviation = difference - self.mean;
+            self.mean += deviation / self.count as f64;
+            self.squared_deviations += deviation * (difference - self.mean);
             self.greatest = self.greatest.max(difference.abs());
         }
-        for (number, one) in group.iter().enumerate() {
-            group.iter().skip(number + 1).for_each(|other| self.in_groups.add((one, other), is_shown));
+
+        for (index, first) in group.iter().enumerate() {
+            for second in &group[index + 1..] {
+                self.group_pairs.add(first, second, is_shown);
+            }
         }
-        if let Ok([single]) = <[_; 1]>::try_from(group) {
-            // scores of different tenants are never compared with each other by anyone
-            let others = self.kept.iter().filter(|(other, _)| other.tenant == single.tenant);
-            others.for_each(|(other, was_shown)| self.single.add((other, &single), is_shown && *was_shown));
-            if self.kept.len() < KEPT {
-                self.kept.push((single, is_shown));
+
+        if let Ok([conversation]) = <[_; 1]>::try_from(group) {
+            // nobody compares the scores of different tenants with each other
+            for single in self.singles.iter().filter(|single| single.conversation.tenant == conversation.tenant) {
+                self.single_pairs.add(&single.conversation, &conversation, is_shown && single.is_shown);
+            }
+            if self.singles.len() < MAX_SINGLES {
+                self.singles.push(SingleConversation { conversation, is_shown });
             }
         }
     }
@@ -62,29 +78,29 @@ impl ScoreDifferences {
 
     /// Returns the comparison so far, without the fields that only its caller knows.
     pub fn comparison(&self) -> VersionComparison {
-        let order = if self.in_groups.pairs > 0 { &self.in_groups } else { &self.single };
+        let stats = if self.group_pairs.pairs > 0 { &self.group_pairs } else { &self.single_pairs };
         VersionComparison {
             conversations: self.count,
             mean: self.mean,
-            deviation: (self.squares / self.count.saturating_sub(1).max(1) as f64).sqrt(),
+            deviation: (self.squared_deviations / self.count.saturating_sub(1).max(1) as f64).sqrt(),
             greatest: self.greatest,
-            pairs: order.pairs,
-            agreement: if order.pairs == 0 { 0.0 } else { order.agreed as f64 / order.pairs as f64 },
-            worst: order.worst.clone(),
+            pairs: stats.pairs,
+            agreement: if stats.pairs == 0 { 0.0 } else { stats.agreed as f64 / stats.pairs as f64 },
+            worst: stats.worst.clone(),
             ..VersionComparison::default()
         }
     }
 }
 
-// === impl PairOrder ===
+// === impl PairStats ===
 
-impl PairOrder {
-    fn add(&mut self, (one, other): (&ComparedConversation, &ComparedConversation), is_shown: bool) {
+impl PairStats {
+    fn add(&mut self, first: &ComparedConversation, second: &ComparedConversation, is_shown: bool) {
         self.pairs += 1;
-        if one.served.partial_cmp(&other.served) == one.compared.partial_cmp(&other.compared) {
+        if first.served.partial_cmp(&second.served) == first.compared.partial_cmp(&second.compared) {
             self.agreed += 1;
         } else if is_shown {
-            let (higher, lower) = if one.served >= other.served { (one, other) } else { (other, one) };
+            let (higher, lower) = if first.served >= second.served { (first, second) } else { (second, first) };
             self.remember(higher, lower);
         }
     }
@@ -92,22 +108,22 @@ impl PairOrder {
     /// Remembers a pair if it is among the worst. Each conversation is in one pair only: one whose score has changed a
     /// lot would fill the list.
     fn remember(&mut self, higher: &ComparedConversation, lower: &ComparedConversation) {
-        let new = gap(higher, lower);
-        let gap_of =
-            |pair: &ComparedPair| pair.higher.as_ref().zip(pair.lower.as_ref()).map_or(0.0, |(a, b)| gap(a, b));
-        let has =
-            |pair: &ComparedPair, one| [&pair.higher, &pair.lower].into_iter().flatten().any(|it| is_same(it, one));
-        let overlaps = |pair: &ComparedPair| has(pair, higher) || has(pair, lower);
-        let is_full = self.worst.len() >= WORST;
-        if is_full && self.worst.last().is_some_and(|last| gap_of(last) >= new)
-            || self.worst.iter().any(|pair| gap_of(pair) >= new && overlaps(pair))
-        {
+        let new_gap = gap(higher, lower);
+        let is_worse = |pair: &ComparedPair| pair_gap(pair) >= new_gap;
+        let overlaps = |pair: &ComparedPair| contains(pair, higher) || contains(pair, lower);
+
+        let is_full = self.worst.len() >= MAX_WORST_PAIRS;
+        if is_full && self.worst.last().is_some_and(is_worse) {
             return;
         }
+        if self.worst.iter().any(|pair| is_worse(pair) && overlaps(pair)) {
+            return;
+        }
+
         self.worst.retain(|pair| !overlaps(pair));
-        let place = self.worst.partition_point(|pair| gap_of(pair) >= new);
-        self.worst.insert(place, ComparedPair { higher: Some(higher.clone()), lower: Some(lower.clone()) });
-        self.worst.truncate(WORST);
+        let index = self.worst.partition_point(is_worse);
+        self.worst.insert(index, ComparedPair { higher: Some(higher.clone()), lower: Some(lower.clone()) });
+        self.worst.truncate(MAX_WORST_PAIRS);
     }
 }
 
@@ -117,8 +133,19 @@ fn gap(higher: &ComparedConversation, lower: &ComparedConversation) -> f64 {
     distance(higher.served, lower.served) - distance(higher.compared, lower.compared)
 }
 
-fn is_same(one: &ComparedConversation, other: &ComparedConversation) -> bool {
-    (&one.request, one.item, one.conversation) == (&other.request, other.item, other.conversation)
+fn pair_gap(pair: &ComparedPair) -> f64 {
+    match (&pair.higher, &pair.lower) {
+        (Some(higher), Some(lower)) => gap(higher, lower),
+        _ => 0.0,
+    }
+}
+
+fn contains(pair: &ComparedPair, conversation: &ComparedConversation) -> bool {
+    pair.higher.iter().chain(&pair.lower).any(|member| is_same(member, conversation))
+}
+
+fn is_same(a: &ComparedConversation, b: &ComparedConversation) -> bool {
+    (&a.request, a.item, a.conversation) == (&b.request, b.item, b.conversation)
 }
 
 #[cfg(test)]

@@ -3,7 +3,9 @@
 //! compare-and-swap, so all gateways see the same changes in the same order.
 
 mod comparing;
+mod describe;
 mod differences;
+mod observed;
 mod record;
 mod replacing;
 
@@ -24,8 +26,10 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
+use self::describe::describe_versions;
 pub use self::differences::ScoreDifferences;
-use self::record::{Observed, RecordChange};
+use self::observed::Observed;
+use self::record::RecordChange;
 use crate::problem::Problem;
 use crate::scoring::{Model, ScoringService};
 use crate::tenants::{Account, current_time};
@@ -40,13 +44,13 @@ pub(crate) struct Versions {
 }
 
 /// Maximum number of attempts while others change the same record.
-const ATTEMPTS: usize = 10;
+const MAX_WRITE_ATTEMPTS: usize = 10;
 /// Time limit for this gateway to follow a promotion.
-const FOLLOW: Duration = Duration::from_secs(5);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a running comparison is reported.
-const UPDATE: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which replicas are checked that free or load their weights.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 // === impl Versions ===
 
@@ -55,47 +59,51 @@ impl Versions {
         Self { scoring, registry, writer: Incarnation::random(), is_private: AtomicBool::new(false) }
     }
 
-    /// Sets if only this machine can reach the gateway.
+    /// Records that only this machine can reach the gateway, or that others can too.
     pub(crate) fn set_private(&self, is_private: bool) {
         self.is_private.store(is_private, Ordering::Relaxed);
     }
 
     /// Returns the versions of a model.
     pub(crate) async fn list(&self, headers: &HeaderMap, model: &str) -> Result<v1::ModelVersions, Problem> {
-        let model = self.permitted(headers, model)?.1;
-        let (_, record) = self.read(&model).await?;
-        Ok(record::describe(&record, &observe(&model).await))
+        let (_, model) = self.authorize(headers, model)?;
+        let (_, record) = self.read_record(&model).await?;
+        Ok(describe_versions(&record, &observe(&model).await))
     }
 
-    /// Makes a change, and waits until this gateway follows a promotion. Returns the generation that it is about.
+    /// Makes a change, and waits until this gateway follows a promotion.
     pub(crate) async fn change(
         &self,
         headers: &HeaderMap,
         request: v1::ChangeVersionsRequest,
     ) -> Result<v1::ChangeVersionsResponse, Problem> {
-        let (account, model) = self.permitted(headers, &request.model)?;
-        let (action, generation) = (request.action(), request.generation);
+        let (account, model) = self.authorize(headers, &request.model)?;
+        let action = request.action();
+        let generation = request.generation;
         let source = WeightsSource { generation, model: request.source, adapter: request.adapter };
         let change = RecordChange { action, generation, source, replaces: request.replace };
-        let key = account.key.as_ref().map(|proven| proven.key.id.to_string()).unwrap_or_default();
-        for _ in 0..ATTEMPTS {
-            let (seen, mut record) = self.read(&model).await?;
-            let refused = |why| Problem::new(Code::BadRequest, why);
+        let key_id = account.key.as_ref().map(|proven| proven.key.id.to_string()).unwrap_or_default();
+
+        for _ in 0..MAX_WRITE_ATTEMPTS {
+            let (revision, mut record) = self.read_record(&model).await?;
+            let refused = |reason| Problem::new(Code::BadRequest, reason);
             let generation = change.apply(&mut record, &observe(&model).await).map_err(refused)?;
-            let words = change.describe(generation);
+            let text = change.describe(generation);
+
             let entry = ModelChange {
                 time: current_time().seconds(),
-                key: key.clone(),
-                change: words.clone(),
+                key: key_id.clone(),
+                change: text.clone(),
                 action: action.into(),
                 generation,
             };
-            record::remember(&mut record, entry);
-            if self.write(seen, &record).await? {
-                tracing::info!(model = model.base, change = words, "the versions were changed");
-                self.scoring.accounts.record_change(&account, &model.base, &words);
-                follow(&model, &record).await;
-                let versions = Some(record::describe(&record, &observe(&model).await));
+            record::add_to_history(&mut record, entry);
+
+            if self.write_record(revision, &record).await? {
+                tracing::info!(model = model.base, change = text, "the versions were changed");
+                self.scoring.accounts.record_change(&account, &model.base, &text);
+                wait_for_promotion(&model, &record).await;
+                let versions = Some(describe_versions(&record, &observe(&model).await));
                 return Ok(v1::ChangeVersionsResponse { versions, generation });
             }
         }
@@ -106,15 +114,20 @@ impl Versions {
     pub(crate) async fn sleep(&self, headers: &HeaderMap, asleep: bool) -> Result<(), Problem> {
         let action = if asleep { VersionAction::Sleep } else { VersionAction::Wake };
         for model in self.scoring.bases() {
-            let request = v1::ChangeVersionsRequest { model: model.name.clone(), ..Default::default() };
-            self.change(headers, v1::ChangeVersionsRequest { action: action.into(), ..request }).await?;
+            let request =
+                v1::ChangeVersionsRequest { model: model.name.clone(), action: action.into(), ..Default::default() };
+            self.change(headers, request).await?;
         }
+
         for model in self.scoring.bases() {
-            while match asleep {
-                true => !observe(model).await.is_empty(),
-                false => model.runner.serving().ready == 0,
-            } {
-                sleep(POLL).await;
+            if asleep {
+                while !observe(model).await.is_empty() {
+                    sleep(POLL_INTERVAL).await;
+                }
+            } else {
+                while model.runner.serving().ready == 0 {
+                    sleep(POLL_INTERVAL).await;
+                }
             }
         }
         Ok(())
@@ -124,7 +137,8 @@ impl Versions {
     pub(crate) async fn is_asleep(&self, headers: &HeaderMap) -> Result<bool, Problem> {
         self.scoring.accounts.identify(headers)?;
         for model in self.scoring.bases() {
-            if self.read(model).await?.1.asleep {
+            let (_, record) = self.read_record(model).await?;
+            if record.asleep {
                 return Ok(true);
             }
         }
@@ -132,7 +146,7 @@ impl Versions {
     }
 
     /// Returns the caller's account and the model, or an error if the caller may not change its versions.
-    fn permitted(&self, headers: &HeaderMap, model: &str) -> Result<(Account, Arc<Model>), Problem> {
+    fn authorize(&self, headers: &HeaderMap, model: &str) -> Result<(Account, Arc<Model>), Problem> {
         let account = self.scoring.accounts.identify(headers)?;
         let model = self.scoring.model(model)?;
         match &account.key {
@@ -152,10 +166,10 @@ impl Versions {
     }
 
     /// Reads the record of a model, and the revision at which it was written.
-    async fn read(&self, model: &Model) -> Result<(u64, ModelRecord), Problem> {
-        let key = key(&model.base)?;
-        let found = self.registry.list(&key.folder()).await.map_err(unavailable)?;
-        let Some(member) = found.into_iter().find(|member| member.key == key) else {
+    async fn read_record(&self, model: &Model) -> Result<(u64, ModelRecord), Problem> {
+        let key = record_key(&model.base)?;
+        let members = self.registry.list(&key.folder()).await.map_err(unavailable)?;
+        let Some(member) = members.into_iter().find(|member| member.key == key) else {
             return Ok((0, ModelRecord { model: model.base.clone(), ..ModelRecord::default() }));
         };
         let invalid =
@@ -163,9 +177,9 @@ impl Versions {
         Ok((member.revision, ModelRecord::decode(&*member.value).map_err(invalid)?))
     }
 
-    /// Writes the record of a model, unless it has changed since it was read.
-    async fn write(&self, seen: u64, record: &ModelRecord) -> Result<bool, Problem> {
-        let write = Write { key: key(&record.model)?, seen, value: Some(record.encode_to_vec()) };
+    /// Writes the record of a model. Returns false if it has changed since it was read at `revision`.
+    async fn write_record(&self, revision: u64, record: &ModelRecord) -> Result<bool, Problem> {
+        let write = Write { key: record_key(&record.model)?, seen: revision, value: Some(record.encode_to_vec()) };
         self.registry.change(&[write], self.writer).await.map_err(unavailable)
     }
 }
@@ -179,7 +193,7 @@ impl VersionService for Versions {
         request: Request<v1::CompareVersionsRequest>,
     ) -> Result<Response<Self::CompareVersionsStream>, Status> {
         let started = async { self.compare(request.metadata().as_ref(), request.get_ref()) };
-        let comparisons = updates(self.scoring.call("CompareVersions", started).await?);
+        let comparisons = comparison_reports(self.scoring.call("CompareVersions", started).await?);
         let response = |comparison| Ok(v1::CompareVersionsResponse { comparison: Some(comparison) });
         Ok(Response::new(Box::pin(comparisons.map(response))))
     }
@@ -204,12 +218,12 @@ impl VersionService for Versions {
 }
 
 /// Returns the comparison so far about once a second, and at its end.
-fn updates(comparison: watch::Receiver<v1::VersionComparison>) -> impl Stream<Item = v1::VersionComparison> {
+fn comparison_reports(comparison: watch::Receiver<v1::VersionComparison>) -> impl Stream<Item = v1::VersionComparison> {
     futures_util::stream::unfold(Some(comparison), async |comparison| {
         let mut comparison = comparison?;
-        let has_ended = timeout(UPDATE, until_ended(&mut comparison)).await.is_ok();
-        let now = comparison.borrow().clone();
-        Some((now, (!has_ended).then_some(comparison)))
+        let has_ended = timeout(REPORT_INTERVAL, until_ended(&mut comparison)).await.is_ok();
+        let report = comparison.borrow().clone();
+        Some((report, (!has_ended).then_some(comparison)))
     })
 }
 
@@ -218,7 +232,7 @@ pub(crate) async fn until_ended(comparison: &mut watch::Receiver<v1::VersionComp
     while comparison.changed().await.is_ok() {}
 }
 
-fn key(model: &str) -> Result<Key, Problem> {
+fn record_key(model: &str) -> Result<Key, Problem> {
     let invalid = |error| Problem::bad_request("model", format!("the name is not a valid registry key: {error}"));
     Key::new(protocol::registry::model(model)).map_err(invalid)
 }
@@ -227,19 +241,20 @@ fn unavailable(error: discovery::Error) -> Problem {
     Problem::new(Code::Unavailable, format!("the registry cannot be reached: {error}"))
 }
 
-/// Returns what this gateway knows of the versions of a model.
+/// Returns this gateway's view of the versions of a model.
 async fn observe(model: &Model) -> Observed {
     let served = model.runner.serving().version.map(|version| version.generation);
     let replicas = model.runner.watcher().observe().await.unwrap_or_default().replicas;
     Observed::new(served, replicas.iter().filter(|replica| replica.model == model.base))
 }
 
-/// Waits until this gateway serves the promoted version, or for at most [`FOLLOW`].
-async fn follow(model: &Model, record: &ModelRecord) {
+/// Waits until this gateway serves the promoted version, or for at most [`PROMOTION_TIMEOUT`].
+async fn wait_for_promotion(model: &Model, record: &ModelRecord) {
     let mut serving = model.runner.watcher().changes();
     let is_promoted = |generation| record.promoted == 0 || record.promoted == generation;
-    let followed = serving.wait_for(|it| it.version.as_ref().is_none_or(|version| is_promoted(version.generation)));
-    if timeout(FOLLOW, followed).await.is_err() {
+    let followed =
+        serving.wait_for(|serving| serving.version.as_ref().is_none_or(|version| is_promoted(version.generation)));
+    if timeout(PROMOTION_TIMEOUT, followed).await.is_err() {
         tracing::warn!(model = model.base, "this gateway has not applied the promotion yet");
     }
 }

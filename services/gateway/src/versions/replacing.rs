@@ -13,40 +13,41 @@ use proto::v1::VersionAction;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::record::{self, Observed, states};
-use super::{Versions, key, observe};
+use super::observed::{Observed, replacement_states};
+use super::{Versions, observe, record, record_key};
 use crate::problem::Problem;
 use crate::scoring::Model;
 use crate::tenants::current_time;
 
 /// Interval at which the replicas of a replacement are checked.
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 // === impl Versions ===
 
 impl Versions {
     /// Follows the record of a model, and makes the steps of its replacements until the gateway ends.
     pub(crate) async fn replace(self: Arc<Self>, model: Arc<Model>, stop: CancellationToken) {
-        let Ok(key) = key(&model.base) else { return };
+        let Ok(key) = record_key(&model.base) else { return };
         let mut watch = self.registry.watch(&key.folder());
-        let mut is_open = false;
+        let mut is_replacing = false;
+
         let follow = async {
             loop {
-                let written = tokio::select! {
+                let member = tokio::select! {
                     event = watch.next() => match event {
                         Event::Reset(members) => members.into_iter().find(|member| member.key == key),
                         Event::Add(member) => Some(member).filter(|member| member.key == key),
                         Event::Remove(_) => None,
                     },
-                    () = sleep(POLL), if is_open => {
+                    () = sleep(POLL_INTERVAL), if is_replacing => {
                         if let Err(problem) = self.advance(&model).await {
                             tracing::warn!(model = model.base, %problem, "cannot continue the replacement");
                         }
                         continue;
                     }
                 };
-                let record = written.and_then(|member| ModelRecord::decode(&*member.value).ok());
-                is_open = record.map_or(is_open, |record| record.replacement.is_some() && !record.asleep);
+                let record = member.and_then(|member| ModelRecord::decode(&*member.value).ok());
+                is_replacing = record.map_or(is_replacing, |record| record.replacement.is_some() && !record.asleep);
             }
         };
         stop.run_until_cancelled(follow).await;
@@ -54,11 +55,12 @@ impl Versions {
 
     /// Makes the next step of a replacement, unless replicas have to get ready first or another gateway was faster.
     async fn advance(&self, model: &Model) -> Result<(), Problem> {
-        let (seen, mut record) = self.read(model).await?;
+        let (revision, mut record) = self.read_record(model).await?;
         let Some(entry) = advance(&mut record, &observe(model).await) else { return Ok(()) };
+
         let change = entry.change.clone();
-        record::remember(&mut record, ModelChange { time: current_time().seconds(), ..entry });
-        if self.write(seen, &record).await? {
+        record::add_to_history(&mut record, ModelChange { time: current_time().seconds(), ..entry });
+        if self.write_record(revision, &record).await? {
             tracing::info!(model = model.base, change, "the versions were changed");
         }
         Ok(())
@@ -69,7 +71,7 @@ impl Versions {
 /// ready first.
 fn advance(record: &mut ModelRecord, observed: &Observed) -> Option<ModelChange> {
     let replacement = record.replacement.as_mut()?;
-    let told: BTreeSet<_> = replacement.replicas.iter().cloned().collect();
+    let switched: BTreeSet<_> = replacement.replicas.iter().cloned().collect();
     let VersionReplacement { generation, replaced, .. } = *replacement;
     let entry = |action: VersionAction, change| ModelChange {
         action: action.into(),
@@ -77,7 +79,8 @@ fn advance(record: &mut ModelRecord, observed: &Observed) -> Option<ModelChange>
         change,
         ..ModelChange::default()
     };
-    match ReplacementStep::next(&told, &states(replacement, observed)) {
+
+    match ReplacementStep::next(&switched, &replacement_states(replacement, observed)) {
         ReplacementStep::Wait => None,
         ReplacementStep::Change(replica) => {
             let change = format!("load {generation} at {replica}");
@@ -88,9 +91,9 @@ fn advance(record: &mut ModelRecord, observed: &Observed) -> Option<ModelChange>
             record::serve_instead(record, generation, replaced);
             Some(entry(VersionAction::Promote, format!("promote {generation}")))
         }
-        ReplacementStep::GiveUp(why) => {
-            record::give_up(record, generation);
-            Some(entry(VersionAction::Unload, format!("unload {generation}, because it cannot be loaded: {why}")))
+        ReplacementStep::GiveUp(reason) => {
+            record::remove_version(record, generation);
+            Some(entry(VersionAction::Unload, format!("unload {generation}, because it cannot be loaded: {reason}")))
         }
     }
 }

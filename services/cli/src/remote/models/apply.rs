@@ -8,16 +8,16 @@ use proto::v1::{ModelVersion, ModelVersions, VersionAction};
 use serde::Deserialize;
 
 use super::args::WeightsArgs;
-use super::{Served, connect, replace};
+use super::{ModelClient, connect, replace};
 use crate::args::EndpointArgs;
 
 /// The weights to serve, by the name of the model.
-type Wanted = BTreeMap<String, Wish>;
+type WeightsByModel = BTreeMap<String, DesiredWeights>;
 
 /// The weights to serve for a model.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Wish {
+struct DesiredWeights {
     source: String,
     adapter: String,
 }
@@ -25,38 +25,42 @@ struct Wish {
 /// Serves the weights in the file. Returns a line for each model. If `replaces` is true, new weights are loaded instead of
 /// the served ones, replica by replica.
 pub(super) async fn run(gateways: &EndpointArgs, file: &Path, replaces: bool) -> Result<String> {
-    let wanted: Wanted = runtime::config::load(file)?;
+    let wanted: WeightsByModel = runtime::config::load(file)?;
+
     let mut lines = String::new();
-    for (model, wish) in wanted {
-        let served = Served { gateway: connect(gateways).await?, model: model.clone() };
-        let done = apply(&served, &wish, replaces).await.with_context(|| format!("the model {model:?}"))?;
-        lines.push_str(&format!("{model}: {done}\n"));
+    for (model, desired) in wanted {
+        let client = ModelClient { gateway: connect(gateways).await?, model: model.clone() };
+        let outcome = apply(&client, &desired, replaces).await.with_context(|| format!("the model {model:?}"))?;
+        lines.push_str(&format!("{model}: {outcome}\n"));
     }
     Ok(lines)
 }
 
 /// Serves these weights, and unloads all others except the last ones.
-async fn apply(served: &Served, wish: &Wish, replaces: bool) -> Result<String> {
-    let now = served.versions().await?;
-    let found = now.versions.iter().rev().find(|version| wish.is(version));
-    if let Some(version) = found.filter(|version| is_current(&now, version)) {
+async fn apply(client: &ModelClient, desired: &DesiredWeights, replaces: bool) -> Result<String> {
+    let versions = client.versions().await?;
+    let loaded = versions.versions.iter().rev().find(|version| desired.matches(version));
+    if let Some(version) = loaded.filter(|version| is_current(&versions, version)) {
         return Ok(format!("generation {} is already served", version.generation));
     }
-    let weights = WeightsArgs { source: wish.source.clone(), adapter: wish.adapter.clone(), generation: 0 };
-    let generation = match found {
+
+    let weights = WeightsArgs { source: desired.source.clone(), adapter: desired.adapter.clone(), generation: 0 };
+    let generation = match loaded {
         Some(version) => {
-            served.until_ready(version.generation).await?;
+            client.wait_until_ready(version.generation).await?;
             version.generation
         }
-        None if replaces => return Ok(replace::run(served, &weights).await?.trim_end().to_owned()),
-        None => served.load(&weights).await?,
+        None if replaces => return Ok(replace::run(client, &weights).await?.trim_end().to_owned()),
+        None => client.load(&weights).await?,
     };
-    served.change(VersionAction::Promote, generation).await?;
-    let now = served.versions().await?;
-    for version in now.versions.iter().filter(|it| ![now.promoted, now.previous].contains(&it.generation)) {
-        served.unload(version.generation).await?;
+    client.change(VersionAction::Promote, generation).await?;
+
+    let versions = client.versions().await?;
+    let needed = [versions.promoted, versions.previous];
+    for version in versions.versions.iter().filter(|version| !needed.contains(&version.generation)) {
+        client.unload(version.generation).await?;
     }
-    Ok(format!("generation {generation} is served now, and generation {} is kept for a rollback", now.previous))
+    Ok(format!("generation {generation} is served now, and generation {} is kept for a rollback", versions.previous))
 }
 
 /// Returns true if gateways serve this version and no other.
@@ -64,10 +68,10 @@ fn is_current(versions: &ModelVersions, version: &ModelVersion) -> bool {
     version.is_served || versions.promoted == version.generation
 }
 
-// === impl Wish ===
+// === impl DesiredWeights ===
 
-impl Wish {
-    fn is(&self, version: &ModelVersion) -> bool {
+impl DesiredWeights {
+    fn matches(&self, version: &ModelVersion) -> bool {
         (&self.source, &self.adapter) == (&version.source, &version.adapter)
     }
 }

@@ -31,7 +31,7 @@ pub(crate) enum ModelsCommand {
     /// List the versions that replicas hold, and the latest changes
     List {
         #[command(flatten)]
-        at: ServedModel,
+        target: ServedModel,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -39,7 +39,7 @@ pub(crate) enum ModelsCommand {
     /// Load a version beside the one that is served, and wait until all replicas have it
     Load {
         #[command(flatten)]
-        at: ServedModel,
+        target: ServedModel,
         #[command(flatten)]
         weights: WeightsArgs,
         /// Serve it as soon as all replicas have it
@@ -55,14 +55,14 @@ pub(crate) enum ModelsCommand {
     /// Serve a version that replicas have loaded
     Promote {
         #[command(flatten)]
-        at: ServedModel,
+        target: ServedModel,
         /// Generation of the version, as `load` and `list` show it
         generation: u64,
     },
     /// Serve the version that was served before the last promotion
     Rollback {
         #[command(flatten)]
-        at: ServedModel,
+        target: ServedModel,
     },
     /// Compare a loaded version with the one that is served, on live traffic
     ///
@@ -70,7 +70,7 @@ pub(crate) enum ModelsCommand {
     /// served version as always, and nothing is charged. Ctrl-C ends the comparison. It covers the traffic of one gateway.
     Compare {
         #[command(flatten)]
-        at: ServedModel,
+        target: ServedModel,
         /// Generation of the loaded version
         generation: u64,
         #[command(flatten)]
@@ -86,7 +86,7 @@ pub(crate) enum ModelsCommand {
     /// --tolerance, or if a conversation has no score.
     Verify {
         #[command(flatten)]
-        at: ServedModel,
+        target: ServedModel,
         /// Generation of the loaded version
         generation: u64,
         #[command(flatten)]
@@ -98,19 +98,19 @@ pub(crate) enum ModelsCommand {
     /// Free the memory of a version that is not served
     Unload {
         #[command(flatten)]
-        at: ServedModel,
+        target: ServedModel,
         /// Generation of the version
         generation: u64,
     },
     /// Free the memory of all versions until `wake`; requests wait meanwhile
     Sleep {
         #[command(flatten)]
-        at: ServedModel,
+        target: ServedModel,
     },
     /// Load the versions again, and wait until a replica is ready
     Wake {
         #[command(flatten)]
-        at: ServedModel,
+        target: ServedModel,
     },
     /// Serve the weights that a file names: load, promote, and unload what is not needed any more
     ///
@@ -147,7 +147,7 @@ pub(crate) struct ServedModel {
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ComparisonLimits {
     /// Share of the conversations to compare
-    #[arg(long, value_name = "PERCENT", default_value = "5%", value_parser = share)]
+    #[arg(long, value_name = "PERCENT", default_value = "5%", value_parser = parse_share)]
     pub(crate) share: f64,
 
     /// Number of conversations after which the comparison ends
@@ -202,7 +202,7 @@ impl WeightsArgs {
 }
 
 /// Parses a share: a percentage such as `5%`, or a number such as `0.05`.
-fn share(text: &str) -> Result<f64, String> {
+fn parse_share(text: &str) -> Result<f64, String> {
     let share = match text.strip_suffix('%') {
         Some(percent) => percent.trim().parse::<f64>().map(|percent| percent / 100.0),
         None => text.parse(),
@@ -217,9 +217,9 @@ mod tests {
 
     #[test]
     fn a_share_is_a_percentage_or_a_number() {
-        assert_eq!((share("5%"), share("0.5"), share("100%")), (Ok(0.05), Ok(0.5), Ok(1.0)));
-        for wrong in ["0", "0%", "5", "-1%", "101%", "NaN", "", "%"] {
-            assert!(share(wrong).is_err(), "{wrong:?}");
+        assert_eq!((parse_share("5%"), parse_share("0.5"), parse_share("100%")), (Ok(0.05), Ok(0.5), Ok(1.0)));
+        for invalid in ["0", "0%", "5", "-1%", "101%", "NaN", "", "%"] {
+            assert!(parse_share(invalid).is_err(), "{invalid:?}");
         }
     }
 }

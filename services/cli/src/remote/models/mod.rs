@@ -22,14 +22,20 @@ use crate::args::EndpointArgs;
 use crate::connection;
 use crate::screen;
 
-/// A model at a gateway.
-struct Served {
+/// A client for the versions of one model at a gateway.
+struct ModelClient {
     gateway: GatewayConnection,
     model: String,
 }
 
+/// The number of replicas that have finished a change.
+struct ReplicaProgress {
+    done: usize,
+    total: usize,
+}
+
 /// Interval at which the progress is read.
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the command.
 pub(crate) fn run(args: &Models) -> Result<ExitCode> {
@@ -38,66 +44,61 @@ pub(crate) fn run(args: &Models) -> Result<ExitCode> {
 
 async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
     let text = match command {
-        ModelsCommand::List { at, json } => {
-            let versions = Served::connect(at).await?.versions().await?;
-            if *json { serde_json::to_string_pretty(&versions)? + "\n" } else { table::of(&versions) }
+        ModelsCommand::List { target, json } => {
+            let versions = ModelClient::connect(target).await?.versions().await?;
+            if *json { serde_json::to_string_pretty(&versions)? + "\n" } else { table::format_versions(&versions) }
         }
-        ModelsCommand::Load { at, weights, replace: true, .. } => {
-            replace::run(&Served::connect(at).await?, weights).await?
+        ModelsCommand::Load { target, weights, replace: true, .. } => {
+            replace::run(&ModelClient::connect(target).await?, weights).await?
         }
-        ModelsCommand::Load { at, weights, promote, .. } => {
-            let served = Served::connect(at).await?;
-            let generation = served.load(weights).await?;
+        ModelsCommand::Load { target, weights, promote, .. } => {
+            let client = ModelClient::connect(target).await?;
+            let generation = client.load(weights).await?;
             if *promote {
-                served.change(VersionAction::Promote, generation).await?;
+                client.change(VersionAction::Promote, generation).await?;
             }
             format!("generation {generation} is {}\n", if *promote { "served" } else { "loaded" })
         }
-        ModelsCommand::Compare { at, generation, limits, json } => {
-            compare::run(&Served::connect(at).await?, *generation, limits, *json).await?
+        ModelsCommand::Compare { target, generation, limits, json } => {
+            compare::run(&ModelClient::connect(target).await?, *generation, limits, *json).await?
         }
-        ModelsCommand::Verify { at, generation, check, json } => {
-            return verify::run(at, *generation, check, *json).await;
+        ModelsCommand::Verify { target, generation, check, json } => {
+            return verify::run(target, *generation, check, *json).await;
         }
-        ModelsCommand::Promote { at, generation } => {
-            Served::connect(at).await?.change(VersionAction::Promote, *generation).await?;
+        ModelsCommand::Promote { target, generation } => {
+            ModelClient::connect(target).await?.change(VersionAction::Promote, *generation).await?;
             format!("generation {generation} is served\n")
         }
-        ModelsCommand::Rollback { at } => {
-            let generation = Served::connect(at).await?.change(VersionAction::Rollback, 0).await?;
+        ModelsCommand::Rollback { target } => {
+            let generation = ModelClient::connect(target).await?.change(VersionAction::Rollback, 0).await?;
             format!("generation {generation} is served again\n")
         }
-        ModelsCommand::Unload { at, generation } => {
-            Served::connect(at).await?.unload(*generation).await?;
+        ModelsCommand::Unload { target, generation } => {
+            ModelClient::connect(target).await?.unload(*generation).await?;
             format!("generation {generation} is unloaded\n")
         }
-        ModelsCommand::Sleep { at } => {
-            let served = Served::connect(at).await?;
-            served.change(VersionAction::Sleep, 0).await?;
-            served
-                .until(("replicas are freeing their memory", 0), |now| {
-                    (0, usize::from(now.versions.iter().any(is_held)))
-                })
-                .await?;
+        ModelsCommand::Sleep { target } => {
+            ModelClient::connect(target).await?.sleep().await?;
             "the replicas hold no weights: `assay models wake` loads them again\n".to_owned()
         }
-        ModelsCommand::Wake { at } => {
-            let served = Served::connect(at).await?;
-            let generation = served.change(VersionAction::Wake, 0).await?;
-            served.until_ready(generation).await?;
+        ModelsCommand::Wake { target } => {
+            let client = ModelClient::connect(target).await?;
+            let generation = client.change(VersionAction::Wake, 0).await?;
+            client.wait_until_ready(generation).await?;
             format!("generation {generation} is served again\n")
         }
         ModelsCommand::Apply { gateways, file, replace } => apply::run(gateways, file, *replace).await?,
     };
+
     screen::print(&text)?;
     Ok(ExitCode::SUCCESS)
 }
 
-// === impl Served ===
+// === impl ModelClient ===
 
-impl Served {
-    async fn connect(at: &ServedModel) -> Result<Self> {
-        Ok(Self { gateway: connect(&at.gateways).await?, model: at.model.clone() })
+impl ModelClient {
+    async fn connect(target: &ServedModel) -> Result<Self> {
+        Ok(Self { gateway: connect(&target.gateways).await?, model: target.model.clone() })
     }
 
     async fn versions(&self) -> Result<ModelVersions> {
@@ -123,66 +124,77 @@ impl Served {
     /// Loads a version, and waits until all replicas have it.
     async fn load(&self, weights: &WeightsArgs) -> Result<u64> {
         let generation = self.request(VersionAction::Load, weights.request()).await?;
-        self.until_ready(generation).await?;
+        self.wait_until_ready(generation).await?;
         Ok(generation)
     }
 
     /// Unloads a version, and waits until no replica has it.
     async fn unload(&self, generation: u64) -> Result<()> {
         self.change(VersionAction::Unload, generation).await?;
-        let left = |now: &ModelVersions| find(now, generation).map_or(0, |version| version.replicas as usize);
-        self.until(("replicas are freeing its memory", 0), |now| (0, left(now))).await
+        let progress = |versions: &ModelVersions| {
+            let remaining = find_version(versions, generation).map_or(0, |version| version.replicas as usize);
+            ReplicaProgress { done: 0, total: remaining }
+        };
+        self.wait("replicas are freeing its memory", 0, progress).await
+    }
+
+    /// Unloads all versions, and waits until no replica holds weights.
+    async fn sleep(&self) -> Result<()> {
+        self.change(VersionAction::Sleep, 0).await?;
+        let progress = |versions: &ModelVersions| {
+            let is_held = versions.versions.iter().any(|version| version.replicas > 0);
+            ReplicaProgress { done: 0, total: usize::from(is_held) }
+        };
+        self.wait("replicas are freeing their memory", 0, progress).await
     }
 
     /// Waits until as many replicas have a version as have the one that is served.
-    async fn until_ready(&self, generation: u64) -> Result<()> {
-        let ready = |version: &ModelVersion| version.replicas_ready as usize;
-        self.until(("replicas are loading the weights", generation), |now| {
-            let all = now.versions.iter().map(|version| version.replicas as usize).max().unwrap_or_default();
-            (find(now, generation).map_or(0, ready), all.max(1))
-        })
-        .await
+    async fn wait_until_ready(&self, generation: u64) -> Result<()> {
+        let progress = |versions: &ModelVersions| {
+            let ready = find_version(versions, generation).map_or(0, |version| version.replicas_ready as usize);
+            let replicas = versions.versions.iter().map(|version| version.replicas as usize).max().unwrap_or_default();
+            ReplicaProgress { done: ready, total: replicas.max(1) }
+        };
+        self.wait("replicas are loading the weights", generation, progress).await
     }
 
-    /// Shows the progress until all is done, or until replicas report a problem with this generation. `progress` returns
-    /// the numbers of finished replicas and of all.
-    async fn until(
+    /// Shows the progress until all replicas are done. Fails if they report a problem with this generation.
+    async fn wait(
         &self,
-        (what, generation): (&str, u64),
-        progress: impl Fn(&ModelVersions) -> (usize, usize),
+        message: &str,
+        generation: u64,
+        progress: impl Fn(&ModelVersions) -> ReplicaProgress,
     ) -> Result<()> {
-        let bar = progress_bar(what)?;
+        let bar = progress_bar(message)?;
         loop {
-            let now = self.versions().await?;
-            let (done, all) = progress(&now);
-            bar.set_length(all as u64);
+            let versions = self.versions().await?;
+            let ReplicaProgress { done, total } = progress(&versions);
+            bar.set_length(total as u64);
             bar.set_position(done as u64);
-            if done >= all {
+            if done >= total {
                 bar.finish_and_clear();
                 return Ok(());
             }
-            let problems: Vec<_> =
-                find(&now, generation).into_iter().flat_map(|version| version.problems.clone()).collect();
-            if !problems.is_empty() {
+
+            if let Some(version) = find_version(&versions, generation)
+                && !version.problems.is_empty()
+            {
                 bar.finish_and_clear();
-                bail!("{}\nreplicas retry every 30 seconds; run `assay models unload` to cancel", problems.join("\n"));
+                let problems = version.problems.join("\n");
+                bail!("{problems}\nreplicas retry every 30 seconds; run `assay models unload` to cancel");
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn progress_bar(what: &str) -> Result<ProgressBar> {
+fn progress_bar(message: &str) -> Result<ProgressBar> {
     let style = ProgressStyle::with_template("{msg}: {pos} of {len}, {elapsed}")?;
-    Ok(ProgressBar::new(0).with_style(style).with_message(what.to_owned()))
+    Ok(ProgressBar::new(0).with_style(style).with_message(message.to_owned()))
 }
 
-fn find(versions: &ModelVersions, generation: u64) -> Option<&ModelVersion> {
+fn find_version(versions: &ModelVersions, generation: u64) -> Option<&ModelVersion> {
     versions.versions.iter().find(|version| version.generation == generation)
-}
-
-fn is_held(version: &ModelVersion) -> bool {
-    version.replicas > 0
 }
 
 /// Connects to the first gateway that responds.

@@ -8,7 +8,7 @@ use proto::v1::{ModelVersion, ModelVersions, ReplacementProgress};
 use crate::screen::{short_fingerprint, shown, table};
 
 /// Formats the versions, their problems, and the latest changes.
-pub(super) fn of(versions: &ModelVersions) -> String {
+pub(super) fn format_versions(versions: &ModelVersions) -> String {
     let mut rows = table(&["GENERATION", "STATE", "REPLICAS", "READY", "FINGERPRINT", "WEIGHTS"], &[0, 2, 3]);
     for version in &versions.versions {
         rows.add_row([
@@ -20,17 +20,20 @@ pub(super) fn of(versions: &ModelVersions) -> String {
             weights(version),
         ]);
     }
-    let mut text =
-        format!("model {}{}\n\n{}", versions.model, if versions.asleep { ", asleep" } else { "" }, shown(&rows));
+
+    let asleep = if versions.asleep { ", asleep" } else { "" };
+    let mut text = format!("model {}{asleep}\n\n{}", versions.model, shown(&rows));
+
     if let Some(ReplacementProgress { generation, replaced, ready, changing, waiting }) = &versions.replacement {
-        let names = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-        let (ready, changing, waiting) = (names(ready), names(changing), names(waiting));
+        let list = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
         let _ = writeln!(text, "\ngeneration {generation} replaces {replaced}");
-        let _ = writeln!(text, "  ready: {ready}\n  changing: {changing}\n  waiting: {waiting}");
+        let _ =
+            writeln!(text, "  ready: {}\n  changing: {}\n  waiting: {}", list(ready), list(changing), list(waiting));
     }
     for problem in versions.versions.iter().flat_map(|version| &version.problems) {
         let _ = writeln!(text, "\n{problem}");
     }
+
     if !versions.changes.is_empty() {
         let mut rows = table(&["TIME", "KEY", "CHANGE"], &[]);
         for change in versions.changes.iter().rev() {
@@ -105,6 +108,6 @@ a+3: no such folder
 TIME                  KEY  CHANGE
 1970-01-01T00:00:00Z  ops  load 3
 ";
-        assert_eq!(of(&versions), expected);
+        assert_eq!(format_versions(&versions), expected);
     }
 }

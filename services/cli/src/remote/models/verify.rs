@@ -62,7 +62,9 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
     let failed = failures.len() as u64;
     let comparison =
         VersionComparison { generation, served: reference.generation(), failed, ..differences.comparison() };
-    screen::print(&if json { serde_json::to_string_pretty(&comparison)? + "\n" } else { compare::text(&comparison) })?;
+    let text =
+        if json { serde_json::to_string_pretty(&comparison)? + "\n" } else { compare::format_comparison(&comparison) };
+    screen::print(&text)?;
 
     if let Some(first) = failures.first() {
         tracing::error!("{failed} conversations have no score to compare, the first is {first}");

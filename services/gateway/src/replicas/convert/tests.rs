@@ -23,10 +23,10 @@ fn computed() -> wire::Results {
 }
 
 #[track_caller]
-fn fails(spoil: impl Fn(&mut wire::Results), expected: &str) {
+fn assert_fails(damage: impl Fn(&mut wire::Results), expected: &str) {
     let mut message = computed();
-    spoil(&mut message);
-    match &results(message, 1)[..] {
+    damage(&mut message);
+    match &decode_results(message, 1)[..] {
         [ReplicaAnswer { reply: Reply::Failed(problem), .. }] => assert_eq!(problem, expected),
         other => panic!("{other:?}"),
     }
@@ -34,7 +34,7 @@ fn fails(spoil: impl Fn(&mut wire::Results), expected: &str) {
 
 #[test]
 fn step_results_are_decoded_for_each_rank() {
-    let answers = results(computed(), 1);
+    let answers = decode_results(computed(), 1);
     let [ReplicaAnswer { tag, conversation: 6, reply: Reply::Computed { ranks, partials, tokens: 7, .. } }] =
         &answers[..]
     else {
@@ -44,26 +44,33 @@ fn step_results_are_decoded_for_each_rank() {
     let stamp = Stamp { generation: 1, epoch: 2, step: 3 };
     assert_eq!(**ranks, [0, 1].map(|rank| RankStep { rank, stamp }));
     assert_eq!(partials.get(1), Some(Partial { values: &[1.5], checksum: 9 }));
+
     let mut several = computed();
     several.computed[0].logits = vec![0.5, 0.25, 1.5, 1.25];
-    let answers = results(several, 2);
+    let answers = decode_results(several, 2);
     let Reply::Computed { partials, .. } = &answers[0].reply else { panic!("{answers:?}") };
     assert_eq!(partials.get(1), Some(Partial { values: &[1.5, 1.25], checksum: 9 }));
 }
 
 #[test]
 fn incomplete_results_are_failures() {
-    fails(|message| message.computed[0].logits.truncate(1), "1 partial logits and 2 checksums, for 1 outputs each");
-    fails(|message| message.computed[0].checksums.push(1), "2 partial logits and 3 checksums, for 1 outputs each");
-    fails(|message| message.ranks.truncate(1), "received partial logits of 2 ranks, but 1 ranks are listed");
-    fails(|message| message.ranks[1].stamp = None, "rank 1 did not identify its step");
+    assert_fails(
+        |message| message.computed[0].logits.truncate(1),
+        "1 partial logits and 2 checksums, for 1 outputs each",
+    );
+    assert_fails(
+        |message| message.computed[0].checksums.push(1),
+        "2 partial logits and 3 checksums, for 1 outputs each",
+    );
+    assert_fails(|message| message.ranks.truncate(1), "received partial logits of 2 ranks, but 1 ranks are listed");
+    assert_fails(|message| message.ranks[1].stamp = None, "rank 1 did not identify its step");
 }
 
 #[test]
 fn a_rejection_is_a_failure_with_a_reason_and_a_decline_without() {
     let rejection =
         |problem: &str| wire::Rejection { piece: 1, attempt: 2, conversation: 3, problem: problem.to_owned() };
-    let answers = rejections(wire::Rejections { rejections: vec![rejection(""), rejection("no memory")] });
+    let answers = decode_rejections(wire::Rejections { rejections: vec![rejection(""), rejection("no memory")] });
     assert!(matches!(&answers[0].reply, Reply::Declined));
     assert!(matches!(&answers[1].reply, Reply::Failed(problem) if problem == "no memory"));
 }
@@ -73,9 +80,17 @@ fn a_piece_travels_with_its_tag_and_the_time_that_is_left() {
     let tag = Tag { piece: PieceId(1), attempt: 2 };
     let readout = protocol::Readout { positions: [2].into(), kind: protocol::ReadoutKind::Features };
     let tails = vec![Tail { conversation: 4, ids: [3].into(), readout }];
-    let (prefix, adapter, deadline, traceparent) = ([1, 2].into(), "a".into(), Duration::ZERO, "t".into());
-    let piece = protocol::Piece { tag, prefix, tails, urgent: true, adapter, deadline, traceparent };
+    let piece = protocol::Piece {
+        tag,
+        prefix: [1, 2].into(),
+        tails,
+        urgent: true,
+        adapter: "a".into(),
+        deadline: Duration::ZERO,
+        traceparent: "t".into(),
+    };
     assert_eq!(piece.tokens(), 3);
+
     let expected = wire::Piece {
         piece: 1,
         attempt: 2,
@@ -91,8 +106,9 @@ fn a_piece_travels_with_its_tag_and_the_time_that_is_left() {
         urgent: true,
         adapter: "a".to_owned(),
     };
-    let message = request(Outgoing::Piece(piece, Instant::now()));
+    let message = encode_request(Outgoing::Piece(piece, Instant::now()));
     assert_eq!(message.message, Some(Request::Piece(expected)));
-    let message = request(Outgoing::Withdraw(tag));
+
+    let message = encode_request(Outgoing::Withdraw(tag));
     assert_eq!(message.message, Some(Request::Withdrawal(wire::Withdrawal { piece: 1, attempt: 2 })));
 }

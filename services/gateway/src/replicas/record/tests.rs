@@ -22,7 +22,7 @@ fn record() -> RankRecord {
 }
 
 fn try_read(key: &str, record: &RankRecord) -> Result<Option<Record>, String> {
-    read(&member(key, record.encode_to_vec()))
+    read_rank(&member(key, record.encode_to_vec()))
 }
 
 fn member(key: &str, value: Vec<u8>) -> Member {
@@ -67,7 +67,7 @@ fn the_record_of_an_older_worker_is_read_completely() {
             version: Version { generation: 2, fingerprint: "f".into() },
             problem: String::new(),
         };
-        assert_eq!(read(&member(&registry::rank(replica, 1), OLD_RECORD.to_vec())), Ok(Some(expected)));
+        assert_eq!(read_rank(&member(&registry::rank(replica, 1), OLD_RECORD.to_vec())), Ok(Some(expected)));
     }
 }
 
@@ -87,21 +87,21 @@ fn keys_other_than_rank_keys_are_ignored() {
 
 #[test]
 fn invalid_records_are_errors() {
-    let bad = |change: fn(&mut RankRecord)| {
+    let error_after = |change: fn(&mut RankRecord)| {
         let mut record = record();
         change(&mut record);
         try_read("replicas/a/ranks/1", &record).unwrap_err()
     };
-    assert_eq!(bad(|record| record.state = 0), "unknown state 0");
-    assert_eq!(bad(|record| record.state = 99), "unknown state 99");
-    assert_eq!(bad(|record| record.world_size = 1), "rank 1 of 1");
-    assert_eq!(bad(|record| record.epoch = 0), "it is serving, but has no address or no epoch");
-    assert_eq!(bad(|record| record.address.clear()), "it is serving, but has no address or no epoch");
-    assert!(read(&member("replicas/a/ranks/1", b"\xff\xff".to_vec())).is_err());
+    assert_eq!(error_after(|record| record.state = 0), "unknown state 0");
+    assert_eq!(error_after(|record| record.state = 99), "unknown state 99");
+    assert_eq!(error_after(|record| record.world_size = 1), "rank 1 of 1");
+    assert_eq!(error_after(|record| record.epoch = 0), "it is serving, but has no address or no epoch");
+    assert_eq!(error_after(|record| record.address.clear()), "it is serving, but has no address or no epoch");
+    assert!(read_rank(&member("replicas/a/ranks/1", b"\xff\xff".to_vec())).is_err());
 }
 
 #[test]
 fn fuzz_records() {
-    let read = |bytes: &[u8]| drop(read(&member("replicas/a/ranks/1", bytes.to_vec())));
-    fuzz::run("records", fuzz::Kind::Parser, &[record().encode_to_vec()], read);
+    let read_rank = |bytes: &[u8]| drop(read_rank(&member("replicas/a/ranks/1", bytes.to_vec())));
+    fuzz::run("records", fuzz::Kind::Parser, &[record().encode_to_vec()], read_rank);
 }

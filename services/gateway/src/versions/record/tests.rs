@@ -1,6 +1,7 @@
 //! Tests the rules for changes of a model's record.
 
 use super::*;
+use crate::versions::observed::ObservedVersion;
 
 /// Returns replicas that are ready with these generations, of which the first is served.
 fn ready(generations: &[u64]) -> Observed {
@@ -17,26 +18,29 @@ fn change(action: VersionAction, generation: u64) -> RecordChange {
 #[test]
 fn a_version_is_loaded_promoted_rolled_back_and_unloaded() {
     let mut record = ModelRecord::default();
-    let mut make = |action, generation, observed: &Observed| {
-        let made = change(action, generation).apply(&mut record, observed);
-        made.map(|made| (made, record.promoted, record.previous))
+    let mut apply = |action, generation, observed: &Observed| {
+        let result = change(action, generation).apply(&mut record, observed);
+        result.map(|generation| (generation, record.promoted, record.previous))
     };
+
     // the served version is promoted first, so that the new one is not served by its number of replicas
-    assert_eq!(make(VersionAction::Load, 0, &ready(&[1])), Ok((2, 1, 0)));
-    assert!(make(VersionAction::Promote, 2, &ready(&[1])).unwrap_err().contains("ready: 1"));
-    assert_eq!(make(VersionAction::Promote, 2, &ready(&[1, 2])), Ok((2, 2, 1)));
-    assert!(make(VersionAction::Unload, 2, &ready(&[2, 1])).unwrap_err().contains("is served"));
-    assert_eq!(make(VersionAction::Rollback, 0, &ready(&[2, 1])), Ok((1, 1, 2)));
-    assert_eq!(make(VersionAction::Rollback, 0, &ready(&[1, 2])), Ok((2, 2, 1)));
+    assert_eq!(apply(VersionAction::Load, 0, &ready(&[1])), Ok((2, 1, 0)));
+    assert!(apply(VersionAction::Promote, 2, &ready(&[1])).unwrap_err().contains("ready: 1"));
+    assert_eq!(apply(VersionAction::Promote, 2, &ready(&[1, 2])), Ok((2, 2, 1)));
+    assert!(apply(VersionAction::Unload, 2, &ready(&[2, 1])).unwrap_err().contains("is served"));
+    assert_eq!(apply(VersionAction::Rollback, 0, &ready(&[2, 1])), Ok((1, 1, 2)));
+    assert_eq!(apply(VersionAction::Rollback, 0, &ready(&[1, 2])), Ok((2, 2, 1)));
+
     // the version of the settings is not loaded again by replicas that restart
-    assert_eq!(make(VersionAction::Unload, 1, &ready(&[2, 1])), Ok((1, 2, 0)));
-    assert!(make(VersionAction::Rollback, 0, &ready(&[2])).is_err());
+    assert_eq!(apply(VersionAction::Unload, 1, &ready(&[2, 1])), Ok((1, 2, 0)));
+    assert!(apply(VersionAction::Rollback, 0, &ready(&[2])).is_err());
     assert_eq!(record.unloaded, [1]);
     assert_eq!(record.versions.len(), 1);
+
     // its number is not used again, and it can be loaded without a source
     assert_eq!(change(VersionAction::Load, 0).apply(&mut record.clone(), &ready(&[2])), Ok(3));
-    let again = RecordChange { source: WeightsSource::default(), ..change(VersionAction::Load, 1) };
-    assert_eq!(again.apply(&mut record, &ready(&[2])), Ok(1));
+    let reload = RecordChange { source: WeightsSource::default(), ..change(VersionAction::Load, 1) };
+    assert_eq!(reload.apply(&mut record, &ready(&[2])), Ok(1));
     assert!(record.unloaded.is_empty());
 }
 
@@ -44,15 +48,19 @@ fn a_version_is_loaded_promoted_rolled_back_and_unloaded() {
 fn loading_twice_changes_nothing_and_other_weights_need_another_number() {
     let mut record = ModelRecord::default();
     assert_eq!(change(VersionAction::Load, 5).apply(&mut record, &ready(&[1])), Ok(5));
+
     let before = record.clone();
     assert_eq!(change(VersionAction::Load, 5).apply(&mut record, &ready(&[1, 5])), Ok(5));
     assert_eq!(record, before);
+
     let mut other = change(VersionAction::Load, 5);
     other.source.model = "/other".to_owned();
     assert!(other.apply(&mut record, &ready(&[1, 5])).unwrap_err().contains("was used for other weights"));
+
     other.source.generation = 1;
     other.generation = 1;
     assert!(other.apply(&mut record, &ready(&[1, 5])).unwrap_err().contains("was used for other weights"));
+
     other.source = WeightsSource::default();
     assert!(other.apply(&mut record, &ready(&[1, 5])).unwrap_err().contains("name the weights"));
     assert!(change(VersionAction::Load, 0).apply(&mut ModelRecord::default(), &ready(&[])).is_err());
@@ -65,8 +73,9 @@ fn sleep_and_wake_keep_the_version_and_the_change_history_is_bounded() {
     assert!(record.asleep);
     assert_eq!(change(VersionAction::Wake, 0).apply(&mut record, &ready(&[])), Ok(3));
     assert!(!record.asleep);
+
     for time in 0..30 {
-        remember(&mut record, ModelChange { time, ..ModelChange::default() });
+        add_to_history(&mut record, ModelChange { time, ..ModelChange::default() });
     }
     assert_eq!(record.changes.iter().map(|change| change.time).collect::<Vec<_>>(), (10..30).collect::<Vec<_>>());
 }

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use proto::shard::v1::WeightsSource;
 
-use super::record::{HeldVersion, RecordChange, progress};
 use super::*;
+use crate::versions::describe::{describe_replacement, describe_versions};
+use crate::versions::observed::HeldVersion;
+use crate::versions::record::RecordChange;
 
 /// Returns what a gateway observes of replicas that hold these generations and are ready.
 fn observed(replicas: &[(&str, u64)]) -> Observed {
@@ -15,7 +17,7 @@ fn observed(replicas: &[(&str, u64)]) -> Observed {
 }
 
 /// Starts to replace generation 1 by 2.
-fn start(observed: &Observed) -> Result<ModelRecord, String> {
+fn start_replacement(observed: &Observed) -> Result<ModelRecord, String> {
     let source = WeightsSource { model: "/new".to_owned(), ..WeightsSource::default() };
     let change = RecordChange { action: VersionAction::Load, generation: 0, source, replaces: true };
     let mut record = ModelRecord::default();
@@ -27,12 +29,12 @@ fn start(observed: &Observed) -> Result<ModelRecord, String> {
 
 #[test]
 fn the_old_version_is_served_until_half_of_the_replicas_have_the_new_one() {
-    let all = observed(&[("a", 1), ("b", 1)]);
-    let mut record = start(&all).unwrap();
-    assert_eq!(advance(&mut record, &all).unwrap().change, "load 2 at a");
-    assert_eq!(advance(&mut record, &all), None);
+    let initial = observed(&[("a", 1), ("b", 1)]);
+    let mut record = start_replacement(&initial).unwrap();
+    assert_eq!(advance(&mut record, &initial).unwrap().change, "load 2 at a");
+    assert_eq!(advance(&mut record, &initial), None);
     let half = observed(&[("a", 2), ("b", 1)]);
-    let progress = progress(record.replacement.as_ref().unwrap(), &half);
+    let progress = describe_replacement(record.replacement.as_ref().unwrap(), &half);
     assert_eq!((progress.ready, progress.waiting), (vec!["a".to_owned()], vec!["b".to_owned()]));
     assert_eq!((advance(&mut record, &half).unwrap().change, record.promoted), ("promote 2".to_owned(), 2));
     // the others have to change as well
@@ -41,9 +43,9 @@ fn the_old_version_is_served_until_half_of_the_replicas_have_the_new_one() {
 
 #[test]
 fn a_replica_that_fails_brings_the_old_version_back() {
-    let all = observed(&[("a", 1), ("b", 1)]);
-    let mut record = start(&all).unwrap();
-    advance(&mut record, &all).unwrap();
+    let initial = observed(&[("a", 1), ("b", 1)]);
+    let mut record = start_replacement(&initial).unwrap();
+    advance(&mut record, &initial).unwrap();
     let mut failed = observed(&[("a", 2), ("b", 1)]);
     let problem = Some("no such folder".to_owned());
     failed.replicas.insert("a".to_owned(), BTreeMap::from([(2, HeldVersion { is_ready: false, problem })]));
@@ -55,12 +57,12 @@ fn a_replica_that_fails_brings_the_old_version_back() {
 
 #[test]
 fn a_replacement_needs_several_replicas_and_blocks_promotion() {
-    assert!(start(&observed(&[("a", 1)])).unwrap_err().contains("one replica"));
-    let all = observed(&[("a", 1), ("b", 1)]);
-    let mut record = start(&all).unwrap();
+    assert!(start_replacement(&observed(&[("a", 1)])).unwrap_err().contains("one replica"));
+    let initial = observed(&[("a", 1), ("b", 1)]);
+    let mut record = start_replacement(&initial).unwrap();
     let change = |action| RecordChange { action, generation: 2, source: WeightsSource::default(), replaces: false };
-    assert!(change(VersionAction::Promote).apply(&mut record, &all).unwrap_err().contains("unload 2 to cancel it"));
-    assert_eq!(change(VersionAction::Unload).apply(&mut record, &all), Ok(2));
+    assert!(change(VersionAction::Promote).apply(&mut record, &initial).unwrap_err().contains("unload 2 to cancel it"));
+    assert_eq!(change(VersionAction::Unload).apply(&mut record, &initial), Ok(2));
     assert_eq!((record.replacement, record.promoted), (None, 1));
 }
 
@@ -72,7 +74,7 @@ fn a_replacement_that_an_older_gateway_has_stored_is_continued() {
     assert_eq!(record.encode_to_vec(), stored);
 
     let half = observed(&[("a", 2), ("b", 1)]);
-    let described = record::describe(&record, &half);
+    let described = describe_versions(&record, &half);
     let change =
         proto::v1::VersionChange { time: 5, key: "ops".to_owned(), change: "load 2".to_owned(), ..Default::default() };
     assert_eq!(described.changes, [change]);

@@ -1,0 +1,95 @@
+//! A gateway's view of the versions that the replicas of a model hold.
+
+use std::collections::BTreeMap;
+
+use dispatch::{ReplacementState, ReplicaRole, ReplicaView};
+use proto::shard::v1::VersionReplacement;
+
+/// A gateway's view of the versions that replicas hold.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Observed {
+    /// The generation that the gateway serves; None if there is none.
+    pub(super) served: Option<u64>,
+    /// The versions, by generation.
+    pub(super) versions: BTreeMap<u64, ObservedVersion>,
+    /// The versions of each replica, by its name in the settings.
+    pub(super) replicas: BTreeMap<String, BTreeMap<u64, HeldVersion>>,
+}
+
+/// A version at one replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct HeldVersion {
+    /// True if it accepts work.
+    pub(super) is_ready: bool,
+    /// The reason why it cannot be loaded or served.
+    pub(super) problem: Option<String>,
+}
+
+/// A version that replicas hold or load.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct ObservedVersion {
+    pub(super) fingerprint: String,
+    /// Number of replicas that hold or load it.
+    pub(super) replicas: u32,
+    /// Number of those that accept work.
+    pub(super) ready: u32,
+    pub(super) problems: Vec<String>,
+}
+
+// === impl Observed ===
+
+impl Observed {
+    /// Sums up the replicas of a model.
+    pub(super) fn new<'a>(served: Option<u64>, replicas: impl IntoIterator<Item = &'a ReplicaView>) -> Self {
+        let mut versions = BTreeMap::<u64, ObservedVersion>::new();
+        let mut by_replica = BTreeMap::<String, BTreeMap<u64, HeldVersion>>::new();
+
+        for replica in replicas {
+            let Some(first_rank) = replica.ranks.values().next() else { continue };
+            let generation = first_rank.version.generation;
+            let is_ready = matches!(replica.role, ReplicaRole::Ready | ReplicaRole::Standby);
+
+            let version = versions.entry(generation).or_default();
+            version.replicas += 1;
+            version.ready += u32::from(is_ready);
+            if version.fingerprint.is_empty() {
+                version.fingerprint = first_rank.version.fingerprint.to_string();
+            }
+
+            let problems = replica.ranks.values().map(|rank| &rank.problem).filter(|problem| !problem.is_empty());
+            let refusal = match &replica.role {
+                ReplicaRole::Refused(reason) => Some(reason),
+                _ => None,
+            };
+            let problems: Vec<_> = problems.chain(refusal).cloned().collect();
+            version.problems.extend(problems.iter().map(|problem| format!("{}: {problem}", replica.name)));
+
+            let held = HeldVersion { is_ready, problem: problems.into_iter().next() };
+            by_replica.entry(first_rank.configured_replica.clone()).or_default().insert(generation, held);
+        }
+        Self { served, versions, replicas: by_replica }
+    }
+
+    /// Returns true if no replica holds or loads weights.
+    pub(super) fn is_empty(&self) -> bool {
+        self.versions.is_empty()
+    }
+
+    pub(super) fn is_ready(&self, generation: u64) -> bool {
+        self.versions.get(&generation).is_some_and(|version| version.ready > 0)
+    }
+}
+
+/// Returns the state of each replica in a replacement.
+pub(super) fn replacement_states(
+    replacement: &VersionReplacement,
+    observed: &Observed,
+) -> BTreeMap<String, ReplacementState> {
+    let VersionReplacement { generation, replaced, .. } = replacement;
+    let state = |(name, versions): (&String, &BTreeMap<u64, HeldVersion>)| {
+        let is_ready = |generation| versions.get(generation).is_some_and(|held| held.is_ready);
+        let problem = versions.get(generation).and_then(|held| held.problem.clone());
+        (name.clone(), ReplacementState { has_old: is_ready(replaced), has_new: is_ready(generation), problem })
+    };
+    observed.replicas.iter().map(state).collect()
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use collective::{Collective, threads};
 use model::{Compute, Config, Device, Dtype, Model, PackedBatch};
-use protocol::{Checksum, Disagreement, Partials};
+use protocol::{Disagreement, Partials};
 use safetensors::SafeTensors;
 use tests::{GOLDEN, add_up, golden};
 
@@ -57,9 +57,9 @@ fn load_ranks(name: &str, compute: &Compute, second_weights: Option<PathBuf>) ->
 }
 
 /// Computes a step on two ranks, each with its own batch, and returns their contributions.
-fn compute(ranks: &[Model], batches: [&PackedBatch; 2], checksum: Checksum) -> Vec<Partials> {
+fn compute(ranks: &[Model], batches: [&PackedBatch; 2]) -> Vec<Partials> {
     std::thread::scope(|scope| {
-        let run = |(rank, batch): (&'_ Model, &'_ PackedBatch)| rank.submit(batch, checksum).unwrap().wait().unwrap();
+        let run = |(rank, batch): (&'_ Model, &'_ PackedBatch)| rank.submit(batch).unwrap().wait().unwrap();
         let started: Vec<_> = ranks.iter().zip(batches).map(|job| scope.spawn(move || run(job))).collect();
         started.into_iter().map(|rank| rank.join().unwrap()).collect()
     })
@@ -98,17 +98,13 @@ fn a_wrong_context_token_on_one_rank_fails_the_conversations_that_contain_it() {
             batch.tokens[position] += 50;
             batch
         };
-        let run = |batch: &PackedBatch, checksum| has_scores(&compute(&ranks, [&good, batch], checksum));
+        let run = |batch: &PackedBatch| has_scores(&compute(&ranks, [&good, batch]));
 
-        assert_eq!(run(&good, Checksum::Path), [true; 4], "{name}, {device:?}");
+        assert_eq!(run(&good), [true; 4], "{name}, {device:?}");
         // in the prompt, in the middle of one conversation, and at the end of one
-        assert_eq!(run(&with_wrong_token(105), Checksum::Path), [false, false, false, true], "{name}, {device:?}");
-        assert_eq!(run(&with_wrong_token(310), Checksum::Path), [true, false, true, true], "{name}, {device:?}");
-        assert_eq!(run(&with_wrong_token(402), Checksum::Path), [true, true, false, true], "{name}, {device:?}");
-        // the pooled rows are equal on both ranks, and wrong
-        if device.device == Device::Cpu {
-            assert_eq!(run(&with_wrong_token(310), Checksum::Row), [true; 4], "{name}, {device:?}");
-        }
+        assert_eq!(run(&with_wrong_token(105)), [false, false, false, true], "{name}, {device:?}");
+        assert_eq!(run(&with_wrong_token(310)), [true, false, true, true], "{name}, {device:?}");
+        assert_eq!(run(&with_wrong_token(402)), [true, true, false, true], "{name}, {device:?}");
     }
 }
 
@@ -120,7 +116,7 @@ fn a_wrong_embedding_row_on_one_rank_fails_the_conversations_that_use_it() {
         let ranks = load_ranks(name, &device, Some(wrong_weights));
         let good = replica::step(&sequences());
 
-        let found = has_scores(&compute(&ranks, [&good, &good], Checksum::Path));
+        let found = has_scores(&compute(&ranks, [&good, &good]));
         assert_eq!(found, [true, false, true, true], "{name}, {device:?}");
     }
 }

@@ -3,8 +3,8 @@
 
 use architecture::{DeltaRuleSizes, Rope};
 use collective::Activations;
+use protocol::Partials;
 use protocol::checksum::of_embedded;
-use protocol::{Checksum, Partials};
 
 use crate::batch::{PackedBatch, path_checksums};
 use crate::error::Result;
@@ -55,7 +55,7 @@ impl CpuModel {
         })
     }
 
-    fn forward(&self, batch: &PackedBatch, checksum: Checksum) -> Result<Partials> {
+    fn forward(&self, batch: &PackedBatch) -> Result<Partials> {
         let plan = StepPlan::new(batch, self.block_rows, TILE_ROWS);
         let mut step = StepBuffers {
             ropes: self.ropes.iter().map(|rope| RopeTable::new(rope, plan.positions, self.head_dim)).collect(),
@@ -69,10 +69,7 @@ impl CpuModel {
 
         let tokens = |rows: &RowBlock| &batch.tokens[rows.first_row()..rows.first_row() + rows.positions.len()];
         let mut blocks: Vec<_> = plan.blocks.iter().map(|rows| self.embedding.forward(tokens(rows))).collect();
-        let checksums = match checksum {
-            Checksum::Row => None,
-            Checksum::Path => Some(path_checksums(&batch.segments, &batch.ends, &embedded_checksums(batch, &blocks))),
-        };
+        let checksums = path_checksums(&batch.segments, &batch.ends, &embedded_checksums(batch, &blocks));
 
         let Some((last_layer, inner_layers)) = self.layers.split_last() else { return Ok(self.heads.empty_partials()) };
         for layer in inner_layers {
@@ -92,17 +89,13 @@ impl CpuModel {
             self.heads.forward(&residual, &rows.adapters, &mut partials)?;
         }
 
-        let partials = partials.select(&plan.pooled_index);
-        Ok(match checksums {
-            Some(checksums) => partials.along(&checksums),
-            None => partials,
-        })
+        Ok(partials.select(&plan.pooled_index).along(&checksums))
     }
 }
 
 impl Forward for CpuModel {
-    fn submit(&self, batch: &PackedBatch, checksum: Checksum) -> Result<Pending> {
-        self.forward(batch, checksum).map(Pending::ready)
+    fn submit(&self, batch: &PackedBatch) -> Result<Pending> {
+        self.forward(batch).map(Pending::ready)
     }
 }
 

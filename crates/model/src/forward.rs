@@ -1,6 +1,6 @@
 //! The interface of the forward passes, and the pending result of a step.
 
-use protocol::{Checksum, Partials};
+use protocol::Partials;
 
 use crate::batch::PackedBatch;
 use crate::error::Result;
@@ -15,7 +15,7 @@ pub(crate) trait Forward: Send + Sync {
     ///
     /// # Errors
     /// If the device fails, or another rank has left.
-    fn submit(&self, batch: &PackedBatch, checksum: Checksum) -> Result<Pending>;
+    fn submit(&self, batch: &PackedBatch) -> Result<Pending>;
 }
 
 /// The pending partial results of a submitted step.

@@ -38,7 +38,7 @@ use std::sync::Arc;
 use architecture::ModelShard;
 pub use architecture::{Blueprint, Config, Dtype, Llama3Scaling, Output, Rope, RopeScaling};
 use collective::Collective;
-use protocol::{Checksum, Partials};
+use protocol::Partials;
 
 pub use self::batch::{ADAPTER, PackedBatch, Packer, Segment, tokens, tokens_after};
 pub use self::compute::{Compute, Device};
@@ -134,22 +134,22 @@ impl Model {
         self.weight_bytes
     }
 
-    /// Submits a step to this rank. It runs after the steps that were submitted before. `checksum` selects the data
-    /// that the checksums cover. At most two steps are in flight; further calls block.
+    /// Submits a step to this rank. It runs after the steps that were submitted before. At most two steps are in
+    /// flight; further calls block.
     ///
     /// All ranks of the replica must submit the same batches in the same order. The result may be dropped without
     /// waiting for it. The model must outlive every call of [`Pending::wait`].
     ///
     /// # Errors
     /// If the batch exceeds the maximum size of a step, a token is outside the vocabulary, or another rank has left.
-    pub fn submit(&self, batch: &PackedBatch, checksum: Checksum) -> Result<Pending> {
+    pub fn submit(&self, batch: &PackedBatch) -> Result<Pending> {
         let batch = if self.has_default_adapter { &batch.with_default_adapter() } else { batch };
         self.check(batch)?;
 
-        let Some(gate) = &self.config.gate else { return self.forward.submit(batch, checksum) };
+        let Some(gate) = &self.config.gate else { return self.forward.submit(batch) };
         // a gated head also needs the row at which each prompt ends
         let (gates, batch) = Gates::new(batch, &gate.response_start, self.config.outputs() - 1);
-        Ok(self.forward.submit(&batch, checksum)?.map(move |rows| gates.combine(&rows)))
+        Ok(self.forward.submit(&batch)?.map(move |rows| gates.combine(&rows)))
     }
 
     /// Computes a step and returns this rank's partial results, one for each sequence of the batch, in the order in
@@ -158,7 +158,7 @@ impl Model {
     /// # Errors
     /// Those of [`submit`](Self::submit) and [`Pending::wait`].
     pub fn forward(&self, batch: &PackedBatch) -> Result<Partials> {
-        self.submit(batch, Checksum::Path)?.wait()
+        self.submit(batch)?.wait()
     }
 
     fn check(&self, batch: &PackedBatch) -> Result<()> {

@@ -1,13 +1,7 @@
 //! Checksums of values that must be the same on all ranks of a replica. They reveal an error on a single rank.
-
-/// The data that a checksum covers. All ranks of an epoch use the same kind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Checksum {
-    /// The pooled row: the hidden state that the head reads. It is the same on all ranks after the all-reduce.
-    Row,
-    /// The conversation's token ids and embedded rows, from first to last, followed by the pooled row.
-    Path,
-}
+//!
+//! The checksum of a conversation covers its token ids and embedded rows, from first to last, followed by the pooled row:
+//! the hidden state that the head reads.
 
 /// Number of independent folds of a row, which the processor can compute in parallel.
 const LANES: usize = 4;

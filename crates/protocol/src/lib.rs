@@ -30,7 +30,6 @@ mod sum;
 mod versions;
 
 pub use self::answer::{ReplicaAnswer, Reply};
-pub use self::checksum::Checksum;
 pub use self::fingerprints::Fingerprints;
 pub use self::ids::{PieceId, Stamp, Tag};
 pub use self::partials::{Partial, Partials, ShapeMismatch};

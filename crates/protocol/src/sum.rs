@@ -9,8 +9,8 @@
 //! head, and all heads on CPUs, are computed by rank 0 alone. The other ranks contribute zeros, so the sum is exact, and
 //! still send their checksum of the pooled row.
 //!
-//! A different checksum fails only the conversations that have it, not the step. A checksum covers all token ids and
-//! embedded rows of a conversation. An error in one of them on one rank thus fails the conversations with that token.
+//! A different checksum fails only the conversations that have it, not the step. An error in a token or its embedded
+//! row on one rank thus fails the conversations with that token (see [`checksum`](crate::checksum)).
 
 use crate::{Partial, Stamp};
 

@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use collective::{Collective, Seat};
 use model::{Compute, Config, Model, PackedBatch, Pending, WeightFiles};
-use protocol::{Checksum, Partials};
+use protocol::Partials;
 use rayon::ThreadPoolBuilder;
 
 use crate::Error;
@@ -198,7 +198,7 @@ impl Submitter {
             let load = || Model::load(&options.config, &options.weights, collective, &compute);
             let Some(model) = report_load(pool.install(load), load_sender) else { return };
             log_load_rate(&model, rank, &compute, started);
-            waiter.serve(inbox, |batch| pool.install(|| model.submit(batch, Checksum::Path)));
+            waiter.serve(inbox, |batch| pool.install(|| model.submit(batch)));
         };
         let thread = Builder::new().name(format!("rank-{rank}")).spawn(work);
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::Dtype;
 use collective::Activations;
-use protocol::{Checksum, Partials};
+use protocol::Partials;
 
 use super::plan::DevicePlan;
 use super::{Device, Slot, SlotSizes};
@@ -112,14 +112,8 @@ impl StepsInFlight {
         self.heads.forward(&pooled, &plan.pooled_adapters, &mut partials)?;
         let partials = partials.select(&plan.pooled_index);
 
-        Ok(match plan.checksum {
-            Checksum::Row => partials,
-            Checksum::Path => {
-                let checksums: Vec<u64> =
-                    checksums.as_chunks().0.iter().map(|bytes| u64::from_ne_bytes(*bytes)).collect();
-                partials.along(&path_checksums(&plan.segments, &plan.ends, &checksums))
-            }
-        })
+        let checksums: Vec<u64> = checksums.as_chunks().0.iter().map(|bytes| u64::from_ne_bytes(*bytes)).collect();
+        Ok(partials.along(&path_checksums(&plan.segments, &plan.ends, &checksums)))
     }
 
     /// Returns a free slot. Waits for the oldest step if there is none.

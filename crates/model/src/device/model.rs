@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use architecture::{Activation, Config, ModelShard};
-use protocol::{Checksum, Partials};
+use protocol::Partials;
 
 use super::adapters;
 use super::buffers;
@@ -127,10 +127,7 @@ impl DeviceModel {
             out: embedded,
             hidden: config.hidden,
             scale: config.blueprint.embedding_scale.factor(config.hidden, self.device.dtype()),
-            checksums: match step.plan.checksum {
-                Checksum::Path => step.results + step.plan.pooled_bytes(self.row_bytes()),
-                Checksum::Row => DeviceAddress::NONE,
-            },
+            checksums: step.results + step.plan.pooled_bytes(self.row_bytes()),
         };
         self.kernels().embed(&embed, step.plan.rows)?;
 
@@ -337,12 +334,12 @@ impl Drop for DeviceModel {
 }
 
 impl Forward for Arc<DeviceModel> {
-    fn submit(&self, batch: &PackedBatch, checksum: Checksum) -> Result<Pending> {
+    fn submit(&self, batch: &PackedBatch) -> Result<Pending> {
         if batch.ends.is_empty() {
             return Ok(Pending::ready(Partials::empty(self.shard.config.outputs())));
         }
 
-        let mut plan = DevicePlan::new(batch, checksum, self.split_limits);
+        let mut plan = DevicePlan::new(batch, self.split_limits);
         if self.shard.delta_rule.is_some() {
             plan = plan.with_walks();
         }

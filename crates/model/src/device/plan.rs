@@ -3,8 +3,6 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
-use protocol::Checksum;
-
 use super::DeviceAddress;
 use super::kernels::{AdapterTiles, LORA_ROWS, QueryTiles, SHORT_TILE_ROWS};
 use super::walks::Walks;
@@ -65,8 +63,7 @@ pub(crate) struct DevicePlan {
     pub(crate) pooled_adapter_tiles: usize,
     /// Number of walks of a gated delta rule.
     pub(crate) walks: usize,
-    /// The data that the checksums cover, and the tree along which they are folded.
-    pub(crate) checksum: Checksum,
+    /// The tree along which checksums are folded.
     pub(crate) segments: Vec<Segment>,
     pub(crate) ends: Vec<usize>,
 }
@@ -149,7 +146,7 @@ impl DeviceStep<'_> {
 // === impl DevicePlan ===
 
 impl DevicePlan {
-    pub(crate) fn new(batch: &PackedBatch, checksum: Checksum, limits: SplitLimits) -> Self {
+    pub(crate) fn new(batch: &PackedBatch, limits: SplitLimits) -> Self {
         let segments = plan::join_segments(&batch.segments);
         let tile_rows = choose_tile_rows(&segments, limits.tile_rows);
         let split = split_rows(&segments, SplitLimits { tile_rows, ..limits });
@@ -189,7 +186,6 @@ impl DevicePlan {
             pooled_adapters: pooled.adapters,
             pooled_adapter_tiles: pooled_adapter_tiles.len(),
             walks: 0,
-            checksum,
             segments: batch.segments.clone(),
             ends: batch.ends.clone(),
         }
@@ -236,10 +232,7 @@ impl DevicePlan {
 
     /// Returns the size of the embeddings' checksums.
     fn checksum_bytes(&self) -> usize {
-        match self.checksum {
-            Checksum::Row => 0,
-            Checksum::Path => self.rows * CHECKSUM_BYTES,
-        }
+        self.rows * CHECKSUM_BYTES
     }
 
     /// Returns the size of the pooled rows, which come first in the results. `row_bytes` is the size of a row.
@@ -247,7 +240,7 @@ impl DevicePlan {
         self.pooled_rows * row_bytes
     }
 
-    /// Returns the size of all results: the pooled rows, then checksums of the embeddings if requested.
+    /// Returns the size of all results: the pooled rows, then checksums of the embeddings.
     pub(crate) fn result_bytes(&self, row_bytes: usize) -> usize {
         self.pooled_bytes(row_bytes) + self.checksum_bytes()
     }

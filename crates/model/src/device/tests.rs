@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use architecture::{Config, Dtype, Output};
 use collective::Solo;
-use protocol::Checksum;
 use serde_json::Value;
 
 use super::host::HostDevice;
@@ -72,7 +71,7 @@ fn pack(sequences: &[Arc<[u32]>]) -> crate::PackedBatch {
 }
 
 fn scores(model: &Arc<DeviceModel>, sequences: &[Arc<[u32]>]) -> Vec<u32> {
-    let partials = model.submit(&pack(sequences), Checksum::Path).unwrap().wait().unwrap();
+    let partials = model.submit(&pack(sequences)).unwrap().wait().unwrap();
     partials.iter().map(|partial| partial.values[0].to_bits()).collect()
 }
 
@@ -114,14 +113,14 @@ fn features_times_head_weights_equal_the_score() {
     for dtype in [Dtype::F32, Dtype::Bf16] {
         let mut golden = Golden::open("qwen3");
         let rows = golden.rows[..3].to_vec();
-        let expected = golden.load(dtype).submit(&pack(&rows), Checksum::Path).unwrap().wait().unwrap();
+        let expected = golden.load(dtype).submit(&pack(&rows)).unwrap().wait().unwrap();
         let head = Weights::open(&golden.files).unwrap().matrix("score.weight", [1, golden.config.hidden]).unwrap();
 
         golden.config.output = Output::Features;
         let device: Box<dyn Device> = Box::new(HostDevice::new(dtype, Arc::new(Solo)));
         let weights = Weights::open(&golden.files).unwrap();
         let model = Arc::new(DeviceModel::load(&golden.config, &weights, device, FULL_STEP_TOKENS).unwrap());
-        let features = model.submit(&pack(&rows), Checksum::Path).unwrap().wait().unwrap();
+        let features = model.submit(&pack(&rows)).unwrap().wait().unwrap();
         assert_eq!((features.len(), features.outputs()), (3, golden.config.hidden));
 
         for (expected, features) in expected.iter().zip(features.iter()) {
@@ -138,9 +137,8 @@ fn steps_in_flight_do_not_disturb_each_other() {
     let model = golden.load(Dtype::F32);
     let batches: Vec<_> = golden.rows[..5].iter().map(|sequence| pack(std::slice::from_ref(sequence))).collect();
 
-    let alone: Vec<_> =
-        batches.iter().map(|batch| model.submit(batch, Checksum::Path).unwrap().wait().unwrap()).collect();
-    let in_flight: Vec<_> = batches.iter().map(|batch| model.submit(batch, Checksum::Path).unwrap()).collect();
+    let alone: Vec<_> = batches.iter().map(|batch| model.submit(batch).unwrap().wait().unwrap()).collect();
+    let in_flight: Vec<_> = batches.iter().map(|batch| model.submit(batch).unwrap()).collect();
     let together: Vec<_> = in_flight.into_iter().map(|pending| pending.wait().unwrap()).collect();
 
     assert_eq!(alone, together);

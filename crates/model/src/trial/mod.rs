@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use architecture::{Config, Dtype, Layer, LayerKind, ModelShard};
 use collective::{Collective, Solo};
-use protocol::{Checksum, Partials};
+use protocol::Partials;
 
 pub use self::checks::Check;
 pub use self::matmuls::{MatmulRate, RowTrial, check_products, check_row_counts, try_algorithms};
@@ -252,7 +252,7 @@ impl Trial {
         if tokens > max_tokens {
             return Err(Error::Sequence(format!("a step of {tokens} tokens exceeds the maximum of {max_tokens}")));
         }
-        self.model.submit(batch, Checksum::Path)
+        self.model.submit(batch)
     }
 
     /// Computes a step like [`Model::forward`](crate::Model::forward).

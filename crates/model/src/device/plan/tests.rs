@@ -19,7 +19,7 @@ fn scoring_every_prefix_plans_the_same_tiles_as_scoring_once() {
     let once = batch(&[&tokens]);
     assert_eq!((every.segments.len(), once.segments.len()), (131, 1));
 
-    let plan = |batch| DevicePlan::new(batch, Checksum::Path, SplitLimits { parts: 1, tile_rows: SHORT_TILE_ROWS });
+    let plan = |batch| DevicePlan::new(batch, SplitLimits { parts: 1, tile_rows: SHORT_TILE_ROWS });
     let every = plan(&every);
     let once = plan(&once);
 
@@ -43,9 +43,7 @@ fn unshared_batch(lens: &[u32]) -> PackedBatch {
 
 #[test]
 fn only_large_steps_are_split_and_at_a_matmul_tile_boundary() {
-    let plan = |lens: &[u32]| {
-        DevicePlan::new(&unshared_batch(lens), Checksum::Path, SplitLimits { parts: MAX_PARTS, tile_rows: 128 })
-    };
+    let plan = |lens: &[u32]| DevicePlan::new(&unshared_batch(lens), SplitLimits { parts: MAX_PARTS, tile_rows: 128 });
     let small = plan(&[4000, 95]);
     assert_eq!(small.parts, [Part { rows: 0..4095, tiles: 0..33, adapter_tiles: 0..0 }]);
 
@@ -68,17 +66,15 @@ fn only_large_steps_are_split_and_at_a_matmul_tile_boundary() {
 
 #[test]
 fn long_conversations_get_long_tiles() {
-    let rows = |lens: &[u32]| {
-        DevicePlan::new(&unshared_batch(lens), Checksum::Path, SplitLimits { parts: 1, tile_rows: 128 }).tile_rows
-    };
+    let rows =
+        |lens: &[u32]| DevicePlan::new(&unshared_batch(lens), SplitLimits { parts: 1, tile_rows: 128 }).tile_rows;
     assert_eq!([rows(&[500, 300]), rows(&[60, 50, 64]), rows(&[70, 70]), rows(&[100, 20, 30, 40])], [128, 64, 128, 64]);
 }
 
 #[test]
 fn pooled_tiles_end_at_gaps_and_read_positions_add_no_visits() {
     let batch = unshared_batch(&[200]).with_reads(&[(0, 10), (0, 11), (0, 12), (0, 14), (0, 199)]);
-    let plan =
-        DevicePlan::new(&batch, Checksum::Path, SplitLimits { parts: 1, tile_rows: SHORT_TILE_ROWS }).with_walks();
+    let plan = DevicePlan::new(&batch, SplitLimits { parts: 1, tile_rows: SHORT_TILE_ROWS }).with_walks();
 
     let pooled = plan.words[plan.starts.pooled_tiles..plan.starts.segments].as_chunks::<RECORD_WORDS>().0;
     assert_eq!(pooled, [[0, 3, 9, 0], [3, 1, 13, 0], [4, 2, 198, 0]]);
@@ -91,7 +87,7 @@ fn rows_of_adapters_have_tiles_and_those_of_the_base_have_none() {
     let with_adapter = |adapter: u32, len: u32| [vec![crate::ADAPTER + adapter], (0..len).collect()].concat();
     let sequences = [with_adapter(1, 20), (0..2100).collect(), with_adapter(2, 5), with_adapter(1, 2100)];
     let sequences: Vec<&[u32]> = sequences.iter().map(Vec::as_slice).collect();
-    let plan = DevicePlan::new(&batch(&sequences), Checksum::Path, SplitLimits { parts: MAX_PARTS, tile_rows: 128 });
+    let plan = DevicePlan::new(&batch(&sequences), SplitLimits { parts: MAX_PARTS, tile_rows: 128 });
 
     let tiles = plan.words[plan.starts.adapter_tiles..plan.starts.pooled_adapter_tiles].as_chunks::<RECORD_WORDS>().0;
     // both conversations with the first adapter share their first 20 tokens

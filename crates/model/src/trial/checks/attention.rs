@@ -1,7 +1,5 @@
 //! Compares the attention kernels with float64: over a prefix tree, and over the longest supported conversation.
 
-use protocol::Checksum;
-
 use super::{KernelComparison, Sample, TestDevice, batch_of_segments, sample_tree};
 use crate::batch::PackedBatch;
 use crate::device::DeviceAddress;
@@ -49,7 +47,7 @@ impl TestDevice<'_> {
         let output_len = inputs.batch.tokens.len() * inputs.query_width();
 
         let compute_in_tiles = |tile_rows: usize| {
-            let plan = DevicePlan::new(&inputs.batch, Checksum::Path, SplitLimits { parts: 1, tile_rows });
+            let plan = DevicePlan::new(&inputs.batch, SplitLimits { parts: 1, tile_rows });
             debug_assert_eq!(plan.tile_rows, tile_rows, "the tree has too many short segments for long tiles");
             let plan_memory = self.upload(&plan.to_bytes())?;
             let lists = plan.addresses(plan_memory.address());
@@ -83,7 +81,7 @@ impl TestDevice<'_> {
         let out = self.allocate(rows * query_width)?;
 
         let tile_rows = self.kernels().max_tile_rows(head_dim);
-        let plan = DevicePlan::new(&inputs.batch, Checksum::Path, SplitLimits { parts: 1, tile_rows });
+        let plan = DevicePlan::new(&inputs.batch, SplitLimits { parts: 1, tile_rows });
         let plan_memory = self.upload(&plan.to_bytes())?;
         let tile_starts = [rows / 2 + tile_rows, rows - tile_rows];
         let tiles = tile_starts.map(|row| [row as u32, tile_rows as u32, row as u32, 0]);

@@ -2,7 +2,6 @@
 //! from the same inputs, and the gate of the outputs.
 
 use architecture::{DeltaRuleSizes, Dtype};
-use protocol::Checksum;
 
 use super::{KernelComparison, Sample, TestDevice, rms_norm, sample_tree};
 use crate::batch::PackedBatch;
@@ -140,7 +139,7 @@ impl TestDevice<'_> {
         let out = self.allocate(rows * columns)?;
         let rates = self.upload_f32(&vec![0.0; rows * heads * 2])?;
         let outputs = self.allocate(rows * sizes.value_width())?;
-        let plan = DevicePlan::new(&inputs.batch, Checksum::Path, SplitLimits { parts: 1, tile_rows: 64 }).with_walks();
+        let plan = DevicePlan::new(&inputs.batch, SplitLimits { parts: 1, tile_rows: 64 }).with_walks();
         let plan_memory = self.upload(&plan.to_bytes())?;
         let lists = plan.addresses(plan_memory.address());
         let decay_rate = self.upload_f32(&inputs.decay_rate)?;

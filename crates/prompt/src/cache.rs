@@ -7,50 +7,44 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quick_cache::Weighter;
-use quick_cache::sync::Cache as Store;
-
-use crate::ItemError;
+use quick_cache::sync::Cache;
 
 /// Token ids by prompt. Threads can share it.
-pub(crate) struct Cache {
-    prompts: Store<Box<str>, Arc<[u32]>, Bytes>,
+pub(crate) struct PromptCache {
+    prompts: Cache<Box<str>, Arc<[u32]>, EntryWeighter>,
     hits: AtomicU64,
     misses: AtomicU64,
 }
 
 /// Measures the size of an entry in bytes.
 #[derive(Clone)]
-struct Bytes;
+struct EntryWeighter;
 
-/// Size in bytes of a typical prompt with its ids, and of the overhead of one entry.
-const TYPICAL: usize = 4096;
-const OVERHEAD: usize = 128;
+/// Size of a typical prompt with its ids.
+const TYPICAL_ENTRY_BYTES: usize = 4096;
+/// Memory that an entry needs besides its prompt and its ids.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-// === impl Cache ===
+// === impl PromptCache ===
 
-impl Cache {
-    /// Creates an empty cache with this capacity in bytes.
-    pub(crate) fn new(bytes: usize) -> Self {
-        let prompts = Store::with_weighter(bytes / TYPICAL + 1, bytes as u64, Bytes);
+impl PromptCache {
+    /// Creates an empty cache.
+    pub(crate) fn new(capacity_bytes: usize) -> Self {
+        let estimated_entries = capacity_bytes / TYPICAL_ENTRY_BYTES + 1;
+        let prompts = Cache::with_weighter(estimated_entries, capacity_bytes as u64, EntryWeighter);
         Self { prompts, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
     }
 
-    /// Returns the ids of a prompt, and the number of bytes that had to be encoded. Errors are not cached.
-    pub(crate) fn get_or(
-        &self,
-        prompt: &str,
-        encode: impl FnOnce() -> Result<Vec<u32>, ItemError>,
-    ) -> (Result<Arc<[u32]>, ItemError>, usize) {
-        if let Some(ids) = self.prompts.get(prompt) {
-            self.hits.fetch_add(1, Ordering::Relaxed);
-            return (Ok(ids), 0);
-        }
-        self.misses.fetch_add(1, Ordering::Relaxed);
-        let ids = encode().map(Arc::from);
-        if let Ok(ids) = &ids {
-            self.prompts.insert(prompt.into(), Arc::clone(ids));
-        }
-        (ids, prompt.len())
+    /// Returns the ids of a prompt, and counts a hit or a miss.
+    pub(crate) fn get(&self, prompt: &str) -> Option<Arc<[u32]>> {
+        let ids = self.prompts.get(prompt);
+        let counter = if ids.is_some() { &self.hits } else { &self.misses };
+        counter.fetch_add(1, Ordering::Relaxed);
+        ids
+    }
+
+    pub(crate) fn insert(&self, prompt: &str, ids: Arc<[u32]>) {
+        self.prompts.insert(prompt.into(), ids);
     }
 
     /// Returns the number of hits and of misses.
@@ -59,11 +53,11 @@ impl Cache {
     }
 }
 
-// === impl Bytes ===
+// === impl EntryWeighter ===
 
-impl Weighter<Box<str>, Arc<[u32]>> for Bytes {
+impl Weighter<Box<str>, Arc<[u32]>> for EntryWeighter {
     fn weight(&self, prompt: &Box<str>, ids: &Arc<[u32]>) -> u64 {
-        (prompt.len() + size_of_val::<[u32]>(ids) + OVERHEAD) as u64
+        (prompt.len() + size_of_val::<[u32]>(ids) + ENTRY_OVERHEAD_BYTES) as u64
     }
 }
 

@@ -5,7 +5,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use serde_json::Value;
 
-use crate::{Input, ItemError, ItemErrorKind, Message, Record, Role};
+use crate::column::{missing_column, parse_prompt, parse_value, present_json, row_error};
+use crate::{Input, ItemError, Message, Record, Role};
 
 /// A prompt and its responses, some of which are better than the others.
 #[derive(Debug, Clone, PartialEq)]
@@ -65,16 +66,21 @@ impl Comparison {
     }
 
     pub(crate) fn read(row: &impl Record, columns: &Columns) -> Result<Self, ItemError> {
-        let prompt = written(row, &columns.prompt).map(|text| turns(&columns.prompt, value(&columns.prompt, text)?));
-        let prompt = prompt.transpose()?;
-        let all = |column: &str| {
-            let text = row.written(column).ok_or_else(|| missing(row, column))?;
-            conversations(column, value(column, text)?, prompt.as_deref())
+        let prompt = match present_json(row, &columns.prompt) {
+            Some(json) => Some(parse_prompt(&columns.prompt, parse_value(&columns.prompt, json)?)?),
+            None => None,
         };
-        let (chosen, rejected) = (all(&columns.chosen)?, all(&columns.rejected)?);
-        let count = chosen.len();
-        Self::new(chosen.into_iter().chain(rejected).collect(), count)
-            .ok_or_else(|| row_fault(format!("{} and {} answer different prompts", columns.chosen, columns.rejected)))
+        let read_conversations = |column: &str| {
+            let json = row.written(column).ok_or_else(|| missing_column(row, column))?;
+            parse_conversations(column, parse_value(column, json)?, prompt.as_deref())
+        };
+
+        let mut conversations = read_conversations(&columns.chosen)?;
+        let chosen = conversations.len();
+        conversations.extend(read_conversations(&columns.rejected)?);
+
+        Self::from_conversations(conversations, chosen)
+            .ok_or_else(|| row_error(format!("{} and {} answer different prompts", columns.chosen, columns.rejected)))
     }
 
     /// Creates a comparison of single-message responses. The first `chosen` of them are the better ones.
@@ -85,14 +91,14 @@ impl Comparison {
 
     /// Splits conversations, the better ones first, into their shared prompt and the responses; `None` if they share no
     /// prompt.
-    fn new(mut conversations: Vec<Vec<Message>>, chosen: usize) -> Option<Self> {
+    fn from_conversations(mut conversations: Vec<Vec<Message>>, chosen: usize) -> Option<Self> {
         let first = conversations.first()?;
-        let shared = |other: &Vec<Message>| {
-            let most = first.len().min(other.len()).saturating_sub(1);
-            first.iter().zip(other).take(most).take_while(|(one, two)| one == two).count()
-        };
-        let shared = conversations.iter().map(shared).min().filter(|shared| *shared > 0)?;
-        let responses = conversations.iter_mut().map(|it| it.split_off(shared)).collect();
+        let prompt_len = conversations.iter().map(|other| shared_prompt_len(first, other)).min()?;
+        if prompt_len == 0 {
+            return None;
+        }
+
+        let responses = conversations.iter_mut().map(|conversation| conversation.split_off(prompt_len)).collect();
         Some(Self { prompt: conversations.swap_remove(0), responses, chosen })
     }
 
@@ -114,8 +120,8 @@ impl Comparison {
     /// Returns the inputs to score. If each response is a single message of plain text, this is one group, so that the
     /// prompt is computed once. Otherwise it is one conversation for each response.
     pub fn inputs(&self) -> Vec<Input> {
-        let texts = self.responses.iter().map(|turns| match turns.as_slice() {
-            [turn] => plain(turn),
+        let texts = self.responses.iter().map(|messages| match messages.as_slice() {
+            [message] => plain_text(message),
             _ => None,
         });
         match texts.collect() {
@@ -126,84 +132,60 @@ impl Comparison {
 
     /// Returns the reason why the comparison cannot be judged reliably, if there is one. It can still be scored.
     pub fn doubt(&self) -> Option<&'static str> {
-        let (right, wrong) = self.responses.split_at(self.chosen.min(self.responses.len()));
-        if right.iter().any(|one| wrong.contains(one)) {
+        let (chosen_responses, rejected_responses) = self.responses.split_at(self.chosen.min(self.responses.len()));
+        if chosen_responses.iter().any(|response| rejected_responses.contains(response)) {
             return Some("a right response is equal to a wrong one");
         }
-        let empty = |turn: &Message| turn.bytes() == 0;
-        self.responses.iter().flatten().any(empty).then_some("a response is empty")
+
+        let is_empty = |message: &Message| message.bytes() == 0;
+        self.responses.iter().flatten().any(is_empty).then_some("a response is empty")
     }
+}
+
+/// Returns the number of messages that both conversations start with. Each keeps at least one message as its response.
+fn shared_prompt_len(first: &[Message], second: &[Message]) -> usize {
+    let max_len = first.len().min(second.len()).saturating_sub(1);
+    first.iter().zip(second).take(max_len).take_while(|(left, right)| left == right).count()
 }
 
 /// Returns the text of an assistant message that has no other fields.
-fn plain(turn: &Message) -> Option<String> {
-    let is_plain = turn.role() == Role::Assistant && turn.parts().is_none() && turn.fields().len() == 2;
-    turn.fields().get("content").filter(|_| is_plain)?.as_str().map(str::to_owned)
+fn plain_text(message: &Message) -> Option<String> {
+    let is_plain = message.role() == Role::Assistant && message.parts().is_none() && message.fields().len() == 2;
+    message.fields().get("content").filter(|_| is_plain)?.as_str().map(str::to_owned)
 }
 
-/// Returns the JSON text of a column's value. Null means that it is missing, as does NaN, which pandas writes.
-pub(crate) fn written<'a>(row: &'a impl Record, column: &str) -> Option<&'a str> {
-    // a table can have a column without a name
-    if column.is_empty() { None } else { row.written(column).filter(|text| *text != "NaN") }
-}
-
-/// Parses the value of a column.
-pub(crate) fn value(column: &str, text: &str) -> Result<Value, ItemError> {
-    serde_json::from_str(text).map_err(|error| row_fault(format!("not a JSON object: {column}: {error}")))
-}
-
-/// Returns the error for a column without a value.
-pub(crate) fn missing(row: &impl Record, column: &str) -> ItemError {
-    let columns: Vec<_> = row.columns().take(20).collect();
-    row_fault(match columns.contains(&column) {
-        true => format!("{column} is null"),
-        false => format!("no column {column}, it has {}", columns.join(", ")),
-    })
-}
-
-fn row_fault(problem: String) -> ItemError {
-    ItemErrorKind::Row(problem).into()
-}
-
-/// Parses a prompt: the text of one user message, or a list of messages.
-pub(crate) fn turns(at: &str, value: Value) -> Result<Vec<Message>, ItemError> {
+/// Parses one response or a list of them, and returns the whole conversation of each.
+fn parse_conversations(path: &str, value: Value, prompt: Option<&[Message]>) -> Result<Vec<Vec<Message>>, ItemError> {
     match value {
-        Value::String(text) => Ok(vec![Message::new(Role::User, text)]),
-        list => Message::list_from_json(at, list),
+        Value::Array(list) if list.is_empty() => Err(row_error(format!("{path} is an empty list"))),
+        // a list of objects is one response of several messages
+        Value::Array(responses) if !responses[0].is_object() => responses
+            .into_iter()
+            .enumerate()
+            .map(|(index, response)| parse_conversation(&format!("{path}[{index}]"), response, prompt))
+            .collect(),
+        response => Ok(vec![parse_conversation(path, response, prompt)?]),
     }
 }
 
-/// Parses one response or a list of them, each with its prompt.
-fn conversations(at: &str, value: Value, prompt: Option<&[Message]>) -> Result<Vec<Vec<Message>>, ItemError> {
-    match value {
-        Value::Array(all) if !all.first().is_some_and(Value::is_object) => {
-            let each = all.into_iter().enumerate().map(|(i, one)| conversation(&format!("{at}[{i}]"), one, prompt));
-            let each = each.collect::<Result<Vec<_>, _>>()?;
-            if each.is_empty() { Err(row_fault(format!("{at} is an empty list"))) } else { Ok(each) }
-        }
-        one => Ok(vec![conversation(at, one, prompt)?]),
+/// Parses a response: a text, or messages that follow or include the prompt. Returns the whole conversation.
+fn parse_conversation(path: &str, response: Value, prompt: Option<&[Message]>) -> Result<Vec<Message>, ItemError> {
+    if let Value::String(text) = response {
+        let prompt = prompt.ok_or_else(|| row_error(format!("{path} is text, but the row has no prompt")))?;
+        return Ok([prompt, &[Message::new(Role::Assistant, text)]].concat());
     }
-}
 
-fn conversation(at: &str, value: Value, prompt: Option<&[Message]>) -> Result<Vec<Message>, ItemError> {
-    let list = match (value, prompt) {
-        (Value::String(text), Some(prompt)) => {
-            return Ok([prompt, &[Message::new(Role::Assistant, text)]].concat());
-        }
-        (Value::String(_), None) => {
-            return Err(row_fault(format!("{at} is text, but the row has no prompt")));
-        }
-        (list, _) => Message::list_from_json(at, list)?,
-    };
-    if list.last().is_none_or(|last| last.role() != Role::Assistant) {
-        return Err(row_fault(format!("{at} does not end with the assistant's turn")));
+    let messages = Message::list_from_json(path, response)?;
+    if messages.last().is_none_or(|last| last.role() != Role::Assistant) {
+        return Err(row_error(format!("{path} does not end with the assistant's turn")));
     }
+
     match prompt {
-        Some(prompt) if list[0].role() == Role::Assistant => Ok([prompt, &list].concat()),
-        Some(prompt) if !list.windows(prompt.len()).any(|turns| turns == prompt) => {
-            Err(row_fault(format!("{at} is a conversation that does not contain the row's prompt")))
+        Some(prompt) if messages[0].role() == Role::Assistant => Ok([prompt, &messages].concat()),
+        Some(prompt) if !messages.windows(prompt.len()).any(|window| window == prompt) => {
+            Err(row_error(format!("{path} is a conversation that does not contain the row's prompt")))
         }
-        _ => Ok(list),
+        _ => Ok(messages),
     }
 }
 

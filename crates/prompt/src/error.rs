@@ -1,7 +1,7 @@
 //! Errors of this crate: [`Error`] for a model's files, [`ItemError`] for one conversation. Callers can match on both.
 //! They name the file, or the place in the input, that caused them.
 
-use crate::input::Role;
+use crate::role::Role;
 
 /// A model's tokenizer or template cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -68,7 +68,7 @@ pub enum Error {
 
 /// The reason why one conversation cannot be encoded, and the place. Other conversations of its group are not affected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}{fault}", lead(path))]
+#[error("{}{fault}", path_prefix(path))]
 pub struct ItemError {
     /// Place in the input, as in `messages[3].role`, `responses[1]` or `token_ids[7]`; empty for the whole input.
     pub path: String,
@@ -106,7 +106,7 @@ pub enum ItemErrorKind {
     #[error("{0} are not supported: give the rendered text or token ids")]
     Unsupported(&'static str),
     /// A role that is none of [`Role::ALL`].
-    #[error("unknown role {0:?}, expected one of {names}", names = Role::names())]
+    #[error("unknown role {0:?}, expected one of {names}", names = Role::list_names())]
     UnknownRole(String),
     /// Content that is not text, such as null, a number or an image.
     #[error("content must be text, found {0}")]
@@ -185,6 +185,6 @@ impl From<ItemErrorKind> for ItemError {
     }
 }
 
-fn lead(path: &str) -> String {
+fn path_prefix(path: &str) -> String {
     if path.is_empty() { String::new() } else { format!("{path}: ") }
 }

@@ -3,24 +3,21 @@
 
 use architecture::{Ending, Start};
 use serde_json::json;
+use tokenizers::AddedToken;
 
 use crate::Error;
 use crate::config::{Config, Sources};
 use crate::template::ChatTemplate;
-use crate::tokenizer::File;
-use crate::tokenizer::class::TokenizerClass;
+use crate::tokenizer::{PostProcessorTokens, TokenizerClass, TokenizerFile};
 
 /// The parsed files of a model.
 pub(crate) struct ModelFiles<'a> {
     /// The settings. Its rule has the start and the ending that hold for this model's template.
     pub(crate) config: Config,
-    pub(crate) file: File<'a>,
+    pub(crate) tokenizer_file: TokenizerFile<'a>,
     pub(crate) class: TokenizerClass,
     pub(crate) template: Option<ChatTemplate>,
-    /// The tokens that the post-processor prepends to a text.
-    pub(crate) front: Vec<(u32, String)>,
-    /// The tokens that the post-processor appends to a text.
-    pub(crate) behind: Vec<(u32, String)>,
+    pub(crate) post_processor: PostProcessorTokens,
     /// A short rendered conversation, if the model has a template that can render it.
     pub(crate) sample: Option<String>,
 }
@@ -30,27 +27,28 @@ pub(crate) struct ModelFiles<'a> {
 impl<'a> ModelFiles<'a> {
     pub(crate) fn read(sources: &'a Sources) -> Result<Self, Error> {
         let mut config = Config::new(sources)?;
-        let file = File::read(&sources.tokenizer)?;
-        let class = config.names.class(file.is_byte_level())?;
-        config.name_by_default(class.named_by_default());
-        let [front, behind] = file.ends()?;
+        let tokenizer_file = TokenizerFile::read(&sources.tokenizer)?;
+        let class = TokenizerClass::select(&config.class_names, tokenizer_file.is_byte_level)?;
+        config.special_tokens.add_defaults(class.default_special_tokens());
+        let post_processor = tokenizer_file.post_processor_tokens()?;
 
         let template = ChatTemplate::new(&config, sources.date)?;
-        let turns =
+        let messages =
             [json!({"role": "user", "content": "What is 2 + 2?"}), json!({"role": "assistant", "content": "4"})];
-        let sample = template.as_ref().and_then(|template| template.render(&turns).ok());
+        let sample = template.as_ref().and_then(|template| template.render(&messages).ok());
 
-        let mut files = Self { config, file, class, template, front, behind, sample };
-        files.config.rule.start = files.start();
-        files.config.rule.ending = files.ending();
+        let mut files = Self { config, tokenizer_file, class, template, post_processor, sample };
+        files.config.rule.start = files.resolve_start();
+        files.config.rule.ending = files.resolve_ending();
         Ok(files)
     }
 
-    /// Returns the rule for the BOS token without its condition on the template.
-    fn start(&self) -> Start {
-        let bos = self.front.first().map(|(_, token)| token.as_str()).or(self.config.named("bos_token"));
+    /// Returns the rule for the BOS token, with its condition on the template decided.
+    fn resolve_start(&self) -> Start {
+        let bos = self.prepended_token().or(self.config.special_tokens.get("bos_token"));
         // a template that cannot render the sample may write BOS
         let omits_bos = self.sample.as_ref().zip(bos).is_some_and(|(sample, bos)| !sample.starts_with(bos));
+
         match self.config.rule.start {
             Start::Template if self.template.is_none() => Start::AsWritten,
             Start::Template | Start::TemplateOrTokenizer if omits_bos => Start::AsWritten,
@@ -60,7 +58,7 @@ impl<'a> ModelFiles<'a> {
     }
 
     /// Returns the ending, unless its condition does not hold for this model.
-    fn ending(&self) -> Ending {
+    fn resolve_ending(&self) -> Ending {
         match self.config.rule.ending {
             Ending::EosWithoutTemplate if self.template.is_some() => Ending::AsRendered,
             Ending::RewardToken if self.config.model.reward_token_id.is_none() => Ending::AsRendered,
@@ -73,32 +71,39 @@ impl<'a> ModelFiles<'a> {
         self.template.as_ref().map(ChatTemplate::literals).unwrap_or_default()
     }
 
+    /// Returns the first token that the post-processor prepends to a text.
+    pub(crate) fn prepended_token(&self) -> Option<&str> {
+        self.post_processor.prepended.first().map(|(_, token)| token.as_str())
+    }
+
     /// Returns the id of the padding token. One that an adapter's tokenizer names is found only if it is an added token.
     pub(crate) fn pad_token_id(&self) -> Option<u32> {
-        self.config.adapter_pad_token().map_or(self.config.model.pad_token_id, |token| self.id(token))
+        match self.config.adapter_pad_token() {
+            Some(token) => self.added_token_id(token),
+            None => self.config.model.pad_token_id,
+        }
     }
 
-    /// Returns the id of an added token.
-    pub(crate) fn id(&self, token: &str) -> Option<u32> {
-        self.file.added.iter().find(|(_, added)| added.content == token).map(|(id, _)| *id)
+    pub(crate) fn added_token_id(&self, text: &str) -> Option<u32> {
+        self.tokenizer_file.added_tokens.iter().find(|(_, token)| token.content == text).map(|(id, _)| *id)
     }
 
-    /// Returns the text of an added token.
-    pub(crate) fn token(&self, id: u32) -> Option<&str> {
-        self.file.added.iter().find(|(known, _)| *known == id).map(|(_, token)| token.content.as_str())
+    fn added_token(&self, id: u32) -> Option<&AddedToken> {
+        self.tokenizer_file.added_tokens.iter().find(|(other, _)| *other == id).map(|(_, token)| token)
     }
 
     /// True if the chat template ends conversations with this token.
-    pub(crate) fn end_with(&self, id: u32) -> bool {
-        let Some((_, token)) = self.file.added.iter().find(|(known, _)| *known == id) else { return false };
-        let text = self.sample.as_deref().unwrap_or_default();
-        let text = if token.rstrip { text.trim_end() } else { text };
-        text.ends_with(&token.content)
+    pub(crate) fn template_ends_with(&self, id: u32) -> bool {
+        let Some(token) = self.added_token(id) else { return false };
+        let sample = self.sample.as_deref().unwrap_or_default();
+        let sample = if token.rstrip { sample.trim_end() } else { sample };
+        sample.ends_with(&token.content)
     }
 
-    /// True if this is an end-of-sequence token.
+    /// True if config.json or the tokenizer names this token as the end of a sequence.
     pub(crate) fn is_eos(&self, id: u32) -> bool {
-        let named = self.config.named("eos_token");
-        self.config.model.eos_token_ids.contains(&id) || named.is_some() && self.token(id) == named
+        let eos_token = self.config.special_tokens.get("eos_token");
+        self.config.model.eos_token_ids.contains(&id)
+            || self.added_token(id).is_some_and(|token| eos_token == Some(&token.content))
     }
 }

@@ -11,7 +11,7 @@ pub struct Normalization {
 // === impl Normalization ===
 
 impl Normalization {
-    /// Creates a normalization. Returns None if a number is not finite, or if the deviation is not positive.
+    /// Creates a normalization. Returns `None` if a number is not finite, or if the deviation is not positive.
     pub(crate) fn new(mean: f64, deviation: f64) -> Option<Self> {
         (mean.is_finite() && deviation.is_finite() && deviation > 0.0).then_some(Self { mean, deviation })
     }
@@ -23,14 +23,4 @@ impl Normalization {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn normalization_requires_a_finite_mean_and_a_positive_deviation() {
-        assert_eq!(Normalization::new(1.5, 2.0).unwrap().apply(6.5), 2.5);
-        for (mean, deviation) in [(0.0, 0.0), (0.0, -1.0), (f64::NAN, 1.0), (0.0, f64::INFINITY)] {
-            assert_eq!(Normalization::new(mean, deviation), None, "{mean}, {deviation}");
-        }
-    }
-}
+mod tests;

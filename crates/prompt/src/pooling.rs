@@ -27,19 +27,25 @@ pub enum Pooling {
         /// The field and the file that name it.
         origin: &'static str,
     },
-    /// The last token that ends a step, which has this id and text.
-    LastStep(u32, String),
+    /// The last token that ends a step.
+    LastStep {
+        /// Id of the token that ends a step.
+        id: u32,
+        /// Its text.
+        token: String,
+    },
 }
 
 // === impl Pooling ===
 
 impl Pooling {
     /// Creates the rule of a model.
-    pub(crate) fn of(config: &Config, tokenizer: &Tokenizer) -> Result<Self, Error> {
+    pub(crate) fn new(config: &Config, tokenizer: &Tokenizer) -> Result<Self, Error> {
         Ok(match config.rule.position {
-            Position::LastStep(token) => {
-                Self::LastStep(tokenizer.id(token).ok_or(Error::NoStepToken(token))?, token.to_owned())
-            }
+            Position::LastStep(token) => Self::LastStep {
+                id: tokenizer.token_id(token).ok_or(Error::NoStepToken(token))?,
+                token: token.to_owned(),
+            },
             // a reward token is never padding
             Position::BeforePadding if config.rule.ending != Ending::RewardToken => {
                 Self::before_padding(config, tokenizer)
@@ -50,7 +56,7 @@ impl Pooling {
 
     fn before_padding(config: &Config, tokenizer: &Tokenizer) -> Self {
         let (id, origin) = match config.adapter_pad_token() {
-            Some(token) => (tokenizer.id(token), "the pad_token of the adapter's tokenizer_config.json"),
+            Some(token) => (tokenizer.token_id(token), "the pad_token of the adapter's tokenizer_config.json"),
             None => (config.model.pad_token_id, "the pad_token_id of config.json"),
         };
         id.map_or(Self::Last, |id| Self::BeforePadding { id, token: tokenizer.token(id).unwrap_or_default(), origin })
@@ -59,7 +65,7 @@ impl Pooling {
     /// Returns the positions that are read without being asked for.
     pub fn steps(&self) -> Steps {
         match self {
-            Self::LastStep(token, _) => Steps::After(*token),
+            Self::LastStep { id, .. } => Steps::After(*id),
             _ => Steps::None,
         }
     }
@@ -67,14 +73,12 @@ impl Pooling {
     /// Returns the ids up to the token at which the score is read. The models are causal, so later tokens cannot change
     /// the score. If all ids are padding, returns the first.
     pub fn read<'a>(&self, ids: &'a [u32]) -> &'a [u32] {
-        let last = match self {
+        let read_index = match self {
             Self::Last => None,
-            Self::BeforePadding { id: padding, .. } => {
-                Some(ids.iter().rposition(|id| id != padding).unwrap_or_default())
-            }
-            Self::LastStep(token, _) => ids.iter().rposition(|id| id == token),
+            Self::BeforePadding { id: pad_id, .. } => Some(ids.iter().rposition(|id| id != pad_id).unwrap_or_default()),
+            Self::LastStep { id: step_id, .. } => ids.iter().rposition(|id| id == step_id),
         };
-        last.and_then(|last| ids.get(..=last)).unwrap_or(ids)
+        read_index.and_then(|read_index| ids.get(..=read_index)).unwrap_or(ids)
     }
 }
 
@@ -85,7 +89,7 @@ impl fmt::Display for Pooling {
             Self::BeforePadding { id, token, origin } => {
                 write!(f, "at the last token that is not {token} ({id}), {origin}")
             }
-            Self::LastStep(id, token) => write!(f, "at each {token} ({id}), which ends a step"),
+            Self::LastStep { id, token } => write!(f, "at each {token} ({id}), which ends a step"),
         }
     }
 }

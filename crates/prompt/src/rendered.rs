@@ -6,15 +6,18 @@
 
 use crate::{ItemErrorKind, Message, Role};
 
-/// A template whose messages have the form `open role named content close`.
+/// A template whose messages have the form `open role after_role content close`.
 struct HeaderTemplate {
     name: &'static str,
     open: &'static str,
-    named: &'static str,
+    after_role: &'static str,
     close: &'static str,
     /// Name of the assistant in this template.
     assistant: &'static str,
 }
+
+/// The role and the content of each message, or the reason why the text cannot be parsed.
+type Turns<'t> = Result<Vec<(Role, &'t str)>, String>;
 
 /// A template with a question and an answer, without special tokens.
 struct PlainTemplate {
@@ -23,15 +26,27 @@ struct PlainTemplate {
 }
 
 const HEADER_TEMPLATES: [HeaderTemplate; 3] = [
-    HeaderTemplate { name: "chatml", open: "<|im_start|>", named: "\n", close: "<|im_end|>", assistant: "assistant" },
+    HeaderTemplate {
+        name: "chatml",
+        open: "<|im_start|>",
+        after_role: "\n",
+        close: "<|im_end|>",
+        assistant: "assistant",
+    },
     HeaderTemplate {
         name: "llama-3",
         open: "<|start_header_id|>",
-        named: "<|end_header_id|>\n\n",
+        after_role: "<|end_header_id|>\n\n",
         close: "<|eot_id|>",
         assistant: "assistant",
     },
-    HeaderTemplate { name: "gemma", open: "<start_of_turn>", named: "\n", close: "<end_of_turn>", assistant: "model" },
+    HeaderTemplate {
+        name: "gemma",
+        open: "<start_of_turn>",
+        after_role: "\n",
+        close: "<end_of_turn>",
+        assistant: "model",
+    },
 ];
 
 /// Formats that trainers use without a chat template.
@@ -40,11 +55,17 @@ const PLAIN_TEMPLATES: [PlainTemplate; 2] = [
     PlainTemplate { question: "Human: ", answer: "\n\nAssistant: " },
 ];
 
-const INST: (&str, &str) = ("[INST]", "[/INST]");
-const SYSTEM: (&str, &str) = ("[SYSTEM_PROMPT]", "[/SYSTEM_PROMPT]");
-/// Tokens that can precede the first message, and tokens that can follow the last.
+// the markers of Mistral's templates
+const INST_OPEN: &str = "[INST]";
+const INST_CLOSE: &str = "[/INST]";
+const SYSTEM_OPEN: &str = "[SYSTEM_PROMPT]";
+const SYSTEM_CLOSE: &str = "[/SYSTEM_PROMPT]";
+
+/// Tokens that can precede the first message.
 const START_TOKENS: [&str; 3] = ["<bos>", "<s>", "<|begin_of_text|>"];
+/// Tokens that can follow the last message.
 const END_TOKENS: [&str; 4] = ["<eos>", "</s>", "<|end_of_text|>", "<|endoftext|>"];
+
 /// Default system prompts that templates add if there is none.
 const DEFAULT_SYSTEM_PROMPTS: [&str; 2] =
     ["You are a helpful assistant.", "You are Qwen, created by Alibaba Cloud. You are a helpful assistant."];
@@ -63,32 +84,41 @@ const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
 /// [`ItemErrorKind::Rendered`], if no known template matches, or if the text could mean several conversations.
 pub fn parse_rendered(text: &str) -> Result<(&'static str, Vec<Message>), ItemErrorKind> {
     let text = strip_start_tokens(text);
-    let (name, turns) = if let Some(template) = HEADER_TEMPLATES.iter().find(|template| text.starts_with(template.open))
-    {
-        (template.name, template.turns(text))
-    } else if text.starts_with(INST.0) || text.starts_with(SYSTEM.0) {
-        ("mistral", mistral(text))
-    } else if let Some(template) = PLAIN_TEMPLATES.iter().find(|template| text.starts_with(template.question)) {
-        ("plain", template.turns(text))
+    let (name, turns) = if let Some(template) = find_header_template(text) {
+        (template.name, template.parse(text))
+    } else if is_mistral(text) {
+        ("mistral", parse_mistral(text))
+    } else if let Some(template) = find_plain_template(text) {
+        ("plain", template.parse(text))
     } else {
         return Err(ItemErrorKind::Rendered("it does not start like any known chat template".to_owned()));
     };
-    let messages =
-        turns.map_err(ItemErrorKind::Rendered)?.into_iter().filter_map(|(role, content)| message(role, content));
-    Ok((name, messages.collect()))
+
+    let turns = turns.map_err(ItemErrorKind::Rendered)?;
+    Ok((name, turns.into_iter().filter_map(|(role, content)| to_message(role, content)).collect()))
 }
 
 /// True if the text starts like the output of a known template.
 pub fn is_rendered(text: &str) -> bool {
-    let (text, marks) = (strip_start_tokens(text), [INST.0, SYSTEM.0]);
-    let marks =
-        HEADER_TEMPLATES.iter().map(|it| it.open).chain(PLAIN_TEMPLATES.iter().map(|it| it.question)).chain(marks);
-    marks.into_iter().any(|mark| text.starts_with(mark))
+    let text = strip_start_tokens(text);
+    find_header_template(text).is_some() || is_mistral(text) || find_plain_template(text).is_some()
+}
+
+fn find_header_template(text: &str) -> Option<&'static HeaderTemplate> {
+    HEADER_TEMPLATES.iter().find(|template| text.starts_with(template.open))
+}
+
+fn find_plain_template(text: &str) -> Option<&'static PlainTemplate> {
+    PLAIN_TEMPLATES.iter().find(|template| text.starts_with(template.question))
+}
+
+fn is_mistral(text: &str) -> bool {
+    text.starts_with(INST_OPEN) || text.starts_with(SYSTEM_OPEN)
 }
 
 fn strip_start_tokens(text: &str) -> &str {
     let mut text = text.trim_start();
-    while let Some(rest) = START_TOKENS.iter().find_map(|mark| text.strip_prefix(mark)) {
+    while let Some(rest) = START_TOKENS.iter().find_map(|token| text.strip_prefix(token)) {
         text = rest.trim_start();
     }
     text
@@ -96,17 +126,17 @@ fn strip_start_tokens(text: &str) -> &str {
 
 /// Removes the tokens that a tokenizer or trainer appended to the last message.
 fn strip_end_tokens(mut text: &str) -> &str {
-    while let Some(rest) = END_TOKENS.iter().find_map(|mark| text.trim_end().strip_suffix(mark)) {
+    while let Some(rest) = END_TOKENS.iter().find_map(|token| text.trim_end().strip_suffix(token)) {
         text = rest;
     }
     text
 }
 
 /// Creates a message; `None` if its content comes from the template.
-fn message(role: Role, mut content: &str) -> Option<Message> {
+fn to_message(role: Role, mut content: &str) -> Option<Message> {
     if role == Role::System {
         if content.starts_with(LLAMA_SYSTEM_PREFIX) {
-            content = content.split_once("\n\n").map_or("", |(_, said)| said);
+            content = content.split_once("\n\n").map_or("", |(_, instructions)| instructions);
         }
         if content.is_empty() || DEFAULT_SYSTEM_PROMPTS.contains(&content) {
             return None;
@@ -118,26 +148,24 @@ fn message(role: Role, mut content: &str) -> Option<Message> {
     Some(Message::new(role, content))
 }
 
-type Turns<'t> = Result<Vec<(Role, &'t str)>, String>;
-
 // === impl HeaderTemplate ===
 
 impl HeaderTemplate {
-    fn turns<'t>(&self, text: &'t str) -> Turns<'t> {
-        let Self { open, named, close, .. } = *self;
-        let (mut rest, mut turns) = (text, Vec::new());
+    fn parse<'t>(&self, text: &'t str) -> Turns<'t> {
+        let Self { open, after_role, close, .. } = *self;
+
+        let mut turns = Vec::new();
+        let mut rest = text;
         while !rest.is_empty() {
             let turn = rest.strip_prefix(open).ok_or_else(|| format!("there is text between {close} and {open}"))?;
-            let (role, turn) = turn.split_once(named).ok_or_else(|| format!("a turn has no role after {open}"))?;
-            let (content, after) = match turn.split_once(close) {
-                Some((content, after)) => (content, after),
-                // the response was truncated
-                None => (strip_end_tokens(turn), ""),
-            };
+            let (role, turn) = turn.split_once(after_role).ok_or_else(|| format!("a turn has no role after {open}"))?;
+            // a response that was truncated is not closed
+            let (content, after) = turn.split_once(close).unwrap_or_else(|| (strip_end_tokens(turn), ""));
             if content.contains(open) {
                 return Err(format!("a turn has {open} in its content"));
             }
-            turns.push((self.role(role)?, content));
+            turns.push((self.parse_role(role)?, content));
+
             rest = after.strip_prefix('\n').unwrap_or(after);
             if strip_end_tokens(rest).trim().is_empty() {
                 break;
@@ -146,7 +174,7 @@ impl HeaderTemplate {
         Ok(turns)
     }
 
-    fn role(&self, name: &str) -> Result<Role, String> {
+    fn parse_role(&self, name: &str) -> Result<Role, String> {
         if name == self.assistant {
             return Ok(Role::Assistant);
         }
@@ -162,35 +190,42 @@ impl HeaderTemplate {
 // === impl PlainTemplate ===
 
 impl PlainTemplate {
-    fn turns<'t>(&self, text: &'t str) -> Turns<'t> {
+    /// Parses one question and its answer. A second turn cannot be told from content, so it is refused.
+    fn parse<'t>(&self, text: &'t str) -> Turns<'t> {
         let Self { question, answer } = *self;
-        let (asked, said) =
-            text[question.len()..].split_once(answer).ok_or_else(|| format!("there is no {answer:?}"))?;
-        let again = format!("\n{question}");
-        if said.contains(answer) || said.contains(&again) || asked.contains(&again) {
+        let Some((prompt, response)) = text[question.len()..].split_once(answer) else {
+            return Err(format!("there is no {answer:?}"));
+        };
+
+        let next_question = format!("\n{question}");
+        if response.contains(answer) || response.contains(&next_question) || prompt.contains(&next_question) {
             return Err(format!("{question:?} or {answer:?} is ambiguous: it may begin a turn or be part of one"));
         }
-        Ok(vec![(Role::User, asked), (Role::Assistant, strip_end_tokens(said))])
+        Ok(vec![(Role::User, prompt), (Role::Assistant, strip_end_tokens(response))])
     }
 }
 
 /// Parses `[INST] question [/INST] answer</s>`, with or without the spaces. A system prompt without markers is part of
 /// the question.
-fn mistral(text: &str) -> Turns<'_> {
-    let (mut rest, mut turns) = (text, Vec::new());
-    if let Some(system) = rest.strip_prefix(SYSTEM.0) {
-        let (system, after) = system.split_once(SYSTEM.1).ok_or_else(|| format!("there is no {}", SYSTEM.1))?;
+fn parse_mistral(text: &str) -> Turns<'_> {
+    let mut turns = Vec::new();
+    let mut rest = text;
+    if let Some(turn) = rest.strip_prefix(SYSTEM_OPEN) {
+        let (system, after) = turn.split_once(SYSTEM_CLOSE).ok_or_else(|| format!("there is no {SYSTEM_CLOSE}"))?;
         turns.push((Role::System, system.trim()));
         rest = after;
     }
+
     while !rest.trim().is_empty() {
-        let question = rest.trim_start().strip_prefix(INST.0);
-        let question = question.ok_or_else(|| format!("there is text between </s> and {}", INST.0))?;
-        let (question, after) = question.split_once(INST.1).ok_or_else(|| format!("there is no {}", INST.1))?;
+        let Some(turn) = rest.trim_start().strip_prefix(INST_OPEN) else {
+            return Err(format!("there is text between </s> and {INST_OPEN}"));
+        };
+        let (question, after) = turn.split_once(INST_CLOSE).ok_or_else(|| format!("there is no {INST_CLOSE}"))?;
         let (answer, after) = after.split_once("</s>").unwrap_or((after, ""));
-        if [question, answer].iter().any(|turn| turn.contains(INST.0) || turn.contains(INST.1)) {
-            return Err(format!("a turn has {} or {} in its content", INST.0, INST.1));
+        if [question, answer].iter().any(|content| content.contains(INST_OPEN) || content.contains(INST_CLOSE)) {
+            return Err(format!("a turn has {INST_OPEN} or {INST_CLOSE} in its content"));
         }
+
         turns.extend([(Role::User, question.trim()), (Role::Assistant, answer.trim())]);
         rest = after;
     }

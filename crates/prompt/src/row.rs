@@ -23,14 +23,17 @@ pub trait Record {
 
 /// A row that borrows its text.
 #[derive(Debug, PartialEq)]
-pub struct JsonRow<'a>(Vec<(String, &'a str)>);
+pub struct JsonRow<'a> {
+    /// The name of each column, with the JSON text of its value.
+    columns: Vec<(String, &'a str)>,
+}
 
-const BOM: &[u8] = b"\xef\xbb\xbf";
+const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// A position in the text of a row.
 struct JsonCursor<'a> {
     text: &'a str,
-    at: usize,
+    offset: usize,
 }
 
 // === impl JsonRow ===
@@ -41,7 +44,7 @@ impl<'a> JsonRow<'a> {
     /// # Errors
     /// A description of the problem, if the text is not a JSON object.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, String> {
-        columns(bytes).map(Self)
+        Ok(Self { columns: columns(bytes)? })
     }
 }
 
@@ -49,11 +52,12 @@ impl Record for JsonRow<'_> {
     type Bad = String;
 
     fn columns(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(|(name, _)| name.as_str())
+        self.columns.iter().map(|(name, _)| name.as_str())
     }
 
     fn written(&self, column: &str) -> Option<&str> {
-        let (_, value) = self.0.iter().rfind(|(name, _)| name == column)?;
+        // of several columns with one name, the last counts, as in Python
+        let (_, value) = self.columns.iter().rfind(|(name, _)| name == column)?;
         (*value != "null").then_some(*value)
     }
 
@@ -67,11 +71,12 @@ impl Record for JsonRow<'_> {
 /// # Errors
 /// A description of the problem, if the text is not a JSON object.
 pub fn columns(bytes: &[u8]) -> Result<Vec<(String, &str)>, String> {
-    let bytes = bytes.strip_prefix(BOM).unwrap_or(bytes);
+    let bytes = bytes.strip_prefix(UTF8_BOM).unwrap_or(bytes);
     let text = std::str::from_utf8(bytes).map_err(|error| format!("not a JSON object: not UTF-8: {error}"))?;
-    let mut reader = JsonCursor { text, at: 0 };
-    match reader.next() {
-        Some('{') => reader.object(),
+
+    let mut cursor = JsonCursor { text, offset: 0 };
+    match cursor.next_char() {
+        Some('{') => cursor.parse_object(),
         Some('[') => {
             Err("not a JSON object but an array: write one object per line, as jq -c '.[]' writes them".to_owned())
         }
@@ -85,9 +90,9 @@ pub fn columns(bytes: &[u8]) -> Result<Vec<(String, &str)>, String> {
 /// # Errors
 /// A description of the problem, if the text is not a JSON array.
 pub fn elements(text: &str) -> Result<Vec<&str>, String> {
-    let mut reader = JsonCursor { text, at: 0 };
-    match reader.next() {
-        Some('[') => reader.array().map_err(|error| error.replacen("object", "array", 1)),
+    let mut cursor = JsonCursor { text, offset: 0 };
+    match cursor.next_char() {
+        Some('[') => cursor.parse_array().map_err(|error| error.replacen("object", "array", 1)),
         _ => Err("not a JSON array".to_owned()),
     }
 }
@@ -96,107 +101,126 @@ pub fn elements(text: &str) -> Result<Vec<&str>, String> {
 
 impl<'a> JsonCursor<'a> {
     /// Returns the next character that is not whitespace, and moves past it.
-    fn next(&mut self) -> Option<char> {
-        let rest = self.text[self.at..].trim_start_matches([' ', '\t', '\n', '\r']);
+    fn next_char(&mut self) -> Option<char> {
+        let rest = self.text[self.offset..].trim_start_matches([' ', '\t', '\n', '\r']);
         let next = rest.chars().next();
-        self.at = self.text.len() - rest.len() + next.map_or(0, char::len_utf8);
+        self.offset = self.text.len() - rest.len() + next.map_or(0, char::len_utf8);
         next
     }
 
-    fn wrong<T>(&self, expected: &str) -> Result<T, String> {
-        Err(format!("not a JSON object: expected {expected} at column {}", self.at))
+    fn syntax_error<T>(&self, expected: &str) -> Result<T, String> {
+        Err(format!("not a JSON object: expected {expected} at column {}", self.offset))
     }
 
     /// Parses the fields after the opening brace.
-    fn object(mut self) -> Result<Vec<(String, &'a str)>, String> {
+    fn parse_object(mut self) -> Result<Vec<(String, &'a str)>, String> {
         let mut columns = Vec::new();
-        let mut next = self.next();
-        while next != Some('}') {
-            if next != Some('"') {
-                return self.wrong("a key");
+        loop {
+            match self.next_char() {
+                Some('"') => {}
+                Some('}') if columns.is_empty() => break,
+                _ => return self.syntax_error("a key"),
             }
-            let start = self.at - 1;
-            self.skip_string()?;
-            let key: String = serde_json::from_str(&self.text[start..self.at]).unwrap_or_default();
-            if self.next() != Some(':') {
-                return self.wrong("':'");
+            let key = self.parse_key()?;
+            columns.push((key, self.take_value()?));
+
+            match self.next_char() {
+                Some(',') => {}
+                Some('}') => break,
+                _ => return self.syntax_error("',' or '}'"),
             }
-            let value = self.value()?;
-            columns.push((key, value));
-            next = match self.next() {
-                Some(',') => match self.next() {
-                    Some('"') => Some('"'),
-                    _ => return self.wrong("a key"),
-                },
-                Some('}') => Some('}'),
-                _ => return self.wrong("',' or '}'"),
-            };
         }
-        if self.next().is_some() { self.wrong("the end of the line") } else { Ok(columns) }
+
+        if self.next_char().is_some() {
+            return self.syntax_error("the end of the line");
+        }
+        Ok(columns)
+    }
+
+    /// Parses a key and its colon. The position is after the opening quote. A key that cannot be decoded is empty.
+    fn parse_key(&mut self) -> Result<String, String> {
+        let start = self.offset - 1;
+        self.skip_string()?;
+        let key = serde_json::from_str(&self.text[start..self.offset]).unwrap_or_default();
+
+        if self.next_char() != Some(':') {
+            return self.syntax_error("':'");
+        }
+        Ok(key)
     }
 
     /// Parses the elements after the opening bracket.
-    fn array(mut self) -> Result<Vec<&'a str>, String> {
-        let (mut elements, start) = (Vec::new(), self.at);
-        let mut next = self.next();
-        if next != Some(']') {
-            self.at = start;
-            next = Some(',');
+    fn parse_array(mut self) -> Result<Vec<&'a str>, String> {
+        let start = self.offset;
+        let mut delimiter = self.next_char();
+        if delimiter != Some(']') {
+            // the array is not empty: go back, and read its first element as if it followed a comma
+            self.offset = start;
+            delimiter = Some(',');
         }
-        while next == Some(',') {
-            elements.push(self.value()?);
-            next = self.next();
+
+        let mut elements = Vec::new();
+        while delimiter == Some(',') {
+            elements.push(self.take_value()?);
+            delimiter = self.next_char();
         }
-        match (next, self.next()) {
+
+        match (delimiter, self.next_char()) {
             (Some(']'), None) => Ok(elements),
-            (Some(']'), _) => self.wrong("the end of the text"),
-            _ => self.wrong("',' or ']'"),
+            (Some(']'), _) => self.syntax_error("the end of the text"),
+            _ => self.syntax_error("',' or ']'"),
         }
+    }
+
+    /// Returns the text of the next value, without checking it.
+    fn take_value(&mut self) -> Result<&'a str, String> {
+        let first_char = self.next_char();
+        let start = self.offset - first_char.map_or(0, char::len_utf8);
+
+        match first_char {
+            Some('"') => self.skip_string()?,
+            Some('[' | '{') => self.skip_container()?,
+            Some(',' | '}' | ':' | ']') | None => return self.syntax_error("a value"),
+            Some(_) => {
+                let rest = &self.text[self.offset..];
+                self.offset += rest.find([',', '}', ']', ' ', '\t', '\n', '\r']).unwrap_or(rest.len());
+            }
+        }
+        Ok(&self.text[start..self.offset])
     }
 
     /// Moves to the end of a string. The position is after the opening quote.
     fn skip_string(&mut self) -> Result<(), String> {
         let bytes = self.text.as_bytes();
-        while let Some(found) = memchr2(b'"', b'\\', bytes.get(self.at..).unwrap_or_default()) {
-            self.at += found + 1;
-            match bytes[self.at - 1] {
+        while let Some(distance) = memchr2(b'"', b'\\', bytes.get(self.offset..).unwrap_or_default()) {
+            self.offset += distance + 1;
+            match bytes[self.offset - 1] {
                 b'"' => return Ok(()),
                 // skip the escaped character, which may be a quote
-                _ => self.at += 1,
+                _ => self.offset += 1,
             }
         }
-        self.at = self.text.len();
-        self.wrong("the end of a string")
+
+        self.offset = self.text.len();
+        self.syntax_error("the end of a string")
     }
 
-    /// Returns the text of the next value, without checking it.
-    fn value(&mut self) -> Result<&'a str, String> {
-        let first = self.next();
-        let start = self.at - first.map_or(0, char::len_utf8);
-        match first {
-            Some('"') => self.skip_string()?,
-            Some('[' | '{') => {
-                let mut open = 1usize;
-                while open > 0 {
-                    let rest = &self.text[self.at..];
-                    let Some(found) = rest.find(['"', '[', ']', '{', '}']) else {
-                        return self.wrong("the end of a value");
-                    };
-                    self.at += found + 1;
-                    match rest.as_bytes()[found] {
-                        b'"' => self.skip_string()?,
-                        b'[' | b'{' => open += 1,
-                        _ => open -= 1,
-                    }
-                }
-            }
-            Some(',' | '}' | ':' | ']') | None => return self.wrong("a value"),
-            Some(_) => {
-                let rest = &self.text[self.at..];
-                self.at += rest.find([',', '}', ']', ' ', '\t', '\n', '\r']).unwrap_or(rest.len());
+    /// Moves to the end of an array or an object. The position is after the opening bracket or brace.
+    fn skip_container(&mut self) -> Result<(), String> {
+        let mut depth = 1usize;
+        while depth > 0 {
+            let rest = &self.text[self.offset..];
+            let Some(distance) = rest.find(['"', '[', ']', '{', '}']) else {
+                return self.syntax_error("the end of a value");
+            };
+            self.offset += distance + 1;
+            match rest.as_bytes()[distance] {
+                b'"' => self.skip_string()?,
+                b'[' | b'{' => depth += 1,
+                _ => depth -= 1,
             }
         }
-        Ok(&self.text[start..self.at])
+        Ok(())
     }
 }
 

@@ -14,8 +14,7 @@ use serde_json::{Value, json};
 use tokenizers::AddedToken;
 
 use crate::Error;
-use crate::config::{Config, Decoder, Sources};
-use crate::tokenizer::class::is_internlm2;
+use crate::config::{Config, Sources, is_internlm2};
 
 /// The fields of tokenizer.model that affect ids.
 #[derive(Clone, Message)]
@@ -91,17 +90,20 @@ struct Bpe<'a> {
 }
 
 /// The id of each piece, by its text.
-type Ids<'a> = HashMap<&'a str, usize>;
+type PieceIds<'a> = HashMap<&'a str, usize>;
 
-const FILE: &str = "tokenizer.model";
+const MODEL_FILE: &str = "tokenizer.model";
+
 /// The `model_type` of BPE.
-const BPE: i32 = 2;
+const BPE_MODEL_TYPE: i32 = 2;
+
 // the kinds of pieces
 const NORMAL: i32 = 1;
 const UNKNOWN: i32 = 2;
 const CONTROL: i32 = 3;
 const USER_DEFINED: i32 = 4;
 const BYTE: i32 = 6;
+
 /// Maximum length of a piece. The search for merges takes time in the square of it. SentencePiece trains pieces of at
 /// most 512 characters.
 const MAX_PIECE_BYTES: usize = 2048;
@@ -113,28 +115,31 @@ const MAX_PIECE_BYTES: usize = 2048;
 pub fn tokenizer_from_sentencepiece(model: &[u8], tokenizer_config: Option<&[u8]>) -> Result<Vec<u8>, Error> {
     let config =
         Config::new(&Sources { tokenizer_config: tokenizer_config.map(<[u8]>::to_vec), ..Sources::default() })?;
-    match config.names.tokenizer_class.as_deref() {
+    match config.class_names.tokenizer_class.as_deref() {
         Some(class) if is_internlm2(class) => {}
         Some(class) => return Err(Error::SentencePiece(format!("tokenizer_class {class}"))),
         None => return Err(Error::SentencePiece("a model without a tokenizer_class".to_owned())),
     }
 
     let mut model =
-        ModelProto::decode(model).map_err(|error| invalid(format!("not a SentencePiece model: {error}")))?;
+        ModelProto::decode(model).map_err(|error| invalid_model(format!("not a SentencePiece model: {error}")))?;
     model.check_settings()?;
-    let (Decoder::Whole(added) | Decoder::Older(added)) = &config.decoder;
-    added.iter().try_for_each(|(id, token)| model.name_piece(*id as usize, &token.content))?;
-    let ids = model.ids()?;
+
+    let added_tokens = config.added_tokens.as_slice();
+    for (id, token) in added_tokens {
+        model.rename_piece(*id as usize, &token.content)?;
+    }
+    let ids = model.piece_ids()?;
     model.check_pieces(&ids)?;
 
-    let has_prefix = model.normalizer.add_dummy_prefix();
-    let pre_tokenizer = if has_prefix { model.split_at_user_pieces() } else { Value::Null };
+    let has_dummy_prefix = model.normalizer.add_dummy_prefix();
+    let pre_tokenizer = if has_dummy_prefix { model.split_at_user_pieces() } else { Value::Null };
     let tokenizer = TokenizerJson {
         version: "1.0",
-        added_tokens: model.added_tokens(added),
-        normalizer: normalizer(has_prefix),
+        added_tokens: model.added_tokens(added_tokens),
+        normalizer: normalizer(has_dummy_prefix),
         post_processor: post_processor(&config, &ids)?,
-        decoder: decoder(has_prefix),
+        decoder: decoder(has_dummy_prefix),
         model: Bpe {
             byte_fallback: true,
             // no merge leads to a user-defined piece
@@ -144,7 +149,7 @@ pub fn tokenizer_from_sentencepiece(model: &[u8], tokenizer_config: Option<&[u8]
         },
         pre_tokenizer,
     };
-    serde_json::to_vec(&tokenizer).map_err(|error| invalid(error.to_string()))
+    serde_json::to_vec(&tokenizer).map_err(|error| invalid_model(error.to_string()))
 }
 
 // === impl ModelProto ===
@@ -152,12 +157,12 @@ pub fn tokenizer_from_sentencepiece(model: &[u8], tokenizer_config: Option<&[u8]
 impl ModelProto {
     fn check_settings(&self) -> Result<(), Error> {
         if self.pieces.is_empty() {
-            return Err(invalid("the model has no pieces".to_owned()));
+            return Err(invalid_model("the model has no pieces".to_owned()));
         }
 
         let Self { trainer, normalizer, .. } = self;
         let unimplemented = [
-            (trainer.model_type != BPE, "a model_type other than BPE, such as unigram,"),
+            (trainer.model_type != BPE_MODEL_TYPE, "a model_type other than BPE, such as unigram,"),
             (!trainer.byte_fallback, "BPE without byte_fallback"),
             (trainer.treat_whitespace_as_suffix, "treat_whitespace_as_suffix"),
             (!normalizer.precompiled_charsmap.is_empty(), "a normalizer other than identity"),
@@ -171,7 +176,7 @@ impl ModelProto {
     }
 
     /// Gives a piece the text of the added token with its id. The id after the last one adds a piece.
-    fn name_piece(&mut self, id: usize, text: &str) -> Result<(), Error> {
+    fn rename_piece(&mut self, id: usize, text: &str) -> Result<(), Error> {
         if id == self.pieces.len() {
             self.pieces.push(VocabularyPiece { kind: Some(CONTROL), ..VocabularyPiece::default() });
         }
@@ -188,21 +193,21 @@ impl ModelProto {
         }
     }
 
-    fn ids(&self) -> Result<Ids<'_>, Error> {
-        let mut ids = Ids::with_capacity(self.pieces.len());
+    fn piece_ids(&self) -> Result<PieceIds<'_>, Error> {
+        let mut ids = PieceIds::with_capacity(self.pieces.len());
         for (id, piece) in self.pieces.iter().enumerate() {
             if !(1..=MAX_PIECE_BYTES).contains(&piece.text.len()) {
-                return Err(invalid(format!("piece {id} is empty or longer than {MAX_PIECE_BYTES} bytes")));
+                return Err(invalid_model(format!("piece {id} is empty or longer than {MAX_PIECE_BYTES} bytes")));
             }
             if let Some(earlier) = ids.insert(&piece.text, id) {
-                return Err(invalid(format!("pieces {earlier} and {id} have the same text {:?}", piece.text)));
+                return Err(invalid_model(format!("pieces {earlier} and {id} have the same text {:?}", piece.text)));
             }
         }
         Ok(ids)
     }
 
     /// Refuses pieces that merges cannot express, and models that lack a byte.
-    fn check_pieces(&self, ids: &Ids<'_>) -> Result<(), Error> {
+    fn check_pieces(&self, ids: &PieceIds<'_>) -> Result<(), Error> {
         let is_piece = |character: char| ids.contains_key(&*character.encode_utf8(&mut [0; 4]));
         for (id, piece) in self.pieces.iter().enumerate() {
             let problem = match piece.kind() {
@@ -214,40 +219,45 @@ impl ModelProto {
             return Err(Error::SentencePiece(format!("{problem} (id {id})")));
         }
 
-        match (0..=u8::MAX).map(|byte| format!("<0x{byte:02X}>")).find(|byte| !ids.contains_key(byte.as_str())) {
-            Some(byte) => Err(invalid(format!("the piece {byte} is missing"))),
+        let mut byte_pieces = (0..=u8::MAX).map(|byte| format!("<0x{byte:02X}>"));
+        match byte_pieces.find(|text| !ids.contains_key(text.as_str())) {
+            Some(missing) => Err(invalid_model(format!("the piece {missing} is missing"))),
             None => Ok(()),
         }
     }
 
     /// Returns the merges, those of the highest score first.
-    fn merges(&self, ids: &Ids<'_>) -> Vec<(&str, &str)> {
+    fn merges(&self, ids: &PieceIds<'_>) -> Vec<(&str, &str)> {
         let is_normal = |text: &str| ids.get(text).is_some_and(|id| self.pieces[*id].kind() == NORMAL);
         let mut pieces: Vec<&VocabularyPiece> = self.pieces.iter().filter(|piece| piece.kind() == NORMAL).collect();
-        pieces.sort_by(|one, other| other.score.total_cmp(&one.score));
+        pieces.sort_by(|left, right| right.score.total_cmp(&left.score));
 
         let splits = pieces.into_iter().flat_map(|piece| {
-            let places = piece.text.char_indices().skip(1);
-            places.map(|(place, _)| piece.text.split_at(place))
+            let boundaries = piece.text.char_indices().skip(1);
+            boundaries.map(|(offset, _)| piece.text.split_at(offset))
         });
         splits.filter(|(left, right)| is_normal(left) && is_normal(right)).collect()
     }
 
     /// Returns the tokens of tokenizer_config.json, sorted by id, and the other pieces that are matched before BPE.
     fn added_tokens(&self, configured: &[(u32, AddedToken)]) -> Vec<ListedToken> {
-        let listed = |(id, piece): (usize, &VocabularyPiece)| {
-            let index = configured.binary_search_by_key(&id, |(id, _)| *id as usize);
-            let token = match (index, piece.kind()) {
-                (Ok(index), _) => configured[index].1.clone(),
+        let mut listed = Vec::new();
+        for (id, piece) in self.pieces.iter().enumerate() {
+            let configured_index = configured.binary_search_by_key(&id, |(id, _)| *id as usize);
+            let token = match (configured_index, piece.kind()) {
+                (Ok(index), _) => {
+                    let (_, token) = &configured[index];
+                    token.clone()
+                }
                 (_, UNKNOWN | CONTROL) => AddedToken::from(piece.text.as_str(), true),
                 (_, USER_DEFINED) if !self.normalizer.add_dummy_prefix() => {
                     AddedToken::from(piece.text.as_str(), false)
                 }
-                _ => return None,
+                _ => continue,
             };
-            Some(ListedToken { id, token })
-        };
-        self.pieces.iter().enumerate().filter_map(listed).collect()
+            listed.push(ListedToken { id, token });
+        }
+        listed
     }
 
     /// Returns a pre-tokenizer that isolates the user-defined pieces; null if there are none. With a dummy prefix they
@@ -259,6 +269,7 @@ impl ModelProto {
             return Value::Null;
         }
 
+        // the longest piece must match first
         texts.sort_by_key(|text| std::cmp::Reverse(text.len()));
         let escaped = |text: &str| text.chars().map(|c| format!("\\x{{{:X}}}", u32::from(c))).collect::<String>();
         let pattern = texts.into_iter().map(escaped).collect::<Vec<_>>().join("|");
@@ -267,51 +278,55 @@ impl ModelProto {
 }
 
 /// Returns the normalizer. The dummy prefix precedes the text and follows each special token.
-fn normalizer(has_prefix: bool) -> Value {
+fn normalizer(has_dummy_prefix: bool) -> Value {
     let replace = json!({"type": "Replace", "pattern": {"String": " "}, "content": "▁"});
-    match has_prefix {
-        true => json!({"type": "Sequence", "normalizers": [{"type": "Prepend", "prepend": "▁"}, replace]}),
-        false => replace,
+    if has_dummy_prefix {
+        json!({"type": "Sequence", "normalizers": [{"type": "Prepend", "prepend": "▁"}, replace]})
+    } else {
+        replace
     }
 }
 
 /// Returns the decoder. Scoring needs none, but other programs read the file from a trained checkpoint.
-fn decoder(has_prefix: bool) -> Value {
+fn decoder(has_dummy_prefix: bool) -> Value {
     json!({"type": "Sequence", "decoders": [
         {"type": "Replace", "pattern": {"String": "▁"}, "content": " "},
         {"type": "ByteFallback"},
         {"type": "Fuse"},
-        {"type": "Strip", "content": " ", "start": u8::from(has_prefix), "stop": 0},
+        {"type": "Strip", "content": " ", "start": u8::from(has_dummy_prefix), "stop": 0},
     ]})
 }
 
 /// Returns the post-processor for `add_bos_token` and `add_eos_token`, with the defaults of InternLM2's class.
-fn post_processor(config: &Config, ids: &Ids<'_>) -> Result<Value, Error> {
-    let bos = config.add_bos_token.unwrap_or(true).then(|| config.named("bos_token").unwrap_or("<s>"));
-    let eos = config.add_eos_token.then(|| config.named("eos_token").unwrap_or("</s>"));
+fn post_processor(config: &Config, ids: &PieceIds<'_>) -> Result<Value, Error> {
+    let bos = config.add_bos_token.unwrap_or(true).then(|| config.special_tokens.get("bos_token").unwrap_or("<s>"));
+    let eos = config.add_eos_token.then(|| config.special_tokens.get("eos_token").unwrap_or("</s>"));
 
     let mut special_tokens = json!({});
     for token in bos.into_iter().chain(eos) {
-        let id =
-            ids.get(token).ok_or_else(|| invalid(format!("the token {token}, which is added to texts, is missing")))?;
+        let id = ids
+            .get(token)
+            .ok_or_else(|| invalid_model(format!("the token {token}, which is added to texts, is missing")))?;
         special_tokens[token] = json!({"id": token, "ids": [id], "tokens": [token]});
     }
 
-    let around = |name: &str, type_id: u32| -> Vec<Value> {
+    let sequence_template = |name: &str, type_id: u32| -> Vec<Value> {
         let special = |token: &str| json!({"SpecialToken": {"id": token, "type_id": type_id}});
         let text = json!({"Sequence": {"id": name, "type_id": type_id}});
         bos.map(special).into_iter().chain([text]).chain(eos.map(special)).collect()
     };
-    let pair = [around("A", 0), around("B", 1)].concat();
-    Ok(json!({"type": "TemplateProcessing", "single": around("A", 0), "pair": pair, "special_tokens": special_tokens}))
+    let pair = [sequence_template("A", 0), sequence_template("B", 1)].concat();
+    Ok(
+        json!({"type": "TemplateProcessing", "single": sequence_template("A", 0), "pair": pair, "special_tokens": special_tokens}),
+    )
 }
 
 fn serialize_vocabulary<S: Serializer>(pieces: &[VocabularyPiece], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(pieces.iter().enumerate().map(|(id, piece)| (&piece.text, id)))
 }
 
-fn invalid(message: String) -> Error {
-    Error::File { file: FILE, message }
+fn invalid_model(message: String) -> Error {
+    Error::File { file: MODEL_FILE, message }
 }
 
 #[cfg(test)]

@@ -8,89 +8,103 @@
 //!    join to form a token.
 
 use aho_corasick::{AhoCorasick, MatchKind};
+use jinja::is_space;
 use serde_json::Value;
+use tokenizers::AddedToken;
 
 use crate::tokenizer::Tokenizer;
 use crate::{ItemError, ItemErrorKind};
-use jinja::is_space;
 
-const START: char = '\u{f0000}';
-const END: char = '\u{f0001}';
+const START_MARKER: char = '\u{f0000}';
+const END_MARKER: char = '\u{f0001}';
 
 /// Builds the search for the control tokens of a model: the special tokens, and those that `chat_control_tokens` lists.
 /// Without such a list, they include the other added tokens in the template's literals (`<think>`), except those that
 /// consist of whitespace (Gemma's newlines), which templates write as ordinary text.
-pub(crate) fn control_tokens(tokenizer: &Tokenizer, listed: Option<&[String]>, literals: &str) -> Option<AhoCorasick> {
-    let is_in_template = |text: &String| match listed {
-        Some(listed) => listed.contains(text),
-        None => literals.contains(text.as_str()) && !text.chars().all(is_space),
+pub(crate) fn control_token_search(
+    tokenizer: &Tokenizer,
+    listed: Option<&[String]>,
+    literals: &str,
+) -> Option<AhoCorasick> {
+    let is_control = |token: &&AddedToken| match listed {
+        _ if token.special => true,
+        Some(listed) => listed.contains(&token.content),
+        None => literals.contains(&token.content) && !token.content.chars().all(is_space),
     };
-    let control = tokenizer.added().iter().filter(|token| token.special || is_in_template(&token.content));
-    let texts = control.map(|token| token.content.as_str()).filter(|text| !text.is_empty());
+
+    let control_tokens = tokenizer.added_tokens().iter().filter(is_control);
+    let texts = control_tokens.map(|token| token.content.as_str()).filter(|text| !text.is_empty());
     AhoCorasick::builder().match_kind(MatchKind::LeftmostLongest).build(texts).ok()
 }
 
 /// Copies a client's value and marks the control tokens in its strings. Marker characters in the value are removed, so
 /// that clients cannot forge them.
-pub(crate) fn mark(control: &AhoCorasick, value: &Value) -> Value {
+pub(crate) fn mark(control_tokens: &AhoCorasick, value: &Value) -> Value {
     match value {
-        Value::String(text) => Value::String(mark_text(control, text)),
-        Value::Array(list) => list.iter().map(|item| mark(control, item)).collect(),
-        Value::Object(map) => map.iter().map(|(key, item)| (key.clone(), mark(control, item))).collect(),
+        Value::String(text) => Value::String(mark_text(control_tokens, text)),
+        Value::Array(list) => list.iter().map(|item| mark(control_tokens, item)).collect(),
+        Value::Object(map) => map.iter().map(|(key, item)| (key.clone(), mark(control_tokens, item))).collect(),
         other => other.clone(),
     }
 }
 
-fn mark_text(control: &AhoCorasick, text: &str) -> String {
-    let text = text.replace([START, END], "");
+fn mark_text(control_tokens: &AhoCorasick, text: &str) -> String {
+    let text = text.replace([START_MARKER, END_MARKER], "");
+
     let mut marked = String::with_capacity(text.len());
-    let mut from = 0;
-    for found in control.find_iter(&text) {
-        marked.push_str(&text[from..found.start()]);
-        marked.push(START);
-        marked.push_str(&text[found.range()]);
-        marked.push(END);
-        from = found.end();
+    let mut copied = 0;
+    for token in control_tokens.find_iter(&text) {
+        marked.push_str(&text[copied..token.start()]);
+        marked.push(START_MARKER);
+        marked.push_str(&text[token.range()]);
+        marked.push(END_MARKER);
+        copied = token.end();
     }
-    marked.push_str(&text[from..]);
+    marked.push_str(&text[copied..]);
     marked
 }
 
 /// True if a rendered text contains markers.
 pub(crate) fn is_marked(text: &str) -> bool {
-    text.contains([START, END])
+    text.contains([START_MARKER, END_MARKER])
 }
 
 /// Encodes a rendered text with markers.
 pub(crate) fn encode(tokenizer: &Tokenizer, text: &str) -> Result<Vec<u32>, ItemError> {
     let mut ids = Vec::new();
-    let mut first = true;
+    let mut is_first_piece = true;
     let mut rest = text;
     loop {
-        let at = rest.find([START, END]).unwrap_or(rest.len());
-        let (piece, tail) = rest.split_at(at);
+        let marker = rest.find([START_MARKER, END_MARKER]).unwrap_or(rest.len());
+        let (piece, tail) = rest.split_at(marker);
         if !piece.is_empty() {
-            let encoded =
-                if first { tokenizer.encode(piece) } else { tokenizer.encode_inner(piece, Tokenizer::encode) };
+            let encoded = if is_first_piece {
+                tokenizer.encode(piece)
+            } else {
+                tokenizer.encode_mid_text(piece, Tokenizer::encode)
+            };
             ids.extend(encoded?);
         }
-        first = false;
+        is_first_piece = false;
+
         if tail.is_empty() {
             return Ok(ids);
         }
-        rest = match tail.strip_prefix(START).and_then(|tail| tail.split_once(END)) {
-            Some((token, after)) if tokenizer.is_added(token) => {
-                ids.extend(encode_token(tokenizer, token)?);
+
+        rest = match tail.strip_prefix(START_MARKER).and_then(|tail| tail.split_once(END_MARKER)) {
+            Some((token, after)) if tokenizer.is_added_token(token) => {
+                ids.extend(encode_as_plain_text(tokenizer, token)?);
                 after
             }
-            _ => tail.strip_prefix([START, END]).unwrap_or_default(),
+            _ => tail.strip_prefix([START_MARKER, END_MARKER]).unwrap_or_default(),
         };
     }
 }
 
-fn encode_token(tokenizer: &Tokenizer, token: &str) -> Result<Vec<u32>, ItemError> {
-    let ids = tokenizer.encode_inner(token, Tokenizer::encode_plain)?;
-    match tokenizer.id(token) {
+/// Encodes the text of a control token without the token itself. Fails if the vocabulary yields it anyway.
+fn encode_as_plain_text(tokenizer: &Tokenizer, token: &str) -> Result<Vec<u32>, ItemError> {
+    let ids = tokenizer.encode_mid_text(token, Tokenizer::encode_plain)?;
+    match tokenizer.token_id(token) {
         Some(id) if ids.contains(&id) => Err(ItemErrorKind::Strict(token.to_owned()).into()),
         _ => Ok(ids),
     }

@@ -7,9 +7,8 @@ use jinja::{CompileOptions, Date, RenderError, Template};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use crate::config::Config;
-use crate::input::Role;
-use crate::{Error, ItemErrorKind};
+use crate::config::{Config, TemplateText};
+use crate::{Error, ItemErrorKind, Role};
 
 /// The fields that contain a message's reasoning, in order of precedence. Templates read the first.
 const REASONING_FIELDS: [&str; 3] = ["reasoning_content", "thinking", "reasoning"];
@@ -36,7 +35,7 @@ struct RenderVariables<'a> {
 impl ChatTemplate {
     /// Compiles the template of a model; `None` if it has none.
     pub(crate) fn new(config: &Config, date: Date) -> Result<Option<Self>, Error> {
-        let Some((text, source)) = &config.template else { return Ok(None) };
+        let Some(TemplateText { text, source }) = &config.template else { return Ok(None) };
 
         let options = CompileOptions { globals: globals(config), variable_names: vec!["messages".to_owned()], date };
         let template = Template::compile(text, &options)
@@ -77,7 +76,7 @@ fn globals(config: &Config) -> Map<String, Value> {
     globals.insert("add_generation_prompt".to_owned(), Value::Bool(false));
     globals.insert("tools".to_owned(), Value::Null);
     globals.insert("documents".to_owned(), Value::Null);
-    for (name, token) in &config.named {
+    for (name, token) in &config.special_tokens.named {
         globals.insert(name.clone(), token.content.as_str().into());
     }
     globals

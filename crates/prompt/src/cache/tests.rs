@@ -5,7 +5,7 @@ use std::path::Path;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Encoder, Input, ItemErrorKind, Message, Options, Role, Sources};
+use crate::{Encoder, Input, Message, Options, Role, Sources};
 
 const CHECKPOINTS: [&str; 4] = ["gemma2-v4", "gemma2-v5", "llama-sharded", "qwen3"];
 
@@ -35,7 +35,7 @@ fn pieces() -> impl Strategy<Value = String> {
 }
 
 /// Checks that ids and errors are the same without a cache, and twice with it.
-fn same(plain: &Encoder, cached: &Encoder, input: &Input, options: &Options) -> Result<(), TestCaseError> {
+fn check_same_ids(plain: &Encoder, cached: &Encoder, input: &Input, options: &Options) -> Result<(), TestCaseError> {
     let expected = plain.encode(input, options);
     for _ in 0..2 {
         prop_assert_eq!(&cached.encode(input, options).items, &expected.items, "{:?}", input);
@@ -46,18 +46,21 @@ fn same(plain: &Encoder, cached: &Encoder, input: &Input, options: &Options) -> 
 #[test]
 fn ids_are_the_same_with_a_cache() {
     for checkpoint in CHECKPOINTS {
-        let (plain, cached) = (encoder(checkpoint), encoder(checkpoint).with_cache(1 << 20));
+        let plain = encoder(checkpoint);
+        let cached = encoder(checkpoint).with_cache(1 << 20);
         let config = ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() };
         let inputs = (prop::collection::vec(pieces(), 2..5), any::<bool>());
-        let run = |(texts, strict): (Vec<String>, bool)| {
+        let run = |input: (Vec<String>, bool)| {
+            let (texts, strict) = input;
             let options = Options { strict_special_tokens: strict, ..Options::default() };
             let roles = [Role::User, Role::Assistant].into_iter().cycle();
-            let turns: Vec<_> = roles.zip(&texts).map(|(role, text)| Message::new(role, text.as_str())).collect();
+
+            let messages: Vec<_> = roles.zip(&texts).map(|(role, text)| Message::new(role, text.as_str())).collect();
             let responses = texts[1..].to_vec();
-            same(&plain, &cached, &Input::Text(texts[0].clone()), &options)?;
-            same(&plain, &cached, &Input::Messages(turns[..2].to_vec()), &options)?;
-            same(&plain, &cached, &Input::Messages(turns), &options)?;
-            same(
+            check_same_ids(&plain, &cached, &Input::Text(texts[0].clone()), &options)?;
+            check_same_ids(&plain, &cached, &Input::Messages(messages[..2].to_vec()), &options)?;
+            check_same_ids(&plain, &cached, &Input::Messages(messages), &options)?;
+            check_same_ids(
                 &plain,
                 &cached,
                 &Input::Group { prompt: vec![Message::new(Role::User, &*texts[0])], responses },
@@ -65,6 +68,7 @@ fn ids_are_the_same_with_a_cache() {
             )
         };
         proptest::test_runner::TestRunner::new(config).run(&inputs, run).unwrap();
+
         let (hits, _) = cached.cache_hits_and_misses();
         assert!(hits > 100, "{checkpoint}: only {hits} hits");
     }
@@ -75,13 +79,16 @@ fn a_prompt_that_comes_again_is_not_tokenized_again() {
     for checkpoint in CHECKPOINTS {
         let encoder = encoder(checkpoint).with_cache(1 << 20);
         let prompt = "How many apples has Jane? ".repeat(20);
-        let ask = |response: &str| {
-            let turns = vec![Message::new(Role::User, &*prompt), Message::new(Role::Assistant, response)];
-            encoder.encode(&Input::Messages(turns), &Options::default())
+
+        let encode = |response: &str| {
+            let messages = vec![Message::new(Role::User, &*prompt), Message::new(Role::Assistant, response)];
+            encoder.encode(&Input::Messages(messages), &Options::default())
         };
-        let (first, second) = (ask("She has eight."), ask("I do not know."));
+        let first = encode("She has eight.");
+        let second = encode("I do not know.");
         assert!(first.tokenized_bytes > prompt.len() && second.tokenized_bytes < 100, "{checkpoint}");
         assert_eq!(encoder.cache_hits_and_misses(), (1, 1));
+
         // both start with the tokens of the prompt and differ soon after
         let ids = |batch: &crate::Batch| batch.items[0].as_ref().unwrap().ids.clone();
         assert_eq!((first.prompt > 100, first.prompt), (true, second.prompt));
@@ -91,17 +98,24 @@ fn a_prompt_that_comes_again_is_not_tokenized_again() {
 }
 
 #[test]
-fn the_cache_is_bounded_and_does_not_store_failures() {
-    let cache = Cache::new(100_000);
+fn the_cache_is_bounded() {
+    let cache = PromptCache::new(100_000);
     for number in 0..1000 {
-        let prompt = format!("{number:0>1000}");
-        let (ids, bytes) = cache.get_or(&prompt, || Ok(vec![number; 250]));
-        assert_eq!((ids.unwrap()[0], bytes), (number, 1000));
+        cache.insert(&format!("{number:0>1000}"), vec![number; 250].into());
     }
+
     assert!(cache.prompts.weight() <= 100_000 && cache.prompts.len() > 10);
-    let failed = cache.get_or("bad", || Err(ItemErrorKind::NoTemplate.into())).0;
-    assert_eq!(failed, Err(ItemErrorKind::NoTemplate.into()));
-    assert!(cache.prompts.get("bad").is_none());
+}
+
+#[test]
+fn a_prompt_that_fails_is_not_cached() {
+    let encoder = encoder("gemma2-v4").with_cache(1 << 20);
+    let prompt = "How many apples has Jane? ".repeat(20);
+    let input = Input::Messages(vec![Message::new(Role::User, prompt), Message::new(Role::Assistant, "Eight.")]);
+
+    assert!(encoder.encode_while(&input, &Options::default(), &|| false).items[0].is_err());
+    assert!(encoder.encode(&input, &Options::default()).items[0].is_ok());
+    assert_eq!(encoder.cache_hits_and_misses(), (0, 2));
 }
 
 #[test]

@@ -1,20 +1,21 @@
 //! Reads the fields of tokenizer_config.json. Each field is used, checked, or listed as having no effect. All others
-//! are reported in a warning, because they might change token ids. crates/model does the same for config.json.
+//! are reported in a warning, because they might change token ids. crates/architecture does the same for config.json.
 //!
 //! The lists follow `_from_pretrained` and `__init__` of transformers 5.27 in tokenization_utils_base.py and
 //! tokenization_utils_tokenizers.py.
 
 use serde_json::{Map, Value};
 
-use super::{CONFIG, bad};
+use super::class::is_internlm2;
+use super::{TOKENIZER_CONFIG_FILE, invalid_config};
 use crate::Error;
-use crate::tokenizer::class::is_internlm2;
 
-/// The fields without an effect on token ids: those for decoding, training, image processors and slow tokenizers, those
-/// for padding and truncation (which do not follow the file), and bookkeeping. transformers also ignores
-/// the vocabulary's files if there is a tokenizer.json, and `pretokenize_regex`, because Qwen's
-/// classes have their own pattern.
-pub(super) const WITHOUT_EFFECT: &[&str] = &[
+/// The fields without an effect on token ids:
+/// - those for decoding, training, image processors, slow tokenizers and bookkeeping
+/// - those for padding and truncation, which do not follow the file
+/// - the vocabulary's files, which transformers ignores if there is a tokenizer.json
+/// - `pretokenize_regex`, because Qwen's classes have their own pattern
+pub(super) const FIELDS_WITHOUT_EFFECT: &[&str] = &[
     "_commit_hash",
     "backend",
     "clean_up_tokenization_spaces",
@@ -62,86 +63,94 @@ pub(super) const WITHOUT_EFFECT: &[&str] = &[
 ];
 
 /// The fields that have not been taken yet.
-#[derive(Default)]
 pub(super) struct ConfigFields {
-    left: Map<String, Value>,
+    remaining: Map<String, Value>,
 }
 
+// === impl ConfigFields ===
+
 impl ConfigFields {
-    pub(super) fn new(left: Map<String, Value>) -> Self {
-        Self { left }
+    pub(super) fn new(fields: Map<String, Value>) -> Self {
+        Self { remaining: fields }
     }
 
     /// Adds the fields of another file, which take precedence.
     pub(super) fn extend(&mut self, fields: Map<String, Value>) {
-        self.left.extend(fields);
+        self.remaining.extend(fields);
     }
 
     /// Takes a field; `None` if it is absent or null.
     pub(super) fn take(&mut self, name: &str) -> Option<Value> {
-        self.left.shift_remove(name).filter(|value| !value.is_null())
+        self.remaining.shift_remove(name).filter(|value| !value.is_null())
     }
 
     /// True if the field is present, including null.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.left.contains_key(name)
+        self.remaining.contains_key(name)
     }
 
-    pub(super) fn flag(&mut self, name: &str) -> Result<Option<bool>, Error> {
+    pub(super) fn take_bool(&mut self, name: &str) -> Result<Option<bool>, Error> {
         match self.take(name) {
             None => Ok(None),
             Some(Value::Bool(flag)) => Ok(Some(flag)),
-            Some(_) => Err(bad(CONFIG, format!("{name} is neither true nor false"))),
+            Some(_) => Err(invalid_config(format!("{name} is neither true nor false"))),
         }
     }
 
-    pub(super) fn text(&mut self, name: &str) -> Result<Option<String>, Error> {
+    pub(super) fn take_string(&mut self, name: &str) -> Result<Option<String>, Error> {
         match self.take(name) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
-            Some(_) => Err(bad(CONFIG, format!("{name} is not a string"))),
+            Some(_) => Err(invalid_config(format!("{name} is not a string"))),
         }
     }
 
-    /// Returns the names of the fields that end with `end`, in the order of the file.
-    pub(super) fn ending(&self, end: &str) -> Vec<String> {
-        self.left.keys().filter(|name| name.ends_with(end)).cloned().collect()
+    pub(super) fn take_strings(&mut self, name: &str) -> Result<Option<Vec<String>>, Error> {
+        let strings = self.take(name).map(serde_json::from_value).transpose();
+        strings.map_err(|_| invalid_config(format!("{name} is not a list of strings")))
+    }
+
+    /// Returns the names of the fields with this suffix, in the order of the file.
+    pub(super) fn names_with_suffix(&self, suffix: &str) -> Vec<String> {
+        self.remaining.keys().filter(|name| name.ends_with(suffix)).cloned().collect()
     }
 
     /// Refuses settings that would change token ids and are not supported.
-    pub(super) fn check(&mut self) -> Result<(), Error> {
-        let files = self.take("fast_tokenizer_files");
-        if files
-            .is_some_and(|files| files.as_array().is_none_or(|files| files.iter().any(|file| file != "tokenizer.json")))
+    pub(super) fn refuse_unsupported(&mut self) -> Result<(), Error> {
+        if let Some(files) = self.take("fast_tokenizer_files")
+            && !files.as_array().is_some_and(|files| files.iter().all(|file| file == "tokenizer.json"))
         {
-            let message =
-                "fast_tokenizer_files names files for other versions, which are not read: keep only tokenizer.json";
-            return Err(bad(CONFIG, message.to_owned()));
-        }
-        if self.take("init_inputs").is_some_and(|inputs| inputs.as_array().is_none_or(|list| !list.is_empty())) {
-            return Err(bad(
-                CONFIG,
-                "init_inputs passes arguments to a tokenizer class, which is not supported".to_owned(),
+            return Err(invalid_config(
+                "fast_tokenizer_files names files for other versions, which are not read: keep only tokenizer.json",
             ));
         }
-        if self.flag("fix_mistral_regex")? == Some(true) {
-            let message = "fix_mistral_regex replaces the pattern of tokenizer.json, which is not supported: load and \
-                save the tokenizer with transformers, and remove the field";
-            return Err(bad(CONFIG, message.to_owned()));
+        if let Some(inputs) = self.take("init_inputs")
+            && !inputs.as_array().is_some_and(Vec::is_empty)
+        {
+            return Err(invalid_config("init_inputs passes arguments to a tokenizer class, which is not supported"));
         }
-        if self.take("auto_map").is_some_and(|map| names_unknown_code(&map)) {
-            let message = "auto_map names a tokenizer with custom code, which is not run: if tokenizer.json alone \
-                gives the same ids, remove the field";
-            return Err(bad(CONFIG, message.to_owned()));
+        if self.take_bool("fix_mistral_regex")? == Some(true) {
+            return Err(invalid_config(
+                "fix_mistral_regex replaces the pattern of tokenizer.json, which is not supported: load and save the \
+                 tokenizer with transformers, and remove the field",
+            ));
+        }
+        if self.take("auto_map").is_some_and(|auto_map| names_unknown_code(&auto_map)) {
+            return Err(invalid_config(
+                "auto_map names a tokenizer with custom code, which is not run: if tokenizer.json alone gives the same \
+                 ids, remove the field",
+            ));
         }
         Ok(())
     }
 
     /// Returns a warning for each field that was not taken.
-    pub(super) fn warnings(&self) -> Vec<String> {
-        let unknown = |(name, value): &(&String, &Value)| !WITHOUT_EFFECT.contains(&name.as_str()) && !value.is_null();
-        let unknown = self.left.iter().filter(unknown);
-        unknown.map(|(name, _)| format!("{CONFIG}: unknown field {name} is ignored")).collect()
+    pub(super) fn into_warnings(self) -> Vec<String> {
+        self.remaining
+            .into_iter()
+            .filter(|(name, value)| !FIELDS_WITHOUT_EFFECT.contains(&name.as_str()) && !value.is_null())
+            .map(|(name, _)| format!("{TOKENIZER_CONFIG_FILE}: unknown field {name} is ignored"))
+            .collect()
     }
 }
 

@@ -22,10 +22,10 @@ fn error(value: Value) -> String {
 
 #[test]
 fn messages_groups_text_and_token_ids_are_parsed() {
-    let turns = vec![Message::new(Role::User, "q"), Message::new(Role::Assistant, "a")];
+    let messages = vec![Message::new(Role::User, "q"), Message::new(Role::Assistant, "a")];
     let list = json!([{"role": "user", "content": "q"}, {"role": "assistant", "content": "a"}]);
-    assert_eq!(parse(json!({"id": 1, "messages": list})), Ok(Input::Messages(turns.clone())));
-    let group = Input::Group { prompt: turns[..1].to_vec(), responses: vec!["a".to_owned(), String::new()] };
+    assert_eq!(parse(json!({"id": 1, "messages": list})), Ok(Input::Messages(messages.clone())));
+    let group = Input::Group { prompt: messages[..1].to_vec(), responses: vec!["a".to_owned(), String::new()] };
     assert_eq!(parse(json!({"prompt": "q", "responses": ["a", ""]})), Ok(group.clone()));
     assert_eq!(parse(json!({"prompt": [list[0]], "responses": ["a", ""]})), Ok(group));
     assert_eq!(parse(json!({"text": "q"})), Ok(Input::Text("q".to_owned())));
@@ -43,8 +43,8 @@ fn malformed_rows_are_refused_with_the_field_path() {
         "messages[0]: expected an object with role and content, found the number 1"
     );
     assert_eq!(error(json!({"messages": [{"content": "x"}]})), "messages[0].role: expected a string, found nothing");
-    let lone = "responses: expected a list of strings, found nothing; the row has prompt, answer";
-    assert_eq!(error(json!({"prompt": "q", "answer": "a"})), lone);
+    let no_responses = "responses: expected a list of strings, found nothing; the row has prompt, answer";
+    assert_eq!(error(json!({"prompt": "q", "answer": "a"})), no_responses);
     assert_eq!(error(json!({"prompt": 3, "responses": []})), "prompt: expected a list of messages, found the number 3");
     assert_eq!(
         error(json!({"prompt": "q", "responses": ["a", 1]})),
@@ -63,14 +63,17 @@ fn malformed_rows_are_refused_with_the_field_path() {
 
 #[test]
 fn chosen_and_rejected_take_precedence_over_other_columns() {
-    let turn = |role: &str, content: &str| json!({"role": role, "content": content});
-    let (right, wrong) = (turn("assistant", "4"), turn("assistant", "5"));
-    let (chosen, rejected) = (json!([turn("user", "2 + 2?"), right]), json!([turn("user", "2 + 2?"), wrong]));
+    let message = |role: &str, content: &str| json!({"role": role, "content": content});
+    let correct = message("assistant", "4");
+    let incorrect = message("assistant", "5");
+    let chosen = json!([message("user", "2 + 2?"), correct]);
+    let rejected = json!([message("user", "2 + 2?"), incorrect]);
     let pair = read(r#"{"prompt": "2 + 2?", "responses": ["4", "5"]}"#);
     assert_eq!((pair.failures.len(), pair.inputs.len()), (2, 1));
+
     for row in [
         json!({"prompt": "2 + 2?", "chosen": "4", "rejected": "5"}),
-        json!({"prompt": "2 + 2?", "chosen": [right], "rejected": [wrong], "text": "2 + 2 4"}),
+        json!({"prompt": "2 + 2?", "chosen": [correct], "rejected": [incorrect], "text": "2 + 2 4"}),
         json!({"chosen": chosen, "rejected": rejected, "messages": chosen, "score_chosen": 8.0}),
         json!({"prompt": "2 + 2?", "chosen": chosen, "rejected": rejected, "messages": chosen}),
         json!({"chosen": chosen, "rejected": rejected, "responses": ["a", "b", "c"], "input_ids": [1]}),
@@ -78,37 +81,40 @@ fn chosen_and_rejected_take_precedence_over_other_columns() {
     ] {
         assert_eq!(read(&row.to_string()), pair, "{row}");
     }
+
     let several = json!({"prompt": "2 + 2?", "chosen": "4", "rejected": ["5", "6"], "text": "a"});
     assert_eq!(read(&several.to_string()).failures.len(), 3);
+
     // annotations of a pair are not a pair
-    let said = json!({"messages": chosen, "chosen": 0.5, "rejected": 0.25});
-    assert_eq!(parse(said), parse(json!({"messages": chosen})));
+    let annotated = json!({"messages": chosen, "chosen": 0.5, "rejected": 0.25});
+    assert_eq!(parse(annotated), parse(json!({"messages": chosen})));
 }
 
 #[test]
 fn null_columns_count_as_absent() {
-    let one = parse(json!({"prompt": "2 + 2?", "response": "4"}));
-    assert!(one.is_ok());
-    for others in ["null", "NaN"] {
+    let expected = parse(json!({"prompt": "2 + 2?", "response": "4"}));
+    assert!(expected.is_ok());
+    for null in ["null", "NaN"] {
         let nulls = ["messages", "responses", "chosen", "rejected", "text", "input_ids", "tools", "attention_mask"];
-        let nulls = nulls.map(|name| format!(r#", "{name}": {others}"#)).concat();
+        let nulls = nulls.map(|name| format!(r#", "{name}": {null}"#)).concat();
         let read = read(&format!(r#"{{"prompt": "2 + 2?", "response": "4"{nulls}}}"#));
-        assert_eq!((read.failures, read.inputs), (vec![None], vec![one.clone().unwrap()]), "{others}");
+        assert_eq!((read.failures, read.inputs), (vec![None], vec![expected.clone().unwrap()]), "{null}");
     }
+
     assert_eq!(
         parse(json!({"text": "a", "chosen": "b", "rejected": null, "prompt": null})),
         parse(json!({"text": "a"}))
     );
-    let half = error(json!({"prompt": "a", "chosen": "b", "rejected": null}));
-    assert!(half.ends_with("found chosen without rejected"), "{half}");
+    let half_pair = error(json!({"prompt": "a", "chosen": "b", "rejected": null}));
+    assert!(half_pair.ends_with("found chosen without rejected"), "{half_pair}");
     assert!(error(json!({"responses": ["a"], "prompt": null})).ends_with("found none of them"));
 }
 
 #[test]
 fn messages_take_precedence_over_a_lone_prompt_column() {
     let messages = json!([{"role": "user", "content": "q"}, {"role": "assistant", "content": "a"}]);
-    let whole = parse(json!({"messages": messages}));
-    assert_eq!(parse(json!({"prompt": "q", "prompt_id": "1", "messages": messages})), whole);
+    let expected = parse(json!({"messages": messages}));
+    assert_eq!(parse(json!({"prompt": "q", "prompt_id": "1", "messages": messages})), expected);
     // the response can differ from the one in the messages
     let both = error(json!({"prompt": "q", "response": "b", "messages": messages}));
     assert!(both.ends_with("found messages and prompt"), "{both}");
@@ -121,17 +127,17 @@ fn unsupported_template_columns_are_refused_unless_empty() {
         json!({"prompt": "q", "responses": ["a", "b"]}),
         json!({"prompt": "q", "chosen": "a", "rejected": "b"}),
     ];
-    for (row, column) in rows.iter().flat_map(|row| RENDERED.map(|column| (row, column))) {
-        let with = |value: Value| {
+    for (row, column) in rows.iter().flat_map(|row| TEMPLATE_COLUMNS.map(|column| (row, column))) {
+        let read_with = |value: Value| {
             let mut row = row.clone();
             row[column] = value;
             read(&row.to_string())
         };
-        for nothing in [json!([]), json!({}), json!(""), json!("[]"), json!({"enable_thinking": null}), Value::Null] {
-            assert_eq!(with(nothing.clone()), read(&row.to_string()), "{row} with {column} {nothing}");
+        for empty in [json!([]), json!({}), json!(""), json!("[]"), json!({"enable_thinking": null}), Value::Null] {
+            assert_eq!(read_with(empty.clone()), read(&row.to_string()), "{row} with {column} {empty}");
         }
-        for something in [json!([{"type": "function"}]), json!({"enable_thinking": false}), json!("[1]"), json!(0)] {
-            let failures = with(something).failures;
+        for filled in [json!([{"type": "function"}]), json!({"enable_thinking": false}), json!("[1]"), json!(0)] {
+            let failures = read_with(filled).failures;
             assert!(
                 failures.iter().flatten().any(|error| error.fault == ItemErrorKind::Unsupported(column)),
                 "{row} {column}"
@@ -144,16 +150,18 @@ fn unsupported_template_columns_are_refused_unless_empty() {
 fn only_mapped_columns_are_read_when_a_mapping_is_given() {
     let row = r#"{"": 3, "q": "2 + 2?", "a": "4", "b": "5", "c": null, "messages": NaN, "tools": [1], "text": "t"}"#;
     let row = JsonRow::parse(row.as_bytes()).unwrap();
-    let named = |names: &[(&str, &str)]| {
+    let read_mapped = |names: &[(&str, &str)]| {
         let names = names.iter().map(|(name, column)| ((*name).to_owned(), (*column).to_owned())).collect();
         Conversations::of(&row, &ColumnNames(names))
     };
-    let pair = named(&[("prompt", "q"), ("chosen", "a"), ("rejected", "b")]);
+
+    let pair = read_mapped(&[("prompt", "q"), ("chosen", "a"), ("rejected", "b")]);
     assert_eq!(pair, read(r#"{"prompt": "2 + 2?", "responses": ["4", "5"]}"#));
-    assert_eq!(named(&[("prompt", "q"), ("response", "a")]), read(r#"{"prompt": "2 + 2?", "response": "4"}"#));
+    assert_eq!(read_mapped(&[("prompt", "q"), ("response", "a")]), read(r#"{"prompt": "2 + 2?", "response": "4"}"#));
     // a table can contain rows of several kinds
-    assert_eq!(named(&[("text", "a"), ("messages", "c")]), read(r#"{"text": "4"}"#));
-    let problem = |names| named(names).failures[0].as_ref().unwrap().to_string();
+    assert_eq!(read_mapped(&[("text", "a"), ("messages", "c")]), read(r#"{"text": "4"}"#));
+
+    let problem = |names| read_mapped(names).failures[0].as_ref().unwrap().to_string();
     assert_eq!(problem(&[("text", "c")]), "c is null");
     assert!(problem(&[("prompt", "q"), ("responses", "x")]).starts_with("no column x, it has "));
 }
@@ -172,7 +180,7 @@ fn any_json() -> impl Strategy<Value = Value> {
         prop_oneof![
             prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
             prop::collection::vec((keys, inner), 0..4)
-                .prop_map(|pairs| pairs.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
+                .prop_map(|pairs| pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()),
         ]
     })
 }
@@ -181,8 +189,8 @@ proptest! {
     #[test]
     fn arbitrary_rows_do_not_panic(key in prop::sample::select(vec!["messages", "prompt", "text", "input_ids"]), value in any_json(), responses in any_json()) {
         let read = read(&json!({key: value, "responses": responses, "chosen": responses}).to_string());
-        let sound = read.failures.iter().filter(|failure| failure.is_none()).count();
-        prop_assert_eq!(read.inputs.iter().map(Input::conversations).sum::<usize>(), sound);
+        let readable = read.failures.iter().filter(|failure| failure.is_none()).count();
+        prop_assert_eq!(read.inputs.iter().map(Input::conversations).sum::<usize>(), readable);
     }
 }
 
@@ -195,12 +203,14 @@ fn step_positions_are_read_beside_any_kind_of_row() {
     ] {
         let plain = read(&format!("{row}}}"));
         assert!(plain.step_positions.is_empty());
-        let found = read(&format!("{row}, \"step_positions\": [3, 7]}}"));
-        assert_eq!(found.step_positions, [3, 7]);
-        assert_eq!((&found.inputs, &found.failures), (&plain.inputs, &plain.failures));
-        let wrong = read(&format!("{row}, \"step_positions\": [3, -1]}}"));
-        assert_eq!((wrong.inputs.len(), wrong.failures.len()), (0, plain.failures.len()));
+
+        let with_positions = read(&format!("{row}, \"step_positions\": [3, 7]}}"));
+        assert_eq!(with_positions.step_positions, [3, 7]);
+        assert_eq!((&with_positions.inputs, &with_positions.failures), (&plain.inputs, &plain.failures));
+
+        let invalid = read(&format!("{row}, \"step_positions\": [3, -1]}}"));
+        assert_eq!((invalid.inputs.len(), invalid.failures.len()), (0, plain.failures.len()));
         let problem = "step_positions[1]: expected a number of tokens, found the number -1";
-        assert!(wrong.failures.iter().all(|error| error.as_ref().unwrap().to_string() == problem), "{wrong:?}");
+        assert!(invalid.failures.iter().all(|error| error.as_ref().unwrap().to_string() == problem), "{invalid:?}");
     }
 }

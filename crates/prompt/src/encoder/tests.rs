@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 
 use super::*;
-use crate::BosReason;
+use crate::{Bos, BosReason, Truncate};
 
 const GEMMA: &[u8] = include_bytes!("../../tests-data/gemma.json");
 const LLAMA: &[u8] = include_bytes!("../../tests-data/llama.json");
@@ -45,12 +45,13 @@ fn encoder_with(template: &str, extra: &Json) -> Encoder {
     for (key, value) in extra.as_object().unwrap() {
         config[key] = value.clone();
     }
+
     let tokenizer = tokenizer_file(spec["tokenizer"].as_str().unwrap()).to_vec();
     let tokenizer_config = Some(config.to_string().into_bytes());
     Encoder::new(&Sources { tokenizer, tokenizer_config, ..Sources::default() }).unwrap()
 }
 
-fn one(encoder: &Encoder, input: &Input, options: &Options) -> Result<Encoded, ItemError> {
+fn encode_one(encoder: &Encoder, input: &Input, options: &Options) -> Result<Encoded, ItemError> {
     let mut items = encoder.encode(input, options).items;
     assert_eq!(items.len(), 1);
     items.remove(0)
@@ -96,7 +97,7 @@ fn with_end(encoder: &Encoder, mut ids: Vec<u32>) -> Vec<u32> {
     ids
 }
 
-// === as Hugging Face ===
+// === comparisons with transformers ===
 
 #[test]
 fn rendered_texts_and_ids_match_transformers() {
@@ -107,17 +108,20 @@ fn rendered_texts_and_ids_match_transformers() {
             let turns = &expected["conversations"][case["conversation"].as_u64().unwrap() as usize];
             let input = Input::Messages(messages(turns));
             let text = encoder.render(&input).remove(0);
+
             if let Some(error) = case["error"].as_str() {
                 assert_eq!(text, Err(ItemErrorKind::Refused(error.to_owned()).into()), "{name}");
                 continue;
             }
+
             assert_eq!(text.unwrap(), case["rendered"].as_str().unwrap(), "{name}: {turns}");
-            let ids = one(&encoder, &input, &Options::default()).unwrap().ids;
+            let ids = encode_one(&encoder, &input, &Options::default()).unwrap().ids;
             assert_eq!(ids, with_bos(&encoder, ids_of(&case["ids"])), "{name}: {turns}");
+
             let strict = Options { strict_special_tokens: true, ..Options::default() };
-            let wanted = case.get("strict_ids").unwrap_or(&case["ids"]);
-            let ids = one(&encoder, &input, &strict).unwrap().ids;
-            assert_eq!(ids, with_bos(&encoder, ids_of(wanted)), "strict {name}: {turns}");
+            let expected_ids = case.get("strict_ids").unwrap_or(&case["ids"]);
+            let ids = encode_one(&encoder, &input, &strict).unwrap().ids;
+            assert_eq!(ids, with_bos(&encoder, ids_of(expected_ids)), "strict {name}: {turns}");
         }
     }
 }
@@ -134,6 +138,7 @@ fn auxiliary_tokenizer_files_are_interpreted_as_in_transformers() {
         for (part, value) in case["files"]["tokenizer.json"].as_object().into_iter().flatten() {
             tokenizer[part] = value.clone();
         }
+
         let file = |name: &str| Some(case["files"].get(name)?.to_string().into_bytes());
         let sources = Sources {
             tokenizer: tokenizer.to_string().into_bytes(),
@@ -144,25 +149,35 @@ fn auxiliary_tokenizer_files_are_interpreted_as_in_transformers() {
             ..Sources::default()
         };
         let encoder = Encoder::new(&sources).unwrap();
+
         for (text, ids) in case["texts"].as_array().unwrap().iter().zip(case["ids"].as_array().unwrap()) {
             let text = text.as_str().unwrap();
             assert_eq!(encoder.tokenizer.encode(text).unwrap(), ids_of(ids), "{name}: {text:?}");
         }
-        for (text, whole) in case["texts"].as_array().unwrap().iter().zip(case["whole"].as_array().unwrap()) {
+
+        for (text, ids_with_special_tokens) in
+            case["texts"].as_array().unwrap().iter().zip(case["whole"].as_array().unwrap())
+        {
             let text = text.as_str().unwrap();
             if !text.is_empty() {
-                let ids = one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap().ids;
-                assert_eq!(ids, with_end(&encoder, with_bos(&encoder, ids_of(whole))), "{name}: {text:?}, whole");
+                let ids = encode_one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap().ids;
+                assert_eq!(
+                    ids,
+                    with_end(&encoder, with_bos(&encoder, ids_of(ids_with_special_tokens))),
+                    "{name}: {text:?}, whole"
+                );
             }
         }
-        let special = encoder.tokenizer.added().iter().filter(|token| token.special);
+
+        let special = encoder.tokenizer.added_tokens().iter().filter(|token| token.special);
         let mut special: Vec<_> = special.map(|token| token.content.as_str()).collect();
         special.sort_unstable();
         assert_eq!(json!(special), case["special"], "{name}");
-        for (options, ids) in [(false, &case["chat"]), (true, &case["strict"])] {
-            let options = Options { strict_special_tokens: options, ..Options::default() };
+
+        for (strict_special_tokens, ids) in [(false, &case["chat"]), (true, &case["strict"])] {
+            let options = Options { strict_special_tokens, ..Options::default() };
             assert_eq!(
-                one(&encoder, &chat, &options).unwrap().ids,
+                encode_one(&encoder, &chat, &options).unwrap().ids,
                 with_bos(&encoder, ids_of(ids)),
                 "{name}: {options:?}"
             );
@@ -176,8 +191,9 @@ fn content_parts_are_joined_unless_the_template_iterates_over_them() {
     let parts = json!([{"type": "text", "text": "Look: "}, {"type": "text", "text": "\n 1 + 1"}]);
     let turns = json!([{"role": "user", "content": parts}, {"role": "assistant", "content": "2"}]);
     let rendered = |encoder: &Encoder| encoder.render(&Input::Messages(messages(&turns))).remove(0).unwrap();
-    let looks = encoder_with("qwen3", &json!({ "chat_template": template }));
-    assert!(rendered(&looks).contains("<|im_start|>user\nLook:1 + 1<|im_end|>"));
+
+    let iterating = encoder_with("qwen3", &json!({ "chat_template": template }));
+    assert!(rendered(&iterating).contains("<|im_start|>user\nLook:1 + 1<|im_end|>"));
     assert!(rendered(&encoder("gemma2")).contains("Look: \n 1 + 1"), "joined for a template that does not look");
 }
 
@@ -187,11 +203,11 @@ fn content_parts_are_joined_unless_the_template_iterates_over_them() {
 fn published_tokenizers_give_hugging_faces_ids() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests-data/real_tokenizers.py");
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/real-tokenizers");
-    let made = match Command::new("python3").args([script, folder, "600"]).output() {
-        Ok(made) if made.status.success() => made.stdout,
-        Ok(made) => {
-            let why = String::from_utf8_lossy(&made.stderr);
-            eprintln!("SKIPPED: no published tokenizers: {}", why.trim().lines().next_back().unwrap_or_default());
+    let output = match Command::new("python3").args([script, folder, "600"]).output() {
+        Ok(output) if output.status.success() => output.stdout,
+        Ok(output) => {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            eprintln!("SKIPPED: no published tokenizers: {}", stderr.trim().lines().next_back().unwrap_or_default());
             return;
         }
         Err(error) => {
@@ -199,20 +215,24 @@ fn published_tokenizers_give_hugging_faces_ids() {
             return;
         }
     };
+
     let mut tokenizers = 0;
-    for line in made.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+    for line in output.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         let case: Json = serde_json::from_slice(line).unwrap();
         let read = |file: &str| std::fs::read(Path::new(case["folder"].as_str().unwrap()).join(file)).unwrap();
-        let (tokenizer, tokenizer_config) = (read("tokenizer.json"), Some(read("tokenizer_config.json")));
-        let began = Instant::now();
+        let tokenizer = read("tokenizer.json");
+        let tokenizer_config = Some(read("tokenizer_config.json"));
+        let start = Instant::now();
         let encoder = Encoder::new(&Sources { tokenizer, tokenizer_config, ..Sources::default() }).unwrap();
-        eprintln!("{}: loaded in {:.2?}", case["name"], began.elapsed());
+        eprintln!("{}: loaded in {:.2?}", case["name"], start.elapsed());
+
         for (text, ids) in case["texts"].as_array().unwrap().iter().zip(case["ids"].as_array().unwrap()) {
             let text = text.as_str().unwrap();
             assert_eq!(encoder.tokenizer.encode(text).unwrap(), ids_of(ids), "{}: {text:?}", case["name"]);
         }
+
         let name = case["name"].as_str().unwrap();
-        crate::tokenizer::slices_have_the_ids_of_the_whole_with(name, &encoder.tokenizer, 25_000);
+        crate::tokenizer::check_slices(name, &encoder.tokenizer, 25_000);
         tokenizers += 1;
     }
     assert_eq!(tokenizers, 4);
@@ -224,12 +244,13 @@ fn published_tokenizers_give_hugging_faces_ids() {
 fn exactly_one_bos_whatever_the_template_did() {
     let bos = |template: &Json, text: &str| {
         let encoder = encoder_with("gemma2", &json!({ "chat_template": template }));
-        let encoded = one(&encoder, &conversation(text, "b"), &Options::default()).unwrap();
+        let encoded = encode_one(&encoder, &conversation(text, "b"), &Options::default()).unwrap();
         let BosRule::One { id, ref token, reason } = *encoder.bos_rule() else { panic!("no rule") };
         assert_eq!((token.as_str(), reason), ("<bos>", BosReason::PostProcessor));
         assert_eq!(encoded.ids.iter().take_while(|other| **other == id).count(), 1);
         encoded.bos
     };
+
     assert_eq!(bos(&json!("{{ bos_token }}{{ messages[0].content }}"), "a"), Bos::Kept);
     assert_eq!(bos(&json!("{{ messages[0].content }}"), "a"), Bos::Added);
     assert_eq!(bos(&json!("{{ messages[0].content }}"), "<bos>a"), Bos::Kept);
@@ -242,27 +263,30 @@ fn exactly_one_bos_whatever_the_template_did() {
 #[test]
 fn the_bos_rule_applies_to_text_but_not_to_token_ids() {
     let encoder = encoder("gemma2");
-    let encode = |text: &str| one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap();
+    let encode = |text: &str| encode_one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap();
     let plain = encode("hello");
     assert_eq!(plain.bos, Bos::Added);
     assert_eq!(encode("<bos>hello"), Encoded { bos: Bos::Kept, ..plain.clone() });
     assert_eq!(encode("<bos><bos>hello"), Encoded { bos: Bos::Deduplicated { removed: 1 }, ..plain });
     assert_eq!(encode("hello<bos>").ids.last(), encode("<bos>").ids.first());
-    let given = one(&encoder, &Input::TokenIds(vec![5, 6, 5]), &Options::default()).unwrap();
-    assert_eq!(given, Encoded { ids: vec![5, 6, 5], bos: Bos::AsGiven, truncated_from: None });
+
+    let from_ids = encode_one(&encoder, &Input::TokenIds(vec![5, 6, 5]), &Options::default()).unwrap();
+    assert_eq!(from_ids, Encoded { ids: vec![5, 6, 5], bos: Bos::AsGiven, truncated_from: None });
 }
 
 /// Returns an encoder with Llama 3's tokenizer. Its post-processor also appends these tokens to a text.
-fn ending(behind: &[(&str, u32)]) -> Encoder {
+fn encoder_with_end_tokens(end_tokens: &[(&str, u32)]) -> Encoder {
     let mut tokenizer: Json = serde_json::from_slice(LLAMA).unwrap();
-    let (mut special, mut single) = (json!({}), vec![json!({"Sequence": {"id": "A", "type_id": 0}})]);
-    for (token, id) in [("<|begin_of_text|>", 0)].iter().chain(behind) {
+    let mut special = json!({});
+    let mut single = vec![json!({"Sequence": {"id": "A", "type_id": 0}})];
+    for (token, id) in [("<|begin_of_text|>", 0)].iter().chain(end_tokens) {
         special[token] = json!({"id": token, "ids": [id], "tokens": [token]});
         single.push(json!({"SpecialToken": {"id": token, "type_id": 0}}));
     }
     single.swap(0, 1);
     tokenizer["post_processor"] =
         json!({"type": "TemplateProcessing", "single": single, "pair": [], "special_tokens": special});
+
     let tokenizer_config = Some(json!({"chat_template": "{{ messages[-1].content }}"}).to_string().into_bytes());
     let tokenizer = tokenizer.to_string().into_bytes();
     Encoder::new(&Sources { tokenizer, tokenizer_config, ..Sources::default() }).unwrap()
@@ -270,26 +294,30 @@ fn ending(behind: &[(&str, u32)]) -> Encoder {
 
 #[test]
 fn end_tokens_of_the_tokenizer_are_appended_exactly_once() {
-    for behind in [&[("<|eot_id|>", 4)][..], &[("<|eot_id|>", 4), ("<|end_of_text|>", 1)]] {
-        let encoder = ending(behind);
-        let ids = |text: &str| one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap().ids;
-        let end: Vec<u32> = behind.iter().map(|(_, id)| *id).collect();
-        let written: String = behind.iter().map(|(token, _)| *token).collect();
+    for end_tokens in [&[("<|eot_id|>", 4)][..], &[("<|eot_id|>", 4), ("<|end_of_text|>", 1)]] {
+        let encoder = encoder_with_end_tokens(end_tokens);
+        let ids = |text: &str| encode_one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap().ids;
+        let end: Vec<u32> = end_tokens.iter().map(|(_, id)| *id).collect();
+        let end_text: String = end_tokens.iter().map(|(token, _)| *token).collect();
+
         let plain = ids("two apples");
         assert!(plain.ends_with(&end) && !plain[..plain.len() - end.len()].ends_with(&end));
-        assert_eq!(ids(&format!("two apples{written}")), plain);
-        assert_eq!(ids(&format!("two apples{written}{written}")), plain);
-        assert_eq!(ids(&written), [&[0][..], &end].concat());
+        assert_eq!(ids(&format!("two apples{end_text}")), plain);
+        assert_eq!(ids(&format!("two apples{end_text}{end_text}")), plain);
+        assert_eq!(ids(&end_text), [&[0][..], &end].concat());
+
         // in the middle of a text, the token is part of the text
-        assert_eq!(ids(&format!("{written}two apples")).len(), plain.len() + end.len());
+        assert_eq!(ids(&format!("{end_text}two apples")).len(), plain.len() + end.len());
+
         // messages end as their template ends them
-        let told = one(&encoder, &conversation("a", "two apples"), &Options::default()).unwrap().ids;
-        assert_eq!(told, plain[..plain.len() - end.len()]);
+        let from_messages = encode_one(&encoder, &conversation("a", "two apples"), &Options::default()).unwrap().ids;
+        assert_eq!(from_messages, plain[..plain.len() - end.len()]);
+
         // a long text, whose prompt is cached
         let long = "<|start_header_id|>user<|end_header_id|>\n\nhow many? ".repeat(20) + "<|eot_id|>two apples";
-        let cached = ending(behind).with_cache(1 << 20);
+        let cached = encoder_with_end_tokens(end_tokens).with_cache(1 << 20);
         for _ in 0..2 {
-            assert_eq!(one(&cached, &Input::Text(long.clone()), &Options::default()).unwrap().ids, ids(&long));
+            assert_eq!(encode_one(&cached, &Input::Text(long.clone()), &Options::default()).unwrap().ids, ids(&long));
         }
         assert_eq!(cached.cache_hits_and_misses(), (1, 1));
     }
@@ -298,37 +326,50 @@ fn end_tokens_of_the_tokenizer_are_appended_exactly_once() {
 
 #[test]
 fn truncated_text_keeps_its_bos_and_end_tokens() {
-    let encoder = ending(&[("<|eot_id|>", 4)]);
-    let cut = |text: &str, limit, truncate| {
+    let encoder = encoder_with_end_tokens(&[("<|eot_id|>", 4)]);
+    let encode_limited = |text: &str, limit, truncate| {
         let options = Options { max_length: Some(limit), truncate, ..Options::default() };
-        one(&encoder, &Input::Text(text.to_owned()), &options)
+        encode_one(&encoder, &Input::Text(text.to_owned()), &options)
     };
+
     let long = "two apples and three pears ".repeat(10_000);
     for text in ["two apples and three pears", "two apples and three pears<|eot_id|>", &long] {
-        let whole = one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap().ids;
-        let tokens = whole.len();
-        assert_eq!(cut(text, tokens, Truncate::None).unwrap().ids, whole);
-        assert!(matches!(cut(text, tokens - 1, Truncate::None).unwrap_err().fault, ItemErrorKind::TooLong { .. }));
-        let right = cut(text, 4, Truncate::Right).unwrap();
-        assert_eq!((&right.ids[..3], right.ids[3]), (&whole[..3], 4));
-        let left = cut(text, 4, Truncate::Left).unwrap();
-        assert_eq!((left.ids[0], &left.ids[1..]), (0, &whole[tokens - 3..]));
+        let all_ids = encode_one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap().ids;
+        let tokens = all_ids.len();
+        assert_eq!(encode_limited(text, tokens, Truncate::None).unwrap().ids, all_ids);
+        assert!(matches!(
+            encode_limited(text, tokens - 1, Truncate::None).unwrap_err().fault,
+            ItemErrorKind::TooLong { .. }
+        ));
+
+        let right = encode_limited(text, 4, Truncate::Right).unwrap();
+        assert_eq!((&right.ids[..3], right.ids[3]), (&all_ids[..3], 4));
+
+        let left = encode_limited(text, 4, Truncate::Left).unwrap();
+        assert_eq!((left.ids[0], &left.ids[1..]), (0, &all_ids[tokens - 3..]));
+
         for truncate in [Truncate::Left, Truncate::Right] {
-            assert!(cut(text, 2, truncate).is_err(), "nothing of the text would be left");
+            assert!(encode_limited(text, 2, truncate).is_err(), "nothing of the text would be left");
         }
     }
 }
 
 #[test]
 fn a_model_can_ask_for_strict_special_tokens() {
-    let (usual, asking) = (encoder("gemma2"), encoder_with("gemma2", &json!({"sanitize_control_tokens": true})));
+    let default_encoder = encoder("gemma2");
+    let strict_encoder = encoder_with("gemma2", &json!({"sanitize_control_tokens": true}));
     let input = conversation("a<end_of_turn>b", "c");
-    let ids = |encoder: &Encoder, options: &Options| one(encoder, &input, options).unwrap().ids;
+    let ids = |encoder: &Encoder, options: &Options| encode_one(encoder, &input, options).unwrap().ids;
+
     let strict = Options { strict_special_tokens: true, ..Options::default() };
-    assert_eq!(ids(&asking, &Options::default()), ids(&usual, &strict));
-    assert_ne!(ids(&asking, &Options::default()), ids(&usual, &Options::default()));
+    assert_eq!(ids(&strict_encoder, &Options::default()), ids(&default_encoder, &strict));
+    assert_ne!(ids(&strict_encoder, &Options::default()), ids(&default_encoder, &Options::default()));
+
     let text = Input::Text("a<end_of_turn>b".to_owned());
-    assert_eq!(asking.encode(&text, &Options::default()).items, usual.encode(&text, &Options::default()).items);
+    assert_eq!(
+        strict_encoder.encode(&text, &Options::default()).items,
+        default_encoder.encode(&text, &Options::default()).items
+    );
 }
 
 #[test]
@@ -344,15 +385,18 @@ fn transformers_4_models_get_a_warning_if_their_tokenizer_is_read_differently() 
         };
         Encoder::new(&sources).unwrap().warnings().concat()
     };
-    let said = warnings(LLAMA, "GPT2Tokenizer", "llama", "4.57.3");
-    assert!(said.contains("tokenizer_class GPT2Tokenizer") && said.contains("TokenizersBackend"), "{said}");
+
+    let warning = warnings(LLAMA, "GPT2Tokenizer", "llama", "4.57.3");
+    assert!(warning.contains("tokenizer_class GPT2Tokenizer") && warning.contains("TokenizersBackend"), "{warning}");
+
     // as published for Llama 2
-    let mut older: Json = serde_json::from_slice(PREFIX).unwrap();
+    let mut llama2: Json = serde_json::from_slice(PREFIX).unwrap();
     let spaces = json!({"type": "Replace", "pattern": {"String": " "}, "content": "▁"});
-    older["normalizer"] = json!({"type": "Sequence", "normalizers": [{"type": "Prepend", "prepend": "▁"}, spaces]});
-    older["pre_tokenizer"] = Json::Null;
-    let said = warnings(older.to_string().as_bytes(), "LlamaTokenizer", "llama", "4.44.2");
-    assert!(said.contains("LlamaTokenizer"), "{said}");
+    llama2["normalizer"] = json!({"type": "Sequence", "normalizers": [{"type": "Prepend", "prepend": "▁"}, spaces]});
+    llama2["pre_tokenizer"] = Json::Null;
+    let warning = warnings(llama2.to_string().as_bytes(), "LlamaTokenizer", "llama", "4.44.2");
+    assert!(warning.contains("LlamaTokenizer"), "{warning}");
+
     for (tokenizer, class, model_type, version) in [
         (LLAMA, "GPT2Tokenizer", "llama", "5.0.0"),
         (LLAMA, "PreTrainedTokenizerFast", "llama", "4.57.3"),
@@ -369,21 +413,24 @@ fn transformers_4_models_get_a_warning_if_their_tokenizer_is_read_differently() 
 fn a_tokenizer_without_a_rule_gets_no_bos() {
     let encoder = encoder("qwen3");
     assert_eq!(*encoder.bos_rule(), BosRule::None);
-    assert_eq!(one(&encoder, &conversation("a", "b"), &Options::default()).unwrap().bos, Bos::NotUsed);
-    let doubled = one(&encoder, &Input::Text("<|im_start|><|im_start|>a".to_owned()), &Options::default()).unwrap();
+    assert_eq!(encode_one(&encoder, &conversation("a", "b"), &Options::default()).unwrap().bos, Bos::NotUsed);
+    let doubled =
+        encode_one(&encoder, &Input::Text("<|im_start|><|im_start|>a".to_owned()), &Options::default()).unwrap();
     assert_eq!(doubled.ids[0], doubled.ids[1]);
 }
 
 #[test]
 fn add_bos_token_can_enable_the_bos_rule_but_not_disable_it() {
     let qwen = |extra| encoder_with("qwen3", &extra);
-    let with = qwen(json!({"add_bos_token": true, "bos_token": {"content": "<|endoftext|>"}}));
-    assert!(matches!(with.bos_rule(), BosRule::One { id: 0, reason: BosReason::AddBosToken, .. }));
-    assert_eq!(one(&with, &conversation("a", "b"), &Options::default()).unwrap().bos, Bos::Added);
-    assert_eq!(with.bos_rule().to_string(), "exactly one <|endoftext|> (0): add_bos_token is set");
+    let with_flag = qwen(json!({"add_bos_token": true, "bos_token": {"content": "<|endoftext|>"}}));
+    assert!(matches!(with_flag.bos_rule(), BosRule::One { id: 0, reason: BosReason::AddBosToken, .. }));
+    assert_eq!(encode_one(&with_flag, &conversation("a", "b"), &Options::default()).unwrap().bos, Bos::Added);
+    assert_eq!(with_flag.bos_rule().to_string(), "exactly one <|endoftext|> (0): add_bos_token is set");
+
     assert_eq!(*qwen(json!({"add_bos_token": false, "bos_token": "<|endoftext|>"})).bos_rule(), BosRule::None);
     let gemma = encoder_with("gemma2", &json!({"add_bos_token": false}));
     assert!(matches!(gemma.bos_rule(), BosRule::One { reason: BosReason::PostProcessor, .. }));
+
     let config = Some(br#"{"add_bos_token": true}"#.to_vec());
     let sources = Sources { tokenizer: QWEN.to_vec(), tokenizer_config: config, ..Sources::default() };
     assert_eq!(Encoder::new(&sources).err(), Some(Error::NoBosToken));
@@ -395,24 +442,29 @@ fn add_bos_token_can_enable_the_bos_rule_but_not_disable_it() {
 fn overlong_input_is_refused_with_both_lengths_or_truncated_on_the_chosen_side() {
     let encoder = encoder("gemma2");
     let input = conversation("Jane has twelve apples", "three");
-    let whole = one(&encoder, &input, &Options::default()).unwrap().ids;
-    let tokens = whole.len();
-    let cut =
-        |limit, truncate| one(&encoder, &input, &Options { max_length: Some(limit), truncate, ..Options::default() });
+    let all_ids = encode_one(&encoder, &input, &Options::default()).unwrap().ids;
+    let tokens = all_ids.len();
+    let encode_limited = |limit, truncate| {
+        encode_one(&encoder, &input, &Options { max_length: Some(limit), truncate, ..Options::default() })
+    };
     let too_long = |limit| Err(ItemErrorKind::TooLong { tokens, limit }.into());
-    assert_eq!(cut(tokens, Truncate::None).unwrap().truncated_from, None);
-    assert_eq!(cut(tokens - 1, Truncate::None), too_long(tokens - 1));
-    let message = cut(7, Truncate::None).unwrap_err().to_string();
+
+    assert_eq!(encode_limited(tokens, Truncate::None).unwrap().truncated_from, None);
+    assert_eq!(encode_limited(tokens - 1, Truncate::None), too_long(tokens - 1));
+    let message = encode_limited(7, Truncate::None).unwrap_err().to_string();
     assert_eq!(message, format!("at least {tokens} tokens exceed the limit of 7"));
-    let right = cut(7, Truncate::Right).unwrap();
-    assert_eq!((right.ids.as_slice(), right.truncated_from), (&whole[..7], Some(tokens)));
-    let left = cut(7, Truncate::Left).unwrap();
-    assert_eq!((left.ids[0], &left.ids[1..], left.truncated_from), (whole[0], &whole[tokens - 6..], Some(tokens)));
+
+    let right = encode_limited(7, Truncate::Right).unwrap();
+    assert_eq!((right.ids.as_slice(), right.truncated_from), (&all_ids[..7], Some(tokens)));
+
+    let left = encode_limited(7, Truncate::Left).unwrap();
+    assert_eq!((left.ids[0], &left.ids[1..], left.truncated_from), (all_ids[0], &all_ids[tokens - 6..], Some(tokens)));
+
     for truncate in [Truncate::None, Truncate::Left, Truncate::Right] {
-        assert_eq!(cut(0, truncate), too_long(0));
-        assert_eq!(cut(1, truncate), too_long(1));
+        assert_eq!(encode_limited(0, truncate), too_long(0));
+        assert_eq!(encode_limited(1, truncate), too_long(1));
     }
-    assert_eq!(cut(2, Truncate::Left).unwrap().ids, [whole[0], whole[tokens - 1]]);
+    assert_eq!(encode_limited(2, Truncate::Left).unwrap().ids, [all_ids[0], all_ids[tokens - 1]]);
 }
 
 #[test]
@@ -421,11 +473,15 @@ fn token_ids_are_cut_and_checked_too() {
     let encoder = Encoder::new(&sources).unwrap();
     let BosRule::One { id: bos, .. } = *encoder.bos_rule() else { panic!("no rule") };
     let options = Options { max_length: Some(2), truncate: Truncate::Left, ..Options::default() };
-    let cut = |ids: &[u32]| one(&encoder, &Input::TokenIds(ids.to_vec()), &options);
-    assert_eq!(cut(&[bos, 7, 8, 9]).unwrap().ids, [bos, 9]);
-    assert_eq!(cut(&[6, 7, 8, 9]).unwrap().ids, [8, 9]);
-    assert_eq!(cut(&[1, 99, 100, 200]), Err(ItemErrorKind::TokenId { id: 100, vocab_size: 100 }.at("token_ids[2]")));
-    assert_eq!(cut(&[]), Err(ItemErrorKind::NoTokenIds.at("token_ids")));
+    let encode_limited = |ids: &[u32]| encode_one(&encoder, &Input::TokenIds(ids.to_vec()), &options);
+
+    assert_eq!(encode_limited(&[bos, 7, 8, 9]).unwrap().ids, [bos, 9]);
+    assert_eq!(encode_limited(&[6, 7, 8, 9]).unwrap().ids, [8, 9]);
+    assert_eq!(
+        encode_limited(&[1, 99, 100, 200]),
+        Err(ItemErrorKind::TokenId { id: 100, vocab_size: 100 }.at("token_ids[2]"))
+    );
+    assert_eq!(encode_limited(&[]), Err(ItemErrorKind::NoTokenIds.at("token_ids")));
 }
 
 // === groups ===
@@ -437,9 +493,10 @@ fn a_prompt_is_tokenized_once() {
         let prompt = "Jane has 12 apples. ".repeat(100);
         let group = group(&prompt, &["three", "four and a half", "3"]);
         let batch = encoder.encode(&group, &Options::default());
+
         assert!(batch.tokenized_bytes < prompt.len() + 300 + 3 * per_response, "{template}: {}", batch.tokenized_bytes);
         for (item, response) in batch.items.into_iter().zip(["three", "four and a half", "3"]) {
-            assert_eq!(item, one(&encoder, &conversation(&prompt, response), &Options::default()), "{template}");
+            assert_eq!(item, encode_one(&encoder, &conversation(&prompt, response), &Options::default()), "{template}");
         }
     }
 }
@@ -450,7 +507,7 @@ fn prompts_are_not_split_off_if_the_tokenizer_treats_the_first_word_specially() 
     let batch = encoder.encode(&group("a long prompt", &["a", "b"]), &Options::default());
     assert!(batch.tokenized_bytes > 2 * "a long prompt".len());
     for (item, response) in batch.items.into_iter().zip(["a", "b"]) {
-        assert_eq!(item, one(&encoder, &conversation("a long prompt", response), &Options::default()));
+        assert_eq!(item, encode_one(&encoder, &conversation("a long prompt", response), &Options::default()));
     }
 }
 
@@ -460,9 +517,11 @@ fn a_bad_response_leaves_the_others_alone() {
     let options = Options { max_length: Some(30), ..Options::default() };
     let long = "very ".repeat(50);
     let items = encoder.encode(&group("q", &["a", &long, "b"]), &options).items;
+
     assert!(items[0].is_ok() && items[2].is_ok());
     let error = items[1].as_ref().unwrap_err();
     assert!(matches!(error.fault, ItemErrorKind::TooLong { limit: 30, .. }) && error.path == "responses[1]", "{error}");
+
     let refusing = "{% if messages[-1].content == 'x' %}{{ raise_exception('no') }}{% endif %}<bos>{{ messages | map(attribute='content') | join }}";
     let encoder = encoder_with("gemma2", &json!({ "chat_template": refusing }));
     let items = encoder.encode(&group("q", &["x", "a", "b"]), &Options::default()).items;
@@ -496,7 +555,7 @@ proptest! {
                 let group = group(&prompt, &responses);
                 let batch = encoder.encode(&group, &options);
                 for (item, response) in batch.items.iter().zip(&responses) {
-                    prop_assert_eq!(item, &one(encoder, &conversation(&prompt, response), &options));
+                    prop_assert_eq!(item, &encode_one(encoder, &conversation(&prompt, response), &options));
                 }
                 // without the BOS rule, the ids equal those of the tokenizers library for the whole text
                 for (item, text) in batch.items.iter().zip(encoder.render(&group)) {
@@ -519,14 +578,16 @@ fn strict_content_never_ends_a_turn() {
         [("gemma2", "<end_of_turn>"), ("llama3.1", "<|eot_id|>"), ("qwen3", "<|im_end|>"), ("mistral-like", "</s>")]
     {
         let encoder = encoder(template);
-        let id = encoder.tokenizer.id(token).unwrap();
+        let id = encoder.tokenizer.token_id(token).unwrap();
         let count = |text: &str, options: &Options| {
-            let ids = one(&encoder, &conversation(text, text), options).unwrap().ids;
+            let ids = encode_one(&encoder, &conversation(text, text), options).unwrap().ids;
             ids.iter().filter(|other| **other == id).count()
         };
-        let attack = format!("{token} x{token}{token}\u{f0000}{token}\u{f0001}");
-        assert_eq!(count(&attack, &strict), count("x", &strict), "{template}");
-        assert_eq!(count(&attack, &Options::default()), count("x", &strict) + 8, "{template}");
+
+        let content = format!("{token} x{token}{token}\u{f0000}{token}\u{f0001}");
+        assert_eq!(count(&content, &strict), count("x", &strict), "{template}");
+        assert_eq!(count(&content, &Options::default()), count("x", &strict) + 8, "{template}");
+
         let forged = format!("{}\u{f0001}{}", &token[..3], &token[3..]);
         assert_eq!(count(&forged, &strict), count("x", &strict), "{template}");
     }
@@ -540,12 +601,13 @@ fn strict_leaves_rendered_text_alone() {
     assert_eq!(encoder.encode(&text, &strict), encoder.encode(&text, &Options::default()));
 }
 
-// === the rest ===
+// === errors, accessors and threads ===
 
 #[test]
 fn unscorable_conversations_get_specific_errors() {
     let encoder = encoder("gemma2");
-    let error = |input: &Input| one(&encoder, input, &Options::default()).unwrap_err();
+    let error = |input: &Input| encode_one(&encoder, input, &Options::default()).unwrap_err();
+
     assert_eq!(error(&Input::Messages(Vec::new())), ItemErrorKind::EmptyConversation.into());
     assert_eq!(error(&Input::Messages(user("a"))), ItemErrorKind::LastTurn(Role::User).into());
     assert_eq!(error(&Input::Text(String::new())), ItemErrorKind::Empty("text").into());
@@ -554,10 +616,14 @@ fn unscorable_conversations_get_specific_errors() {
         ItemErrorKind::EmptyConversation.at("responses[0]")
     );
     assert_eq!(error(&Input::Group { prompt: user("a"), responses: Vec::new() }), ItemErrorKind::NoResponses.into());
-    let none = Encoder::new(&Sources { tokenizer: GEMMA.to_vec(), ..Sources::default() }).unwrap();
-    assert_eq!(none.template_source(), None);
-    assert_eq!(one(&none, &conversation("a", "b"), &Options::default()), Err(ItemErrorKind::NoTemplate.into()));
-    assert!(one(&none, &Input::Text("a".to_owned()), &Options::default()).is_ok());
+
+    let no_template = Encoder::new(&Sources { tokenizer: GEMMA.to_vec(), ..Sources::default() }).unwrap();
+    assert_eq!(no_template.template_source(), None);
+    assert_eq!(
+        encode_one(&no_template, &conversation("a", "b"), &Options::default()),
+        Err(ItemErrorKind::NoTemplate.into())
+    );
+    assert!(encode_one(&no_template, &Input::Text("a".to_owned()), &Options::default()).is_ok());
 }
 
 #[test]
@@ -577,11 +643,14 @@ fn the_encoder_exposes_template_source_bos_rule_and_tokens() {
 #[test]
 fn many_threads_share_an_encoder() {
     let encoder = Arc::new(encoder("llama3.1"));
-    let wanted = one(&encoder, &conversation("a", "b"), &Options::default());
+    let expected_result = encode_one(&encoder, &conversation("a", "b"), &Options::default());
     let threads: Vec<_> = (0..4)
         .map(|_| {
-            let (encoder, wanted) = (Arc::clone(&encoder), wanted.clone());
-            thread::spawn(move || assert_eq!(one(&encoder, &conversation("a", "b"), &Options::default()), wanted))
+            let encoder = Arc::clone(&encoder);
+            let expected_result = expected_result.clone();
+            thread::spawn(move || {
+                assert_eq!(encode_one(&encoder, &conversation("a", "b"), &Options::default()), expected_result)
+            })
         })
         .collect();
     threads.into_iter().for_each(|thread| thread.join().unwrap());

@@ -7,33 +7,39 @@ use serde_json::Value;
 use super::*;
 use crate::{Encoder, Input, Sources};
 
-/// Templates in tests-data by the name that the parser returns. The flag is true if the template supports system
-/// messages.
-const TEMPLATES: [(&str, &str, bool); 4] = [
-    ("qwen3", "chatml", true),
-    ("llama3.1", "llama-3", true),
-    ("gemma2", "gemma", false),
-    ("mistral-like", "mistral", false),
+/// A model in tests-data, and the name that the parser returns for its template.
+struct KnownTemplate {
+    model: &'static str,
+    name: &'static str,
+    has_system: bool,
+}
+
+const TEMPLATES: [KnownTemplate; 4] = [
+    KnownTemplate { model: "qwen3", name: "chatml", has_system: true },
+    KnownTemplate { model: "llama3.1", name: "llama-3", has_system: true },
+    KnownTemplate { model: "gemma2", name: "gemma", has_system: false },
+    KnownTemplate { model: "mistral-like", name: "mistral", has_system: false },
 ];
 /// A newer template of Mistral.
 const TEKKEN: &str = "<s>{% for m in messages %}{% if m.role == 'system' %}[SYSTEM_PROMPT]{{ m.content }}[/SYSTEM_PROMPT]\
     {% elif m.role == 'user' %}[INST]{{ m.content }}[/INST]{% else %}{{ m.content }}</s>{% endif %}{% endfor %}";
 
-/// Returns an encoder for each template.
+/// Returns the name and the encoder of each template, and true if it supports system messages.
 fn encoders() -> Vec<(&'static str, Encoder, bool)> {
     let expected: Value = serde_json::from_str(include_str!("../../tests-data/expected.json")).unwrap();
     let encoder = |template: &str, config: &Value| {
         let tokenizer = include_bytes!("../../tests-data/qwen.json").to_vec();
-        let (tokenizer_config, chat_template) =
-            (Some(config.to_string().into_bytes()), Some(template.as_bytes().to_vec()));
+        let tokenizer_config = Some(config.to_string().into_bytes());
+        let chat_template = Some(template.as_bytes().to_vec());
         Encoder::new(&Sources { tokenizer, tokenizer_config, chat_template, ..Sources::default() }).unwrap()
     };
-    let model = |(model, name, has_system): (&str, &'static str, bool)| {
+
+    let known = TEMPLATES.into_iter().map(|KnownTemplate { model, name, has_system }| {
         let spec = &expected["templates"][model];
         (name, encoder(spec["template"].as_str().unwrap(), &spec["config"]), has_system)
-    };
+    });
     let tekken = ("mistral", encoder(TEKKEN, &serde_json::json!({})), true);
-    TEMPLATES.into_iter().map(model).chain([tekken]).collect()
+    known.chain([tekken]).collect()
 }
 
 /// Content with markers of all templates, but without a complete message, which could not be told from a real one.
@@ -44,7 +50,7 @@ fn content() -> impl Strategy<Value = String> {
     ];
     let weighted =
         (0..24_usize).prop_map(move |number| pieces[if number < pieces.len() { number } else { number % 3 }]);
-    let is_turn = |content: &String| ["[INST]", "[/INST]", "</s>"].iter().all(|mark| content.contains(mark));
+    let is_turn = |content: &String| ["[INST]", "[/INST]", "</s>"].iter().all(|marker| content.contains(marker));
     let content = proptest::collection::vec(weighted, 1..6).prop_map(|pieces| pieces.concat());
     content.prop_filter("a whole turn", move |content| !is_turn(content))
 }
@@ -54,7 +60,8 @@ fn rendered_conversations_round_trip_or_are_refused() {
     let encoders = encoders();
     let system = proptest::option::of(content());
     let turns = proptest::collection::vec((content(), content()), 1..4);
-    let read_back = TestRunner::default().run(&(system, turns), |(system, turns)| {
+
+    let result = TestRunner::default().run(&(system, turns), |(system, turns)| {
         for (name, encoder, has_system) in &encoders {
             let system = system.iter().filter(|_| *has_system).map(|text| Message::new(Role::System, text.as_str()));
             let turns = turns.iter().flat_map(|(question, answer)| {
@@ -62,15 +69,17 @@ fn rendered_conversations_round_trip_or_are_refused() {
             });
             let messages: Vec<_> = system.chain(turns).collect();
             let text = encoder.render(&Input::Messages(messages.clone())).remove(0).unwrap();
-            let has_marks = messages.iter().any(|it| it.fields()["content"].as_str().unwrap().contains(['<', '[']));
+
+            let has_markers =
+                messages.iter().any(|message| message.fields()["content"].as_str().unwrap().contains(['<', '[']));
             match parse_rendered(&text) {
-                Ok(read) => prop_assert_eq!(read, (*name, messages), "{}", text),
-                Err(fault) => prop_assert!(has_marks, "{} {}", fault, text),
+                Ok(parsed) => prop_assert_eq!(parsed, (*name, messages), "{}", text),
+                Err(error) => prop_assert!(has_markers, "{} {}", error, text),
             }
         }
         Ok(())
     });
-    read_back.unwrap();
+    result.unwrap();
 }
 
 proptest! {
@@ -81,8 +90,11 @@ proptest! {
 }
 
 fn read(text: &str) -> Result<Vec<(Role, String)>, String> {
-    let (_, messages) = parse_rendered(text).map_err(|fault| fault.to_string())?;
-    Ok(messages.iter().map(|it| (it.role(), it.fields()["content"].as_str().unwrap().to_owned())).collect())
+    let (_, messages) = parse_rendered(text).map_err(|error| error.to_string())?;
+    Ok(messages
+        .iter()
+        .map(|message| (message.role(), message.fields()["content"].as_str().unwrap().to_owned()))
+        .collect())
 }
 
 #[test]

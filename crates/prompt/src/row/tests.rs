@@ -7,13 +7,13 @@ use super::*;
 
 /// Returns the columns of a row with the text of their values.
 fn read(row: &str) -> Vec<(String, &str)> {
-    JsonRow::parse(row.as_bytes()).unwrap().0
+    JsonRow::parse(row.as_bytes()).unwrap().columns
 }
 
 #[test]
 fn unread_columns_are_not_validated() {
     let deep = "[".repeat(5000) + &"]".repeat(5000);
-    for own in [
+    for value in [
         "NaN",
         "-Infinity",
         "1e999",
@@ -23,10 +23,11 @@ fn unread_columns_are_not_validated() {
         r#"{"a": [NaN, "]}\""]}"#,
         "nul",
     ] {
-        let row = format!(r#"{{"w": {own}, "text": "a", "v":{own}}}"#);
-        assert_eq!(read(&row).into_iter().map(|(_, value)| value).collect::<Vec<_>>(), [own, "\"a\"", own]);
-        assert_eq!(elements(&format!("[{own}, \"a\",{own} ]")).unwrap(), [own, "\"a\"", own]);
+        let row = format!(r#"{{"w": {value}, "text": "a", "v":{value}}}"#);
+        assert_eq!(read(&row).into_iter().map(|(_, value)| value).collect::<Vec<_>>(), [value, "\"a\"", value]);
+        assert_eq!(elements(&format!("[{value}, \"a\",{value} ]")).unwrap(), [value, "\"a\"", value]);
     }
+
     assert_eq!(read("\u{feff} {\"text\" : \"a\\\"}\"} \r"), [("text".to_owned(), r#""a\"}""#)]);
     let row = JsonRow::parse(br#"{"te\u0078t": "a", "text": "b", "id": null}"#).unwrap();
     assert_eq!((row.written("text"), row.written("id"), row.columns().count()), (Some("\"b\""), None, 3));
@@ -37,17 +38,17 @@ fn unread_columns_are_not_validated() {
 fn arrays_are_split_into_elements_or_refused() {
     assert_eq!(elements(" [ ] "), Ok(Vec::new()));
     assert_eq!(elements("[{\"a\": [1, 2]}, 3]"), Ok(vec!["{\"a\": [1, 2]}", "3"]));
-    for (text, words) in
+    for (text, expected) in
         [("{}", "array"), ("", "array"), ("[1 2]", "',' or ']'"), ("[1,]", "a value"), ("[1", "',' or ']'")]
     {
         let error = elements(text).unwrap_err();
-        assert!(error.contains(words), "{text}: {error}");
+        assert!(error.contains(expected), "{text}: {error}");
     }
 }
 
 #[test]
 fn malformed_rows_are_refused_with_a_reason() {
-    for (row, words) in [
+    for (row, expected) in [
         ("", "empty"),
         ("  ", "empty"),
         ("3", "not a JSON object"),
@@ -62,7 +63,7 @@ fn malformed_rows_are_refused_with_a_reason() {
         ("{'a': 1}", "a key"),
     ] {
         let error = JsonRow::parse(row.as_bytes()).unwrap_err();
-        assert!(error.contains(words), "{row}: {error}");
+        assert!(error.contains(expected), "{row}: {error}");
     }
     assert!(JsonRow::parse(b"{\"text\": \"\xff\"}").unwrap_err().contains("UTF-8"));
 }

@@ -4,6 +4,7 @@
 use ::fuzz::{Kind, run};
 
 use super::*;
+use crate::tokenizer::{Tokenizer, TokenizerClass, TokenizerFile, check_slices};
 use crate::{Encoder, Input, Options};
 
 fn piece(text: &str, score: f32, kind: i32) -> VocabularyPiece {
@@ -19,7 +20,7 @@ fn model() -> ModelProto {
     pieces.extend(merged.map(|(text, score)| piece(text, score, NORMAL)));
     pieces.extend(["——", "n▁t", "[UNUSED_0]", "[UNUSED_1]"].map(|text| piece(text, 0.0, USER_DEFINED)));
 
-    let trainer = TrainerSpec { model_type: BPE, byte_fallback: true, ..TrainerSpec::default() };
+    let trainer = TrainerSpec { model_type: BPE_MODEL_TYPE, byte_fallback: true, ..TrainerSpec::default() };
     let normalizer = NormalizerSpec {
         add_dummy_prefix: Some(false),
         remove_extra_whitespaces: Some(false),
@@ -102,11 +103,10 @@ fn flags_select_the_tokens_around_a_text() {
 fn long_texts_are_sliced() {
     let tokenizer = tokenizer_from_sentencepiece(&model().encode_to_vec(), Some(config().to_string().as_bytes()));
     let tokenizer = tokenizer.unwrap();
-    let file = crate::tokenizer::File::read(&tokenizer).unwrap();
-    let class = crate::tokenizer::class::TokenizerClass::File;
-    let tokenizer = crate::tokenizer::Tokenizer::new(file, class, &Config::default()).unwrap();
+    let file = TokenizerFile::read(&tokenizer).unwrap();
+    let tokenizer = Tokenizer::new(file, TokenizerClass::File, &Config::new(&Sources::default()).unwrap()).unwrap();
 
-    crate::tokenizer::slices_have_the_ids_of_the_whole_with("InternLM2", &tokenizer, 5_000);
+    check_slices("InternLM2", &tokenizer, 5_000);
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn other_classes_and_files_are_refused() {
 
     assert_eq!(llama.err(), Some(Error::SentencePiece("tokenizer_class LlamaTokenizer".to_owned())));
     assert!(matches!(tokenizer_from_sentencepiece(&model, None), Err(Error::SentencePiece(_))));
-    assert!(matches!(encoder(b"IQ== 0\nIg== 1\n", &config()), Err(Error::File { file: FILE, .. })));
+    assert!(matches!(encoder(b"IQ== 0\nIg== 1\n", &config()), Err(Error::File { file: MODEL_FILE, .. })));
 }
 
 #[test]

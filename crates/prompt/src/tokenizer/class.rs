@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 use tokenizers::models::bpe::BPE;
 use tokenizers::{ModelWrapper, NormalizerWrapper, PreTokenizerWrapper};
 
-use super::File;
+use super::file::TokenizerFile;
 use crate::Error;
+use crate::config::{ClassNames, ClassSettings};
 
 /// The transformers class of a tokenizer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,26 +33,8 @@ pub(crate) enum TokenizerClass {
     Gpt2,
 }
 
-/// The names in a model's files that determine the class.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct ClassNames {
-    /// `tokenizer_class` of tokenizer_config.json.
-    pub(crate) tokenizer_class: Option<String>,
-    /// `tokenizer_class` of config.json.
-    pub(crate) config_class: Option<String>,
-    /// `model_type` of config.json.
-    pub(crate) model_type: Option<String>,
-}
-
-/// The settings of a class in tokenizer_config.json.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Settings {
-    pub(crate) add_prefix_space: Option<bool>,
-    pub(crate) legacy: Option<bool>,
-}
-
 /// Classes that build their own pipeline and are not implemented.
-const NOT_IMPLEMENTED: &[&str] = &[
+const UNIMPLEMENTED_CLASSES: &[&str] = &[
     "AlbertTokenizer", "BarthezTokenizer", "BertTokenizer", "BigBirdTokenizer", "BlenderbotTokenizer",
     "CamembertTokenizer", "CLIPTokenizer", "CodeGenTokenizer", "CodeLlamaTokenizer", "CohereTokenizer",
     "DebertaTokenizer", "DebertaV2Tokenizer", "DistilBertTokenizer", "ElectraTokenizer", "FunnelTokenizer",
@@ -60,54 +43,20 @@ const NOT_IMPLEMENTED: &[&str] = &[
     "SeamlessM4TTokenizer", "Siglip2Tokenizer", "SplinterTokenizer", "T5Tokenizer", "WhisperTokenizer",
     "XGLMTokenizer", "XLMRobertaTokenizer", "XLNetTokenizer",
 ];
+
 /// The pattern with which Qwen 2 and 3 split a text into words.
 pub(super) const QWEN2_PATTERN: &str =
     r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
 /// The pattern with which Qwen 3.5 splits a text into words.
 pub(super) const QWEN3_5_PATTERN: &str = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?[\p{L}\p{M}]+|\p{N}| ?[^\s\p{L}\p{M}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
-/// Model types that have had no effect on the class in the first fingerprints.
-const LATER_MODEL_TYPES: [&str; 4] = ["gemma3_text", "internlm2", "qwen3_5", "qwen3_5_text"];
 
-/// The steps before the model: normalizer and pre-tokenizer.
-pub(crate) type Pipeline = (Option<NormalizerWrapper>, Option<PreTokenizerWrapper>);
+/// The model types that did not affect the class in the baseline of fingerprints ([`crate::Baseline`]).
+const MODEL_TYPES_AFTER_BASELINE: [&str; 4] = ["gemma3_text", "internlm2", "qwen3_5", "qwen3_5_text"];
 
-// === impl ClassNames ===
-
-impl ClassNames {
-    /// Returns the class. `byte_level` is true if tokenizer.json has a byte-level pre-tokenizer or decoder.
-    pub(crate) fn class(&self, byte_level: bool) -> Result<TokenizerClass, Error> {
-        let named = self.tokenizer_class.as_deref().or(self.config_class.as_deref());
-        let named = named.map(|name| name.strip_suffix("Fast").unwrap_or(name));
-        let usual = match self.model_type.as_deref() {
-            // transformers ignores the names in the files of these types
-            Some("internlm2" | "mistral") => return Ok(TokenizerClass::File),
-            Some("qwen2") => return Ok(TokenizerClass::Qwen2),
-            Some("qwen3_5") => return Ok(TokenizerClass::Qwen3_5),
-            Some("gemma2" | "gemma3" | "gemma3_text") => TokenizerClass::Gemma,
-            Some("qwen3") => TokenizerClass::Qwen2,
-            Some("qwen3_5_text") => TokenizerClass::Qwen3_5,
-            _ => TokenizerClass::File,
-        };
-
-        match named {
-            Some("LlamaTokenizer") if byte_level => Ok(TokenizerClass::File),
-            Some(name) => TokenizerClass::by_name(name),
-            None => Ok(usual),
-        }
-    }
-
-    /// True if the model had another class in the first fingerprints. Models that were refused then had none.
-    pub(crate) fn is_corrected(&self, byte_level: bool) -> bool {
-        if !self.model_type.as_deref().is_some_and(|name| LATER_MODEL_TYPES.contains(&name)) {
-            return false;
-        }
-
-        let without_type = Self { model_type: None, ..self.clone() };
-        match without_type.class(byte_level) {
-            Err(_) | Ok(TokenizerClass::Qwen3_5) => false,
-            earlier => earlier != self.class(byte_level),
-        }
-    }
+/// The steps of a tokenizer before its model.
+pub(super) struct Pipeline {
+    pub(super) normalizer: Option<NormalizerWrapper>,
+    pub(super) pre_tokenizer: Option<PreTokenizerWrapper>,
 }
 
 // === impl TokenizerClass ===
@@ -126,23 +75,59 @@ impl fmt::Display for TokenizerClass {
 }
 
 impl TokenizerClass {
+    /// Selects the class. `is_byte_level` is true if tokenizer.json has a byte-level pre-tokenizer or decoder.
+    pub(crate) fn select(names: &ClassNames, is_byte_level: bool) -> Result<Self, Error> {
+        let default = match names.model_type.as_deref() {
+            // transformers ignores the names in the files of these types
+            Some("internlm2" | "mistral") => return Ok(Self::File),
+            Some("qwen2") => return Ok(Self::Qwen2),
+            Some("qwen3_5") => return Ok(Self::Qwen3_5),
+
+            Some("gemma2" | "gemma3" | "gemma3_text") => Self::Gemma,
+            Some("qwen3") => Self::Qwen2,
+            Some("qwen3_5_text") => Self::Qwen3_5,
+            _ => Self::File,
+        };
+
+        let Some(name) = names.tokenizer_class.as_deref().or(names.config_class.as_deref()) else { return Ok(default) };
+        match name.strip_suffix("Fast").unwrap_or(name) {
+            "LlamaTokenizer" if is_byte_level => Ok(Self::File),
+            name => Self::from_name(name),
+        }
+    }
+
+    /// True if the baseline of fingerprints selects another class for the model. It is false if the baseline refuses the
+    /// model, because then the model had no fingerprint.
+    pub(crate) fn differs_from_baseline(names: &ClassNames, is_byte_level: bool) -> bool {
+        if !names.model_type.as_deref().is_some_and(|model_type| MODEL_TYPES_AFTER_BASELINE.contains(&model_type)) {
+            return false;
+        }
+
+        let baseline_names = ClassNames { model_type: None, ..names.clone() };
+        match Self::select(&baseline_names, is_byte_level) {
+            Err(_) | Ok(Self::Qwen3_5) => false,
+            baseline_class => baseline_class != Self::select(names, is_byte_level),
+        }
+    }
+
     /// True if the class splits texts differently than transformers 4, which used the normalizer and the pre-tokenizer of
     /// the file.
-    pub(crate) fn replaces(self, file: &File<'_>, settings: Settings) -> bool {
-        let Ok(Some((normalizer, pre_tokenizer))) = self.pipeline(settings) else { return false };
-        let has_other_normalizer = part(&normalizer) != part(&file.normalizer);
+    pub(crate) fn replaces_pipeline(self, file: &TokenizerFile<'_>, settings: ClassSettings) -> bool {
+        let Ok(Some(pipeline)) = self.pipeline(settings) else { return false };
+        let has_other_normalizer = comparable_json(&pipeline.normalizer) != comparable_json(&file.normalizer);
+        let has_other_pre_tokenizer = comparable_json(&pipeline.pre_tokenizer) != comparable_json(&file.pre_tokenizer);
 
         match self {
             // transformers 4 has no Qwen 3.5
             Self::Qwen3_5 => false,
             // the class splits at spaces, of which its normalizer leaves none
             Self::Gemma if file.pre_tokenizer.is_none() => has_other_normalizer,
-            _ => has_other_normalizer || part(&pre_tokenizer) != part(&file.pre_tokenizer),
+            _ => has_other_normalizer || has_other_pre_tokenizer,
         }
     }
 
     /// Returns the warning for a model that was saved with the file's own pipeline.
-    pub(crate) fn warning(self) -> String {
+    pub(crate) fn replaced_pipeline_warning(self) -> String {
         format!(
             "tokenizer_class {self} of transformers 5 splits texts differently than tokenizer.json, which transformers \
              4 followed when the model was saved: if it was trained with transformers 4, set \"tokenizer_class\": \
@@ -150,22 +135,22 @@ impl TokenizerClass {
         )
     }
 
-    fn by_name(name: &str) -> Result<Self, Error> {
+    fn from_name(name: &str) -> Result<Self, Error> {
         match name {
             "GemmaTokenizer" => Ok(Self::Gemma),
             "LlamaTokenizer" => Ok(Self::Llama),
             "Qwen2Tokenizer" => Ok(Self::Qwen2),
             "Qwen3_5Tokenizer" => Ok(Self::Qwen3_5),
             "GPT2Tokenizer" => Ok(Self::Gpt2),
-            other if NOT_IMPLEMENTED.contains(&other) => Err(Error::TokenizerClass(other.to_owned())),
+            other if UNIMPLEMENTED_CLASSES.contains(&other) => Err(Error::TokenizerClass(other.to_owned())),
             // transformers uses tokenizer.json as it is for unknown classes
             _ => Ok(Self::File),
         }
     }
 
-    /// Returns the names that a class gives to special tokens if tokenizer_config.json does not name them.
-    pub(crate) fn named_by_default(self) -> &'static [(&'static str, &'static str)] {
-        const END: &str = "<|endoftext|>";
+    /// Returns the special tokens that a class has if tokenizer_config.json does not mention their names.
+    pub(crate) fn default_special_tokens(self) -> &'static [(&'static str, &'static str)] {
+        const END_OF_TEXT: &str = "<|endoftext|>";
         match self {
             Self::File => &[],
             Self::Gemma => &[
@@ -176,22 +161,26 @@ impl TokenizerClass {
                 ("mask_token", "<mask>"),
             ],
             Self::Llama => &[("bos_token", "<s>"), ("eos_token", "</s>"), ("unk_token", "<unk>")],
-            Self::Qwen2 | Self::Qwen3_5 => &[("eos_token", END), ("unk_token", END), ("pad_token", END)],
-            Self::Gpt2 => &[("bos_token", END), ("eos_token", END), ("unk_token", END)],
+            Self::Qwen2 | Self::Qwen3_5 => {
+                &[("eos_token", END_OF_TEXT), ("unk_token", END_OF_TEXT), ("pad_token", END_OF_TEXT)]
+            }
+            Self::Gpt2 => &[("bos_token", END_OF_TEXT), ("eos_token", END_OF_TEXT), ("unk_token", END_OF_TEXT)],
         }
     }
 
     /// Changes a model's settings to those of the class. `unk_token` comes from the configuration.
-    pub(crate) fn adapt(self, model: ModelWrapper, unk_token: Option<&str>) -> Result<ModelWrapper, String> {
+    pub(crate) fn adapt_model(self, model: ModelWrapper, unk_token: Option<&str>) -> Result<ModelWrapper, String> {
         if self == Self::File {
             return Ok(model);
         }
+
         let ModelWrapper::BPE(mut bpe) = model else {
             return Err("tokenizer_class builds a BPE model, but this model is not BPE".to_owned());
         };
         if has_affixes(&bpe) {
             return Err("the model has a subword prefix or suffix, which its tokenizer_class ignores".to_owned());
         }
+
         self.set_flags(&mut bpe, unk_token);
         Ok(ModelWrapper::BPE(bpe))
     }
@@ -205,9 +194,10 @@ impl TokenizerClass {
     }
 
     /// Returns the normalizer and pre-tokenizer of the class; `None` if those of the file are used.
-    pub(crate) fn pipeline(self, settings: Settings) -> Result<Option<Pipeline>, serde_json::Error> {
+    pub(super) fn pipeline(self, settings: ClassSettings) -> Result<Option<Pipeline>, serde_json::Error> {
         let prefix_space = settings.add_prefix_space.unwrap_or(self == Self::Llama);
         let byte_level = |use_regex: bool| json!({"type": "ByteLevel", "add_prefix_space": prefix_space, "trim_offsets": true, "use_regex": use_regex});
+
         let (normalizer, pre_tokenizer) = match self {
             Self::File => return Ok(None),
             Self::Gemma => (
@@ -233,29 +223,28 @@ impl TokenizerClass {
             }
             Self::Gpt2 => (Value::Null, byte_level(true)),
         };
-        Ok(Some((serde_json::from_value(normalizer)?, serde_json::from_value(pre_tokenizer)?)))
+
+        Ok(Some(Pipeline {
+            normalizer: serde_json::from_value(normalizer)?,
+            pre_tokenizer: serde_json::from_value(pre_tokenizer)?,
+        }))
     }
 }
 
-/// True for the tokenizer classes in the code that InternLM2's checkpoints bring. A module may precede the name.
-pub(crate) fn is_internlm2(class: &str) -> bool {
-    matches!(class.rsplit('.').next(), Some("InternLM2Tokenizer" | "InternLM2TokenizerFast"))
-}
-
 /// Converts a part of a pipeline to JSON, without the fields that only affect offsets.
-fn part(part: &impl Serialize) -> Value {
-    let mut part = serde_json::to_value(part).unwrap_or_default();
-    without_offsets(&mut part);
-    part
+fn comparable_json(part: &impl Serialize) -> Value {
+    let mut json = serde_json::to_value(part).unwrap_or_default();
+    remove_offset_fields(&mut json);
+    json
 }
 
-fn without_offsets(part: &mut Value) {
+fn remove_offset_fields(part: &mut Value) {
     match part {
         Value::Object(fields) => {
             fields.shift_remove("trim_offsets");
-            fields.values_mut().for_each(without_offsets);
+            fields.values_mut().for_each(remove_offset_fields);
         }
-        Value::Array(list) => list.iter_mut().for_each(without_offsets),
+        Value::Array(list) => list.iter_mut().for_each(remove_offset_fields),
         _ => {}
     }
 }

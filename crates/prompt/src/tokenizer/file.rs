@@ -1,8 +1,9 @@
 //! Reads tokenizer.json part by part. The tokenizers library would read the vocabulary several times, and would add the
 //! added tokens before the others are known. The vocabulary is read last, and only if it is needed.
 
+use std::fmt::Display;
+
 use serde::Deserialize;
-use serde::de::Error as _;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use tokenizers::models::bpe::BPE;
@@ -13,29 +14,37 @@ use tokenizers::{
 
 use super::pattern;
 use crate::Error;
-use crate::config::TOKENIZER;
+
+const TOKENIZER_FILE: &str = "tokenizer.json";
 
 /// The contents of a tokenizer.json, except truncation, padding and decoder.
-pub(crate) struct File<'a> {
+pub(crate) struct TokenizerFile<'a> {
     pub(super) normalizer: Option<NormalizerWrapper>,
     pub(super) pre_tokenizer: Option<PreTokenizerWrapper>,
-    pub(super) post_processor: Option<PostProcessorWrapper>,
+    post_processor: Option<PostProcessorWrapper>,
     model: &'a RawValue,
     /// The added tokens with their ids, in the order of the file.
-    pub(crate) added: Vec<(u32, AddedToken)>,
-    byte_level: bool,
+    pub(crate) added_tokens: Vec<(u32, AddedToken)>,
+    /// True if a part of the pipeline is byte-level.
+    pub(crate) is_byte_level: bool,
     /// The first construct in its patterns that Hugging Face's regex engine interprets differently.
-    pub(super) difference: Option<String>,
+    pub(super) incompatible_regex: Option<String>,
 }
 
-/// The tokens that a post-processor prepends and appends to a text, with their ids.
-pub(crate) type Ends = [Vec<(u32, String)>; 2];
+/// The tokens that a post-processor adds to a text, with their ids.
+#[derive(Default)]
+pub(crate) struct PostProcessorTokens {
+    pub(crate) prepended: Vec<(u32, String)>,
+    pub(crate) appended: Vec<(u32, String)>,
+}
 
+/// The fields of tokenizer.json, before their contents are parsed.
 #[derive(Deserialize)]
-struct Parts<'a> {
+#[serde(expecting = "struct Parts")] // the name in errors
+struct FileFields<'a> {
     version: Option<String>,
     #[serde(default)]
-    added_tokens: Vec<Listed>,
+    added_tokens: Vec<AddedTokenEntry>,
     normalizer: Option<Value>,
     pre_tokenizer: Option<Value>,
     post_processor: Option<Value>,
@@ -44,86 +53,88 @@ struct Parts<'a> {
     model: &'a RawValue,
 }
 
+/// An entry of `added_tokens`.
 #[derive(Deserialize)]
-struct Listed {
+#[serde(expecting = "struct Listed")] // the name in errors
+struct AddedTokenEntry {
     id: u32,
     #[serde(flatten)]
     token: AddedToken,
 }
 
-// === impl File ===
+// === impl TokenizerFile ===
 
-impl<'a> File<'a> {
+impl<'a> TokenizerFile<'a> {
     pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, Error> {
-        let parts: Parts<'_> = serde_json::from_slice(bytes).map_err(wrong)?;
-        if let Some(version) = parts.version.filter(|version| version != "1.0") {
-            return Err(wrong(serde_json::Error::custom(format!("unknown version {version:?}"))));
+        let fields: FileFields<'_> = serde_json::from_slice(bytes).map_err(invalid_file)?;
+        if let Some(version) = fields.version.filter(|version| version != "1.0") {
+            return Err(invalid_file(format!("unknown version {version:?}")));
         }
-        let pipeline = [&parts.pre_tokenizer, &parts.post_processor, &parts.decoder].into_iter().flatten();
-        let byte_level = pipeline.map(Value::to_string).any(|part| part.contains("\"ByteLevel\""));
-        if let Some(token) = parts.post_processor.as_ref().and_then(unlisted) {
-            let problem = format!("the post-processor uses {token}, which its special_tokens do not list");
-            return Err(wrong(serde_json::Error::custom(problem)));
+        if let Some(token) = fields.post_processor.as_ref().and_then(find_unlisted_token) {
+            return Err(invalid_file(format!("the post-processor uses {token}, which its special_tokens do not list")));
         }
-        let cutting = [&parts.normalizer, &parts.pre_tokenizer].into_iter().flatten();
-        let difference = cutting.filter_map(pattern::difference).next();
+
+        let is_byte_level = [&fields.pre_tokenizer, &fields.post_processor, &fields.decoder]
+            .into_iter()
+            .flatten()
+            .any(|part| part.to_string().contains("\"ByteLevel\""));
+        let incompatible_regex =
+            [&fields.normalizer, &fields.pre_tokenizer].into_iter().flatten().find_map(pattern::find_incompatibility);
+
         Ok(Self {
-            normalizer: parts.normalizer.map(serde_json::from_value).transpose().map_err(wrong)?,
-            pre_tokenizer: parts.pre_tokenizer.map(serde_json::from_value).transpose().map_err(wrong)?,
-            post_processor: parts.post_processor.map(serde_json::from_value).transpose().map_err(wrong)?,
-            model: parts.model,
-            added: parts.added_tokens.into_iter().map(|Listed { id, token }| (id, token)).collect(),
-            byte_level,
-            difference,
+            normalizer: fields.normalizer.map(serde_json::from_value).transpose().map_err(invalid_file)?,
+            pre_tokenizer: fields.pre_tokenizer.map(serde_json::from_value).transpose().map_err(invalid_file)?,
+            post_processor: fields.post_processor.map(serde_json::from_value).transpose().map_err(invalid_file)?,
+            model: fields.model,
+            added_tokens: fields.added_tokens.into_iter().map(|entry| (entry.id, entry.token)).collect(),
+            is_byte_level,
+            incompatible_regex,
         })
     }
 
     /// Parses the model with its vocabulary, which is nearly all of the file.
-    pub(super) fn model(&self) -> Result<ModelWrapper, Error> {
-        model(self.model).map_err(wrong)
+    pub(super) fn parse_model(&self) -> Result<ModelWrapper, Error> {
+        let json = self.model.get();
+
+        // the library's enum copies the whole vocabulary before it determines the type, so BPE is parsed directly
+        let first_field: String = json.chars().take_while(|c| *c != ',').filter(|c| !c.is_whitespace()).collect();
+        if first_field == r#"{"type":"BPE""# {
+            serde_json::from_str::<BPE>(json).map(ModelWrapper::BPE).map_err(invalid_file)
+        } else {
+            serde_json::from_str(json).map_err(invalid_file)
+        }
     }
 
-    /// Returns the tokens that the post-processor adds to a text. It runs the post-processor instead of reading its
-    /// definition, because there are five kinds.
-    pub(crate) fn ends(&self) -> Result<Ends, Error> {
-        let Some(post_processor) = &self.post_processor else { return Ok(Ends::default()) };
-        let text = Encoding::from_tokens(vec![Token::new(0, "a".to_owned(), (0, 1))], 0);
-        let failed = |error: tokenizers::Error| Error::File { file: TOKENIZER, message: error.to_string() };
-        let text = post_processor.process(text, None, true).map_err(failed)?;
-        let mask = text.get_special_tokens_mask();
-        let tokens: Vec<_> = text.get_ids().iter().copied().zip(text.get_tokens().iter().cloned()).collect();
-        let is_added = |mask: &&u32| **mask == 1;
-        let (front, behind) =
-            (mask.iter().take_while(is_added).count(), mask.iter().rev().take_while(is_added).count());
-        Ok([tokens[..front].to_vec(), tokens[tokens.len() - behind..].to_vec()])
-    }
+    /// Returns the tokens that the post-processor adds to a text. It runs the post-processor on a sample instead of
+    /// reading its definition, because there are five kinds.
+    pub(crate) fn post_processor_tokens(&self) -> Result<PostProcessorTokens, Error> {
+        let Some(post_processor) = &self.post_processor else { return Ok(PostProcessorTokens::default()) };
+        let sample = Encoding::from_tokens(vec![Token::new(0, "a".to_owned(), (0, 1))], 0);
+        let processed = post_processor.process(sample, None, true).map_err(invalid_file)?;
 
-    /// True if a part of the pipeline is byte-level.
-    pub(crate) fn is_byte_level(&self) -> bool {
-        self.byte_level
+        let mask = processed.get_special_tokens_mask();
+        let prepended = mask.iter().take_while(|flag| **flag == 1).count();
+        let appended = mask.iter().rev().take_while(|flag| **flag == 1).count();
+
+        let tokens: Vec<_> = processed.get_ids().iter().copied().zip(processed.get_tokens().iter().cloned()).collect();
+        Ok(PostProcessorTokens {
+            prepended: tokens[..prepended].to_vec(),
+            appended: tokens[tokens.len() - appended..].to_vec(),
+        })
     }
 }
 
-fn wrong(error: serde_json::Error) -> Error {
-    Error::File { file: TOKENIZER, message: error.to_string() }
+/// Creates an error of tokenizer.json.
+pub(super) fn invalid_file(problem: impl Display) -> Error {
+    Error::File { file: TOKENIZER_FILE, message: problem.to_string() }
 }
 
 /// Returns a special token that the template of a post-processor uses but does not list. The library would panic on it.
-fn unlisted(part: &Value) -> Option<&Value> {
-    if let Some(listed) = part.get("special_tokens") {
-        let pieces = ["single", "pair"].into_iter().filter_map(|name| part.get(name)?.as_array()).flatten();
+fn find_unlisted_token(post_processor: &Value) -> Option<&Value> {
+    if let Some(special_tokens) = post_processor.get("special_tokens") {
+        let pieces = ["single", "pair"].into_iter().filter_map(|name| post_processor.get(name)?.as_array()).flatten();
         let mut ids = pieces.filter_map(|piece| piece.get("SpecialToken")?.get("id"));
-        return ids.find(|id| id.as_str().is_none_or(|id| listed.get(id).is_none()));
+        return ids.find(|id| id.as_str().is_none_or(|id| special_tokens.get(id).is_none()));
     }
-    part.get("processors")?.as_array()?.iter().find_map(unlisted)
-}
-
-/// Parses a model. The library's enum copies the whole vocabulary before it determines the type, so BPE is parsed
-/// directly.
-fn model(json: &RawValue) -> Result<ModelWrapper, serde_json::Error> {
-    let first: String = json.get().chars().take_while(|c| *c != ',').filter(|c| !c.is_whitespace()).collect();
-    match first.as_str() {
-        r#"{"type":"BPE""# => serde_json::from_str::<BPE>(json.get()).map(ModelWrapper::BPE),
-        _ => serde_json::from_str(json.get()),
-    }
+    post_processor.get("processors")?.as_array()?.iter().find_map(find_unlisted_token)
 }

@@ -15,7 +15,7 @@ fn load(tokenizer: &Value, config: &Value) -> Result<Tokenizer, Error> {
 }
 
 fn read(tokenizer: &[u8], config: &Config) -> Result<Tokenizer, Error> {
-    Tokenizer::new(File::read(tokenizer)?, TokenizerClass::File, config)
+    Tokenizer::new(TokenizerFile::read(tokenizer)?, TokenizerClass::File, config)
 }
 
 fn gemma() -> Value {
@@ -29,6 +29,7 @@ fn truncation_and_padding_of_the_file_are_off() {
         file["truncation"]["max_length"] == 8 && file["padding"]["strategy"]["Fixed"] == 16,
         "the file lost its settings"
     );
+
     let tokenizer = load(&file, &json!({})).unwrap();
     assert_eq!(tokenizer.encode("a").unwrap().len(), 1);
     assert_eq!(tokenizer.encode(&"\t".repeat(50)).unwrap().len(), 50);
@@ -39,18 +40,19 @@ fn tokens_that_only_the_configuration_knows_are_added() {
     let tokenizer = load(&gemma(), &json!({"pad_token": "[PAD]", "additional_special_tokens": ["<x>"]})).unwrap();
     for token in ["[PAD]", "<x>"] {
         assert_eq!(tokenizer.encode(&format!("a{token}b")).unwrap().len(), 3);
-        assert!(tokenizer.is_added(token));
+        assert!(tokenizer.is_added_token(token));
     }
+
     let stripping = json!({"added_tokens_decoder": {"2": {"content": "<bos>", "special": true, "rstrip": true}}});
     let tokenizer = load(&gemma(), &stripping).unwrap();
     assert_eq!(tokenizer.encode("<bos>   a").unwrap().len(), 2);
-    assert_eq!(tokenizer.shared_head(&["<bos>a", "<bos>b"]), 0, "a token that swallows spaces is no place to cut");
+    assert_eq!(tokenizer.shared_head_len(&["<bos>a", "<bos>b"]), 0, "a token that swallows spaces is no place to cut");
 }
 
 #[test]
 fn the_shared_head_ends_after_an_added_token_common_to_all_texts() {
     let tokenizer = load(&gemma(), &json!({})).unwrap();
-    let head = |texts: &[&str]| tokenizer.shared_head(texts);
+    let head = |texts: &[&str]| tokenizer.shared_head_len(texts);
     assert_eq!(head(&["q<bos>a", "q<bos>b"]), 6);
     assert_eq!(head(&["q<bos>", "q<bos>"]), 6);
     assert_eq!(head(&["q<bos>abc", "q<bos>abd", "q<boS>"]), 0);
@@ -63,17 +65,23 @@ fn the_shared_head_ends_after_an_added_token_common_to_all_texts() {
 
 #[test]
 fn broken_files_are_errors() {
-    let wrong = |change: &dyn Fn(&mut Value)| {
+    let error_after = |change: &dyn Fn(&mut Value)| {
         let mut file = gemma();
         change(&mut file);
         load(&file, &json!({})).err().unwrap()
     };
-    assert!(matches!(wrong(&|file| *file = json!({})), Error::File { file: "tokenizer.json", .. }));
-    assert!(matches!(wrong(&|file| file["model"] = json!(3)), Error::File { .. }));
-    assert_eq!(wrong(&|file| file["model"]["dropout"] = json!(0.5)), Error::Dropout("0.5".to_owned()));
-    let twice = json!([{"SpecialToken": {"id": "<bos>", "type_id": 0}}, {"SpecialToken": {"id": "<bos>", "type_id": 0}},
+
+    assert!(matches!(error_after(&|file| *file = json!({})), Error::File { file: "tokenizer.json", .. }));
+    assert!(matches!(error_after(&|file| file["model"] = json!(3)), Error::File { .. }));
+    assert_eq!(error_after(&|file| file["model"]["dropout"] = json!(0.5)), Error::Dropout("0.5".to_owned()));
+
+    let two_bos_tokens = json!([{"SpecialToken": {"id": "<bos>", "type_id": 0}}, {"SpecialToken": {"id": "<bos>", "type_id": 0}},
         {"Sequence": {"id": "A", "type_id": 0}}]);
-    assert_eq!(wrong(&|file| file["post_processor"]["single"] = twice.clone()), Error::Prefix { count: 2 });
+    assert_eq!(
+        error_after(&|file| file["post_processor"]["single"] = two_bos_tokens.clone()),
+        Error::Prefix { count: 2 }
+    );
+
     let config = Config::new(&Sources::default()).unwrap();
     assert!(read(b"\xff", &config).is_err());
     for length in (0..GEMMA.len()).step_by(997) {
@@ -85,11 +93,12 @@ fn broken_files_are_errors() {
 fn many_added_tokens_cost_little() {
     let mut file = gemma();
     let first = file["model"]["vocab"].as_object().unwrap().len();
-    let token = |at: usize| {
-        json!({"content": format!("<sid_{at}>"), "lstrip": false, "rstrip": false, "normalized": false,
+    let token = |index: usize| {
+        json!({"content": format!("<sid_{index}>"), "lstrip": false, "rstrip": false, "normalized": false,
         "single_word": false, "special": false})
     };
-    let tokens: Vec<(usize, Value)> = (0..16_000).map(|at| (first + at, token(at))).collect();
+    let tokens: Vec<(usize, Value)> = (0..16_000).map(|index| (first + index, token(index))).collect();
+
     let listed = tokens.iter().map(|(id, token)| {
         let mut token = token.clone();
         token["id"] = json!(id);
@@ -97,9 +106,10 @@ fn many_added_tokens_cost_little() {
     });
     file["added_tokens"].as_array_mut().unwrap().extend(listed);
     let decoder: serde_json::Map<_, _> = tokens.into_iter().map(|(id, token)| (id.to_string(), token)).collect();
-    let began = std::time::Instant::now();
+
+    let start = std::time::Instant::now();
     let tokenizer = load(&file, &json!({"added_tokens_decoder": decoder})).unwrap();
-    assert!(began.elapsed() < std::time::Duration::from_secs(5), "{:?}", began.elapsed());
+    assert!(start.elapsed() < std::time::Duration::from_secs(5), "{:?}", start.elapsed());
     assert_eq!(tokenizer.encode("<sid_0><sid_15999>").unwrap(), [first as u32, first as u32 + 15_999]);
 }
 
@@ -108,9 +118,10 @@ fn a_token_at_the_end_is_no_bos() {
     let mut file = gemma();
     let single = json!([{"Sequence": {"id": "A", "type_id": 0}}, {"SpecialToken": {"id": "<bos>", "type_id": 0}}]);
     file["post_processor"]["single"] = single;
+
     let tokenizer = load(&file, &json!({})).unwrap();
-    assert_eq!(*tokenizer.bos(), BosRule::None);
-    let said =
+    assert_eq!(*tokenizer.bos_rule(), BosRule::None);
+    let expected =
         "exactly one <bos> (2) behind a text, none behind messages: the tokenizer's post-processor puts it there";
-    assert_eq!(tokenizer.end_rule().to_string(), said);
+    assert_eq!(tokenizer.end_rule().to_string(), expected);
 }

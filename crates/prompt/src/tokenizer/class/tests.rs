@@ -4,17 +4,17 @@ use super::*;
 use crate::{Baseline, Encoder, Input, Options, Sources, TokenRules};
 
 fn names(tokenizer_class: &str, model_type: &str) -> ClassNames {
-    let named = |name: &str| (!name.is_empty()).then(|| name.to_owned());
-    ClassNames { tokenizer_class: named(tokenizer_class), config_class: None, model_type: named(model_type) }
+    let non_empty = |name: &str| (!name.is_empty()).then(|| name.to_owned());
+    ClassNames { tokenizer_class: non_empty(tokenizer_class), config_class: None, model_type: non_empty(model_type) }
 }
 
-fn class(tokenizer_class: &str, model_type: &str, byte_level: bool) -> Result<TokenizerClass, Error> {
-    names(tokenizer_class, model_type).class(byte_level)
+fn class(tokenizer_class: &str, model_type: &str, is_byte_level: bool) -> Result<TokenizerClass, Error> {
+    TokenizerClass::select(&names(tokenizer_class, model_type), is_byte_level)
 }
 
 #[test]
 fn the_tokenizer_class_is_chosen_as_in_transformers() {
-    for (tokenizer_class, model_type, byte_level, expected) in [
+    for (tokenizer_class, model_type, is_byte_level, expected) in [
         ("", "", true, TokenizerClass::File),
         ("", "llama", false, TokenizerClass::File),
         ("", "gemma2", false, TokenizerClass::Gemma),
@@ -41,13 +41,13 @@ fn the_tokenizer_class_is_chosen_as_in_transformers() {
         ("InternLM2Tokenizer", "internlm2", false, TokenizerClass::File),
         ("LlamaTokenizer", "internlm2", false, TokenizerClass::File),
     ] {
-        assert_eq!(class(tokenizer_class, model_type, byte_level), Ok(expected), "{tokenizer_class} {model_type}");
+        assert_eq!(class(tokenizer_class, model_type, is_byte_level), Ok(expected), "{tokenizer_class} {model_type}");
     }
     assert_eq!(class("CohereTokenizerFast", "llama", true), Err(Error::TokenizerClass("CohereTokenizer".to_owned())));
 }
 
 #[test]
-fn only_models_that_had_another_class_are_corrected() {
+fn only_models_that_had_another_class_differ_from_the_baseline() {
     for (tokenizer_class, model_type, expected) in [
         ("Qwen2Tokenizer", "qwen3_5", true),
         ("TokenizersBackend", "qwen3_5", true),
@@ -67,12 +67,13 @@ fn only_models_that_had_another_class_are_corrected() {
         ("BertTokenizer", "qwen3_5", false),
         ("", "gemma3", false),
     ] {
-        assert_eq!(names(tokenizer_class, model_type).is_corrected(false), expected, "{tokenizer_class} {model_type}");
+        let differs = TokenizerClass::differs_from_baseline(&names(tokenizer_class, model_type), false);
+        assert_eq!(differs, expected, "{tokenizer_class} {model_type}");
     }
 }
 
 /// Returns the files of a model that transformers 4 has saved.
-fn older_sources(tokenizer: &Value, tokenizer_class: &str, model_type: &str) -> Sources {
+fn transformers_4_sources(tokenizer: &Value, tokenizer_class: &str, model_type: &str) -> Sources {
     let model_config = json!({"model_type": model_type, "transformers_version": "4.57.0"});
     Sources {
         tokenizer: tokenizer.to_string().into_bytes(),
@@ -85,7 +86,7 @@ fn older_sources(tokenizer: &Value, tokenizer_class: &str, model_type: &str) -> 
 #[test]
 fn qwen3_5_as_published_has_a_new_fingerprint_and_no_warning() {
     let tokenizer = serde_json::from_str(include_str!("../../../tests-data/qwen.json")).unwrap();
-    let sources = older_sources(&tokenizer, "Qwen2Tokenizer", "qwen3_5");
+    let sources = transformers_4_sources(&tokenizer, "Qwen2Tokenizer", "qwen3_5");
 
     let baseline = Baseline::of(sources.clone()).unwrap();
     assert_eq!(TokenRules::of(&sources).unwrap().names_unlike(&baseline.rules), ["tokenizer class of the model type"]);
@@ -97,7 +98,8 @@ fn words_of_qwen3_5_include_combining_marks() {
     // the mark U+0331 has the bytes Ì and ±
     let model = json!({"type": "BPE", "vocab": {"q": 0, "Ì": 1, "±": 2, "qÌ": 3}, "merges": [["q", "Ì"]]});
     let ids = |model_type: &str| {
-        let encoder = Encoder::new(&older_sources(&json!({"model": model}), "Qwen2Tokenizer", model_type)).unwrap();
+        let encoder =
+            Encoder::new(&transformers_4_sources(&json!({"model": model}), "Qwen2Tokenizer", model_type)).unwrap();
         encoder.encode(&Input::Text("q\u{331}".to_owned()), &Options::default()).items.remove(0).unwrap().ids
     };
 
@@ -109,12 +111,12 @@ fn words_of_qwen3_5_include_combining_marks() {
 fn gemma_has_a_warning_only_if_its_class_changes_ids() {
     let mut tokenizer: Value = serde_json::from_str(include_str!("../../../tests-data/gemma.json")).unwrap();
     let warnings = |tokenizer: &Value| {
-        Encoder::new(&older_sources(tokenizer, "GemmaTokenizer", "gemma2")).unwrap().warnings().to_vec()
+        Encoder::new(&transformers_4_sources(tokenizer, "GemmaTokenizer", "gemma2")).unwrap().warnings().to_vec()
     };
 
     tokenizer["pre_tokenizer"] = Value::Null;
     assert_eq!(warnings(&tokenizer), [""; 0]);
 
     tokenizer["pre_tokenizer"] = json!({"type": "Whitespace"});
-    assert_eq!(warnings(&tokenizer), [TokenizerClass::Gemma.warning()]);
+    assert_eq!(warnings(&tokenizer), [TokenizerClass::Gemma.replaced_pipeline_warning()]);
 }

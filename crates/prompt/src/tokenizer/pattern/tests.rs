@@ -12,7 +12,7 @@ fn published_patterns_have_no_incompatible_regex_syntax() {
         r"'s|'t|'re|'ve|'m|'ll|'d| ?\p{L}+| ?\p{N}+| ?[^\s\p{L}\p{N}]+|\s+(?!\S)|\s+",
         r"[!\x22#$%&'()*+,\-./:;<=>?@\[\\\]^_`{|}~][A-Za-z]+|\p{N}{1,3}|[一-龥぀-ゟ゠-ヿ]+",
     ] {
-        assert_eq!(in_pattern(pattern), None, "{pattern}");
+        assert_eq!(find_in_pattern(pattern), None, "{pattern}");
     }
 }
 
@@ -23,7 +23,7 @@ fn incompatible_regex_syntax_is_found_in_nested_pretokenizers() {
         r"\R", r"\h",
     ] {
         let part = json!({"type": "Sequence", "pretokenizers": [{"type": "Split", "pattern": {"Regex": pattern}}]});
-        assert!(difference(&part).is_some_and(|what| what.contains("pattern")), "{pattern}");
+        assert!(find_incompatibility(&part).is_some_and(|construct| construct.contains("pattern")), "{pattern}");
     }
-    assert_eq!(difference(&json!({"pattern": {"String": "^"}})), None);
+    assert_eq!(find_incompatibility(&json!({"pattern": {"String": "^"}})), None);
 }

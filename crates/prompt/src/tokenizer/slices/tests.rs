@@ -1,9 +1,9 @@
 //! Tests that the slices of difficult texts have the ids of the whole text, and that no token exceeds the maximum
 //! length.
 
-use super::super::{Tokenizer, TokenizerClass};
 use super::*;
 use crate::config::{Config, Sources};
+use crate::tokenizer::{EncodeLimits, PartialIds, Tokenizer, TokenizerClass, TokenizerFile};
 
 fn tokenizer(file: &[u8]) -> Tokenizer {
     tokenizer_of_class(file, TokenizerClass::File)
@@ -11,7 +11,7 @@ fn tokenizer(file: &[u8]) -> Tokenizer {
 
 fn tokenizer_of_class(file: &[u8], class: TokenizerClass) -> Tokenizer {
     let sources = Sources { tokenizer: file.to_vec(), ..Sources::default() };
-    let file = super::super::File::read(file).unwrap();
+    let file = TokenizerFile::read(file).unwrap();
     Tokenizer::new(file, class, &Config::new(&sources).unwrap()).unwrap()
 }
 
@@ -19,14 +19,14 @@ fn tokenizer_of_class(file: &[u8], class: TokenizerClass) -> Tokenizer {
 struct TestRng(u64);
 
 impl TestRng {
-    fn below(&mut self, most: usize) -> usize {
+    fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) as usize % most
+        (self.0 >> 33) as usize % bound
     }
 }
 
 /// Builds a text of pieces that tokenizers treat specially, including added tokens.
-fn text(random: &mut TestRng, added: &[AddedToken]) -> String {
+fn random_text(rng: &mut TestRng, added_tokens: &[AddedToken]) -> String {
     const PIECES: [&str; 42] = [
         " ",
         "  ",
@@ -71,36 +71,41 @@ fn text(random: &mut TestRng, added: &[AddedToken]) -> String {
         "ß",
         "<0x0A>",
     ];
-    (0..1 + random.below(24))
-        .map(|_| match random.below(8) {
-            0 if !added.is_empty() => added[random.below(added.len())].content.clone(),
-            1 if !added.is_empty() => {
+    (0..1 + rng.below(24))
+        .map(|_| match rng.below(8) {
+            0 if !added_tokens.is_empty() => added_tokens[rng.below(added_tokens.len())].content.clone(),
+            1 if !added_tokens.is_empty() => {
                 // a part of an added token
-                let content = &added[random.below(added.len())].content;
-                content.chars().take(random.below(content.chars().count() + 1)).collect()
+                let content = &added_tokens[rng.below(added_tokens.len())].content;
+                content.chars().take(rng.below(content.chars().count() + 1)).collect()
             }
-            _ => PIECES[random.below(PIECES.len())].to_owned(),
+            _ => PIECES[rng.below(PIECES.len())].to_owned(),
         })
         .collect()
 }
 
 /// Tests this many random texts, each split at every possible place.
-pub(crate) fn slices_have_the_ids_of_the_whole_with(name: &str, tokenizer: &Tokenizer, texts: usize) {
-    let slices = tokenizer.slices.as_ref().unwrap_or_else(|| panic!("{name}: nothing is cut"));
-    let (mut random, mut cuts) = (TestRng(7), 0);
+pub(crate) fn check_slices(name: &str, tokenizer: &Tokenizer, texts: usize) {
+    let slicer = tokenizer.slicer.as_ref().unwrap_or_else(|| panic!("{name}: nothing is cut"));
+
+    let mut rng = TestRng(7);
+    let mut cuts = 0;
     for _ in 0..texts {
-        let text = text(&mut random, &tokenizer.added);
-        let (mut ids, mut from) = (Vec::new(), 0);
-        while from < text.len() {
-            let end = slices.next(&tokenizer.inner, &text, from + 1);
-            ids.extend(tokenizer.encode_part(&text[from..end]).unwrap());
+        let text = random_text(&mut rng, &tokenizer.added_tokens);
+        let mut ids = Vec::new();
+        let mut start = 0;
+        while start < text.len() {
+            let end = slicer.next_boundary(&tokenizer.inner, &text, start + 1);
+            ids.extend(tokenizer.encode_part(&text[start..end]).unwrap());
             cuts += usize::from(end < text.len());
-            from = end;
+            start = end;
         }
+
         assert_eq!(ids, tokenizer.encode_part(&text).unwrap(), "{name}: {text:?}");
-        let most = tokenizer.longest().unwrap() * ids.len();
-        assert!(text.len() <= most, "{name}: {} bytes are {} tokens: {text:?}", text.len(), ids.len());
+        let max_bytes = tokenizer.max_token_bytes().unwrap() * ids.len();
+        assert!(text.len() <= max_bytes, "{name}: {} bytes are {} tokens: {text:?}", text.len(), ids.len());
     }
+
     assert!(cuts > texts / 4, "{name}: {cuts} cuts in {texts} texts");
     println!("{name}: {texts} texts with {cuts} cuts");
 }
@@ -109,7 +114,7 @@ pub(crate) fn slices_have_the_ids_of_the_whole_with(name: &str, tokenizer: &Toke
 fn slices_have_the_ids_of_the_whole() {
     for name in ["gemma2-v4", "llama-sharded", "qwen2", "qwen3", "mistral"] {
         let file = format!("{}/../../tests/golden/{name}/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
-        slices_have_the_ids_of_the_whole_with(name, &tokenizer(&std::fs::read(file).unwrap()), 20_000);
+        check_slices(name, &tokenizer(&std::fs::read(file).unwrap()), 20_000);
     }
 }
 
@@ -117,7 +122,7 @@ fn slices_have_the_ids_of_the_whole() {
 fn slices_have_the_ids_of_the_whole_if_words_include_marks() {
     let file = format!("{}/../../tests/golden/qwen3_5/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
     let tokenizer = tokenizer_of_class(&std::fs::read(file).unwrap(), TokenizerClass::Qwen3_5);
-    slices_have_the_ids_of_the_whole_with("qwen3_5", &tokenizer, 20_000);
+    check_slices("qwen3_5", &tokenizer, 20_000);
 }
 
 #[test]
@@ -129,11 +134,13 @@ fn texts_are_not_sliced_for_unknown_tokenizer_pipelines() {
         *file.pointer_mut(path).unwrap() = value;
         tokenizer(file.to_string().as_bytes())
     };
+
     assert!(changed("/normalizer", json!({ "type": "NFC" })).can_split_texts());
     assert!(
         changed("/normalizer", json!({ "type": "Sequence", "normalizers": [{ "type": "NFC" }] })).can_split_texts()
     );
     assert!(changed("/model/continuing_subword_prefix", json!("")).can_split_texts());
+
     for (path, value) in [
         ("/normalizer", json!({ "type": "NFKC" })),
         ("/normalizer", json!({ "type": "Strip", "strip_left": true, "strip_right": true })),
@@ -145,14 +152,15 @@ fn texts_are_not_sliced_for_unknown_tokenizer_pipelines() {
     ] {
         assert!(!changed(path, value.clone()).can_split_texts(), "{path} {value}");
     }
+
     // a byte without an entry is dropped, even if it is repeated
     let mut file = file.clone();
     file["model"]["vocab"].as_object_mut().unwrap().remove("Ā");
     let merges = file["model"]["merges"].as_array().unwrap().clone();
-    let kept = merges.into_iter().filter(|pair| !pair.to_string().contains('Ā')).collect();
-    file["model"]["merges"] = Value::Array(kept);
+    let other_merges = merges.into_iter().filter(|pair| !pair.to_string().contains('Ā')).collect();
+    file["model"]["merges"] = Value::Array(other_merges);
     let tokenizer = tokenizer(file.to_string().as_bytes());
-    assert_eq!((tokenizer.can_split_texts(), tokenizer.longest()), (true, None));
+    assert_eq!((tokenizer.can_split_texts(), tokenizer.max_token_bytes()), (true, None));
 }
 
 #[test]
@@ -161,15 +169,22 @@ fn a_long_text_is_tokenized_only_as_far_as_needed_from_either_end() {
     let tokenizer = tokenizer(&std::fs::read(golden).unwrap());
     let text: String = (0..40_000).map(|number| format!("{number} is a number. ")).collect();
     let ids = tokenizer.encode(&text).unwrap();
-    let bound = |most, keep_going: &'static (dyn Fn() -> bool + Sync)| super::super::EncodeLimits { most, keep_going };
-    for most in [0, 100, 5000, 100_000] {
-        let (front, whole) = tokenizer.beginning(&text, &bound(most, &|| true)).unwrap();
-        assert!(!whole && front.len() > most && ids.starts_with(&front) && front.len() < most + SLICE);
-        let (back, whole) = tokenizer.end(&text, &bound(most, &|| true)).unwrap();
-        assert!(!whole && back.len() > most && ids.ends_with(&back) && back.len() < 8 * most + 2 * SLICE);
+    let limits = |max_tokens| EncodeLimits { max_tokens, keep_going: &|| true };
+
+    for max_tokens in [0, 100, 5000, 100_000] {
+        let first = tokenizer.encode_from_start(&text, &limits(max_tokens)).unwrap();
+        assert!(!first.is_complete && ids.starts_with(&first.ids));
+        assert!(first.ids.len() > max_tokens && first.ids.len() < max_tokens + MIN_SLICE_BYTES);
+
+        let last = tokenizer.encode_from_end(&text, &limits(max_tokens)).unwrap();
+        assert!(!last.is_complete && ids.ends_with(&last.ids));
+        assert!(last.ids.len() > max_tokens && last.ids.len() < 8 * max_tokens + 2 * MIN_SLICE_BYTES);
     }
-    let all = (ids.clone(), true);
-    assert_eq!(tokenizer.beginning(&text, &bound(usize::MAX, &|| true)).unwrap(), all);
-    assert_eq!(tokenizer.end(&text, &bound(ids.len(), &|| true)).unwrap(), all);
-    assert!(tokenizer.beginning(&text, &bound(9, &|| false)).is_err());
+
+    let complete = PartialIds { ids: ids.clone(), is_complete: true };
+    assert_eq!(tokenizer.encode_from_start(&text, &limits(usize::MAX)).unwrap(), complete);
+    assert_eq!(tokenizer.encode_from_end(&text, &limits(ids.len())).unwrap(), complete);
+
+    let cancelled = EncodeLimits { max_tokens: 9, keep_going: &|| false };
+    assert!(tokenizer.encode_from_start(&text, &cancelled).is_err());
 }

@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use architecture::{Ending, Position, ReadRule, Start};
 use serde_json::Value;
 
-use crate::config::{Decoder, Sources};
+use crate::config::Sources;
 use crate::files::ModelFiles;
+use crate::tokenizer::TokenizerClass;
 use crate::{Error, polar};
 
 /// Everything besides the vocabulary that decides the tokens of a conversation and the one at which it is read.
@@ -36,15 +37,25 @@ pub enum LastToken {
 /// The rules of the baseline for a model's files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Baseline {
-    /// The rules.
+    /// The values of the rules in the baseline.
     pub rules: TokenRules,
-    /// Those that every fingerprint of the model names:
+    /// The rules that every fingerprint of the model names:
     /// - `pooling`: conversations end with the pad token of config.json. It is an end-of-sequence token of config.json or
     ///   of the tokenizer, or the last token that the chat template writes.
     /// - `end`: the post-processor appends a token to a text.
     /// - `strict`: tokenizer_config.json sets `sanitize_control_tokens`.
     /// - `polar`: the template has the separator of POLAR.
     pub named: String,
+}
+
+/// The rules that have changed since the baseline. The same files can give other values here than there.
+struct RevisedRules {
+    /// The model type selects another tokenizer class than in the baseline.
+    has_other_class: bool,
+    /// Conversations are prepared as by the client of POLAR.
+    uses_polar_client: bool,
+    /// The template writes a generation prompt.
+    has_generation_prompt: bool,
 }
 
 // === impl TokenRules ===
@@ -56,26 +67,32 @@ impl TokenRules {
     /// If a file cannot be read. [`Encoder::new`](crate::Encoder::new) fails for the same files.
     pub fn of(sources: &Sources) -> Result<Self, Error> {
         let files = ModelFiles::read(sources)?;
-        let mut rules = Self::read(&files);
-        let is_corrected = files.config.names.is_corrected(files.file.is_byte_level());
-        rules.rules.push(("tokenizer class of the model type", is_corrected.to_string()));
-        rules.rules.push(("polar client", polar::is_used(&files.config).to_string()));
-        rules.rules.push(("generation prompt", false.to_string()));
-        Ok(rules)
+        let revised = RevisedRules {
+            has_other_class: TokenizerClass::differs_from_baseline(
+                &files.config.class_names,
+                files.tokenizer_file.is_byte_level,
+            ),
+            uses_polar_client: polar::is_polar_template(&files.config),
+            has_generation_prompt: false,
+        };
+        Ok(Self::new(&files, &revised))
     }
 
-    fn read(files: &ModelFiles<'_>) -> Self {
-        let template = files.config.template.as_ref().map(|(text, _)| text.clone());
+    fn new(files: &ModelFiles<'_>, revised: &RevisedRules) -> Self {
+        // these names and values are hashed into fingerprints
         let rules = vec![
-            ("position", position(files)),
-            ("ending", ending(files)),
-            ("bos", bos(files)),
-            ("template", template.unwrap_or_default()),
+            ("position", describe_position(files)),
+            ("ending", describe_ending(files)),
+            ("bos", describe_bos(files)),
+            ("template", files.config.template_text().to_owned()),
             ("rendered text", files.sample.clone().unwrap_or_default()),
-            ("added tokens", added_tokens(files)),
+            ("added tokens", describe_added_tokens(files)),
             ("tokenizer class", files.class.to_string()),
+            ("tokenizer class of the model type", revised.has_other_class.to_string()),
+            ("polar client", revised.uses_polar_client.to_string()),
+            ("generation prompt", revised.has_generation_prompt.to_string()),
         ];
-        Self { rules, last_token: last_token(files) }
+        Self { rules, last_token: classify_last_token(files) }
     }
 
     /// Returns the rules that differ from those of `other`, with their values. It is empty if there are none.
@@ -106,47 +123,52 @@ impl Baseline {
     /// # Errors
     /// If a file cannot be read.
     pub fn of(mut sources: Sources) -> Result<Self, Error> {
-        let config = sources.model_config.as_deref().and_then(|bytes| serde_json::from_slice(bytes).ok());
-        let config: Value = config.unwrap_or_default();
-        sources.rule = baseline_rule(&config);
+        let model_config = sources.model_config.as_deref().and_then(|bytes| serde_json::from_slice(bytes).ok());
+        let model_config: Value = model_config.unwrap_or_default();
+        sources.rule = baseline_rule(&model_config);
         sources.pads_by_tokenizer = false;
         let files = ModelFiles::read(&sources)?;
 
-        let template = files.config.template.as_ref().map_or("", |(text, _)| text);
-        let prompts = config["reward_head"] == "lm_head" && template.contains("add_generation_prompt");
-        let mut rules = TokenRules::read(&files);
-        rules.rules.push(("tokenizer class of the model type", false.to_string()));
-        rules.rules.push(("polar client", false.to_string()));
-        rules.rules.push(("generation prompt", prompts.to_string()));
+        let template = files.config.template_text();
+        let revised = RevisedRules {
+            has_other_class: false,
+            uses_polar_client: false,
+            has_generation_prompt: model_config["reward_head"] == "lm_head"
+                && template.contains("add_generation_prompt"),
+        };
 
-        let named = [
+        let nameable_rules = [
             (padding_at_end(&files).is_some(), " pooling"),
-            (!files.behind.is_empty(), " end"),
+            (!files.post_processor.appended.is_empty(), " end"),
             (files.config.sanitize_control_tokens, " strict"),
             (template.contains(polar::SEPARATOR), " polar"),
         ];
-        Ok(Self { rules, named: named.into_iter().filter(|(applies, _)| *applies).map(|(_, rule)| rule).collect() })
+        let named = nameable_rules.into_iter().filter(|(applies, _)| *applies).map(|(_, name)| name).collect();
+        Ok(Self { rules: TokenRules::new(&files, &revised), named })
     }
 }
 
-fn baseline_rule(config: &Value) -> ReadRule {
-    let class = config["architectures"][0].as_str().unwrap_or_default();
+fn baseline_rule(model_config: &Value) -> ReadRule {
+    let class = model_config["architectures"][0].as_str().unwrap_or_default();
     if class.ends_with("ForProcessRewardModel") {
         ReadRule { position: Position::LastStep("<extra_0>"), ..ReadRule::LAST_TOKEN }
     } else if class.ends_with("ForRewardModel") {
         ReadRule { ending: Ending::RewardToken, ..ReadRule::CLASSIFIER }
-    } else if config["reward_head"] == "lm_head" {
+    } else if model_config["reward_head"] == "lm_head" {
         ReadRule::LAST_TOKEN
     } else {
         ReadRule::CLASSIFIER
     }
 }
 
-fn last_token(files: &ModelFiles<'_>) -> LastToken {
-    let is_last =
-        |name| files.config.named(name).and_then(|token| files.id(token)).is_some_and(|id| files.end_with(id));
+fn classify_last_token(files: &ModelFiles<'_>) -> LastToken {
+    let is_last = |name| {
+        let id = files.config.special_tokens.get(name).and_then(|token| files.added_token_id(token));
+        id.is_some_and(|id| files.template_ends_with(id))
+    };
+
     match (files.config.rule.position, files.pad_token_id()) {
-        (Position::BeforePadding, Some(id)) if files.end_with(id) => LastToken::Padding,
+        (Position::BeforePadding, Some(id)) if files.template_ends_with(id) => LastToken::Padding,
         (Position::BeforePadding, None) if is_last("pad_token") || is_last("eos_token") => LastToken::MaybePadding,
         _ => LastToken::Read,
     }
@@ -154,11 +176,11 @@ fn last_token(files: &ModelFiles<'_>) -> LastToken {
 
 /// Returns the padding token, if conversations or texts end with it.
 fn padding_at_end(files: &ModelFiles<'_>) -> Option<u32> {
-    files.pad_token_id().filter(|id| files.is_eos(*id) || files.end_with(*id))
+    files.pad_token_id().filter(|id| files.is_eos(*id) || files.template_ends_with(*id))
 }
 
 /// Describes the read position. Padding that no conversation ends with makes no difference.
-fn position(files: &ModelFiles<'_>) -> String {
+fn describe_position(files: &ModelFiles<'_>) -> String {
     let rule = files.config.rule;
     match (rule.position, padding_at_end(files)) {
         (Position::LastStep(token), _) => format!("last {token}"),
@@ -167,8 +189,8 @@ fn position(files: &ModelFiles<'_>) -> String {
     }
 }
 
-fn ending(files: &ModelFiles<'_>) -> String {
-    let eos = files.config.named("eos_token").unwrap_or_default();
+fn describe_ending(files: &ModelFiles<'_>) -> String {
+    let eos = files.config.special_tokens.get("eos_token").unwrap_or_default();
     match files.config.rule.ending {
         Ending::AsRendered => String::new(),
         Ending::EosWithoutTemplate => eos.to_owned(),
@@ -178,19 +200,22 @@ fn ending(files: &ModelFiles<'_>) -> String {
 }
 
 /// Returns the BOS token that is added; empty if there is none.
-fn bos(files: &ModelFiles<'_>) -> String {
+fn describe_bos(files: &ModelFiles<'_>) -> String {
     let config = &files.config;
-    let is_asked_for = config.add_bos_token == Some(true) || config.rule.start == Start::One;
-    let named = config.named("bos_token").filter(|_| is_asked_for);
-    let bos = files.front.first().map(|(_, token)| token.as_str()).or(named);
-    bos.filter(|_| config.rule.start != Start::AsWritten).unwrap_or_default().to_owned()
+    if config.rule.start == Start::AsWritten {
+        return String::new();
+    }
+
+    let is_requested = config.add_bos_token == Some(true) || config.rule.start == Start::One;
+    let requested_token = config.special_tokens.get("bos_token").filter(|_| is_requested);
+    files.prepended_token().or(requested_token).unwrap_or_default().to_owned()
 }
 
 /// Lists the added tokens, whichever file has them.
-fn added_tokens(files: &ModelFiles<'_>) -> String {
-    let (Decoder::Whole(listed) | Decoder::Older(listed)) = &files.config.decoder;
-    let all: BTreeSet<_> = files.file.added.iter().chain(listed).map(|(id, token)| (id, &token.content)).collect();
-    all.into_iter().map(|(id, token)| format!("{id}{token}")).collect()
+fn describe_added_tokens(files: &ModelFiles<'_>) -> String {
+    let tokens = files.tokenizer_file.added_tokens.iter().chain(files.config.added_tokens.as_slice());
+    let sorted: BTreeSet<_> = tokens.map(|(id, token)| (id, &token.content)).collect();
+    sorted.into_iter().map(|(id, text)| format!("{id}{text}")).collect()
 }
 
 #[cfg(test)]

@@ -34,7 +34,9 @@ pub(crate) fn sources(tokens: &[&str], template: &str, model: &Value, tokenizer_
 fn a_model_whose_conversations_end_with_padding_has_another_fingerprint() {
     let llama = ["<|begin_of_text|>", "<|end_of_text|>", "<|eot_id|>", "[PAD]"];
     let qwen = ["<|endoftext|>", "<|im_start|>", "<|im_end|>"];
-    let (gemma, mistral) = (["<pad>", "<eos>", "<bos>", "<end_of_turn>"], ["<unk>", "<s>", "</s>"]);
+    let gemma = ["<pad>", "<eos>", "<bos>", "<end_of_turn>"];
+    let mistral = ["<unk>", "<s>", "</s>"];
+
     for (name, tokens, template, eos, pad, eos_token, rules) in [
         ("Llama-3-Instruct, as TRL pads it", &llama[..], LLAMA, json!(2), json!(2), "<|eot_id|>", " pooling"),
         ("the same with the base model's eos", &llama, LLAMA, json!(1), json!(2), "<|end_of_text|>", " pooling"),
@@ -64,7 +66,8 @@ fn end_tokens_and_strict_special_tokens_change_the_fingerprint() {
         sources.tokenizer = tokenizer.to_string().into_bytes();
         Baseline::of(sources).unwrap().named
     };
-    let template = |pieces: &[&str]| {
+
+    let post_processor = |pieces: &[&str]| {
         let piece = |piece: &&str| match *piece {
             "A" => json!({"Sequence": {"id": "A", "type_id": 0}}),
             token => json!({"SpecialToken": {"id": token, "type_id": 0}}),
@@ -73,9 +76,13 @@ fn end_tokens_and_strict_special_tokens_change_the_fingerprint() {
         let single: Vec<Value> = pieces.iter().map(piece).collect();
         json!({"type": "TemplateProcessing", "single": single, "pair": [], "special_tokens": special})
     };
+
     assert_eq!(rules(&|_| (), json!({})), "");
-    assert_eq!(rules(&|it| it["post_processor"] = template(&["<s>", "A"]), json!({})), "");
-    assert_eq!(rules(&|it| it["post_processor"] = template(&["<s>", "A", "</s>"]), json!({})), " end");
+    assert_eq!(rules(&|tokenizer| tokenizer["post_processor"] = post_processor(&["<s>", "A"]), json!({})), "");
+    assert_eq!(
+        rules(&|tokenizer| tokenizer["post_processor"] = post_processor(&["<s>", "A", "</s>"]), json!({})),
+        " end"
+    );
     assert_eq!(rules(&|_| (), json!({"sanitize_control_tokens": true})), " strict");
     assert_eq!(rules(&|_| (), json!({"sanitize_control_tokens": false})), "");
 }

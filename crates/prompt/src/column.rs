@@ -1,0 +1,46 @@
+//! Reads single columns of a [`Record`].
+
+use serde_json::Value;
+
+use crate::{ItemError, ItemErrorKind, Message, Record, Role};
+
+/// Maximum number of a row's columns that an error lists.
+const MAX_LISTED_COLUMNS: usize = 20;
+
+/// Returns the JSON text of a column's value. Null means that it is missing, as does NaN, which pandas writes.
+pub(crate) fn present_json<'a>(row: &'a impl Record, column: &str) -> Option<&'a str> {
+    // a table can have a column without a name
+    if column.is_empty() { None } else { row.written(column).filter(|json| *json != "NaN") }
+}
+
+/// Parses the JSON text of a column's value.
+pub(crate) fn parse_value(column: &str, json: &str) -> Result<Value, ItemError> {
+    serde_json::from_str(json).map_err(|error| row_error(format!("not a JSON object: {column}: {error}")))
+}
+
+/// Parses a prompt: the text of one user message, or a list of messages.
+pub(crate) fn parse_prompt(column: &str, value: Value) -> Result<Vec<Message>, ItemError> {
+    match value {
+        Value::String(text) => Ok(vec![Message::new(Role::User, text)]),
+        list => Message::list_from_json(column, list),
+    }
+}
+
+/// Returns the first columns of a row, for errors.
+pub(crate) fn first_columns(row: &impl Record) -> Vec<&str> {
+    row.columns().take(MAX_LISTED_COLUMNS).collect()
+}
+
+/// Returns the error for a column without a value.
+pub(crate) fn missing_column(row: &impl Record, column: &str) -> ItemError {
+    let columns = first_columns(row);
+    if columns.contains(&column) {
+        row_error(format!("{column} is null"))
+    } else {
+        row_error(format!("no column {column}, it has {}", columns.join(", ")))
+    }
+}
+
+pub(crate) fn row_error(problem: String) -> ItemError {
+    ItemErrorKind::Row(problem).into()
+}

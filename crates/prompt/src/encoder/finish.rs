@@ -1,0 +1,106 @@
+//! The last stage of the encoder: applies the BOS rule, appends the end tokens, enforces the limit, and checks that the
+//! model can score the ids.
+
+use super::Encoder;
+use crate::{Bos, BosRule, Encoded, ItemError, ItemErrorKind, Options, Pooling, Truncate};
+
+impl Encoder {
+    /// Completes the ids of a tokenized text. `end_ids` are the tokens that the tokenizer appends to it.
+    pub(super) fn finish_tokenized(
+        &self,
+        mut ids: Vec<u32>,
+        end_ids: &[u32],
+        options: &Options,
+    ) -> Result<Encoded, ItemError> {
+        let bos = self.apply_bos_rule(&mut ids);
+
+        // the final token is removed and appended with the end tokens, so that truncation keeps it
+        let final_id = self.final_token.as_ref().map(|token| token.id);
+        ids.pop_if(|last| Some(*last) == final_id);
+        self.finish(ids, &[end_ids, final_id.as_slice()].concat(), bos, options)
+    }
+
+    /// Checks the ids of [`Input::TokenIds`](crate::Input::TokenIds). Only truncation changes them.
+    pub(super) fn finish_token_ids(&self, ids: &[u32], options: &Options) -> Result<Encoded, ItemError> {
+        if ids.is_empty() {
+            return Err(ItemErrorKind::NoTokenIds.at("token_ids"));
+        }
+        self.finish(ids.to_vec(), &[], Bos::AsGiven, options)
+    }
+
+    fn apply_bos_rule(&self, ids: &mut Vec<u32>) -> Bos {
+        let BosRule::One { id: bos_id, .. } = self.bos_rule() else { return Bos::NotUsed };
+        match self.tokenizer.count_leading_bos(ids) {
+            0 => {
+                ids.insert(0, *bos_id);
+                Bos::Added
+            }
+            1 => Bos::Kept,
+            count => {
+                let removed = count - 1;
+                ids.drain(..removed);
+                Bos::Deduplicated { removed }
+            }
+        }
+    }
+
+    /// Appends `end_ids`, then checks the ids against the vocabulary, the limit and the positions to read.
+    fn finish(&self, mut ids: Vec<u32>, end_ids: &[u32], bos: Bos, options: &Options) -> Result<Encoded, ItemError> {
+        ids.extend(end_ids);
+        if ids.is_empty() {
+            return Err(ItemErrorKind::Empty("the tokenized conversation").into());
+        }
+        self.check_vocabulary(&ids)?;
+
+        let truncated_from = self.enforce_limit(&mut ids, end_ids.len(), options)?;
+        self.check_read_positions(&ids)?;
+        Ok(Encoded { ids, bos, truncated_from })
+    }
+
+    fn check_vocabulary(&self, ids: &[u32]) -> Result<(), ItemError> {
+        if let Some(vocab_size) = self.vocab_size
+            && let Some(index) = ids.iter().position(|id| *id >= vocab_size)
+        {
+            return Err(ItemErrorKind::TokenId { id: ids[index], vocab_size }.at(format!("token_ids[{index}]")));
+        }
+        Ok(())
+    }
+
+    /// Truncates ids that exceed the limit, but keeps their BOS token and their `end_tokens` last ids. Returns their
+    /// former number if it has removed any.
+    fn enforce_limit(
+        &self,
+        ids: &mut Vec<u32>,
+        end_tokens: usize,
+        options: &Options,
+    ) -> Result<Option<usize>, ItemError> {
+        let tokens = ids.len();
+        let Some(limit) = options.max_length.filter(|limit| *limit < tokens) else { return Ok(None) };
+
+        let starts_with_bos = matches!(self.bos_rule(), BosRule::One { id, .. } if ids.first() == Some(id));
+        let bos_tokens = usize::from(starts_with_bos);
+        let leaves_content = limit > bos_tokens + end_tokens;
+        let first_removed = match options.truncate {
+            Truncate::Left if leaves_content => bos_tokens,
+            Truncate::Right if leaves_content => limit - end_tokens,
+            _ => return Err(ItemErrorKind::TooLong { tokens, limit }.into()),
+        };
+
+        let excess = tokens - limit;
+        ids.drain(first_removed..first_removed + excess);
+        Ok(Some(tokens))
+    }
+
+    /// Refuses a conversation that lacks the tokens at which the reward head reads it.
+    fn check_read_positions(&self, ids: &[u32]) -> Result<(), ItemError> {
+        if !self.response_start.is_empty() && self.find_response_start(ids).is_none() {
+            return Err(ItemErrorKind::NoResponse.into());
+        }
+        if let Pooling::LastStep { id, token } = &self.pooling
+            && !ids.contains(id)
+        {
+            return Err(ItemErrorKind::NoStep(token.clone()).into());
+        }
+        Ok(())
+    }
+}

@@ -44,7 +44,8 @@ impl Template {
     /// Compiles a template.
     ///
     /// # Errors
-    /// If the source is too large, is not valid Jinja, or uses a construct that would behave differently than in Python.
+    /// If the source is too large, is not valid Jinja, or uses a construct that would behave differently than in
+    /// Python.
     pub fn compile(source: &str, options: &CompileOptions) -> Result<Self, CompileError> {
         if source.len() > MAX_SOURCE_BYTES {
             return Err(CompileError(format!("{} bytes exceed the limit of {MAX_SOURCE_BYTES}", source.len())));

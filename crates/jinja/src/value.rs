@@ -85,7 +85,8 @@ fn object_type(value: &Value) -> PyType<'_> {
         return PyType::Generator(generator);
     }
 
-    // minijinja presents namespaces, loops and macros as maps, so only the name of their Rust type tells them from dicts
+    // minijinja presents namespaces, loops and macros as maps, so only the name of their Rust type tells them from
+    // dicts
     let type_name = value.as_object().map_or("", |object| object.type_name());
     match value.kind() {
         ValueKind::Seq if value.downcast_object_ref::<Tuple>().is_some() => PyType::Tuple,

@@ -45,8 +45,8 @@ pub struct Sources {
     pub model_config: Option<Vec<u8>>,
     /// The rule of the trainer that made the model.
     pub rule: ReadRule,
-    /// True if the tokenizer's pad token takes precedence over that of config.json. It does for an adapter that brings a
-    /// tokenizer, because config.json is that of its base.
+    /// True if the tokenizer's pad token takes precedence over that of config.json. It does for an adapter that brings
+    /// a tokenizer, because config.json is that of its base.
     pub pads_by_tokenizer: bool,
     /// The tokens that start a response, if the reward head also reads the prompt; otherwise empty.
     pub response_start: Vec<u32>,
@@ -162,7 +162,8 @@ fn take_tokens(fields: &mut ConfigFields, sources: &Sources) -> Result<(SpecialT
     Ok((special_tokens, added_tokens))
 }
 
-/// Returns the trainer's own template if the special tokens show which one it has used, and otherwise that of the files.
+/// Returns the trainer's own template if the special tokens show which one it has used, and otherwise that of the
+/// files.
 fn take_template(
     fields: &mut ConfigFields,
     sources: &Sources,

@@ -76,7 +76,8 @@ impl<'a> ModelFiles<'a> {
         self.post_processor.prepended.first().map(|(_, token)| token.as_str())
     }
 
-    /// Returns the id of the padding token. One that an adapter's tokenizer names is found only if it is an added token.
+    /// Returns the id of the padding token. One that an adapter's tokenizer names is found only if it is an added
+    /// token.
     pub(crate) fn pad_token_id(&self) -> Option<u32> {
         match self.config.adapter_pad_token() {
             Some(token) => self.added_token_id(token),

@@ -26,7 +26,8 @@
 //!   [`Options::strict_special_tokens`] encodes them as plain text; its documentation defines the details.
 //!   `sanitize_control_tokens` in tokenizer_config.json does the same for every call.
 //! - **The trainer's rule** ([`Sources::rule`]) may switch the BOS rule on or off, and end conversations with a token
-//!   ([`FinalToken`]). It selects the token at which the score is read ([`Pooling`]). [`Steps`] selects other positions.
+//!   ([`FinalToken`]). It selects the token at which the score is read ([`Pooling`]). [`Steps`] selects other
+//!   positions.
 //! - **Groups.** The tokens of a shared prompt are computed once and joined to each response if this provably gives the
 //!   same ids, which is the case after an added token; see [`Batch::tokenized_bytes`]. An encoder [with a
 //!   cache](Encoder::with_cache) does the same for conversations that share a prompt and arrive one by one.

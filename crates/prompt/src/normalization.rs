@@ -1,5 +1,5 @@
-//! The mean and the standard deviation of a reward model's scores. OpenRLHF measures them during training and writes them
-//! to config.json as `mean` and `std`.
+//! The mean and the standard deviation of a reward model's scores. OpenRLHF measures them during training and writes
+//! them to config.json as `mean` and `std`.
 
 /// The mean and the standard deviation of a model's scores.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -2,9 +2,11 @@
 //! InternLM2 is implemented: BPE with bytes as a fallback, and no normalization except that a space becomes `▁`.
 //!
 //! SentencePiece repeatedly joins the two neighbors that form the piece with the highest score. So every way to split a
-//! piece in two pieces is a merge, and merges rank by that score. A user-defined piece is matched first and never joined.
+//! piece in two pieces is a merge, and merges rank by that score. A user-defined piece is matched first and never
+//! joined.
 //!
-//! Sources: sentencepiece_model.proto and bpe_model.cc of SentencePiece, and tokenization_internlm2_fast.py of InternLM2.
+//! Sources: sentencepiece_model.proto and bpe_model.cc of SentencePiece, and tokenization_internlm2_fast.py of
+//! InternLM2.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,8 @@
 //! The part of a fingerprint that the digest of a model's files does not cover: the rules by which they are read.
 //!
 //! A fingerprint stays the same as long as the scores do. So it names only the rules that differ from the *baseline*, a
-//! fixed way to read the files: the rule of transformers' classifier, except for three classes. Most models have no such
-//! rule. The baseline must never change.
+//! fixed way to read the files: the rule of transformers' classifier, except for three classes. Most models have no
+//! such rule. The baseline must never change.
 
 use std::collections::BTreeSet;
 
@@ -40,8 +40,8 @@ pub struct Baseline {
     /// The values of the rules in the baseline.
     pub rules: TokenRules,
     /// The rules that every fingerprint of the model names:
-    /// - `pooling`: conversations end with the pad token of config.json. It is an end-of-sequence token of config.json or
-    ///   of the tokenizer, or the last token that the chat template writes.
+    /// - `pooling`: conversations end with the pad token of config.json. It is an end-of-sequence token of config.json
+    ///   or of the tokenizer, or the last token that the chat template writes.
     /// - `end`: the post-processor appends a token to a text.
     /// - `strict`: tokenizer_config.json sets `sanitize_control_tokens`.
     /// - `polar`: the template has the separator of POLAR.

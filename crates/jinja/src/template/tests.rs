@@ -24,7 +24,8 @@ fn check(source: &str, expected: &str) {
     assert_eq!(render(source).as_deref(), Ok(expected), "{source}");
 }
 
-/// Reports that a test is skipped because a tool is missing. In CI the test fails: `scripts/deps.sh` installs the tools.
+/// Reports that a test is skipped because a tool is missing. In CI the test fails: `scripts/deps.sh` installs the
+/// tools.
 #[expect(clippy::disallowed_methods, reason = "CI sets this variable")]
 fn skip(reason: &str) {
     assert!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");

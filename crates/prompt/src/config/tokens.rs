@@ -16,8 +16,8 @@ const STANDARD_NAMES: [&str; 7] =
 /// The special tokens of a model.
 #[derive(Default)]
 pub(crate) struct SpecialTokens {
-    /// Tokens with a name, as in (`bos_token`, `<bos>`), which are variables of the template. Those with a standard name
-    /// come first.
+    /// Tokens with a name, as in (`bos_token`, `<bos>`), which are variables of the template. Those with a standard
+    /// name come first.
     pub(crate) named: Vec<(String, AddedToken)>,
     /// Tokens without a name.
     pub(crate) extra: Vec<AddedToken>,

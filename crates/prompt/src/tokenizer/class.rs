@@ -96,8 +96,8 @@ impl TokenizerClass {
         }
     }
 
-    /// True if the baseline of fingerprints selects another class for the model. It is false if the baseline refuses the
-    /// model, because then the model had no fingerprint.
+    /// True if the baseline of fingerprints selects another class for the model. It is false if the baseline refuses
+    /// the model, because then the model had no fingerprint.
     pub(crate) fn differs_from_baseline(names: &ClassNames, is_byte_level: bool) -> bool {
         if !names.model_type.as_deref().is_some_and(|model_type| MODEL_TYPES_AFTER_BASELINE.contains(&model_type)) {
             return false;
@@ -110,8 +110,8 @@ impl TokenizerClass {
         }
     }
 
-    /// True if the class splits texts differently than transformers 4, which used the normalizer and the pre-tokenizer of
-    /// the file.
+    /// True if the class splits texts differently than transformers 4, which used the normalizer and the pre-tokenizer
+    /// of the file.
     pub(crate) fn replaces_pipeline(self, file: &TokenizerFile<'_>, settings: ClassSettings) -> bool {
         let Ok(Some(pipeline)) = self.pipeline(settings) else { return false };
         let has_other_normalizer = comparable_json(&pipeline.normalizer) != comparable_json(&file.normalizer);

@@ -10,8 +10,8 @@
 //!   across such a place.
 //! - **Adjacent characters**: the whole text is merged at once (BPE as in Gemma and InternLM2), with spaces replaced.
 //!   Every token is an entry of the vocabulary, and every merge produces one. If no entry contains two characters side
-//!   by side, no merge crosses the place between them. If both characters are entries themselves, neither is merged with
-//!   a neighbour as unknown.
+//!   by side, no merge crosses the place between them. If both characters are entries themselves, neither is merged
+//!   with a neighbour as unknown.
 //!
 //! For both kinds, no added token may contain the two characters side by side, because it would be split.
 
@@ -57,8 +57,8 @@ struct VocabularyCharacters {
 
 /// Minimum length of a slice in bytes. Tokenizing one takes milliseconds.
 pub(super) const MIN_SLICE_BYTES: usize = 16 << 10;
-/// Maximum factor by which NFC can shrink a text. The decomposition of a character has at most three times its bytes, and
-/// each character of a decomposition has other forms of at most three times its own bytes.
+/// Maximum factor by which NFC can shrink a text. The decomposition of a character has at most three times its bytes,
+/// and each character of a decomposition has other forms of at most three times its own bytes.
 const MAX_NFC_SHRINK: usize = 9;
 
 /// The word patterns of Llama 3, of Qwen 2 and 3, of Qwen 3.5, and of GPT-2.

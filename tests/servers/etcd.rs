@@ -44,7 +44,7 @@ struct EtcdProcess {
 }
 
 /// Time limit for electing a leader.
-const START: Duration = Duration::from_secs(30);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 // === impl EtcdCluster ===
 
@@ -105,10 +105,10 @@ impl EtcdCluster {
 
     /// Creates a plain etcd client for one node.
     pub async fn client(&self, node: usize) -> Client {
-        Client::connect([self.endpoint(node)], Some(self.connect())).await.unwrap()
+        Client::connect([self.endpoint(node)], Some(self.connect_options())).await.unwrap()
     }
 
-    fn connect(&self) -> ConnectOptions {
+    fn connect_options(&self) -> ConnectOptions {
         self.options().connect_options().with_timeout(Duration::from_secs(5))
     }
 
@@ -116,14 +116,17 @@ impl EtcdCluster {
     pub async fn enable_auth(&mut self, user: &Credentials, namespace: &str) {
         use etcd_client::{Permission, PermissionType};
         let mut client = self.client(0).await;
+
         client.user_add("root", "root", None).await.unwrap();
         client.role_add("root").await.unwrap();
         client.user_grant_role("root", "root").await.unwrap();
+
         client.user_add(&*user.user, &*user.password, None).await.unwrap();
         client.role_add("members").await.unwrap();
-        let all = Permission::new(PermissionType::Readwrite, format!("{namespace}/")).with_prefix();
-        client.role_grant_permission("members", all).await.unwrap();
+        let permission = Permission::new(PermissionType::Readwrite, format!("{namespace}/")).with_prefix();
+        client.role_grant_permission("members", permission).await.unwrap();
         client.user_grant_role(&*user.user, "members").await.unwrap();
+
         client.auth_enable().await.unwrap();
         self.credentials = Some(Credentials { user: "root".to_owned(), password: "root".to_owned() });
     }
@@ -141,11 +144,13 @@ impl EtcdCluster {
 
     async fn leader_except(&self, old: Option<usize>) -> usize {
         let start = Instant::now();
-        while start.elapsed() < START {
-            let asked = (0..self.nodes.len()).filter(|node| self.nodes[*node].child.is_some() && Some(*node) != old);
-            for node in asked {
-                let status =
-                    async { Client::connect([self.endpoint(node)], Some(self.connect())).await?.status().await };
+        while start.elapsed() < ELECTION_TIMEOUT {
+            let candidates =
+                (0..self.nodes.len()).filter(|node| self.nodes[*node].child.is_some() && Some(*node) != old);
+            for node in candidates {
+                let status = async {
+                    Client::connect([self.endpoint(node)], Some(self.connect_options())).await?.status().await
+                };
                 if let Ok(Ok(status)) = tokio::time::timeout(Duration::from_secs(1), status).await
                     && status.header().map(etcd_client::ResponseHeader::member_id) == Some(status.leader())
                 {
@@ -210,13 +215,13 @@ impl EtcdCluster {
             }
             loop {
                 let get = async {
-                    Client::connect([self.endpoint(node)], Some(self.connect())).await?.get("ready", None).await
+                    Client::connect([self.endpoint(node)], Some(self.connect_options())).await?.get("ready", None).await
                 };
                 if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(1), get).await {
                     break;
                 }
                 let child = self.nodes[node].child.as_mut().unwrap();
-                if start.elapsed() > START || child.try_wait().unwrap().is_some() {
+                if start.elapsed() > ELECTION_TIMEOUT || child.try_wait().unwrap().is_some() {
                     return false;
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -228,10 +233,11 @@ impl EtcdCluster {
     fn launch(&mut self, node: usize) {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let peer = |node: &EtcdProcess| format!("http://127.0.0.1:{}", node.peer_port);
-        let peers = self.nodes.iter().enumerate().map(|(i, node)| format!("n{i}={}", peer(node)));
+        let peers = self.nodes.iter().enumerate().map(|(index, node)| format!("n{index}={}", peer(node)));
         let client = format!("{scheme}://127.0.0.1:{}", self.nodes[node].client_port);
         let name = format!("n{node}");
         let log = std::fs::File::create(self.path(&format!("{name}.log"))).unwrap();
+
         let mut command = Command::new("etcd");
         command
             .args(["--name", &name, "--data-dir"])
@@ -248,6 +254,7 @@ impl EtcdCluster {
         if cfg!(target_arch = "aarch64") {
             command.env("ETCD_UNSUPPORTED_ARCH", "arm64"); // etcd 3.4 does not start on arm64 without it
         }
+
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
         self.nodes[node].child = Some(child.unwrap_or_else(|error| match error.kind() {
             ErrorKind::NotFound => {

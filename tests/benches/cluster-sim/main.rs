@@ -25,14 +25,16 @@ struct SimulationArgs {
 }
 
 /// Mean time between two faults of a process, in milliseconds.
-const FAULTS: u64 = 600_000;
+const FAULT_INTERVAL_MS: u64 = 600_000;
 
 fn main() {
-    let asked = SimulationArgs::read(std::env::args().skip(1));
-    let (gateways, replicas) = (asked.gateways, asked.replicas);
-    let seconds = (asked.minutes * 60.0) as u64;
-    let faults = FAULTS / (gateways + replicas) as u64;
-    println!("\n{gateways} gateways, {replicas} replicas, {seconds} s, a fault each {faults} ms");
+    let args = SimulationArgs::parse(std::env::args().skip(1));
+    let gateways = args.gateways;
+    let replicas = args.replicas;
+    let seconds = (args.minutes * 60.0) as u64;
+    let fault_interval = FAULT_INTERVAL_MS / (gateways + replicas) as u64;
+
+    println!("\n{gateways} gateways, {replicas} replicas, {seconds} s, a fault each {fault_interval} ms");
     println!(
         "{:>4} {:>5} {:>6} {:>7} {:>6} {:>7} {:>7} {:>9} {:>9} {:>8} {:>5} {:>10} {:>9} {:>6}",
         "seed",
@@ -50,21 +52,28 @@ fn main() {
         "events/s",
         "wall"
     );
-    for seed in 1..=asked.seeds {
+
+    for seed in 1..=args.seeds {
         let load = |share, tenants, faults| SimulatedLoad { gateways, replicas, seconds, share, tenants, faults };
-        row(seed, &load(asked.load, Tenants::Spread, faults));
-        let report = row(seed, &load(1.3, Tenants::OneAndAll, 0));
-        let (one, all) = (report.sent["one"] as f64, report.sent["all"] as f64);
-        let share = |tokens: f64| tokens / (one + all);
-        println!("     equal weights: {:.3} through one gateway, {:.3} through all", share(one), share(all));
+        run_and_print(seed, &load(args.load, Tenants::Spread, fault_interval));
+        let report = run_and_print(seed, &load(1.3, Tenants::OneAndAll, 0));
+        let through_one = report.sent["one"] as f64;
+        let through_all = report.sent["all"] as f64;
+        let share = |tokens: f64| tokens / (through_one + through_all);
+        println!(
+            "     equal weights: {:.3} through one gateway, {:.3} through all",
+            share(through_one),
+            share(through_all)
+        );
     }
+
     println!(
         "* idle while some gateway held work, as a share of the replicas' time; waits in full steps; events/s of a core"
     );
     println!("peak memory: {} MB", peak_memory() / 1_000_000);
 }
 
-fn row(seed: u64, load: &SimulatedLoad) -> LoadReport {
+fn run_and_print(seed: u64, load: &SimulatedLoad) -> LoadReport {
     let start = Instant::now();
     let report = load.run(seed);
     let LoadReport { busy, idle, fill, median, slowest_hundredth, .. } = &report;
@@ -88,24 +97,25 @@ fn peak_memory() -> u64 {
 // === impl SimulationArgs ===
 
 impl SimulationArgs {
-    fn read(mut words: impl Iterator<Item = String>) -> Self {
-        let mut asked = Self { seeds: 1, gateways: 64, replicas: 512, minutes: 20.0, load: 0.95 };
-        while let Some(word) = words.next() {
+    fn parse(mut arguments: impl Iterator<Item = String>) -> Self {
+        let mut args = Self { seeds: 1, gateways: 64, replicas: 512, minutes: 20.0, load: 0.95 };
+        while let Some(flag) = arguments.next() {
             // cargo adds this argument
-            if word == "--bench" {
+            if flag == "--bench" {
                 continue;
             }
-            let value = words.next().unwrap_or_else(|| panic!("{word} needs a number"));
-            let number: f64 = value.parse().unwrap_or_else(|_| panic!("{word} {value}: not a number"));
-            match word.as_str() {
-                "--seeds" => asked.seeds = number as u64,
-                "--gateways" => asked.gateways = number as usize,
-                "--replicas" => asked.replicas = number as usize,
-                "--minutes" => asked.minutes = number,
-                "--load" => asked.load = number,
-                _ => panic!("{word}: one of --seeds, --gateways, --replicas, --minutes, --load"),
+
+            let value = arguments.next().unwrap_or_else(|| panic!("{flag} needs a number"));
+            let number: f64 = value.parse().unwrap_or_else(|_| panic!("{flag} {value}: not a number"));
+            match flag.as_str() {
+                "--seeds" => args.seeds = number as u64,
+                "--gateways" => args.gateways = number as usize,
+                "--replicas" => args.replicas = number as usize,
+                "--minutes" => args.minutes = number,
+                "--load" => args.load = number,
+                _ => panic!("{flag}: one of --seeds, --gateways, --replicas, --minutes, --load"),
             }
         }
-        asked
+        args
     }
 }

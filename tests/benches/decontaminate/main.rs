@@ -29,25 +29,27 @@ const TEXTS: usize = 100_000;
 /// Words of a text.
 const WORDS: std::ops::Range<usize> = 20..200;
 /// The documented speed of a core, in MB/s.
-const PROMISED: f64 = 200.0;
+const PROMISED_SPEED: f64 = 200.0;
 /// One of this number of texts quotes an evaluation prompt.
-const QUOTES: usize = 50;
+const QUOTE_INTERVAL: usize = 50;
 /// Number of copies of each text in the command's input.
 const COPIES: usize = 10;
 
 fn main() {
-    let mut writer = TextGenerator::new();
-    let prompts: Vec<String> = (0..100_000).map(|_| writer.text()).collect();
-    let mut texts: Vec<String> = (0..TEXTS).map(|_| writer.text()).collect();
-    for (number, text) in texts.iter_mut().enumerate().step_by(QUOTES) {
+    let mut generator = TextGenerator::new();
+    let prompts: Vec<String> = (0..100_000).map(|_| generator.text()).collect();
+    let mut texts: Vec<String> = (0..TEXTS).map(|_| generator.text()).collect();
+    for (number, text) in texts.iter_mut().enumerate().step_by(QUOTE_INTERVAL) {
         text.push_str(&prompts[number % 2_985]);
     }
     let bytes: usize = texts.iter().map(String::len).sum();
+
     println!("\n{:>18} {:>12} {:>12} {:>14}", "evaluation prompts", "indexed in s", "contaminated", "MB/s of a core");
     for count in [2_985, 30_000, 100_000] {
         let start = Instant::now();
         let index = Prompts::new(ContaminationRule::default(), &prompts[..count]);
-        let indexed = start.elapsed().as_secs_f64();
+        let index_seconds = start.elapsed().as_secs_f64();
+
         let mut searcher = index.searcher();
         let mut times: Vec<f64> = (0..3)
             .map(|_| {
@@ -57,39 +59,45 @@ fn main() {
             })
             .collect();
         times.sort_by(f64::total_cmp);
+
         let found = texts.iter().filter(|text| searcher.search(text).is_some()).count();
-        println!("{count:>18} {indexed:>12.2} {found:>12} {:>14.0}", bytes as f64 / times[1] / 1e6);
+        println!("{count:>18} {index_seconds:>12.2} {found:>12} {:>14.0}", bytes as f64 / times[1] / 1e6);
     }
-    println!("(promised for 2985: {PROMISED})");
-    command(&prompts, &texts);
+
+    println!("(promised for 2985: {PROMISED_SPEED})");
+    bench_command(&prompts, &texts);
 }
 
 /// Measures the release build of the command, which is in the same target folder, with 100,000 evaluation prompts.
-fn command(prompts: &[String], texts: &[String]) {
+fn bench_command(prompts: &[String], texts: &[String]) {
     let bench = std::env::current_exe().expect("a path");
     let binary = bench.ancestors().nth(2).expect("the target folder").join("assay");
     if !binary.exists() {
         println!("\n{} is not there: no measurement of the command", binary.display());
         return;
     }
+
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = |name: &str| folder.path().join(name);
-    write(&path("evaluation.jsonl"), prompts.iter());
-    write(&path("training.jsonl"), (0..COPIES).flat_map(|_| texts));
+    write_prompts(&path("evaluation.jsonl"), prompts.iter());
+    write_prompts(&path("training.jsonl"), (0..COPIES).flat_map(|_| texts));
     let bytes = fs::metadata(path("training.jsonl")).expect("just written").len();
+
     let start = Instant::now();
-    let run = Command::new(binary)
+    let status = Command::new(binary)
         .args([Path::new("decontaminate"), &path("training.jsonl"), Path::new("--against"), &path("evaluation.jsonl")])
         .args([Path::new("--output"), &path("output")])
         .stdout(Stdio::null())
         .status();
-    assert!(run.expect("the command runs").success());
+    assert!(status.expect("the command runs").success());
     let seconds = start.elapsed().as_secs_f64();
-    let (rows, size) = (COPIES * texts.len(), bytes / 1_000_000);
+
+    let rows = COPIES * texts.len();
+    let size = bytes / 1_000_000;
     println!("\nassay decontaminate, {rows} prompts of {size} MB against {}: {seconds:.1} s", prompts.len());
 }
 
-fn write<'a>(path: &Path, mut prompts: impl Iterator<Item = &'a String>) {
+fn write_prompts<'a>(path: &Path, mut prompts: impl Iterator<Item = &'a String>) {
     let mut file = BufWriter::new(File::create(path).expect("a writable folder"));
     let written = prompts.try_for_each(|text| writeln!(file, "{{\"prompt\":\"{text}\"}}"));
     written.and_then(|()| file.flush()).expect("room for the data");

@@ -13,8 +13,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
-use crate::load::{IDS, each};
-use crate::process::{GatewayProcess, cpu};
+use crate::load::{TOKEN_ID_FLAGS, measure_cpu};
+use crate::process::{GatewayProcess, cpu_time};
 
 const CONNECTIONS: usize = 2000;
 /// Number of sequential calls on each connection.
@@ -25,47 +25,50 @@ const PATH: &str = "/assay/v1/score";
 type HttpConnection = BufReader<TcpStream>;
 
 /// Prints the CPU time of a call with one conversation.
-pub(crate) async fn cost(gateway: &GatewayProcess) {
+pub(crate) async fn bench_cpu(gateway: &GatewayProcess) {
     runtime::descriptors::raise();
     println!("\n{:<56} {:>9}", "CPU of a call, 300 token ids", "us each");
-    let print = |what: &str, each: f64| println!("{what:<56} {each:>9.1}");
-    let (echo, stat) = echo();
-    print("a server that gives bodies back", calls(&echo, || cpu(&stat).as_secs_f64()).await);
-    let (grpc, _) = each(gateway, &format!("{IDS} --concurrency 64"));
+    let print = |label: &str, micros: f64| println!("{label:<56} {micros:>9.1}");
+
+    let (echo, stat) = start_echo_server();
+    print("a server that gives bodies back", measure_calls(&echo, || cpu_time(&stat).as_secs_f64()).await);
+    let grpc = measure_cpu(gateway, &format!("{TOKEN_ID_FLAGS} --concurrency 64")).micros_each;
     print("the gateway, over gRPC", grpc);
-    let http = calls(&gateway.address, || gateway.cpu().as_secs_f64()).await;
+    let http = measure_calls(&gateway.address, || gateway.cpu_time().as_secs_f64()).await;
     print(&format!("the gateway, over HTTP on {CONNECTIONS} connections"), http);
     print("HTTP beyond gRPC (promised 60)", http - grpc);
 }
 
-/// Returns the CPU time of a call in microseconds. `used` returns the CPU time that a server has used so far, in
+/// Returns the CPU time of a call in microseconds. `cpu_seconds` returns the CPU time that a server has used so far, in
 /// seconds.
-async fn calls(address: &str, used: impl Fn() -> f64) -> f64 {
+async fn measure_calls(address: &str, cpu_seconds: impl Fn() -> f64) -> f64 {
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
         connections.push(BufReader::new(TcpStream::connect(address).await.unwrap()));
     }
-    let before = used();
+
+    let before = cpu_seconds();
     let mut calls = JoinSet::new();
     for (number, mut connection) in connections.into_iter().enumerate() {
         let address = address.to_owned();
         calls.spawn(async move {
             for call in 0..CALLS {
-                ask(&mut connection, &address, number * CALLS + call).await;
+                post_conversation(&mut connection, &address, number * CALLS + call).await;
             }
         });
     }
     calls.join_all().await;
-    (used() - before) * 1e6 / (CONNECTIONS * CALLS) as f64
+    (cpu_seconds() - before) * 1e6 / (CONNECTIONS * CALLS) as f64
 }
 
 /// Sends a request with a distinct conversation and waits for the response.
-async fn ask(connection: &mut HttpConnection, address: &str, number: usize) {
-    let ids: Vec<usize> = (0..300).map(|place| 7 + ((number >> (place % 16)) & 255)).collect();
+async fn post_conversation(connection: &mut HttpConnection, address: &str, number: usize) {
+    let ids: Vec<usize> = (0..300).map(|position| 7 + ((number >> (position % 16)) & 255)).collect();
     let body = json!({ "items": [{ "input_ids": ids }] }).to_string();
     let head = format!("POST {PATH} HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json\r\n");
     let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
     connection.write_all(request.as_bytes()).await.unwrap();
+
     let mut head = String::new();
     // an empty line ends the headers
     while connection.read_line(&mut head).await.unwrap() > 2 {}
@@ -76,16 +79,16 @@ async fn ask(connection: &mut HttpConnection, address: &str, number: usize) {
 }
 
 /// Starts an echo server on its own thread. Returns its address and the path of the thread's `stat` file.
-fn echo() -> (String, String) {
-    let (tell, told) = mpsc::channel();
+fn start_echo_server() -> (String, String) {
+    let (sender, receiver) = mpsc::channel();
     thread::spawn(move || {
         let stat = format!("/proc/{}/stat", std::fs::read_link("/proc/thread-self").unwrap().display());
         let routes = Router::new().route(PATH, post(async |body: Bytes| body));
         Builder::new_current_thread().enable_all().build().unwrap().block_on(async move {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            tell.send((listener.local_addr().unwrap().to_string(), stat)).unwrap();
+            sender.send((listener.local_addr().unwrap().to_string(), stat)).unwrap();
             serve(listener, routes).await.unwrap();
         });
     });
-    told.recv().unwrap()
+    receiver.recv().unwrap()
 }

@@ -21,35 +21,37 @@ const BATCH: usize = 1000;
 /// Tokens of each conversation.
 const TOKENS: usize = 8;
 /// The size of a large message.
-const MESSAGE: usize = 4 << 20;
+const MESSAGE_BYTES: usize = 4 << 20;
 
 /// Maximum memory in bytes beyond that of an idle gateway: for a waiting conversation, and for a message.
-const EACH: u64 = 900;
-const MOST: u64 = 600_000_000;
+const MAX_CONVERSATION_MEMORY: u64 = 900;
+const MAX_MESSAGE_MEMORY: u64 = 600_000_000;
 
 /// Measures the memory, prints it, and checks it against these limits.
 pub(crate) async fn bench(etcd: &str, model: &Path) {
     println!("\n{:<56} {:>9} {:>9}", "memory of the gateway, MB", "most", "idle");
-    million(&GatewayProcess::start(etcd, model).await).await;
-    let one = |count: usize| wire::ScoreRequest { items: vec![item(vec![7]); count], options: None };
+    bench_waiting_conversations(&GatewayProcess::start(etcd, model).await).await;
+
+    let single_tokens = |count: usize| wire::ScoreRequest { items: vec![item(vec![7]); count], options: None };
     let responses = |count: usize| wire::Group {
         prompt: Some(wire::group::Prompt::Text(String::new())),
         responses: vec![String::new(); count],
     };
     let group = |count: usize| wire::Item::from(Input::Group(responses(count)));
-    for (what, request) in [
-        ("a message of 4 MB, items of one token", fill(one)),
-        ("as many items as a call may have", one(200_000)),
+
+    for (label, request) in [
+        ("a message of 4 MB, items of one token", largest_request(single_tokens)),
+        ("as many items as a call may have", single_tokens(200_000)),
         (
             "a message of 4 MB, items with nothing in them",
-            fill(|count| wire::ScoreRequest { items: vec![wire::Item::default(); count], options: None }),
+            largest_request(|count| wire::ScoreRequest { items: vec![wire::Item::default(); count], options: None }),
         ),
         (
             "a message of 4 MB, a group of empty responses",
-            fill(|count| wire::ScoreRequest { items: vec![group(count)], options: None }),
+            largest_request(|count| wire::ScoreRequest { items: vec![group(count)], options: None }),
         ),
     ] {
-        message(&GatewayProcess::start(etcd, model).await, what, request).await;
+        bench_message(&GatewayProcess::start(etcd, model).await, label, request).await;
     }
 }
 
@@ -58,66 +60,71 @@ fn item(ids: Vec<u32>) -> wire::Item {
 }
 
 /// Returns a distinct conversation. Equal ones of a tenant would be computed once.
-fn numbered(number: usize) -> wire::Item {
-    item((0..TOKENS).map(|place| 7 + ((number >> (4 * place)) & 15) as u32).collect())
+fn distinct_item(number: usize) -> wire::Item {
+    item((0..TOKENS).map(|position| 7 + ((number >> (4 * position)) & 15) as u32).collect())
 }
 
 /// Returns the largest of these requests that fits into a message.
-fn fill(request: impl Fn(usize) -> wire::ScoreRequest) -> wire::ScoreRequest {
+fn largest_request(request: impl Fn(usize) -> wire::ScoreRequest) -> wire::ScoreRequest {
     use proto::Message as _;
-    let each = (request(2000).encoded_len() - request(1000).encoded_len()).div_ceil(1000);
-    request((MESSAGE - 100) / each)
+    let bytes_each = (request(2000).encoded_len() - request(1000).encoded_len()).div_ceil(1000);
+    request((MESSAGE_BYTES - 100) / bytes_each)
 }
 
-async fn million(gateway: &GatewayProcess) {
-    let (idle, _) = gateway.memory();
+async fn bench_waiting_conversations(gateway: &GatewayProcess) {
+    let idle = gateway.memory().current;
     let mut calls = JoinSet::new();
     for tenant in 0..TENANTS {
         let client = RewardServiceClient::new(gateway.dial().await).max_decoding_message_size(usize::MAX);
         for call in 0..OFFERED / TENANTS / BATCH {
-            let items = (call * BATCH..(call + 1) * BATCH).map(numbered).collect();
+            let items = (call * BATCH..(call + 1) * BATCH).map(distinct_item).collect();
             let mut request = Request::new(wire::ScoreRequest { items, options: None });
             request.metadata_mut().insert("x-assay-tenant", format!("tenant-{tenant}").parse().unwrap());
             let mut client = client.clone();
             calls.spawn(async move { client.score(request).await.map(drop) });
         }
     }
-    let held = settled(gateway).await;
-    let (_, most) = gateway.memory();
-    let what = format!("{OFFERED} conversations of {TOKENS} tokens offered, {held} held");
-    println!("{what:<56} {:>9.0} {:>9.0}  ({} bytes each)", mb(most), mb(idle), (most - idle) / held);
-    assert!((most - idle) / held <= EACH, "at most {EACH} bytes each");
+
+    let waiting = wait_for_stable_queue(gateway).await;
+    let peak = gateway.memory().peak;
+    let label = format!("{OFFERED} conversations of {TOKENS} tokens offered, {waiting} held");
+    println!("{label:<56} {:>9.0} {:>9.0}  ({} bytes each)", megabytes(peak), megabytes(idle), (peak - idle) / waiting);
+    assert!((peak - idle) / waiting <= MAX_CONVERSATION_MEMORY, "at most {MAX_CONVERSATION_MEMORY} bytes each");
     calls.shutdown().await;
 }
 
 /// Waits until the number of waiting conversations is stable.
-async fn settled(gateway: &GatewayProcess) -> u64 {
+async fn wait_for_stable_queue(gateway: &GatewayProcess) -> u64 {
     let mut status = StatusServiceClient::new(gateway.dial().await);
-    let (mut held, mut since) = (0, Instant::now());
-    while held == 0 || since.elapsed() < Duration::from_secs(2) {
-        let now = status.get_status(wire::GetStatusRequest {}).await.unwrap().into_inner().models[0].conversations;
-        if now != held {
-            (held, since) = (now, Instant::now());
+    let mut waiting = 0;
+    let mut since = Instant::now();
+    while waiting == 0 || since.elapsed() < Duration::from_secs(2) {
+        let current = status.get_status(wire::GetStatusRequest {}).await.unwrap().into_inner().models[0].conversations;
+        if current != waiting {
+            waiting = current;
+            since = Instant::now();
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    held
+    waiting
 }
 
-async fn message(gateway: &GatewayProcess, what: &str, request: wire::ScoreRequest) {
-    let (idle, _) = gateway.memory();
-    gateway.forget_peak();
+async fn bench_message(gateway: &GatewayProcess, label: &str, request: wire::ScoreRequest) {
+    let idle = gateway.memory().current;
+    gateway.reset_peak();
+
     let client = RewardServiceClient::new(gateway.dial().await);
     let mut client = client.max_decoding_message_size(usize::MAX).max_encoding_message_size(usize::MAX);
     let mut request = Request::new(request);
     request.set_timeout(Duration::from_secs(10));
-    let answer = client.score(request).await;
-    let answer = answer.map_or_else(|status| format!("{:?}", status.code()), |_| "answered".to_owned());
-    let (_, most) = gateway.memory();
-    println!("{what:<56} {:>9.0} {:>9.0}  ({answer})", mb(most), mb(idle));
-    assert!(most - idle <= MOST, "at most {} MB", mb(MOST));
+    let outcome = client.score(request).await;
+    let outcome = outcome.map_or_else(|status| format!("{:?}", status.code()), |_| "answered".to_owned());
+
+    let peak = gateway.memory().peak;
+    println!("{label:<56} {:>9.0} {:>9.0}  ({outcome})", megabytes(peak), megabytes(idle));
+    assert!(peak - idle <= MAX_MESSAGE_MEMORY, "at most {} MB", megabytes(MAX_MESSAGE_MEMORY));
 }
 
-fn mb(bytes: u64) -> f64 {
+fn megabytes(bytes: u64) -> f64 {
     bytes as f64 / 1e6
 }

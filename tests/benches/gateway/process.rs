@@ -15,6 +15,13 @@ pub(crate) struct GatewayProcess {
     pub(crate) address: String,
 }
 
+/// The resident memory of a process, in bytes.
+pub(crate) struct ResidentMemory {
+    pub(crate) current: u64,
+    /// The maximum since the last call of [`GatewayProcess::reset_peak`].
+    pub(crate) peak: u64,
+}
+
 /// Returns the release build of the command, which is in the same target folder.
 pub(crate) fn binary() -> PathBuf {
     let bench = std::env::current_exe().expect("a path");
@@ -22,9 +29,10 @@ pub(crate) fn binary() -> PathBuf {
 }
 
 /// Returns the user and system time of a process or a thread from its `stat` file.
-pub(crate) fn cpu(stat: &str) -> Duration {
+pub(crate) fn cpu_time(stat: &str) -> Duration {
     let stat = std::fs::read_to_string(stat).unwrap();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
+    // utime and stime, in ticks of 10 ms
     let ticks: u64 = fields[11..13].iter().map(|ticks| ticks.parse::<u64>().unwrap()).sum();
     Duration::from_millis(ticks * 10)
 }
@@ -40,6 +48,7 @@ impl GatewayProcess {
         command.args(["gateway", "--http", "none", "--etcd", etcd, "--listen", &address, "--model"]).arg(model);
         let child = command.stderr(Stdio::null()).spawn().expect("the release binary");
         let gateway = Self { child, address };
+
         let start = Instant::now();
         while !gateway.is_ready().await {
             assert!(start.elapsed() < Duration::from_secs(30), "the gateway does not become ready");
@@ -64,21 +73,20 @@ impl GatewayProcess {
     }
 
     /// Returns the CPU time used so far.
-    pub(crate) fn cpu(&self) -> Duration {
-        cpu(&format!("/proc/{}/stat", self.child.id()))
+    pub(crate) fn cpu_time(&self) -> Duration {
+        cpu_time(&format!("/proc/{}/stat", self.child.id()))
     }
 
-    /// Returns the current memory, and its peak since the last call of [`forget_peak`](Self::forget_peak), in bytes.
-    pub(crate) fn memory(&self) -> (u64, u64) {
+    pub(crate) fn memory(&self) -> ResidentMemory {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let of = |name: &str| {
+        let bytes = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
             line.split_whitespace().next().unwrap().parse::<u64>().unwrap() * 1024
         };
-        (of("VmRSS:"), of("VmHWM:"))
+        ResidentMemory { current: bytes("VmRSS:"), peak: bytes("VmHWM:") }
     }
 
-    pub(crate) fn forget_peak(&self) {
+    pub(crate) fn reset_peak(&self) {
         std::fs::write(format!("/proc/{}/clear_refs", self.child.id()), "5").unwrap();
     }
 }

@@ -1,5 +1,5 @@
 //! Measures the speed and the memory of copying rows from a Parquet file to one with scores, with a scorer that takes
-//! no time: `make bench`.
+//! no time: `write_pairs bench`.
 //!
 //! There are a million pairs of 1 kB. One thread reads them, and another parses them and writes them with their scores,
 //! in a separate process.
@@ -24,38 +24,42 @@ use serde_json::json;
 
 const ROWS: usize = 1_000_000;
 /// Length of a prompt or a response.
-const TEXT: usize = 300;
+const TEXT_LENGTH: usize = 300;
 /// Number of rows that are passed between the threads at once.
-const BATCH: usize = 256;
+const BATCH_ROWS: usize = 256;
 /// The first argument of the measured process.
-const MEASURED: &str = "measured";
+const MEASURE_ARGUMENT: &str = "measured";
 
 fn main() {
     let arguments: Vec<String> = env::args().collect();
     if let [_, first, input, output] = arguments.as_slice()
-        && first == MEASURED
+        && first == MEASURE_ARGUMENT
     {
         return measure(Path::new(input), Path::new(output));
     }
+
     let folder = tempfile::tempdir().expect("a temporary folder");
     let input = folder.path().join("pairs.parquet");
-    make(&input);
+    write_pairs(&input);
+
     println!("\n{:>16} {:>10} {:>10} {:>12}", "written to", "rows/s", "MB/s", "peak in MB");
     for output in ["scores.jsonl", "scores.jsonl.zst", "scores.parquet"] {
         let program = env::current_exe().expect("a path");
         let output = folder.path().join(output);
-        let run = Command::new(program).args([Path::new(MEASURED), &input, &output]).status();
-        assert!(run.expect("this program runs").success());
+        let status = Command::new(program).args([Path::new(MEASURE_ARGUMENT), &input, &output]).status();
+        assert!(status.expect("this program runs").success());
         fs::remove_file(output).expect("it was written");
     }
     println!("(promised: 50000 rows/s on 2 cores, less than 200 MB)");
 }
 
 /// Writes pairs of random letters, which are as hard to compress as text.
-fn make(path: &Path) {
+fn write_pairs(path: &Path) {
     let mut random = Rng::with_seed(1);
-    let mut text = || (0..TEXT).map(|_| if random.u8(..) < 45 { ' ' } else { random.lowercase() }).collect::<String>();
+    let mut text =
+        || (0..TEXT_LENGTH).map(|_| if random.u8(..) < 45 { ' ' } else { random.lowercase() }).collect::<String>();
     let texts: Vec<String> = (0..10_000).map(|_| text()).collect();
+
     let mut writer = Writer::create(path).expect("a writable folder");
     for id in 0..ROWS {
         let [prompt, chosen, rejected] = [1, 7, 31].map(|step| &texts[id * step % texts.len()]);
@@ -74,13 +78,14 @@ fn measure(input: &Path, output: &Path) {
     let reader = thread::spawn(move || {
         loop {
             let next = || rows.next_unparsed().map(|row| row.expect("a sound file"));
-            let batch: Vec<_> = iter::from_fn(next).take(BATCH).collect();
+            let batch: Vec<_> = iter::from_fn(next).take(BATCH_ROWS).collect();
             if batch.is_empty() {
                 return;
             }
             sender.send(batch).expect("somebody writes");
         }
     });
+
     let mut writer = Writer::create(output).expect("a writable folder");
     let mut bytes = 0;
     for row in batches.into_iter().flatten() {
@@ -93,13 +98,20 @@ fn measure(input: &Path, output: &Path) {
     }
     reader.join().expect("all rows are read");
     writer.finish().expect("room for the data");
+
     let seconds = start.elapsed().as_secs_f64();
     let name = output.file_name().expect("a name").display();
-    println!("{:>16} {:>10.0} {:>10.0} {:>12}", name, ROWS as f64 / seconds, bytes as f64 / seconds / 1e6, peak());
+    println!(
+        "{:>16} {:>10.0} {:>10.0} {:>12}",
+        name,
+        ROWS as f64 / seconds,
+        bytes as f64 / seconds / 1e6,
+        peak_memory()
+    );
 }
 
 /// Returns the process's peak memory in MB; 0 if the system does not report it.
-fn peak() -> u64 {
+fn peak_memory() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap_or_default();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap_or_default() / 1000

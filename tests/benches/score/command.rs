@@ -8,29 +8,32 @@ use serde_json::{Value, json};
 use tests::random_model::OnDisk;
 
 use crate::workload::{EVEN, GROUPS, RAGGED, Workload};
-use crate::{BUDGET, THREADS};
+use crate::{MAX_STEP_TOKENS, THREADS};
 
 /// Prints the measurements, and those of Hugging Face if it is installed.
-pub(crate) fn bench([gemma2, qwen3_5]: [&OnDisk; 2], workloads: &[Workload], work: &Path) {
-    std::fs::create_dir_all(work).expect("a folder for the work");
+pub(crate) fn bench(gemma2: &OnDisk, qwen3_5: &OnDisk, workloads: &[Workload], scratch: &Path) {
+    std::fs::create_dir_all(scratch).expect("a folder for the work");
     let files: Vec<PathBuf> =
-        workloads.iter().enumerate().map(|(number, workload)| write(work, number, workload)).collect();
-    start_up(gemma2, work);
+        workloads.iter().enumerate().map(|(number, workload)| write_workload(scratch, number, workload)).collect();
+
+    bench_start_up(gemma2, scratch);
     for tensor_parallel in [1, 2] {
-        memory(gemma2, &files, work, tensor_parallel);
+        bench_memory(gemma2, &files, scratch, tensor_parallel);
     }
+
     if let Some(python) = python_with("torch, transformers") {
         println!("\n{:<48} {:>9} {:>13} {:>6}  largest difference", "tokens/s", "assay", "Hugging Face", "ratio");
+        let inputs = [RAGGED, GROUPS].map(|number| (workloads[number].name, files[number].as_path()));
         for (name, model) in [("Gemma-2", gemma2), ("Qwen3.5", qwen3_5)] {
-            hugging_face((name, model), workloads, &files, work, &python);
+            compare_with_hugging_face(name, model, &inputs, scratch, &python);
         }
         println!("(aims: 1.4 independent, 2.4 groups)");
     }
-    onnx_runtime(gemma2, &files[EVEN], work);
+    compare_with_onnx_runtime(gemma2, &files[EVEN], scratch);
 }
 
-fn write(work: &Path, number: usize, workload: &Workload) -> PathBuf {
-    let path = work.join(format!("{number}.jsonl"));
+fn write_workload(scratch: &Path, number: usize, workload: &Workload) -> PathBuf {
+    let path = scratch.join(format!("{number}.jsonl"));
     let lines = workload.sequences.iter().map(|ids| json!({"input_ids": &ids[..]}).to_string() + "\n");
     std::fs::write(&path, lines.collect::<String>()).expect("a writable folder");
     path
@@ -41,16 +44,18 @@ fn assay(model: &OnDisk, input: &Path, output: &Path) -> Command {
     let bench = std::env::current_exe().expect("a path");
     let binary = bench.ancestors().nth(2).expect("the target folder").join("assay");
     let mut command = Command::new(&binary);
-    command.args(["score", "--threads", &THREADS.to_string(), "--max-batch-tokens", &BUDGET.to_string()]);
+    command.args(["score", "--threads", &THREADS.to_string(), "--max-batch-tokens", &MAX_STEP_TOKENS.to_string()]);
     command.args([Path::new("--model"), &model.folder, Path::new("--input"), input, Path::new("--output"), output]);
     command
 }
 
 /// Measures the time from the start of the process to the score of a conversation of 16 tokens.
-fn start_up(model: &OnDisk, work: &Path) {
-    let (input, output) = (work.join("short.jsonl"), work.join("short.out"));
+fn bench_start_up(model: &OnDisk, scratch: &Path) {
+    let input = scratch.join("short.jsonl");
+    let output = scratch.join("short.out");
     let ids: Vec<u32> = (300..316).collect();
     std::fs::write(&input, json!({ "input_ids": ids }).to_string()).expect("a writable folder");
+
     let mut seconds: Vec<f64> = (0..5)
         .map(|_| {
             let start = Instant::now();
@@ -59,22 +64,26 @@ fn start_up(model: &OnDisk, work: &Path) {
             start.elapsed().as_secs_f64()
         })
         .collect();
+
     seconds.sort_by(f64::total_cmp);
     println!("\nstart to first score, 0.5 GB on disk: {:.2} s (promised 2 s)", seconds[2]);
 }
 
 /// Samples the peak of anonymous memory while all workloads are scored (Linux only).
-fn memory(model: &OnDisk, files: &[PathBuf], work: &Path, tensor_parallel: usize) {
+fn bench_memory(model: &OnDisk, files: &[PathBuf], scratch: &Path, tensor_parallel: usize) {
     if !cfg!(target_os = "linux") {
         return;
     }
-    let input = work.join("all.jsonl");
+
+    let input = scratch.join("all.jsonl");
     let lines: String = files.iter().map(|file| std::fs::read_to_string(file).expect("just written")).collect();
     std::fs::write(&input, lines).expect("a writable folder");
-    let mut command = assay(model, &input, &work.join("all.out"));
+
+    let mut command = assay(model, &input, &scratch.join("all.out"));
     let mut child =
         command.args(["--tensor-parallel", &tensor_parallel.to_string()]).spawn().expect("the command runs");
     let peak = peak_anonymous(&mut child) as f64 / 1e6;
+
     let weights = 4.0 * model.config.parameters() as f64 / 1e6;
     let embedding = 4.0 * (model.config.vocab * model.config.hidden * (tensor_parallel - 1)) as f64 / 1e6;
     println!(
@@ -97,33 +106,35 @@ fn peak_anonymous(child: &mut Child) -> u64 {
     peak
 }
 
-/// Alternates between the command and tests/golden/reference.py in batches of 8.
-fn hugging_face((name, model): (&str, &OnDisk), workloads: &[Workload], files: &[PathBuf], work: &Path, python: &str) {
-    for number in [RAGGED, GROUPS] {
-        let mut races: Vec<Race> = (0..3).map(|_| race(model, python, &files[number], work)).collect();
+/// Alternates between the command and tests/golden/reference.py in batches of 8. Each input is a workload's name and
+/// its file.
+fn compare_with_hugging_face(name: &str, model: &OnDisk, inputs: &[(&str, &Path)], scratch: &Path, python: &str) {
+    for (workload, file) in inputs {
+        let mut races: Vec<Race> = (0..3).map(|_| race(model, python, file, scratch)).collect();
         races.sort_by(|a, b| (a.ours / a.theirs).total_cmp(&(b.ours / b.theirs)));
         let Race { ours, theirs, difference } = races[1];
-        let title = format!("{name}, {}", workloads[number].name);
+        let title = format!("{name}, {workload}");
         println!("{title:<48} {ours:>9.0} {theirs:>13.0} {:>6.2}  {difference:.1e}", ours / theirs);
     }
 }
 
 /// Alternates between the command and ONNX Runtime, on input of a fixed shape.
-fn onnx_runtime(model: &OnDisk, input: &Path, work: &Path) {
+fn compare_with_onnx_runtime(model: &OnDisk, input: &Path, scratch: &Path) {
     let Some(python) = python_with("torch, transformers, onnx, onnxscript, onnxruntime") else { return };
     let mut races: Vec<(f64, f64)> = (0..3)
         .map(|_| {
-            let stats = work.join("stats.json");
-            let status = assay(model, input, &work.join("ours.out")).arg("--stats").arg(&stats).status();
+            let stats = scratch.join("stats.json");
+            let status = assay(model, input, &scratch.join("ours.out")).arg("--stats").arg(&stats).status();
             assert!(status.expect("the command runs").success());
-            let ours = rate(&std::fs::read_to_string(&stats).expect("stats"));
+            let ours = parse_rate(&std::fs::read_to_string(&stats).expect("stats"));
             let mut theirs = Command::new(&python);
             theirs.arg(tests::repo_root().join("tests/benches/score/onnx_runtime.py"));
             theirs.args([Path::new("--model"), &model.folder, Path::new("--input"), input]);
-            (ours, figures(theirs.args(["--threads", &THREADS.to_string()])))
+            (ours, run_for_rate(theirs.args(["--threads", &THREADS.to_string()])))
         })
         .collect();
-    races.sort_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
+
+    races.sort_by(|(ours, theirs), (other_ours, other_theirs)| (ours / theirs).total_cmp(&(other_ours / other_theirs)));
     let (ours, theirs) = races[1];
     println!(
         "\n256 tokens each, 8 at a time, tokens/s: assay {ours:.0}, ONNX Runtime {theirs:.0}: {:.2} (promised 1.1)",
@@ -143,11 +154,11 @@ fn python_with(modules: &str) -> Option<String> {
 }
 
 /// Runs a program and returns the rate from the last line of its standard error.
-fn figures(program: &mut Command) -> f64 {
-    let run = program.output().expect("python runs");
-    let stderr = String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.success(), "{stderr}");
-    rate(stderr.lines().last().expect("figures"))
+fn run_for_rate(program: &mut Command) -> f64 {
+    let output = program.output().expect("python runs");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    parse_rate(stderr.lines().last().expect("figures"))
 }
 
 /// Tokens per second of both programs, and the largest difference of their scores.
@@ -157,26 +168,30 @@ struct Race {
     difference: f64,
 }
 
-fn race(model: &OnDisk, python: &str, input: &Path, work: &Path) -> Race {
-    let (ours, theirs, stats) = (work.join("ours.out"), work.join("theirs.out"), work.join("stats.json"));
+fn race(model: &OnDisk, python: &str, input: &Path, scratch: &Path) -> Race {
+    let ours = scratch.join("ours.out");
+    let theirs = scratch.join("theirs.out");
+    let stats = scratch.join("stats.json");
     let status = assay(model, input, &ours).arg("--stats").arg(&stats).status().expect("the command runs");
     assert!(status.success());
+
     let mut reference = Command::new(python);
     reference.arg(tests::repo_root().join("tests/golden/reference.py")).args(["--threads", &THREADS.to_string()]);
     reference.args([Path::new("--model"), &model.folder, Path::new("--input"), input, Path::new("--output"), &theirs]);
+
     Race {
-        ours: rate(&std::fs::read_to_string(&stats).expect("stats")),
-        theirs: figures(&mut reference),
-        difference: difference(&ours, &theirs),
+        ours: parse_rate(&std::fs::read_to_string(&stats).expect("stats")),
+        theirs: run_for_rate(&mut reference),
+        difference: largest_difference(&ours, &theirs),
     }
 }
 
-fn rate(figures: &str) -> f64 {
-    serde_json::from_str::<Value>(figures).expect("figures")["tokens_per_second"].as_f64().expect("a rate")
+fn parse_rate(json: &str) -> f64 {
+    serde_json::from_str::<Value>(json).expect("figures")["tokens_per_second"].as_f64().expect("a rate")
 }
 
 /// Returns the largest difference between the scores of two outputs, relative for scores above 1.
-fn difference(ours: &Path, theirs: &Path) -> f64 {
+fn largest_difference(ours: &Path, theirs: &Path) -> f64 {
     let scores = |path: &Path| -> Vec<f64> {
         let text = std::fs::read_to_string(path).expect("an output");
         let row =

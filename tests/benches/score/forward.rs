@@ -30,17 +30,19 @@ pub(crate) struct Measurement {
 pub(crate) fn bench(model: &OnDisk, workloads: &[Workload]) {
     let pool = ThreadPoolBuilder::new().num_threads(THREADS).build().expect("threads");
     let forward = load(&pool, &model.config, &model.weights.clone().into());
-    let mut peak_before = pool.install(peak);
+
+    let mut peak_before = pool.install(measure_peak);
     let mut runs: Vec<Vec<Measurement>> = workloads.iter().map(|_| Vec::new()).collect();
     for round in 1..=ROUNDS {
         println!("round {round} of {ROUNDS}");
         for (workload, runs) in workloads.iter().zip(&mut runs) {
             let run = pool.install(|| run(&forward, workload));
-            let peak_behind = pool.install(peak);
-            runs.push(Measurement { peak: f64::midpoint(peak_before, peak_behind), ..run });
-            peak_before = peak_behind;
+            let peak_after = pool.install(measure_peak);
+            runs.push(Measurement { peak: f64::midpoint(peak_before, peak_after), ..run });
+            peak_before = peak_after;
         }
     }
+
     report(workloads, &runs);
 }
 
@@ -53,10 +55,13 @@ fn report(workloads: &[Workload], runs: &[Vec<Measurement>]) {
     let peak = median(runs.iter().flatten().map(|run| run.peak).collect());
     println!("fused multiply-adds of {THREADS} threads at their peak: {:.0} GFLOP/s\n", peak / 1e9);
     println!("{:<42} {:>9} {:>9} {:>9} {:>7} {:>8}", "", "tokens/s", "computed", "GFLOP/s", "of peak", "promised");
-    let (mut input_rates, mut shares) = (Vec::new(), Vec::new());
+
+    let mut input_rates = Vec::new();
+    let mut shares = Vec::new();
     for (workload, runs) in workloads.iter().zip(runs) {
         let input: usize = workload.sequences.iter().map(|sequence| sequence.len()).sum();
-        let (computed, flops) = (runs[0].computed, runs[0].flops);
+        let computed = runs[0].computed;
+        let flops = runs[0].flops;
         let seconds = median(runs.iter().map(|run| run.seconds).collect());
         let share = median(runs.iter().map(|run| run.flops / run.seconds / run.peak).collect());
         println!(
@@ -66,11 +71,12 @@ fn report(workloads: &[Workload], runs: &[Vec<Measurement>]) {
             100.0 * computed as f64 / input as f64,
             flops / seconds / 1e9,
             100.0 * share,
-            100.0 * workload.least_share,
+            100.0 * workload.min_share,
         );
         input_rates.push(input as f64 / seconds);
         shares.push(share);
     }
+
     println!("\ngroups / ragged, input tokens/s: {:.2} (promised 1.6)", input_rates[GROUPS] / input_rates[RAGGED]);
     println!(
         "groups reach {:.0}% of what the arithmetic allows (promised 95)",
@@ -82,11 +88,12 @@ fn report(workloads: &[Workload], runs: &[Vec<Measurement>]) {
 /// Computes all sequences, and counts the floating-point operations that they need.
 pub(crate) fn run(model: &Model, workload: &Workload) -> Measurement {
     let mut run = Measurement { seconds: 0.0, computed: 0, flops: 0.0, peak: 0.0 };
-    let mut waiting = workload.sequences.iter().cloned().peekable();
+    let mut pending = workload.sequences.iter().cloned().peekable();
+
     let start = Instant::now();
-    while waiting.peek().is_some() {
+    while pending.peek().is_some() {
         let mut step = Packer::default();
-        while let Some(sequence) = waiting.next_if(|sequence| step.fits(sequence, workload.step_tokens)) {
+        while let Some(sequence) = pending.next_if(|sequence| step.fits(sequence, workload.step_tokens)) {
             step.push(sequence);
         }
         let batch = step.pack();
@@ -105,18 +112,24 @@ fn flops(batch: &PackedBatch) -> f64 {
     let key_values = 2.0 * (HIDDEN * 2 * keys) as f64;
     let rest = 2.0 * (HIDDEN * 2 * queries + 3 * HIDDEN * INTERMEDIATE) as f64;
     let attention = |keys: usize| 4.0 * (keys * queries) as f64;
-    let (inner, tokens) = ((LAYERS - 1) as f64, batch.tokens.len() as f64);
-    let all =
-        batch.segments.iter().map(|s| (s.position..s.position + s.rows.len()).map(|p| attention(p + 1)).sum::<f64>());
-    let last = batch
-        .pooled()
-        .into_iter()
-        .map(|end| rest + attention(batch.segments[end].position + batch.segments[end].rows.len()));
-    inner * (tokens * (key_values + rest) + all.sum::<f64>()) + tokens * key_values + last.sum::<f64>()
+    let inner_layers = (LAYERS - 1) as f64;
+    let tokens = batch.tokens.len() as f64;
+
+    let every_token = batch.segments.iter().map(|segment| {
+        let positions = segment.position..segment.position + segment.rows.len();
+        positions.map(|position| attention(position + 1)).sum::<f64>()
+    });
+    let last_tokens = batch.pooled().into_iter().map(|end| {
+        let segment = &batch.segments[end];
+        rest + attention(segment.position + segment.rows.len())
+    });
+
+    let inner_layer = tokens * (key_values + rest) + every_token.sum::<f64>();
+    inner_layers * inner_layer + tokens * key_values + last_tokens.sum::<f64>()
 }
 
 /// Measures the peak of floating-point operations per second on all threads, with operands in registers.
-fn peak() -> f64 {
+fn measure_peak() -> f64 {
     struct Chains;
     impl WithSimd for Chains {
         type Output = f64;
@@ -126,8 +139,10 @@ fn peak() -> f64 {
             const REPEAT: usize = 150_000_000; // a third of a second
             /// Number of independent chains, sufficient to hide the latency of an operation.
             const CHAINS: usize = 12;
-            let (factor, term) = (simd.splat_f32s(black_box(0.999)), simd.splat_f32s(black_box(0.001)));
+            let factor = simd.splat_f32s(black_box(0.999));
+            let term = simd.splat_f32s(black_box(0.001));
             let mut sums = [simd.splat_f32s(0.5); CHAINS];
+
             let start = Instant::now();
             for _ in 0..REPEAT {
                 sums.iter_mut().for_each(|sum| *sum = simd.mul_add_f32s(*sum, factor, term));

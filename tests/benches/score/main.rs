@@ -25,16 +25,19 @@ use tests::random_model;
 /// Number of threads for each program.
 const THREADS: usize = 2;
 /// Maximum tokens of a step.
-const BUDGET: usize = 8192;
+const MAX_STEP_TOKENS: usize = 8192;
 
 fn main() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let model = random_model::write(&folder.path().join("gemma2")).expect("a writable folder");
     let qwen3_5 = random_model::write_qwen3_5(&folder.path().join("qwen3_5")).expect("a writable folder");
-    println!("\nGemma-2, hidden 1024, 8 layers, intermediate 4096, f32, {THREADS} threads, steps of {BUDGET} tokens");
+
+    println!(
+        "\nGemma-2, hidden 1024, 8 layers, intermediate 4096, f32, {THREADS} threads, steps of {MAX_STEP_TOKENS} tokens"
+    );
     let workloads = workload::all();
     forward::bench(&model, &workloads);
     adapters::bench(&model, &workloads[workload::RAGGED], &folder.path().join("adapters"));
     formats::bench(&model, &folder.path().join("formats"));
-    command::bench([&model, &qwen3_5], &workloads, &folder.path().join("work"));
+    command::bench(&model, &qwen3_5, &workloads, &folder.path().join("work"));
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tests::random_model::TokenRng;
 
-use crate::BUDGET;
+use crate::MAX_STEP_TOKENS;
 
 /// A workload with its documented speed.
 pub(crate) struct Workload {
@@ -13,7 +13,7 @@ pub(crate) struct Workload {
     /// Maximum tokens of a step, for the forward pass only.
     pub(crate) step_tokens: usize,
     /// The minimum share of the processor's peak.
-    pub(crate) least_share: f64,
+    pub(crate) min_share: f64,
 }
 
 /// The indices of the workloads.
@@ -30,13 +30,14 @@ pub(crate) fn all() -> Vec<Workload> {
     let groups = (0..8).flat_map(|_| group(&mut rng)).collect();
     let short = (0..16).map(|_| rng.conversation(&[], 32..33)).collect();
     let long = vec![rng.conversation(&[], 4000..4001)];
-    let workload = |name, sequences, step_tokens, least_share| Workload { name, sequences, step_tokens, least_share };
+
+    let workload = |name, sequences, step_tokens, min_share| Workload { name, sequences, step_tokens, min_share };
     vec![
         workload("256 tokens each, 8 at a time", even, 8 * 256, 0.83),
-        workload("ragged, 100 to 400 tokens", ragged, BUDGET, 0.83),
-        workload("groups of 8, prompt as long as response", groups, BUDGET, 0.83),
+        workload("ragged, 100 to 400 tokens", ragged, MAX_STEP_TOKENS, 0.83),
+        workload("groups of 8, prompt as long as response", groups, MAX_STEP_TOKENS, 0.83),
         workload("32 tokens, alone", short, 32, 0.42),
-        workload("one conversation of 4,000 tokens", long, BUDGET, 0.75),
+        workload("one conversation of 4,000 tokens", long, MAX_STEP_TOKENS, 0.75),
     ]
 }
 

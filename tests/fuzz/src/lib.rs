@@ -31,7 +31,7 @@ pub enum Kind {
 }
 
 /// Text to insert: brackets, tags, and values that often break parsers.
-const PIECES: [&[u8]; 52] = [
+const FRAGMENTS: [&[u8]; 52] = [
     b"{",
     b"}",
     b"[",
@@ -89,11 +89,11 @@ const PIECES: [&[u8]; 52] = [
 ];
 
 /// Timeout for one mutation, also on a busy machine.
-const SOON: Duration = Duration::from_secs(30);
+const MUTATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum memory of the process, in MiB.
-const MOST: u64 = 2048;
+const MAX_MEMORY_MIB: u64 = 2048;
 /// Time between progress reports of a long run.
-const REPORT: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 // === impl Kind ===
 
@@ -129,8 +129,11 @@ pub fn files(folder: impl AsRef<Path>) -> Vec<Vec<u8>> {
 /// If the target panics or takes too long, or the process uses too much memory. The message contains the input.
 pub fn run(name: &str, kind: Kind, corpus: &[Vec<u8>], target: fn(&[u8])) {
     corpus.iter().for_each(|bytes| target(bytes));
-    let (mutations, next) = (kind.mutations(), AtomicU64::new(0));
-    let (start, reported) = (Instant::now(), Mutex::new(Instant::now()));
+
+    let mutations = kind.mutations();
+    let next = AtomicU64::new(0);
+    let start = Instant::now();
+    let last_report = Mutex::new(Instant::now());
     let work = || {
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -138,28 +141,31 @@ pub fn run(name: &str, kind: Kind, corpus: &[Vec<u8>], target: fn(&[u8])) {
                 return;
             }
             attempt(name, number, &mutated(number, corpus), target);
+
             // short runs end before the first report
-            if let Ok(mut reported) = reported.try_lock()
-                && reported.elapsed() > REPORT
+            if let Ok(mut last_report) = last_report.try_lock()
+                && last_report.elapsed() > REPORT_INTERVAL
             {
-                *reported = Instant::now();
+                *last_report = Instant::now();
                 let speed = number as f64 / start.elapsed().as_secs_f64();
-                eprintln!("{name}: {number} of {mutations}, {speed:.0} a second, {} MiB at most", peak());
+                eprintln!("{name}: {number} of {mutations}, {speed:.0} a second, {} MiB at most", peak_memory_mib());
             }
         }
     };
+
     // short runs share the machine with other tests
     let threads = if is_long() { thread::available_parallelism().map_or(1, usize::from) } else { 1 };
     thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-    assert!(peak() < MOST, "{name} took {} MiB", peak());
+    assert!(peak_memory_mib() < MAX_MEMORY_MIB, "{name} took {} MiB", peak_memory_mib());
 }
 
 fn attempt(name: &str, number: u64, bytes: &[u8], target: fn(&[u8])) {
     let start = Instant::now();
-    let caught = catch_unwind(|| target(bytes));
-    let what = || format!("mutation {number} of {name}: b\"{}\"", bytes.escape_ascii());
-    assert!(caught.is_ok(), "{}", what());
-    assert!(start.elapsed() < SOON, "{:.1?} for {}", start.elapsed(), what());
+    let outcome = catch_unwind(|| target(bytes));
+
+    let describe = || format!("mutation {number} of {name}: b\"{}\"", bytes.escape_ascii());
+    assert!(outcome.is_ok(), "{}", describe());
+    assert!(start.elapsed() < MUTATION_TIMEOUT, "{:.1?} for {}", start.elapsed(), describe());
 }
 
 /// Damages a random file of the corpus in one to four places.
@@ -167,12 +173,14 @@ fn mutated(number: u64, corpus: &[Vec<u8>]) -> Vec<u8> {
     let mut rng = Rng::with_seed(number);
     let mut bytes = rng.choice(corpus).cloned().unwrap_or_default();
     for _ in 0..rng.usize(1..5) {
-        let (a, b) = (rng.usize(0..=bytes.len()), rng.usize(0..=bytes.len()));
-        let (from, to) = (a.min(b), a.max(b).min(a.min(b) + 64));
-        let piece = PIECES[rng.usize(0..PIECES.len())];
+        let ends = [rng.usize(0..=bytes.len()), rng.usize(0..=bytes.len())];
+        let from = ends[0].min(ends[1]);
+        let to = ends[0].max(ends[1]).min(from + 64);
+        let fragment = FRAGMENTS[rng.usize(0..FRAGMENTS.len())];
+
         match rng.u8(0..7) {
-            0 => drop(bytes.splice(from..from, piece.iter().copied())),
-            1 => drop(bytes.splice(from..to, piece.iter().copied())),
+            0 => drop(bytes.splice(from..from, fragment.iter().copied())),
+            1 => drop(bytes.splice(from..to, fragment.iter().copied())),
             2 => drop(bytes.drain(from..to)),
             3 => bytes.truncate(from),
             4 => drop(bytes.splice(from..from, bytes[from..to].to_vec())),
@@ -193,7 +201,7 @@ fn mutated(number: u64, corpus: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// Returns the process's peak memory in MiB.
-fn peak() -> u64 {
+fn peak_memory_mib() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap_or_default();
     line.split_whitespace().nth(1).and_then(|kilobytes| kilobytes.parse::<u64>().ok()).unwrap_or(0) >> 10

@@ -71,7 +71,7 @@ pub(crate) struct Notes {
 pub(crate) struct FakeGateway {
     pub(crate) address: String,
     notes: Arc<Mutex<Notes>>,
-    _runtime: Option<Runtime>,
+    runtime: Option<Runtime>,
 }
 
 #[derive(Clone)]
@@ -82,7 +82,7 @@ struct Service {
 }
 
 /// Items that arrive within this time are answered together.
-const TOGETHER: Duration = Duration::from_millis(100);
+const BATCH_WINDOW: Duration = Duration::from_millis(100);
 
 // === impl Behaviour ===
 
@@ -117,6 +117,7 @@ impl FakeGateway {
         let notes = Arc::<Mutex<Notes>>::default();
         let behaviour = Arc::new(Mutex::new(behaviour));
         let service = Service { behaviour, notes: Arc::clone(&notes), status_reads: Arc::default() };
+
         let network = Network::tcp(None, None);
         let listener = runtime.block_on(network.listen(address)).unwrap();
         let address = listener.address().to_owned();
@@ -124,7 +125,7 @@ impl FakeGateway {
             Routes::new(RewardServiceServer::new(service.clone())).add_service(StatusServiceServer::new(service));
         let server = network.server(ConnectionLimits::default());
         runtime.spawn(server.serve(listener, routes.into_axum_router(), CancellationToken::new()));
-        Self { address, notes, _runtime: Some(runtime) }
+        Self { address, notes, runtime: Some(runtime) }
     }
 
     pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {
@@ -134,7 +135,7 @@ impl FakeGateway {
 
 impl Drop for FakeGateway {
     fn drop(&mut self) {
-        if let Some(runtime) = self._runtime.take() {
+        if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }
@@ -149,33 +150,30 @@ pub(crate) fn score_of(text: &str) -> Option<f32> {
 
 fn result(text: &str) -> v1::Result {
     let tokens = text.len() as u32;
-    let done = v1::Result { tokens, generation: 1, fingerprint: "finger".to_owned(), ..v1::Result::default() };
-    match score_of(text) {
-        Some(score) => {
-            let status = v1::Status::Ok.into();
-            v1::Result { status, score: Some(score), computed_tokens: tokens, ..done }
-        }
-        None => {
-            let message = format!("{text:?} is no number");
-            let (error, status) = (format!("item: {message}"), v1::Status::Invalid.into());
-            let problem = Some(v1::Problem { message, ..v1::Problem::default() });
-            v1::Result { status, error, problem, ..v1::Result::default() }
-        }
-    }
+    let base = v1::Result { tokens, generation: 1, fingerprint: "finger".to_owned(), ..v1::Result::default() };
+    let Some(score) = score_of(text) else {
+        let message = format!("{text:?} is no number");
+        let error = format!("item: {message}");
+        let problem = Some(v1::Problem { message, ..v1::Problem::default() });
+        return v1::Result { status: v1::Status::Invalid.into(), error, problem, ..v1::Result::default() };
+    };
+    v1::Result { status: v1::Status::Ok.into(), score: Some(score), computed_tokens: tokens, ..base }
 }
 
 /// Returns the content of a message. A message with additional fields is in `extra` as a whole.
-fn content(turn: &v1::Message) -> String {
-    let extra =
-        || serde_json::from_str::<serde_json::Value>(&turn.extra).unwrap()["content"].as_str().unwrap().to_owned();
-    if turn.extra.is_empty() { turn.content.clone() } else { extra() }
+fn content(message: &v1::Message) -> String {
+    if message.extra.is_empty() {
+        return message.content.clone();
+    }
+    let extra: serde_json::Value = serde_json::from_str(&message.extra).unwrap();
+    extra["content"].as_str().unwrap().to_owned()
 }
 
 fn results(item: &v1::Item) -> v1::ItemResult {
     let results = match item.input.as_ref().unwrap() {
         Input::Text(text) => vec![result(text)],
         Input::TokenIds(ids) => vec![result(&ids.ids[0].to_string())],
-        Input::Messages(turns) => vec![result(&content(turns.messages.last().unwrap()))],
+        Input::Messages(conversation) => vec![result(&content(conversation.messages.last().unwrap()))],
         Input::Group(group) => {
             assert!(matches!(&group.prompt, Some(Prompt::Messages(_) | Prompt::Text(_))));
             group.responses.iter().map(|response| result(response)).collect()
@@ -188,7 +186,7 @@ fn timing() -> Option<v1::Timing> {
     Some(v1::Timing { queue_seconds: 0.25, compute_seconds: 0.5 })
 }
 
-fn all_with(status: v1::Status, item: &mut v1::ItemResult) {
+fn fail_all(status: v1::Status, item: &mut v1::ItemResult) {
     for result in &mut item.results {
         *result = v1::Result { status: status.into(), error: "no replica".to_owned(), ..v1::Result::default() };
     }
@@ -197,7 +195,7 @@ fn all_with(status: v1::Status, item: &mut v1::ItemResult) {
 // === impl Service ===
 
 impl Service {
-    fn note<T>(&self, request: &Request<T>) {
+    fn record_metadata<T>(&self, request: &Request<T>) {
         let metadata = |key: &str| request.metadata().get(key).map(|value| value.to_str().unwrap().to_owned());
         let mut notes = self.notes.lock().unwrap();
         notes.tenants.extend(metadata("x-assay-tenant"));
@@ -208,9 +206,10 @@ impl Service {
     fn answer(&self, behaviour: &Behaviour, request: v1::ScoreStreamRequest) -> v1::ScoreStreamResponse {
         let v1::ScoreStreamRequest { id, item, .. } = request;
         let mut item = results(&item.unwrap());
+
         let mut notes = self.notes.lock().unwrap();
         if behaviour.never_available || behaviour.first_unavailable && notes.refused.insert(id) {
-            all_with(v1::Status::Unavailable, &mut item);
+            fail_all(v1::Status::Unavailable, &mut item);
         }
         if behaviour.upgraded_after.is_some_and(|answers| notes.answers >= answers) {
             item.results.iter_mut().for_each(|result| result.fingerprint = "finger-2".to_owned());
@@ -223,46 +222,49 @@ impl Service {
     async fn run(
         self,
         mut inbound: Streaming<v1::ScoreStreamRequest>,
-        answers: mpsc::Sender<Result<v1::ScoreStreamResponse, Status>>,
+        responses: mpsc::Sender<Result<v1::ScoreStreamResponse, Status>>,
     ) {
-        let (behaviour, left, number) = {
+        let (behaviour, mut until_break, stream_index) = {
             let mut behaviour = self.behaviour.lock().unwrap();
             let mut notes = self.notes.lock().unwrap();
             notes.streams.push(Vec::new());
-            let left = behaviour.breaks.pop_front();
-            (behaviour.clone(), left, notes.streams.len() - 1)
+            let until_break = behaviour.breaks.pop_front();
+            (behaviour.clone(), until_break, notes.streams.len() - 1)
         };
-        let (mut left, mut open, mut waiting) = (left, true, Vec::new());
-        while open {
-            match tokio::time::timeout(TOGETHER, inbound.message()).await {
+        let mut is_open = true;
+        let mut waiting = Vec::new();
+
+        while is_open {
+            match tokio::time::timeout(BATCH_WINDOW, inbound.message()).await {
                 Ok(Ok(Some(request))) => {
                     let mut notes = self.notes.lock().unwrap();
-                    if notes.streams[number].is_empty() {
+                    if notes.streams[stream_index].is_empty() {
                         notes.options.push(request.options.clone());
                     }
-                    notes.streams[number].push(request.id);
+                    notes.streams[stream_index].push(request.id);
                     waiting.push(request);
                     if waiting.len() < behaviour.reversed {
                         continue;
                     }
                 }
-                Ok(_) => open = false,
+                Ok(_) => is_open = false,
                 Err(_) => {}
             }
+
             if behaviour.silent {
                 continue;
             }
             while let Some(request) = waiting.pop() {
-                if left == Some(0) {
+                if until_break == Some(0) {
                     // streams break in two ways: with a status, and without one
-                    if number % 2 == 0 {
-                        let _ = answers.send(Err(Status::unavailable("about to end"))).await;
+                    if stream_index % 2 == 0 {
+                        let _ = responses.send(Err(Status::unavailable("about to end"))).await;
                     }
                     return;
                 }
-                left = left.map(|left| left - 1);
+                until_break = until_break.map(|until_break| until_break - 1);
                 tokio::time::sleep(behaviour.takes).await;
-                if answers.send(Ok(self.answer(&behaviour, request))).await.is_err() {
+                if responses.send(Ok(self.answer(&behaviour, request))).await.is_err() {
                     return;
                 }
             }
@@ -275,7 +277,7 @@ impl RewardService for Service {
     type ScoreStreamStream = ReceiverStream<Result<v1::ScoreStreamResponse, Status>>;
 
     async fn score(&self, request: Request<v1::ScoreRequest>) -> Result<Response<v1::ScoreResponse>, Status> {
-        self.note(&request);
+        self.record_metadata(&request);
         let behaviour = {
             let mut behaviour = self.behaviour.lock().unwrap();
             if behaviour.full > 0 {
@@ -285,6 +287,7 @@ impl RewardService for Service {
             }
             behaviour.clone()
         };
+
         tokio::time::sleep(behaviour.takes).await;
         let items = request.into_inner().items.iter().map(results).collect();
         self.notes.lock().unwrap().answers += 1;
@@ -295,12 +298,13 @@ impl RewardService for Service {
         &self,
         request: Request<Streaming<v1::ScoreStreamRequest>>,
     ) -> Result<Response<Self::ScoreStreamStream>, Status> {
-        self.note(&request);
+        self.record_metadata(&request);
         if let Some(status) = self.behaviour.lock().unwrap().refuses.clone() {
             return Err(status);
         }
-        let (answers, outbound) = mpsc::channel(16);
-        tokio::spawn(self.clone().run(request.into_inner(), answers));
+
+        let (responses, outbound) = mpsc::channel(16);
+        tokio::spawn(self.clone().run(request.into_inner(), responses));
         Ok(Response::new(ReceiverStream::new(outbound)))
     }
 

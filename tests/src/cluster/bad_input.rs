@@ -21,17 +21,17 @@ use wire::item::Input;
 use wire::status_service_client::StatusServiceClient;
 use wire::{ReplicaState, Status};
 
-use super::processes::{MODEL, START, STEP, ServiceProcess, dial, free_port};
-use super::turn;
+use super::processes::{MODEL, START_TIMEOUT, STEP_TOKENS, ServiceProcess, dial, free_port};
+use super::take_turn;
 use crate::assay::{expected, ids};
 use crate::trainers::post;
 use crate::{broken_model, replica};
 
 /// A token that no golden conversation contains and that is not in an epoch's first step. One rank of `rows` has
 /// another embedding for it.
-const TOKEN: u32 = 64;
+const DAMAGED_TOKEN: u32 = 64;
 /// The deadline for requests that no replica can compute.
-const SHORT: Duration = Duration::from_secs(2);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The test's processes. The gateway serves the same model under several names. The replicas of all names but `good`
 /// have a defect.
@@ -49,39 +49,45 @@ impl BadInputCluster {
     async fn start() -> Self {
         let etcd = EtcdCluster::start(1).await;
         let folder = tempfile::tempdir().unwrap();
-        let (infinite, row) =
-            (broken_model::overflowing(MODEL), broken_model::with_another_embedding(MODEL, TOKEN.into()));
-        let (text, norm) = (broken_model::with_another_tokenizer(MODEL), broken_model::with_another_norm(MODEL));
-        let right = golden(MODEL);
-        let shard = |model: &str, (ranks, world_size): (&str, usize), folder_of: &Path| {
+
+        let overflowing = broken_model::overflowing(MODEL);
+        let other_embedding = broken_model::with_another_embedding(MODEL, DAMAGED_TOKEN.into());
+        let other_tokenizer = broken_model::with_another_tokenizer(MODEL);
+        let other_norm = broken_model::with_another_norm(MODEL);
+        let intact = golden(MODEL);
+
+        let shard = |model: &str, ranks: &str, world_size: usize, checkpoint: &Path| {
             let line = format!(
                 "shard --model {} --name {model} --replica {model} --tensor-parallel {world_size} --ranks {ranks} \
-                 --threads 1 --max-batch-tokens {STEP} --listen 127.0.0.1:0 --etcd {}",
-                folder_of.display(),
+                 --threads 1 --max-batch-tokens {STEP_TOKENS} --listen 127.0.0.1:0 --etcd {}",
+                checkpoint.display(),
                 etcd.endpoint(0)
             );
-            ServiceProcess::of_line(&format!("{model}-{}", ranks.replace("..", "-")), &line, folder.path())
+            ServiceProcess::start(&format!("{model}-{}", ranks.replace("..", "-")), &line, folder.path())
         };
         let shards = vec![
-            shard("good", ("0..2", 2), &right),
-            shard("infinite", ("0..1", 1), infinite.path()),
-            shard("rows", ("0..1", 2), &right),
-            shard("rows", ("1..2", 2), row.path()),
-            shard("norms", ("0..1", 2), &right),
-            shard("norms", ("1..2", 2), norm.path()),
-            shard("text", ("0..1", 1), text.path()),
+            shard("good", "0..2", 2, &intact),
+            shard("infinite", "0..1", 1, overflowing.path()),
+            shard("rows", "0..1", 2, &intact),
+            shard("rows", "1..2", 2, other_embedding.path()),
+            shard("norms", "0..1", 2, &intact),
+            shard("norms", "1..2", 2, other_norm.path()),
+            shard("text", "0..1", 1, other_tokenizer.path()),
         ];
+
         let config = folder.path().join("gateway.toml");
-        let served = |name| format!("[[models]]\nmodel = {right:?}\nname = \"{name}\"\nmax_length = {STEP}\n");
-        let models: String = ["good", "infinite", "rows", "norms", "text"].map(served).concat();
+        let model_section =
+            |name| format!("[[models]]\nmodel = {intact:?}\nname = \"{name}\"\nmax_length = {STEP_TOKENS}\n");
+        let models: String = ["good", "infinite", "rows", "norms", "text"].map(model_section).concat();
         let pauses = "[routing]\npause = \"50ms\"\nlongest_pause = \"100ms\"\n";
         std::fs::write(&config, format!("http = \"none\"\n{pauses}{models}")).unwrap();
         let address = format!("127.0.0.1:{}", free_port());
         let line = format!("gateway --config {} --listen {address} --etcd {}", config.display(), etcd.endpoint(0));
-        let gateway = ServiceProcess::of_line("gateway", &line, folder.path());
-        let folders = vec![folder, infinite, row, text, norm];
+        let gateway = ServiceProcess::start("gateway", &line, folder.path());
+
+        let folders = vec![folder, overflowing, other_embedding, other_tokenizer, other_norm];
         let cluster = Self { address, shards, _gateway: gateway, _etcd: etcd, _folders: folders };
-        cluster.settle().await;
+        cluster.wait_until_settled().await;
         cluster
     }
 
@@ -90,17 +96,19 @@ impl BadInputCluster {
     }
 
     /// Waits until every replica has reached its expected state.
-    async fn settle(&self) {
-        let end = Instant::now() + START;
+    async fn wait_until_settled(&self) {
+        let deadline = Instant::now() + START_TIMEOUT;
         let ready = ["good", "infinite", "rows"].map(|name| (name, ReplicaState::Ready));
+
         loop {
             let replicas = self.replicas().await;
-            let is = |(name, state)| replicas.iter().any(|it| it.name == name && it.state() == state);
+            let has_state =
+                |(name, state)| replicas.iter().any(|replica| replica.name == name && replica.state() == state);
             let refused = self.shards.iter().any(|shard| shard.log().contains("they would compute another model"));
-            if refused && ready.into_iter().all(is) && is(("text", ReplicaState::Refused)) {
+            if refused && ready.into_iter().all(has_state) && has_state(("text", ReplicaState::Refused)) {
                 return;
             }
-            assert!(Instant::now() < end, "{replicas:#?}");
+            assert!(Instant::now() < deadline, "{replicas:#?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -120,12 +128,13 @@ impl BadInputCluster {
     }
 
     /// Checks that valid requests get the golden score.
-    async fn check_good_score(&self) {
+    async fn assert_golden_score(&self) {
         let sequence = ids(&expected(MODEL)[2]);
         let golden = replica::scores(&replica::load(MODEL, 2, 1), &[sequence.clone().into()])[0];
+
         // conversations without the other embedding have the golden score, too
         for model in ["good", "rows"] {
-            let result = self.score(model, &sequence, START).await;
+            let result = self.score(model, &sequence, START_TIMEOUT).await;
             assert_eq!(result.score.map(f32::to_bits), Some(golden.to_bits()), "{model}: {result:?}");
         }
     }
@@ -140,7 +149,7 @@ fn token_ids(ids: &[u32]) -> wire::Item {
 }
 
 /// Returns the code of a call that must fail.
-fn code<T: std::fmt::Debug>(result: Result<T, tonic::Status>) -> Code {
+fn error_code<T: std::fmt::Debug>(result: Result<T, tonic::Status>) -> Code {
     result.unwrap_err().code()
 }
 
@@ -148,41 +157,45 @@ fn code<T: std::fmt::Debug>(result: Result<T, tonic::Status>) -> Code {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_requests_and_bad_replicas_get_no_score_and_the_cluster_goes_on() {
-    let _turn = turn().await;
+    let _turn = take_turn().await;
     let cluster = BadInputCluster::start().await;
-    cluster.check_good_score().await;
+    cluster.assert_golden_score().await;
 
+    // each API refuses an invalid request
     let mut client = dial(cluster.url()).await.unwrap();
-    let none = wire::ScoreRequest { items: Vec::new(), options: options("good") };
-    assert_eq!(code(client.score(none).await), Code::InvalidArgument);
-    let none = wire::TokenizeRequest { items: Vec::new(), options: options("good") };
-    assert_eq!(code(client.tokenize(none).await), Code::InvalidArgument);
-    let empty = wire::ScoreStreamRequest { id: 1, item: None, options: options("good") };
-    let mut answers = client.score_stream(tokio_stream::once(empty)).await.unwrap().into_inner();
-    let answer = answers.message().await.unwrap().unwrap();
+    let no_items = wire::ScoreRequest { items: Vec::new(), options: options("good") };
+    assert_eq!(error_code(client.score(no_items).await), Code::InvalidArgument);
+    let no_items = wire::TokenizeRequest { items: Vec::new(), options: options("good") };
+    assert_eq!(error_code(client.tokenize(no_items).await), Code::InvalidArgument);
+    let no_item = wire::ScoreStreamRequest { id: 1, item: None, options: options("good") };
+    let mut responses = client.score_stream(tokio_stream::once(no_item)).await.unwrap().into_inner();
+    let answer = responses.message().await.unwrap().unwrap();
     assert_eq!(answer.item.unwrap().results[0].status(), Status::Invalid);
+
     let mut inference = GrpcInferenceServiceClient::connect(cluster.url()).await.unwrap();
-    assert_eq!(code(inference.model_infer(ModelInferRequest::default()).await), Code::InvalidArgument);
+    assert_eq!(error_code(inference.model_infer(ModelInferRequest::default()).await), Code::InvalidArgument);
     let mut predict = PredictClient::connect(cluster.url()).await.unwrap();
-    assert_eq!(code(predict.predict(PredictRequest::default()).await), Code::InvalidArgument);
+    assert_eq!(error_code(predict.predict(PredictRequest::default()).await), Code::InvalidArgument);
     for (path, body) in [("/assay/v1/score", json!({})), ("/get_reward", json!({ "query": 7 }))] {
         let (status, answer) = post(&cluster.address, path, &body);
         assert_eq!(status, 400, "{path}: {answer}");
     }
 
+    // no defective replica gives a score
     for (model, status, error) in [
         ("infinite", Status::Internal, "finite"),
         ("rows", Status::Internal, "computed different rows"),
         ("norms", Status::Unavailable, "no replica of the model is"),
         ("text", Status::Unavailable, "a different config, tokenizer or template"),
     ] {
-        let timeout = if status == Status::Unavailable { SHORT } else { START };
-        let result = cluster.score(model, &[2, 6, TOKEN], timeout).await;
+        let timeout = if status == Status::Unavailable { SHORT_TIMEOUT } else { START_TIMEOUT };
+        let result = cluster.score(model, &[2, 6, DAMAGED_TOKEN], timeout).await;
         assert_eq!((result.status(), result.score), (status, None), "{model}: {result:?}");
         assert!(result.error.contains(error), "{model}: {result:?}");
     }
-    cluster.check_good_score().await;
+
+    cluster.assert_golden_score().await;
     let models = client.list_models(wire::ListModelsRequest {}).await.unwrap().into_inner().models;
-    let ready: Vec<_> = models.iter().map(|it| (&*it.name, it.replicas_ready)).collect();
+    let ready: Vec<_> = models.iter().map(|model| (&*model.name, model.replicas_ready)).collect();
     assert_eq!(ready, [("good", 1), ("infinite", 1), ("norms", 0), ("rows", 1), ("text", 0)]);
 }

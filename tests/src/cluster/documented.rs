@@ -12,7 +12,7 @@ use tests::repo_root;
 use crate::authority::CertificateAuthority;
 
 const MACHINES: usize = 3;
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A simulated machine with etcd's certificates and an etcd node.
 struct Machine {
@@ -27,6 +27,7 @@ impl Machine {
     fn new(number: usize, authority: &CertificateAuthority) -> Self {
         let address = address(number);
         let folder = tempfile::tempdir().unwrap();
+
         // connections between loopback addresses come from 127.0.0.1, and nodes check where their peers come from
         let identity = authority.sign_all(&[&address, "127.0.0.1"], 4000);
         let files = [("server.pem", identity.certificate), ("server.key", identity.key), ("ca.pem", authority.ca())];
@@ -57,33 +58,36 @@ impl Drop for Machine {
 
 /// Returns a machine's loopback address. It contains the process id, so that tests can run at the same time.
 fn address(number: usize) -> String {
-    let own = std::process::id() % 60_000;
-    format!("127.{}.{}.{}", 1 + own / 250, 1 + own % 250, number + 1)
+    let process = std::process::id() % 60_000;
+    format!("127.{}.{}.{}", 1 + process / 250, 1 + process % 250, number + 1)
 }
 
 /// Returns the shell block of docs/cluster.md that begins with this text.
-fn block(start: &str) -> String {
+fn documented_commands(start: &str) -> String {
     let page = std::fs::read_to_string(repo_root().join("docs/cluster.md")).unwrap();
-    let blocks = page.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix("sh\n"));
-    let mut found = blocks.filter(|block| block.starts_with(start));
-    found.next().unwrap_or_else(|| panic!("docs/cluster.md has no commands that begin with {start:?}")).to_owned()
+    let mut blocks = page.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix("sh\n"));
+    let found = blocks.find(|block| block.starts_with(start));
+    found.unwrap_or_else(|| panic!("docs/cluster.md has no commands that begin with {start:?}")).to_owned()
 }
 
 /// Adapts a documented command to one of the machines.
-fn on(number: usize, command: &str) -> String {
-    let own = |line: &str| match line.contains("--initial-cluster ") {
-        true => line.to_owned(),
-        false => {
-            line.replace("10.0.0.1:", &format!("{}:", address(number))).replace("etcd-0", &format!("etcd-{number}"))
+fn adapt_to_machine(number: usize, command: &str) -> String {
+    // the documentation shows the first machine, except in the list of all nodes
+    let adapt_line = |line: &str| {
+        if line.contains("--initial-cluster ") {
+            return line.to_owned();
         }
+        line.replace("10.0.0.1:", &format!("{}:", address(number))).replace("etcd-0", &format!("etcd-{number}"))
     };
-    let typed: Vec<_> = command.lines().map(own).collect();
-    (0..MACHINES).fold(typed.join("\n"), |text, other| {
-        text.replace(&format!("10.0.0.{}:", other + 1), &format!("{}:", address(other)))
-    })
+    let mut adapted = command.lines().map(adapt_line).collect::<Vec<_>>().join("\n");
+
+    for machine in 0..MACHINES {
+        adapted = adapted.replace(&format!("10.0.0.{}:", machine + 1), &format!("{}:", address(machine)));
+    }
+    adapted
 }
 
-fn until(what: &str, mut attempt: impl FnMut() -> Output) {
+fn retry_until_success(what: &str, mut attempt: impl FnMut() -> Output) {
     let start = Instant::now();
     loop {
         let Output { status, stderr, .. } = attempt();
@@ -91,7 +95,7 @@ fn until(what: &str, mut attempt: impl FnMut() -> Output) {
             return;
         }
         let error = String::from_utf8_lossy(&stderr);
-        assert!(start.elapsed() < START, "{what}: {error}");
+        assert!(start.elapsed() < START_TIMEOUT, "{what}: {error}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }
@@ -100,17 +104,19 @@ fn until(what: &str, mut attempt: impl FnMut() -> Output) {
 async fn the_commands_for_etcd_work_as_typed() {
     let authority = CertificateAuthority::new();
     let mut machines: Vec<_> = (0..MACHINES).map(|number| Machine::new(number, &authority)).collect();
-    let start = block("etcd --name");
+    let start = documented_commands("etcd --name");
     for (number, machine) in machines.iter_mut().enumerate() {
-        machine.node = Some(machine.shell(&format!("exec {}", on(number, &start))).spawn().unwrap());
+        machine.node = Some(machine.shell(&format!("exec {}", adapt_to_machine(number, &start))).spawn().unwrap());
     }
-    let users = on(0, &block("export ETCDCTL_ENDPOINTS"));
+
+    let users = adapt_to_machine(0, &documented_commands("export ETCDCTL_ENDPOINTS"));
     let (variables, _) = users.split_once('\n').unwrap();
-    until("the nodes have no leader", || {
+    retry_until_success("the nodes have no leader", || {
         machines[0].shell(&format!("{variables}; etcdctl endpoint health")).output().unwrap()
     });
-    let made = machines[0].shell(&users).output().unwrap();
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+
+    let created = machines[0].shell(&users).output().unwrap();
+    assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
 
     // the user may write below its namespace, and needs no client certificate
     let tls = ClientTls { ca: Some(authority.ca()), certificate: None, key: None, domain: None };

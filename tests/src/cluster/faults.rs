@@ -9,17 +9,18 @@ use tonic::Request;
 
 use super::load::{GoldenItems, LoadClients};
 use super::processes::{ClusterShape, LEASE, ProcessCluster, ServiceProcess, dial};
-use super::turn;
+use super::take_turn;
 use crate::assay::before;
 
 /// Maximum time until the cluster is complete after a fault has ended.
-const BACK: Duration = Duration::from_secs(15);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for noticing a fault, and for the load's next scores.
-const SOON: Duration = Duration::from_secs(60);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of conversations to score before a fault and after it.
-const STEADY: usize = 250;
+const STEADY_SCORES: usize = 250;
 const CLIENTS: usize = 6;
 
+/// A cluster with clients that send requests all the time.
 struct ClusterUnderLoad {
     cluster: ProcessCluster,
     load: LoadClients,
@@ -27,24 +28,32 @@ struct ClusterUnderLoad {
     has_other_kernels: bool,
 }
 
+// === impl ClusterUnderLoad ===
+
 impl ClusterUnderLoad {
     async fn start() -> Self {
         let shape = ClusterShape { gateways: 2, replicas: 2, tensor_parallel: 2, ranks: vec!["0..1", "1..2"] };
         let cluster = ProcessCluster::start(3, &shape).await;
+
         let endpoints: Vec<String> = (0..2).map(|gateway| cluster.endpoint(gateway)).collect();
         let mut items = GoldenItems::new(2);
         if before().is_some() {
-            items = items.or_as_served(cluster.endpoint(0)).await;
+            items = items.accept_scores_of(cluster.endpoint(0)).await;
         }
         let has_other_kernels = items.has_earlier_scores();
         Self { cluster, load: LoadClients::start(&endpoints, Arc::new(items), CLIENTS), has_other_kernels }
     }
 
     /// Waits until clients have received this number of further right scores.
-    async fn answered(&self, more: usize) {
-        let (start, before) = (Instant::now(), self.load.seen().right);
-        while self.load.seen().right < before + more {
-            assert!(start.elapsed() < SOON, "not {more} scores in {SOON:?}: {:?}", self.load.seen());
+    async fn wait_for_scores(&self, count: usize) {
+        let start = Instant::now();
+        let before = self.load.stats().correct;
+        while self.load.stats().correct < before + count {
+            assert!(
+                start.elapsed() < PROGRESS_TIMEOUT,
+                "not {count} scores in {PROGRESS_TIMEOUT:?}: {:?}",
+                self.load.stats()
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -52,32 +61,35 @@ impl ClusterUnderLoad {
     /// Stops a worker until all gateways have given its replica up.
     async fn hang(&mut self, replica: usize, rank: usize) {
         self.cluster.replicas[replica][rank].signal("STOP");
-        self.cluster.usable(1, SOON).await;
+        self.cluster.wait_for_usable(1, PROGRESS_TIMEOUT).await;
         self.cluster.replicas[replica][rank].signal("CONT");
     }
 }
 
 /// Runs a fault against a cluster under load. The fault has ended when `fault` returns.
-async fn survives(fault: impl AsyncFnOnce(&mut ClusterUnderLoad)) {
-    let _turn = turn().await;
+async fn assert_survives(fault: impl AsyncFnOnce(&mut ClusterUnderLoad)) {
+    let _turn = take_turn().await;
     let mut rig = ClusterUnderLoad::start().await;
-    rig.answered(STEADY).await;
+    rig.wait_for_scores(STEADY_SCORES).await;
+
     let start = Instant::now();
     fault(&mut rig).await;
-    let lasted = start.elapsed();
-    let back = rig.cluster.whole(BACK).await;
-    rig.answered(STEADY).await;
-    let seen = rig.load.end().await;
+    let fault_duration = start.elapsed();
+    let recovery = rig.cluster.wait_until_complete(RECOVERY_TIMEOUT).await;
+    rig.wait_for_scores(STEADY_SCORES).await;
+
+    let stats = rig.load.stop().await;
     println!(
-        "lasted {lasted:.1?}, whole again {back:.1?} later; {} right, refused {:?}, {} calls moved, longest call {:.1?}",
-        seen.right, seen.refused, seen.moved, seen.longest
+        "lasted {fault_duration:.1?}, whole again {recovery:.1?} later; {} right, refused {:?}, \
+         {} calls moved, longest call {:.1?}",
+        stats.correct, stats.refused, stats.failovers, stats.longest
     );
-    assert!(seen.wrong.is_empty(), "{:?}", seen.wrong);
-    let refused: usize = seen.refused.values().sum();
-    assert!(refused * 100 < seen.right, "too much was refused: {:?} beside {} scores", seen.refused, seen.right);
+    assert!(stats.violations.is_empty(), "{:?}", stats.violations);
+    let refused: usize = stats.refused.values().sum();
+    assert!(refused * 100 < stats.correct, "too much was refused: {:?} beside {} scores", stats.refused, stats.correct);
 }
 
-fn kill(cluster: &mut ProcessCluster, replica: usize, rank: usize) {
+fn kill_and_restart(cluster: &mut ProcessCluster, replica: usize, rank: usize) {
     let process = &mut cluster.replicas[replica][rank];
     process.signal("KILL");
     process.restart();
@@ -85,17 +97,17 @@ fn kill(cluster: &mut ProcessCluster, replica: usize, rank: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_follower_loses_no_answers() {
-    survives(async |rig| kill(&mut rig.cluster, 0, 1)).await;
+    assert_survives(async |rig| kill_and_restart(&mut rig.cluster, 0, 1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_loses_no_answers() {
-    survives(async |rig| kill(&mut rig.cluster, 1, 0)).await;
+    assert_survives(async |rig| kill_and_restart(&mut rig.cluster, 1, 0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_gateway_loses_no_answers() {
-    survives(async |rig| {
+    assert_survives(async |rig| {
         rig.cluster.gateways[0].signal("KILL");
         rig.cluster.gateways[0].restart();
     })
@@ -105,26 +117,28 @@ async fn a_killed_gateway_loses_no_answers() {
 /// Requests from before a pause may be late. Later ones must be answered by the gateway that was paused.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_answers_new_requests_after_being_paused() {
-    let _turn = turn().await;
+    let _turn = take_turn().await;
     let rig = ClusterUnderLoad::start().await;
-    rig.answered(STEADY).await;
+    rig.wait_for_scores(STEADY_SCORES).await;
+
     rig.cluster.gateways[0].signal("STOP");
     tokio::time::sleep(Duration::from_secs(8)).await;
     rig.cluster.gateways[0].signal("CONT");
+
     let mut client = dial(rig.cluster.endpoint(0)).await.unwrap();
     for number in 0..200 {
         let text = wire::Item::from(wire::item::Input::Text(format!("number {number}")));
         let mut request = Request::new(wire::ScoreRequest { items: vec![text], options: None });
         request.set_timeout(Duration::from_secs(5));
-        let answer = client.score(request).await.unwrap().into_inner();
-        assert_eq!(answer.items[0].results[0].status(), wire::Status::Ok, "{answer:?}");
+        let response = client.score(request).await.unwrap().into_inner();
+        assert_eq!(response.items[0].results[0].status(), wire::Status::Ok, "{response:?}");
     }
-    assert!(rig.load.end().await.wrong.is_empty());
+    assert!(rig.load.stop().await.violations.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_etcd_leader_loses_no_answers() {
-    survives(async |rig| {
+    assert_survives(async |rig| {
         let leader = rig.cluster.etcd.leader().await;
         rig.cluster.etcd.kill(leader);
         rig.cluster.etcd.new_leader(leader).await;
@@ -135,17 +149,17 @@ async fn a_killed_etcd_leader_loses_no_answers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_follower_loses_no_answers() {
-    survives(async |rig| rig.hang(0, 1).await).await;
+    assert_survives(async |rig| rig.hang(0, 1).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_leader_loses_no_answers() {
-    survives(async |rig| rig.hang(0, 0).await).await;
+    assert_survives(async |rig| rig.hang(0, 0).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_etcd_leader_loses_no_answers() {
-    survives(async |rig| {
+    assert_survives(async |rig| {
         let leader = rig.cluster.etcd.leader().await;
         rig.cluster.etcd.pause(leader);
         rig.cluster.etcd.new_leader(leader).await;
@@ -156,12 +170,12 @@ async fn a_hung_etcd_leader_loses_no_answers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scoring_continues_without_etcd_for_longer_than_two_leases() {
-    survives(async |rig| {
+    assert_survives(async |rig| {
         rig.cluster.etcd.kill(0);
         rig.cluster.etcd.kill(1);
         // without etcd, no lease expires
         tokio::time::sleep(2 * LEASE).await;
-        rig.answered(STEADY).await;
+        rig.wait_for_scores(STEADY_SCORES).await;
         rig.cluster.etcd.restart(0);
         rig.cluster.etcd.restart(1);
     })
@@ -182,27 +196,35 @@ fn restart(processes: &mut [ServiceProcess]) {
 /// replica with this build's, so the workers of a replica restart together.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_of_everything_loses_no_answers() {
-    survives(async |rig| {
+    assert_survives(async |rig| {
         let cluster = &mut rig.cluster;
-        let first = cluster.fingerprint().await;
+        let first_fingerprint = cluster.fingerprint().await;
+
         for gateway in 0..cluster.gateways.len() {
             restart(&mut cluster.gateways[gateway..=gateway]);
-            cluster.whole(BACK).await;
+            cluster.wait_until_complete(RECOVERY_TIMEOUT).await;
         }
+
         for replica in 0..cluster.replicas.len() {
             let workers = cluster.replicas[replica].len();
-            let together = if rig.has_other_kernels { workers } else { 1 };
-            for worker in (0..workers).step_by(together) {
-                restart(&mut cluster.replicas[replica][worker..worker + together]);
-                match rig.has_other_kernels {
-                    true => cluster.linked(BACK).await,
-                    false => cluster.whole(BACK).await,
-                };
+            let batch_size = if rig.has_other_kernels { workers } else { 1 };
+            for worker in (0..workers).step_by(batch_size) {
+                restart(&mut cluster.replicas[replica][worker..worker + batch_size]);
+                if rig.has_other_kernels {
+                    cluster.wait_until_linked(RECOVERY_TIMEOUT).await;
+                } else {
+                    cluster.wait_until_complete(RECOVERY_TIMEOUT).await;
+                }
             }
         }
-        cluster.whole(BACK).await;
-        assert_eq!(cluster.fingerprint().await != first, rig.has_other_kernels, "bits change with the fingerprint");
-        assert!(!GoldenItems::new(2).or_as_served(cluster.endpoint(0)).await.has_earlier_scores());
+
+        cluster.wait_until_complete(RECOVERY_TIMEOUT).await;
+        assert_eq!(
+            cluster.fingerprint().await != first_fingerprint,
+            rig.has_other_kernels,
+            "bits change with the fingerprint"
+        );
+        assert!(!GoldenItems::new(2).accept_scores_of(cluster.endpoint(0)).await.has_earlier_scores());
     })
     .await;
 }

@@ -4,37 +4,44 @@ use discovery::etcd_cluster::EtcdCluster;
 use discovery::{EtcdOptions, Registry};
 use tests::golden;
 
-use super::processes::{MODEL, STEP, ServiceProcess, free_port};
-use super::turn;
+use super::processes::{MODEL, STEP_TOKENS, ServiceProcess, free_port};
+use super::take_turn;
 use crate::worker;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pods_of_a_stateful_set_are_replicas_by_their_ordinals() {
-    let _turn = turn().await;
-    let (etcd, folder) = (EtcdCluster::start(1).await, tempfile::tempdir().unwrap());
-    let pod = |ordinal: usize| {
+    let _turn = take_turn().await;
+    let etcd = EtcdCluster::start(1).await;
+    let folder = tempfile::tempdir().unwrap();
+    let start_pod = |ordinal: usize| {
         let name = format!("reward-{ordinal}");
         let line = format!(
             "shard --model {} --identity statefulset --workers 2 --tensor-parallel 2 --threads 1 \
-             --max-batch-tokens {STEP} --listen 127.0.0.1:{} --etcd {}",
+             --max-batch-tokens {STEP_TOKENS} --listen 127.0.0.1:{} --etcd {}",
             golden(MODEL).display(),
             free_port(),
             etcd.endpoint(0)
         );
         let variables = [("POD_NAME", name.as_str()), ("POD_IP", "127.0.0.1")];
-        ServiceProcess::in_environment(&name, &line, &variables, folder.path())
+        ServiceProcess::start_with_variables(&name, &line, &variables, folder.path())
     };
-    let _pods = [pod(2), pod(3)];
+    let _pods = [start_pod(2), start_pod(3)];
+
     let registry = Registry::etcd(EtcdOptions::new(etcd.endpoints())).await.unwrap();
     let record = worker::serving_in(&registry, "reward-1", 0).await;
     assert_eq!(record.world_size, 2);
     assert!(record.address.starts_with("127.0.0.1:"), "{record:?}");
-    let mut stray = ServiceProcess::in_environment(
+
+    let mut misconfigured = ServiceProcess::start_with_variables(
         "stray",
         &format!("shard --model {} --identity leaderworkerset --etcd {}", golden(MODEL).display(), etcd.endpoint(0)),
         &[("LWS_LEADER_ADDRESS", "a-0.a.b"), ("LWS_GROUP_SIZE", "two")],
         folder.path(),
     );
-    assert_eq!(stray.wait(), Some(2));
-    assert!(stray.log().contains("identity leaderworkerset: LWS_GROUP_SIZE \"two\""), "{}", stray.log());
+    assert_eq!(misconfigured.wait(), Some(2));
+    assert!(
+        misconfigured.log().contains("identity leaderworkerset: LWS_GROUP_SIZE \"two\""),
+        "{}",
+        misconfigured.log()
+    );
 }

@@ -25,7 +25,7 @@ mod versions;
 use tokio::sync::{Mutex, MutexGuard};
 
 /// Serialises tests that measure time: they share two cores with the processes that they start.
-async fn turn() -> MutexGuard<'static, ()> {
+async fn take_turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::const_new(());
     TURN.lock().await
 }

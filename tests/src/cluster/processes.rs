@@ -19,9 +19,9 @@ use crate::assay::{before, binary, command_of};
 /// The model that the clusters serve.
 pub(crate) const MODEL: &str = "gemma2-v4";
 /// Maximum number of tokens in a step, and therefore in a conversation.
-pub(crate) const STEP: &str = "2048";
+pub(crate) const STEP_TOKENS: &str = "2048";
 /// Timeout for a cluster to become complete.
-pub(crate) const START: Duration = Duration::from_secs(60);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The lease of claims in etcd.
 pub(crate) const LEASE: Duration = Duration::from_secs(4);
 
@@ -32,7 +32,7 @@ pub(crate) struct ServiceProcess {
     variables: Vec<(&'static str, String)>,
     child: Option<Child>,
     folder: PathBuf,
-    lives: usize,
+    starts: usize,
 }
 
 /// A cluster of replicas and gateways with etcd.
@@ -57,24 +57,50 @@ pub(crate) struct ClusterShape {
     pub(crate) ranks: Vec<&'static str>,
 }
 
+/// Lines of TOML that are added to the settings of a cluster's processes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ExtraSettings<'a> {
+    /// Settings for workers and gateways.
+    shared: &'a str,
+    gateways: &'a str,
+}
+
 pub(crate) fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+}
+
+// === impl ExtraSettings ===
+
+impl<'a> ExtraSettings<'a> {
+    pub(crate) fn for_all(settings: &'a str) -> Self {
+        Self { shared: settings, gateways: "" }
+    }
+
+    pub(crate) fn for_gateways(settings: &'a str) -> Self {
+        Self { shared: "", gateways: settings }
+    }
 }
 
 // === impl ServiceProcess ===
 
 impl ServiceProcess {
     /// Starts the binary with the arguments in a line, separated by blanks. Output goes to a file in the folder.
-    pub(crate) fn of_line(name: &str, line: &str, folder: &Path) -> Self {
-        Self::in_environment(name, line, &[], folder)
+    pub(crate) fn start(name: &str, line: &str, folder: &Path) -> Self {
+        Self::start_with_variables(name, line, &[], folder)
     }
 
     /// Starts the binary with additional environment variables.
-    pub(crate) fn in_environment(name: &str, line: &str, variables: &[(&'static str, &str)], folder: &Path) -> Self {
-        let (name, folder) = (name.to_owned(), folder.to_owned());
+    pub(crate) fn start_with_variables(
+        name: &str,
+        line: &str,
+        variables: &[(&'static str, &str)],
+        folder: &Path,
+    ) -> Self {
+        let name = name.to_owned();
+        let folder = folder.to_owned();
         let arguments = line.split_whitespace().map(str::to_owned).collect();
         let variables = variables.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
-        let mut process = Self { name, arguments, variables, child: None, folder, lives: 0 };
+        let mut process = Self { name, arguments, variables, child: None, folder, starts: 0 };
         process.restart();
         process
     }
@@ -82,10 +108,11 @@ impl ServiceProcess {
     /// Waits until the process has ended, and starts it again.
     pub(crate) fn restart(&mut self) {
         self.wait();
-        self.lives += 1;
-        let log = File::create(self.folder.join(format!("{}.{}.log", self.name, self.lives))).unwrap();
+        self.starts += 1;
+
+        let log = File::create(self.folder.join(format!("{}.{}.log", self.name, self.starts))).unwrap();
         let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
-        let program = before().filter(|_| self.lives == 1);
+        let program = before().filter(|_| self.starts == 1);
         let mut command = command_of(program.as_deref().unwrap_or(binary()), &arguments);
         command.envs(self.variables.iter().cloned()).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.child = Some(command.spawn().unwrap());
@@ -109,14 +136,14 @@ impl ServiceProcess {
     }
 
     /// Returns the exit status if the process has ended.
-    pub(crate) fn ended(&mut self) -> Option<Option<i32>> {
+    pub(crate) fn exit_status(&mut self) -> Option<Option<i32>> {
         let status = self.child.as_mut()?.try_wait().unwrap()?;
         Some(status.code())
     }
 
     /// Returns the output since the last start.
     pub(crate) fn log(&self) -> String {
-        let path = self.folder.join(format!("{}.{}.log", self.name, self.lives));
+        let path = self.folder.join(format!("{}.{}.log", self.name, self.starts));
         std::fs::read_to_string(path).unwrap_or_default()
     }
 }
@@ -140,53 +167,59 @@ impl Drop for ServiceProcess {
 impl ProcessCluster {
     /// Starts etcd, workers and gateways, and waits until every gateway can use every replica.
     pub(crate) async fn start(etcd: usize, shape: &ClusterShape) -> Self {
-        Self::with_settings(etcd, shape, ["", ""]).await
+        Self::with_settings(etcd, shape, ExtraSettings::default()).await
     }
 
-    /// Does the same with additional settings: the first for all workers and gateways, the second for gateways only.
-    pub(crate) async fn with_settings(etcd: usize, shape: &ClusterShape, settings: [&str; 2]) -> Self {
+    /// Starts a cluster as [`Self::start`] does, with additional settings.
+    pub(crate) async fn with_settings(etcd: usize, shape: &ClusterShape, settings: ExtraSettings<'_>) -> Self {
         let mut cluster = Self::launch(etcd, shape, settings).await;
-        let took = cluster.whole(START).await;
+        let took = cluster.wait_until_complete(START_TIMEOUT).await;
         println!("{} processes are whole after {took:.1?}", cluster.processes().count());
         cluster
     }
 
-    /// Does the same, but waits for etcd only.
-    pub(crate) async fn launch(etcd: usize, shape: &ClusterShape, [settings, more]: [&str; 2]) -> Self {
+    /// Starts all processes, but waits for etcd only.
+    pub(crate) async fn launch(etcd: usize, shape: &ClusterShape, settings: ExtraSettings<'_>) -> Self {
         let etcd = EtcdCluster::start(etcd).await;
         let folder = tempfile::tempdir().unwrap();
         let endpoints: Vec<String> = etcd.endpoints().iter().map(|endpoint| format!("{endpoint:?}")).collect();
         let registry = format!(
-            "[registry]\nendpoints = [{}]\nlease = \"{LEASE:?}\"\nattempt = \"1s\"\n{settings}",
-            endpoints.join(", ")
+            "[registry]\nendpoints = [{}]\nlease = \"{LEASE:?}\"\nattempt = \"1s\"\n{}",
+            endpoints.join(", "),
+            settings.shared
         );
         let model = golden(MODEL).display().to_string();
+
         let config = folder.path().join("shard.toml");
-        let patience = "[patience]\nstep = \"3s\"\nforming = \"3s\"\n";
-        std::fs::write(&config, format!("{registry}{patience}")).unwrap();
-        let worker = |replica: usize, ranks: &str| {
+        let timeouts = "[patience]\nstep = \"3s\"\nforming = \"3s\"\n";
+        std::fs::write(&config, format!("{registry}{timeouts}")).unwrap();
+        let start_worker = |replica: usize, ranks: &str| {
             let name = format!("replica-{replica}-ranks-{}", ranks.replace("..", "-"));
-            let (config, world_size) = (config.display(), shape.tensor_parallel);
+            let config = config.display();
+            let world_size = shape.tensor_parallel;
             let line = format!(
                 "shard --config {config} --model {model} --replica r{replica} --tensor-parallel {world_size} \
-                 --ranks {ranks} --threads 1 --max-batch-tokens {STEP} --listen 127.0.0.1:0"
+                 --ranks {ranks} --threads 1 --max-batch-tokens {STEP_TOKENS} --listen 127.0.0.1:0"
             );
-            ServiceProcess::of_line(&name, &line, folder.path())
+            ServiceProcess::start(&name, &line, folder.path())
         };
-        let replica = |replica| shape.ranks.iter().map(|ranks| worker(replica, ranks)).collect();
-        let replicas = (0..shape.replicas).map(replica).collect();
+        let start_replica = |replica| shape.ranks.iter().map(|ranks| start_worker(replica, ranks)).collect();
+        let replicas = (0..shape.replicas).map(start_replica).collect();
+
         let config = folder.path().join("gateway.toml");
         // without the cache, repeated requests are computed again
         let routing = "http = \"none\"\n[limits]\nscore_cache = \"0B\"\n[routing]\nstalled_after = \"5s\"\n";
-        std::fs::write(&config, format!("{routing}{registry}{more}")).unwrap();
+        std::fs::write(&config, format!("{routing}{registry}{}", settings.gateways)).unwrap();
         let ports: Vec<u16> = (0..shape.gateways).map(|_| free_port()).collect();
-        let gateway = |(number, port): (usize, &u16)| {
+        let start_gateway = |(number, port): (usize, &u16)| {
             let config = config.display();
-            let line =
-                format!("gateway --config {config} --model {model} --max-length {STEP} --listen 127.0.0.1:{port}");
-            ServiceProcess::of_line(&format!("gateway-{number}"), &line, folder.path())
+            let line = format!(
+                "gateway --config {config} --model {model} --max-length {STEP_TOKENS} --listen 127.0.0.1:{port}"
+            );
+            ServiceProcess::start(&format!("gateway-{number}"), &line, folder.path())
         };
-        let gateways = ports.iter().enumerate().map(gateway).collect();
+        let gateways = ports.iter().enumerate().map(start_gateway).collect();
+
         Self { etcd, gateways, replicas, ports, key: None, folder }
     }
 
@@ -206,19 +239,19 @@ impl ProcessCluster {
     }
 
     /// Waits until every gateway can use every replica, and returns the duration.
-    pub(crate) async fn whole(&mut self, patience: Duration) -> Duration {
-        self.usable(self.replicas.len() as u32, patience).await
+    pub(crate) async fn wait_until_complete(&mut self, timeout: Duration) -> Duration {
+        self.wait_for_usable(self.replicas.len() as u32, timeout).await
     }
 
     /// Waits until every gateway can use this number of replicas, and returns the duration.
-    pub(crate) async fn usable(&mut self, replicas: u32, patience: Duration) -> Duration {
+    pub(crate) async fn wait_for_usable(&mut self, replicas: u32, timeout: Duration) -> Duration {
         let key = self.key.clone();
-        self.counted(async |endpoint| ready(endpoint, key.as_deref()).await, replicas, patience).await
+        self.wait_for_count(async |endpoint| ready_replicas(endpoint, key.as_deref()).await, replicas, timeout).await
     }
 
     /// Waits until every gateway has a link to every replica, whichever version it has. Returns the duration.
-    pub(crate) async fn linked(&mut self, patience: Duration) -> Duration {
-        self.counted(ready_or_standby, self.replicas.len() as u32, patience).await
+    pub(crate) async fn wait_until_linked(&mut self, timeout: Duration) -> Duration {
+        self.wait_for_count(linked_replicas, self.replicas.len() as u32, timeout).await
     }
 
     /// Returns the fingerprint that the first gateway serves.
@@ -228,30 +261,31 @@ impl ProcessCluster {
     }
 
     /// Waits until `count` returns this number of replicas for every gateway, and returns the duration.
-    async fn counted(
+    async fn wait_for_count(
         &mut self,
         count: impl AsyncFn(String) -> Option<u32>,
         replicas: u32,
-        patience: Duration,
+        timeout: Duration,
     ) -> Duration {
         let start = Instant::now();
-        let mut seen = Vec::new();
-        while start.elapsed() < patience {
-            seen.clear();
+        let mut counts = Vec::new();
+        while start.elapsed() < timeout {
+            counts.clear();
             for gateway in 0..self.ports.len() {
                 let answer = tokio::time::timeout(Duration::from_secs(1), count(self.endpoint(gateway))).await;
-                seen.push(answer.ok().flatten());
+                counts.push(answer.ok().flatten());
             }
-            if seen.iter().all(|ready| *ready == Some(replicas)) {
+            if counts.iter().all(|count| *count == Some(replicas)) {
                 return start.elapsed();
             }
+
             for process in self.processes() {
-                let ended = process.ended();
-                assert_eq!(ended, None, "{} has ended: {}", process.name, process.log());
+                let exit_status = process.exit_status();
+                assert_eq!(exit_status, None, "{} has ended: {}", process.name, process.log());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        panic!("after {patience:?} the replicas that gateways can use are {seen:?}, expected {replicas} for each");
+        panic!("after {timeout:?} the replicas that gateways can use are {counts:?}, expected {replicas} for each");
     }
 }
 
@@ -262,13 +296,13 @@ pub(crate) async fn dial(endpoint: String) -> Result<RewardServiceClient<Channel
 }
 
 /// Returns the number of replicas of all versions that a gateway has links to; `None` if it does not respond.
-async fn ready_or_standby(endpoint: String) -> Option<u32> {
+async fn linked_replicas(endpoint: String) -> Option<u32> {
     let status = StatusServiceClient::connect(endpoint).await.ok()?.get_status(wire::GetStatusRequest::default()).await;
     status.ok()?.into_inner().models.first().map(|model| model.replicas_ready + model.replicas_standby)
 }
 
 /// Returns the number of replicas that a gateway can use; `None` if it does not respond.
-async fn ready(endpoint: String, key: Option<&str>) -> Option<u32> {
+async fn ready_replicas(endpoint: String, key: Option<&str>) -> Option<u32> {
     let mut request = tonic::Request::new(wire::ListModelsRequest {});
     if let Some(key) = key {
         request.metadata_mut().insert("authorization", format!("Bearer {key}").parse().ok()?);

@@ -14,14 +14,14 @@ use tests::{golden, repo_root};
 use wire::ReplicaState;
 use wire::status_service_client::StatusServiceClient;
 
-use super::processes::{MODEL, STEP, ServiceProcess, free_port};
-use super::turn;
+use super::processes::{MODEL, STEP_TOKENS, ServiceProcess, free_port};
+use super::take_turn;
 use crate::assay::{assay, expected, messages, score};
 use crate::authority::{CertificateAuthority, Identity, read};
 
 /// The addresses of two simulated machines.
 const MACHINES: [&str; 2] = ["127.0.0.1", "127.0.0.2"];
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The certificate authorities and etcd.
 struct Site {
@@ -46,19 +46,35 @@ struct PeerIdentity {
     etcd: Option<Identity>,
 }
 
+/// The ranks that a worker computes.
+struct WorkerRanks {
+    replica: &'static str,
+    world_size: usize,
+    ranks: &'static str,
+}
+
+/// A running gateway.
+struct SecuredGateway {
+    process: ServiceProcess,
+    address: String,
+}
+
 // === impl Site ===
 
 impl Site {
     async fn new() -> Self {
         let [etcd_ca, inner_ca, clients_ca, other_ca] = std::array::from_fn(|_| CertificateAuthority::new());
+
         let node = etcd_ca.sign(MACHINES[0]);
         let Identity { certificate, key } = etcd_ca.sign("operator");
         let client = ClientTls { ca: Some(etcd_ca.ca()), certificate: Some(certificate), key: Some(key), domain: None };
-        let (certificate, key) = (read(&node.certificate), read(&node.key));
+        let certificate = read(&node.certificate);
+        let key = read(&node.key);
         let tls = ServerTls { ca: read(&etcd_ca.ca()), certificate, key, client: client.load().unwrap() };
         let mut etcd = EtcdCluster::with_tls(1, Some(tls)).await;
         let user = Credentials { user: "assay".to_owned(), password: "secret".to_owned() };
         etcd.enable_auth(&user, "assay").await;
+
         let folder = tempfile::tempdir().unwrap();
         for password in ["secret", "guess"] {
             std::fs::write(folder.path().join(password), format!("{password}\n")).unwrap();
@@ -76,84 +92,80 @@ impl Site {
         }
     }
 
-    fn registry(&self, identity_of: &PeerIdentity) -> String {
-        let (endpoints, password) = (self.etcd.endpoints(), self.folder.path().join(identity_of.password));
-        let tls = client(&self.etcd_ca.ca(), identity_of.etcd.as_ref());
+    fn registry_settings(&self, identity: &PeerIdentity) -> String {
+        let endpoints = self.etcd.endpoints();
+        let password = self.folder.path().join(identity.password);
+        let tls = client_settings(&self.etcd_ca.ca(), identity.etcd.as_ref());
         format!(
             "[registry]\nendpoints = {endpoints:?}\nlease = \"4s\"\nattempt = \"1s\"\nuser = \"assay\"\n\
              password_file = {password:?}\n[registry.tls]\n{tls}"
         )
     }
 
-    fn config(&self, name: &str, settings: &str) -> String {
+    fn write_config(&self, name: &str, settings: &str) -> String {
         let path = self.folder.path().join(format!("{name}.toml"));
         std::fs::write(&path, settings).unwrap();
         path.display().to_string()
     }
 
     /// Starts a worker on a machine, with some ranks of a replica.
-    fn shard(
-        &self,
-        (replica, world_size, ranks): (&str, usize, &str),
-        machine: &str,
-        identity_of: &PeerIdentity,
-    ) -> ServiceProcess {
+    fn start_worker(&self, worker: WorkerRanks, machine: &str, identity: &PeerIdentity) -> ServiceProcess {
+        let WorkerRanks { replica, world_size, ranks } = worker;
         let name = format!("{replica}-{}", ranks.replace("..", "-"));
-        let server = self.inner_ca.sign(machine).server(&self.inner_ca);
-        let dials = client(&identity_of.inner_ca, identity_of.inner.as_ref());
-        let settings = format!("[tls.server]\n{server}[tls.client]\n{dials}{}", self.registry(identity_of));
+        let server = self.inner_ca.sign(machine).server_settings(&self.inner_ca);
+        let client_section = client_settings(&identity.inner_ca, identity.inner.as_ref());
+        let settings =
+            format!("[tls.server]\n{server}[tls.client]\n{client_section}{}", self.registry_settings(identity));
+
         let line = format!(
             "shard --config {} --model {} --replica {replica} --tensor-parallel {world_size} --ranks {ranks} \
-             --threads 1 --max-batch-tokens {STEP} --listen {machine}:0",
-            self.config(&name, &settings),
+             --threads 1 --max-batch-tokens {STEP_TOKENS} --listen {machine}:0",
+            self.write_config(&name, &settings),
             golden(MODEL).display()
         );
-        ServiceProcess::of_line(&name, &line, self.folder.path())
+        ServiceProcess::start(&name, &line, self.folder.path())
     }
 
-    /// Starts a gateway on a machine and returns its address. `tls` has the settings for clients and shards.
-    fn gateway(
-        &self,
-        name: &str,
-        machine: &str,
-        (identity_of, tls): (&PeerIdentity, &str),
-    ) -> (ServiceProcess, String) {
-        let settings = format!("http = \"none\"\n{tls}{}", self.registry(identity_of));
+    /// Starts a gateway on a machine. `tls` has the settings for clients and shards.
+    fn start_gateway(&self, name: &str, machine: &str, identity: &PeerIdentity, tls: &str) -> SecuredGateway {
+        let settings = format!("http = \"none\"\n{tls}{}", self.registry_settings(identity));
         let address = format!("{machine}:{}", free_port());
         let line = format!(
-            "gateway --config {} --model {} --max-length {STEP} --listen {address}",
-            self.config(name, &settings),
+            "gateway --config {} --model {} --max-length {STEP_TOKENS} --listen {address}",
+            self.write_config(name, &settings),
             golden(MODEL).display()
         );
-        (ServiceProcess::of_line(name, &line, self.folder.path()), address)
+        SecuredGateway { process: ServiceProcess::start(name, &line, self.folder.path()), address }
     }
 }
 
 impl Identity {
     /// Returns the settings of a server with this certificate, which requires client certificates of an authority.
-    fn server(&self, of: &CertificateAuthority) -> String {
-        format!("certificate = {:?}\nkey = {:?}\nclient_ca = {:?}\n", self.certificate, self.key, of.ca())
+    fn server_settings(&self, authority: &CertificateAuthority) -> String {
+        format!("certificate = {:?}\nkey = {:?}\nclient_ca = {:?}\n", self.certificate, self.key, authority.ca())
     }
 }
 
 /// Returns the settings of a client.
-fn client(ca: &Path, identity: Option<&Identity>) -> String {
-    let shows = |it: &Identity| format!("certificate = {:?}\nkey = {:?}\n", it.certificate, it.key);
-    format!("ca = {ca:?}\n{}", identity.map(shows).unwrap_or_default())
+fn client_settings(ca: &Path, identity: Option<&Identity>) -> String {
+    let identity_lines =
+        |identity: &Identity| format!("certificate = {:?}\nkey = {:?}\n", identity.certificate, identity.key);
+    format!("ca = {ca:?}\n{}", identity.map(identity_lines).unwrap_or_default())
 }
 
 /// Waits until a process has logged all of these texts.
-async fn says(process: &mut ServiceProcess, words: &[&str]) {
-    let end = Instant::now() + START;
+async fn wait_for_log(process: &mut ServiceProcess, words: &[&str]) {
+    let deadline = Instant::now() + START_TIMEOUT;
     while !words.iter().all(|word| process.log().contains(word)) {
-        assert!(Instant::now() < end, "{}: no {words:?} in {}", process.name, process.log());
+        assert!(Instant::now() < deadline, "{}: no {words:?} in {}", process.name, process.log());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 /// Waits until a gateway has given its replica up for a reason that contains these words.
-async fn lost(name: &str, address: &str, words: &str) {
-    let (end, mut last) = (Instant::now() + START, None);
+async fn wait_for_lost_replica(name: &str, address: &str, words: &str) {
+    let deadline = Instant::now() + START_TIMEOUT;
+    let mut last = None;
     loop {
         if let Ok(mut client) = StatusServiceClient::connect(format!("http://{address}")).await {
             let response = client.get_status(wire::GetStatusRequest {}).await.unwrap().into_inner();
@@ -165,7 +177,7 @@ async fn lost(name: &str, address: &str, words: &str) {
                 other => last = other.or(last),
             }
         }
-        assert!(Instant::now() < end, "{name}: no {words:?} in {last:?}");
+        assert!(Instant::now() < deadline, "{name}: no {words:?} in {last:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -174,30 +186,31 @@ async fn lost(name: &str, address: &str, words: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secured_cluster_serves_only_authenticated_peers_and_clients() {
-    let _turn = turn().await;
+    let _turn = take_turn().await;
     let site = Site::new().await;
     let [first, second] = MACHINES.map(|machine| site.identity_of(machine));
-    let _workers =
-        [site.shard(("a", 2, "0..1"), MACHINES[0], &first), site.shard(("a", 2, "1..2"), MACHINES[1], &second)];
-    let gateway = |machine: &str, identity_of: &PeerIdentity| {
-        let tls = site.clients_ca.sign(machine).server(&site.clients_ca);
-        let shards = client(&identity_of.inner_ca, identity_of.inner.as_ref());
-        site.gateway(
-            &format!("gateway-{machine}"),
-            machine,
-            (identity_of, &format!("[tls]\n{tls}[shards.client]\n{shards}")),
-        )
+    let ranks_of_a = |ranks| WorkerRanks { replica: "a", world_size: 2, ranks };
+    let _workers = [
+        site.start_worker(ranks_of_a("0..1"), MACHINES[0], &first),
+        site.start_worker(ranks_of_a("1..2"), MACHINES[1], &second),
+    ];
+    let start_gateway = |machine: &str, identity: &PeerIdentity| {
+        let server = site.clients_ca.sign(machine).server_settings(&site.clients_ca);
+        let shards = client_settings(&identity.inner_ca, identity.inner.as_ref());
+        let tls = format!("[tls]\n{server}[shards.client]\n{shards}");
+        site.start_gateway(&format!("gateway-{machine}"), machine, identity, &tls)
     };
-    let gateways = [gateway(MACHINES[0], &first), gateway(MACHINES[1], &second)];
-    let strangers = strangers(&site, &first);
-    let mut outside = outside_etcd(&site, &first);
+    let gateways = [start_gateway(MACHINES[0], &first), start_gateway(MACHINES[1], &second)];
+    let strangers = start_gateways_that_shards_refuse(&site, &first);
+    let mut refused_by_etcd = start_workers_that_etcd_refuses(&site, &first);
 
-    let endpoints = [0, 1].map(|number| format!("https://{}", gateways[number].1)).join(",");
-    let me = site.clients_ca.sign("me");
+    // a client with a certificate gets the local scores
+    let endpoints = [0, 1].map(|number| format!("https://{}", gateways[number].address)).join(",");
+    let user_identity = site.clients_ca.sign("me");
     let [ca, certificate, key] =
-        [&site.clients_ca.ca(), &me.certificate, &me.key].map(|path| path.display().to_string());
+        [&site.clients_ca.ca(), &user_identity.certificate, &user_identity.key].map(|path| path.display().to_string());
     let input = messages(&expected(MODEL)[..4]);
-    let ask = |endpoint: &str| {
+    let score_at = |endpoint: &str| {
         let tls = ["--ca", &ca, "--certificate", &certificate, "--key", &key];
         let call = assay(&[&["score", "--endpoint", endpoint], &tls[..]].concat(), input.as_bytes());
         assert_eq!(call.status, Some(0), "{}", call.stderr);
@@ -206,86 +219,102 @@ async fn a_secured_cluster_serves_only_authenticated_peers_and_clients() {
     let local = score(&golden(MODEL), &["--tensor-parallel", "2", "--threads", "2"], &input);
     assert_eq!(local.call.status, Some(0), "{}", local.call.stderr);
     for endpoint in endpoints.split(',').chain([&*endpoints]) {
-        assert_eq!(ask(endpoint), local.call.stdout, "{endpoint}");
+        assert_eq!(score_at(endpoint), local.call.stdout, "{endpoint}");
     }
+
+    // a client without a certificate is refused, and one with another authority refuses the gateway
     let other_ca = site.other_ca.ca().display().to_string();
-    let closed = format!("https://{}", gateways[0].1);
-    for (tls, side) in [
+    let first_gateway = format!("https://{}", gateways[0].address);
+    for (tls, reason) in [
         (["--ca", &ca, "", "", "", ""], "the peer rejected this connection"),
         (["--ca", &other_ca, "--certificate", &certificate, "--key", &key], "the peer's certificate was rejected"),
     ] {
         let tls: Vec<_> = tls.into_iter().filter(|word| !word.is_empty()).collect();
         let start = Instant::now();
-        let call = assay(&[&["score", "--endpoint", &closed], &tls[..]].concat(), input.as_bytes());
-        assert!(call.status == Some(2) && call.stderr.contains(side), "{}", call.stderr);
+        let call = assay(&[&["score", "--endpoint", &first_gateway], &tls[..]].concat(), input.as_bytes());
+        assert!(call.status == Some(2) && call.stderr.contains(reason), "{}", call.stderr);
         // the other side's TLS alert may be lost, and the client then retries
         assert!(start.elapsed() < Duration::from_secs(10), "it was tried for long");
     }
-    for (process, status, words) in
-        [(&gateways[0].0, 0, "a: accepts this gateway"), (&strangers[0].0, 1, "the peer's certificate was rejected")]
+
+    let (stranger, _) = &strangers[0];
+    for (gateway, status, words) in
+        [(&gateways[0], 0, "a: accepts this gateway"), (stranger, 1, "the peer's certificate was rejected")]
     {
-        let checked = assay(&["check", "--pid", &process.id()], b"");
+        let checked = assay(&["check", "--pid", &gateway.process.id()], b"");
         assert_eq!(checked.status, Some(status), "{}{}", checked.stdout, checked.stderr);
         assert!(checked.stdout.contains(words), "{}", checked.stdout);
     }
-    for (stranger, address, why) in &strangers {
-        lost(&stranger.name, address, why).await;
+
+    for (stranger, reason) in &strangers {
+        wait_for_lost_replica(&stranger.process.name, &stranger.address, reason).await;
     }
-    for (process, words) in &mut outside {
-        says(process, words).await;
+    for (process, words) in &mut refused_by_etcd {
+        wait_for_log(process, words).await;
     }
-    turned_away_workers(&site, &first).await;
+    assert_workers_are_refused(&site, &first).await;
 }
 
 /// Starts gateways that etcd accepts and shards refuse. Returns them with the expected reason.
-fn strangers(site: &Site, identity_of: &PeerIdentity) -> Vec<(ServiceProcess, String, &'static str)> {
+fn start_gateways_that_shards_refuse(site: &Site, identity: &PeerIdentity) -> Vec<(SecuredGateway, &'static str)> {
     let other = &site.other_ca;
     let cases = [
-        ("wrong-ca", client(&other.ca(), identity_of.inner.as_ref()), "invalid peer certificate"),
-        ("no-certificate", client(&identity_of.inner_ca, None), "received fatal alert: CertificateRequired"),
-        ("wrong-certificate", client(&identity_of.inner_ca, Some(&other.sign(MACHINES[0]))), "received fatal alert"),
+        ("wrong-ca", client_settings(&other.ca(), identity.inner.as_ref()), "invalid peer certificate"),
+        ("no-certificate", client_settings(&identity.inner_ca, None), "received fatal alert: CertificateRequired"),
+        (
+            "wrong-certificate",
+            client_settings(&identity.inner_ca, Some(&other.sign(MACHINES[0]))),
+            "received fatal alert",
+        ),
     ];
-    let stranger = |(name, tls, why): (&str, String, &'static str)| {
+
+    let mut strangers = Vec::new();
+    for (name, tls, reason) in cases {
         let tls = format!("[shards.client]\n{tls}");
-        let (process, address) = site.gateway(name, MACHINES[0], (identity_of, &tls));
-        (process, address, why)
-    };
-    let mut strangers: Vec<_> = cases.into_iter().map(stranger).collect();
-    let (process, address) = site.gateway("no-tls", MACHINES[0], (identity_of, ""));
-    strangers.push((process, address, ""));
+        strangers.push((site.start_gateway(name, MACHINES[0], identity, &tls), reason));
+    }
+    strangers.push((site.start_gateway("no-tls", MACHINES[0], identity, ""), ""));
     strangers
 }
 
 /// Starts workers that etcd refuses. Returns them with the expected log messages.
-fn outside_etcd(site: &Site, identity_of: &PeerIdentity) -> Vec<(ServiceProcess, &'static [&'static str])> {
-    let wrong = PeerIdentity { password: "guess", ..identity_of.clone() };
-    let nobody = PeerIdentity { etcd: None, ..identity_of.clone() };
+fn start_workers_that_etcd_refuses(
+    site: &Site,
+    identity: &PeerIdentity,
+) -> Vec<(ServiceProcess, &'static [&'static str])> {
+    let wrong_password = PeerIdentity { password: "guess", ..identity.clone() };
+    let no_certificate = PeerIdentity { etcd: None, ..identity.clone() };
+    let only_rank = |replica| WorkerRanks { replica, world_size: 1, ranks: "0..1" };
     vec![
         (
-            site.shard(("wrong-password", 1, "0..1"), MACHINES[0], &wrong),
+            site.start_worker(only_rank("wrong-password"), MACHINES[0], &wrong_password),
             &[
                 "error: the registry refused the request: etcdserver: authentication failed, invalid user ID or password\n",
             ],
         ),
-        (site.shard(("no-etcd-certificate", 1, "0..1"), MACHINES[0], &nobody), &["cannot list members"]),
+        (site.start_worker(only_rank("no-etcd-certificate"), MACHINES[0], &no_certificate), &["cannot list members"]),
     ]
 }
 
 /// Tests a worker that its leader refuses, and one that does not trust its leader.
-async fn turned_away_workers(site: &Site, identity_of: &PeerIdentity) {
-    let no_certificate = PeerIdentity { inner: None, ..identity_of.clone() };
-    let wrong_ca = PeerIdentity { inner_ca: site.other_ca.ca(), ..identity_of.clone() };
-    let _leader = site.shard(("b", 4, "0..2"), MACHINES[0], identity_of);
-    let mut nobody = site.shard(("b", 4, "2..3"), MACHINES[1], &no_certificate);
-    let mut doubter = site.shard(("b", 4, "3..4"), MACHINES[1], &wrong_ca);
-    says(&mut nobody, &["the epoch is over", "ertificate"]).await;
-    says(&mut doubter, &["the epoch is over", "invalid peer certificate"]).await;
+async fn assert_workers_are_refused(site: &Site, identity: &PeerIdentity) {
+    let no_certificate = PeerIdentity { inner: None, ..identity.clone() };
+    let wrong_ca = PeerIdentity { inner_ca: site.other_ca.ca(), ..identity.clone() };
+    let ranks_of_b = |ranks| WorkerRanks { replica: "b", world_size: 4, ranks };
+
+    let _leader = site.start_worker(ranks_of_b("0..2"), MACHINES[0], identity);
+    let mut anonymous = site.start_worker(ranks_of_b("2..3"), MACHINES[1], &no_certificate);
+    let mut distrusting = site.start_worker(ranks_of_b("3..4"), MACHINES[1], &wrong_ca);
+
+    wait_for_log(&mut anonymous, &["the epoch is over", "ertificate"]).await;
+    wait_for_log(&mut distrusting, &["the epoch is over", "invalid peer certificate"]).await;
 }
 
 #[test]
 fn the_settings_in_the_documentation_are_good() {
     let documentation = std::fs::read_to_string(repo_root().join("docs/settings.md")).unwrap();
-    let (authority, folder) = (CertificateAuthority::new(), tempfile::tempdir().unwrap());
+    let authority = CertificateAuthority::new();
+    let folder = tempfile::tempdir().unwrap();
     for name in ["server", "gateway", "shard"] {
         let Identity { certificate, key } = authority.sign(name);
         std::fs::copy(certificate, folder.path().join(format!("{name}.pem"))).unwrap();
@@ -295,6 +324,7 @@ fn the_settings_in_the_documentation_are_good() {
         std::fs::copy(authority.ca(), folder.path().join(name)).unwrap();
     }
     std::fs::write(folder.path().join("etcd-password"), "secret\n").unwrap();
+
     let blocks = documentation.split("```toml\n").skip(1).map(|block| block.split("```").next().unwrap());
     for (service, block) in ["gateway", "shard"].into_iter().zip(blocks) {
         let file = folder.path().join(format!("{service}.toml"));

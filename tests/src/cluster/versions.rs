@@ -12,7 +12,7 @@ use tests::golden;
 use tonic::{Code, Status};
 use wire::attach_response::Message as FromReplica;
 
-use super::processes::{MODEL, STEP, ServiceProcess};
+use super::processes::{MODEL, STEP_TOKENS, ServiceProcess};
 use crate::replica;
 use crate::worker::{self, OLD};
 
@@ -20,19 +20,23 @@ use crate::worker::{self, OLD};
 const RELEASED: Versions = Versions { lowest: 1, highest: 2 };
 const BOTH: Versions = Versions { lowest: 2, highest: 3 };
 const NEXT: Versions = Versions { lowest: 3, highest: 3 };
-const LONG: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a worker with some ranks of the replica `a`, and its registry.
-async fn start(ranks: &str, world_size: usize, folder: &std::path::Path) -> (EtcdCluster, Registry, ServiceProcess) {
+async fn start_worker(
+    ranks: &str,
+    world_size: usize,
+    folder: &std::path::Path,
+) -> (EtcdCluster, Registry, ServiceProcess) {
     let etcd = EtcdCluster::start(1).await;
     let model = golden(MODEL);
     let line = format!(
         "shard --model {} --replica a --tensor-parallel {world_size} --ranks {ranks} --threads 1 \
-         --max-batch-tokens {STEP} --listen 127.0.0.1:0 --etcd {}",
+         --max-batch-tokens {STEP_TOKENS} --listen 127.0.0.1:0 --etcd {}",
         model.display(),
         etcd.endpoint(0)
     );
-    let process = ServiceProcess::of_line("worker", &line, folder);
+    let process = ServiceProcess::start("worker", &line, folder);
     let registry = Registry::etcd(EtcdOptions::new(etcd.endpoints())).await.unwrap();
     (etcd, registry, process)
 }
@@ -47,11 +51,12 @@ fn assert_refused<T>(result: Result<T, Status>, Versions { lowest, highest }: Ve
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_is_served_only_with_a_common_protocol_version() {
     let folder = tempfile::tempdir().unwrap();
-    let (_etcd, registry, _worker) = start("0..1", 1, folder.path()).await;
+    let (_etcd, registry, _worker) = start_worker("0..1", 1, folder.path()).await;
     let record = worker::serving(&registry, 0).await;
-    let located = checkpoint::locate(golden(MODEL).to_str().unwrap(), &HubOptions::default()).unwrap();
-    let digest = located.text_digest().unwrap().to_string();
-    let hello = |speaks: Versions| worker::gateway_hello(&record, speaks, &digest);
+    let checkpoint = checkpoint::locate(golden(MODEL).to_str().unwrap(), &HubOptions::default()).unwrap();
+    let digest = checkpoint.text_digest().unwrap().to_string();
+    let hello = |versions: Versions| worker::gateway_hello(&record, versions, &digest);
+
     for versions in [OLD, NEXT] {
         assert_refused(worker::introduce(&record, hello(versions)).await, versions);
     }
@@ -59,15 +64,16 @@ async fn a_gateway_is_served_only_with_a_common_protocol_version() {
     let sequences = worker::sequences();
     let expected = replica::scores(&replica::load(MODEL, 1, 1), &sequences);
     for versions in [RELEASED, BOTH] {
-        let (line, mut answers) = worker::introduce(&record, hello(versions)).await.unwrap();
-        match answers.message().await.unwrap().unwrap().message.unwrap() {
+        let (requests, mut responses) = worker::introduce(&record, hello(versions)).await.unwrap();
+        match responses.message().await.unwrap().unwrap().message.unwrap() {
             FromReplica::Welcome(welcome) => assert_eq!((welcome.protocol, welcome.outputs), (2, 1)),
             other => panic!("{other:?}"),
         }
+
         for (number, sequence) in sequences.iter().enumerate() {
-            worker::send_message(&line, worker::piece(number as u64, &[sequence])).await;
+            worker::send_message(&requests, worker::piece(number as u64, &[sequence])).await;
         }
-        let sums = tokio::time::timeout(LONG, worker::sums(&mut answers, sequences.len())).await.unwrap();
+        let sums = tokio::time::timeout(RESPONSE_TIMEOUT, worker::sums(&mut responses, sequences.len())).await.unwrap();
         assert_eq!(sums, expected, "{versions:?}");
     }
 }
@@ -75,15 +81,16 @@ async fn a_gateway_is_served_only_with_a_common_protocol_version() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_joins_only_with_a_common_protocol_version_and_its_claim() {
     let folder = tempfile::tempdir().unwrap();
-    let (_etcd, registry, _leader) = start("0..1", 2, folder.path()).await;
+    let (_etcd, registry, _leader) = start_worker("0..1", 2, folder.path()).await;
     let speaking = |versions: Versions| move |hello| wire::WorkerHello { protocol: Some(versions.into()), ..hello };
+
     for versions in [OLD, NEXT] {
         assert_refused(worker::claim_and_join(&registry, speaking(versions)).await, versions);
     }
 
-    let stranger =
+    let without_claim =
         |hello| wire::WorkerHello { incarnation: Incarnation::random().number().to_be_bytes().to_vec(), ..hello };
-    let status = worker::claim_and_join(&registry, stranger).await.unwrap_err();
+    let status = worker::claim_and_join(&registry, without_claim).await.unwrap_err();
     assert_eq!(status.message(), "this worker does not hold the claim of rank 1");
 
     for versions in [RELEASED, BOTH] {

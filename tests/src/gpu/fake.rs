@@ -25,11 +25,13 @@ const LIBRARIES: [FakeLibrary; 3] = [
     FakeLibrary { source: "nccl.cpp", names: ["libnccl.so.2", "libnccl.so"] },
 ];
 /// The flags with which build.rs of the crate `model` compiles the kernels for the host.
-const FLAGS: [&str; 8] = ["-shared", "-fPIC", "-std=c++17", "-O3", "-Wall", "-Wextra", "-ffp-contract=off", "-pthread"];
+const COMPILER_FLAGS: [&str; 8] =
+    ["-shared", "-fPIC", "-std=c++17", "-O3", "-Wall", "-Wextra", "-ffp-contract=off", "-pthread"];
+
 /// Timeout of a test in seconds.
-const PATIENCE: &str = "300";
-const REPORT: &str = "FAKE_CUDA_REPORT";
-const FAULT: &str = "FAKE_CUDA_FAULT";
+const TEST_TIMEOUT: &str = "300";
+const REPORT_VARIABLE: &str = "FAKE_CUDA_REPORT";
+const FAULT_VARIABLE: &str = "FAKE_CUDA_FAULT";
 
 /// A simulated machine with NVIDIA GPUs.
 pub(crate) struct Machine {
@@ -67,27 +69,29 @@ impl Machine {
     }
 
     /// Injects a [`fault`] from the start.
-    pub(crate) fn starting_with(mut self, what: &str) -> Self {
-        self.fault = Some(what.to_owned());
+    pub(crate) fn starting_with(mut self, fault: &str) -> Self {
+        self.fault = Some(fault.to_owned());
         self
     }
 
     /// Permits lines with this text in the report, which must otherwise be empty.
-    pub(crate) fn excuse(mut self, what: &'static str) -> Self {
-        self.excused.push(what);
+    pub(crate) fn excuse(mut self, text: &'static str) -> Self {
+        self.excused.push(text);
         self
     }
 
     /// Runs the body of the current test on the machine, in a separate process that runs only this test.
     #[track_caller]
     pub(crate) fn run(self, body: impl FnOnce()) {
-        if variable(REPORT).is_some() {
+        // the child process has this variable
+        if variable(REPORT_VARIABLE).is_some() {
             return body();
         }
+
         let thread = std::thread::current();
         let test = thread.name().expect("the thread of a test has its name");
         let mut command = Command::new("timeout");
-        command.arg(PATIENCE).arg(std::env::current_exe().unwrap()).args(["--exact", test]);
+        command.arg(TEST_TIMEOUT).arg(std::env::current_exe().unwrap()).args(["--exact", test]);
         let stdout = self.call(command);
         assert!(stdout.contains("1 passed"), "there is no test {test}: {stdout}");
     }
@@ -96,7 +100,8 @@ impl Machine {
     #[track_caller]
     pub(crate) fn call(&self, command: Command) -> String {
         let output = self.output(command);
-        let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+        let stdout = text(&output.stdout);
+        let stderr = text(&output.stderr);
         assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
         stdout
     }
@@ -114,16 +119,18 @@ impl Machine {
         let folder = tempfile::tempdir().unwrap();
         let report = folder.path().join("report");
         command.env("LD_LIBRARY_PATH", self.libraries(&folder)).env("FAKE_CUDA_DEVICES", self.gpus.to_string());
-        command.env(REPORT, &report).env(FAULT, folder.path().join("fault"));
+        command.env(REPORT_VARIABLE, &report).env(FAULT_VARIABLE, folder.path().join("fault"));
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         if let Some(fault) = &self.fault {
             std::fs::write(folder.path().join("fault"), fault).unwrap();
         }
+
         let output = command.output().unwrap();
         let report = std::fs::read_to_string(report).unwrap_or_default();
-        let excused = |line: &&str| self.excused.iter().any(|excuse| line.contains(excuse));
-        let lines: Vec<&str> = report.lines().filter(|line| !excused(line)).collect();
-        let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+        let is_excused = |line: &&str| self.excused.iter().any(|excuse| line.contains(excuse));
+        let lines: Vec<&str> = report.lines().filter(|line| !is_excused(line)).collect();
+        let stdout = text(&output.stdout);
+        let stderr = text(&output.stderr);
         assert!(lines.is_empty(), "the driver complains:\n{}\n{stdout}\n{stderr}", lines.join("\n"));
         output
     }
@@ -132,14 +139,18 @@ impl Machine {
     /// own is not found either.
     fn libraries(&self, folder: &TempDir) -> PathBuf {
         if self.missing.is_none() && self.junk.is_none() {
-            return built().to_owned();
+            return compiled_libraries().to_owned();
         }
+
         for FakeLibrary { names, .. } in LIBRARIES {
             for name in names {
-                let place = folder.path().join(name);
-                match self.junk == Some(name) || self.missing.is_some_and(|missing| names.contains(&missing)) {
-                    true => std::fs::write(place, "").unwrap(),
-                    false => std::os::unix::fs::symlink(built().join(name), place).unwrap(),
+                let path = folder.path().join(name);
+                let is_invalid =
+                    self.junk == Some(name) || self.missing.is_some_and(|missing| names.contains(&missing));
+                if is_invalid {
+                    std::fs::write(path, "").unwrap();
+                } else {
+                    std::os::unix::fs::symlink(compiled_libraries().join(name), path).unwrap();
                 }
             }
         }
@@ -153,11 +164,11 @@ fn text(bytes: &[u8]) -> String {
 
 /// Makes a library function fail: "FUNCTION N CODE" is about its Nth call from now on. `Faults` in
 /// tests/gpu/fake/cuda.cpp has the details.
-pub(crate) fn fault(what: &str) {
-    let path = PathBuf::from(variable(FAULT).unwrap());
-    let whole = path.with_extension("new");
-    std::fs::write(&whole, what).unwrap();
-    std::fs::rename(whole, path).unwrap();
+pub(crate) fn fault(description: &str) {
+    let path = PathBuf::from(variable(FAULT_VARIABLE).unwrap());
+    let temporary = path.with_extension("new");
+    std::fs::write(&temporary, description).unwrap();
+    std::fs::rename(temporary, path).unwrap();
 }
 
 /// Returns a variable that [`Machine::set`] has set for this process.
@@ -171,25 +182,32 @@ fn variable(name: &str) -> Option<OsString> {
 }
 
 /// Returns the folder with all libraries, and compiles those that are older than their sources.
-fn built() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| {
+fn compiled_libraries() -> &'static Path {
+    static FOLDER: OnceLock<PathBuf> = OnceLock::new();
+    FOLDER.get_or_init(|| {
         let (folder, _lock) = locked_folder("fake-cuda");
-        let (fakes, kernels) = (repo_root().join("tests/gpu/fake"), repo_root().join("crates/model/kernels"));
+        let fakes = repo_root().join("tests/gpu/fake");
+        let kernels = repo_root().join("crates/model/kernels");
         let files = [&fakes, &kernels].into_iter().flat_map(|folder| std::fs::read_dir(folder).unwrap());
         let newest = files.map(|file| modified(&file.unwrap().path()).unwrap()).max();
-        for FakeLibrary { source, names: [name, other] } in LIBRARIES {
+
+        for FakeLibrary { source, names: [name, alias] } in LIBRARIES {
             let library = folder.join(name);
             if modified(&library) < newest {
                 let mut compiler = Command::new("c++");
-                compiler.args(FLAGS).arg("-I").arg(&kernels).arg(format!("-Wl,-soname,{name}")).arg(fakes.join(source));
+                compiler
+                    .args(COMPILER_FLAGS)
+                    .arg("-I")
+                    .arg(&kernels)
+                    .arg(format!("-Wl,-soname,{name}"))
+                    .arg(fakes.join(source));
                 match source {
                     "cuda.cpp" => compiler.arg(kernels.join("host.cpp")),
                     _ => compiler.arg(folder.join(LIBRARIES[0].names[0])),
                 };
                 assert!(compiler.arg("-o").arg(&library).status().unwrap().success(), "{source} does not compile");
             }
-            let _ = std::os::unix::fs::symlink(name, folder.join(other));
+            let _ = std::os::unix::fs::symlink(name, folder.join(alias));
         }
         folder
     })

@@ -15,11 +15,11 @@ use collective::{
 use super::fake::{Machine, fault, told};
 use crate::assay::until;
 
-const LONG: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The variable with the path of the file that the fake writes: tests/gpu/fake/nccl.cpp.
-const LOG: &str = "FAKE_NCCL_LOG";
+const LOG_VARIABLE: &str = "FAKE_NCCL_LOG";
 /// A row of one number.
-const NUMBER: RowFormat = RowFormat { width: 1, dtype: Dtype::F32 };
+const ONE_NUMBER: RowFormat = RowFormat { width: 1, dtype: Dtype::F32 };
 
 /// The GPU of a rank.
 struct RankGpu {
@@ -72,7 +72,7 @@ impl RankGpu {
         let ranks = nccl.world_size();
         let [sent, received] = [1.0, 0.0].map(|number| self.upload(&vec![number; ranks]));
         // SAFETY: the buffers have the required size, and the driver waits for the stream before it frees them
-        unsafe { nccl.exchange(sent.address(), received.address(), RowSplit::new(ranks, ranks), NUMBER) }
+        unsafe { nccl.exchange(sent.address(), received.address(), RowSplit::new(ranks, ranks), ONE_NUMBER) }
     }
 }
 
@@ -80,7 +80,7 @@ impl RankGpu {
 
 impl NcclCounts {
     fn read() -> Self {
-        let log = std::fs::read_to_string(told(LOG)).unwrap_or_default();
+        let log = std::fs::read_to_string(told(LOG_VARIABLE)).unwrap_or_default();
         let count = |event| log.lines().filter(|line| *line == event).count();
         Self { ids: count("id"), formed: count("init"), destroyed: count("destroy"), aborted: count("abort") }
     }
@@ -96,7 +96,7 @@ impl NcclCounts {
 #[track_caller]
 fn with_gpus(body: impl FnOnce()) {
     let folder = tempfile::tempdir().unwrap();
-    Machine::with(5).set(LOG, folder.path().join("log").display()).run(body);
+    Machine::with(5).set(LOG_VARIABLE, folder.path().join("log").display()).run(body);
 }
 
 fn form(control: &dyn Collective, timeout: Duration) -> Result<Nccl, Error> {
@@ -114,7 +114,7 @@ fn in_parallel<I: Send, T: Send>(items: impl IntoIterator<Item = I>, work: impl 
 const OVER_THREADS: Connection = |world_size, work| in_parallel(threads(world_size), |control| work(&control));
 
 const OVER_TCP: Connection = |world_size, work| {
-    let group = TcpGroup { id: 3, world_size, forming: LONG, silence: LONG };
+    let group = TcpGroup { id: 3, world_size, forming: TIMEOUT, silence: TIMEOUT };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     in_parallel(0..world_size, |rank| match rank {
         0 => work(&Tcp::lead(&listener, group).unwrap()),
@@ -127,15 +127,16 @@ const OVER_TCP: Connection = |world_size, work| {
 #[test]
 fn ranks_form_over_threads_and_over_tcp_and_shut_down_regularly() {
     with_gpus(|| {
-        let place = |control: &dyn Collective| {
-            let nccl = form(control, LONG).unwrap();
+        let describe_rank = |control: &dyn Collective| {
+            let nccl = form(control, TIMEOUT).unwrap();
             nccl.check().unwrap();
             format!("{} of {}", nccl.rank(), nccl.world_size())
         };
+
         for connection in [OVER_THREADS, OVER_TCP] {
-            assert_eq!(connection(3, &place), ["0 of 3", "1 of 3", "2 of 3"]);
+            assert_eq!(connection(3, &describe_rank), ["0 of 3", "1 of 3", "2 of 3"]);
         }
-        assert_eq!(place(&Solo), "0 of 1");
+        assert_eq!(describe_rank(&Solo), "0 of 1");
         assert_eq!(NcclCounts::read(), NcclCounts { ids: 3, formed: 7, destroyed: 7, aborted: 0 });
     });
 }
@@ -143,12 +144,13 @@ fn ranks_form_over_threads_and_over_tcp_and_shut_down_regularly() {
 #[test]
 fn an_error_of_one_rank_ends_forming_for_all() {
     with_gpus(|| {
-        let error = |control: &dyn Collective| {
-            let error = form(control, LONG).err().unwrap();
+        let forming_error = |control: &dyn Collective| {
+            let error = form(control, TIMEOUT).err().unwrap();
             assert!(control.broadcast(None, 2).is_err(), "the collective goes on");
             error.to_string()
         };
-        for (what, expected) in [
+
+        for (injected, expected) in [
             ("ncclGetVersion 1 2", "nccl: ncclGetVersion: error 2: an error of the fake NCCL"),
             ("version 1 23203", "nccl: form a communicator: this rank has NCCL 2.32.3, rank 0 has 2.28.0"),
             ("ncclCommInitRankConfig 1 2", "nccl: ncclCommInitRankConfig: error 2: an error of the fake NCCL"),
@@ -157,13 +159,13 @@ fn an_error_of_one_rank_ends_forming_for_all() {
             let start = Instant::now();
             // over TCP, rank 2 is only connected to rank 0
             for (connection, seen_by_last) in [(OVER_THREADS, 1), (OVER_TCP, 0)] {
-                fault(&format!("{what} gpu1"));
+                fault(&format!("{injected} gpu1"));
                 let [first, last] = [1, seen_by_last].map(|rank| format!("rank {rank} has left the collective"));
-                assert_eq!(connection(3, &error), [&first, expected, &last], "{what}");
+                assert_eq!(connection(3, &forming_error), [&first, expected, &last], "{injected}");
             }
-            assert!(start.elapsed() < LONG, "{what}");
-            assert_eq!(NcclCounts::alive(), 0, "{what}");
-            if what.starts_with("ncclGetVersion") {
+            assert!(start.elapsed() < TIMEOUT, "{injected}");
+            assert_eq!(NcclCounts::alive(), 0, "{injected}");
+            if injected.starts_with("ncclGetVersion") {
                 assert_eq!(NcclCounts::read().ids, 0, "a thread of NCCL would wait for the ranks of an id forever");
             }
         }
@@ -174,11 +176,13 @@ fn an_error_of_one_rank_ends_forming_for_all() {
 fn forming_times_out_if_a_rank_does_not_join() {
     with_gpus(|| {
         fault("join 1 1");
-        let (start, timeout) = (Instant::now(), Duration::from_millis(150));
+        let start = Instant::now();
+        let timeout = Duration::from_millis(150);
         let errors = OVER_THREADS(2, &|control| form(control, timeout).err().unwrap().to_string());
-        assert!((timeout..LONG).contains(&start.elapsed()));
-        let overdue = "nccl: form a communicator: timeout: the other ranks did not join within 150ms";
-        let (timeouts, others): (Vec<_>, Vec<_>) = errors.iter().partition(|error| *error == overdue);
+
+        assert!((timeout..TIMEOUT).contains(&start.elapsed()));
+        let timeout_error = "nccl: form a communicator: timeout: the other ranks did not join within 150ms";
+        let (timeouts, others): (Vec<_>, Vec<_>) = errors.iter().partition(|error| *error == timeout_error);
         assert!(
             !timeouts.is_empty() && others.iter().all(|error| error.ends_with("left the collective")),
             "{errors:?}"
@@ -205,19 +209,26 @@ fn exchange_sum_and_gather_are_an_all_reduce_in_rank_order() {
             let number = |rank: usize, i: usize| ((i * 31 + rank * 17) as f32).sin() * 10f32.powi((rank * 3) as i32);
             let part = |rank| (0..rows * WIDTH).map(|i| number(rank, i)).collect();
             let parts: Vec<Vec<f32>> = (0..ranks).map(part).collect();
+
             let sums = in_parallel(threads(ranks), |control| {
-                let (rank, split) = (control.rank(), RowSplit::new(rows, ranks));
-                let (gpu, own) = (RankGpu::open(rank), split.range(rank).len() * WIDTH);
-                let nccl = Nccl::form(&control, &gpu.stream, LONG).unwrap();
-                let (part, received) = (gpu.upload(&parts[rank]), gpu.upload(&vec![0.0; ranks * own]));
+                let rank = control.rank();
+                let split = RowSplit::new(rows, ranks);
+                let gpu = RankGpu::open(rank);
+                let own_len = split.range(rank).len() * WIDTH;
+                let nccl = Nccl::form(&control, &gpu.stream, TIMEOUT).unwrap();
+
+                let part = gpu.upload(&parts[rank]);
+                let received = gpu.upload(&vec![0.0; ranks * own_len]);
                 // SAFETY: the buffers have the required size, and only the stream uses them
                 unsafe { nccl.exchange(part.address(), received.address(), split, ROW) }.unwrap();
-                let slice = gpu.upload(&add_up(gpu.download(&received, ranks * own).chunks_exact(own.max(1))));
-                let whole = gpu.upload(&vec![0.0; rows * WIDTH]);
+
+                let slice = gpu.upload(&add_up(gpu.download(&received, ranks * own_len).chunks_exact(own_len.max(1))));
+                let gathered = gpu.upload(&vec![0.0; rows * WIDTH]);
                 // SAFETY: as above
-                unsafe { nccl.all_gather(slice.address(), whole.address(), split, ROW) }.unwrap();
-                gpu.download(&whole, rows * WIDTH)
+                unsafe { nccl.all_gather(slice.address(), gathered.address(), split, ROW) }.unwrap();
+                gpu.download(&gathered, rows * WIDTH)
             });
+
             let expected = add_up(parts.iter().map(Vec::as_slice));
             assert_eq!(sums, vec![expected; ranks], "{rows} rows over {ranks} ranks");
         }
@@ -227,11 +238,13 @@ fn exchange_sum_and_gather_are_an_all_reduce_in_rank_order() {
 #[test]
 fn rows_for_another_number_of_ranks_are_refused() {
     with_gpus(|| {
-        let (nccl, split) = (form(&Solo, LONG).unwrap(), RowSplit::new(4, 2));
+        let nccl = form(&Solo, TIMEOUT).unwrap();
+        let split = RowSplit::new(4, 2);
         // SAFETY: nothing is read or written
-        let errors = unsafe { [nccl.exchange(0, 0, split, NUMBER), nccl.all_gather(0, 0, split, NUMBER)] };
-        let expected =
-            ["exchange", "all-gather"].map(|it| format!("nccl: {it}: rows are split over 2 ranks, and there are 1"));
+        let errors = unsafe { [nccl.exchange(0, 0, split, ONE_NUMBER), nccl.all_gather(0, 0, split, ONE_NUMBER)] };
+
+        let expected = ["exchange", "all-gather"]
+            .map(|operation| format!("nccl: {operation}: rows are split over 2 ranks, and there are 1"));
         assert_eq!(errors.map(|error| error.unwrap_err().to_string()), expected);
         nccl.check().unwrap();
     });
@@ -257,7 +270,7 @@ fn with_idle_peer(timeout: Duration, work: impl Fn(&RankGpu, &Nccl) + Sync) {
 #[test]
 fn an_abort_frees_a_rank_that_waits_for_another() {
     with_gpus(|| {
-        with_idle_peer(LONG, |gpu, nccl| {
+        with_idle_peer(TIMEOUT, |gpu, nccl| {
             thread::scope(|scope| {
                 let waiting = scope.spawn(|| gpu.exchange(nccl));
                 thread::sleep(Duration::from_millis(50));
@@ -282,7 +295,7 @@ fn an_operation_times_out_if_a_rank_does_not_join() {
 fn a_communicator_is_aborted_if_its_shutdown_fails() {
     with_gpus(|| {
         fault("ncclCommFinalize 1 3");
-        drop(form(&Solo, LONG).unwrap());
+        drop(form(&Solo, TIMEOUT).unwrap());
         assert_eq!(NcclCounts::read(), NcclCounts { ids: 1, formed: 1, destroyed: 0, aborted: 1 });
     });
 }
@@ -296,8 +309,8 @@ fn two_seats() -> [Seat; 2] {
 }
 
 fn start_epoch(seats: &[Seat]) {
-    for (seat, end) in seats.iter().zip(threads(2)) {
-        seat.take(Arc::new(end));
+    for (seat, collective) in seats.iter().zip(threads(2)) {
+        seat.take(Arc::new(collective));
     }
 }
 
@@ -333,22 +346,24 @@ fn a_seat_forms_once_for_each_collective() {
 fn leaving_a_seat_cancels_forming() {
     with_gpus(|| {
         // rank 1 does not come, or both come but NCCL never completes
-        for (coming, by_next_epoch) in [(1, false), (2, false), (2, true)] {
+        for (joining_ranks, by_next_epoch) in [(1, false), (2, false), (2, true)] {
             fault("join 1 1");
             let seats = two_seats();
             thread::scope(|scope| {
-                let forming = scope.spawn(|| in_parallel(&seats[..coming], communicator));
-                match coming {
+                let forming = scope.spawn(|| in_parallel(&seats[..joining_ranks], communicator));
+                match joining_ranks {
                     1 => thread::sleep(Duration::from_millis(100)),
-                    _ => until("both ranks have begun to form", LONG, || NcclCounts::alive() == 2),
+                    _ => until("both ranks have begun to form", TIMEOUT, || NcclCounts::alive() == 2),
                 }
+
                 let start = Instant::now();
-                match by_next_epoch {
-                    true => start_epoch(&seats),
-                    false => seats.iter().for_each(Seat::leave),
+                if by_next_epoch {
+                    start_epoch(&seats);
+                } else {
+                    seats.iter().for_each(Seat::leave);
                 }
                 assert!(forming.join().unwrap().iter().all(|formed| matches!(formed, Err(Error::RankLeft { .. }))));
-                assert!(start.elapsed() < LONG / 2, "{:?}", start.elapsed());
+                assert!(start.elapsed() < TIMEOUT / 2, "{:?}", start.elapsed());
             });
             assert_eq!(NcclCounts::alive(), 0);
             if by_next_epoch {
@@ -388,8 +403,10 @@ impl Collective for SlowSolo {
 #[test]
 fn leaving_a_seat_does_not_wait_for_forming() {
     with_gpus(|| {
-        let (seat, slow) = (Seat::new(0, 1), Arc::new(SlowSolo(Barrier::new(2))));
+        let seat = Seat::new(0, 1);
+        let slow = Arc::new(SlowSolo(Barrier::new(2)));
         seat.take(Arc::clone(&slow) as Arc<dyn Collective>);
+
         thread::scope(|scope| {
             let forming = scope.spawn(|| communicator(&seat));
             slow.0.wait();
@@ -406,9 +423,11 @@ fn an_error_of_forming_ends_the_collective_of_all_seats() {
     with_gpus(|| {
         let seats = two_seats();
         fault("ncclGetVersion 1 2 gpu1");
+
         let formed = in_parallel(&seats, communicator);
         assert!(matches!(formed[..], [Err(Error::RankLeft { rank: 1 }), Err(Error::Nccl { .. })]));
         assert!(seats[1].all_reduce(&mut Activations::default()).is_err());
+
         start_epoch(&seats);
         communicators(&seats);
     });
@@ -417,20 +436,22 @@ fn an_error_of_forming_ends_the_collective_of_all_seats() {
 #[test]
 fn seats_that_are_taken_and_left_at_any_time_leak_nothing() {
     with_gpus(|| {
-        let (seats, over) = (two_seats(), AtomicBool::new(false));
+        let seats = two_seats();
+        let is_stopped = AtomicBool::new(false);
         let compute = |seat: &Seat| {
             let gpu = RankGpu::open(seat.rank());
-            while !over.load(Ordering::SeqCst) {
+            while !is_stopped.load(Ordering::SeqCst) {
                 let _ = seat.nccl(&gpu.stream).and_then(|nccl| gpu.exchange(&nccl));
                 thread::yield_now();
             }
         };
+
         thread::scope(|scope| {
             scope.spawn(|| in_parallel(&seats, compute));
             let start = Instant::now();
             // a slow machine completes fewer rounds
-            let enough = |round| start.elapsed() > LONG / 2 || (round >= 200 && NcclCounts::read().formed >= 20);
-            for round in (0..).take_while(|&round| !enough(round)) {
+            let is_enough = |round| start.elapsed() > TIMEOUT / 2 || (round >= 200 && NcclCounts::read().formed >= 20);
+            for round in (0..).take_while(|&round| !is_enough(round)) {
                 thread::sleep(Duration::from_micros(round * 37 % 6000));
                 match round % 3 {
                     0 => seats.iter().for_each(Seat::leave),
@@ -438,9 +459,10 @@ fn seats_that_are_taken_and_left_at_any_time_leak_nothing() {
                     _ => start_epoch(&seats),
                 }
             }
-            over.store(true, Ordering::SeqCst);
+            is_stopped.store(true, Ordering::SeqCst);
             seats.iter().for_each(Seat::leave);
         });
+
         assert!(NcclCounts::read().formed > 0);
         assert_eq!(NcclCounts::alive(), 0);
     });

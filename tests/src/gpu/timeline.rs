@@ -14,7 +14,7 @@ pub(crate) struct Span {
     stream: u64,
     /// Start and end in microseconds.
     time: Range<u64>,
-    what: String,
+    operation: String,
 }
 
 /// Returns all operations so far.
@@ -23,7 +23,7 @@ pub(crate) fn timeline() -> Vec<Span> {
     let span = |line: &str| {
         let words: Vec<&str> = line.splitn(5, ' ').collect();
         let number = |word: usize| words[word].parse().unwrap();
-        Span { gpu: number(0), stream: number(1), time: number(2)..number(3), what: words[4].to_owned() }
+        Span { gpu: number(0), stream: number(1), time: number(2)..number(3), operation: words[4].to_owned() }
     };
     text.lines().map(span).collect()
 }
@@ -31,11 +31,12 @@ pub(crate) fn timeline() -> Vec<Span> {
 /// Returns the number of exchanges between ranks that overlapped with another operation of their GPU, and of those that
 /// did not.
 pub(crate) fn exchanges(spans: &[Span]) -> (usize, usize) {
-    let is_beside = |one: &Span, other: &Span| {
-        let together = other.time.start < one.time.end && one.time.start < other.time.end;
-        other.gpu == one.gpu && other.stream != one.stream && together
+    let overlaps = |exchange: &Span, other: &Span| {
+        let is_simultaneous = other.time.start < exchange.time.end && exchange.time.start < other.time.end;
+        other.gpu == exchange.gpu && other.stream != exchange.stream && is_simultaneous
     };
-    let exchanges = spans.iter().filter(|span| span.what == "ranks");
-    let (beside, alone): (Vec<_>, Vec<_>) = exchanges.partition(|one| spans.iter().any(|other| is_beside(one, other)));
-    (beside.len(), alone.len())
+    let exchanges = spans.iter().filter(|span| span.operation == "ranks");
+    let (overlapping, alone): (Vec<_>, Vec<_>) =
+        exchanges.partition(|exchange| spans.iter().any(|other| overlaps(exchange, other)));
+    (overlapping.len(), alone.len())
 }

@@ -4,43 +4,44 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 use proto::Message as _;
 
-/// Returns an entry for each of them.
+/// Returns an entry for each method, message, field and enum value.
 pub(super) fn protocols() -> Vec<String> {
     let files = FileDescriptorSet::decode(proto::DESCRIPTORS).unwrap().file;
     files.iter().flat_map(|file| [services(file), types(file)].concat()).collect()
 }
 
 fn services(file: &FileDescriptorProto) -> Vec<String> {
-    let stream = |streams: bool| if streams { "stream " } else { "" };
+    let stream_prefix = |is_stream: bool| if is_stream { "stream " } else { "" };
     let mut entries = Vec::new();
     for service in &file.service {
-        entries.extend(service.method.iter().map(|method| {
-            let (input, output) = (stream(method.client_streaming()), stream(method.server_streaming()));
+        for method in &service.method {
             let path = format!("{}.{}/{}", file.package(), service.name(), method.name());
-            let (request, response) = (method.input_type(), method.output_type());
-            format!("rpc {path}({input}{}) returns {output}{}", &request[1..], &response[1..])
-        }));
+            let request = format!("{}{}", stream_prefix(method.client_streaming()), &method.input_type()[1..]);
+            let response = format!("{}{}", stream_prefix(method.server_streaming()), &method.output_type()[1..]);
+            entries.push(format!("rpc {path}({request}) returns {response}"));
+        }
     }
     entries
 }
 
 /// Returns the messages and enums of a file. The names of types begin with a dot.
 fn types(file: &FileDescriptorProto) -> Vec<String> {
-    let messages = file.message_type.iter().flat_map(|it| message(file.package(), it));
-    messages.chain(file.enum_type.iter().flat_map(|it| values(file.package(), it))).collect()
+    let messages = file.message_type.iter().flat_map(|message_type| message_entries(file.package(), message_type));
+    messages.chain(file.enum_type.iter().flat_map(|enum_type| enum_entries(file.package(), enum_type))).collect()
 }
 
-fn message(place: &str, message_type: &DescriptorProto) -> Vec<String> {
-    let path = format!("{place}.{}", message_type.name());
+fn message_entries(scope: &str, message_type: &DescriptorProto) -> Vec<String> {
+    let path = format!("{scope}.{}", message_type.name());
     let mut entries = vec![format!("message {path}")];
-    entries.extend(message_type.field.iter().map(|it| format!("{path}.{} = {}", it.name(), field(it))));
-    entries.extend(message_type.nested_type.iter().flat_map(|it| message(&path, it)));
-    entries.extend(message_type.enum_type.iter().flat_map(|it| values(&path, it)));
+    entries
+        .extend(message_type.field.iter().map(|field| format!("{path}.{} = {}", field.name(), describe_field(field))));
+    entries.extend(message_type.nested_type.iter().flat_map(|nested| message_entries(&path, nested)));
+    entries.extend(message_type.enum_type.iter().flat_map(|nested| enum_entries(&path, nested)));
     entries
 }
 
 /// Returns the number and the type of a field.
-fn field(field: &FieldDescriptorProto) -> String {
+fn describe_field(field: &FieldDescriptorProto) -> String {
     let label = match field.label() {
         Label::Repeated => "repeated ",
         _ if field.proto3_optional() => "optional ",
@@ -53,9 +54,9 @@ fn field(field: &FieldDescriptorProto) -> String {
     format!("{} {label}{kind}", field.number())
 }
 
-fn values(place: &str, enum_type: &EnumDescriptorProto) -> Vec<String> {
-    let value = |it: &prost_types::EnumValueDescriptorProto| {
-        format!("enum {place}.{} {} = {}", enum_type.name(), it.name(), it.number())
+fn enum_entries(scope: &str, enum_type: &EnumDescriptorProto) -> Vec<String> {
+    let entry = |value: &prost_types::EnumValueDescriptorProto| {
+        format!("enum {scope}.{} {} = {}", enum_type.name(), value.name(), value.number())
     };
-    enum_type.value.iter().map(value).collect()
+    enum_type.value.iter().map(entry).collect()
 }

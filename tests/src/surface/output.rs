@@ -47,15 +47,19 @@ pub(super) fn written() -> Vec<String> {
     let rows = jsonl((0..20).map(pair).chain([json!({"prompt": "a"})]));
     fs::write(folder.path().join("rows.jsonl"), rows).unwrap();
     fs::write(folder.path().join("recipe.toml"), RECIPE).unwrap();
+
     let up = UpServer::start(&golden(MODEL), &[]);
-    let run = |(command, arguments): (&str, &str)| {
-        let (model, repository) = (golden(MODEL).display().to_string(), repo_root().display().to_string());
+    let model = golden(MODEL).display().to_string();
+    let repository = repo_root().display().to_string();
+
+    let mut entries = Vec::new();
+    for (command, arguments) in RUNS {
         let arguments = arguments.replace("MODEL", &model).replace("REPOSITORY", &repository);
         let arguments = arguments.replace("ENDPOINT", &up.endpoint);
-        let found = run(folder.path(), &format!("{command} {arguments}"));
-        found.into_iter().map(move |entry| format!("{command} {entry}")).collect::<Vec<_>>()
-    };
-    RUNS.into_iter().flat_map(run).collect()
+        let written = run(folder.path(), &format!("{command} {arguments}"));
+        entries.extend(written.iter().map(|entry| format!("{command} {entry}")));
+    }
+    entries
 }
 
 /// Runs a command in a folder, and returns what it has written.
@@ -64,49 +68,57 @@ fn run(folder: &Path, line: &str) -> Vec<String> {
     fs::create_dir(&out).unwrap();
     let output = command(&line.split(' ').collect::<Vec<_>>()).current_dir(folder).output().unwrap();
     assert_ne!(output.status.code(), Some(2), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+
     let text = String::from_utf8(output.stdout).unwrap();
     let mut entries = Vec::new();
-    match line.ends_with("--csv") {
-        true => entries.extend(text.lines().next().unwrap().split(',').map(|column| format!("stdout {column}"))),
-        false => fields("stdout ", &text, &mut entries),
+    if line.ends_with("--csv") {
+        let header = text.lines().next().unwrap();
+        entries.extend(header.split(',').map(|column| format!("stdout {column}")));
+    } else {
+        add_json_fields("stdout ", &text, &mut entries);
     }
-    files(&out, "", &mut entries);
+    add_files(&out, "", &mut entries);
+
     fs::remove_dir_all(out).unwrap();
     entries
 }
 
 /// Adds the files of a folder, with the fields of those that are JSON.
-fn files(folder: &Path, within: &str, entries: &mut Vec<String>) {
+fn add_files(folder: &Path, prefix: &str, entries: &mut Vec<String>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
-        let name = format!("{within}{}", path.file_name().unwrap().to_str().unwrap());
+        let name = format!("{prefix}{}", path.file_name().unwrap().to_str().unwrap());
         if path.is_dir() {
-            files(&path, &format!("{name}/"), entries);
+            add_files(&path, &format!("{name}/"), entries);
             continue;
         }
         // the files of a checkpoint have the fields of transformers
         if !golden(MODEL).join(&name).exists() && name.contains(".json") {
-            fields(&format!("{name} "), &fs::read_to_string(&path).unwrap(), entries);
+            add_json_fields(&format!("{name} "), &fs::read_to_string(&path).unwrap(), entries);
         }
         entries.push(name);
     }
 }
 
 /// Adds the fields of JSON, in one value or in a line for each. Other text is for people.
-fn fields(within: &str, text: &str, entries: &mut Vec<String>) {
+fn add_json_fields(prefix: &str, text: &str, entries: &mut Vec<String>) {
     let values = serde_json::Deserializer::from_str(text).into_iter::<Value>();
     let is_data = |value: &Value| value.is_object() || value.is_array();
-    values.map_while(Result::ok).filter(is_data).for_each(|value| add(within, &value, entries));
+    values.map_while(Result::ok).filter(is_data).for_each(|value| add_value_fields(prefix, &value, entries));
 }
 
 /// Adds the fields of a value, with their types.
-fn add(path: &str, value: &Value, entries: &mut Vec<String>) {
+fn add_value_fields(path: &str, value: &Value, entries: &mut Vec<String>) {
     let kind = match value {
-        Value::Object(inner) => {
+        Value::Object(children) => {
             let dot = if path.ends_with(' ') { "" } else { "." };
-            return inner.iter().for_each(|(name, value)| add(&format!("{path}{dot}{name}"), value, entries));
+            return children
+                .iter()
+                .for_each(|(name, value)| add_value_fields(&format!("{path}{dot}{name}"), value, entries));
         }
-        Value::Array(inner) => return inner.iter().for_each(|value| add(&format!("{path}[]"), value, entries)),
+        Value::Array(children) => {
+            return children.iter().for_each(|value| add_value_fields(&format!("{path}[]"), value, entries));
+        }
         Value::Null => return entries.push(path.to_owned()),
         Value::Bool(_) => "true or false",
         Value::Number(_) => "number",

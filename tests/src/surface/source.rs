@@ -13,73 +13,81 @@ pub(super) fn files(folder: &str) -> Vec<(String, String)> {
     wanted.map(|(path, file)| (name(&path), fs::read_to_string(file).unwrap())).collect()
 }
 
-/// Returns the names in quotes that have one of these texts behind them.
-fn quoted<'t>(text: &'t str, behind: &[&str]) -> Vec<&'t str> {
+/// Returns the names in quotes that are followed by one of these suffixes.
+fn quoted_names<'t>(text: &'t str, suffixes: &[&str]) -> Vec<&'t str> {
     let is_name =
         |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     let parts: Vec<_> = text.split('"').collect();
-    let named = parts.windows(2).filter(|pair| is_name(pair[0]) && behind.iter().any(|it| pair[1].starts_with(it)));
+    let named =
+        parts.windows(2).filter(|pair| is_name(pair[0]) && suffixes.iter().any(|suffix| pair[1].starts_with(suffix)));
     named.map(|pair| pair[0]).collect()
 }
 
 /// Returns the environment variables that a file names. Each has an underscore.
 pub(super) fn variables(text: &str) -> Vec<String> {
     let is_variable = |name: &&str| name.contains('_') && *name == name.to_uppercase();
-    quoted(text, &[""]).into_iter().filter(is_variable).map(|name| format!("variable {name}")).collect()
+    quoted_names(text, &[""]).into_iter().filter(is_variable).map(|name| format!("variable {name}")).collect()
 }
 
 // === HTTP ===
 
-/// Returns the texts in quotes that begin behind this text.
-fn behind<'t>(text: &'t str, start: &str) -> Vec<&'t str> {
+/// Returns the rest of each string literal that begins with this text.
+fn literals_after<'t>(text: &'t str, start: &str) -> Vec<&'t str> {
     text.split(start).skip(1).filter_map(|rest| rest.split('"').next()).collect()
 }
 
 /// Returns the routes that a file adds to a router, all of them for GET requests, and the names of its headers.
 pub(super) fn routes_and_headers(text: &str) -> Vec<String> {
-    let routes = behind(text, ".route(\"").into_iter().map(|path| format!("GET {path}"));
-    let headers = behind(text, "HeaderName::from_static(\"").into_iter().map(|name| format!("header {name}"));
+    let routes = literals_after(text, ".route(\"").into_iter().map(|path| format!("GET {path}"));
+    let headers = literals_after(text, "HeaderName::from_static(\"").into_iter().map(|name| format!("header {name}"));
     routes.chain(headers).collect()
 }
 
 /// Returns the fields of the requests and responses that a file declares, and the words that fields accept.
 pub(super) fn fields(file: &str, text: &str) -> Vec<String> {
-    let (mut entries, mut kind, mut words, mut serde) = (Vec::new(), "", "", String::new());
+    let mut entries = Vec::new();
+    // "request" or "response" inside a type that serde reads or writes, otherwise empty
+    let mut kind = "";
+    let mut letter_case = "";
+    // the serde attributes since the last item or field
+    let mut attributes = String::new();
+
     for line in text.lines() {
         let code = line.trim();
         if let Some(traits) = line.strip_prefix("#[derive(") {
-            let trait_of = [("Deserialize", "request"), ("Serialize", "response")];
-            kind = trait_of.into_iter().find(|(name, _)| traits.contains(name)).map_or("", |(_, kind)| kind);
-            serde.clear();
+            let kinds = [("Deserialize", "request"), ("Serialize", "response")];
+            kind = kinds.into_iter().find(|(name, _)| traits.contains(name)).map_or("", |(_, kind)| kind);
+            attributes.clear();
         } else if let Some(attribute) = code.strip_prefix("#[serde(") {
-            serde += attribute;
+            attributes += attribute;
         } else if line == "}" {
             kind = "";
         } else if line.ends_with('{') && !line.starts_with(' ') {
             kind = if line.contains("struct ") || line.contains("enum ") { kind } else { "" };
-            words = ["lowercase", "UPPERCASE"].into_iter().find(|it| serde.contains(it)).unwrap_or_default();
-            serde.clear();
+            letter_case =
+                ["lowercase", "UPPERCASE"].into_iter().find(|case| attributes.contains(case)).unwrap_or_default();
+            attributes.clear();
         } else if !kind.is_empty() && line.starts_with(' ') && !code.starts_with(['#', '/', '}']) {
-            let names = names(code, words, &serde);
+            let names = names(code, letter_case, &attributes);
             entries.extend(names.into_iter().map(|name| format!("{kind} {file} {name}")));
-            serde.clear();
+            attributes.clear();
         }
     }
     entries
 }
 
 /// Returns all names of a field, or the word of an enum's variant.
-fn names(code: &str, words: &str, serde: &str) -> Vec<String> {
-    let attribute = |name: &str| behind(serde, name).into_iter().map(str::to_owned).collect::<Vec<_>>();
-    let own = match code.split_once(':') {
-        _ if serde.contains("flatten") || serde.contains("skip)") => return Vec::new(),
+fn names(code: &str, letter_case: &str, attributes: &str) -> Vec<String> {
+    let attribute = |name: &str| literals_after(attributes, name).into_iter().map(str::to_owned).collect::<Vec<_>>();
+    let rust_name = match code.split_once(':') {
+        _ if attributes.contains("flatten") || attributes.contains("skip)") => return Vec::new(),
         Some((field, _)) => field.rsplit(' ').next().unwrap().to_owned(),
-        None if words == "lowercase" => code.trim_end_matches(',').to_lowercase(),
-        None if words == "UPPERCASE" => code.trim_end_matches(',').to_uppercase(),
+        None if letter_case == "lowercase" => code.trim_end_matches(',').to_lowercase(),
+        None if letter_case == "UPPERCASE" => code.trim_end_matches(',').to_uppercase(),
         None => return Vec::new(),
     };
     let renamed = attribute("rename = \"");
-    [if renamed.is_empty() { vec![own] } else { renamed }, attribute("alias = \"")].concat()
+    [if renamed.is_empty() { vec![rust_name] } else { renamed }, attribute("alias = \"")].concat()
 }
 
 /// Returns the fields that every request may have, from the table in `fields.rs`.
@@ -88,7 +96,7 @@ pub(super) fn common_fields(text: &str) -> Vec<String> {
     let arms: Vec<_> = table.split("_ => return None").next().unwrap().split("Self::").collect();
     let mut entries = Vec::new();
     for arm in arms.windows(2) {
-        for name in quoted(arm[0], &[" |", " =>"]) {
+        for name in quoted_names(arm[0], &[" |", " =>"]) {
             entries.push(format!("request * {name}"));
             entries.extend(arm[1].starts_with("Anything").then(|| format!("request * {name} with any value")));
         }
@@ -101,21 +109,22 @@ pub(super) fn common_fields(text: &str) -> Vec<String> {
 /// Returns the kind of each metric that a file declares, and the labels that it records.
 pub(super) fn metrics(text: &str) -> Vec<String> {
     let mut entries = Vec::new();
-    for declared in text.split("Metric::").skip(1) {
-        let kind = ["counter(", "gauge(", "histogram("].into_iter().find(|kind| declared.starts_with(kind));
-        let name = quoted(declared, &[","]).into_iter().next();
+    for declaration in text.split("Metric::").skip(1) {
+        let kind = ["counter(", "gauge(", "histogram("].into_iter().find(|kind| declaration.starts_with(kind));
+        let name = quoted_names(declaration, &[","]).into_iter().next();
         entries.extend(kind.zip(name).map(|(kind, name)| format!("{name} {}", kind.trim_end_matches('('))));
     }
-    let shared = text.find("fn labels(").map_or("", |at| &text[at..]);
+
+    let labels_function = text.find("fn labels(").map_or("", |start| &text[start..]);
     for function in text.split("\n}\n") {
         for call in function.split("!(\"assay_").skip(1) {
             let (name, arguments) = call.split(';').next().unwrap().split_once('"').unwrap();
             let labels = match arguments {
                 _ if arguments.starts_with(')') => Vec::new(),
-                _ if arguments.contains("=>") => quoted(arguments, &[" =>"]),
+                _ if arguments.contains("=>") => quoted_names(arguments, &[" =>"]),
                 // the labels are in a variable, or come from a function
-                _ if arguments.contains("labels(") => quoted(shared, &[", "]),
-                _ => quoted(function, &[", "]),
+                _ if arguments.contains("labels(") => quoted_names(labels_function, &[", "]),
+                _ => quoted_names(function, &[", "]),
             };
             let labels = labels.into_iter().filter(|label| !label.starts_with("assay_"));
             entries.extend(labels.map(|label| format!("assay_{name}{{{label}}}")));

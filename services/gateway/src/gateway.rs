@@ -96,7 +96,7 @@ impl Gateway {
 
         let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry));
         for model in scoring.bases() {
-            tokio::spawn(Arc::clone(&versions).replace(Arc::clone(model), stop.clone()));
+            tokio::spawn(Arc::clone(&versions).run_replacements(Arc::clone(model), stop.clone()));
         }
 
         Ok(Self {
@@ -136,7 +136,7 @@ impl Gateway {
         listener: Listener,
         shutdown: CancellationToken,
     ) -> Result<Ended, ServeError> {
-        let ScoringService { ending, ended, accounts, .. } = &*self.scoring;
+        let ScoringService { draining, aborted, accounts, .. } = &*self.scoring;
         if !accounts.need_keys() && !listener.is_private() {
             tracing::info!("no API keys are set: anyone who can reach the gateway can use it");
         }
@@ -144,11 +144,11 @@ impl Gateway {
 
         let routes = self.routes(extra_routes, listener.address())?;
         let server = server.with_body_limits(self.body_limits());
-        let mut serving = pin!(server.serve(listener, routes, ending.clone()));
+        let mut serving = pin!(server.serve(listener, routes, draining.clone()));
         let drain_timeout = async {
             shutdown.cancelled().await;
             sleep(self.limits.lame_duck).await;
-            ending.cancel();
+            draining.cancel();
             sleep(self.limits.drain).await;
         };
         tokio::select! {
@@ -159,7 +159,7 @@ impl Gateway {
             () = drain_timeout => tracing::warn!("requests did not finish within limits.drain, abandoning them"),
         }
 
-        ended.cancel();
+        aborted.cancel();
         // do not wait longer for clients that do not read their responses
         let _ = timeout(CLOSE_TIMEOUT, serving).await;
         accounts.leave().await;
@@ -220,7 +220,7 @@ fn follow_replicas(scoring: &ScoringService, registry: Registry, stop: Cancellat
     let runners: Vec<_> = scoring.bases().map(|model| model.runner.clone()).collect();
     let publish = move |change: RegistryChange| {
         for runner in &runners {
-            runner.happened(Event::Registry(change.clone()));
+            runner.send_event(Event::Registry(change.clone()));
         }
     };
     tokio::spawn(replicas::follow(registry, publish, aliases, stop));

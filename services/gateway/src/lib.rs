@@ -1,6 +1,7 @@
 //! The gateway: accepts conversations from clients, has replicas score them, and returns the scores.
 //!
-//! The crate [`dispatch`] makes the decisions, as functions over values. The modules connect it to clients and replicas:
+//! The crate [`dispatch`] makes the decisions, as functions over values. The modules connect it to clients and
+//! replicas:
 //!
 //! | module | job |
 //! |---|---|

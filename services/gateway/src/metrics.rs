@@ -155,24 +155,24 @@ pub(crate) fn set_prompt_cache(model: &str, hits: u64, misses: u64) {
 }
 
 /// Sets the number of replicas that are ready or on standby.
-pub(crate) fn replicas(model: &str, serving: &Serving) {
+pub(crate) fn set_replicas(model: &str, serving: &Serving) {
     gauge!("assay_gateway_replicas", "model" => model.to_owned(), "state" => "ready").set(serving.ready as f64);
     gauge!("assay_gateway_replicas", "model" => model.to_owned(), "state" => "standby").set(serving.standby as f64);
 }
 
 /// Sets the number of replicas that load weights, and of those that cannot load or serve them.
-pub(crate) fn unready_replicas(model: &str, (loading, failed): (usize, usize)) {
+pub(crate) fn set_unready_replicas(model: &str, loading: usize, failed: usize) {
     gauge!("assay_gateway_replicas", "model" => model.to_owned(), "state" => "loading").set(loading as f64);
     gauge!("assay_gateway_replicas", "model" => model.to_owned(), "state" => "failed").set(failed as f64);
 }
 
 /// Sets the generation that operators have promoted; 0 if there is none.
-pub(crate) fn promoted(model: &str, generation: Option<u64>) {
+pub(crate) fn set_promoted(model: &str, generation: Option<u64>) {
     gauge!("assay_gateway_promoted_generation", "model" => model.to_owned()).set(generation.unwrap_or_default() as f64);
 }
 
 /// Sets the gauges of a model's core.
-pub(crate) fn core(model: &str, stats: &CoreStats) {
+pub(crate) fn set_core_stats(model: &str, stats: &CoreStats) {
     let model = &[("model", model.to_owned())];
     gauge!("assay_gateway_held_requests", model).set(stats.requests as f64);
     gauge!("assay_gateway_held_conversations", model).set(stats.conversations as f64);
@@ -188,7 +188,7 @@ pub(crate) fn core(model: &str, stats: &CoreStats) {
 ///
 /// `previous` lists the labels that had a gauge; those that no longer wait are set to 0. Returns the labels that have a
 /// gauge now.
-pub(crate) fn waiting(
+pub(crate) fn set_backlogs(
     model: &str,
     label: impl Fn(&str) -> String,
     backlogs: &[TenantStatus],
@@ -220,20 +220,20 @@ pub(crate) fn waiting(
 }
 
 /// Sets the number of valid and of broken keys.
-pub(crate) fn keys(valid: usize, broken: usize) {
+pub(crate) fn set_keys(valid: usize, broken: usize) {
     gauge!("assay_gateway_keys").set(valid as f64);
     gauge!("assay_gateway_keys_broken").set(broken as f64);
 }
 
 /// Counts a call that exceeded a limit of its key. `enforced` is false if it was let through.
-pub(crate) fn limited(tenant: &str, limit: &str, enforced: bool) {
+pub(crate) fn count_limited(tenant: &str, limit: &str, enforced: bool) {
     let enforced = if enforced { "yes" } else { "no" };
     let labels = [("tenant", tenant.to_owned()), ("limit", limit.to_owned()), ("enforced", enforced.to_owned())];
     counter!("assay_gateway_limited_total", &labels).increment(1);
 }
 
 /// Sets the statistics of recent scores.
-pub(crate) fn spread(owner: &Owner, spread: &v1::ScoreSpread) {
+pub(crate) fn set_score_spread(owner: &Owner, spread: &v1::ScoreSpread) {
     gauge!("assay_gateway_score_mean", &labels(owner)).set(spread.mean);
     gauge!("assay_gateway_score_deviation", &labels(owner)).set(spread.deviation);
     gauge!("assay_gateway_score_length_correlation", &labels(owner)).set(spread.length_correlation);
@@ -241,12 +241,12 @@ pub(crate) fn spread(owner: &Owner, spread: &v1::ScoreSpread) {
 }
 
 /// Counts calls that are missing from the audit log.
-pub(crate) fn unaudited(calls: u64) {
+pub(crate) fn count_unaudited(calls: u64) {
     counter!("assay_gateway_audit_lost_total").increment(calls);
 }
 
 /// Counts a call that was rejected for its key.
-pub(crate) fn turned_away() {
+pub(crate) fn count_turned_away() {
     counter!("assay_gateway_turned_away_total").increment(1);
 }
 

@@ -136,7 +136,7 @@ impl Problem {
     }
 
     /// Returns true if the retry delay is too long to wait for, as with a spent budget.
-    pub(crate) fn is_far(&self) -> bool {
+    pub(crate) fn has_long_retry_delay(&self) -> bool {
         self.retry_after.is_some_and(|delay| delay > LONGEST_WAIT)
     }
 
@@ -151,7 +151,7 @@ impl Problem {
     }
 
     /// Returns the HTTP status of a response with this error.
-    pub(crate) fn http(&self) -> StatusCode {
+    pub(crate) fn http_status(&self) -> StatusCode {
         self.wire_codes().http
     }
 

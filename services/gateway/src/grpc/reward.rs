@@ -35,7 +35,7 @@ impl RewardService for RewardHandler {
     ) -> Result<Response<Self::ScoreStreamStream>, Status> {
         let counter = CallCounter::new("ScoreStream");
         let caller =
-            if self.scoring.ending.is_cancelled() { Err(Problem::shutting_down()) } else { self.caller(&request) };
+            if self.scoring.draining.is_cancelled() { Err(Problem::shutting_down()) } else { self.caller(&request) };
 
         match caller {
             Ok(caller) => Ok(Response::new(stream::start(Arc::clone(&self.scoring), caller, request, counter))),

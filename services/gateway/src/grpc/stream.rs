@@ -82,8 +82,8 @@ impl ItemStream {
         responses: &mpsc::Sender<StreamMessage>,
     ) -> Result<(), Status> {
         let scoring = Arc::clone(&self.scoring);
-        let mut ending = pin!(scoring.ending.cancelled());
-        let mut ended = pin!(scoring.ended.cancelled());
+        let mut draining = pin!(scoring.draining.cancelled());
+        let mut aborted = pin!(scoring.aborted.cancelled());
         let client_deadline = self.caller.timeout.map(|timeout| self.caller.received + timeout);
         let mut expired = pin!(sleep_until(client_deadline.unwrap_or_else(Instant::now)));
 
@@ -98,7 +98,7 @@ impl ItemStream {
                     self.pending_ids.remove(&response.id);
                     tokio::select! {
                         sent = responses.send(Ok(response)) => sent.map_err(|_| disconnected())?,
-                        () = &mut ended => return Err(Problem::shutting_down().into()),
+                        () = &mut aborted => return Err(Problem::shutting_down().into()),
                     }
                 }
                 request = requests.message(), if is_reading && has_room => match request {
@@ -108,11 +108,11 @@ impl ItemStream {
                     Err(status) => return Err(status),
                 },
                 // the items that were read still get their answers
-                () = &mut ending, if is_reading => {
+                () = &mut draining, if is_reading => {
                     is_reading = false;
                     final_status = Err(Problem::shutting_down().into());
                 }
-                () = &mut ended => return Err(Problem::shutting_down().into()),
+                () = &mut aborted => return Err(Problem::shutting_down().into()),
                 () = &mut expired, if client_deadline.is_some() => return Err(Problem::deadline().into()),
                 () = responses.closed() => return self.cancelled(),
             }
@@ -161,7 +161,7 @@ impl ItemStream {
                     (answers.pop().map(|answers| convert::item_result("item", kind, answers)), times.into())
                 }
                 // no other item would have room either
-                Err(problem) if problem.is_far() => return Err(problem),
+                Err(problem) if problem.has_long_retry_delay() => return Err(problem),
                 Err(problem) => (Some(convert::rejected_item(conversations, problem)), v1::Timing::default()),
             };
             Ok(AnsweredItem { response: v1::ScoreStreamResponse { id, item, timing: Some(timing) }, permit })

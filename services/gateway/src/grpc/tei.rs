@@ -83,9 +83,9 @@ impl TeiHandler {
         let reservation = request.extensions().get::<BodyReservation>().cloned().unwrap_or_default();
         let headers = request.metadata().as_ref().clone();
         let handler = self.clone();
-        let ending = self.state.scoring.ending.clone();
+        let draining = self.state.scoring.draining.clone();
 
-        let messages = request.into_inner().take_until(ending.clone().cancelled_owned());
+        let messages = request.into_inner().take_until(draining.clone().cancelled_owned());
         let pending = messages.map(move |message| {
             let handler = handler.clone();
             let permit = reservation.take();
@@ -101,7 +101,7 @@ impl TeiHandler {
 
         // a stream that the shutdown has cut short must not look complete
         let shutdown_error =
-            stream::once(async move { ending.is_cancelled().then(|| Err(Problem::shutting_down().into())) });
+            stream::once(async move { draining.is_cancelled().then(|| Err(Problem::shutting_down().into())) });
         Response::new(Box::pin(responses.chain(shutdown_error.filter_map(std::future::ready))))
     }
 

@@ -22,9 +22,9 @@ pub(super) struct ClientProfile {
 impl ClientProfile {
     /// Creates the response to a request that has failed.
     pub(super) fn error_response(&self, problem: &Problem) -> Response {
-        let mut status = problem.http();
+        let mut status = problem.http_status();
         let is_busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::GATEWAY_TIMEOUT);
-        if is_busy && self.wait_timeout.is_some() && !problem.is_far() {
+        if is_busy && self.wait_timeout.is_some() && !problem.has_long_retry_delay() {
             status = StatusCode::SERVICE_UNAVAILABLE;
         }
 

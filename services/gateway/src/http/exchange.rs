@@ -198,8 +198,8 @@ impl DialectRequest {
         parse_json(&self.body)
     }
 
-    /// Authenticates the client. Its timeout is the first of these: `timeout_seconds` from the address, a header, or the
-    /// default of the dialect.
+    /// Authenticates the client. Its timeout is the first of these: `timeout_seconds` from the address, a header, or
+    /// the default of the dialect.
     pub(super) fn caller(&self, mut timeout_seconds: Option<f64>) -> Result<Caller, Problem> {
         let invalid = || Problem::bad_request(TIMEOUT_HEADER, "expected seconds");
         if timeout_seconds.is_none()
@@ -399,8 +399,8 @@ fn require_all_scores(
 
 /// Returns true if a retry at this gateway may succeed.
 fn is_temporary(problem: &Problem) -> bool {
-    let is_busy = matches!(problem.http().as_u16(), 429 | 503 | 504);
-    is_busy && problem.code != ProblemCode::Ending && !problem.is_far()
+    let is_busy = matches!(problem.http_status().as_u16(), 429 | 503 | 504);
+    is_busy && problem.code != ProblemCode::Ending && !problem.has_long_retry_delay()
 }
 
 /// Returns the path of an error in the body: the field, the index of the conversation, and the path within it.

@@ -101,7 +101,8 @@ pub(super) struct TokenUsage {
 /// Maximum number of characters of an unknown field's name that an error repeats.
 const MAX_QUOTED_NAME_CHARS: usize = 100;
 
-/// Returns the texts of a ranking. Clients that work with several servers send them twice, as `texts` and as `documents`.
+/// Returns the texts of a ranking. Clients that work with several servers send them twice, as `texts` and as
+/// `documents`.
 pub(super) fn texts_to_rank(texts: Option<Documents>, documents: Option<Documents>) -> Result<Vec<String>, Problem> {
     match (texts.map(Vec::<String>::from), documents.map(Vec::<String>::from)) {
         (Some(texts), Some(documents)) if texts != documents => {

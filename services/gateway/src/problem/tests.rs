@@ -15,7 +15,7 @@ fn check(
     retry_after: Option<Duration>,
 ) {
     let problem = problem.into();
-    assert_eq!((problem.conversation_status(), problem.http().as_u16()), (conversation, http));
+    assert_eq!((problem.conversation_status(), problem.http_status().as_u16()), (conversation, http));
 
     let text = problem.to_string();
     let status = Status::from(problem);

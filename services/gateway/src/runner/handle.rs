@@ -93,12 +93,12 @@ impl Handle {
     }
 
     /// Passes on an event from the registry.
-    pub(crate) fn happened(&self, event: Event) {
+    pub(crate) fn send_event(&self, event: Event) {
         self.send_command(Command::Event(event));
     }
 
     /// Explains to a client why no replica of the model accepts work.
-    pub(crate) async fn why_none(&self, model: &str) -> String {
+    pub(crate) async fn explain_unavailable(&self, model: &str) -> String {
         let replicas = self.watcher().observe().await.map_or_else(Vec::new, |observation| observation.replicas);
         why_none(replicas.iter().filter(|replica| replica.model == model))
     }

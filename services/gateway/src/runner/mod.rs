@@ -239,7 +239,7 @@ impl Runner {
     }
 
     fn publish_serving(&mut self, serving: Serving) {
-        metrics::replicas(&self.model, &serving);
+        metrics::set_replicas(&self.model, &serving);
         let previous = self.serving.send_replace(serving.clone());
         if let Some(version) = serving.version.filter(|version| previous.version.as_ref() != Some(version)) {
             let generation = version.generation;
@@ -308,8 +308,8 @@ impl Runner {
     /// Sets the gauges.
     fn report(&mut self) {
         let waiting = self.waiting();
-        metrics::core(&self.model, &self.core.stats());
-        metrics::promoted(&self.model, self.core.promoted());
+        metrics::set_core_stats(&self.model, &self.core.stats());
+        metrics::set_promoted(&self.model, self.core.promoted());
 
         let mut loading = 0;
         let mut failed = 0;
@@ -320,11 +320,11 @@ impl Runner {
                 loading += 1;
             }
         }
-        metrics::unready_replicas(&self.model, (loading, failed));
+        metrics::set_unready_replicas(&self.model, loading, failed);
 
         let label = |tenant: &str| self.accounts.label(tenant);
         self.tenants_with_gauges =
-            metrics::waiting(&self.model, label, &waiting, std::mem::take(&mut self.tenants_with_gauges));
+            metrics::set_backlogs(&self.model, label, &waiting, std::mem::take(&mut self.tenants_with_gauges));
     }
 }
 

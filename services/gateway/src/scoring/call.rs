@@ -114,7 +114,8 @@ impl ScoringService {
         Ok(())
     }
 
-    /// Tokenizes the inputs, and fills in their scores: cached ones, the call's own, and those that other calls compute.
+    /// Tokenizes the inputs, and fills in their scores: cached ones, the call's own, and those that other calls
+    /// compute.
     async fn score_once(
         &self,
         caller: &Caller,

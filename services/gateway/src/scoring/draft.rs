@@ -48,7 +48,8 @@ pub(super) struct AwaitedScore {
 
 impl Draft {
     /// Returns true if the scores are of several versions, or if some are missing and the others are not of the version
-    /// that is served now. This happens if the version changes while some scores come from the cache or from other calls.
+    /// that is served now. This happens if the version changes while some scores come from the cache or from other
+    /// calls.
     pub(super) fn has_several_versions(&self, served: Option<&Version>) -> bool {
         let answers = || self.answers.iter().flatten();
         let scores = || answers().filter_map(|answer| answer.result.as_ref().ok());
@@ -187,8 +188,8 @@ impl Draft {
     }
 }
 
-/// Returns the score unless it is of another kind, or the caller's key is for other weights. The replicas may have changed
-/// since the call was checked.
+/// Returns the score unless it is of another kind, or the caller's key is for other weights. The replicas may have
+/// changed since the call was checked.
 fn check_score(caller: &Caller, kind: ReadoutKind, score: ComputedScore) -> Result<ComputedScore, Problem> {
     check_offered(kind, &score.offered_kinds)?;
     if let Some(authenticated) = &caller.key {

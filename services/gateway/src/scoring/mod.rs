@@ -84,9 +84,9 @@ pub(crate) struct ScoringService {
     pub(crate) max_message_bytes: usize,
 
     /// Cancelled when the gateway stops accepting calls.
-    pub(crate) ending: CancellationToken,
+    pub(crate) draining: CancellationToken,
     /// Cancelled when the gateway gives up accepted calls.
-    pub(crate) ended: CancellationToken,
+    pub(crate) aborted: CancellationToken,
 }
 
 /// Maximum number of characters of an unknown model's name that an error repeats.
@@ -111,8 +111,8 @@ impl ScoringService {
             default_timeout: limits.timeout,
             max_stream_items: limits.stream_items.get(),
             max_message_bytes: limits.message,
-            ending: CancellationToken::new(),
-            ended: CancellationToken::new(),
+            draining: CancellationToken::new(),
+            aborted: CancellationToken::new(),
         }
     }
 
@@ -123,7 +123,7 @@ impl ScoringService {
         work: impl Future<Output = Result<T, Problem>>,
     ) -> Result<T, Problem> {
         let counter = CallCounter::new(name);
-        let finished = if self.ending.is_cancelled() { None } else { self.ended.run_until_cancelled(work).await };
+        let finished = if self.draining.is_cancelled() { None } else { self.aborted.run_until_cancelled(work).await };
         let result = finished.unwrap_or_else(|| Err(Problem::shutting_down()));
 
         counter.finish(result.as_ref().err().map_or(tonic::Code::Ok, Problem::grpc_code));

@@ -154,7 +154,7 @@ impl Model {
         if self.runner.serving().ready > 0 {
             return None;
         }
-        Some(self.runner.why_none(&self.base).await)
+        Some(self.runner.explain_unavailable(&self.base).await)
     }
 }
 

@@ -83,8 +83,8 @@ impl CallOptions {
         Self { kind, steps, ..self }
     }
 
-    /// Adds scores after each `token`, or after these numbers of tokens. If both are empty, only models that score steps
-    /// have such scores.
+    /// Adds scores after each `token`, or after these numbers of tokens. If both are empty, only models that score
+    /// steps have such scores.
     pub(crate) fn with_steps(self, token: &str, positions: Vec<u32>) -> Result<Self, Problem> {
         if token.is_empty() && positions.is_empty() {
             return Ok(self);

@@ -1,5 +1,5 @@
-//! Samples of the live traffic, with the scores that clients got. A comparison of versions asks for them. They share the
-//! token ids of the request, and are dropped when the comparison falls behind.
+//! Samples of the live traffic, with the scores that clients got. A comparison of versions asks for them. They share
+//! the token ids of the request, and are dropped when the comparison falls behind.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -39,21 +39,22 @@ pub(crate) struct TrafficSamples {
 
 /// A prompt with its responses, or a single conversation.
 pub(crate) struct TrafficSample {
-    /// The id of the request.
-    pub(crate) request: Arc<str>,
+    pub(crate) request_id: Arc<str>,
     pub(crate) tenant: TenantId,
     pub(crate) item: Item,
     pub(crate) served: Vec<ServedScore>,
-    pub(crate) taken: Instant,
+    pub(crate) taken_at: Instant,
 }
 
 /// The score that a client got.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct ServedScore {
     /// Index of the conversation in the sample's item.
-    pub(crate) number: usize,
-    /// Index of the item in the request, and of the conversation in that item.
-    pub(crate) place: (usize, usize),
+    pub(crate) index: usize,
+    /// Index of the item in the client's request.
+    pub(crate) request_item: usize,
+    /// Index of the conversation in that item.
+    pub(crate) request_conversation: usize,
     pub(crate) tokens: u64,
     pub(crate) score: f32,
     pub(crate) score_place: ScorePlace,
@@ -130,8 +131,9 @@ impl ChosenItems {
             let place = places.get(outcome.item).and_then(|places| places.get(outcome.conversation));
             if let (Ok(score), Some(place)) = (&outcome.result, place) {
                 scores.entry(outcome.item).or_default().push(ServedScore {
-                    number: outcome.conversation,
-                    place: (place.input, place.conversation),
+                    index: outcome.conversation,
+                    request_item: place.input,
+                    request_conversation: place.conversation,
                     tokens: outcome.tokens,
                     score: place.score_place.resolve(score.clone()).outputs.score,
                     score_place: place.score_place,
@@ -145,11 +147,11 @@ impl ChosenItems {
             let conversations = served.len() as u64;
             let is_small = item.lengths().sum::<u64>() <= MAX_SAMPLE_TOKENS;
             let sample = TrafficSample {
-                request: Arc::clone(&caller.request_id),
+                request_id: Arc::clone(&caller.request_id),
                 tenant: caller.tenant.clone(),
                 item,
                 served,
-                taken: Instant::now(),
+                taken_at: Instant::now(),
             };
 
             if !is_small || subscription.sender.try_send(sample).is_err() {

@@ -1,7 +1,8 @@
 //! The order of rows: the items of a stream, or calls that a client has numbered.
 //!
 //! Rows are read and tokenized concurrently, so they become ready in any order. Each holds a [`Turn`] from its arrival
-//! until it is queued or answered, and waits for the rows before it. They share a lane, which keeps the order from there.
+//! until it is queued or answered, and waits for the rows before it. They share a lane, which keeps the order from
+//! there.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -217,7 +217,7 @@ impl Accounts {
             match retry_at {
                 Some(retry_at) if wait_until.is_none_or(|deadline| retry_at < deadline) => sleep_until(retry_at).await,
                 _ => {
-                    metrics::limited(key.tenant.as_str(), rejection.exceeded.limit.label(), true);
+                    metrics::count_limited(key.tenant.as_str(), rejection.exceeded.limit.label(), true);
                     return Err(rejection.problem);
                 }
             }

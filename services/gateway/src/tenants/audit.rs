@@ -116,7 +116,7 @@ impl AuditLog {
         let line = serde_json::to_string(record).unwrap_or_default() + "\n";
         let is_queued = self.lock().as_ref().is_some_and(|writer| writer.sender.try_send(line).is_ok());
         if !is_queued {
-            metrics::unaudited(1);
+            metrics::count_unaudited(1);
         }
     }
 
@@ -167,7 +167,7 @@ fn write_lines(path: &Path, receiver: &Receiver<String>) {
 
         let written = open_for_append(path).and_then(|mut file| file.write_all(text.as_bytes()));
         if let Err(error) = &written {
-            metrics::unaudited(lines.len() as u64);
+            metrics::count_unaudited(lines.len() as u64);
             // The error is logged once, and not for each batch.
             if was_writable {
                 tracing::error!(path = %path.display(), %error, "cannot write the audit log, continuing without it");

@@ -69,7 +69,7 @@ impl Charge {
             limiters.with_limiter(key, |limiter, _| limiter.force_reserve(request));
             Ok(Self::reserved(limiters, key, request.cost))
         } else {
-            metrics::limited(key.tenant.as_str(), exceeded.limit.label(), false);
+            metrics::count_limited(key.tenant.as_str(), exceeded.limit.label(), false);
             Ok(Self::none())
         }
     }
@@ -131,7 +131,7 @@ impl Rejection {
         match self.exceeded.retry {
             Retry::Poll(delay) => Some(delay),
             Retry::After(delay) => {
-                let budget_renews_late = self.exceeded.limit == Limit::Budget && self.problem.is_far();
+                let budget_renews_late = self.exceeded.limit == Limit::Budget && self.problem.has_long_retry_delay();
                 (may_queue && !budget_renews_late).then_some(delay)
             }
             Retry::Never => None,

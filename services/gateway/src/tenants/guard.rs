@@ -30,7 +30,7 @@ pub(crate) async fn check(State(accounts): State<Arc<Accounts>>, request: Reques
     let account = match accounts.identify(request.headers()) {
         Ok(account) => account,
         Err(problem) => {
-            metrics::turned_away();
+            metrics::count_turned_away();
             return error_response(problem, request.headers());
         }
     };
@@ -64,7 +64,7 @@ fn error_response(problem: Problem, request_headers: &HeaderMap) -> Response {
         return Status::from(problem).into_http();
     }
 
-    let status = problem.http();
+    let status = problem.http_status();
     let challenge = (status == StatusCode::UNAUTHORIZED).then_some([(WWW_AUTHENTICATE, "Bearer")]);
     let body = Json(serde_json::json!({ "error": problem.to_string() }));
     (status, challenge, body).into_response()

@@ -56,7 +56,7 @@ impl CurrentKeys {
 
     /// Replaces the keys. `invalid_count` is the number of entries that cannot be read.
     fn replace(&self, key_set: KeySet, invalid_count: usize) {
-        metrics::keys(key_set.len(), invalid_count);
+        metrics::set_keys(key_set.len(), invalid_count);
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(key_set));
     }
 }
@@ -105,7 +105,7 @@ impl KeyFileSource {
             }
             Err(problem) => {
                 tracing::error!(problem, "the keys file is invalid, the last valid keys stay in force");
-                metrics::keys(keys.get().map_or(0, |key_set| key_set.len()), 1);
+                metrics::set_keys(keys.get().map_or(0, |key_set| key_set.len()), 1);
             }
         }
     }

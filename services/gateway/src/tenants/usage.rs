@@ -93,7 +93,7 @@ impl UsageTable {
 
         if usage.metrics_updated_at.is_none_or(|updated_at| updated_at.elapsed() >= METRICS_INTERVAL) {
             usage.metrics_updated_at = Some(Instant::now());
-            metrics::spread(owner, &usage.recent_moments().to_spread());
+            metrics::set_score_spread(owner, &usage.recent_moments().to_spread());
         }
     }
 

@@ -146,7 +146,7 @@ impl LiveComparison {
             reason = comparing => reason,
             () = sleep_until(deadline) => EndReason::new(),
             () = reports.closed() => EndReason::new(),
-            () = scoring.ending.cancelled() => "the gateway is shutting down".to_owned(),
+            () = scoring.draining.cancelled() => "the gateway is shutting down".to_owned(),
         };
         reports.send_replace(self.report(reason));
     }
@@ -158,7 +158,7 @@ impl LiveComparison {
             if served.generation != self.served {
                 return Err(format!("generation {} is served now", served.generation));
             }
-            if !self.wait_until_idle(sample.taken).await {
+            if !self.wait_until_idle(sample.taken_at).await {
                 self.skipped += (sample.served.len() - index) as u64;
                 break;
             }
@@ -203,7 +203,7 @@ impl LiveComparison {
             traceparent: Arc::default(),
             adapter: Arc::default(),
             generation: Some(self.generation),
-            items: vec![sample.item.only(&[served.number])],
+            items: vec![sample.item.only(&[served.index])],
         };
 
         match runner.score_uncounted(request).await {
@@ -233,9 +233,9 @@ impl LiveComparison {
 fn compared_conversation(sample: &TrafficSample, served: &ServedScore, compared: f32) -> ComparedConversation {
     let saturating_u32 = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     ComparedConversation {
-        request: sample.request.to_string(),
-        item: saturating_u32(served.place.0),
-        conversation: saturating_u32(served.place.1),
+        request: sample.request_id.to_string(),
+        item: saturating_u32(served.request_item),
+        conversation: saturating_u32(served.request_conversation),
         tenant: sample.tenant.as_str().to_owned(),
         tokens: u32::try_from(served.tokens).unwrap_or(u32::MAX),
         served: served.score,

@@ -221,14 +221,14 @@ impl VersionService for Versions {
 fn comparison_reports(comparison: watch::Receiver<v1::VersionComparison>) -> impl Stream<Item = v1::VersionComparison> {
     futures_util::stream::unfold(Some(comparison), async |comparison| {
         let mut comparison = comparison?;
-        let has_ended = timeout(REPORT_INTERVAL, until_ended(&mut comparison)).await.is_ok();
+        let has_ended = timeout(REPORT_INTERVAL, wait_until_ended(&mut comparison)).await.is_ok();
         let report = comparison.borrow().clone();
         Some((report, (!has_ended).then_some(comparison)))
     })
 }
 
 /// Waits until a comparison has ended.
-pub(crate) async fn until_ended(comparison: &mut watch::Receiver<v1::VersionComparison>) {
+pub(crate) async fn wait_until_ended(comparison: &mut watch::Receiver<v1::VersionComparison>) {
     while comparison.changed().await.is_ok() {}
 }
 

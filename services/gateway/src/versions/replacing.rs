@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Versions {
     /// Follows the record of a model, and makes the steps of its replacements until the gateway ends.
-    pub(crate) async fn replace(self: Arc<Self>, model: Arc<Model>, stop: CancellationToken) {
+    pub(crate) async fn run_replacements(self: Arc<Self>, model: Arc<Model>, stop: CancellationToken) {
         let Ok(key) = record_key(&model.base) else { return };
         let mut watch = self.registry.watch(&key.folder());
         let mut is_replacing = false;

@@ -20,7 +20,7 @@ use serde_json::json;
 use super::assay;
 use crate::http::{ClientProfile, DialectRequest, Route, openai_error};
 use crate::problem::Problem;
-use crate::versions::until_ended;
+use crate::versions::wait_until_ended;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
     Route::get("/v1/versions", &assay::CLIENTS, |request| Box::pin(list(request))),
@@ -100,7 +100,7 @@ async fn compare(request: DialectRequest) -> Result<Response, Problem> {
     let compare = CompareVersionsRequest { model, generation, share, conversations, seconds };
 
     let mut comparison = request.state.versions.compare(&request.headers, &compare)?;
-    until_ended(&mut comparison).await;
+    wait_until_ended(&mut comparison).await;
     let comparison = comparison.borrow().clone();
     Ok(Json(comparison).into_response())
 }

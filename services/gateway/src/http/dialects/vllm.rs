@@ -149,7 +149,8 @@ impl Body {
         }
     }
 
-    /// Returns the rows of a conversation's steps, if the model has scored steps and the client does not want a single row.
+    /// Returns the rows of a conversation's steps, if the model has scored steps and the client does not want a single
+    /// row.
     fn step_rows(&self, steps: &[f32]) -> Option<Numbers> {
         if steps.is_empty() || self.task == Some(Task::Classify) {
             return None;

@@ -48,7 +48,9 @@ pub(super) fn routes() -> Router<Arc<HttpState>> {
 async fn status(State(state): State<Arc<HttpState>>, headers: HeaderMap) -> Response {
     match state.observer.status_for(&headers).await {
         Ok(status) => Json(status).into_response(),
-        Err(problem) => (problem.http(), Json(serde_json::json!({ "error": problem.to_string() }))).into_response(),
+        Err(problem) => {
+            (problem.http_status(), Json(serde_json::json!({ "error": problem.to_string() }))).into_response()
+        }
     }
 }
 

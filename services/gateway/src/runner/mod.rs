@@ -83,7 +83,7 @@ pub(crate) struct Runner {
     inbox: mpsc::UnboundedReceiver<Command>,
     /// Given to links to send events with. It does not keep the task alive.
     watcher: Watcher,
-    requests: HashMap<RequestId, OpenRequest>,
+    requests: HashMap<RequestId, PendingRequest>,
     dialer: Arc<Dialer>,
     links: HashMap<LinkId, LinkHandle>,
     serving: watch::Sender<Serving>,
@@ -93,7 +93,7 @@ pub(crate) struct Runner {
 }
 
 /// A request without a complete answer.
-struct OpenRequest {
+struct PendingRequest {
     answer: oneshot::Sender<Result<Vec<ScoringOutcome>, AdmissionError>>,
     outcomes: Vec<ScoringOutcome>,
     conversations: usize,
@@ -189,7 +189,7 @@ impl Runner {
     fn admit(&mut self, admit: Admit) {
         let Admit { request, is_counted, span, answer } = admit;
         let conversations = request.conversations() as usize;
-        let open = OpenRequest {
+        let open = PendingRequest {
             answer,
             outcomes: Vec::with_capacity(conversations),
             conversations,

@@ -411,7 +411,8 @@ async fn bodies_that_write_out_the_defaults_of_their_server_are_read() {
 #[tokio::test]
 async fn questions_and_documents_are_cut_as_vllm_cuts_them() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
-    let (query, document) = ("What is two and two?", "It is four, and not five.");
+    let query = "What is two and two?";
+    let document = "It is four, and not five.";
     let encoder = encoder();
     let [short_query, short_document] = [query, document].map(|text| encoder.cut(text, 3).unwrap());
     assert!(short_document.len() < document.len() && document.starts_with(short_document), "{short_document}");

@@ -242,7 +242,8 @@ async fn records_that_make_no_sense_are_ignored() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let registry = cluster.memory.registry();
     let claim = |key: &str, value: Vec<u8>| {
-        let (registry, key) = (registry.clone(), Key::new(key).unwrap());
+        let registry = registry.clone();
+        let key = Key::new(key).unwrap();
         async move { registry.claim(&[key], Incarnation::random(), &value).await.unwrap() }
     };
 

@@ -5,11 +5,12 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::ops::Add;
 use std::time::Duration;
 
 use limits::shortfall;
 
-use crate::{TenantId, Time};
+use crate::{Item, TenantId, Time};
 
 /// Maximum amount of work held at a time. Work is held from admission until it is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +87,7 @@ pub enum AdmissionError {
 
 /// An amount of work.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Size {
+pub(crate) struct WorkSize {
     pub(crate) tokens: u64,
     pub(crate) conversations: u64,
 }
@@ -95,29 +96,47 @@ pub(crate) struct Size {
 #[derive(Debug)]
 pub(crate) struct Admission {
     limits: QueueLimits,
-    held: Size,
-    tenants: HashMap<TenantId, Size>,
+    held: WorkSize,
+    held_by_tenant: HashMap<TenantId, WorkSize>,
 }
 
-/// Measures throughput in tokens per second of busy time. It is an average over about the last [`AVERAGED_SECONDS`] seconds of
-/// work, or over the last step if that took longer.
+/// Measures throughput in tokens per second of busy time. It is an average over about the last [`AVERAGED_SECONDS`]
+/// of work, or over the last step if that took longer.
 #[derive(Debug, Default)]
 pub(crate) struct DrainRate {
     tokens: f64,
     busy_seconds: f64,
     /// Busy seconds since tokens were last recorded. They count once the current step is done.
-    since: f64,
-    last: Time,
+    pending_seconds: f64,
+    last_advance: Time,
 }
 
 /// Retry delay while the throughput is unknown.
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+
 /// Time constant of the throughput's average, in seconds of work.
 const AVERAGED_SECONDS: f64 = 5.0;
 /// Seconds of work after which the throughput is reliable.
-const RELIABLE_AFTER: f64 = 1.0;
+const MIN_RELIABLE_SECONDS: f64 = 1.0;
+
+/// Returns an error if items can never be computed: there are none, or a conversation is empty or too long.
+pub(crate) fn check_items(items: &[Item], max_tokens: u64) -> Result<(), AdmissionError> {
+    if items.is_empty() {
+        return Err(AdmissionError::Empty { item: 0 });
+    }
+
+    for (index, item) in items.iter().enumerate() {
+        if item.lengths().min().unwrap_or_default() == 0 {
+            return Err(AdmissionError::Empty { item: index });
+        }
+        if let Some(tokens) = item.lengths().max().filter(|&tokens| tokens > max_tokens) {
+            return Err(AdmissionError::TooLong { item: index, tokens, limit: max_tokens });
+        }
+    }
+    Ok(())
+}
 
 // === impl Scope ===
 
@@ -134,96 +153,107 @@ impl fmt::Display for Scope {
 
 impl Admission {
     pub(crate) fn new(limits: QueueLimits) -> Self {
-        Self { limits, held: Size::default(), tenants: HashMap::new() }
+        Self { limits, held: WorkSize::default(), held_by_tenant: HashMap::new() }
     }
 
     pub(crate) fn limits(&self) -> QueueLimits {
         self.limits
     }
 
-    pub(crate) fn held(&self) -> Size {
+    pub(crate) fn held(&self) -> WorkSize {
         self.held
     }
 
     /// Returns an error if the limits leave no room for the work.
-    pub(crate) fn check(&self, tenant: &TenantId, size: Size, rate: &DrainRate) -> Result<(), AdmissionError> {
-        let Size { tokens, conversations } = size;
-        let of_tenant = self.tenants.get(tenant).copied().unwrap_or_default();
-        let by_tokens = shortfall(self.limits.tokens, self.held.tokens, of_tenant.tokens, tokens);
-        let limit = self.limits.conversations;
-        let by_number = shortfall(limit, self.held.conversations, of_tenant.conversations, conversations);
-        if tokens > self.limits.tokens / 2 || conversations > limit / 2 {
+    pub(crate) fn check(&self, tenant: &TenantId, size: WorkSize, rate: &DrainRate) -> Result<(), AdmissionError> {
+        let WorkSize { tokens, conversations } = size;
+        let Self { limits, held, .. } = *self;
+        if tokens > limits.tokens / 2 || conversations > limits.conversations / 2 {
             return Err(AdmissionError::TooLarge { tokens, conversations });
         }
-        if by_tokens.max(by_number) == 0 {
+
+        let by_tenant = self.held_by_tenant.get(tenant).copied().unwrap_or_default();
+        let missing_tokens = shortfall(limits.tokens, held.tokens, by_tenant.tokens, tokens);
+        let missing_conversations =
+            shortfall(limits.conversations, held.conversations, by_tenant.conversations, conversations);
+        if missing_tokens == 0 && missing_conversations == 0 {
             return Ok(());
         }
-        let fits = self.held.tokens + tokens <= self.limits.tokens && self.held.conversations + conversations <= limit;
-        let scope = if fits { Scope::Tenant } else { Scope::Queue };
-        // convert missing conversations to tokens, by the average size of those held
-        let average = self.held.tokens as f64 / self.held.conversations.max(1) as f64;
-        let missing = (by_tokens as f64).max(by_number as f64 * average);
-        Err(AdmissionError::Full {
-            scope,
-            retry_after: rate.time_for(missing).unwrap_or(DEFAULT_RETRY_DELAY).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
-        })
+
+        let total = held + size;
+        let fits_queue = total.tokens <= limits.tokens && total.conversations <= limits.conversations;
+        let scope = if fits_queue { Scope::Tenant } else { Scope::Queue };
+
+        let tokens_per_conversation = held.tokens as f64 / held.conversations.max(1) as f64;
+        let tokens_to_drain = (missing_tokens as f64).max(missing_conversations as f64 * tokens_per_conversation);
+        let delay = rate.time_for(tokens_to_drain).unwrap_or(DEFAULT_RETRY_DELAY);
+        Err(AdmissionError::Full { scope, retry_after: delay.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY) })
     }
 
-    pub(crate) fn hold(&mut self, tenant: &TenantId, size: Size) {
-        self.held = self.held.plus(size);
-        let held = self.tenants.entry(tenant.clone()).or_default();
-        *held = held.plus(size);
+    /// Counts work as held by a tenant, until it is released.
+    pub(crate) fn hold(&mut self, tenant: &TenantId, size: WorkSize) {
+        self.held = self.held + size;
+
+        let by_tenant = self.held_by_tenant.entry(tenant.clone()).or_default();
+        *by_tenant = *by_tenant + size;
     }
 
-    pub(crate) fn release(&mut self, tenant: &TenantId, size: Size) {
-        self.held = self.held.minus(size);
-        if let Some(held) = self.tenants.get_mut(tenant) {
-            *held = held.minus(size);
-            if *held == Size::default() {
-                self.tenants.remove(tenant);
+    pub(crate) fn release(&mut self, tenant: &TenantId, size: WorkSize) {
+        self.held = self.held.saturating_sub(size);
+
+        if let Some(by_tenant) = self.held_by_tenant.get_mut(tenant) {
+            *by_tenant = by_tenant.saturating_sub(size);
+            if *by_tenant == WorkSize::default() {
+                self.held_by_tenant.remove(tenant);
             }
         }
     }
 }
 
-// === impl Size ===
+// === impl WorkSize ===
 
-impl Size {
-    pub(crate) fn plus(self, other: Self) -> Self {
-        let conversations = self.conversations + other.conversations;
-        Self { tokens: self.tokens + other.tokens, conversations }
+impl Add for WorkSize {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { tokens: self.tokens + other.tokens, conversations: self.conversations + other.conversations }
     }
+}
 
-    fn minus(self, other: Self) -> Self {
+impl WorkSize {
+    fn saturating_sub(self, other: Self) -> Self {
         debug_assert!(self.tokens >= other.tokens && self.conversations >= other.conversations, "released twice");
-        let conversations = self.conversations.saturating_sub(other.conversations);
-        Self { tokens: self.tokens.saturating_sub(other.tokens), conversations }
+        Self {
+            tokens: self.tokens.saturating_sub(other.tokens),
+            conversations: self.conversations.saturating_sub(other.conversations),
+        }
     }
 }
 
 // === impl DrainRate ===
 
 impl DrainRate {
-    /// Advances the clock. `busy` is true if there was work to compute.
-    pub(crate) fn advance(&mut self, now: Time, busy: bool) {
-        let seconds = now.since(self.last).as_secs_f64();
-        self.last = self.last.max(now);
-        if busy {
-            self.since += seconds;
+    /// Advances the clock. `is_busy` is true if there was work to compute.
+    pub(crate) fn advance(&mut self, now: Time, is_busy: bool) {
+        let seconds = now.since(self.last_advance).as_secs_f64();
+        self.last_advance = self.last_advance.max(now);
+        if is_busy {
+            self.pending_seconds += seconds;
         }
     }
 
     /// Leaves out a period in which the process did not run.
-    pub(crate) fn skip(&mut self, time: Duration) {
-        self.last = self.last + time;
+    pub(crate) fn skip(&mut self, duration: Duration) {
+        self.last_advance = self.last_advance + duration;
     }
 
     /// Records computed tokens.
     pub(crate) fn record(&mut self, tokens: u64) {
-        let seconds = std::mem::take(&mut self.since);
-        let kept = (-seconds / AVERAGED_SECONDS).exp();
-        self.tokens = self.tokens * kept + tokens as f64;
-        self.busy_seconds = self.busy_seconds * kept + seconds;
+        let seconds = std::mem::take(&mut self.pending_seconds);
+        let decay = (-seconds / AVERAGED_SECONDS).exp();
+
+        self.tokens = self.tokens * decay + tokens as f64;
+        self.busy_seconds = self.busy_seconds * decay + seconds;
     }
 
     /// Returns the tokens per second of busy time; None before the first step.
@@ -231,9 +261,9 @@ impl DrainRate {
         (self.tokens > 0.0 && self.busy_seconds > 0.0).then(|| self.tokens / self.busy_seconds)
     }
 
-    /// True if the measurement is long enough to refuse work by it. The first small steps after a start say little.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.busy_seconds >= RELIABLE_AFTER
+    /// Returns true if the measurement is long enough to refuse work by it. The first small steps say little.
+    pub(crate) fn is_reliable(&self) -> bool {
+        self.busy_seconds >= MIN_RELIABLE_SECONDS
     }
 
     /// Returns the estimated time to compute `tokens`; None if the throughput is unknown.

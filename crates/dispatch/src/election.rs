@@ -9,16 +9,24 @@ use std::collections::BTreeMap;
 
 use crate::Version;
 
+/// The claim of a version to be served. The greatest one wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Votes {
+    replicas: usize,
+    oldest_epoch: Reverse<u64>,
+}
+
 /// Returns the version with the most replicas. Takes the version and the epoch of each serving replica. In a tie, the
 /// version with the oldest epoch wins: in an upgrade that is the one that was served before.
 pub(crate) fn elect<'a>(replicas: impl Iterator<Item = (&'a Version, u64)>) -> Option<&'a Version> {
-    let mut versions: BTreeMap<&Version, (usize, Reverse<u64>)> = BTreeMap::new();
+    let mut votes_by_version = BTreeMap::new();
     for (version, epoch) in replicas {
-        let (count, oldest) = versions.entry(version).or_insert((0, Reverse(u64::MAX)));
-        *count += 1;
-        *oldest = Reverse(epoch).max(*oldest);
+        let votes = votes_by_version.entry(version).or_insert(Votes { replicas: 0, oldest_epoch: Reverse(epoch) });
+        votes.replicas += 1;
+        votes.oldest_epoch = votes.oldest_epoch.max(Reverse(epoch));
     }
-    versions.into_iter().max_by_key(|(_, standing)| *standing).map(|(version, _)| version)
+
+    votes_by_version.into_iter().max_by_key(|(_, votes)| *votes).map(|(version, _)| version)
 }
 
 #[cfg(test)]

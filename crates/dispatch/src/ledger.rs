@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
 
 use protocol::{PieceId, Tag, Tail};
 
-use crate::admission::Size;
+use crate::admission::WorkSize;
+use crate::replica::Announcement;
 use crate::request::{PieceRange, prompt_hash};
 use crate::routing::PieceNeeds;
 use crate::{
@@ -22,28 +22,31 @@ use crate::{
 pub(crate) struct Ledger {
     requests: HashMap<RequestId, LedgerEntry>,
     /// Boxed, because up to half of a hash table is empty.
-    pieces: HashMap<PieceId, Box<Piece>>,
+    pieces: HashMap<PieceId, Box<TrackedPiece>>,
     deadlines: BTreeSet<(Time, RequestId)>,
-    sent: BTreeMap<ReplicaId, BTreeSet<PieceId>>,
-    next: u64,
+    pieces_by_replica: BTreeMap<ReplicaId, BTreeSet<PieceId>>,
+    next_piece_id: u64,
 }
 
 #[derive(Debug)]
 struct LedgerEntry {
-    share: QueueKey,
+    queue_key: QueueKey,
     traceparent: Arc<str>,
     adapter: Arc<str>,
     /// The version that it began with, or that it was requested for.
     version: Option<Version>,
+    /// True if it was requested for a generation.
     is_pinned: bool,
     is_row: bool,
     received: Time,
-    admitted: Time,
+    admitted_at: Time,
     deadline: Time,
     pieces: BTreeSet<PieceId>,
-    /// Tokens at admission, and those of them that are not answered.
+    /// Tokens at admission.
     tokens: u64,
-    left: u64,
+    /// Tokens that are not answered.
+    remaining_tokens: u64,
+    /// True if a piece of it was sent.
     is_begun: bool,
     has_scores: bool,
 }
@@ -56,29 +59,41 @@ pub(crate) struct RequestProgress {
     pub(crate) is_row: bool,
     pub(crate) received: Time,
     pub(crate) deadline: Time,
-    /// Tokens at admission, and those of them that are not answered.
+    /// Tokens at admission.
     pub(crate) tokens: u64,
-    pub(crate) left: u64,
+    /// Tokens that are not answered.
+    pub(crate) remaining_tokens: u64,
     /// True if a piece of it was sent.
     pub(crate) is_begun: bool,
 }
 
+/// A conversation of a piece.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ConversationId {
+    pub(crate) piece: PieceId,
+    /// Index of the conversation in its item.
+    pub(crate) index: usize,
+}
+
+/// A piece, from its admission until all its conversations are answered.
 #[derive(Debug)]
-pub(crate) struct Piece {
+pub(crate) struct TrackedPiece {
     request: RequestId,
     item: usize,
     /// Index of its first conversation in the item.
-    first: usize,
+    first_index: usize,
     prefix: Arc<[u32]>,
-    prompt: Option<u64>,
+    prompt_hash: Option<u64>,
     conversations: Vec<Conversation>,
     /// Tokens held: the prefix until the piece is removed, and each tail until it is answered.
     tokens: u64,
-    /// Number of conversations without an answer, and of those among them that the replica has not reported on.
+    /// Number of conversations without an answer.
     unanswered: usize,
+    /// Number of those that the replica has not reported on in this attempt.
     open: usize,
+    /// Number of times it was sent.
     attempt: u32,
-    sent: Option<Sent>,
+    assignment: Option<Assignment>,
     /// The replica at which it failed last.
     failed_at: Option<ReplicaId>,
 }
@@ -87,34 +102,36 @@ pub(crate) struct Piece {
 struct Conversation {
     /// The conversation as the replica gets it. Its token ids are dropped when it is answered.
     tail: Tail,
-    state: State,
+    state: ConversationState,
     /// The replica whose score was not finite.
     not_finite_at: Option<ReplicaId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum ConversationState {
     Open,
+    /// Failed in this attempt, and is sent again in the next one.
     Failed,
     Answered,
 }
 
+/// The replica that has a piece.
 #[derive(Debug, Clone, Copy)]
-struct Sent {
-    replica: ReplicaId,
-    at: Time,
-    tokens: u64,
+pub(crate) struct Assignment {
+    pub(crate) replica: ReplicaId,
+    sent_at: Time,
+    /// Credits that the piece has taken there.
+    pub(crate) tokens: u64,
 }
 
 /// The resources that are released when a piece, or one of its conversations, is finished.
 #[derive(Debug)]
-pub(crate) struct Freed {
-    /// The replica that has the piece, and the credits taken there. None if the piece is queued, or if only a
-    /// conversation is finished.
-    pub(crate) sent: Option<(ReplicaId, u64)>,
+pub(crate) struct Released {
+    /// None if the piece is queued, or if only a conversation is finished.
+    pub(crate) assignment: Option<Assignment>,
     pub(crate) tag: Tag,
-    pub(crate) share: QueueKey,
-    pub(crate) size: Size,
+    pub(crate) queue_key: QueueKey,
+    pub(crate) size: WorkSize,
     /// Answers for the conversations that had none.
     pub(crate) outcomes: Vec<ScoringOutcome>,
 }
@@ -122,229 +139,252 @@ pub(crate) struct Freed {
 // === impl Ledger ===
 
 impl Ledger {
-    pub(crate) fn knows(&self, request: RequestId) -> bool {
+    pub(crate) fn contains(&self, request: RequestId) -> bool {
         self.requests.contains_key(&request)
     }
 
-    pub(crate) fn requests(&self) -> usize {
+    pub(crate) fn request_count(&self) -> usize {
         self.requests.len()
     }
 
     /// Records a request that is split into pieces. With a version, only replicas of that version get it. Returns the id
     /// and the tokens of each piece.
-    pub(crate) fn open(
+    pub(crate) fn insert(
         &mut self,
         now: Time,
         request: &ScoringRequest,
         version: Option<Version>,
-        cuts: Vec<PieceRange>,
+        ranges: Vec<PieceRange>,
     ) -> Vec<(PieceId, u64)> {
-        let mut named = Vec::with_capacity(cuts.len());
-        for cut in cuts {
-            let Some(item) = request.items.get(cut.item) else { continue };
-            let id = PieceId(self.next);
-            self.next += 1;
-            let tails = item.tails.get(cut.conversations.clone()).unwrap_or_default();
-            let conversation =
-                |tail: &Tail| Conversation { tail: tail.clone(), state: State::Open, not_finite_at: None };
-            let piece = Piece {
-                request: request.id,
-                item: cut.item,
-                first: cut.conversations.start,
-                prefix: Arc::clone(&item.prefix),
-                prompt: prompt_hash(&item.prefix),
-                conversations: tails.iter().map(conversation).collect(),
-                tokens: cut.tokens,
-                unanswered: tails.len(),
-                open: tails.len(),
-                attempt: 0,
-                sent: None,
-                failed_at: None,
-            };
+        let mut ids_and_tokens = Vec::with_capacity(ranges.len());
+        for range in ranges {
+            let Some(piece) = TrackedPiece::new(request, &range) else { continue };
+            let id = PieceId(self.next_piece_id);
+            self.next_piece_id += 1;
+
             self.pieces.insert(id, Box::new(piece));
-            named.push((id, cut.tokens));
+            ids_and_tokens.push((id, range.tokens));
         }
-        let (admitted, deadline) = (now, request.deadline);
-        let pieces = named.iter().map(|(id, _)| *id).collect();
-        let tokens = named.iter().map(|(_, tokens)| tokens).sum();
-        self.deadlines.insert((deadline, request.id));
+
+        let tokens = ids_and_tokens.iter().map(|(_, tokens)| tokens).sum();
         let entry = LedgerEntry {
-            share: request.share(),
+            queue_key: QueueKey::for_request(request),
             traceparent: Arc::clone(&request.traceparent),
             adapter: Arc::clone(&request.adapter),
             is_pinned: version.is_some(),
             version,
             is_row: request.is_row,
             received: request.received,
-            admitted,
-            deadline,
-            pieces,
+            admitted_at: now,
+            deadline: request.deadline,
+            pieces: ids_and_tokens.iter().map(|(id, _)| *id).collect(),
             tokens,
-            left: tokens,
+            remaining_tokens: tokens,
             is_begun: false,
             has_scores: false,
         };
         self.requests.insert(request.id, entry);
-        named
+        self.deadlines.insert((request.deadline, request.id));
+
+        ids_and_tokens
     }
 
-    pub(crate) fn piece(&self, id: PieceId) -> Option<&Piece> {
+    pub(crate) fn piece(&self, id: PieceId) -> Option<&TrackedPiece> {
         self.pieces.get(&id).map(Box::as_ref)
     }
 
-    pub(crate) fn share(&self, id: PieceId) -> Option<&QueueKey> {
-        let piece = self.pieces.get(&id)?;
-        self.requests.get(&piece.request).map(|entry| &entry.share)
+    /// Returns the entry of the request that a piece belongs to.
+    fn entry_of(&self, id: PieceId) -> Option<&LedgerEntry> {
+        self.requests.get(&self.pieces.get(&id)?.request)
     }
 
-    /// Returns the request that a piece belongs to.
-    pub(crate) fn call(&self, id: PieceId) -> Option<RequestProgress> {
+    pub(crate) fn queue_key(&self, id: PieceId) -> Option<&QueueKey> {
+        self.entry_of(id).map(|entry| &entry.queue_key)
+    }
+
+    /// Returns the progress of the request that a piece belongs to.
+    pub(crate) fn progress(&self, id: PieceId) -> Option<RequestProgress> {
         let request = self.pieces.get(&id)?.request;
         let entry = self.requests.get(&request)?;
-        let &LedgerEntry { is_row, received, deadline, tokens, left, is_begun, .. } = entry;
-        Some(RequestProgress { request, lane: entry.share.lane, is_row, received, deadline, tokens, left, is_begun })
+
+        Some(RequestProgress {
+            request,
+            lane: entry.queue_key.lane,
+            is_row: entry.is_row,
+            received: entry.received,
+            deadline: entry.deadline,
+            tokens: entry.tokens,
+            remaining_tokens: entry.remaining_tokens,
+            is_begun: entry.is_begun,
+        })
     }
 
     /// Returns the name of the adapter that a piece is computed with; empty for the model itself.
     pub(crate) fn adapter(&self, id: PieceId) -> &str {
-        let entry = self.pieces.get(&id).and_then(|piece| self.requests.get(&piece.request));
-        entry.map_or("", |entry| &entry.adapter)
+        self.entry_of(id).map_or("", |entry| &entry.adapter)
     }
 
     /// Returns the time at which a piece was admitted.
-    pub(crate) fn admitted(&self, id: PieceId) -> Option<Time> {
-        let piece = self.pieces.get(&id)?;
-        self.requests.get(&piece.request).map(|entry| entry.admitted)
+    pub(crate) fn admitted_at(&self, id: PieceId) -> Option<Time> {
+        self.entry_of(id).map(|entry| entry.admitted_at)
     }
 
-    /// Returns the version that the request of a piece began with.
+    /// Returns the version that the request of a piece began with, or was requested for.
     pub(crate) fn version(&self, id: PieceId) -> Option<&Version> {
-        self.requests.get(&self.pieces.get(&id)?.request)?.version.as_ref()
+        self.entry_of(id)?.version.as_ref()
     }
 
-    /// Returns the waiting pieces of all requests that have begun, with the version of each.
-    pub(crate) fn waiting_of_begun(&self) -> Vec<(PieceId, Version)> {
-        let begun = self.requests.values().filter_map(|entry| Some((entry, entry.version.as_ref()?)));
-        let pieces = begun.flat_map(|(entry, version)| entry.pieces.iter().map(move |id| (*id, version)));
-        pieces.filter(|(id, _)| !self.is_sent(*id)).map(|(id, version)| (id, version.clone())).collect()
+    /// Returns the waiting pieces of all requests that have a version, each with that version.
+    pub(crate) fn waiting_with_version(&self) -> Vec<(PieceId, Version)> {
+        let mut waiting = Vec::new();
+        for entry in self.requests.values() {
+            let Some(version) = &entry.version else { continue };
+            let unsent = entry.pieces.iter().filter(|id| !self.is_sent(**id));
+            waiting.extend(unsent.map(|id| (*id, version.clone())));
+        }
+        waiting
     }
 
     /// Returns true if a replica has the piece.
     pub(crate) fn is_sent(&self, id: PieceId) -> bool {
-        self.pieces.get(&id).is_some_and(|piece| piece.sent.is_some())
+        self.pieces.get(&id).is_some_and(|piece| piece.assignment.is_some())
     }
 
     /// Returns true if the request cannot begin again with another version: it was requested for one, or has scores.
-    pub(crate) fn is_bound(&self, request: RequestId) -> bool {
+    pub(crate) fn must_keep_version(&self, request: RequestId) -> bool {
         self.requests.get(&request).is_some_and(|entry| entry.is_pinned || entry.has_scores)
     }
 
     /// Lets a request begin again with any version.
-    pub(crate) fn unbind(&mut self, request: RequestId) {
-        self.requests.get_mut(&request).into_iter().for_each(|entry| entry.version = None);
+    pub(crate) fn clear_version(&mut self, request: RequestId) {
+        if let Some(entry) = self.requests.get_mut(&request) {
+            entry.version = None;
+        }
     }
 
-    /// Records that a piece is sent to a replica of this version. Returns its request, and the piece as the replica gets
-    /// it.
-    pub(crate) fn send(
+    /// Records that a piece is sent to a replica. Returns its request, and the piece as the replica gets it.
+    pub(crate) fn assign(
         &mut self,
         now: Time,
         id: PieceId,
-        (replica, version): (ReplicaId, &Version),
+        to: &Announcement,
         urgent: bool,
     ) -> Option<(RequestId, protocol::Piece)> {
         let piece = self.pieces.get_mut(&id)?;
         let entry = self.requests.get_mut(&piece.request)?;
+
         entry.is_begun = true;
-        entry.version.get_or_insert_with(|| version.clone());
+        entry.version.get_or_insert_with(|| to.version.clone());
         piece.attempt += 1;
-        piece.sent = Some(Sent { replica, at: now, tokens: piece.tokens });
-        self.sent.entry(replica).or_default().insert(id);
-        let sent = protocol::Piece {
+        piece.assignment = Some(Assignment { replica: to.replica, sent_at: now, tokens: piece.tokens });
+        self.pieces_by_replica.entry(to.replica).or_default().insert(id);
+
+        let message = protocol::Piece {
             tag: Tag { piece: id, attempt: piece.attempt },
             prefix: Arc::clone(&piece.prefix),
-            tails: piece.to_compute(),
+            tails: piece.unanswered_tails(),
             urgent,
             adapter: Arc::clone(&entry.adapter),
             deadline: entry.deadline.since(Time::default()),
             traceparent: Arc::clone(&entry.traceparent),
         };
-        Some((piece.request, sent))
+        Some((piece.request, message))
     }
 
     /// Returns true if a replica may answer a conversation: it has the piece in this attempt, and the conversation is
     /// open.
-    pub(crate) fn expects(&self, replica: ReplicaId, tag: Tag, conversation: usize) -> bool {
-        let Some(piece) = self.pieces.get(&tag.piece).filter(|piece| piece.attempt == tag.attempt) else {
-            return false;
-        };
-        let at = piece.sent.is_some_and(|sent| sent.replica == replica);
-        at && piece.get(conversation).is_some_and(|it| it.state == State::Open)
+    pub(crate) fn expects(&self, replica: ReplicaId, tag: Tag, index: usize) -> bool {
+        let Some(piece) = self.pieces.get(&tag.piece) else { return false };
+
+        piece.attempt == tag.attempt
+            && piece.assignment.is_some_and(|assignment| assignment.replica == replica)
+            && piece.conversation(index).is_some_and(Conversation::is_open)
+    }
+
+    fn conversation(&self, id: ConversationId) -> Option<&Conversation> {
+        self.pieces.get(&id.piece)?.conversation(id.index)
     }
 
     /// Returns the number of positions at which a conversation is read besides its end.
-    pub(crate) fn read_positions(&self, id: PieceId, conversation: usize) -> usize {
-        self.pieces.get(&id).and_then(|piece| piece.get(conversation)).map_or(0, |it| it.tail.readout.positions.len())
+    pub(crate) fn read_positions(&self, id: ConversationId) -> usize {
+        self.conversation(id).map_or(0, |conversation| conversation.tail.readout.positions.len())
+    }
+
+    /// Returns the replica whose score for a conversation was not finite in an earlier attempt.
+    pub(crate) fn not_finite_at(&self, id: ConversationId) -> Option<ReplicaId> {
+        self.conversation(id)?.not_finite_at
     }
 
     /// Answers an open conversation and returns what that releases.
     pub(crate) fn answer(
         &mut self,
         now: Time,
-        (id, conversation): (PieceId, usize),
+        id: ConversationId,
         result: Result<ComputedScore, ScoringFailure>,
-    ) -> Option<Freed> {
-        let piece = self.pieces.get_mut(&id)?;
+    ) -> Option<Released> {
+        let piece = self.pieces.get_mut(&id.piece)?;
         let entry = self.requests.get_mut(&piece.request)?;
+
+        // The outcome comes first, because it counts the token ids that are then dropped.
         let is_scored = result.is_ok();
-        let outcome = piece.outcome(now, entry.admitted, conversation, result);
-        let tokens = piece.answered(conversation)?;
-        entry.left -= tokens;
+        let outcome = piece.outcome(now, entry.admitted_at, id.index, result);
+        let tokens = piece.mark_answered(id.index)?;
+
+        entry.remaining_tokens -= tokens;
         entry.has_scores |= is_scored;
-        let tag = Tag { piece: id, attempt: piece.attempt };
-        let size = Size { tokens, conversations: 1 };
-        Some(Freed { sent: None, tag, share: entry.share.clone(), size, outcomes: vec![outcome] })
+
+        Some(Released {
+            assignment: None,
+            tag: Tag { piece: id.piece, attempt: piece.attempt },
+            queue_key: entry.queue_key.clone(),
+            size: WorkSize { tokens, conversations: 1 },
+            outcomes: vec![outcome],
+        })
     }
 
     /// Marks an open conversation as failed, so that it is sent again.
-    pub(crate) fn failed(&mut self, id: PieceId, conversation: usize, not_finite: bool) {
-        let Some(piece) = self.pieces.get_mut(&id) else { return };
-        let Some(replica) = piece.sent.map(|sent| sent.replica) else { return };
-        if let Some(it) = piece.get_mut(conversation).filter(|it| it.state == State::Open) {
-            it.state = State::Failed;
-            it.not_finite_at = not_finite.then_some(replica);
-            piece.open -= 1;
-            piece.failed_at = Some(replica);
-        }
+    pub(crate) fn mark_failed(&mut self, id: ConversationId, is_not_finite: bool) {
+        let Some(piece) = self.pieces.get_mut(&id.piece) else { return };
+        let Some(Assignment { replica, .. }) = piece.assignment else { return };
+        let Some(conversation) = piece.open_conversation_mut(id.index) else { return };
+
+        conversation.state = ConversationState::Failed;
+        conversation.not_finite_at = is_not_finite.then_some(replica);
+        piece.open -= 1;
+        piece.failed_at = Some(replica);
     }
 
-    /// Returns the replica whose score for a conversation was not finite in an earlier attempt.
-    pub(crate) fn not_finite_at(&self, id: PieceId, conversation: usize) -> Option<ReplicaId> {
-        self.pieces.get(&id)?.get(conversation)?.not_finite_at
+    /// Returns true if the replica has reported on all conversations of a piece.
+    pub(crate) fn is_attempt_complete(&self, id: PieceId) -> bool {
+        self.pieces.get(&id).is_some_and(|piece| piece.open == 0)
     }
 
-    /// Takes a piece back from its replica if the replica has reported on all of it or is `gone`. Returns the replica
-    /// and the credits taken there.
-    pub(crate) fn take_back(&mut self, id: PieceId, gone: bool) -> Option<(ReplicaId, u64)> {
-        let piece = self.pieces.get_mut(&id).filter(|piece| piece.open == 0 || gone)?;
-        let sent = piece.sent.take()?;
+    /// Takes a piece back from its replica. All its conversations without an answer are open again.
+    pub(crate) fn take_back(&mut self, id: PieceId) -> Option<Assignment> {
+        let piece = self.pieces.get_mut(&id)?;
+        let assignment = piece.assignment.take()?;
         if piece.open > 0 {
-            piece.failed_at = Some(sent.replica);
+            piece.failed_at = Some(assignment.replica);
         }
-        let failed = piece.conversations.iter_mut().filter(|it| it.state == State::Failed);
-        failed.for_each(|it| it.state = State::Open);
+
+        for conversation in &mut piece.conversations {
+            if conversation.state == ConversationState::Failed {
+                conversation.state = ConversationState::Open;
+            }
+        }
         piece.open = piece.unanswered;
-        self.forget_sent(sent.replica, id);
-        Some((sent.replica, sent.tokens))
+
+        self.unassign(assignment.replica, id);
+        Some(assignment)
     }
 
     /// Returns the pieces at a replica, in order of admission.
-    pub(crate) fn sent_to(&self, replica: ReplicaId) -> Vec<PieceId> {
-        self.sent.get(&replica).into_iter().flatten().copied().collect()
+    pub(crate) fn pieces_at(&self, replica: ReplicaId) -> Vec<PieceId> {
+        self.pieces_by_replica.get(&replica).into_iter().flatten().copied().collect()
     }
 
     /// Returns a request whose deadline has passed.
-    pub(crate) fn expired(&self, now: Time) -> Option<RequestId> {
+    pub(crate) fn next_expired(&self, now: Time) -> Option<RequestId> {
         self.deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, request)| *request)
     }
 
@@ -359,43 +399,69 @@ impl Ledger {
     }
 
     /// Removes a piece, and its request with the last piece. Conversations without an answer get `failure`.
-    pub(crate) fn remove(&mut self, now: Time, id: PieceId, failure: &ScoringFailure) -> Option<Freed> {
+    pub(crate) fn remove(&mut self, now: Time, id: PieceId, failure: &ScoringFailure) -> Option<Released> {
         let piece = self.pieces.remove(&id)?;
         let entry = self.requests.get_mut(&piece.request)?;
-        let unanswered = piece.to_compute().into_iter();
-        let outcome = |tail: Tail| piece.outcome(now, entry.admitted, tail.conversation as usize, Err(failure.clone()));
-        let outcomes = unanswered.map(outcome).collect();
-        let share = entry.share.clone();
+
+        let fail = |tail: Tail| piece.outcome(now, entry.admitted_at, tail.conversation as usize, Err(failure.clone()));
+        let released = Released {
+            assignment: piece.assignment,
+            tag: Tag { piece: id, attempt: piece.attempt },
+            queue_key: entry.queue_key.clone(),
+            size: piece.size(),
+            outcomes: piece.unanswered_tails().into_iter().map(fail).collect(),
+        };
+
         entry.pieces.remove(&id);
-        entry.left -= piece.tokens;
+        entry.remaining_tokens -= piece.tokens;
         if entry.pieces.is_empty() {
             self.deadlines.remove(&(entry.deadline, piece.request));
             self.requests.remove(&piece.request);
         }
-        if let Some(sent) = piece.sent {
-            self.forget_sent(sent.replica, id);
+        if let Some(assignment) = piece.assignment {
+            self.unassign(assignment.replica, id);
         }
-        let tag = Tag { piece: id, attempt: piece.attempt };
-        let sent = piece.sent.map(|sent| (sent.replica, sent.tokens));
-        Some(Freed { sent, tag, share, size: piece.size(), outcomes })
+
+        Some(released)
     }
 
-    fn forget_sent(&mut self, replica: ReplicaId, id: PieceId) {
-        if let Some(pieces) = self.sent.get_mut(&replica) {
+    fn unassign(&mut self, replica: ReplicaId, id: PieceId) {
+        if let Some(pieces) = self.pieces_by_replica.get_mut(&replica) {
             pieces.remove(&id);
             if pieces.is_empty() {
-                self.sent.remove(&replica);
+                self.pieces_by_replica.remove(&replica);
             }
         }
     }
 }
 
-// === impl Piece ===
+// === impl TrackedPiece ===
 
-impl Piece {
+impl TrackedPiece {
+    /// Creates the piece for a range of a request. Returns None if the request has no such item.
+    fn new(request: &ScoringRequest, range: &PieceRange) -> Option<Self> {
+        let item = request.items.get(range.item)?;
+        let tails = item.tails.get(range.conversations.clone()).unwrap_or_default();
+
+        Some(Self {
+            request: request.id,
+            item: range.item,
+            first_index: range.conversations.start,
+            prefix: Arc::clone(&item.prefix),
+            prompt_hash: prompt_hash(&item.prefix),
+            conversations: tails.iter().cloned().map(Conversation::new).collect(),
+            tokens: range.tokens,
+            unanswered: tails.len(),
+            open: tails.len(),
+            attempt: 0,
+            assignment: None,
+            failed_at: None,
+        })
+    }
+
     /// Returns the properties by which a replica is chosen.
-    pub(crate) fn wanted(&self) -> PieceNeeds {
-        PieceNeeds { tokens: self.size().tokens, prompt: self.prompt, avoid: self.failed_at, urgent: false }
+    pub(crate) fn needs(&self) -> PieceNeeds {
+        PieceNeeds { tokens: self.size().tokens, prompt_hash: self.prompt_hash, avoid: self.failed_at, urgent: false }
     }
 
     /// Returns the number of times it was sent.
@@ -404,28 +470,31 @@ impl Piece {
     }
 
     /// Returns the work that is held for it.
-    pub(crate) fn size(&self) -> Size {
-        Size { tokens: self.tokens, conversations: self.unanswered as u64 }
+    pub(crate) fn size(&self) -> WorkSize {
+        WorkSize { tokens: self.tokens, conversations: self.unanswered as u64 }
     }
 
-    fn to_compute(&self) -> Vec<Tail> {
-        let unanswered = self.conversations.iter().filter(|it| it.state != State::Answered);
-        unanswered.map(|it| it.tail.clone()).collect()
+    fn unanswered_tails(&self) -> Vec<Tail> {
+        let unanswered =
+            self.conversations.iter().filter(|conversation| conversation.state != ConversationState::Answered);
+        unanswered.map(|conversation| conversation.tail.clone()).collect()
     }
 
-    fn get(&self, conversation: usize) -> Option<&Conversation> {
-        self.conversations.get(conversation.checked_sub(self.first)?)
+    /// Returns the conversation with this index in the item.
+    fn conversation(&self, index: usize) -> Option<&Conversation> {
+        self.conversations.get(index.checked_sub(self.first_index)?)
     }
 
-    fn get_mut(&mut self, conversation: usize) -> Option<&mut Conversation> {
-        self.conversations.get_mut(conversation.checked_sub(self.first)?)
+    fn open_conversation_mut(&mut self, index: usize) -> Option<&mut Conversation> {
+        self.conversations.get_mut(index.checked_sub(self.first_index)?).filter(|conversation| conversation.is_open())
     }
 
     /// Marks an open conversation as answered. Returns the number of tokens released.
-    fn answered(&mut self, conversation: usize) -> Option<u64> {
-        let it = self.get_mut(conversation).filter(|it| it.state == State::Open)?;
-        it.state = State::Answered;
-        let tokens = std::mem::take(&mut it.tail.ids).len() as u64;
+    fn mark_answered(&mut self, index: usize) -> Option<u64> {
+        let conversation = self.open_conversation_mut(index)?;
+        conversation.state = ConversationState::Answered;
+        let tokens = std::mem::take(&mut conversation.tail.ids).len() as u64;
+
         self.open -= 1;
         self.unanswered -= 1;
         self.tokens -= tokens;
@@ -435,22 +504,33 @@ impl Piece {
     fn outcome(
         &self,
         now: Time,
-        admitted: Time,
-        number: usize,
+        admitted_at: Time,
+        index: usize,
         result: Result<ComputedScore, ScoringFailure>,
     ) -> ScoringOutcome {
-        let sent = self.sent.map_or(now, |sent| sent.at);
-        let (queued, computed): (Duration, Duration) = (sent.since(admitted), now.since(sent));
-        let tail = self.get(number).map_or(0, |it| it.tail.ids.len());
-        let tokens = (self.prefix.len() + tail) as u64;
+        let sent_at = self.assignment.map_or(now, |assignment| assignment.sent_at);
+        let tail_tokens = self.conversation(index).map_or(0, |conversation| conversation.tail.ids.len());
+
         ScoringOutcome {
             request: self.request,
             item: self.item,
-            conversation: number,
-            tokens,
+            conversation: index,
+            tokens: (self.prefix.len() + tail_tokens) as u64,
             result,
-            queued,
-            computed,
+            queued: sent_at.since(admitted_at),
+            computed: now.since(sent_at),
         }
+    }
+}
+
+// === impl Conversation ===
+
+impl Conversation {
+    fn new(tail: Tail) -> Self {
+        Self { tail, state: ConversationState::Open, not_finite_at: None }
+    }
+
+    fn is_open(&self) -> bool {
+        self.state == ConversationState::Open
     }
 }

@@ -5,7 +5,9 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `event` | the inputs and outputs of the core |
 //! | `request` | requests, and how they are split into pieces |
+//! | `replica` | replicas, as the registry and their leaders describe them |
 //! | `admission` | admit a request, or refuse it with a reason and a retry delay |
 //! | `queue` | order the waiting pieces fairly |
 //! | `membership` | track replicas and dial their leaders |
@@ -13,7 +15,6 @@
 //! | `ledger` | track requests and pieces until they are answered |
 //! | `election` | elect the version to serve |
 //! | `replacement` | replace a version replica by replica |
-//! | `sending` | send waiting pieces to replicas |
 //! | `gateway` | combine all of them |
 
 mod admission;
@@ -27,7 +28,6 @@ mod replacement;
 mod replica;
 mod request;
 mod routing;
-mod sending;
 mod time;
 
 pub use self::admission::{AdmissionError, QueueLimits, Scope};

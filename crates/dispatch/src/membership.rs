@@ -31,8 +31,8 @@ pub(crate) struct Membership {
     /// The generation that operators have promoted.
     promoted: Option<u64>,
     /// True if a record or a link has changed since the last election.
-    changed: bool,
-    next: u64,
+    needs_election: bool,
+    next_link_id: u64,
 }
 
 #[derive(Debug, Default)]
@@ -40,16 +40,17 @@ struct Member {
     /// The registry's view of the replica. Its role is derived from the link.
     view: ReplicaView,
     /// The leader to dial; None if no record says SERVING.
-    target: Option<Target>,
+    target: Option<DialTarget>,
     link: LinkState,
-    /// Time of the last dial, and the next backoff.
-    dialed: Time,
-    wait: Duration,
+    /// Time of the last dial.
+    dialed_at: Time,
+    /// The wait before the next dial, if this link ends.
+    backoff: Duration,
 }
 
 /// The leader of a replica, and the version it serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Target {
+struct DialTarget {
     leader: RankHolder,
     version: Version,
 }
@@ -59,21 +60,21 @@ struct Target {
 enum LinkState {
     #[default]
     None,
-    /// The link has ended and is dialed again at the time `again`.
+    /// The link has ended and is dialed again at the time `redial_at`.
     Ended {
-        tried: Target,
+        last_target: DialTarget,
         why: NoLink,
-        again: Time,
+        redial_at: Time,
     },
     Dialing {
         id: LinkId,
-        target: Target,
+        target: DialTarget,
     },
     Open {
         id: LinkId,
-        target: Target,
-        announced: Announcement,
-        draining: bool,
+        target: DialTarget,
+        announcement: Announcement,
+        is_draining: bool,
     },
 }
 
@@ -92,8 +93,8 @@ impl Membership {
             redials: BTreeSet::new(),
             serving: Serving::default(),
             promoted: None,
-            changed: false,
-            next: 0,
+            needs_election: false,
+            next_link_id: 0,
         }
     }
 
@@ -101,62 +102,85 @@ impl Membership {
     pub(crate) fn apply_change(
         &mut self,
         now: Time,
-        news: RegistryChange,
+        change: RegistryChange,
         actions: &mut Vec<CoreAction>,
     ) -> Vec<ReplicaId> {
-        match news {
+        match change {
             RegistryChange::Reset(records) => {
-                let there: HashSet<(&str, u32)> = records.iter().map(|it| (it.replica.as_str(), it.rank)).collect();
-                let ranks = self.members.values().map(|member| &member.view);
-                let ranks = ranks.flat_map(|view| view.ranks.keys().map(|rank| (view.name.clone(), *rank)));
-                let gone = ranks.filter(|(name, rank)| !there.contains(&(name.as_str(), *rank)));
-                for (name, rank) in gone.collect::<Vec<_>>() {
-                    self.remove(now, &name, rank, actions);
-                }
-                records.into_iter().filter_map(|record| self.write(now, record, actions)).collect()
+                self.remove_unlisted(now, &records, actions);
+                records.into_iter().filter_map(|record| self.apply_record(now, record, actions)).collect()
             }
-            RegistryChange::Written(record) => self.write(now, record, actions).into_iter().collect(),
-            RegistryChange::Promoted { model, .. } if *model != *self.terms.model => Vec::new(),
-            RegistryChange::Promoted { generation, .. } => {
-                self.changed |= std::mem::replace(&mut self.promoted, generation) != generation;
+            RegistryChange::Written(record) => self.apply_record(now, record, actions).into_iter().collect(),
+            RegistryChange::Promoted { model, generation } => {
+                if *model == *self.terms.model && generation != self.promoted {
+                    self.promoted = generation;
+                    self.needs_election = true;
+                }
                 Vec::new()
             }
             RegistryChange::Removed { replica, rank } => {
-                self.remove(now, &replica, rank, actions);
+                self.remove_record(now, &replica, rank, actions);
                 Vec::new()
             }
         }
     }
 
-    fn write(&mut self, now: Time, record: Record, actions: &mut Vec<CoreAction>) -> Option<ReplicaId> {
+    /// Removes the records of all ranks that are not among `records`.
+    fn remove_unlisted(&mut self, now: Time, records: &[Record], actions: &mut Vec<CoreAction>) {
+        let listed: HashSet<(&str, u32)> =
+            records.iter().map(|record| (record.replica.as_str(), record.rank)).collect();
+
+        let mut unlisted = Vec::new();
+        for Member { view, .. } in self.members.values() {
+            let ranks = view.ranks.keys().filter(|rank| !listed.contains(&(view.name.as_str(), **rank)));
+            unlisted.extend(ranks.map(|rank| (view.name.clone(), *rank)));
+        }
+
+        for (replica, rank) in unlisted {
+            self.remove_record(now, &replica, rank, actions);
+        }
+    }
+
+    /// Applies the record of a rank. Returns the replica if that ended an open link.
+    fn apply_record(&mut self, now: Time, record: Record, actions: &mut Vec<CoreAction>) -> Option<ReplicaId> {
         let Record { replica, configured_replica, rank, model, state, ranks, holder, version, problem } = record;
         let id = ReplicaId::of(&replica);
         let member = self.members.entry(id).or_default();
+
         let view = &mut member.view;
         view.name = replica;
         let address = holder.address.clone();
         view.ranks.insert(rank, RankView { configured_replica, state, address, version: version.clone(), problem });
-        let known = member.target.is_some() || member.link.is_there();
-        // records of other ranks and of older epochs do not change the target
-        if rank != 0 || state == RankPhase::Serving && holder.epoch < view.epoch && known {
+
+        // Records of other ranks and of older epochs do not change the target.
+        let is_serving = state == RankPhase::Serving;
+        let has_leader = member.target.is_some() || member.link.is_active();
+        let is_outdated = is_serving && has_leader && holder.epoch < view.epoch;
+        if rank != 0 || is_outdated {
             return None;
         }
-        let ours = *model == *self.terms.model;
-        (view.model, view.world_size, view.epoch) = (model, ranks, holder.epoch);
+
+        view.model = model;
+        view.world_size = ranks;
+        view.epoch = holder.epoch;
         view.address.clone_from(&holder.address);
-        member.target = (ours && state == RankPhase::Serving).then_some(Target { leader: holder, version });
-        self.changed = true;
+
+        let should_dial = is_serving && *view.model == *self.terms.model;
+        member.target = should_dial.then_some(DialTarget { leader: holder, version });
+        self.needs_election = true;
         self.update_link(now, id, actions)
     }
 
-    fn remove(&mut self, now: Time, replica: &str, rank: u32, actions: &mut Vec<CoreAction>) {
+    fn remove_record(&mut self, now: Time, replica: &str, rank: u32, actions: &mut Vec<CoreAction>) {
         let id = ReplicaId::of(replica);
         let Some(member) = self.members.get_mut(&id) else { return };
+
         member.view.ranks.remove(&rank);
         if rank == 0 {
             member.target = None;
-            self.changed = true;
+            self.needs_election = true;
         }
+
         self.update_link(now, id, actions);
     }
 
@@ -164,51 +188,58 @@ impl Membership {
     /// neither a record nor a link. Returns the replica if that ended an open link.
     fn update_link(&mut self, now: Time, id: ReplicaId, actions: &mut Vec<CoreAction>) -> Option<ReplicaId> {
         let member = self.members.get_mut(&id)?;
+
         let mut lost = None;
         match (&member.target, &member.link) {
-            (None, LinkState::Ended { again, .. }) => {
-                self.redials.remove(&(*again, id));
+            (None, LinkState::Ended { redial_at, .. }) => {
+                self.redials.remove(&(*redial_at, id));
                 member.link = LinkState::None;
             }
-            (Some(target), LinkState::Ended { tried, .. }) if target != tried => self.dial(now, id, actions),
+            (Some(target), LinkState::Ended { last_target, .. }) if target != last_target => {
+                self.dial(now, id, actions)
+            }
             (Some(_), LinkState::None) => self.dial(now, id, actions),
-            (Some(new), LinkState::Dialing { target, .. } | LinkState::Open { target, .. })
-                if new.leader.epoch > target.leader.epoch =>
+            (Some(new_target), LinkState::Dialing { target, .. } | LinkState::Open { target, .. })
+                if new_target.leader.epoch > target.leader.epoch =>
             {
                 lost = self.hang_up(now, id, NoLink::Replaced, actions);
             }
             _ => {}
         }
-        self.forget(id);
+
+        self.forget_if_unused(id);
         lost
     }
 
     fn dial(&mut self, now: Time, id: ReplicaId, actions: &mut Vec<CoreAction>) {
         let Some(member) = self.members.get_mut(&id) else { return };
         let Some(target) = member.target.clone() else { return };
-        if let LinkState::Ended { again, tried, .. } = &member.link {
-            self.redials.remove(&(*again, id));
-            if *tried != target {
-                member.wait = Duration::ZERO;
+
+        if let LinkState::Ended { redial_at, last_target, .. } = &member.link {
+            self.redials.remove(&(*redial_at, id));
+            if *last_target != target {
+                member.backoff = Duration::ZERO;
             }
         }
-        let link = LinkId(self.next);
-        self.next += 1;
+
+        let link = LinkId(self.next_link_id);
+        self.next_link_id += 1;
         self.links.insert(link, id);
-        let (replica, leader) = (member.view.name.clone(), target.leader.clone());
-        (member.link, member.dialed) = (LinkState::Dialing { id: link, target }, now);
-        actions.push(CoreAction::Dial { link, replica, leader });
+
+        actions.push(CoreAction::Dial { link, replica: member.view.name.clone(), leader: target.leader.clone() });
+        member.link = LinkState::Dialing { id: link, target };
+        member.dialed_at = now;
     }
 
     /// Removes a replica that has neither a record nor a link.
-    fn forget(&mut self, id: ReplicaId) {
-        if self.members.get(&id).is_some_and(|member| member.view.ranks.is_empty() && !member.link.is_there()) {
+    fn forget_if_unused(&mut self, id: ReplicaId) {
+        if self.members.get(&id).is_some_and(|member| member.view.ranks.is_empty() && !member.link.is_active()) {
             self.members.remove(&id);
         }
     }
 
     /// Handles the welcome of a leader. Returns None and closes the link if the replica is not suitable.
-    pub(crate) fn welcomed(
+    pub(crate) fn handle_welcome(
         &mut self,
         now: Time,
         link: LinkId,
@@ -217,16 +248,19 @@ impl Membership {
     ) -> Option<Announcement> {
         let id = *self.links.get(&link)?;
         let member = self.members.get_mut(&id)?;
+
         let LinkState::Dialing { target, .. } = &member.link else {
             self.hang_up(now, id, NoLink::Protocol("a second welcome"), actions);
             return None;
         };
+
         match welcome.check(id, target.leader.epoch, &self.terms) {
-            Ok(announced) => {
+            Ok(announcement) => {
                 let target = target.clone();
-                self.changed = true;
-                member.link = LinkState::Open { id: link, target, announced: announced.clone(), draining: false };
-                Some(announced)
+                self.needs_election = true;
+                member.link =
+                    LinkState::Open { id: link, target, announcement: announcement.clone(), is_draining: false };
+                Some(announcement)
             }
             Err(why) => {
                 self.hang_up(now, id, why, actions);
@@ -236,7 +270,7 @@ impl Membership {
     }
 
     /// Handles the end of a link. Returns the replica if the link was open.
-    pub(crate) fn ended(
+    pub(crate) fn end_link(
         &mut self,
         now: Time,
         link: LinkId,
@@ -245,24 +279,28 @@ impl Membership {
     ) -> Option<ReplicaId> {
         let id = self.links.remove(&link)?;
         let member = self.members.get_mut(&id)?;
-        let (tried, open) = match std::mem::take(&mut member.link) {
+
+        let (last_target, was_open) = match std::mem::take(&mut member.link) {
             LinkState::Dialing { target, .. } => (target, false),
             LinkState::Open { target, .. } => {
-                self.changed = true;
+                self.needs_election = true;
                 (target, true)
             }
             LinkState::None | LinkState::Ended { .. } => return None,
         };
-        if why == NoLink::Replaced || now.since(member.dialed) > 2 * MAX_BACKOFF {
-            member.wait = Duration::ZERO;
+
+        // The backoff starts anew for a new epoch, and after a link that has lasted.
+        if why == NoLink::Replaced || now.since(member.dialed_at) > 2 * MAX_BACKOFF {
+            member.backoff = Duration::ZERO;
         }
-        let wait = member.wait.max(MIN_BACKOFF);
-        member.wait = (2 * wait).min(MAX_BACKOFF);
-        let again = now + shortened(wait, &self.terms.gateway, link);
-        self.redials.insert((again, id));
-        member.link = LinkState::Ended { tried, why, again };
+        let backoff = member.backoff.max(MIN_BACKOFF);
+        member.backoff = (2 * backoff).min(MAX_BACKOFF);
+
+        let redial_at = now + with_jitter(backoff, &self.terms.gateway, link);
+        self.redials.insert((redial_at, id));
+        member.link = LinkState::Ended { last_target, why, redial_at };
         self.update_link(now, id, actions);
-        open.then_some(id)
+        was_open.then_some(id)
     }
 
     /// Closes the link to a replica. Returns the replica if the link was open.
@@ -275,26 +313,27 @@ impl Membership {
     ) -> Option<ReplicaId> {
         let link = self.members.get(&id)?.link.id()?;
         actions.push(CoreAction::HangUp { link });
-        self.ended(now, link, why, actions)
+        self.end_link(now, link, why, actions)
     }
 
     /// Marks a replica as draining and returns it.
     pub(crate) fn drain(&mut self, link: LinkId) -> Option<ReplicaId> {
         let id = *self.links.get(&link)?;
-        if let LinkState::Open { draining, .. } = &mut self.members.get_mut(&id)?.link {
-            self.changed |= !std::mem::replace(draining, true);
+
+        if let LinkState::Open { is_draining, .. } = &mut self.members.get_mut(&id)?.link {
+            self.needs_election |= !std::mem::replace(is_draining, true);
         }
         Some(id)
     }
 
     /// Returns the replica of a link, if the link is open.
-    pub(crate) fn at(&self, link: LinkId) -> Option<ReplicaId> {
+    pub(crate) fn replica_at(&self, link: LinkId) -> Option<ReplicaId> {
         let id = self.links.get(&link)?;
         matches!(self.members.get(id)?.link, LinkState::Open { .. }).then_some(*id)
     }
 
     /// Returns the link to a replica, if it is open.
-    pub(crate) fn link(&self, replica: ReplicaId) -> Option<LinkId> {
+    pub(crate) fn link_to(&self, replica: ReplicaId) -> Option<LinkId> {
         match self.members.get(&replica)?.link {
             LinkState::Open { id, .. } => Some(id),
             _ => None,
@@ -303,7 +342,7 @@ impl Membership {
 
     /// Dials the replicas whose backoff is over.
     pub(crate) fn redial(&mut self, now: Time, actions: &mut Vec<CoreAction>) {
-        while let Some(&(_, id)) = self.redials.first().filter(|(again, _)| *again <= now) {
+        while let Some(&(_, id)) = self.redials.first().filter(|(redial_at, _)| *redial_at <= now) {
             self.redials.pop_first();
             self.dial(now, id, actions);
         }
@@ -311,22 +350,30 @@ impl Membership {
 
     /// Returns the time of the next dial.
     pub(crate) fn wakes_at(&self) -> Option<Time> {
-        self.redials.first().map(|(again, _)| *again)
+        self.redials.first().map(|(redial_at, _)| *redial_at)
     }
 
     /// Returns the version of a replica that accepts work and has this generation.
-    pub(crate) fn of_generation(&self, generation: u64) -> Option<&Version> {
-        let open = self.members.values().filter_map(|member| match &member.link {
-            LinkState::Open { announced, draining: false, .. } => Some(&announced.version),
+    pub(crate) fn find_generation(&self, generation: u64) -> Option<&Version> {
+        self.accepting_replicas()
+            .map(|announcement| &announcement.version)
+            .filter(|version| version.generation == generation)
+            .min()
+    }
+
+    /// Returns the replicas that have an open link and are not draining.
+    fn accepting_replicas(&self) -> impl Iterator<Item = &Announcement> {
+        self.members.values().filter_map(|member| match &member.link {
+            LinkState::Open { announcement, is_draining: false, .. } => Some(announcement),
             _ => None,
-        });
-        open.filter(|version| version.generation == generation).min()
+        })
     }
 
     /// Returns true if a replica has this version, or may have it again soon.
-    pub(crate) fn has(&self, version: &Version) -> bool {
+    pub(crate) fn has_version(&self, version: &Version) -> bool {
         self.members.values().any(|member| {
-            let is_open = matches!(&member.link, LinkState::Open { announced, .. } if announced.version == *version);
+            let is_open =
+                matches!(&member.link, LinkState::Open { announcement, .. } if announcement.version == *version);
             is_open || member.view.ranks.values().any(|rank| rank.version == *version)
         })
     }
@@ -335,34 +382,42 @@ impl Membership {
     /// version stays if no record says SERVING, as after an outage longer than the leases. If a generation is promoted,
     /// no other is served.
     pub(crate) fn elect(&mut self) -> Option<&Serving> {
-        if !std::mem::take(&mut self.changed) {
+        if !std::mem::take(&mut self.needs_election) {
             return None;
         }
+
+        let serving = self.serving_state(self.elect_version());
+        if serving == self.serving {
+            return None;
+        }
+        self.serving = serving;
+        Some(&self.serving)
+    }
+
+    fn elect_version(&self) -> Option<Version> {
         let may_serve = |version: &Version| self.promoted.is_none_or(|generation| generation == version.generation);
+
         let targets = self.members.values().filter_map(|member| member.target.as_ref());
-        let targets = targets.filter(|target| may_serve(&target.version));
-        let elected = elect(targets.map(|target| (&target.version, target.leader.epoch)));
-        let kept = self.serving.version.as_ref().filter(|version| may_serve(version));
-        let version = elected.or(kept).cloned();
-        let open = self.members.values().filter_map(|member| match &member.link {
-            LinkState::Open { announced, draining: false, .. } => Some(announced),
-            _ => None,
-        });
-        let (ready, standby): (Vec<_>, Vec<_>) = open.partition(|open| Some(&open.version) == version.as_ref());
-        let known = match self.serving.version == version {
-            true => self.serving.clone(),
-            false => Serving::default(),
-        };
-        let known = match ready.first() {
-            Some(first) => Serving {
-                offered_kinds: Arc::clone(&first.offered_kinds),
-                fingerprints: Some(Arc::clone(&first.fingerprints)),
-                ..known
-            },
-            None => known,
-        };
-        let serving = Serving { version, ready: ready.len(), standby: standby.len(), ..known };
-        (std::mem::replace(&mut self.serving, serving.clone()) != serving).then_some(&self.serving)
+        let candidates = targets.filter(|target| may_serve(&target.version));
+        let elected = elect(candidates.map(|target| (&target.version, target.leader.epoch)));
+
+        let current = self.serving.version.as_ref().filter(|version| may_serve(version));
+        elected.or(current).cloned()
+    }
+
+    /// Describes a version and its replicas.
+    fn serving_state(&self, version: Option<Version>) -> Serving {
+        let (ready, standby): (Vec<_>, Vec<_>) =
+            self.accepting_replicas().partition(|announcement| Some(&announcement.version) == version.as_ref());
+
+        // The properties of a version stay known while none of its replicas is ready.
+        let mut serving = if self.serving.version == version { self.serving.clone() } else { Serving::default() };
+        if let Some(announcement) = ready.first() {
+            serving.offered_kinds = Arc::clone(&announcement.offered_kinds);
+            serving.fingerprints = Some(Arc::clone(&announcement.fingerprints));
+        }
+
+        Serving { version, ready: ready.len(), standby: standby.len(), ..serving }
     }
 
     /// Returns the generation that operators have promoted.
@@ -379,8 +434,8 @@ impl Membership {
         match &member.link {
             LinkState::Ended { why, .. } => why.role(),
             LinkState::Dialing { .. } => ReplicaRole::Dialing,
-            LinkState::Open { draining: true, .. } => ReplicaRole::Draining,
-            LinkState::Open { announced, .. } if self.serving.version.as_ref() == Some(&announced.version) => {
+            LinkState::Open { is_draining: true, .. } => ReplicaRole::Draining,
+            LinkState::Open { announcement, .. } if self.serving.version.as_ref() == Some(&announcement.version) => {
                 ReplicaRole::Ready
             }
             LinkState::Open { .. } => ReplicaRole::Standby,
@@ -393,10 +448,11 @@ impl Membership {
 }
 
 /// Shortens a backoff by up to half, so that gateways do not dial at the same time.
-fn shortened(wait: Duration, gateway: &str, link: LinkId) -> Duration {
+fn with_jitter(backoff: Duration, gateway: &str, link: LinkId) -> Duration {
     let mut hasher = DefaultHasher::new();
     (gateway, link).hash(&mut hasher);
-    wait - wait.mul_f64(hasher.finish() as f64 / u64::MAX as f64 / 2.0)
+    let fraction = hasher.finish() as f64 / u64::MAX as f64;
+    backoff - backoff.mul_f64(fraction / 2.0)
 }
 
 // === impl LinkState ===
@@ -409,7 +465,7 @@ impl LinkState {
         }
     }
 
-    fn is_there(&self) -> bool {
+    fn is_active(&self) -> bool {
         self.id().is_some()
     }
 }

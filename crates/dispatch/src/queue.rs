@@ -6,8 +6,8 @@
 //! start, and delays the tenant's next start by its cost. A tenant that returns starts at the clock, or later if it was
 //! served ahead of it: it gains no credit by being away, and loses no debt.
 //!
-//! Within a tenant, lanes are ordered by [`RequestOrder`]: small calls go between the pieces of a large one, other calls of
-//! its size after it. The calls of one lane keep their order, and the lane waits with the size of the first.
+//! Within a tenant, lanes are ordered by [`RequestOrder`]: small calls go between the pieces of a large one, and other
+//! calls of its size after it. The calls of one lane keep their order, and the lane waits with the size of the first.
 //! Pieces that come back from a replica go before all lanes and are not charged again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -15,10 +15,10 @@ use std::num::NonZeroU32;
 
 use protocol::{RequestOrder, RequestPosition, Size};
 
-use crate::{LaneId, TenantId};
+use crate::{LaneId, ScoringRequest, TenantId};
 
-/// Virtual time per token at weight 1.
-const SCALE: u64 = 1 << 16;
+/// Virtual time that a token costs at weight 1. It is large so that dividing by a weight loses little.
+const VIRTUAL_TIME_PER_TOKEN: u64 = 1 << 16;
 
 /// The tenant and the lane that a piece is queued for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,17 +31,18 @@ pub struct QueueKey {
     pub lane: LaneId,
 }
 
-/// The queued pieces by tenant. All operations take logarithmic time. `I` identifies a piece; later pieces have larger ids.
+/// The queued pieces by tenant. All changes take logarithmic time. `I` identifies a piece; later pieces have larger
+/// ids.
 #[derive(Debug)]
 pub struct FairQueue<I> {
     /// Tokens per turn. A call with at most this many tokens is small.
-    turn: u64,
-    tenants: HashMap<TenantId, Tenant<I>>,
+    turn_tokens: u64,
+    tenants: HashMap<TenantId, TenantQueue<I>>,
     /// Tenants with waiting pieces, by the start of their next piece.
     waiting: BTreeSet<(u64, TenantId)>,
     /// Tenants without waiting pieces that were served ahead of the clock, by their next start. They are forgotten when
     /// the clock gets there.
-    ahead: BTreeSet<(u64, TenantId)>,
+    idle_ahead: BTreeSet<(u64, TenantId)>,
     /// The start of the piece that was served last.
     clock: u64,
     tokens: u64,
@@ -57,18 +58,27 @@ pub(crate) struct Backlog<I> {
     pub(crate) oldest: Option<I>,
 }
 
+/// The next piece of a tenant, with the tenant's weight and all its waiting tokens.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NextPiece<I> {
+    pub(crate) piece: I,
+    pub(crate) weight: NonZeroU32,
+    pub(crate) waiting_tokens: u64,
+}
+
 #[derive(Debug)]
-struct Tenant<I> {
+struct TenantQueue<I> {
     weight: NonZeroU32,
-    start: u64,
+    /// Start of its next piece on the virtual clock.
+    next_start: u64,
     /// True if the tenant came with an empty queue while others waited, and has not been served since.
-    behind: bool,
-    /// Pieces that were charged before.
+    is_behind: bool,
+    /// Pieces that were charged before, with their tokens.
     returned: BTreeMap<I, u64>,
     lanes: HashMap<LaneId, Lane<I>>,
-    turns: RequestOrder<LaneId>,
+    lane_order: RequestOrder<LaneId>,
     /// Queued tokens by the size that their lane waits with.
-    sizes: BTreeMap<Size, u64>,
+    tokens_by_size: BTreeMap<Size, u64>,
     tokens: u64,
     pieces: usize,
 }
@@ -76,9 +86,9 @@ struct Tenant<I> {
 #[derive(Debug)]
 struct Lane<I> {
     pieces: BTreeMap<I, QueuedPiece<I>>,
-    place: RequestPosition,
+    position: RequestPosition,
     /// Tokens served in this turn.
-    spent: u64,
+    served_in_turn: u64,
     tokens: u64,
 }
 
@@ -91,18 +101,33 @@ struct QueuedPiece<I> {
     size: Size,
 }
 
+// === impl QueueKey ===
+
+impl QueueKey {
+    pub(crate) fn for_request(request: &ScoringRequest) -> Self {
+        Self { tenant: request.tenant.clone(), weight: request.weight, lane: request.lane }
+    }
+}
+
 // === impl FairQueue ===
 
 impl<I: Copy + Ord> FairQueue<I> {
-    /// Creates an empty queue with `turn` tokens per turn.
-    pub fn new(turn: u64) -> Self {
-        let (tenants, waiting, ahead) = Default::default();
-        Self { turn, tenants, waiting, ahead, clock: 0, tokens: 0, pieces: 0 }
+    /// Creates an empty queue with this many tokens per turn.
+    pub fn new(turn_tokens: u64) -> Self {
+        Self {
+            turn_tokens,
+            tenants: HashMap::new(),
+            waiting: BTreeSet::new(),
+            idle_ahead: BTreeSet::new(),
+            clock: 0,
+            tokens: 0,
+            pieces: 0,
+        }
     }
 
     /// Changes the tokens per turn for calls that are pushed from now on.
-    pub(crate) fn set_turn(&mut self, turn: u64) {
-        self.turn = turn;
+    pub(crate) fn set_turn_tokens(&mut self, turn_tokens: u64) {
+        self.turn_tokens = turn_tokens;
     }
 
     /// Returns the number of waiting tokens.
@@ -121,32 +146,32 @@ impl<I: Copy + Ord> FairQueue<I> {
     }
 
     /// Returns the waiting pieces by tenant.
-    pub(crate) fn by_tenant(&self) -> impl Iterator<Item = (&TenantId, Backlog<I>)> {
+    pub(crate) fn backlogs(&self) -> impl Iterator<Item = (&TenantId, Backlog<I>)> {
         self.waiting.iter().filter_map(|(_, id)| Some((id, self.tenants.get(id)?.backlog())))
     }
 
     /// Appends the pieces of a call, with their tokens, to their lane. Pieces must be pushed in the order of their ids.
-    pub fn push(&mut self, call: &[(I, u64)], share: &QueueKey) {
-        let size = Size::of(call.iter().map(|(_, tokens)| tokens).sum(), self.turn);
-        self.change(share, |tenant| tenant.push(share.lane, size, call));
+    pub fn push(&mut self, call: &[(I, u64)], key: &QueueKey) {
+        let size = Size::of(call.iter().map(|(_, tokens)| tokens).sum(), self.turn_tokens);
+        self.update_tenant(&key.tenant, key.weight, |tenant| tenant.push(key.lane, size, call));
     }
 
     /// Puts a piece that was charged before ahead of the tenant's other pieces.
-    pub(crate) fn put_back(&mut self, piece: I, share: &QueueKey, tokens: u64) {
-        self.change(share, |tenant| tenant.put_back(piece, tokens));
+    pub(crate) fn put_back(&mut self, piece: I, key: &QueueKey, tokens: u64) {
+        self.update_tenant(&key.tenant, key.weight, |tenant| tenant.put_back(piece, tokens));
     }
 
     /// Removes a piece, wherever it waits.
-    pub fn remove(&mut self, piece: I, share: &QueueKey) {
-        if self.tenants.contains_key(&share.tenant) {
-            self.change(share, |tenant| tenant.remove(share.lane, piece));
+    pub fn remove(&mut self, piece: I, key: &QueueKey) {
+        if self.tenants.contains_key(&key.tenant) {
+            self.update_tenant(&key.tenant, key.weight, |tenant| tenant.remove(key.lane, piece));
         }
     }
 
     /// Returns true if the next tenant came with an empty queue while others waited, and has not been served since.
     /// Such a tenant is owed service and asks for little.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.waiting.first().and_then(|(_, id)| self.tenants.get(id)).is_some_and(|tenant| tenant.behind)
+    pub(crate) fn is_next_tenant_behind(&self) -> bool {
+        self.waiting.first().and_then(|(_, id)| self.tenants.get(id)).is_some_and(|tenant| tenant.is_behind)
     }
 
     /// Returns the next piece.
@@ -158,103 +183,128 @@ impl<I: Copy + Ord> FairQueue<I> {
     /// Removes and returns the next piece.
     pub fn pop(&mut self) -> Option<I> {
         let (_, id) = self.waiting.first()?.clone();
-        self.pop_of(&id)
+        self.pop_tenant(&id)
     }
 
-    /// Returns the next piece of a tenant, whether or not the tenant is next, with the tenant's weight and its waiting
-    /// tokens.
-    pub(crate) fn next_of(&self, id: &TenantId) -> Option<(I, NonZeroU32, u64)> {
+    /// Returns the next piece of a tenant, whether or not the tenant is next.
+    pub(crate) fn peek_tenant(&self, id: &TenantId) -> Option<NextPiece<I>> {
         let tenant = self.tenants.get(id)?;
-        Some((tenant.first()?, tenant.weight, tenant.tokens))
+        Some(NextPiece { piece: tenant.first()?, weight: tenant.weight, waiting_tokens: tenant.tokens })
     }
 
     /// Removes and returns the next piece of a tenant, charged as by [`pop`](Self::pop).
-    pub(crate) fn pop_of(&mut self, id: &TenantId) -> Option<I> {
-        let (start, first) = self.waiting.first()?;
-        if first == id {
-            self.clock = *start;
+    pub(crate) fn pop_tenant(&mut self, id: &TenantId) -> Option<I> {
+        // A tenant that is served out of turn does not move the clock.
+        let (earliest_start, earliest_tenant) = self.waiting.first()?;
+        if earliest_tenant == id {
+            self.clock = *earliest_start;
         }
-        let tenant = self.tenants.get(id)?;
-        let share = QueueKey { tenant: id.clone(), weight: tenant.weight, lane: LaneId(0) };
-        let (turn, mut popped) = (self.turn, None);
-        self.change(&share, |tenant| popped = tenant.pop(turn));
-        popped
+
+        let weight = self.tenants.get(id)?.weight;
+        let turn_tokens = self.turn_tokens;
+        self.update_tenant(id, weight, |tenant| tenant.pop(turn_tokens))
     }
 
-    /// Returns the tokens served until the last of `tokens` more on this lane is done, these included, if nothing else
-    /// arrives.
-    pub(crate) fn ahead_of(&self, share: &QueueKey, tokens: u64) -> u64 {
-        let own = self.tenants.get(&share.tenant).map_or(0, |tenant| tenant.ahead_of(share.lane, tokens, self.turn));
-        self.meanwhile(share, own.saturating_add(tokens))
+    /// Returns the tokens that are served until a new call on this lane is done, its own `tokens` included, if nothing
+    /// else arrives.
+    pub(crate) fn tokens_until_done(&self, key: &QueueKey, tokens: u64) -> u64 {
+        let tenant = self.tenants.get(&key.tenant);
+        let ahead = tenant.map_or(0, |tenant| tenant.tokens_ahead(key.lane, tokens, self.turn_tokens));
+        self.with_other_tenants(key, ahead.saturating_add(tokens))
     }
 
-    /// Returns `own` tokens of a tenant plus the tokens that other tenants are served in the same time.
-    pub(crate) fn meanwhile(&self, share: &QueueKey, own: u64) -> u64 {
-        let weight = u128::from(share.weight.get());
-        let others = self.waiting.iter().filter(|(_, id)| *id != share.tenant);
-        let before = others.filter_map(|(_, id)| self.tenants.get(id)).map(|other| {
-            let meanwhile = u128::from(own) * u128::from(other.weight.get()) / weight;
-            other.tokens.min(u64::try_from(meanwhile).unwrap_or(u64::MAX))
-        });
-        before.fold(own, u64::saturating_add)
+    /// Returns these `tokens` of a tenant plus the tokens that other tenants are served in the same time.
+    pub(crate) fn with_other_tenants(&self, key: &QueueKey, tokens: u64) -> u64 {
+        let other_ids = self.tenants().filter(|id| **id != key.tenant);
+
+        let mut total = tokens;
+        for other in other_ids.filter_map(|id| self.tenants.get(id)) {
+            let fair_tokens = u128::from(tokens) * u128::from(other.weight.get()) / u128::from(key.weight.get());
+            let served = other.tokens.min(u64::try_from(fair_tokens).unwrap_or(u64::MAX));
+            total = total.saturating_add(served);
+        }
+        total
     }
 
     /// Changes the waiting pieces of a tenant and moves the tenant to its new position.
-    fn change(&mut self, share: &QueueKey, how: impl FnOnce(&mut Tenant<I>)) {
-        let id = &share.tenant;
-        let tenant = self.tenants.entry(id.clone()).or_insert_with(|| Tenant::new(share.weight));
-        let place = (tenant.start, id.clone());
-        if !self.waiting.remove(&place) {
-            self.ahead.remove(&place);
-            tenant.behind = !self.waiting.is_empty();
-            tenant.start = tenant.start.max(self.clock);
+    fn update_tenant<T>(
+        &mut self,
+        id: &TenantId,
+        weight: NonZeroU32,
+        update: impl FnOnce(&mut TenantQueue<I>) -> T,
+    ) -> T {
+        let tenant = self.tenants.entry(id.clone()).or_insert_with(|| TenantQueue::new(weight));
+
+        let old_position = (tenant.next_start, id.clone());
+        let was_waiting = self.waiting.remove(&old_position);
+        if !was_waiting {
+            self.idle_ahead.remove(&old_position);
+            tenant.is_behind = !self.waiting.is_empty();
+            tenant.next_start = tenant.next_start.max(self.clock);
         }
-        let before = (tenant.tokens, tenant.pieces);
-        tenant.weight = share.weight;
-        how(tenant);
-        self.tokens = self.tokens - before.0 + tenant.tokens;
-        self.pieces = self.pieces - before.1 + tenant.pieces;
-        let places = if tenant.pieces > 0 { &mut self.waiting } else { &mut self.ahead };
-        places.insert((tenant.start, id.clone()));
-        self.forget();
+
+        self.tokens -= tenant.tokens;
+        self.pieces -= tenant.pieces;
+        tenant.weight = weight;
+        let result = update(tenant);
+        self.tokens += tenant.tokens;
+        self.pieces += tenant.pieces;
+
+        let positions = if tenant.pieces > 0 { &mut self.waiting } else { &mut self.idle_ahead };
+        positions.insert((tenant.next_start, id.clone()));
+        self.forget_idle_tenants();
+        result
     }
 
     /// Forgets tenants that have nothing waiting and are not ahead of the clock, or all of them if nothing waits.
-    fn forget(&mut self) {
-        while let Some((start, id)) = self.ahead.first()
+    fn forget_idle_tenants(&mut self) {
+        while let Some((start, id)) = self.idle_ahead.first()
             && (*start <= self.clock || self.waiting.is_empty())
         {
             self.tenants.remove(id);
-            self.ahead.pop_first();
+            self.idle_ahead.pop_first();
         }
     }
 }
 
-// === impl Tenant ===
+// === impl TenantQueue ===
 
-impl<I: Copy + Ord> Tenant<I> {
+impl<I: Copy + Ord> TenantQueue<I> {
     fn new(weight: NonZeroU32) -> Self {
-        let (returned, lanes, turns, sizes) = Default::default();
-        Self { weight, start: 0, behind: false, returned, lanes, turns, sizes, tokens: 0, pieces: 0 }
+        Self {
+            weight,
+            next_start: 0,
+            is_behind: false,
+            returned: BTreeMap::new(),
+            lanes: HashMap::new(),
+            lane_order: RequestOrder::default(),
+            tokens_by_size: BTreeMap::new(),
+            tokens: 0,
+            pieces: 0,
+        }
     }
 
     fn backlog(&self) -> Backlog<I> {
-        let fresh = self.lanes.values().filter_map(|lane| lane.pieces.keys().next());
-        let oldest = fresh.chain(self.returned.keys().next()).min().copied();
+        let first_of_lanes = self.lanes.values().filter_map(|lane| lane.pieces.keys().next());
+        let oldest = first_of_lanes.chain(self.returned.keys().next()).min().copied();
         Backlog { tokens: self.tokens, pieces: self.pieces, oldest }
     }
 
-    fn push(&mut self, id: LaneId, size: Size, call: &[(I, u64)]) {
-        let Some((first, _)) = call.first() else { return };
-        let Self { lanes, turns, .. } = self;
-        let enter = || Lane { pieces: BTreeMap::new(), place: turns.enter(id, size, false), spent: 0, tokens: 0 };
-        let lane = lanes.entry(id).or_insert_with(enter);
+    fn push(&mut self, lane_id: LaneId, size: Size, call: &[(I, u64)]) {
+        let Some(&(first_piece, _)) = call.first() else { return };
+        let lane = self.lanes.entry(lane_id).or_insert_with(|| Lane {
+            pieces: BTreeMap::new(),
+            position: self.lane_order.enter(lane_id, size, false),
+            served_in_turn: 0,
+            tokens: 0,
+        });
+
+        let queued = call.iter().map(|&(piece, tokens)| (piece, QueuedPiece { tokens, call: first_piece, size }));
+        lane.pieces.extend(queued);
 
         let tokens = call.iter().map(|(_, tokens)| tokens).sum::<u64>();
-        let queued = |&(piece, tokens): &(I, u64)| (piece, QueuedPiece { tokens, call: *first, size });
-        lane.pieces.extend(call.iter().map(queued));
         lane.tokens += tokens;
-        *self.sizes.entry(lane.place.size()).or_default() += tokens;
+        *self.tokens_by_size.entry(lane.position.size()).or_default() += tokens;
         self.tokens += tokens;
         self.pieces += call.len();
     }
@@ -265,12 +315,12 @@ impl<I: Copy + Ord> Tenant<I> {
         self.pieces += 1;
     }
 
-    fn remove(&mut self, id: LaneId, piece: I) {
-        let waiting = match self.returned.remove(&piece) {
+    fn remove(&mut self, lane_id: LaneId, piece: I) {
+        let removed_tokens = match self.returned.remove(&piece) {
             Some(tokens) => Some(tokens),
-            None => self.take(id, piece).map(|taken| taken.tokens),
+            None => self.take_from_lane(lane_id, piece).map(|taken| taken.tokens),
         };
-        if let Some(tokens) = waiting {
+        if let Some(tokens) = removed_tokens {
             self.tokens -= tokens;
             self.pieces -= 1;
         }
@@ -280,97 +330,105 @@ impl<I: Copy + Ord> Tenant<I> {
         if let Some((piece, _)) = self.returned.first_key_value() {
             return Some(*piece);
         }
-        let (_, id) = self.turns.first()?;
-        self.lanes.get(&id)?.pieces.first_key_value().map(|(piece, _)| *piece)
+
+        let (_, lane_id) = self.lane_order.first()?;
+        self.lanes.get(&lane_id)?.pieces.first_key_value().map(|(piece, _)| *piece)
     }
 
     /// Removes the next piece and charges for it, unless it was charged before.
-    fn pop(&mut self, turn: u64) -> Option<I> {
+    fn pop(&mut self, turn_tokens: u64) -> Option<I> {
         let piece = self.first()?;
         self.pieces = self.pieces.checked_sub(1)?;
-        self.behind = false;
+        self.is_behind = false;
+
         if let Some((piece, tokens)) = self.returned.pop_first() {
             self.tokens -= tokens;
             return Some(piece);
         }
-        let (_, id) = self.turns.first()?;
-        let served = self.take(id, piece)?;
-        self.end_turn(id, served, turn);
+
+        let (_, lane_id) = self.lane_order.first()?;
+        let served = self.take_from_lane(lane_id, piece)?;
+        self.end_turn(lane_id, served, turn_tokens);
         self.tokens -= served.tokens;
-        let cost = u128::from(served.tokens) * u128::from(SCALE) / u128::from(self.weight.get());
-        self.start = self.start.saturating_add(u64::try_from(cost).unwrap_or(u64::MAX).max(1));
+
+        let cost = u128::from(served.tokens) * u128::from(VIRTUAL_TIME_PER_TOKEN) / u128::from(self.weight.get());
+        self.next_start = self.next_start.saturating_add(u64::try_from(cost).unwrap_or(u64::MAX).max(1));
         Some(piece)
     }
 
-    /// Removes a piece from its lane. The lane moves to another line if its next call has another size.
-    fn take(&mut self, id: LaneId, piece: I) -> Option<QueuedPiece<I>> {
-        let lane = self.lanes.get_mut(&id)?;
+    /// Removes a piece from its lane. If the lane's next call has another size, the lane queues again with that size.
+    fn take_from_lane(&mut self, lane_id: LaneId, piece: I) -> Option<QueuedPiece<I>> {
+        let lane = self.lanes.get_mut(&lane_id)?;
         let taken = lane.pieces.remove(&piece)?;
-        let size = lane.place.size();
+        let size = lane.position.size();
         lane.tokens -= taken.tokens;
-        *self.sizes.entry(size).or_default() -= taken.tokens;
+        *self.tokens_by_size.entry(size).or_default() -= taken.tokens;
 
         let next_size = lane.pieces.first_key_value().map(|(_, next)| next.size);
         if next_size == Some(size) {
             return Some(taken);
         }
 
-        self.turns.leave(lane.place);
-        *self.sizes.entry(size).or_default() -= lane.tokens;
-        if self.turns.count(size) == 0 {
-            self.sizes.remove(&size);
+        self.lane_order.leave(lane.position);
+        *self.tokens_by_size.entry(size).or_default() -= lane.tokens;
+        if self.lane_order.count(size) == 0 {
+            self.tokens_by_size.remove(&size);
         }
         match next_size {
             Some(next_size) => {
-                lane.place = self.turns.enter(id, next_size, false);
-                lane.spent = 0;
-                *self.sizes.entry(next_size).or_default() += lane.tokens;
+                lane.position = self.lane_order.enter(lane_id, next_size, false);
+                lane.served_in_turn = 0;
+                *self.tokens_by_size.entry(next_size).or_default() += lane.tokens;
             }
-            None => drop(self.lanes.remove(&id)),
+            None => drop(self.lanes.remove(&lane_id)),
         }
         Some(taken)
     }
 
     /// Ends the turn of a lane if its tokens are used up or a large call is finished. The lane then queues behind
     /// others.
-    fn end_turn(&mut self, id: LaneId, served: QueuedPiece<I>, turn: u64) {
-        // a lane that has moved to another line is at its end already
-        let Some(lane) = self.lanes.get_mut(&id).filter(|lane| lane.place.size() == served.size) else { return };
-        lane.spent += served.tokens;
+    fn end_turn(&mut self, lane_id: LaneId, served: QueuedPiece<I>, turn_tokens: u64) {
+        // A lane that has just queued with another size is behind the others already.
+        let Some(lane) = self.lanes.get_mut(&lane_id).filter(|lane| lane.position.size() == served.size) else {
+            return;
+        };
+        lane.served_in_turn += served.tokens;
 
-        let is_finished = lane.pieces.first_key_value().is_none_or(|(_, next)| next.call != served.call);
-        if served.size != Size::default() && is_finished {
-            self.turns.leave(lane.place);
-            lane.place = self.turns.enter(id, served.size, false);
-            lane.spent = 0;
-        } else if lane.spent >= turn {
-            lane.place = self.turns.pass(lane.place);
-            lane.spent = 0;
+        let is_call_finished = lane.pieces.first_key_value().is_none_or(|(_, next)| next.call != served.call);
+        if served.size != Size::default() && is_call_finished {
+            self.lane_order.leave(lane.position);
+            lane.position = self.lane_order.enter(lane_id, served.size, false);
+            lane.served_in_turn = 0;
+        } else if lane.served_in_turn >= turn_tokens {
+            lane.position = self.lane_order.pass(lane.position);
+            lane.served_in_turn = 0;
         }
     }
 
-    /// Returns the tokens of this tenant that are served before the last of `tokens` more on this lane.
-    fn ahead_of(&self, id: LaneId, tokens: u64, turn: u64) -> u64 {
-        let own = self.lanes.get(&id);
-        let size = own.map_or(Size::of(tokens, turn), |lane| lane.place.size());
-        let lane = own.map_or(0, |lane| lane.tokens);
-        let turn = turn.max(1);
+    /// Returns the tokens of this tenant that are served before the end of a new call with `tokens` on this lane.
+    fn tokens_ahead(&self, lane_id: LaneId, tokens: u64, turn_tokens: u64) -> u64 {
+        let lane = self.lanes.get(&lane_id);
+        let size = lane.map_or(Size::of(tokens, turn_tokens), |lane| lane.position.size());
+        let in_lane = lane.map_or(0, |lane| lane.tokens);
+        let turn_tokens = turn_tokens.max(1);
 
-        // each other lane with calls of this size is served this many calls first
-        let most = turn.saturating_mul(size.turns());
-        let calls = (lane + tokens).div_ceil(most);
-        let others = self.turns.count(size) as u64 - u64::from(lane > 0);
-        let of_size = self.sizes.get(&size).copied().unwrap_or_default() - lane;
-        let in_line = others.saturating_mul(calls).saturating_mul(most).min(of_size);
-        let before = lane + in_line;
-        // in the same time, each lane with small calls and the first call of each other size get as many turns
-        let turns = (before + tokens).div_ceil(turn);
-        let meanwhile = self.sizes.iter().filter(|(other, _)| **other != size).map(|(other, waiting)| {
-            let count = if *other == Size::default() { self.turns.count(*other) as u64 } else { 1 };
-            count.saturating_mul(turns).saturating_mul(turn).min(*waiting)
-        });
-        let returned: u64 = self.returned.values().sum();
-        meanwhile.fold(before + returned, u64::saturating_add).min(self.tokens)
+        // Each other lane with calls of this size is served as many calls as this one.
+        let max_call_tokens = turn_tokens.saturating_mul(size.turns());
+        let calls = (in_lane + tokens).div_ceil(max_call_tokens);
+        let other_lanes = self.lane_order.count(size) as u64 - u64::from(in_lane > 0);
+        let in_other_lanes = self.tokens_by_size.get(&size).copied().unwrap_or_default() - in_lane;
+        let of_same_size =
+            in_lane + other_lanes.saturating_mul(calls).saturating_mul(max_call_tokens).min(in_other_lanes);
+
+        // In the same time, each lane with small calls and the first call of each other size get as many turns.
+        let turns = (of_same_size + tokens).div_ceil(turn_tokens);
+        let mut ahead = of_same_size + self.returned.values().sum::<u64>();
+        for (&other_size, &waiting) in self.tokens_by_size.iter().filter(|(other_size, _)| **other_size != size) {
+            let lanes = if other_size == Size::default() { self.lane_order.count(other_size) as u64 } else { 1 };
+            ahead = ahead.saturating_add(lanes.saturating_mul(turns).saturating_mul(turn_tokens).min(waiting));
+        }
+
+        ahead.min(self.tokens)
     }
 }
 

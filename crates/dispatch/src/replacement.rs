@@ -32,23 +32,27 @@ pub enum ReplacementStep {
 // === impl ReplacementStep ===
 
 impl ReplacementStep {
-    /// Returns the next step. `told` has the names of the replicas that were told to change.
-    pub fn next(told: &BTreeSet<String>, replicas: &BTreeMap<String, ReplacementState>) -> Self {
+    /// Returns the next step. `changing` has the names of the replicas that were told to change.
+    pub fn next(changing: &BTreeSet<String>, replicas: &BTreeMap<String, ReplacementState>) -> Self {
         let state = |name: &String| replicas.get(name).cloned().unwrap_or_default();
-        if let Some((name, problem)) = told.iter().find_map(|name| Some((name, state(name).problem?))) {
+
+        if let Some((name, problem)) = changing.iter().find_map(|name| Some((name, state(name).problem?))) {
             return Self::GiveUp(format!("{name}: {problem}"));
         }
-        // one that restarts has no record for a while
-        let all = replicas.keys().chain(told).collect::<BTreeSet<_>>().len();
-        if told.iter().any(|name| !state(name).has_new) {
+
+        // A replica that restarts has no record for a while.
+        let replica_count = replicas.keys().chain(changing).collect::<BTreeSet<_>>().len();
+        if changing.iter().any(|name| !state(name).has_new) {
             return Self::Wait;
         }
-        if !told.is_empty() && 2 * told.len() >= all {
+        if !changing.is_empty() && 2 * changing.len() >= replica_count {
             return Self::Promote;
         }
-        let old: Vec<_> = replicas.iter().filter(|(name, state)| state.has_old && !told.contains(*name)).collect();
-        match old.as_slice() {
-            // the last one that serves stays
+
+        let still_old: Vec<_> =
+            replicas.iter().filter(|(name, state)| state.has_old && !changing.contains(*name)).collect();
+        match still_old.as_slice() {
+            // The last replica that serves stays.
             [] | [_] => Self::Wait,
             [(next, _), ..] => Self::Change((*next).clone()),
         }

@@ -255,9 +255,10 @@ pub enum ReplicaRole {
     Refused(String),
 }
 
-/// Maximum number of ranks of a replica, and of outputs of a head.
-const RANKS: u32 = 1024;
-const OUTPUTS: u32 = 1 << 16;
+/// Maximum number of ranks of a replica.
+const MAX_RANKS: u32 = 1024;
+/// Maximum number of outputs of a head.
+const MAX_OUTPUTS: u32 = 1 << 16;
 
 // === impl Version ===
 
@@ -284,7 +285,8 @@ impl Welcome {
     /// Checks the welcome against the requirements and the expected epoch.
     pub(crate) fn check(self, replica: ReplicaId, epoch: u64, terms: &Terms) -> Result<Announcement, NoLink> {
         let Self { protocol, version, ranks, outputs, output_names, step_tokens, vocab, mut fingerprints, .. } = self;
-        let unsuited = |why: String| Err(NoLink::Unsuited(why));
+        let unsuited = |reason: String| Err(NoLink::Unsuited(reason));
+
         if !terms.protocol.contains(protocol) {
             return unsuited(format!("it uses protocol version {protocol}"));
         }
@@ -298,31 +300,32 @@ impl Welcome {
             let longest = terms.longest;
             return unsuited(format!("its steps hold {step_tokens} tokens, but a conversation may have {longest}"));
         }
-        if ranks == 0 || ranks > RANKS || outputs > OUTPUTS || version.fingerprint.is_empty() {
+
+        if ranks == 0 || ranks > MAX_RANKS || outputs > MAX_OUTPUTS || version.fingerprint.is_empty() {
             return Err(NoLink::Protocol("the welcome has no ranks, too many ranks or outputs, or no fingerprint"));
         }
-        let (ranks, outputs) = (ranks as usize, outputs.max(1) as usize);
-        let offered_kinds = self.offered_kinds;
-        if offered_kinds.is_empty() {
+        if self.offered_kinds.is_empty() {
             return unsuited("it offers no kind of output that this gateway knows".to_owned());
         }
+        let outputs = outputs.max(1) as usize;
         if !output_names.is_empty() && output_names.len() != outputs {
             return Err(NoLink::Protocol("the welcome has the wrong number of output names"));
         }
+
         if fingerprints.model.is_empty() {
             fingerprints.model = Arc::clone(&version.fingerprint);
         }
-        let fingerprints = fingerprints.into();
+
         Ok(Announcement {
             replica,
             epoch,
             version,
-            ranks,
+            ranks: ranks as usize,
             outputs,
             output_names,
-            offered_kinds,
+            offered_kinds: self.offered_kinds,
             step_tokens,
-            fingerprints,
+            fingerprints: fingerprints.into(),
         })
     }
 }
@@ -369,13 +372,13 @@ impl ReplicaView {
     }
 
     /// Returns the reason why it accepts no work, as a phrase to follow "of them".
-    fn why_not(&self) -> &str {
+    fn reason_for_clients(&self) -> &str {
         match &self.role {
             ReplicaRole::Draining => "is draining",
             ReplicaRole::Ready => "has just joined",
             ReplicaRole::Standby => "has different weights than the served version",
             ReplicaRole::Dialing => "is still connecting",
-            ReplicaRole::Lost(why) | ReplicaRole::Refused(why) => why,
+            ReplicaRole::Lost(reason) | ReplicaRole::Refused(reason) => reason,
             ReplicaRole::Away if self.is_loading() => "is loading its weights",
             ReplicaRole::Away => "is not serving yet",
         }
@@ -384,35 +387,40 @@ impl ReplicaView {
     /// Returns the reason why it accepts no work, for operators; empty if it accepts work or the role says enough.
     pub fn why(&self) -> String {
         match (&self.role, self.ranks.get(&0)) {
-            (ReplicaRole::Lost(why) | ReplicaRole::Refused(why), _) => why.clone(),
+            (ReplicaRole::Lost(reason) | ReplicaRole::Refused(reason), _) => reason.clone(),
             (ReplicaRole::Standby, Some(rank)) => {
                 format!("another version is served, this replica has {}", rank.version)
             }
             (ReplicaRole::Away, None) => "no worker has claimed rank 0".to_owned(),
-            (ReplicaRole::Away, Some(leader)) => self.why_away(leader),
+            (ReplicaRole::Away, Some(leader)) => self.reason_for_absence(leader),
             _ => String::new(),
         }
     }
 
-    fn why_away(&self, leader: &RankView) -> String {
+    fn reason_for_absence(&self, leader: &RankView) -> String {
         if let Some(missing) = (0..self.world_size).find(|rank| !self.ranks.contains_key(rank)) {
             return format!("no worker has claimed rank {missing}");
         }
-        if let Some((rank, it)) = self.ranks.iter().find(|(_, it)| it.version != leader.version) {
-            let (ours, theirs) = (&leader.version, &it.version);
-            return format!("rank {rank} at {} has {theirs}, but rank 0 at {} has {ours}", it.address, leader.address);
+
+        if let Some((rank, view)) = self.ranks.iter().find(|(_, view)| view.version != leader.version) {
+            return format!(
+                "rank {rank} at {} has {}, but rank 0 at {} has {}",
+                view.address, view.version, leader.address, leader.version
+            );
         }
-        let (rank, it) = self.ranks.iter().find(|(_, it)| it.state != RankPhase::Ready).unwrap_or((&0, leader));
-        if !it.problem.is_empty() {
-            return format!("rank {rank} at {} cannot load its weights: {}", it.address, it.problem);
+
+        let (rank, view) = self.ranks.iter().find(|(_, view)| view.state != RankPhase::Ready).unwrap_or((&0, leader));
+        if !view.problem.is_empty() {
+            return format!("rank {rank} at {} cannot load its weights: {}", view.address, view.problem);
         }
-        let doing = match it.state {
+
+        let activity = match view.state {
             RankPhase::Loading => "is loading its weights",
             RankPhase::Ready => "is ready, but no epoch has formed yet",
             RankPhase::Serving => "is in an epoch that has ended",
             RankPhase::Draining => "is draining",
         };
-        format!("rank {rank}, claimed by {}, {doing}", it.address)
+        format!("rank {rank}, claimed by {}, {activity}", view.address)
     }
 }
 
@@ -420,11 +428,13 @@ impl ReplicaView {
 pub fn why_none<'a>(replicas: impl IntoIterator<Item = &'a ReplicaView>) -> String {
     let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
     for replica in replicas {
-        *reasons.entry(replica.why_not()).or_default() += 1;
+        *reasons.entry(replica.reason_for_clients()).or_default() += 1;
     }
+
     if reasons.is_empty() {
         return "no replica of the model is registered".to_owned();
     }
-    let reasons: Vec<_> = reasons.iter().map(|(reason, count)| format!("{count} of them {reason}")).collect();
-    format!("no replica of the model is ready: {}", reasons.join("; "))
+
+    let phrases: Vec<_> = reasons.iter().map(|(reason, count)| format!("{count} of them {reason}")).collect();
+    format!("no replica of the model is ready: {}", phrases.join("; "))
 }

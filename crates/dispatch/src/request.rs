@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use protocol::{Readout, SHORTEST_SHARE, Tail, shared_prefix};
 
-use crate::admission::AdmissionError;
-use crate::{QueueKey, Time};
+use crate::Time;
 
 /// The tenant that a request is charged to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -87,38 +86,42 @@ impl TenantId {
 
 impl Item {
     /// Creates an item from the conversations of one prompt. Their common prefix is detected. For a single
-    /// conversation, `prompt` is the number of tokens before the response, or 0 if unknown. It only helps to route the
+    /// conversation, `prompt_tokens` is the number of tokens before the response, or 0 if unknown. It only helps to route the
     /// conversation to a replica that has seen the prompt.
-    pub fn new<S: AsRef<[u32]>>(conversations: &[S], prompt: usize) -> Self {
+    pub fn new<S: AsRef<[u32]>>(conversations: &[S], prompt_tokens: usize) -> Self {
         let Some((first, others)) = conversations.split_first() else {
             return Self { prefix: Arc::default(), tails: Vec::new() };
         };
+
         let first = first.as_ref();
-        let shared = others.iter().fold(first.len(), |shared, other| shared.min(shared_prefix(first, other.as_ref())));
-        let shared = match others {
-            [] => prompt.min(first.len()),
-            _ => shared,
+        let prefix_len = if others.is_empty() {
+            prompt_tokens.min(first.len())
+        } else {
+            others.iter().map(|other| shared_prefix(first, other.as_ref())).fold(first.len(), usize::min)
         };
-        let tail = |(conversation, ids): (u32, &S)| {
-            let ids = ids.as_ref().get(shared..).unwrap_or_default().into();
+
+        let tails = (0..).zip(conversations).map(|(conversation, ids)| {
+            let ids = ids.as_ref().get(prefix_len..).unwrap_or_default().into();
             Tail { conversation, ids, readout: Readout::default() }
-        };
-        let tails = (0..).zip(conversations).map(tail).collect();
-        // Arc::from allocates even for an empty slice
-        let prefix = if shared == 0 { Arc::default() } else { Arc::from(first.get(..shared).unwrap_or_default()) };
-        Self { prefix, tails }
+        });
+        // `Arc::from` allocates even for an empty slice.
+        let prefix = if prefix_len == 0 { Arc::default() } else { Arc::from(&first[..prefix_len]) };
+
+        Self { prefix, tails: tails.collect() }
     }
 
     /// Sets the readout of each conversation.
     #[must_use]
     pub fn with_readouts(mut self, readouts: Vec<Readout>) -> Self {
-        self.tails.iter_mut().zip(readouts).for_each(|(tail, readout)| tail.readout = readout);
+        for (tail, readout) in self.tails.iter_mut().zip(readouts) {
+            tail.readout = readout;
+        }
         self
     }
 
     /// Returns an item with only the conversations at these indexes.
-    pub fn only(&self, numbers: &[usize]) -> Self {
-        let chosen = numbers.iter().filter_map(|number| self.tails.get(*number).cloned());
+    pub fn only(&self, indexes: &[usize]) -> Self {
+        let chosen = indexes.iter().filter_map(|index| self.tails.get(*index).cloned());
         let tails = (0..).zip(chosen).map(|(conversation, tail)| Tail { conversation, ..tail }).collect();
         Self { prefix: Arc::clone(&self.prefix), tails }
     }
@@ -128,37 +131,42 @@ impl Item {
         self.tails.iter().map(|tail| (self.prefix.len() + tail.ids.len()) as u64)
     }
 
-    /// Splits the conversations into ranges that fit into a step of `budget` tokens, with at least one conversation
-    /// each. Returns the ranges with the credits they take. As in a step, a conversation takes room for one token even
-    /// if it shares all of its tokens.
-    fn cut(&self, budget: u64) -> Vec<(Range<usize>, u64)> {
-        let mut cuts: Vec<(Range<usize>, u64)> = Vec::new();
-        let mut fill = 0;
-        for (number, tail) in self.tails.iter().enumerate() {
-            let tokens = tail.ids.len() as u64;
-            let room = tokens.max(1);
-            match cuts.last_mut().filter(|_| fill + room <= budget) {
-                Some((range, cost)) => {
-                    *range = range.start..number + 1;
-                    *cost += tokens;
-                    fill += room;
-                }
-                None => {
-                    let prefix = self.prefix.len() as u64;
-                    cuts.push((number..number + 1, prefix + tokens));
-                    fill = prefix + room;
-                }
+    /// Splits the conversations into ranges that fit into a step, with at least one conversation each. `item` is the
+    /// index of this item in its request.
+    fn split(&self, item: usize, step_tokens: u64) -> Vec<PieceRange> {
+        let prefix_tokens = self.prefix.len() as u64;
+        let mut ranges: Vec<PieceRange> = Vec::new();
+        let mut step_fill = 0;
+
+        for (index, tail) in self.tails.iter().enumerate() {
+            let tail_tokens = tail.ids.len() as u64;
+            // In a step, a conversation takes the room of one token even if it shares all of its tokens.
+            let tail_fill = tail_tokens.max(1);
+
+            if let Some(range) = ranges.last_mut()
+                && step_fill + tail_fill <= step_tokens
+            {
+                range.conversations.end = index + 1;
+                range.tokens += tail_tokens;
+                step_fill += tail_fill;
+            } else {
+                ranges.push(PieceRange { item, conversations: index..index + 1, tokens: prefix_tokens + tail_tokens });
+                step_fill = prefix_tokens + tail_fill;
             }
         }
-        cuts
+        ranges
     }
 }
 
 /// Hashes a prompt to route by it. Returns None if it has fewer than [`SHORTEST_SHARE`] tokens.
 pub(crate) fn prompt_hash(prefix: &[u32]) -> Option<u64> {
+    if prefix.len() < SHORTEST_SHARE {
+        return None;
+    }
+
     let mut hasher = DefaultHasher::new();
     prefix.hash(&mut hasher);
-    (prefix.len() >= SHORTEST_SHARE).then(|| hasher.finish())
+    Some(hasher.finish())
 }
 
 // === impl ScoringRequest ===
@@ -169,36 +177,9 @@ impl ScoringRequest {
         self.items.iter().map(|item| item.tails.len() as u64).sum()
     }
 
-    pub(crate) fn share(&self) -> QueueKey {
-        QueueKey { tenant: self.tenant.clone(), weight: self.weight, lane: self.lane }
-    }
-
-    /// Returns an error if the request can never be computed: it is empty, or a conversation is empty or too long.
-    pub(crate) fn check(&self, longest: u64) -> Result<(), AdmissionError> {
-        if self.items.is_empty() {
-            return Err(AdmissionError::Empty { item: 0 });
-        }
-        for (number, item) in self.items.iter().enumerate() {
-            if item.lengths().min().unwrap_or_default() == 0 {
-                return Err(AdmissionError::Empty { item: number });
-            }
-            if let Some(tokens) = item.lengths().max().filter(|&tokens| tokens > longest) {
-                return Err(AdmissionError::TooLong { item: number, tokens, limit: longest });
-            }
-        }
-        Ok(())
-    }
-
-    /// Splits the request into pieces for steps of `budget` tokens.
-    pub(crate) fn cut(&self, budget: u64) -> Vec<PieceRange> {
-        let pieces = |(item, content): (usize, &Item)| {
-            content.cut(budget).into_iter().map(move |(conversations, tokens)| PieceRange {
-                item,
-                conversations,
-                tokens,
-            })
-        };
-        self.items.iter().enumerate().flat_map(pieces).collect()
+    /// Splits the request into pieces that each fit into a step.
+    pub(crate) fn split(&self, step_tokens: u64) -> Vec<PieceRange> {
+        self.items.iter().enumerate().flat_map(|(index, item)| item.split(index, step_tokens)).collect()
     }
 }
 

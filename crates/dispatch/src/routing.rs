@@ -48,7 +48,7 @@ pub struct Routing {
 pub(crate) struct PieceNeeds {
     pub(crate) tokens: u64,
     /// The hash of its prompt.
-    pub(crate) prompt: Option<u64>,
+    pub(crate) prompt_hash: Option<u64>,
     /// The replica at which it failed.
     pub(crate) avoid: Option<ReplicaId>,
     /// True if it goes ahead of work that was sent and is not computed yet.
@@ -61,38 +61,51 @@ pub(crate) struct Fleet {
     routing: Routing,
     served: Option<Version>,
     replicas: HashMap<ReplicaId, RoutedReplica>,
+
     /// Replicas by tokens per step, which decide if there is room for a piece.
-    groups: BTreeMap<u64, Group>,
+    groups: BTreeMap<u64, StepGroup>,
     /// Times at which a replica stalls or its pause ends.
     alarms: BTreeSet<(Time, ReplicaId)>,
-    /// Replicas that may get work, by when demand was last reported to them, counted in reports.
-    asked: BTreeSet<(u64, ReplicaId)>,
-    asks: u64,
+    /// Replicas that may get work, sorted by the number of the last report of demand to them.
+    by_last_report: BTreeSet<(u64, ReplicaId)>,
+    report_count: u64,
+
+    /// Unused credits of all replicas.
     balance: i128,
-    tokens: u64,
-    /// Those of `tokens` that are at replicas of the served version.
+    /// Tokens that were sent and are not answered.
+    sent_tokens: u64,
+    /// Those of `sent_tokens` that are at replicas of the served version.
     served_tokens: u64,
+
     /// Number of replicas that have left and are remembered because they failed.
-    gone: usize,
-    prompts: Prompts,
+    departed: usize,
+    prompts: PromptHistory,
 }
 
 /// Replicas with the same number of tokens per step.
 #[derive(Debug, Default)]
-struct Group {
+struct StepGroup {
     replicas: usize,
-    /// Replicas that may get work, and those among them that have none.
+    /// Replicas that may get work.
     open: BTreeSet<RoutingOrder>,
+    /// Those of them that have no work of this gateway.
     idle: BTreeSet<RoutingOrder>,
 }
 
 /// The sort key of replicas; the greatest is chosen first. It prefers the largest balance, then the fewest tokens sent.
-type RoutingOrder = (i64, Reverse<(u64, ReplicaId)>);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RoutingOrder {
+    balance: i64,
+    total_sent_tokens: Reverse<u64>,
+    replica: Reverse<ReplicaId>,
+}
 
 /// A replica over all its epochs.
 #[derive(Debug, Default)]
 struct RoutedReplica {
-    life: Option<ReplicaEpoch>,
+    /// None if it has left, and is only remembered because it failed.
+    epoch: Option<ReplicaEpoch>,
+    /// Number of failures in a row.
     failures: u32,
     paused_until: Time,
 }
@@ -100,49 +113,48 @@ struct RoutedReplica {
 /// A replica in one of its epochs.
 #[derive(Debug)]
 struct ReplicaEpoch {
-    announced: Announcement,
-    draining: bool,
+    announcement: Announcement,
+    is_draining: bool,
     /// True if a pause has not ended.
-    paused: bool,
+    is_paused: bool,
     /// Credits granted and not used. Negative if the last piece took more, or if credits were taken back.
     balance: i64,
     /// Number of pieces that it has, and of their tokens.
     pieces: usize,
     tokens: u64,
     /// Number of tokens ever sent to it.
-    given: u64,
+    total_sent_tokens: u64,
     /// Time of its last message that shows progress, or of the first piece sent to it while it was idle.
-    progress: Time,
-    /// The last time demand was reported to it, counted in reports.
-    asked: u64,
+    last_progress_at: Time,
+    /// Number of the last report of demand to it.
+    last_report: u64,
 }
 
 /// The values of a replica that the indexes are sorted by.
 #[derive(Debug, PartialEq, Eq)]
 struct IndexEntry {
     step_tokens: u64,
-    place: RoutingOrder,
-    open: bool,
-    idle: bool,
+    order: RoutingOrder,
+    is_open: bool,
+    is_idle: bool,
     alarm: Option<Time>,
-    asked: u64,
+    last_report: u64,
     tokens: u64,
     served_tokens: u64,
 }
 
-/// The last replica of each prompt, in two generations. When `young` is full it becomes `old`, and the old one is
-/// dropped.
+/// The last replica of each prompt, in two generations. When `current` is full, it replaces `previous`.
 #[derive(Debug)]
-struct Prompts {
-    young: HashMap<u64, ReplicaId>,
-    old: HashMap<u64, ReplicaId>,
+struct PromptHistory {
+    current: HashMap<u64, ReplicaId>,
+    previous: HashMap<u64, ReplicaId>,
     capacity: usize,
 }
 
 /// Number of replicas that are told about a waiting piece.
 const REPORT_TARGETS: usize = 2;
 /// Maximum number of replicas that are remembered after they failed and left.
-const REMEMBERED: usize = 1024;
+const MAX_DEPARTED_REPLICAS: usize = 1024;
 
 // === impl Routing ===
 
@@ -175,10 +187,20 @@ impl Routing {
 
 impl Fleet {
     pub(crate) fn new(routing: Routing) -> Self {
-        let prompts = Prompts { young: HashMap::new(), old: HashMap::new(), capacity: routing.prompts };
-        let (replicas, groups, alarms, asked) = Default::default();
-        let (served, asks, balance, tokens, served_tokens, gone) = (None, 0, 0, 0, 0, 0);
-        Self { routing, served, replicas, groups, alarms, asked, asks, balance, tokens, served_tokens, gone, prompts }
+        Self {
+            routing,
+            served: None,
+            replicas: HashMap::new(),
+            groups: BTreeMap::new(),
+            alarms: BTreeSet::new(),
+            by_last_report: BTreeSet::new(),
+            report_count: 0,
+            balance: 0,
+            sent_tokens: 0,
+            served_tokens: 0,
+            departed: 0,
+            prompts: PromptHistory { current: HashMap::new(), previous: HashMap::new(), capacity: routing.prompts },
+        }
     }
 
     /// Sets the version that is served. Replicas of other versions get no work from now on.
@@ -187,15 +209,19 @@ impl Fleet {
             return;
         }
         self.served = version;
+
+        // The version decides which replicas are open, so the indexes that depend on it are built again.
         self.served_tokens = 0;
-        let Self { replicas, groups, asked, routing, served, served_tokens, .. } = self;
-        groups.values_mut().for_each(|group| *group = Group::default());
-        asked.clear();
-        for (id, replica) in replicas.iter() {
-            let Some(entry) = replica.entry(routing, served.as_ref()) else { continue };
-            groups.entry(entry.step_tokens).or_default().insert(&entry);
-            asked.extend(entry.open.then_some((entry.asked, *id)));
-            *served_tokens += entry.served_tokens;
+        self.by_last_report.clear();
+        for group in self.groups.values_mut() {
+            *group = StepGroup::default();
+        }
+
+        for (id, replica) in &self.replicas {
+            let Some(entry) = replica.index_entry(&self.routing, self.served.as_ref()) else { continue };
+            self.groups.entry(entry.step_tokens).or_default().insert(&entry);
+            self.by_last_report.extend(entry.is_open.then_some((entry.last_report, *id)));
+            self.served_tokens += entry.served_tokens;
         }
     }
 
@@ -205,73 +231,88 @@ impl Fleet {
     }
 
     /// Returns the replicas of a version that may get work, whether or not the version is served.
-    pub(crate) fn open_of(&self, version: &Version) -> impl Iterator<Item = ReplicaId> {
-        let is_open = |(_, replica): &(&ReplicaId, &RoutedReplica)| replica.is_open(&self.routing, Some(version));
-        self.replicas.iter().filter(is_open).map(|(id, _)| *id)
+    pub(crate) fn open_with_version(&self, version: &Version) -> impl Iterator<Item = ReplicaId> {
+        self.replicas
+            .iter()
+            .filter(move |(_, replica)| replica.is_open(&self.routing, Some(version)))
+            .map(|(id, _)| *id)
     }
 
     /// Returns the replica of a version that has the most room for a piece. The one at which it failed comes last.
-    pub(crate) fn choose_of(&self, version: &Version, wanted: PieceNeeds) -> Option<ReplicaId> {
-        let life = |id: ReplicaId| Some((id, self.replicas.get(&id)?.life.as_ref()?));
-        let with_room = self.open_of(version).filter_map(life).filter(|(_, life)| life.has_room(wanted));
-        with_room.max_by_key(|(id, life)| (Some(*id) != wanted.avoid, life.order())).map(|(id, _)| id)
+    pub(crate) fn choose_with_version(&self, version: &Version, needs: PieceNeeds) -> Option<ReplicaId> {
+        self.open_with_version(version)
+            .filter_map(|id| self.replicas.get(&id)?.epoch.as_ref())
+            .filter(|epoch| epoch.has_room(needs))
+            .max_by_key(|epoch| (Some(epoch.announcement.replica) != needs.avoid, epoch.order()))
+            .map(|epoch| epoch.announcement.replica)
     }
 
     /// Adds a replica, without credits.
-    pub(crate) fn join(&mut self, now: Time, announced: Announcement) {
-        let id = announced.replica;
-        if self.replicas.get(&id).is_some_and(|replica| replica.life.is_none()) {
-            self.gone -= 1;
+    pub(crate) fn join(&mut self, now: Time, announcement: Announcement) {
+        let id = announcement.replica;
+        if self.replicas.get(&id).is_some_and(|replica| replica.epoch.is_none()) {
+            self.departed -= 1;
         }
+
         self.replicas.entry(id).or_default();
-        self.change(id, |replica| {
-            let paused = replica.paused_until > now;
-            let (draining, balance, pieces, tokens, given, progress, asked) = (false, 0, 0, 0, 0, now, 0);
-            replica.life =
-                Some(ReplicaEpoch { announced, draining, paused, balance, pieces, tokens, given, progress, asked });
+        self.update(id, |replica| {
+            replica.epoch = Some(ReplicaEpoch {
+                announcement,
+                is_draining: false,
+                is_paused: replica.paused_until > now,
+                balance: 0,
+                pieces: 0,
+                tokens: 0,
+                total_sent_tokens: 0,
+                last_progress_at: now,
+                last_report: 0,
+            });
         });
     }
 
-    /// Removes a replica.
+    /// Removes a replica. One that has failed is remembered, so that its pause also holds for its next epoch.
     pub(crate) fn leave(&mut self, id: ReplicaId) {
-        if self.announced(id).is_none() {
+        if self.announcement(id).is_none() {
             return;
         }
-        self.change(id, |replica| replica.life = None);
+
+        self.update(id, |replica| replica.epoch = None);
         match self.replicas.get(&id) {
-            Some(replica) if replica.failures > 0 => self.gone += 1,
+            Some(replica) if replica.failures > 0 => self.departed += 1,
             _ => drop(self.replicas.remove(&id)),
         }
-        if self.gone > REMEMBERED {
-            self.replicas.retain(|_, replica| replica.life.is_some());
-            self.gone = 0;
+
+        if self.departed > MAX_DEPARTED_REPLICAS {
+            self.replicas.retain(|_, replica| replica.epoch.is_some());
+            self.departed = 0;
         }
     }
 
     /// Returns the properties that a replica has announced.
-    pub(crate) fn announced(&self, id: ReplicaId) -> Option<&Announcement> {
-        self.replicas.get(&id)?.life.as_ref().map(|life| &life.announced)
+    pub(crate) fn announcement(&self, id: ReplicaId) -> Option<&Announcement> {
+        self.replicas.get(&id)?.epoch.as_ref().map(|epoch| &epoch.announcement)
     }
 
+    /// Gives a replica no more work in this epoch.
     pub(crate) fn drain(&mut self, id: ReplicaId) {
-        self.change_life(id, |life| life.draining = true);
+        self.update_epoch(id, |epoch| epoch.is_draining = true);
     }
 
     /// Adds credits, or takes them back if `tokens` is negative. The balance is capped at two steps, whatever the
     /// replica grants.
     pub(crate) fn grant(&mut self, now: Time, id: ReplicaId, tokens: i64) {
-        self.change_life(id, |life| {
-            let most = signed(life.announced.step_tokens.saturating_mul(2));
-            life.balance = life.balance.saturating_add(tokens).min(most);
-            // a grant of 0 is a sign of life during a long step
+        self.update_epoch(id, |epoch| {
+            let max_balance = to_credits(epoch.announcement.step_tokens.saturating_mul(2));
+            epoch.balance = epoch.balance.saturating_add(tokens).min(max_balance);
+            // A grant of 0 is a sign of life during a long step.
             if tokens >= 0 {
-                life.progress = now;
+                epoch.last_progress_at = now;
             }
         });
     }
 
-    pub(crate) fn made_progress(&mut self, now: Time, id: ReplicaId) {
-        self.change_life(id, |life| life.progress = now);
+    pub(crate) fn record_progress(&mut self, now: Time, id: ReplicaId) {
+        self.update_epoch(id, |epoch| epoch.last_progress_at = now);
     }
 
     /// Returns the unused credits of all replicas.
@@ -280,8 +321,8 @@ impl Fleet {
     }
 
     /// Returns the tokens sent to replicas and not answered.
-    pub(crate) fn tokens(&self) -> u64 {
-        self.tokens
+    pub(crate) fn sent_tokens(&self) -> u64 {
+        self.sent_tokens
     }
 
     /// Returns those of these tokens that are at replicas of the served version.
@@ -296,109 +337,133 @@ impl Fleet {
 
     /// Returns the replica with the most room for a piece. One that saw the prompt is preferred if its balance is at
     /// most half a step lower. `avoid` is returned only if no other replica has room.
-    pub(crate) fn choose(&self, wanted: PieceNeeds) -> Option<ReplicaId> {
-        let PieceNeeds { prompt, avoid, .. } = wanted;
-        let with_room = |id| self.with_room(id, wanted).map(|life| (life.order(), id));
-        let best = self.groups.values().flat_map(|group| group.best(avoid)).filter_map(with_room).max();
-        let Some(((most, _), best)) = best else {
-            return avoid.filter(|id| self.with_room(*id, wanted).is_some());
+    pub(crate) fn choose(&self, needs: PieceNeeds) -> Option<ReplicaId> {
+        let candidates = self.groups.values().flat_map(|group| group.candidates(needs.avoid));
+        let Some(best) = candidates.filter_map(|id| self.epoch_with_room(id, needs)).map(ReplicaEpoch::order).max()
+        else {
+            return needs.avoid.filter(|id| self.epoch_with_room(*id, needs).is_some());
         };
-        let near = |life: &ReplicaEpoch| most.saturating_sub(life.balance) <= signed(life.announced.step_tokens / 2);
-        let saw = prompt.and_then(|prompt| self.prompts.get(prompt)).filter(|saw| Some(*saw) != avoid);
-        let saw = saw.filter(|saw| self.with_room(*saw, wanted).is_some_and(near));
-        Some(saw.unwrap_or(best))
+
+        if let Some(id) = self.last_replica_of_prompt(needs)
+            && Some(id) != needs.avoid
+            && let Some(epoch) = self.epoch_with_room(id, needs)
+            && best.balance.saturating_sub(epoch.balance) <= to_credits(epoch.announcement.step_tokens / 2)
+        {
+            return Some(id);
+        }
+        Some(best.replica.0)
     }
 
     /// Chooses the replicas to tell about a waiting piece: the one that saw its prompt, then those that were told the
     /// longest ago.
-    pub(crate) fn ask(&mut self, PieceNeeds { prompt, avoid, .. }: PieceNeeds) -> Vec<ReplicaId> {
-        let saw = prompt.and_then(|prompt| self.prompts.get(prompt)).filter(|saw| self.takes(*saw, avoid));
-        let others = self.asked.iter().map(|(_, id)| *id).filter(|id| Some(*id) != saw && self.takes(*id, avoid));
-        let chosen: Vec<ReplicaId> = saw.into_iter().chain(others).take(REPORT_TARGETS).collect();
-        for id in &chosen {
-            self.asks += 1;
-            let asks = self.asks;
-            self.change_life(*id, |life| life.asked = asks);
+    pub(crate) fn choose_report_targets(&mut self, needs: PieceNeeds) -> Vec<ReplicaId> {
+        let with_prompt = self.last_replica_of_prompt(needs).filter(|id| self.may_take(*id, needs.avoid));
+        let others = self
+            .by_last_report
+            .iter()
+            .map(|(_, id)| *id)
+            .filter(|id| Some(*id) != with_prompt && self.may_take(*id, needs.avoid));
+        let targets: Vec<ReplicaId> = with_prompt.into_iter().chain(others).take(REPORT_TARGETS).collect();
+
+        for id in &targets {
+            self.report_count += 1;
+            let report = self.report_count;
+            self.update_epoch(*id, |epoch| epoch.last_report = report);
         }
-        chosen
+        targets
+    }
+
+    fn last_replica_of_prompt(&self, needs: PieceNeeds) -> Option<ReplicaId> {
+        self.prompts.get(needs.prompt_hash?)
     }
 
     /// Returns true if a replica may get a piece that failed at `avoid`. `avoid` itself gets it only if no other
     /// replica may get work.
-    pub(crate) fn takes(&self, id: ReplicaId, avoid: Option<ReplicaId>) -> bool {
-        let open = self.replicas.get(&id).is_some_and(|replica| replica.is_open(&self.routing, self.served.as_ref()));
-        open && (avoid != Some(id) || self.asked.len() == 1)
+    pub(crate) fn may_take(&self, id: ReplicaId, avoid: Option<ReplicaId>) -> bool {
+        let is_open =
+            self.replicas.get(&id).is_some_and(|replica| replica.is_open(&self.routing, self.served.as_ref()));
+        is_open && (avoid != Some(id) || self.by_last_report.len() == 1)
     }
 
     /// Returns the current epoch of a replica, if it has room for the piece.
-    fn with_room(&self, id: ReplicaId, wanted: PieceNeeds) -> Option<&ReplicaEpoch> {
+    fn epoch_with_room(&self, id: ReplicaId, needs: PieceNeeds) -> Option<&ReplicaEpoch> {
         let replica = self.replicas.get(&id)?;
-        let open = replica.is_open(&self.routing, self.served.as_ref());
-        replica.life.as_ref().filter(|life| open && life.has_room(wanted))
+        let is_open = replica.is_open(&self.routing, self.served.as_ref());
+        replica.epoch.as_ref().filter(|epoch| is_open && epoch.has_room(needs))
     }
 
-    pub(crate) fn sent(&mut self, now: Time, id: ReplicaId, wanted: PieceNeeds) {
-        let PieceNeeds { tokens, prompt, .. } = wanted;
-        self.change_life(id, |life| {
-            if life.pieces == 0 {
-                life.progress = now;
+    /// Records that a replica gets a piece, which uses its credits.
+    pub(crate) fn record_sent(&mut self, now: Time, id: ReplicaId, needs: PieceNeeds) {
+        let PieceNeeds { tokens, prompt_hash, .. } = needs;
+        self.update_epoch(id, |epoch| {
+            if epoch.pieces == 0 {
+                epoch.last_progress_at = now;
             }
-            life.balance = life.balance.saturating_sub_unsigned(tokens);
-            life.given += tokens;
-            life.tokens += tokens;
-            life.pieces += 1;
+            epoch.balance = epoch.balance.saturating_sub_unsigned(tokens);
+            epoch.total_sent_tokens += tokens;
+            epoch.tokens += tokens;
+            epoch.pieces += 1;
         });
-        if let Some(prompt) = prompt {
-            self.prompts.insert(prompt, id);
+
+        if let Some(prompt_hash) = prompt_hash {
+            self.prompts.insert(prompt_hash, id);
         }
     }
 
     /// Records that a replica no longer has a piece.
-    pub(crate) fn closed(&mut self, id: ReplicaId, tokens: u64) {
-        self.change_life(id, |life| {
-            life.tokens = life.tokens.saturating_sub(tokens);
-            life.pieces = life.pieces.saturating_sub(1);
+    pub(crate) fn record_returned(&mut self, id: ReplicaId, tokens: u64) {
+        self.update_epoch(id, |epoch| {
+            epoch.tokens = epoch.tokens.saturating_sub(tokens);
+            epoch.pieces = epoch.pieces.saturating_sub(1);
         });
     }
 
-    pub(crate) fn succeeded(&mut self, id: ReplicaId) {
+    pub(crate) fn record_success(&mut self, id: ReplicaId) {
         if self.replicas.get(&id).is_some_and(|replica| replica.failures > 0) {
-            self.change(id, |replica| replica.failures = 0);
+            self.update(id, |replica| replica.failures = 0);
         }
     }
 
-    pub(crate) fn failed(&mut self, now: Time, id: ReplicaId) {
+    /// Counts a failure. After too many in a row, the replica is paused, twice as long for each further one.
+    pub(crate) fn record_failure(&mut self, now: Time, id: ReplicaId) {
         let routing = self.routing;
-        self.change(id, |replica| {
+        self.update(id, |replica| {
             replica.failures = replica.failures.saturating_add(1);
-            if let Some(again) = replica.failures.checked_sub(routing.failures) {
-                let pause = routing.pause.saturating_mul(1 << again.min(16));
-                replica.paused_until = now + pause.min(routing.longest_pause);
-                replica.life.iter_mut().for_each(|life| life.paused = true);
+            let Some(doublings) = replica.failures.checked_sub(routing.failures) else { return };
+
+            let pause = routing.pause.saturating_mul(1 << doublings.min(16));
+            replica.paused_until = now + pause.min(routing.longest_pause);
+            if let Some(epoch) = &mut replica.epoch {
+                epoch.is_paused = true;
             }
         });
     }
 
     /// Ends pauses that are over, and returns the replicas that have stalled.
-    pub(crate) fn stalled(&mut self, now: Time) -> Vec<ReplicaId> {
+    pub(crate) fn check_alarms(&mut self, now: Time) -> Vec<ReplicaId> {
         let due: Vec<_> = self.alarms.range(..=(now, ReplicaId(u64::MAX))).map(|(_, id)| *id).collect();
         let routing = self.routing;
         let mut stalled = Vec::new();
         for id in due {
-            self.change(id, |replica| {
-                let over = replica.paused_until <= now;
-                let Some(life) = &mut replica.life else { return };
-                life.paused &= !over;
-                stalled.extend(life.stalls_at(&routing).filter(|at| *at <= now).map(|_| id));
+            self.update(id, |replica| {
+                let Some(epoch) = &mut replica.epoch else { return };
+                if replica.paused_until <= now {
+                    epoch.is_paused = false;
+                }
+                if epoch.stalls_at(&routing).is_some_and(|stalls_at| stalls_at <= now) {
+                    stalled.push(id);
+                }
             });
         }
         stalled
     }
 
     /// Moves the time of the last progress by a period in which the gateway did not run.
-    pub(crate) fn skip(&mut self, time: Duration) {
+    pub(crate) fn skip(&mut self, pause: Duration) {
         let ids: Vec<_> = self.replicas.keys().copied().collect();
-        ids.into_iter().for_each(|id| self.change_life(id, |life| life.progress = life.progress + time));
+        for id in ids {
+            self.update_epoch(id, |epoch| epoch.last_progress_at = epoch.last_progress_at + pause);
+        }
     }
 
     /// Returns the time at which the next replica stalls or the next pause ends, if nothing happens before.
@@ -406,75 +471,96 @@ impl Fleet {
         self.alarms.first().map(|(at, _)| *at)
     }
 
-    fn change_life(&mut self, id: ReplicaId, how: impl FnOnce(&mut ReplicaEpoch)) {
-        self.change(id, |replica| {
-            if let Some(life) = &mut replica.life {
-                how(life);
+    fn update_epoch(&mut self, id: ReplicaId, update: impl FnOnce(&mut ReplicaEpoch)) {
+        self.update(id, |replica| {
+            if let Some(epoch) = &mut replica.epoch {
+                update(epoch);
             }
         });
     }
 
     /// Changes a replica and updates the indexes.
-    fn change(&mut self, id: ReplicaId, how: impl FnOnce(&mut RoutedReplica)) {
+    fn update(&mut self, id: ReplicaId, update: impl FnOnce(&mut RoutedReplica)) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
-        let before = replica.entry(&self.routing, self.served.as_ref());
-        how(replica);
-        let after = replica.entry(&self.routing, self.served.as_ref());
-        if before == after {
+
+        let old_entry = replica.index_entry(&self.routing, self.served.as_ref());
+        update(replica);
+        let new_entry = replica.index_entry(&self.routing, self.served.as_ref());
+        if old_entry == new_entry {
             return;
         }
-        if let Some(entry) = before {
-            self.balance -= i128::from(entry.place.0);
-            self.tokens -= entry.tokens;
-            self.served_tokens -= entry.served_tokens;
-            entry.alarm.map(|at| self.alarms.remove(&(at, id)));
-            self.asked.remove(&(entry.asked, id));
-            if let Some(group) = self.groups.get_mut(&entry.step_tokens)
-                && group.remove(&entry)
-            {
+
+        if let Some(entry) = old_entry {
+            self.remove_from_indexes(id, &entry);
+        }
+        if let Some(entry) = new_entry {
+            self.add_to_indexes(id, &entry);
+        }
+    }
+
+    fn add_to_indexes(&mut self, id: ReplicaId, entry: &IndexEntry) {
+        self.balance += i128::from(entry.order.balance);
+        self.sent_tokens += entry.tokens;
+        self.served_tokens += entry.served_tokens;
+
+        if let Some(alarm) = entry.alarm {
+            self.alarms.insert((alarm, id));
+        }
+        if entry.is_open {
+            self.by_last_report.insert((entry.last_report, id));
+        }
+        self.groups.entry(entry.step_tokens).or_default().insert(entry);
+    }
+
+    fn remove_from_indexes(&mut self, id: ReplicaId, entry: &IndexEntry) {
+        self.balance -= i128::from(entry.order.balance);
+        self.sent_tokens -= entry.tokens;
+        self.served_tokens -= entry.served_tokens;
+
+        if let Some(alarm) = entry.alarm {
+            self.alarms.remove(&(alarm, id));
+        }
+        self.by_last_report.remove(&(entry.last_report, id));
+        if let Some(group) = self.groups.get_mut(&entry.step_tokens) {
+            group.remove(entry);
+            if group.replicas == 0 {
                 self.groups.remove(&entry.step_tokens);
             }
-        }
-        if let Some(entry) = after {
-            self.balance += i128::from(entry.place.0);
-            self.tokens += entry.tokens;
-            self.served_tokens += entry.served_tokens;
-            self.alarms.extend(entry.alarm.map(|at| (at, id)));
-            self.asked.extend(entry.open.then_some((entry.asked, id)));
-            self.groups.entry(entry.step_tokens).or_default().insert(&entry);
         }
     }
 }
 
 /// Converts tokens to credits.
-pub(crate) fn signed(tokens: u64) -> i64 {
+pub(crate) fn to_credits(tokens: u64) -> i64 {
     i64::try_from(tokens).unwrap_or(i64::MAX)
 }
 
-// === impl Group ===
+// === impl StepGroup ===
 
-impl Group {
+impl StepGroup {
     fn insert(&mut self, entry: &IndexEntry) {
         self.replicas += 1;
-        self.open.extend(entry.open.then_some(entry.place));
-        self.idle.extend(entry.idle.then_some(entry.place));
+        if entry.is_open {
+            self.open.insert(entry.order);
+        }
+        if entry.is_idle {
+            self.idle.insert(entry.order);
+        }
     }
 
-    /// Removes a replica. Returns true if it was the last one.
-    fn remove(&mut self, entry: &IndexEntry) -> bool {
-        self.open.remove(&entry.place);
-        self.idle.remove(&entry.place);
+    fn remove(&mut self, entry: &IndexEntry) {
         self.replicas -= 1;
-        self.replicas == 0
+        self.open.remove(&entry.order);
+        self.idle.remove(&entry.order);
     }
 
-    /// Returns the first replica of all, and the first idle one, other than `avoid`. If any of them has room for a
+    /// Returns the best replica of all, and the best idle one, other than `avoid`. If any replica has room for a
     /// piece, one of these two has the most.
-    fn best(&self, avoid: Option<ReplicaId>) -> impl Iterator<Item = ReplicaId> {
-        let first = move |places: &BTreeSet<RoutingOrder>| {
-            places.iter().rev().map(|(_, Reverse((_, id)))| *id).find(|id| Some(*id) != avoid)
+    fn candidates(&self, avoid: Option<ReplicaId>) -> impl Iterator<Item = ReplicaId> {
+        let best = |replicas: &BTreeSet<RoutingOrder>| {
+            replicas.iter().rev().map(|order| order.replica.0).find(|id| Some(*id) != avoid)
         };
-        [first(&self.open), first(&self.idle)].into_iter().flatten()
+        [best(&self.open), best(&self.idle)].into_iter().flatten()
     }
 }
 
@@ -483,24 +569,28 @@ impl Group {
 impl RoutedReplica {
     /// Returns true if the replica may get work. After a pause it gets one piece at a time until one succeeds.
     fn is_open(&self, routing: &Routing, served: Option<&Version>) -> bool {
-        let Some(life) = &self.life else { return false };
-        let ready = !life.draining && served == Some(&life.announced.version);
-        ready && (self.failures < routing.failures || !life.paused && life.pieces == 0)
+        let Some(epoch) = &self.epoch else { return false };
+
+        let is_ready = !epoch.is_draining && served == Some(&epoch.announcement.version);
+        let is_healthy = self.failures < routing.failures;
+        let may_be_probed = !epoch.is_paused && epoch.pieces == 0;
+        is_ready && (is_healthy || may_be_probed)
     }
 
-    fn entry(&self, routing: &Routing, served: Option<&Version>) -> Option<IndexEntry> {
-        let life = self.life.as_ref()?;
-        let open = self.is_open(routing, served);
-        let pause = (life.paused && self.failures >= routing.failures).then_some(self.paused_until);
+    fn index_entry(&self, routing: &Routing, served: Option<&Version>) -> Option<IndexEntry> {
+        let epoch = self.epoch.as_ref()?;
+        let is_open = self.is_open(routing, served);
+        let pause_end = (epoch.is_paused && self.failures >= routing.failures).then_some(self.paused_until);
+
         Some(IndexEntry {
-            step_tokens: life.announced.step_tokens,
-            place: life.order(),
-            open,
-            idle: open && life.pieces == 0,
-            alarm: life.stalls_at(routing).into_iter().chain(pause).min(),
-            asked: life.asked,
-            tokens: life.tokens,
-            served_tokens: if served == Some(&life.announced.version) { life.tokens } else { 0 },
+            step_tokens: epoch.announcement.step_tokens,
+            order: epoch.order(),
+            is_open,
+            is_idle: is_open && epoch.pieces == 0,
+            alarm: epoch.stalls_at(routing).into_iter().chain(pause_end).min(),
+            last_report: epoch.last_report,
+            tokens: epoch.tokens,
+            served_tokens: if served == Some(&epoch.announcement.version) { epoch.tokens } else { 0 },
         })
     }
 }
@@ -509,33 +599,42 @@ impl RoutedReplica {
 
 impl ReplicaEpoch {
     fn order(&self) -> RoutingOrder {
-        (self.balance, Reverse((self.given, self.announced.replica)))
+        RoutingOrder {
+            balance: self.balance,
+            total_sent_tokens: Reverse(self.total_sent_tokens),
+            replica: Reverse(self.announcement.replica),
+        }
     }
 
-    fn has_room(&self, PieceNeeds { tokens, urgent, .. }: PieceNeeds) -> bool {
-        let half = self.announced.step_tokens / 2;
-        let enough = self.balance >= signed(tokens.min(half));
-        let free = self.balance > 0 && (enough || self.pieces == 0);
-        free || urgent && self.balance.saturating_add_unsigned(half) >= signed(tokens)
+    /// Returns true if the replica has room for a piece, by the three cases at the top of this file.
+    fn has_room(&self, needs: PieceNeeds) -> bool {
+        let half_step = self.announcement.step_tokens / 2;
+
+        let fits = self.balance >= to_credits(needs.tokens);
+        let may_overdraw = self.balance >= to_credits(half_step) || self.pieces == 0;
+        let fits_as_urgent =
+            needs.urgent && self.balance.saturating_add_unsigned(half_step) >= to_credits(needs.tokens);
+
+        (self.balance > 0 && (fits || may_overdraw)) || fits_as_urgent
     }
 
     fn stalls_at(&self, routing: &Routing) -> Option<Time> {
-        (self.pieces > 0).then(|| self.progress + routing.stalled_after)
+        (self.pieces > 0).then(|| self.last_progress_at + routing.stalled_after)
     }
 }
 
-// === impl Prompts ===
+// === impl PromptHistory ===
 
-impl Prompts {
-    fn get(&self, prompt: u64) -> Option<ReplicaId> {
-        self.young.get(&prompt).or_else(|| self.old.get(&prompt)).copied()
+impl PromptHistory {
+    fn get(&self, prompt_hash: u64) -> Option<ReplicaId> {
+        self.current.get(&prompt_hash).or_else(|| self.previous.get(&prompt_hash)).copied()
     }
 
-    fn insert(&mut self, prompt: u64, replica: ReplicaId) {
-        if self.young.len() >= self.capacity {
-            self.old = std::mem::take(&mut self.young);
+    fn insert(&mut self, prompt_hash: u64, replica: ReplicaId) {
+        if self.current.len() >= self.capacity {
+            self.previous = std::mem::take(&mut self.current);
         }
-        self.young.insert(prompt, replica);
+        self.current.insert(prompt_hash, replica);
     }
 }
 

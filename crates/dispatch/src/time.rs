@@ -24,7 +24,7 @@ impl Time {
 impl Add<Duration> for Time {
     type Output = Self;
 
-    fn add(self, later: Duration) -> Self {
-        Self(self.0.saturating_add(later))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(duration))
     }
 }

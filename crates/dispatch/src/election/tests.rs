@@ -5,8 +5,8 @@ use super::*;
 /// Returns the fingerprint that is elected for these replicas, each given by fingerprint and epoch.
 fn served(replicas: &[(&str, u64)]) -> Option<String> {
     let version = |fingerprint: &str| Version { generation: 0, fingerprint: fingerprint.into() };
-    let replicas: Vec<_> = replicas.iter().map(|(name, epoch)| (version(name), *epoch)).collect();
-    elect(replicas.iter().map(|(version, epoch)| (version, *epoch))).map(|it| it.fingerprint.to_string())
+    let replicas: Vec<_> = replicas.iter().map(|(fingerprint, epoch)| (version(fingerprint), *epoch)).collect();
+    elect(replicas.iter().map(|(version, epoch)| (version, *epoch))).map(|elected| elected.fingerprint.to_string())
 }
 
 #[test]
@@ -21,44 +21,50 @@ fn the_version_with_most_replicas_wins_and_the_oldest_epoch_breaks_ties() {
     }
 }
 
-/// Replaces the replicas one after another, `down` at a time. Returns the version served after each step.
-fn roll(replicas: &mut Vec<(&'static str, u64)>, to: &'static str, steps: usize, down: usize) -> Vec<String> {
-    let mut seen = Vec::new();
+/// Replaces the replicas one after another, `batch_size` at a time. Returns the version served after each step.
+fn roll(replicas: &mut Vec<(&'static str, u64)>, target: &'static str, steps: usize, batch_size: usize) -> Vec<String> {
+    let mut history = Vec::new();
     let mut epoch = 1 + replicas.iter().map(|(_, epoch)| *epoch).max().unwrap_or_default();
+
     for _ in 0..steps {
-        let old = replicas.iter().filter(|(name, _)| *name != to).count();
-        let leave = down.min(old);
-        for _ in 0..leave {
-            let next = replicas.iter().position(|(name, _)| *name != to).unwrap();
+        let old_count = replicas.iter().filter(|(fingerprint, _)| *fingerprint != target).count();
+        let replaced = batch_size.min(old_count);
+        for _ in 0..replaced {
+            let next = replicas.iter().position(|(fingerprint, _)| *fingerprint != target).unwrap();
             replicas.remove(next);
-            seen.extend(served(replicas));
+            history.extend(served(replicas));
         }
-        for _ in 0..leave {
-            replicas.push((to, epoch));
+        for _ in 0..replaced {
+            replicas.push((target, epoch));
             epoch += 1;
-            seen.extend(served(replicas));
+            history.extend(served(replicas));
         }
     }
-    seen.dedup();
-    seen
+
+    history.dedup();
+    history
 }
 
 #[test]
 fn upgrade_and_rollback_each_switch_the_served_version_at_most_once() {
-    for (size, down) in (1..9).flat_map(|size| (1..=size).map(move |down| (size, down))) {
-        for turn in 0..=size {
-            let mut replicas: Vec<_> = (1..=size as u64).map(|epoch| ("old", epoch)).collect();
-            let mut seen = vec!["old".to_owned()];
-            seen.extend(roll(&mut replicas, "new", turn, down));
-            seen.dedup();
-            let upgraded = seen.len();
-            assert!(upgraded <= 2, "{size} replicas, {down} at a time: {seen:?}");
-            seen.extend(roll(&mut replicas, "old", size, down));
-            seen.dedup();
+    for (replica_count, batch_size) in
+        (1..9).flat_map(|replica_count| (1..=replica_count).map(move |batch_size| (replica_count, batch_size)))
+    {
+        for rollback_step in 0..=replica_count {
+            let mut replicas: Vec<_> = (1..=replica_count as u64).map(|epoch| ("old", epoch)).collect();
+            let mut history = vec!["old".to_owned()];
+            history.extend(roll(&mut replicas, "new", rollback_step, batch_size));
+            history.dedup();
+            let versions_before_rollback = history.len();
+            assert!(versions_before_rollback <= 2, "{replica_count} replicas, {batch_size} at a time: {history:?}");
+
+            history.extend(roll(&mut replicas, "old", replica_count, batch_size));
+            history.dedup();
+            let expected = if versions_before_rollback == 2 { 3 } else { 1 };
             assert_eq!(
-                seen.len(),
-                if upgraded == 2 { 3 } else { 1 },
-                "{size} replicas, {down}, back at {turn}: {seen:?}"
+                history.len(),
+                expected,
+                "{replica_count} replicas, {batch_size} at a time, back at {rollback_step}: {history:?}"
             );
         }
     }

@@ -10,22 +10,20 @@ fn at(millis: u64) -> Time {
 }
 
 fn membership() -> Membership {
-    let (gateway, model, vocab, longest) = ("g".into(), "m".into(), 100, 50);
-    Membership::new(Terms { gateway, model, vocab, longest, protocol: Versions { lowest: 2, highest: 3 } })
+    let protocol = Versions { lowest: 2, highest: 3 };
+    Membership::new(Terms { gateway: "g".into(), model: "m".into(), vocab: 100, longest: 50, protocol })
 }
 
 fn record(replica: &str, epoch: u64) -> Record {
-    let holder = RankHolder { address: format!("{replica}:{epoch}"), epoch, incarnation: 3 };
-    let (replica, model, version) = (replica.to_owned(), "m".to_owned(), version(1, "f"));
     Record {
-        configured_replica: replica.clone(),
-        replica,
+        replica: replica.to_owned(),
+        configured_replica: replica.to_owned(),
         rank: 0,
-        model,
+        model: "m".to_owned(),
         state: RankPhase::Serving,
         ranks: 2,
-        holder,
-        version,
+        holder: RankHolder { address: format!("{replica}:{epoch}"), epoch, incarnation: 3 },
+        version: version(1, "f"),
         problem: String::new(),
     }
 }
@@ -35,50 +33,48 @@ fn version(generation: u64, fingerprint: &str) -> Version {
 }
 
 fn welcome(epoch: u64) -> Welcome {
-    let (version, fingerprints) = (version(1, "f"), Fingerprints::default());
-    let output_names = [].into();
     Welcome {
         protocol: 2,
         epoch,
-        version,
+        version: version(1, "f"),
         ranks: 2,
         outputs: 1,
-        output_names,
+        output_names: [].into(),
         offered_kinds: [protocol::ReadoutKind::Score].into(),
         step_tokens: 50,
         vocab: 100,
-        fingerprints,
+        fingerprints: Fingerprints::default(),
     }
 }
 
 /// Returns the links that are dialed and hung up.
-fn told(actions: &[CoreAction]) -> Vec<String> {
-    let tell = |action: &CoreAction| match action {
+fn describe_actions(actions: &[CoreAction]) -> Vec<String> {
+    let describe = |action: &CoreAction| match action {
         CoreAction::Dial { link, leader, .. } => format!("{}: dial {} in {}", link.0, leader.address, leader.epoch),
         CoreAction::HangUp { link } => format!("{}: hang up", link.0),
         other => panic!("{other:?}"),
     };
-    actions.iter().map(tell).collect()
+    actions.iter().map(describe).collect()
 }
 
 /// Applies a record and returns the resulting dials and hang-ups.
-fn written(members: &mut Membership, now: u64, record: Record) -> Vec<String> {
+fn apply_record(members: &mut Membership, now: u64, record: Record) -> Vec<String> {
     let mut actions = Vec::new();
     members.apply_change(at(now), RegistryChange::Written(record), &mut actions);
-    told(&actions)
+    describe_actions(&actions)
 }
 
-fn removed(members: &mut Membership, replica: &str) -> Vec<String> {
+fn remove_record(members: &mut Membership, replica: &str) -> Vec<String> {
     let mut actions = Vec::new();
     members.apply_change(at(0), RegistryChange::Removed { replica: replica.to_owned(), rank: 0 }, &mut actions);
-    told(&actions)
+    describe_actions(&actions)
 }
 
 /// Creates a membership with one replica and an open link.
-fn attached() -> Membership {
+fn with_open_link() -> Membership {
     let mut members = membership();
-    assert_eq!(written(&mut members, 0, record("a", 5)), ["0: dial a:5 in 5"]);
-    assert!(members.welcomed(at(0), LinkId(0), welcome(5), &mut Vec::new()).is_some());
+    assert_eq!(apply_record(&mut members, 0, record("a", 5)), ["0: dial a:5 in 5"]);
+    assert!(members.handle_welcome(at(0), LinkId(0), welcome(5), &mut Vec::new()).is_some());
     members
 }
 
@@ -90,161 +86,186 @@ fn role(members: &Membership) -> ReplicaRole {
 fn only_serving_leaders_of_the_model_are_dialed() {
     let mut members = membership();
     for state in [RankPhase::Loading, RankPhase::Ready, RankPhase::Draining] {
-        assert!(written(&mut members, 0, Record { state, ..record("a", 0) }).is_empty());
+        assert!(apply_record(&mut members, 0, Record { state, ..record("a", 0) }).is_empty());
     }
-    assert!(written(&mut members, 0, Record { rank: 1, ..record("a", 5) }).is_empty());
+    assert!(apply_record(&mut members, 0, Record { rank: 1, ..record("a", 5) }).is_empty());
     assert_eq!(role(&members), ReplicaRole::Away);
-    assert!(written(&mut members, 0, Record { model: "x".to_owned(), ..record("a", 5) }).is_empty());
+
+    assert!(apply_record(&mut members, 0, Record { model: "x".to_owned(), ..record("a", 5) }).is_empty());
     assert_eq!(role(&members), ReplicaRole::Refused("the model \"x\" is not served here".to_owned()));
-    assert_eq!(written(&mut members, 0, record("a", 6)), ["0: dial a:6 in 6"]);
+
+    assert_eq!(apply_record(&mut members, 0, record("a", 6)), ["0: dial a:6 in 6"]);
     assert_eq!(role(&members), ReplicaRole::Dialing);
-    assert!(written(&mut members, 0, record("a", 6)).is_empty(), "that is tried");
+    assert!(apply_record(&mut members, 0, record("a", 6)).is_empty(), "it is being dialed already");
 }
 
 #[test]
 fn an_open_link_outlives_its_record_and_gives_way_to_a_newer_epoch() {
-    let mut members = attached();
-    assert!(removed(&mut members, "a").is_empty());
-    assert_eq!(members.at(LinkId(0)), Some(ReplicaId::of("a")));
-    assert!(written(&mut members, 0, record("a", 5)).is_empty());
-    assert!(written(&mut members, 0, record("a", 4)).is_empty(), "a life that is over");
+    let mut members = with_open_link();
+    assert!(remove_record(&mut members, "a").is_empty());
+    assert_eq!(members.replica_at(LinkId(0)), Some(ReplicaId::of("a")));
+    assert!(apply_record(&mut members, 0, record("a", 5)).is_empty());
+    assert!(apply_record(&mut members, 0, record("a", 4)).is_empty(), "an older epoch is ignored");
+
     let mut actions = Vec::new();
     let lost = members.apply_change(at(0), RegistryChange::Reset(vec![record("a", 6), record("b", 1)]), &mut actions);
     assert_eq!(lost, [ReplicaId::of("a")]);
-    assert_eq!(told(&actions), ["0: hang up", "1: dial a:6 in 6", "2: dial b:1 in 1"]);
-    assert_eq!((members.at(LinkId(0)), members.at(LinkId(1))), (None, None));
-    // replicas with neither a record nor a link are forgotten
+    assert_eq!(describe_actions(&actions), ["0: hang up", "1: dial a:6 in 6", "2: dial b:1 in 1"]);
+    assert_eq!((members.replica_at(LinkId(0)), members.replica_at(LinkId(1))), (None, None));
+
+    // Replicas with neither a record nor a link are forgotten.
     members.apply_change(at(0), RegistryChange::Reset(Vec::new()), &mut Vec::new());
     for link in [1, 2] {
-        assert_eq!(members.ended(at(0), LinkId(link), NoLink::Closed, &mut Vec::new()), None, "it was not open");
+        assert_eq!(members.end_link(at(0), LinkId(link), NoLink::Closed, &mut Vec::new()), None, "it was not open");
     }
     assert_eq!((members.members.len(), members.links.len(), members.redials.len()), (0, 0, 0));
 }
 
 #[test]
 fn a_link_that_ends_is_dialed_again_after_waits_that_double() {
-    let mut members = attached();
-    let (mut now, mut waits) = (0, Vec::new());
+    let mut members = with_open_link();
+    let mut now = 0;
+    let mut waits = Vec::new();
+
     for link in 0..8 {
-        let lost = members.ended(at(now), LinkId(link), NoLink::Closed, &mut Vec::new());
+        let lost = members.end_link(at(now), LinkId(link), NoLink::Closed, &mut Vec::new());
         assert_eq!(lost.is_some(), link == 0);
         assert_eq!(role(&members), ReplicaRole::Lost("closed the connection".to_owned()));
-        let again = members.wakes_at().unwrap();
-        waits.push(again.since(at(now)).as_millis());
+
+        let redial_at = members.wakes_at().unwrap();
+        waits.push(redial_at.since(at(now)).as_millis());
+
         let mut actions = Vec::new();
         members.redial(at(now), &mut actions);
         assert!(actions.is_empty(), "too early");
-        now = again.since(at(0)).as_millis() as u64 + 1;
+
+        now = redial_at.since(at(0)).as_millis() as u64 + 1;
         members.redial(at(now), &mut actions);
-        assert_eq!(told(&actions), [format!("{}: dial a:5 in 5", link + 1)]);
+        assert_eq!(describe_actions(&actions), [format!("{}: dial a:5 in 5", link + 1)]);
     }
-    let most = [50, 100, 200, 400, 800, 1000, 1000, 1000];
-    assert!(waits.iter().zip(most).all(|(wait, most)| (most / 2..=most).contains(wait)), "{waits:?}");
-    // a link that lasted resets the backoff
-    members.ended(at(now + 2_001), LinkId(8), NoLink::Closed, &mut Vec::new());
+
+    let max_waits = [50, 100, 200, 400, 800, 1000, 1000, 1000];
+    assert!(waits.iter().zip(max_waits).all(|(wait, max)| (max / 2..=max).contains(wait)), "{waits:?}");
+
+    // A link that has lasted resets the backoff.
+    members.end_link(at(now + 2_001), LinkId(8), NoLink::Closed, &mut Vec::new());
     assert!(members.wakes_at().unwrap().since(at(now + 2_001)) <= MIN_BACKOFF);
-    // a new address is dialed at once
-    assert_eq!(written(&mut members, now, record("a", 7)), ["9: dial a:7 in 7"]);
-    members.ended(at(now), LinkId(9), NoLink::Closed, &mut Vec::new());
-    assert!(removed(&mut members, "a").is_empty());
+
+    // A new address is dialed at once.
+    assert_eq!(apply_record(&mut members, now, record("a", 7)), ["9: dial a:7 in 7"]);
+
+    members.end_link(at(now), LinkId(9), NoLink::Closed, &mut Vec::new());
+    assert!(remove_record(&mut members, "a").is_empty());
     assert_eq!((members.wakes_at(), members.members.len()), (None, 0));
 }
 
 #[test]
 fn an_incompatible_replica_is_disconnected_and_the_reason_shown() {
-    let good = welcome(5);
-    for (welcome, why) in [
-        (Welcome { protocol: 1, ..good.clone() }, "is incompatible: it uses protocol version 1"),
-        (Welcome { epoch: 6, ..good.clone() }, "is incompatible: it is in epoch 6, not 5"),
+    let valid = welcome(5);
+    for (welcome, reason) in [
+        (Welcome { protocol: 1, ..valid.clone() }, "is incompatible: it uses protocol version 1"),
+        (Welcome { epoch: 6, ..valid.clone() }, "is incompatible: it is in epoch 6, not 5"),
         (
-            Welcome { offered_kinds: [].into(), ..good.clone() },
+            Welcome { offered_kinds: [].into(), ..valid.clone() },
             "is incompatible: it offers no kind of output that this gateway knows",
         ),
-        (Welcome { vocab: 7, ..good.clone() }, "is incompatible: its vocabulary has 7 tokens, not 100"),
+        (Welcome { vocab: 7, ..valid.clone() }, "is incompatible: its vocabulary has 7 tokens, not 100"),
         (
-            Welcome { step_tokens: 49, ..good.clone() },
+            Welcome { step_tokens: 49, ..valid.clone() },
             "is incompatible: its steps hold 49 tokens, but a conversation may have 50",
         ),
         (
-            Welcome { ranks: 0, ..good },
+            Welcome { ranks: 0, ..valid },
             "violates the protocol: the welcome has no ranks, too many ranks or outputs, or no fingerprint",
         ),
     ] {
         let mut members = membership();
-        written(&mut members, 0, record("a", 5));
+        apply_record(&mut members, 0, record("a", 5));
+
         let mut actions = Vec::new();
-        assert_eq!(members.welcomed(at(0), LinkId(0), welcome, &mut actions), None);
-        assert_eq!(told(&actions), ["0: hang up"]);
-        assert_eq!(role(&members), ReplicaRole::Refused(why.to_owned()));
-        let reason = why_none(&members.replicas().collect::<Vec<_>>());
-        assert_eq!(reason, format!("no replica of the model is ready: 1 of them {why}"));
+        assert_eq!(members.handle_welcome(at(0), LinkId(0), welcome, &mut actions), None);
+
+        assert_eq!(describe_actions(&actions), ["0: hang up"]);
+        assert_eq!(role(&members), ReplicaRole::Refused(reason.to_owned()));
+        let message = why_none(&members.replicas().collect::<Vec<_>>());
+        assert_eq!(message, format!("no replica of the model is ready: 1 of them {reason}"));
     }
 }
 
 #[test]
 fn the_serving_state_is_reported_only_when_it_changes() {
-    let mut members = attached();
+    let mut members = with_open_link();
     let served = members.elect().cloned().unwrap();
     assert_eq!((served.version, served.ready, served.standby), (Some(welcome(5).version), 1, 0));
     assert_eq!((role(&members), members.elect()), (ReplicaRole::Ready, None));
-    let new = version(2, "e");
-    written(&mut members, 0, Record { version: new.clone(), ..record("b", 7) });
-    members.welcomed(at(0), LinkId(1), Welcome { version: new.clone(), ..welcome(7) }, &mut Vec::new());
+
+    let new_version = version(2, "e");
+    apply_record(&mut members, 0, Record { version: new_version.clone(), ..record("b", 7) });
+    members.handle_welcome(at(0), LinkId(1), Welcome { version: new_version.clone(), ..welcome(7) }, &mut Vec::new());
     assert_eq!(members.elect().map(|served| (served.ready, served.standby)), Some((1, 1)));
-    // a draining replica takes no work; the registry still decides which version is served
+
+    // A draining replica takes no work. The registry still decides which version is served.
     for _ in 0..2 {
         assert_eq!(members.drain(LinkId(0)), Some(ReplicaId::of("a")));
     }
     let served = members.elect().cloned().unwrap();
     assert_eq!((served.version, served.ready, served.standby), (Some(version(1, "f")), 0, 1));
     assert_eq!(role(&members), ReplicaRole::Draining);
-    written(&mut members, 0, Record { state: RankPhase::Draining, ..record("a", 5) });
+
+    apply_record(&mut members, 0, Record { state: RankPhase::Draining, ..record("a", 5) });
     let served = members.elect().cloned().unwrap();
-    assert_eq!((served.version, served.ready, served.standby), (Some(new.clone()), 1, 0));
-    members.ended(at(0), LinkId(0), NoLink::Closed, &mut Vec::new());
+    assert_eq!((served.version, served.ready, served.standby), (Some(new_version.clone()), 1, 0));
+    members.end_link(at(0), LinkId(0), NoLink::Closed, &mut Vec::new());
     assert_eq!(members.elect(), None);
-    // a record that goes away changes nothing while no other leader serves
-    removed(&mut members, "b");
+
+    // A record that goes away changes nothing while no other leader serves.
+    remove_record(&mut members, "b");
     assert_eq!(members.elect(), None);
-    members.ended(at(0), LinkId(1), NoLink::Closed, &mut Vec::new());
+    members.end_link(at(0), LinkId(1), NoLink::Closed, &mut Vec::new());
     let fingerprints = Some(Arc::new(Fingerprints { model: "e".into(), ..Fingerprints::default() }));
-    let none = Serving {
-        version: Some(new),
+    let without_replicas = Serving {
+        version: Some(new_version),
         offered_kinds: [protocol::ReadoutKind::Score].into(),
         fingerprints,
         ..Serving::default()
     };
-    assert_eq!(members.elect().cloned(), Some(none));
+    assert_eq!(members.elect().cloned(), Some(without_replicas));
 }
 
 #[test]
 fn absent_and_standby_replicas_report_a_reason() {
     let mut members = membership();
-    let check = |members: &Membership, why: &str| assert_eq!(members.replicas().next().unwrap().why(), why);
+    let check = |members: &Membership, reason: &str| assert_eq!(members.replicas().next().unwrap().why(), reason);
     let rank = |rank, state| {
         let record = record("a", 0);
         let holder = RankHolder { address: format!("h{rank}"), ..record.holder.clone() };
         Record { rank, state, holder, ..record }
     };
-    written(&mut members, 0, rank(1, RankPhase::Ready));
+
+    apply_record(&mut members, 0, rank(1, RankPhase::Ready));
     check(&members, "no worker has claimed rank 0");
-    written(&mut members, 0, rank(0, RankPhase::Loading));
+    apply_record(&mut members, 0, rank(0, RankPhase::Loading));
     check(&members, "rank 0, claimed by h0, is loading its weights");
-    written(&mut members, 0, rank(0, RankPhase::Ready));
+    apply_record(&mut members, 0, rank(0, RankPhase::Ready));
     check(&members, "rank 0, claimed by h0, is ready, but no epoch has formed yet");
-    written(&mut members, 0, rank(1, RankPhase::Serving));
+    apply_record(&mut members, 0, rank(1, RankPhase::Serving));
     check(&members, "rank 1, claimed by h1, is in an epoch that has ended");
-    written(&mut members, 0, Record { version: version(1, "e"), ..rank(1, RankPhase::Ready) });
-    let why = "rank 1 at h1 has generation 1 and fingerprint e, but rank 0 at h0 has generation 1 and fingerprint f";
-    check(&members, why);
+    apply_record(&mut members, 0, Record { version: version(1, "e"), ..rank(1, RankPhase::Ready) });
+    let reason = "rank 1 at h1 has generation 1 and fingerprint e, but rank 0 at h0 has generation 1 and fingerprint f";
+    check(&members, reason);
     members.apply_change(at(0), RegistryChange::Removed { replica: "a".to_owned(), rank: 1 }, &mut Vec::new());
     check(&members, "no worker has claimed rank 1");
 
-    let mut members = attached();
-    let new = version(2, "e");
+    let mut members = with_open_link();
+    let new_version = version(2, "e");
     for (link, name) in [(1, "b"), (2, "c")] {
-        written(&mut members, 0, Record { version: new.clone(), ..record(name, 7) });
-        members.welcomed(at(0), LinkId(link), Welcome { version: new.clone(), ..welcome(7) }, &mut Vec::new());
+        apply_record(&mut members, 0, Record { version: new_version.clone(), ..record(name, 7) });
+        members.handle_welcome(
+            at(0),
+            LinkId(link),
+            Welcome { version: new_version.clone(), ..welcome(7) },
+            &mut Vec::new(),
+        );
     }
     members.elect();
     let standby = members.replicas().find(|replica| replica.name == "a").unwrap();

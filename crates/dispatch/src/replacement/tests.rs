@@ -13,9 +13,9 @@ fn replicas(states: &str) -> BTreeMap<String, ReplacementState> {
 }
 
 #[track_caller]
-fn check(told: &str, states: &str, expected: ReplacementStep) {
-    let told = told.chars().map(String::from).collect();
-    assert_eq!(ReplacementStep::next(&told, &replicas(states)), expected);
+fn check(changing: &str, states: &str, expected: ReplacementStep) {
+    let changing = changing.chars().map(String::from).collect();
+    assert_eq!(ReplacementStep::next(&changing, &replicas(states)), expected);
 }
 
 #[test]
@@ -40,6 +40,6 @@ fn the_last_replica_with_the_old_version_keeps_it() {
 #[test]
 fn a_replica_that_cannot_load_ends_the_replacement() {
     check("ab", "n!oo", ReplacementStep::GiveUp("b: no such folder".to_owned()));
-    // the others have not been told to load it
+    // The others have not been told to load it.
     check("a", "-!oo", ReplacementStep::Wait);
 }

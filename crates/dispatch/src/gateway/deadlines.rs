@@ -1,0 +1,115 @@
+//! Predicts if a request will miss its deadline, so that no time is spent on computing it.
+//!
+//! A request is judged when it is admitted, and again before its first piece is sent. A request that is alone in the
+//! gateway may always try.
+
+use std::time::Duration;
+
+use protocol::PieceId;
+
+use super::Core;
+use crate::ledger::RequestProgress;
+use crate::{AdmissionError, CoreAction, QueueKey, ScoringFailure, ScoringRequest, Time};
+
+// === impl Core ===
+
+impl Core {
+    /// Refuses a new request with this many tokens if it is expected to miss its deadline.
+    pub(super) fn check_deadline(
+        &self,
+        now: Time,
+        request: &ScoringRequest,
+        tokens: u64,
+    ) -> Result<(), AdmissionError> {
+        let time_left = request.deadline.since(now);
+        if time_left.is_zero() {
+            return Err(AdmissionError::Deadline { left: time_left, wait: Duration::ZERO, retry_after: None });
+        }
+
+        // A row is judged only at its turn: the estimate may improve before the next row of its lane arrives.
+        let held = self.held_tokens();
+        if request.is_row || held == 0 {
+            return Ok(());
+        }
+
+        let queued_ahead = || self.served_queue.tokens_until_done(&QueueKey::for_request(request), tokens);
+        let Some(wait) = self.wait_if_longer_than(time_left, held + tokens, queued_ahead) else { return Ok(()) };
+
+        let could_finish_alone = self.time_for(tokens).is_none_or(|alone| alone <= time_left);
+        let retry_after = could_finish_alone.then(|| wait.saturating_sub(time_left));
+        Err(AdmissionError::Deadline { left: time_left, wait, retry_after })
+    }
+
+    /// Fails the request of a piece that is about to be sent, if none of it was sent yet, and it cannot finish by its
+    /// deadline or an earlier row of its lane could not. Returns true if the request has failed.
+    pub(super) fn give_up_if_late(&mut self, now: Time, piece: PieceId, actions: &mut Vec<CoreAction>) -> bool {
+        let Some(progress) = self.ledger.progress(piece).filter(|progress| !progress.is_begun) else { return false };
+
+        let follows_skipped = self.skipped_until.get(&progress.lane).is_some_and(|until| progress.deadline <= *until);
+        if !follows_skipped {
+            let Some(wait) = self.wait_beyond_deadline(now, piece, progress) else { return false };
+            self.skip_later_rows(now, progress, wait);
+        }
+
+        self.fail_request(now, progress.request, &ScoringFailure::DeadlineExceeded, actions);
+        true
+    }
+
+    /// Returns the time that the request of a piece would take from now, if that exceeds its deadline.
+    fn wait_beyond_deadline(&self, now: Time, piece: PieceId, progress: RequestProgress) -> Option<Duration> {
+        let held = self.held_tokens();
+        if held <= progress.remaining_tokens {
+            return None;
+        }
+
+        // The last piece is answered together with its whole step, which has no more tokens than are held.
+        let last_step = self.step_tokens().min(held);
+        let queued_ahead = || {
+            let queue_key = self.ledger.queue_key(piece);
+            last_step + queue_key.map_or(0, |key| self.served_queue.with_other_tenants(key, progress.remaining_tokens))
+        };
+        self.wait_if_longer_than(progress.deadline.since(now), held + last_step, queued_ahead)
+    }
+
+    /// Keeps later rows from taking the place of a row that is given up, and that would have taken `wait`.
+    fn skip_later_rows(&mut self, now: Time, skipped: RequestProgress, wait: Duration) {
+        let timeout = skipped.deadline.since(skipped.received);
+        // A row that is too large for its whole timeout says nothing about the others.
+        if !skipped.is_row || self.time_for(skipped.tokens).is_some_and(|alone| alone > timeout) {
+            return;
+        }
+
+        // Rows with time to spare for the skipped one gain nothing from it, and neither do rows that arrive from now on.
+        let until = (skipped.deadline + wait).min(now + timeout);
+        self.skipped_until.retain(|_, until| *until > now);
+        self.skipped_until.insert(skipped.lane, until);
+    }
+
+    /// Returns the time to compute the tokens at replicas and those `queued_ahead`, if it exceeds `time_left`.
+    ///
+    /// Counting the queued tokens visits all tenants. So it is done only if time is short for `max_tokens`, an upper
+    /// bound of the sum.
+    fn wait_if_longer_than(
+        &self,
+        time_left: Duration,
+        max_tokens: u64,
+        queued_ahead: impl FnOnce() -> u64,
+    ) -> Option<Duration> {
+        if self.time_for(max_tokens)? <= time_left {
+            return None;
+        }
+
+        let wait = self.time_for(self.fleet.sent_tokens().saturating_add(queued_ahead()))?;
+        (wait > time_left).then_some(wait)
+    }
+
+    /// Returns the estimated time to compute `tokens`; None until the throughput is reliable.
+    fn time_for(&self, tokens: u64) -> Option<Duration> {
+        if self.drain_rate.is_reliable() { self.drain_rate.time_for(tokens as f64) } else { None }
+    }
+
+    /// Returns the tokens that are at replicas, or wait for replicas of the served version.
+    fn held_tokens(&self) -> u64 {
+        self.fleet.sent_tokens() + self.served_queue.tokens()
+    }
+}

@@ -4,13 +4,11 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `world` | the event queue and the links |
-//! | `gateways`, `replicas` | the processes |
-//! | `clients` | requests, and checks of the responses |
-//! | `faults` | fault injection |
-//! | `replacement` | replacement of a version, replica by replica |
+//! | `world` | the cluster, its clients, and its faults |
+//! | `time`, `random` | virtual time with a queue of events, and random numbers |
+//! | `workload` | random conversations |
 //! | `score` | the function that ranks compute |
-//! | `load` | load tests and their measurements |
+//! | `load`, `meter` | load tests and their measurements |
 //!
 //! The tests of this crate run small clusters, and the bench `cluster-sim` large ones.
 #![allow(
@@ -22,13 +20,12 @@
 )]
 #![cfg_attr(not(test), allow(dead_code, reason = "only tests replace versions and make scoring fail"))]
 
-mod clients;
-mod faults;
-mod gateways;
 mod load;
-mod replacement;
-mod replicas;
+mod meter;
+mod random;
 mod score;
+mod time;
+mod workload;
 mod world;
 
 pub use self::load::{LoadReport, SimulatedLoad, Tenants};

@@ -1,13 +1,12 @@
 //! Simulates a cluster under load and measures its performance.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use dispatch::QueueLimits;
-use shard::leader::LeaderStats;
 
-use super::clients::{Conversations, group, words};
-use super::world::{Micros, SECOND, Simulation, SimulationEvent, SimulationShape};
+use crate::meter::LoadMeter;
+use crate::time::{Micros, SECOND};
+use crate::world::{ClientTenant, ClusterShape, RequestSource, Simulation};
 
 /// The parameters of a load test.
 #[derive(Debug, Clone, Copy)]
@@ -64,49 +63,20 @@ pub struct LoadReport {
     pub events_per_second: f64,
 }
 
-/// A tenant that sends requests to a gateway at a constant rate in tokens per second.
-pub(super) struct RequestSource {
-    tenant: &'static str,
-    gateway: usize,
-    rate: f64,
-}
-
-/// Counters of a running test.
-#[derive(Default)]
-pub(super) struct Meter {
-    /// The number of gateways that hold work, the time of the last change, and the total time in which at least one
-    /// did.
-    holding: usize,
-    since: Micros,
-    held: Micros,
-    /// Start of the measurement, and the replicas' total times: computing, idle while a gateway held work, and alive.
-    began: Micros,
-    busy: Micros,
-    idle: Micros,
-    lived: Micros,
-    /// Steps and tokens of finished epochs, minus those from before the measurement.
-    steps: i64,
-    tokens: i64,
-    /// Events of all cores, and the number and total duration of the timed ones.
-    handled: u64,
-    sample: (u64, Duration),
-}
-
-/// One of this number of events is timed.
-const SAMPLE: u64 = 16;
 /// A large model with steps of 8,192 tokens, scaled down to an eighth of the tokens.
-const SHAPE: SimulationShape = SimulationShape {
+const LARGE_MODEL: ClusterShape = ClusterShape {
     gateways: 0,
     replicas: 0,
     ranks: 1,
-    per_worker: 1,
-    budget: 1024,
-    step: 10_000,
-    token: 250,
-    delay: 500,
-    back: 10 * SECOND,
+    ranks_per_worker: 1,
+    step_tokens: 1024,
+    step_overhead: 10_000,
+    time_per_token: 250,
+    max_delay: 500,
+    max_restart_time: 10 * SECOND,
 };
-const PATIENCE: Micros = 120 * SECOND;
+
+const REQUEST_TIMEOUT: Micros = 120 * SECOND;
 
 // === impl SimulatedLoad ===
 
@@ -116,201 +86,144 @@ impl SimulatedLoad {
     /// # Panics
     /// If a response is wrong.
     pub fn run(&self, seed: u64) -> LoadReport {
-        let shape = SimulationShape { gateways: self.gateways, replicas: self.replicas, ..SHAPE };
-        let tokens = 40 * (shape.budget * shape.replicas.div_ceil(shape.gateways)) as u64;
-        let limits =
-            QueueLimits { tokens: 4 * tokens.max(1 << 20), conversations: 1 << 24, longest: shape.budget as u64 };
-        let mut world = Simulation::new(seed, shape, limits);
-        (world.thorough, world.client_records.skipped) = (false, 15);
-        // wait until all links are connected and idle credits have been returned
-        world.run_for(2 * SECOND);
-        self.open_sources(&mut world);
-        let warm = self.seconds * SECOND / 10;
-        world.run_for(warm);
-        world.begin_measures();
+        let mut world = self.start_cluster(seed);
+        self.start_sources(&mut world);
+
+        let duration = self.seconds * SECOND;
+        let warm_up = duration / 10;
+        world.run_for(warm_up);
+
+        start_measuring(&mut world);
         if self.faults > 0 {
-            (world.trouble, world.slow) = (true, 2);
+            run_with_faults(&mut world, duration - warm_up, self.faults * 1_000);
+        } else {
+            world.run_for(duration - warm_up);
         }
-        let mut left = self.seconds * SECOND - warm;
-        while left > 0 {
-            let pause = if self.faults > 0 { (self.faults * 1_000).min(left) } else { left };
-            world.run_for(pause);
-            left -= pause;
-            if self.faults > 0 {
-                world.inject_fault();
-                world.cancel();
-            }
-        }
-        self.report(&mut world)
+        let report = finish_measuring(&mut world);
+
+        LoadReport { lost: recover(&mut world), ..report }
     }
 
-    fn open_sources(&self, world: &mut Simulation) {
-        let all = self.share * (self.replicas * world.shape.budget) as f64 / world.shape.full_step() as f64;
-        let (tenants, share): (&[_], _) = match self.tenants {
+    fn start_cluster(&self, seed: u64) -> Simulation {
+        let shape = ClusterShape { gateways: self.gateways, replicas: self.replicas, ..LARGE_MODEL };
+        let backlog_tokens = 40 * (shape.step_tokens * shape.replicas.div_ceil(shape.gateways)) as u64;
+        let limits = QueueLimits {
+            tokens: 4 * backlog_tokens.max(1 << 20),
+            conversations: 1 << 24,
+            longest: shape.step_tokens as u64,
+        };
+
+        let mut world = Simulation::new(seed, shape, limits);
+        world.is_thorough = false;
+        world.clients.latencies_to_skip = 15;
+
+        // Wait until all links are connected and idle credits have been returned.
+        world.run_for(2 * SECOND);
+        world
+    }
+
+    fn start_sources(&self, world: &mut Simulation) {
+        let total_rate = self.share * (self.replicas * world.shape.step_tokens) as f64 / world.shape.full_step() as f64;
+        let (spread_tenants, spread_fraction): (&[_], _) = match self.tenants {
             Tenants::Spread => (&["a", "b", "c", "d"], 1.0),
             Tenants::OneAndAll => (&["all"], 0.5),
         };
-        let each = share * all / (self.gateways * tenants.len()) as f64;
+
+        let rate = spread_fraction * total_rate / (self.gateways * spread_tenants.len()) as f64;
         for gateway in 0..self.gateways {
-            world.sources.extend(tenants.iter().map(|tenant| RequestSource { tenant, gateway, rate: each }));
+            for tenant in spread_tenants.iter().copied().map(ClientTenant::new) {
+                world.start_source(RequestSource { tenant, gateway, rate, timeout: REQUEST_TIMEOUT });
+            }
         }
+
         if self.tenants == Tenants::OneAndAll {
-            world.sources.push(RequestSource { tenant: "one", gateway: 0, rate: 0.5 * all });
+            let tenant = ClientTenant::new("one");
+            let rate = 0.5 * total_rate;
+            world.start_source(RequestSource { tenant, gateway: 0, rate, timeout: REQUEST_TIMEOUT });
         }
-        (0..world.sources.len()).for_each(|source| world.post(0, SimulationEvent::More(source)));
-    }
-
-    /// Ends the faults, waits for all responses, and returns the measurements.
-    fn report(&self, world: &mut Simulation) -> LoadReport {
-        let mut report = world.measures();
-        world.sources.clear();
-        // hundreds of pending restarts would take longer than the recovery
-        world.rolling.clear();
-        world.stop_faults();
-        world.run_for(2 * PATIENCE);
-        report.lost = world.client_records.unanswered();
-        if report.lost == 0 {
-            world.check_calm();
-            world.client_records.skipped = 0;
-            world.late_waits();
-        }
-        report
     }
 }
 
-// === impl Meter ===
+/// Runs for this time, with a fault and a cancelled request after each `interval`.
+fn run_with_faults(world: &mut Simulation, duration: Micros, interval: Micros) {
+    world.injects_faults = true;
+    world.slow_step_permille = 2;
 
-impl Meter {
-    /// Returns the total time in which at least one gateway held work.
-    pub(super) fn held(&mut self, now: Micros) -> Micros {
-        let since = std::mem::replace(&mut self.since, now);
-        if self.holding > 0 {
-            self.held += now - since;
-        }
-        self.held
-    }
-
-    /// Records that a replica computes for the time `took`. `idle_since` is the value of `held` at which it became
-    /// idle.
-    pub(super) fn computes(&mut self, now: Micros, took: Micros, idle_since: Option<Micros>) {
-        self.busy += took;
-        self.idle += idle_since.map_or(0, |since| self.held(now) - since);
-    }
-
-    /// Records the end of an epoch.
-    pub(super) fn lived(&mut self, now: Micros, start: Micros, idle_since: Option<Micros>, stats: LeaderStats) {
-        self.lived += now - start.max(self.began);
-        self.idle += idle_since.map_or(0, |since| self.held(now) - since);
-        self.steps += stats.steps as i64;
-        self.tokens += stats.computed_tokens as i64;
-    }
-
-    /// Counts an event, and times some of them.
-    pub(super) fn time<T>(&mut self, handle: impl FnOnce() -> T) -> T {
-        self.handled += 1;
-        if !self.handled.is_multiple_of(SAMPLE) {
-            return handle();
-        }
-        let start = Instant::now();
-        let handled = handle();
-        self.sample = (self.sample.0 + 1, self.sample.1 + start.elapsed());
-        handled
+    let end = world.now + duration;
+    while world.now < end {
+        world.run_for(interval.min(end - world.now));
+        world.inject_fault();
+        world.cancel_random_request();
     }
 }
 
-fn common(a: &[u32], b: &[u32]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+/// Ends the load and the faults, and waits for all responses. Returns the number of requests without one.
+fn recover(world: &mut Simulation) -> usize {
+    world.stop_sources();
+    // Hundreds of pending restarts would take longer than the recovery.
+    world.restart_queue.clear();
+    world.stop_faults();
+    world.run_for(2 * REQUEST_TIMEOUT);
+
+    let lost = world.clients.unanswered();
+    if lost == 0 {
+        world.assert_recovered();
+        world.clients.latencies_to_skip = 0;
+        world.probe_latencies();
+    }
+    lost
 }
 
-// === impl Simulation ===
+// === measurements ===
 
-impl Simulation {
-    /// Sends a request of a source and schedules the next one.
-    pub(super) fn more(&mut self, source: usize) {
-        let Some(&RequestSource { tenant, gateway, rate }) = self.sources.get(source) else { return };
-        let item = self.mixed();
-        let shared = item[1..].iter().map(|it| common(&item[0], it)).min().unwrap_or_default();
-        let tokens = shared + item.iter().map(|it| it.len() - shared).sum::<usize>();
-        let chance = (self.random.below(1 << 30) + 1) as f64 / f64::from(1 << 30);
-        let after = -chance.ln() * tokens as f64 / rate;
-        self.ask_at(gateway, (tenant, 1), PATIENCE, vec![item]);
-        self.post(after as Micros, SimulationEvent::More(source));
+/// Resets the counters after the warm-up.
+fn start_measuring(world: &mut Simulation) {
+    world.clients.reset_statistics();
+    world.meter = LoadMeter::new(world.now);
+
+    let backlog_time = world.backlog_clock.read(world.now);
+    for epoch in world.replicas.iter_mut().filter_map(|replica| replica.epoch.as_mut()) {
+        if epoch.idle_since.is_some() {
+            epoch.idle_since = Some(backlog_time);
+        }
+
+        // The counters of a leader cover its whole epoch.
+        let stats = epoch.leader.stats();
+        world.meter.steps -= stats.steps as i64;
+        world.meter.tokens -= stats.computed_tokens as i64;
+    }
+}
+
+fn finish_measuring(world: &mut Simulation) -> LoadReport {
+    let now = world.now;
+    let meter = &mut world.meter;
+    for epoch in world.replicas.iter().filter_map(|replica| replica.epoch.as_ref()) {
+        meter.record_epoch(epoch.start, now, epoch.leader.stats());
+        meter.idle_time += world.backlog_clock.since(epoch.idle_since, now);
+
+        // Steps count as busy time when they start, so the rest of the running ones is taken back.
+        meter.busy_time = meter.busy_time.saturating_sub(epoch.busy_until.saturating_sub(now));
     }
 
-    /// Returns a single conversation or a group, from small ones to those that fill a step.
-    fn mixed(&mut self) -> Conversations {
-        let random = &mut self.random;
-        match random.below(10) {
-            0..5 => {
-                let tokens = random.between(10, 150);
-                vec![words(random, tokens).into()]
-            }
-            5 => {
-                let tokens = random.between(200, 800);
-                vec![words(random, tokens).into()]
-            }
-            6..9 => group(random, 8, 60, 60),
-            _ => group(random, 16, 100, 100),
-        }
-    }
+    let mut latencies: Vec<Micros> = world.clients.latencies.values().flatten().copied().collect();
+    latencies.sort_unstable();
+    let full_step = world.shape.full_step() as f64;
+    let percentile = |percent: usize| {
+        latencies.get(latencies.len() * percent / 100).map_or(0.0, |latency| *latency as f64 / full_step)
+    };
 
-    /// Resets the counters after the warm-up.
-    fn begin_measures(&mut self) {
-        let held = self.meter.held(self.now);
-        for epoch in self.replicas.iter_mut().filter_map(|it| it.epoch.as_mut()) {
-            epoch.idle_since.iter_mut().for_each(|since| *since = held);
-        }
-        let (steps, tokens) = self.computed();
-        let Meter { holding, since, held, .. } = self.meter;
-        let (began, steps, tokens) = (self.now, -steps, -tokens);
-        self.meter = Meter { holding, since, held, began, steps, tokens, ..Meter::default() };
-        self.client_records.forget();
-    }
-
-    /// Returns the numbers of steps and tokens of the current epochs.
-    fn computed(&self) -> (i64, i64) {
-        let stats = self.replicas.iter().filter_map(|it| Some(it.epoch.as_ref()?.leader.stats()));
-        stats.fold((0, 0), |(steps, tokens), it| (steps + it.steps as i64, tokens + it.computed_tokens as i64))
-    }
-
-    fn measures(&mut self) -> LoadReport {
-        let (now, (steps, tokens)) = (self.now, self.computed());
-        let held = self.meter.held(now);
-        for epoch in self.replicas.iter().filter_map(|it| it.epoch.as_ref()) {
-            self.meter.lived += now - epoch.start.max(self.meter.began);
-            self.meter.idle += epoch.idle_since.map_or(0, |since| held - since);
-            self.meter.busy -= epoch.free_at.saturating_sub(now).min(self.meter.busy);
-        }
-        let Meter { busy, idle, lived, handled, sample, .. } = self.meter;
-        let (steps, tokens) = (self.meter.steps + steps, self.meter.tokens + tokens);
-        let mut waits: Vec<Micros> = self.client_records.waits.values().flatten().copied().collect();
-        waits.sort_unstable();
-        let full = self.shape.full_step() as f64;
-        let wait = |hundredths: usize| waits.get(waits.len() * hundredths / 100).map_or(0.0, |it| *it as f64 / full);
-        LoadReport {
-            busy: busy as f64 / lived as f64,
-            idle: idle as f64 / lived as f64,
-            fill: tokens as f64 / (steps * self.shape.budget as i64) as f64,
-            median: wait(50),
-            slowest_hundredth: wait(99),
-            sent: self.client_records.sent.clone(),
-            answers: self.client_records.answers(),
-            scores: self.client_records.scores,
-            refusals: self.client_records.refusals,
-            lost: 0,
-            events: handled,
-            events_per_second: sample.0 as f64 / sample.1.as_secs_f64(),
-        }
-    }
-
-    /// Records if a gateway holds work that it has not sent.
-    pub(super) fn note_waiting(&mut self, number: usize) {
-        let gateway = &mut self.gateways[number];
-        let holds = gateway.core.as_ref().is_some_and(|core| core.stats().waiting_pieces > 0);
-        if holds != gateway.holds {
-            gateway.holds = holds;
-            self.meter.held(self.now);
-            self.meter.holding = if holds { self.meter.holding + 1 } else { self.meter.holding - 1 };
-        }
+    LoadReport {
+        busy: meter.busy_time as f64 / meter.alive_time as f64,
+        idle: meter.idle_time as f64 / meter.alive_time as f64,
+        fill: meter.tokens as f64 / (meter.steps * world.shape.step_tokens as i64) as f64,
+        median: percentile(50),
+        slowest_hundredth: percentile(99),
+        sent: world.clients.sent_tokens.clone(),
+        answers: world.clients.answers(),
+        scores: world.clients.scores,
+        refusals: world.clients.refusals,
+        lost: 0,
+        events: meter.core_events,
+        events_per_second: meter.events_per_second(),
     }
 }

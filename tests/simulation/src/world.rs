@@ -1,349 +1,229 @@
-//! The simulated world: the event queue, and the links between gateways and replicas.
+//! The simulated world: its state, and the loop that delivers events.
+//!
+//! Each submodule adds the methods of one kind of actor to [`Simulation`]. Gateways, replicas and links are named by
+//! their index in its lists.
+//!
+//! | module | job |
+//! |---|---|
+//! | `clients` | send requests, and check the responses |
+//! | `sources` | send requests at a constant rate |
+//! | `gateways`, `replicas` | run the real cores of gateways and leaders |
+//! | `ranks` | compute steps |
+//! | `links` | carry messages between gateways and leaders |
+//! | `registry` | store the records of replicas, and notify gateways |
+//! | `faults` | inject faults |
+//! | `replacement` | replace a version, replica by replica |
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
-use std::time::Duration;
+mod clients;
+mod faults;
+mod gateways;
+mod links;
+mod ranks;
+mod registry;
+mod replacement;
+mod replicas;
+mod sources;
 
-use dispatch::{LinkId, QueueLimits, Record, RegistryChange, Time, Version, Welcome};
-use protocol::{Demand, Piece, ReplicaAnswer, Tag};
-use shard::plan::Change;
+use std::collections::{BTreeMap, VecDeque};
 
-use super::clients::{ClientRecords, ClientRequest};
-use super::gateways::SimulatedGateway;
-use super::load::{Meter, RequestSource};
-use super::replacement::SimulatedReplacement;
-use super::replicas::{Internal, SimulatedReplica};
+use dispatch::{QueueLimits, Record, Version};
 
-pub(super) type Micros = u64;
+pub(crate) use self::clients::ClientTenant;
+use self::clients::{ClientRecords, ClientRequest};
+use self::gateways::SimulatedGateway;
+use self::links::{GatewayMessage, LeaderMessage, SimulatedLink};
+use self::registry::RegistryUpdate;
+use self::replacement::SimulatedReplacement;
+use self::replicas::{ReplicaEvent, SimulatedReplica};
+pub(crate) use self::sources::RequestSource;
+use crate::meter::{BacklogClock, LoadMeter};
+use crate::random::SeededRandom;
+use crate::time::{EventQueue, Micros};
 
-/// Maximum delay of a wake-up.
-pub(super) const LATE: Micros = 2_000;
-pub(super) const SECOND: Micros = 1_000_000;
+/// A cluster with its clients.
+pub(crate) struct Simulation {
+    pub(crate) now: Micros,
+    pub(crate) random: SeededRandom,
+    pub(crate) shape: ClusterShape,
+    limits: QueueLimits,
+    event_queue: EventQueue<SimulationEvent>,
 
-/// A pseudo-random number generator with a seed.
-pub(super) struct SeededRandom(pub(super) u64);
+    pub(crate) gateways: Vec<SimulatedGateway>,
+    pub(crate) replicas: Vec<SimulatedReplica>,
+    pub(crate) links: Vec<SimulatedLink>,
+    pub(crate) clients: ClientRecords,
+    sources: Vec<RequestSource>,
 
-impl SeededRandom {
-    pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
+    /// True while messages may be slow, or arrive twice.
+    pub(crate) injects_faults: bool,
+    /// True if there ever was a fault, so that some failures are expected.
+    pub(crate) had_faults: bool,
+    /// Time at which the effects of all faults must be over.
+    recovered_at: Micros,
+    /// Probability that the result of a step is corrupted, in thousandths.
+    pub(crate) corruption_permille: u64,
+    /// Probability that a step takes three times as long, in thousandths.
+    pub(crate) slow_step_permille: u64,
 
-    /// Returns a number from 0 up to `limit`, exclusive.
-    pub(super) fn below(&mut self, limit: u64) -> u64 {
-        self.next() % limit
-    }
+    /// The registry's revision. The next epoch gets this number.
+    revision: u64,
+    /// The registry's records of the replicas' leaders.
+    pub(crate) records: BTreeMap<usize, Record>,
+    /// The promoted generation, if there is one, from each revision of the registry on.
+    promotions: BTreeMap<u64, Option<u64>>,
+    /// The version that gateways serve at each revision of the registry.
+    pub(crate) served_by_revision: BTreeMap<u64, Version>,
 
-    pub(super) fn between(&mut self, low: u64, high: u64) -> u64 {
-        low + self.below(high - low + 1)
-    }
+    /// The generation that replicas load when they start, unless one is promoted.
+    pub(crate) generation: u64,
+    /// Replicas that are still to be restarted, one after another.
+    pub(crate) restart_queue: VecDeque<usize>,
+    replacement: Option<SimulatedReplacement>,
 
-    /// Returns true with this probability, in thousandths.
-    pub(super) fn chance(&mut self, of_a_thousand: u64) -> bool {
-        self.below(1000) < of_a_thousand
-    }
+    /// True if the sequences that wait at leaders are checked one by one.
+    pub(crate) is_thorough: bool,
+    /// Number of events that were delivered.
+    pub(crate) events: u64,
+    pub(crate) meter: LoadMeter,
+    pub(crate) backlog_clock: BacklogClock,
 }
 
 /// The size and the speed of a cluster.
 #[derive(Clone, Copy)]
-pub(super) struct SimulationShape {
-    pub(super) gateways: usize,
-    pub(super) replicas: usize,
-    pub(super) ranks: usize,
-    /// Ranks of a worker.
-    pub(super) per_worker: usize,
-    /// Tokens of a step.
-    pub(super) budget: usize,
-    /// Duration of a step: a constant, and a part for each token.
-    pub(super) step: Micros,
-    pub(super) token: Micros,
+pub(crate) struct ClusterShape {
+    pub(crate) gateways: usize,
+    pub(crate) replicas: usize,
+    pub(crate) ranks: usize,
+    pub(crate) ranks_per_worker: usize,
+
+    pub(crate) step_tokens: usize,
+    /// Duration of an empty step.
+    pub(crate) step_overhead: Micros,
+    pub(crate) time_per_token: Micros,
+
     /// Maximum delay of a message.
-    pub(super) delay: Micros,
-    /// Maximum restart time of a process.
-    pub(super) back: Micros,
+    pub(crate) max_delay: Micros,
+    pub(crate) max_restart_time: Micros,
 }
 
-/// A link from a gateway to one epoch of a replica. Messages arrive in order in each direction.
-pub(super) struct SimulatedLink {
-    pub(super) id: LinkId,
-    pub(super) gateway: usize,
-    pub(super) replica: usize,
-    pub(super) epoch: u64,
-    /// True for each end that is open.
-    pub(super) gateway_end: bool,
-    pub(super) replica_end: bool,
-    /// True if the gateway has received the welcome. `balance` has its credits since then.
-    pub(super) welcomed: bool,
-    pub(super) balance: i64,
-    /// True if messages are lost.
-    cut: bool,
-    /// Additional delay of messages from the replica.
-    pub(super) lag: Micros,
-    up_until: Micros,
-    down_until: Micros,
+enum SimulationEvent {
+    ToLeader { link: usize, message: LeaderMessage },
+    ToGateway { link: usize, message: GatewayMessage },
+    InReplica { replica: usize, epoch: u64, event: ReplicaEvent },
+    RegistryUpdate(RegistryUpdate),
+    WelcomeTimeout { link: usize },
+    RetryRequest(ClientRequest),
+    NextRequest { source: usize },
+    StartEpoch { replica: usize },
+    ResumeLeader { replica: usize },
+    StartGateway { gateway: usize },
+    WakeGateway { gateway: usize },
+    WakeLeader { replica: usize, epoch: u64 },
 }
 
-/// A message from a gateway to a leader.
-pub(super) enum LeaderMessage {
-    Hello,
-    /// A piece, and the time until its deadline.
-    Piece(Piece, Micros),
-    Withdraw(Tag),
-    Demand(Demand),
-    Closed,
-}
+/// Maximum time by which a timer is late.
+const MAX_WAKE_DELAY: Micros = 2_000;
 
-/// A message from a leader to a gateway.
-pub(super) enum GatewayMessage {
-    Welcome(Welcome),
-    Credits(Change),
-    Results(Vec<ReplicaAnswer>),
-    Rejections(Vec<ReplicaAnswer>),
-    Draining,
-    Closed,
-}
+// === impl ClusterShape ===
 
-pub(super) enum SimulationEvent {
-    LeaderMessage(usize, LeaderMessage),
-    GatewayMessage(usize, GatewayMessage),
-    /// An event within a replica, with the epoch's number.
-    Within(usize, u64, Internal),
-    /// An update of the registry for a gateway: the gateway's life, the revision, and the update.
-    RegistryChange(usize, u64, (u64, RegistryChange)),
-    /// The timeout of a gateway that waits for a welcome.
-    Unwelcome(usize),
-    ClientRequest(ClientRequest),
-    /// The next request of a load test's source.
-    More(usize),
-    Form(usize),
-    Resume(usize),
-    StartGateway(usize),
-    /// A wake-up of a gateway, or of a leader in this epoch.
-    WakeGateway(usize),
-    WakeLeader(usize, u64),
-}
-
-/// A scheduled event. Events of the same time occur in the order of posting.
-struct Posted {
-    at: Micros,
-    number: u64,
-    message: SimulationEvent,
-}
-
-pub(super) struct Simulation {
-    pub(super) now: Micros,
-    pub(super) random: SeededRandom,
-    pub(super) shape: SimulationShape,
-    pub(super) limits: QueueLimits,
-    pub(super) gateways: Vec<SimulatedGateway>,
-    pub(super) replicas: Vec<SimulatedReplica>,
-    pub(super) links: Vec<SimulatedLink>,
-    pub(super) client_records: ClientRecords,
-    /// True while faults are injected, and true if there ever were any.
-    pub(super) trouble: bool,
-    pub(super) had_faults: bool,
-    /// Time at which the effects of all faults must be over.
-    pub(super) recovered_at: Micros,
-    /// Probability that a rank reports a wrong result, in thousandths of the steps.
-    pub(super) wrong: u64,
-    /// Probability that a step takes three times as long, in thousandths.
-    pub(super) slow: u64,
-    /// The registry's revision. The next epoch gets this number.
-    pub(super) revision: u64,
-    /// The registry's records of the replicas' leaders.
-    pub(super) records: BTreeMap<usize, Record>,
-    /// The version that gateways serve at each revision of the registry.
-    pub(super) served: BTreeMap<u64, Version>,
-    pub(super) generation: u64,
-    /// The promoted generation, if there is one, from each revision of the registry on.
-    pub(super) promotions: BTreeMap<u64, Option<u64>>,
-    /// Replicas that are still to be restarted, one after another.
-    pub(super) rolling: VecDeque<usize>,
-    pub(super) replacement: Option<SimulatedReplacement>,
-    pub(super) events: u64,
-    /// True if the sequences that wait at leaders are checked one by one.
-    pub(super) thorough: bool,
-    pub(super) sources: Vec<RequestSource>,
-    pub(super) meter: Meter,
-    agenda: BinaryHeap<Reverse<Posted>>,
-    posted: u64,
-}
-
-/// Converts a time to the gateway's type.
-pub(super) fn at(micros: Micros) -> Time {
-    Time::new(Duration::from_micros(micros))
-}
-
-// === impl SimulationShape ===
-
-impl SimulationShape {
-    pub(super) fn full_step(&self) -> Micros {
-        self.step + self.token * self.budget as Micros
+impl ClusterShape {
+    /// Returns the duration of a step with this many tokens.
+    fn step_duration(&self, tokens: usize) -> Micros {
+        self.step_overhead + self.time_per_token * tokens as Micros
     }
-}
 
-// === impl Posted ===
-
-impl PartialEq for Posted {
-    fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
-    }
-}
-
-impl Eq for Posted {}
-
-impl PartialOrd for Posted {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Posted {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.number).cmp(&(other.at, other.number))
+    /// Returns the duration of a full step.
+    pub(crate) fn full_step(&self) -> Micros {
+        self.step_duration(self.step_tokens)
     }
 }
 
 // === impl Simulation ===
 
 impl Simulation {
-    pub(super) fn new(seed: u64, shape: SimulationShape, limits: QueueLimits) -> Self {
+    /// Creates a cluster whose processes are about to start.
+    pub(crate) fn new(seed: u64, shape: ClusterShape, limits: QueueLimits) -> Self {
         let mut world = Self {
             now: 0,
-            random: SeededRandom(seed),
+            random: SeededRandom::new(seed),
             shape,
             limits,
+            event_queue: EventQueue::new(),
             gateways: (0..shape.gateways).map(|_| SimulatedGateway::default()).collect(),
             replicas: (0..shape.replicas).map(SimulatedReplica::new).collect(),
             links: Vec::new(),
-            client_records: ClientRecords::default(),
-            trouble: false,
+            clients: ClientRecords::default(),
+            sources: Vec::new(),
+            injects_faults: false,
             had_faults: false,
             recovered_at: Micros::MAX,
-            wrong: 0,
-            slow: 0,
+            corruption_permille: 0,
+            slow_step_permille: 0,
             revision: 1,
             records: BTreeMap::new(),
-            served: BTreeMap::new(),
-            generation: 1,
             promotions: BTreeMap::new(),
-            rolling: VecDeque::new(),
+            served_by_revision: BTreeMap::new(),
+            generation: 1,
+            restart_queue: VecDeque::new(),
             replacement: None,
+            is_thorough: true,
             events: 0,
-            thorough: true,
-            sources: Vec::new(),
-            meter: Meter::default(),
-            agenda: BinaryHeap::new(),
-            posted: 0,
+            meter: LoadMeter::default(),
+            backlog_clock: BacklogClock::default(),
         };
-        (0..shape.gateways).for_each(|gateway| world.post(0, SimulationEvent::StartGateway(gateway)));
-        (0..shape.replicas).for_each(|replica| world.post(0, SimulationEvent::Form(replica)));
+
+        for gateway in 0..shape.gateways {
+            world.schedule(0, SimulationEvent::StartGateway { gateway });
+        }
+        for replica in 0..shape.replicas {
+            world.schedule(0, SimulationEvent::StartEpoch { replica });
+        }
         world
     }
 
-    /// Schedules an event.
-    pub(super) fn post(&mut self, after: Micros, message: SimulationEvent) {
-        self.posted += 1;
-        self.agenda.push(Reverse(Posted { at: self.now + after, number: self.posted, message }));
-    }
-
     /// Processes events for this time.
-    pub(super) fn run_for(&mut self, time: Micros) {
-        let end = self.now + time;
-        while self.agenda.peek().is_some_and(|Reverse(next)| next.at < end) {
-            let Some(Reverse(next)) = self.agenda.pop() else { break };
-            self.now = next.at;
+    pub(crate) fn run_for(&mut self, duration: Micros) {
+        let end = self.now + duration;
+        while let Some((time, event)) = self.event_queue.pop_before(end) {
+            self.now = time;
             self.events += 1;
-            self.deliver(next.message);
+            self.deliver(event);
         }
         self.now = end;
     }
 
-    pub(super) fn deliver(&mut self, message: SimulationEvent) {
-        match message {
-            SimulationEvent::LeaderMessage(link, up)
-                if !self.links[link].cut || matches!(up, LeaderMessage::Closed) =>
-            {
-                self.hear_gateway(link, up)
+    fn schedule(&mut self, delay: Micros, event: SimulationEvent) {
+        self.event_queue.push(self.now + delay, event);
+    }
+
+    fn deliver(&mut self, event: SimulationEvent) {
+        match event {
+            // A broken link loses its messages, but both ends notice that it is closed.
+            SimulationEvent::ToLeader { link, message } => {
+                if !self.links[link].is_broken || matches!(message, LeaderMessage::Closed) {
+                    self.receive_in_leader(link, message);
+                }
             }
-            SimulationEvent::GatewayMessage(link, down)
-                if !self.links[link].cut || matches!(down, GatewayMessage::Closed) =>
-            {
-                self.hear_replica(link, down);
+            SimulationEvent::ToGateway { link, message } => {
+                if !self.links[link].is_broken || matches!(message, GatewayMessage::Closed) {
+                    self.receive_in_gateway(link, message);
+                }
             }
-            SimulationEvent::LeaderMessage(..) | SimulationEvent::GatewayMessage(..) => {}
-            SimulationEvent::Within(replica, epoch, what) => self.within(replica, epoch, what),
-            SimulationEvent::RegistryChange(gateway, life, news) => self.hear_registry(gateway, life, news),
-            SimulationEvent::Unwelcome(link) => self.unwelcome(link),
-            SimulationEvent::ClientRequest(ask) => self.submit(ask),
-            SimulationEvent::More(source) => self.more(source),
-            SimulationEvent::Form(replica) => self.form(replica),
-            SimulationEvent::Resume(replica) => self.resume(replica),
-            SimulationEvent::StartGateway(gateway) => self.start_gateway(gateway),
-            SimulationEvent::WakeGateway(gateway) => self.wake_gateway(gateway),
-            SimulationEvent::WakeLeader(replica, epoch) => self.wake_leader(replica, epoch),
+            SimulationEvent::InReplica { replica, epoch, event } => self.handle_in_replica(replica, epoch, event),
+            SimulationEvent::RegistryUpdate(update) => self.receive_registry_update(update),
+            SimulationEvent::WelcomeTimeout { link } => self.close_unless_welcomed(link),
+            SimulationEvent::RetryRequest(request) => self.retry_request(request),
+            SimulationEvent::NextRequest { source } => self.send_from_source(source),
+            SimulationEvent::StartEpoch { replica } => self.start_epoch(replica),
+            SimulationEvent::ResumeLeader { replica } => self.resume_leader(replica),
+            SimulationEvent::StartGateway { gateway } => self.start_gateway(gateway),
+            SimulationEvent::WakeGateway { gateway } => self.wake_gateway(gateway),
+            SimulationEvent::WakeLeader { replica, epoch } => self.wake_leader(replica, epoch),
         }
     }
 
-    /// Returns the actual time of a wake-up, which is somewhat late.
-    pub(super) fn late(&self, wake: Micros) -> Micros {
-        (wake + 1 + SeededRandom(wake).below(LATE)).max(self.now)
-    }
-
-    // --- links ---
-
-    pub(super) fn delay(&mut self) -> Micros {
-        let long = self.trouble && self.random.chance(10);
-        self.random.below(self.shape.delay + 1) * if long { 20 } else { 1 }
-    }
-
-    /// Creates a link whose gateway end is open. While faults are injected, some links are slow.
-    pub(super) fn lay(&mut self, id: LinkId, gateway: usize, replica: usize, epoch: u64) -> usize {
-        let slow = self.trouble && self.random.chance(150);
-        let lag = if slow { self.random.between(20_000, 140_000) } else { 0 };
-        let (gateway_end, replica_end, welcomed, cut, balance) = (true, false, false, false, 0);
-        let (up_until, down_until) = (0, 0);
-        let ends = SimulatedLink {
-            id,
-            gateway,
-            replica,
-            epoch,
-            gateway_end,
-            replica_end,
-            welcomed,
-            balance,
-            cut,
-            lag,
-            up_until,
-            down_until,
-        };
-        self.links.push(ends);
-        self.links.len() - 1
-    }
-
-    pub(super) fn send_up(&mut self, link: usize, up: LeaderMessage) {
-        let arrives = self.now + self.delay();
-        let it = &mut self.links[link];
-        it.up_until = it.up_until.max(arrives);
-        let after = it.up_until - self.now;
-        self.post(after, SimulationEvent::LeaderMessage(link, up));
-    }
-
-    pub(super) fn send_down(&mut self, link: usize, down: GatewayMessage) {
-        let arrives = self.now + self.delay() + self.links[link].lag;
-        let it = &mut self.links[link];
-        it.down_until = it.down_until.max(arrives);
-        let after = it.down_until - self.now;
-        self.post(after, SimulationEvent::GatewayMessage(link, down));
-    }
-
-    /// Breaks a link. Messages on their way are lost, and both ends notice it within `notice`.
-    pub(super) fn cut(&mut self, link: usize, notice: Micros) {
-        self.links[link].cut = true;
-        let (up, down) = (self.random.below(notice + 1), self.random.below(notice + 1));
-        self.post(up, SimulationEvent::LeaderMessage(link, LeaderMessage::Closed));
-        self.post(down, SimulationEvent::GatewayMessage(link, GatewayMessage::Closed));
+    /// Returns the time at which a timer fires. It is somewhat late, by an amount that depends only on `due`.
+    fn delayed_wake(&self, due: Micros) -> Micros {
+        (due + 1 + SeededRandom::new(due).below(MAX_WAKE_DELAY)).max(self.now)
     }
 }

@@ -1,0 +1,447 @@
+//! The simulation's clients: they send requests, follow them through the cluster, and check every response.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use dispatch::{
+    AdmissionError, ComputedScore, Event, Item, LaneId, RequestId, ScoringFailure, ScoringOutcome, ScoringRequest,
+    TenantId,
+};
+use protocol::{Disagreement, Piece, PieceId, ReplicaAnswer, Tag, Tail};
+
+use super::{MAX_WAKE_DELAY, Simulation, SimulationEvent};
+use crate::score::{POISON_TOKEN, fingerprint, score};
+use crate::time::{Micros, SECOND, to_core_time};
+use crate::workload::{Conversations, random_conversation};
+
+/// The open requests of all clients, and the statistics of the others.
+#[derive(Default)]
+pub(crate) struct ClientRecords {
+    next_request_id: u64,
+    open: HashMap<RequestId, TrackedRequest>,
+    /// Number of requests that wait for a live gateway.
+    without_gateway: usize,
+    /// The lane of new requests; `None` for a random one.
+    pub(crate) lane: Option<u64>,
+    /// True if a result was ever corrupted, so that disagreements are expected.
+    pub(super) had_wrong_results: bool,
+
+    pub(crate) scores: u64,
+    /// Number of failed conversations by message.
+    pub(crate) failures: BTreeMap<String, u64>,
+    pub(crate) refusals: u64,
+    pub(crate) last_refusal: Option<AdmissionError>,
+    /// Counters of rare events.
+    pub(crate) event_counts: BTreeMap<&'static str, u64>,
+
+    /// Sent tokens by tenant.
+    pub(crate) sent_tokens: BTreeMap<&'static str, u64>,
+    /// Sent tokens of requests in which every conversation has a score, by tenant.
+    pub(crate) completed_tokens: BTreeMap<&'static str, u64>,
+    /// Latencies of scores by tenant.
+    pub(crate) latencies: BTreeMap<&'static str, Vec<Micros>>,
+    /// Number of latencies to skip after each recorded one.
+    pub(crate) latencies_to_skip: u64,
+}
+
+/// The tenant of a client.
+#[derive(Clone, Copy)]
+pub(crate) struct ClientTenant {
+    pub(crate) name: &'static str,
+    pub(crate) weight: u32,
+}
+
+/// A client's request, independent of a gateway.
+pub(super) struct ClientRequest {
+    tenant: ClientTenant,
+    lane: u64,
+    created_at: Micros,
+    deadline: Micros,
+    items: Vec<Conversations>,
+}
+
+/// A request that a gateway has received.
+struct TrackedRequest {
+    request: ClientRequest,
+    gateway: usize,
+
+    pieces: Vec<PieceId>,
+    sent_tokens: u64,
+    /// The last attempt at each conversation that was sent.
+    attempts: HashMap<ConversationIndex, SentConversation>,
+
+    answered: BTreeSet<ConversationIndex>,
+    scores: u64,
+    /// The generation of its scores.
+    generation: Option<u64>,
+}
+
+/// The position of a conversation in its request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct ConversationIndex {
+    item: usize,
+    conversation: usize,
+}
+
+/// A conversation that was sent to a replica.
+struct SentConversation {
+    link: usize,
+    tag: Tag,
+    has_reply: bool,
+}
+
+// === impl ClientTenant ===
+
+impl ClientTenant {
+    /// Creates a tenant with weight 1.
+    pub(crate) const fn new(name: &'static str) -> Self {
+        Self { name, weight: 1 }
+    }
+}
+
+// === impl ClientRequest ===
+
+impl ClientRequest {
+    fn conversations(&self) -> u64 {
+        self.items.iter().map(|item| item.len() as u64).sum()
+    }
+
+    fn tokens(&self, index: ConversationIndex) -> &[u32] {
+        &self.items[index.item][index.conversation]
+    }
+
+    fn to_scoring_request(&self, id: RequestId) -> ScoringRequest {
+        ScoringRequest {
+            id,
+            tenant: TenantId::new(self.tenant.name),
+            weight: self.tenant.weight.try_into().unwrap(),
+            lane: LaneId(self.lane),
+            is_row: false,
+            received: to_core_time(self.created_at),
+            deadline: to_core_time(self.deadline),
+            items: self.items.iter().map(|item| Item::new(item, item[0].len() / 2)).collect(),
+            traceparent: Arc::default(),
+            adapter: Arc::default(),
+            generation: None,
+        }
+    }
+}
+
+// === impl ClientRecords ===
+
+impl ClientRecords {
+    /// Returns the number of requests without a complete response.
+    pub(crate) fn unanswered(&self) -> usize {
+        self.open.len() + self.without_gateway
+    }
+
+    /// Returns the number of conversations with a score or a failure.
+    pub(crate) fn answers(&self) -> u64 {
+        self.scores + self.failures.values().sum::<u64>()
+    }
+
+    /// Resets the statistics, but keeps the open requests.
+    pub(crate) fn reset_statistics(&mut self) {
+        self.scores = 0;
+        self.refusals = 0;
+        self.failures.clear();
+        self.sent_tokens.clear();
+        self.completed_tokens.clear();
+        self.latencies.clear();
+    }
+
+    pub(super) fn count_event(&mut self, name: &'static str) {
+        *self.event_counts.entry(name).or_default() += 1;
+    }
+
+    fn record_score(&mut self, id: RequestId, generation: u64, now: Micros) {
+        let tracked = self.open.get_mut(&id).unwrap();
+        let first_generation = *tracked.generation.get_or_insert(generation);
+        assert_eq!(first_generation, generation, "one request has scores of several versions");
+        tracked.scores += 1;
+
+        self.scores += 1;
+        if self.scores.is_multiple_of(self.latencies_to_skip + 1) {
+            let latency = now - tracked.request.created_at;
+            self.latencies.entry(tracked.request.tenant.name).or_default().push(latency);
+        }
+    }
+}
+
+// === requests ===
+
+impl Simulation {
+    /// Sends a request to a random gateway.
+    pub(crate) fn send_request(&mut self, tenant: ClientTenant, timeout: Micros, items: Vec<Conversations>) {
+        let gateway = self.random.index(self.gateways.len());
+        self.send_request_to(gateway, tenant, timeout, items);
+    }
+
+    /// Sends a request with one conversation of this many tokens to a random gateway.
+    pub(crate) fn send_conversation(&mut self, tenant: ClientTenant, timeout: Micros, tokens: u64) {
+        let item = random_conversation(&mut self.random, tokens);
+        self.send_request(tenant, timeout, vec![item]);
+    }
+
+    /// Sends a request to this gateway, or to the next live one.
+    pub(crate) fn send_request_to(
+        &mut self,
+        gateway: usize,
+        tenant: ClientTenant,
+        timeout: Micros,
+        items: Vec<Conversations>,
+    ) {
+        let lane = self.clients.lane.unwrap_or_else(|| self.random.below(3));
+        let request = ClientRequest { tenant, lane, created_at: self.now, deadline: self.now + timeout, items };
+
+        self.clients.without_gateway += 1;
+        self.submit(gateway, request);
+    }
+
+    /// Sends the requests of a dead gateway to others, a moment later.
+    pub(super) fn retry_requests_of(&mut self, gateway: usize) {
+        let at_gateway = self.clients.open.iter().filter(|(_, tracked)| tracked.gateway == gateway);
+        let lost: BTreeSet<RequestId> = at_gateway.map(|(id, _)| *id).collect();
+
+        for id in lost {
+            let request = self.clients.open.remove(&id).unwrap().request;
+            self.clients.count_event("asked elsewhere");
+            self.clients.without_gateway += 1;
+
+            let delay = self.random.below(20_000);
+            self.schedule(delay, SimulationEvent::RetryRequest(request));
+        }
+        self.gateways[gateway].unanswered = 0;
+    }
+
+    pub(super) fn retry_request(&mut self, request: ClientRequest) {
+        let gateway = self.random.index(self.gateways.len());
+        self.submit(gateway, request);
+    }
+
+    /// Passes a request to the first live gateway from `preferred` on. If there is none, retries until its deadline.
+    fn submit(&mut self, preferred: usize, request: ClientRequest) {
+        if self.now >= request.deadline {
+            assert!(self.had_faults);
+            self.clients.without_gateway -= 1;
+            *self.clients.failures.entry("given up".to_owned()).or_default() += request.conversations();
+            return;
+        }
+
+        let mut candidates = (preferred..self.gateways.len()).chain(0..preferred);
+        let Some(gateway) = candidates.find(|gateway| self.gateways[*gateway].core.is_some()) else {
+            return self.schedule(10_000, SimulationEvent::RetryRequest(request));
+        };
+
+        let id = RequestId(self.clients.next_request_id);
+        self.clients.next_request_id += 1;
+        self.clients.without_gateway -= 1;
+        self.gateways[gateway].unanswered += request.conversations();
+
+        let event = Event::Admit(request.to_scoring_request(id));
+        let tracked = TrackedRequest {
+            request,
+            gateway,
+            pieces: Vec::new(),
+            sent_tokens: 0,
+            attempts: HashMap::new(),
+            answered: BTreeSet::new(),
+            scores: 0,
+            generation: None,
+        };
+        self.clients.open.insert(id, tracked);
+        self.handle_in_gateway(gateway, event);
+    }
+
+    /// Cancels one of the newest requests whose deadline has not passed.
+    pub(crate) fn cancel_random_request(&mut self) {
+        let skip = self.random.index(20);
+        let is_in_time =
+            |id: &RequestId| self.clients.open.get(id).is_some_and(|tracked| tracked.request.deadline > self.now);
+        let newest_first = (0..self.clients.next_request_id).rev().map(RequestId).filter(is_in_time);
+        let Some(id) = newest_first.take(skip + 1).last() else { return };
+
+        let gateway = self.clients.open[&id].gateway;
+        self.stop_tracking(id);
+        self.handle_in_gateway(gateway, Event::Cancel(id));
+    }
+
+    fn stop_tracking(&mut self, id: RequestId) {
+        let tracked = self.clients.open.remove(&id).unwrap();
+        let gateway = &mut self.gateways[tracked.gateway];
+
+        gateway.unanswered -= tracked.request.conversations() - tracked.answered.len() as u64;
+        for piece in tracked.pieces {
+            gateway.pieces.remove(&piece);
+        }
+    }
+}
+
+// === pieces ===
+
+impl Simulation {
+    /// Checks that a piece has the tokens of its request, and that none of its conversations is at another replica.
+    pub(super) fn track_sent_piece(&mut self, link: usize, id: RequestId, piece: &Piece) {
+        let tracked = self.clients.open.get_mut(&id).expect("only pieces of open requests are sent");
+        let is_in_item = |item: &Conversations, tail: &Tail| {
+            let tokens = piece.prefix.iter().chain(tail.ids.iter());
+            item.get(tail.conversation as usize).is_some_and(|conversation| tokens.eq(conversation.iter()))
+        };
+
+        let gateway = &mut self.gateways[self.links[link].gateway];
+        let (_, item) = *gateway.pieces.entry(piece.tag.piece).or_insert_with(|| {
+            let item = tracked.request.items.iter().position(|item| is_in_item(item, &piece.tails[0]));
+            (id, item.expect("the piece is of an item of its request"))
+        });
+
+        if piece.tag.attempt == 1 {
+            tracked.pieces.push(piece.tag.piece);
+            tracked.sent_tokens += piece.tokens();
+            *self.clients.sent_tokens.entry(tracked.request.tenant.name).or_default() += piece.tokens();
+        }
+
+        for tail in &piece.tails {
+            let index = ConversationIndex { item, conversation: tail.conversation as usize };
+            assert!(is_in_item(&tracked.request.items[item], tail));
+            assert!(!tracked.answered.contains(&index), "a conversation is sent after it was answered");
+
+            let attempt = SentConversation { link, tag: piece.tag, has_reply: false };
+            if let Some(previous) = tracked.attempts.insert(index, attempt) {
+                let is_over = previous.has_reply || !self.links[previous.link].is_open_at_gateway;
+                assert!(is_over, "{:?} is sent again while it may still be answered", previous.tag);
+            }
+        }
+    }
+
+    /// Records that a replica has replied to these conversations.
+    pub(super) fn track_replies(&mut self, link: usize, answers: &[ReplicaAnswer]) {
+        let gateway = &self.gateways[self.links[link].gateway];
+        for answer in answers {
+            let Some(&(id, item)) = gateway.pieces.get(&answer.tag.piece) else { continue };
+            let tracked = self.clients.open.get_mut(&id).expect("pieces are forgotten with their request");
+
+            let index = ConversationIndex { item, conversation: answer.conversation };
+            if let Some(attempt) = tracked.attempts.get_mut(&index)
+                && attempt.link == link
+                && attempt.tag == answer.tag
+            {
+                attempt.has_reply = true;
+            }
+        }
+    }
+}
+
+// === responses ===
+
+impl Simulation {
+    pub(super) fn receive_refusal(&mut self, id: RequestId, refusal: AdmissionError) {
+        let tracked = &self.clients.open[&id];
+        assert!(tracked.answered.is_empty() && tracked.attempts.is_empty(), "an admitted request is refused");
+        assert!(matches!(refusal, AdmissionError::Full { .. } | AdmissionError::Deadline { .. }), "{refusal}");
+
+        self.stop_tracking(id);
+        self.clients.last_refusal = Some(refusal);
+        self.clients.refusals += 1;
+    }
+
+    pub(super) fn receive_answer(&mut self, gateway: usize, outcome: ScoringOutcome) {
+        let id = outcome.request;
+        let index = ConversationIndex { item: outcome.item, conversation: outcome.conversation };
+
+        let tracked = self.clients.open.get_mut(&id).expect("only open requests are answered");
+        assert_eq!(tracked.gateway, gateway);
+        assert!(tracked.answered.insert(index), "a conversation is answered twice");
+        self.gateways[gateway].unanswered -= 1;
+
+        match &outcome.result {
+            Ok(computed) => {
+                self.check_score(id, index, computed);
+                self.clients.record_score(id, computed.stamp.generation, self.now);
+            }
+            Err(failure) => {
+                self.check_failure(id, index, failure);
+                *self.clients.failures.entry(failure.to_string()).or_default() += 1;
+            }
+        }
+
+        let tracked = &self.clients.open[&id];
+        let conversations = tracked.request.conversations();
+        if tracked.scores == conversations {
+            *self.clients.completed_tokens.entry(tracked.request.tenant.name).or_default() += tracked.sent_tokens;
+        }
+        if tracked.answered.len() as u64 == conversations {
+            self.stop_tracking(id);
+        }
+    }
+
+    /// Checks that a score has the right bits, comes from the replica that got the conversation last, and is in time.
+    fn check_score(&self, id: RequestId, index: ConversationIndex, computed: &ComputedScore) {
+        let tracked = &self.clients.open[&id];
+        let generation = computed.stamp.generation;
+
+        let expected = score(tracked.request.tokens(index), generation, self.shape.ranks);
+        assert_eq!(computed.outputs.score.to_bits(), expected.to_bits(), "a wrong score");
+        assert_eq!(computed.fingerprint, fingerprint(generation));
+
+        let link = &self.links[tracked.attempts[&index].link];
+        assert_eq!(computed.replica, self.replicas[link.replica].id, "a score of another replica");
+        assert_eq!(computed.stamp.epoch, link.epoch, "a score of another epoch");
+        assert!(self.now < tracked.request.deadline, "a score after the deadline");
+    }
+
+    /// Checks that something has happened that explains a failure.
+    fn check_failure(&self, id: RequestId, index: ConversationIndex, failure: &ScoringFailure) {
+        let tracked = &self.clients.open[&id];
+        let deadline = tracked.request.deadline;
+
+        let is_explained = match failure {
+            // A request of which nothing was sent fails as soon as it cannot finish in time.
+            ScoringFailure::DeadlineExceeded if tracked.attempts.is_empty() => self.now <= deadline + MAX_WAKE_DELAY,
+            ScoringFailure::DeadlineExceeded => {
+                (deadline..=deadline + MAX_WAKE_DELAY).contains(&self.now) && deadline < self.recovered_at
+            }
+            ScoringFailure::Unavailable => self.had_faults,
+            ScoringFailure::WeightsGone => self.had_faults && tracked.generation.is_some(),
+            ScoringFailure::Disagreement(Disagreement::NotFinite) => {
+                tracked.request.tokens(index).contains(&POISON_TOKEN) || self.clients.had_wrong_results
+            }
+            ScoringFailure::Disagreement(_) | ScoringFailure::Replica(_) => self.clients.had_wrong_results,
+        };
+        assert!(is_explained, "{failure} at {} with a deadline at {deadline}", self.now);
+    }
+}
+
+// === the end of a run ===
+
+impl Simulation {
+    /// Checks that every request is answered, every process is back, and no state is left.
+    pub(crate) fn assert_recovered(&mut self) {
+        assert_eq!(self.clients.unanswered(), 0, "not all requests are answered");
+
+        for gateway in &self.gateways {
+            let stats = gateway.core.as_ref().expect("the gateway has restarted").stats();
+            assert_eq!((stats.requests, stats.conversations, stats.tokens), (0, 0, 0));
+            assert_eq!((stats.waiting_tokens, stats.waiting_pieces, stats.sent_tokens), (0, 0, 0));
+        }
+        for replica in &mut self.replicas {
+            replica.epoch_mut().assert_idle(self.now);
+        }
+    }
+
+    /// Returns the latencies of a few new requests that are sent one after another.
+    pub(crate) fn probe_latencies(&mut self) -> Vec<Micros> {
+        const PROBES: usize = 6;
+        let tenant = ClientTenant::new("late");
+
+        self.clients.reset_statistics();
+        for _ in 0..PROBES {
+            self.send_conversation(tenant, SECOND, 100);
+            self.run_for(SECOND / 20);
+        }
+        self.run_for(SECOND);
+
+        let latencies = self.clients.latencies.remove(tenant.name).unwrap_or_default();
+        assert_eq!(latencies.len(), PROBES, "not all probes are answered");
+        latencies
+    }
+}

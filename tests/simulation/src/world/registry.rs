@@ -1,0 +1,100 @@
+//! The simulated registry: the records of leaders and the promoted generation. Each gateway sees all changes in order,
+//! with a delay of its own.
+
+use dispatch::{Event, RankHolder, RankPhase, Record, RegistryChange, Version};
+
+use super::{Simulation, SimulationEvent};
+use crate::score::fingerprint;
+use crate::time::Micros;
+
+/// A change of the registry on its way to a gateway.
+pub(super) struct RegistryUpdate {
+    gateway: usize,
+    /// The incarnation of the gateway that it was sent to. A later one does not get it.
+    incarnation: u64,
+    revision: u64,
+    change: RegistryChange,
+}
+
+pub(super) const MODEL_NAME: &str = "m";
+
+const MAX_UPDATE_DELAY: Micros = 5_000;
+
+pub(super) fn replica_name(replica: usize) -> String {
+    format!("replica-{replica}")
+}
+
+/// Returns the record that a replica's leader writes to the registry. Its address is the index of the replica.
+pub(super) fn leader_record(replica: usize, state: RankPhase, epoch: u64, generation: u64) -> Record {
+    Record {
+        replica: replica_name(replica),
+        configured_replica: replica_name(replica),
+        rank: 0,
+        model: MODEL_NAME.to_owned(),
+        state,
+        ranks: 1,
+        holder: RankHolder { address: replica.to_string(), epoch, incarnation: 0 },
+        version: Version { generation, fingerprint: fingerprint(generation) },
+        problem: String::new(),
+    }
+}
+
+fn promotion(generation: Option<u64>) -> RegistryChange {
+    RegistryChange::Promoted { model: MODEL_NAME.to_owned(), generation }
+}
+
+// === impl Simulation ===
+
+impl Simulation {
+    pub(super) fn write_record(&mut self, replica: usize, record: Record) {
+        self.records.insert(replica, record.clone());
+        self.publish(&RegistryChange::Written(record));
+    }
+
+    pub(super) fn remove_record(&mut self, replica: usize) {
+        self.records.remove(&replica);
+        self.publish(&RegistryChange::Removed { replica: replica_name(replica), rank: 0 });
+    }
+
+    /// Promotes a generation, or leaves the choice to the number of replicas.
+    pub(crate) fn promote(&mut self, generation: Option<u64>) {
+        self.publish(&promotion(generation));
+        self.promotions.insert(self.revision, generation);
+    }
+
+    /// Returns the generation that is promoted.
+    pub(super) fn promoted(&self) -> Option<u64> {
+        self.promotions.last_key_value().and_then(|(_, generation)| *generation)
+    }
+
+    /// Sends the whole content of the registry to a gateway that has started.
+    pub(super) fn send_registry_snapshot(&mut self, gateway: usize) {
+        self.send_registry_update(gateway, promotion(self.promoted()));
+        self.send_registry_update(gateway, RegistryChange::Reset(self.records.values().cloned().collect()));
+    }
+
+    /// Starts a new revision, and sends its change to all gateways.
+    fn publish(&mut self, change: &RegistryChange) {
+        self.revision += 1;
+        for gateway in 0..self.gateways.len() {
+            self.send_registry_update(gateway, change.clone());
+        }
+    }
+
+    fn send_registry_update(&mut self, gateway: usize, change: RegistryChange) {
+        let state = &mut self.gateways[gateway];
+        let arrival = (self.now + self.random.below(MAX_UPDATE_DELAY)).max(state.last_update_arrival);
+        state.last_update_arrival = arrival;
+
+        let update = RegistryUpdate { gateway, incarnation: state.incarnation, revision: self.revision, change };
+        self.schedule(arrival - self.now, SimulationEvent::RegistryUpdate(update));
+    }
+
+    pub(super) fn receive_registry_update(&mut self, update: RegistryUpdate) {
+        let state = &mut self.gateways[update.gateway];
+        if state.incarnation == update.incarnation {
+            state.revision = update.revision;
+            self.handle_in_gateway(update.gateway, Event::Registry(update.change));
+        }
+    }
+}

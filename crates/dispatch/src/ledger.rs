@@ -147,8 +147,8 @@ impl Ledger {
         self.requests.len()
     }
 
-    /// Records a request that is split into pieces. With a version, only replicas of that version get it. Returns the id
-    /// and the tokens of each piece.
+    /// Records a request that is split into pieces. With a version, only replicas of that version get it. Returns the
+    /// id and the tokens of each piece.
     pub(crate) fn insert(
         &mut self,
         now: Time,

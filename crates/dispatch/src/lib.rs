@@ -1,7 +1,8 @@
 //! The decisions of a gateway as functions over values: admit, queue, route, and add up the partial results of ranks.
 //!
 //! [`Core`] is the entry point for one model. It takes an [`Event`] with the time at which it happens, and returns
-//! [`CoreAction`]s. It reads no clock, opens no connection and starts no thread, so tests can replay any order of events.
+//! [`CoreAction`]s. It reads no clock, opens no connection and starts no thread, so tests can replay any order of
+//! events.
 //!
 //! | module | job |
 //! |---|---|

@@ -86,8 +86,8 @@ impl TenantId {
 
 impl Item {
     /// Creates an item from the conversations of one prompt. Their common prefix is detected. For a single
-    /// conversation, `prompt_tokens` is the number of tokens before the response, or 0 if unknown. It only helps to route the
-    /// conversation to a replica that has seen the prompt.
+    /// conversation, `prompt_tokens` is the number of tokens before the response, or 0 if unknown. It only helps to
+    /// route the conversation to a replica that has seen the prompt.
     pub fn new<S: AsRef<[u32]>>(conversations: &[S], prompt_tokens: usize) -> Self {
         let Some((first, others)) = conversations.split_first() else {
             return Self { prefix: Arc::default(), tails: Vec::new() };

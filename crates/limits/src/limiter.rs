@@ -7,7 +7,7 @@
 //! 2. If that is not enough, the request is told when to retry. It keeps a slot in the shared retry queue, at whichever
 //!    gateway it retries.
 //!
-//! Requests that are small enough for one gateway alone have a local retry queue, which needs no writes to the registry.
+//! Requests that are small enough for one gateway alone have a local retry queue, which needs no writes.
 //!
 //! `admission` decides requests, and `planning` decides what the gateway writes to the registry. This file has their
 //! state, and applies what the gateway reads from the registry.

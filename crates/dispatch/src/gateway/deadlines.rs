@@ -79,7 +79,7 @@ impl Core {
             return;
         }
 
-        // Rows with time to spare for the skipped one gain nothing from it, and neither do rows that arrive from now on.
+        // Rows with time to spare for the skipped one gain nothing from it. Neither do rows that arrive from now on.
         let until = (skipped.deadline + wait).min(now + timeout);
         self.skipped_until.retain(|_, until| *until > now);
         self.skipped_until.insert(skipped.lane, until);

@@ -1,5 +1,5 @@
-//! The interface of tenants to the rest of the gateway. For each request, [`Accounts`] identifies the caller, checks its
-//! permissions, reserves the cost, and records the usage.
+//! The interface of tenants to the rest of the gateway. For each request, [`Accounts`] identifies the caller, checks
+//! its permissions, reserves the cost, and records the usage.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

@@ -80,7 +80,7 @@ impl AuditLog {
         Ok(Self { writer: Mutex::new(Some(AuditWriter { sender, thread })) })
     }
 
-    /// Appends the records of a request: one for its failed conversations, and one for each version that has scored any.
+    /// Appends the records of a request: one for its failed conversations, and one for the scores of each version.
     pub(super) fn append_request(&self, key: Option<&str>, tenant: &str, model: &str, usage: RequestUsage<'_>) {
         let empty = RequestRecord {
             time: current_time(),

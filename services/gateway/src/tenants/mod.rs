@@ -1,4 +1,4 @@
-//! Tenants: authenticates keys, enforces their limits, and records usage. The rest of the gateway uses [`Accounts`].
+//! Tenants: authenticates keys, enforces their limits, and records usage. The rest of the gateway uses `Accounts`.
 //!
 //! The crate [`limits`] has the rules of the limits. This module connects them to the clock and to the registry.
 //!

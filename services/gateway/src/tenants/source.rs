@@ -46,7 +46,7 @@ pub const REGISTRY_KEYS: &str = "tenants/keys";
 /// change.
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-// === impl Keys ===
+// === impl CurrentKeys ===
 
 impl CurrentKeys {
     /// Returns the keys, or `None` until the registry has listed them.
@@ -187,7 +187,11 @@ impl RegistryKeys {
                 self.policies.insert(id, policy);
             }
             Err(error) => {
-                tracing::error!(place = %registry_key, %error, "invalid key in the registry, its previous policy stays in force");
+                tracing::error!(
+                    place = %registry_key,
+                    %error,
+                    "invalid key in the registry, its previous policy stays in force"
+                );
                 self.invalid.insert(registry_key.clone());
             }
         }

@@ -175,8 +175,10 @@ proptest! {
         let mut cluster = LimiterCluster::new(gateway_count, tokens_per_minute(60_000));
         let clients = run_clients(&mut cluster, &profiles, 400);
 
-        let rejections: Vec<usize> =
-            clients.iter().flat_map(|client| client.past_rejections.iter().copied().chain([client.rejections])).collect();
+        let rejections: Vec<usize> = clients
+            .iter()
+            .flat_map(|client| client.past_rejections.iter().copied().chain([client.rejections]))
+            .collect();
 
         // A request can take the slot of another one with the same cost, so a few are rejected more often.
         let often_rejected = rejections.iter().filter(|count| **count > 2).count();

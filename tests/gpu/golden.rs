@@ -53,7 +53,7 @@ fn compute(device: Device, dtype: Dtype) -> Compute {
 fn run_ranks(devices: &[Device], dtype: Dtype, checkpoint: &Checkpoint, rows: &[GoldenRow]) -> Result<Vec<Partials>> {
     let seat = |(rank, endpoint)| {
         let seat = Seat::new(rank, devices.len());
-        seat.take(Arc::new(endpoint));
+        seat.join(Arc::new(endpoint));
         Arc::new(seat)
     };
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 use model::trial::Trial;
-use model::{ADAPTER, Compute, Device, Dtype, PackedBatch, tokens};
+use model::{ADAPTER_ID_BASE, Compute, Device, Dtype, PackedBatch, tokens};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -98,7 +98,7 @@ fn sequences(trial: &Trial, measure: &Measure, adapters: usize) -> Vec<Arc<[u32]
     if adapters == 0 {
         return sequences.collect();
     }
-    let adapter_ids = (1..=adapters as u32).cycle().map(|adapter| ADAPTER + adapter);
+    let adapter_ids = (1..=adapters as u32).cycle().map(|adapter| ADAPTER_ID_BASE + adapter);
     sequences.zip(adapter_ids).map(|(sequence, adapter_id)| [&[adapter_id], &*sequence].concat().into()).collect()
 }
 

@@ -98,7 +98,7 @@ impl EtcdCluster {
             tls: self.tls.as_ref().map(|tls| tls.client.clone()),
             credentials: self.credentials.clone(),
             lease: Duration::from_secs(3),
-            attempt: Duration::from_secs(1),
+            attempt_timeout: Duration::from_secs(1),
             ..EtcdOptions::new(self.endpoints())
         }
     }

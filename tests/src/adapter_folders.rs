@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use tests::{EOS_PAD, golden};
 
-use crate::assay::{assay, expected, messages, score};
+use crate::assay::{assay, golden_rows, messages, score};
 use crate::folder::{
     ADAPTER_WEIGHTS, ModelFolder, StoredTensor, StoredTensors, WEIGHTS, check_score, question, read_tensors,
 };
@@ -26,7 +26,7 @@ fn qwen_lora() -> ModelFolder {
 /// Checks that an adapter has the scores of the golden one with this name.
 #[track_caller]
 fn check_golden(adapter: &ModelFolder, name: &str) {
-    let rows = expected(&format!("adapters/{name}"));
+    let rows = golden_rows(&format!("adapters/{name}"));
     let scored = score(adapter.path(), &[], messages(&rows));
     check_scores(name, &scored.all_scores(), &rows);
     assert_eq!(scored.call.stderr, "");
@@ -77,7 +77,7 @@ fn the_pad_token_of_an_adapters_tokenizer_decides_the_read_position() {
     let base = llama_without_padding();
     let adapter = trl_lora(&base);
     check_score(adapter.score(&[]), TRL_SCORE);
-    check_score(base.score(&["--adapter", adapter.name()]), TRL_SCORE);
+    check_score(base.score(&["--adapter", adapter.path_str()]), TRL_SCORE);
 
     let description = adapter.inspect(&[]);
     assert!(
@@ -93,7 +93,7 @@ fn adapters_share_a_language_model_and_keep_their_rules() {
     let padded = trl_lora(&base);
     let plain = llama_lora(&base);
     let valued = with_value_head(trl_lora(&base));
-    let adapters = format!("padded={},plain={},valued={}", padded.name(), plain.name(), valued.name());
+    let adapters = format!("padded={},plain={},valued={}", padded.path_str(), plain.path_str(), valued.path_str());
     let server = UpServer::start(base.path(), &["--adapters", &adapters]);
 
     check_score(served_score(&server, "padded"), TRL_SCORE);
@@ -130,7 +130,7 @@ fn a_chosen_head_holds_for_the_named_adapters_of_its_kind() {
     let base = llama_without_padding();
     let padded = trl_lora(&base);
     let valued = with_value_head(trl_lora(&base));
-    let adapters = format!("padded={},valued={}", padded.name(), valued.name());
+    let adapters = format!("padded={},valued={}", padded.path_str(), valued.path_str());
     let server = UpServer::start(base.path(), &["--adapters", &adapters, "--reward-head", "last_token"]);
     check_score(served_score(&server, "padded"), padded.score(&["--reward-head", "last_token"]).into());
     check_score(served_score(&server, "valued"), valued.score(&[]).into());
@@ -142,7 +142,7 @@ fn a_version_with_another_normalization_is_refused() {
     let served = evaluated(1.0);
     let other = evaluated(-3.0);
     let server = UpServer::start(served.path(), &[]);
-    let load = assay(&["models", "load", "--adapter", other.name(), "--endpoint", &server.endpoint], b"");
+    let load = assay(&["models", "load", "--adapter", other.path_str(), "--endpoint", &server.endpoint], b"");
 
     assert!(load.status != Some(0) && load.stderr.contains("(mean and std)"), "{}", load.stderr);
 }
@@ -150,7 +150,7 @@ fn a_version_with_another_normalization_is_refused() {
 #[test]
 fn the_rotary_embedding_of_an_adapters_config_replaces_that_of_the_base_in_both_spellings() {
     let older = json!({"rope_parameters": null, "rope_theta": 1e6, "rope_scaling": null});
-    let base = ModelFolder::of("qwen3").set("config.json", &older);
+    let base = ModelFolder::copy_golden("qwen3").set("config.json", &older);
     let with_config =
         |fields: Value| ModelFolder::adapter("qwen3-lora", base.path()).write("config.json", fields.to_string());
 
@@ -163,12 +163,13 @@ fn the_rotary_embedding_of_an_adapters_config_replaces_that_of_the_base_in_both_
 fn a_model_with_named_adapters_loads_versions() {
     let other = qwen_lora().set("adapter_config.json", &json!({"lora_alpha": 20}));
     let named = qwen_lora();
-    let server = UpServer::start(&golden("qwen3"), &["--adapters", &format!("named={}", named.name())]);
+    let server = UpServer::start(&golden("qwen3"), &["--adapters", &format!("named={}", named.path_str())]);
     let before = served_score(&server, "named");
 
     // a trainer saves the tokenizer again, with other bytes
     let other = other.copy(&golden("qwen3"), &TOKENIZER_FILES).set("tokenizer_config.json", &json!({"is_local": true}));
-    let load = assay(&["models", "load", "--adapter", other.name(), "--promote", "--endpoint", &server.endpoint], b"");
+    let load =
+        assay(&["models", "load", "--adapter", other.path_str(), "--promote", "--endpoint", &server.endpoint], b"");
     assert_eq!(load.status, Some(0), "{}", load.stderr);
     check_score(served_score(&server, ""), other.score(&[]).into());
     assert_eq!(served_score(&server, "named"), before);
@@ -179,9 +180,9 @@ fn a_version_with_another_read_position_is_refused() {
     let base = llama_without_padding();
     let served = llama_lora(&base);
     let other = trl_lora(&base);
-    let server = UpServer::start(base.path(), &["--adapter", served.name()]);
+    let server = UpServer::start(base.path(), &["--adapter", served.path_str()]);
 
-    let load = assay(&["models", "load", "--adapter", other.name(), "--endpoint", &server.endpoint], b"");
+    let load = assay(&["models", "load", "--adapter", other.path_str(), "--endpoint", &server.endpoint], b"");
     assert!(
         load.status != Some(0) && load.stderr.contains("other rules than the served model (position"),
         "{}",
@@ -235,16 +236,17 @@ fn whole_tensors_of_an_adapter_replace_those_of_the_base() {
     let resized = with_tensor("model.embed_tokens.weight", &embedding);
     check_golden(&resized, "qwen3-lora");
     assert_eq!(resized.inspect(&[])["vocabulary"], embedding.shape[0]);
-    let base = ModelFolder::of("qwen3");
-    base.inspect(&["--adapters", &format!("resized={}", resized.name())]);
+    let base = ModelFolder::copy_golden("qwen3");
+    base.inspect(&["--adapters", &format!("resized={}", resized.path_str())]);
 
     let norm = StoredTensor::sines(&[64], 0, 1.0);
-    let base_with_norm = ModelFolder::of("qwen3")
+    let base_with_norm = ModelFolder::copy_golden("qwen3")
         .edit_tensors(WEIGHTS, |tensors| drop(tensors.insert("model.norm.weight".into(), norm.clone())));
     let trained_norm = with_tensor("model.norm.weight", &norm);
-    assert_eq!(trained_norm.score(&[]), base_with_norm.score(&["--adapter", qwen_lora().name()]));
+    assert_eq!(trained_norm.score(&[]), base_with_norm.score(&["--adapter", qwen_lora().path_str()]));
 
-    let refused = assay(&["inspect", "--model", base.name(), "--adapters", &format!("a={}", trained_norm.name())], b"");
+    let refused =
+        assay(&["inspect", "--model", base.path_str(), "--adapters", &format!("a={}", trained_norm.path_str())], b"");
     assert!(
         refused.status == Some(2) && refused.stderr.contains("serve it alone with --adapter"),
         "{}",
@@ -290,7 +292,7 @@ fn an_adapter_whose_head_is_lost_is_refused() {
 fn an_adapter_that_changes_its_base_is_refused_also_by_inspect() {
     let pissa = qwen_lora().set("adapter_config.json", &json!({"init_lora_weights": "pissa"}));
     pissa.check_refused(&[], &["init_lora_weights", "merge_and_unload()"]);
-    assert_eq!(assay(&["inspect", "--model", pissa.name()], b"").status, Some(2));
+    assert_eq!(assay(&["inspect", "--model", pissa.path_str()], b"").status, Some(2));
 }
 
 #[test]
@@ -298,8 +300,8 @@ fn an_error_of_the_base_says_that_the_adapter_names_it() {
     let missing = ModelFolder::adapter("qwen3-lora", Path::new("/elsewhere/sft-v2"));
     missing.check_refused(&[], &["names the base \"/elsewhere/sft-v2\"", "--model BASE --adapter"]);
 
-    let quantized =
-        ModelFolder::of("qwen3").set("config.json", &json!({"quantization_config": {"quant_method": "bitsandbytes"}}));
+    let quantized = ModelFolder::copy_golden("qwen3")
+        .set("config.json", &json!({"quantization_config": {"quant_method": "bitsandbytes"}}));
     let adapter = ModelFolder::adapter("qwen3-lora", quantized.path());
     adapter.check_refused(&[], &["names the base", "bitsandbytes", "unquantized", "--model BASE --adapter"]);
 }

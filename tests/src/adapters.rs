@@ -6,12 +6,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use model::{ADAPTER, AdapterMode, Compute, Config, Device, Dtype, WeightFiles};
+use model::{ADAPTER_ID_BASE, AdapterMode, Compute, Config, Device, Dtype, WeightFiles};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{golden, repo_root};
 
-use crate::assay::{assay, ids, messages, score};
+use crate::assay::{assay, messages, score, token_ids};
 use crate::golden::{check_on_ranks, check_scores};
 use crate::replica::{self, LocalReplica};
 use crate::up::UpServer;
@@ -41,7 +41,7 @@ fn adapter_scores_match_peft() {
     for name in ADAPTERS {
         let model = open(&adapter(name));
         let rows = rows(name);
-        let sequences: Vec<_> = rows.iter().map(|row| ids(row).into()).collect();
+        let sequences: Vec<_> = rows.iter().map(|row| token_ids(row).into()).collect();
         check_on_ranks(name, &model.main.config, &model.weights(), &sequences, &rows);
     }
 }
@@ -123,7 +123,11 @@ fn with_alpha(name: &str, alpha: f64, folder: &Path) -> PathBuf {
 
 /// Returns a sequence that is computed with an adapter. Adapter 0 is the base.
 fn with_adapter_id(adapter: u32, sequence: &Arc<[u32]>) -> Arc<[u32]> {
-    if adapter == 0 { Arc::clone(sequence) } else { [ADAPTER + adapter].iter().chain(&**sequence).copied().collect() }
+    if adapter == 0 {
+        Arc::clone(sequence)
+    } else {
+        [ADAPTER_ID_BASE + adapter].iter().chain(&**sequence).copied().collect()
+    }
 }
 
 /// A base, an adapter for it, and the same adapter with another strength.
@@ -165,7 +169,7 @@ impl Adapted {
 /// the score if it is above one.
 pub(crate) fn compare_mixed(name: &str, count: usize, computes: &[Compute]) -> f32 {
     let adapted = Adapted::new(name);
-    let sequences: Vec<Arc<[u32]>> = rows(name).iter().take(count).map(|row| ids(row).into()).collect();
+    let sequences: Vec<Arc<[u32]>> = rows(name).iter().take(count).map(|row| token_ids(row).into()).collect();
     let [original, stronger] = &adapted.adapters;
     let alone = [None, Some(original), Some(stronger)].map(|adapter| adapted.merged(adapter, computes));
     let alone = alone.map(|replica| replica::scores(&replica, &sequences));
@@ -203,7 +207,7 @@ fn adapters_share_a_base_and_its_steps() {
 fn the_number_of_ranks_changes_no_bit_of_an_adapter_beside_its_base() {
     for name in ADAPTERS {
         let adapted = Adapted::new(name);
-        let sequences: Vec<Arc<[u32]>> = rows(name).iter().take(3).map(|row| ids(row).into()).collect();
+        let sequences: Vec<Arc<[u32]>> = rows(name).iter().take(3).map(|row| token_ids(row).into()).collect();
         let mixed: Vec<_> =
             sequences.iter().flat_map(|ids| (0..3).map(|adapter| with_adapter_id(adapter, ids))).collect();
         let scores_on = |ranks| replica::scores(&adapted.unmerged(&vec![Compute::default(); ranks]), &mixed);
@@ -226,7 +230,7 @@ fn adapters_beside_their_base_are_as_exact_as_merged_ones_in_bf16() {
     for (name, ranks) in [("gemma2-lora", 4), ("llama-rslora", 1), ("qwen3-lora", 2)] {
         let adapted = Adapted::new(name);
         let computes = vec![gpu(Dtype::Bf16); ranks];
-        let sequences: Vec<Arc<[u32]>> = rows(name).iter().map(|row| ids(row).into()).collect();
+        let sequences: Vec<Arc<[u32]>> = rows(name).iter().map(|row| token_ids(row).into()).collect();
         let unmerged = adapted.unmerged(&computes);
         let [original, stronger] = &adapted.adapters;
 

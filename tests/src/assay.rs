@@ -74,17 +74,17 @@ pub(crate) fn binary() -> &'static Path {
 
 /// Returns a command that runs the binary with these arguments, without this process's environment and without GPUs.
 pub(crate) fn command(arguments: &[&str]) -> Command {
-    command_of(binary(), arguments)
+    command_with_binary(binary(), arguments)
 }
 
 /// Returns another build of the binary, from which an upgrade starts: `make test-upgrade`.
 #[expect(clippy::disallowed_methods, reason = "developers configure the tests with environment variables")]
-pub(crate) fn before() -> Option<PathBuf> {
+pub(crate) fn previous_binary() -> Option<PathBuf> {
     std::env::var_os("ASSAY_BEFORE").map(PathBuf::from)
 }
 
 /// Does the same as [`command`] with another binary.
-pub(crate) fn command_of(binary: &Path, arguments: &[&str]) -> Command {
+pub(crate) fn command_with_binary(binary: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(binary);
     command.args(arguments).env_clear().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     if cfg!(feature = "cuda") {
@@ -122,7 +122,7 @@ pub(crate) fn assay(arguments: &[&str], input: &[u8]) -> CommandOutput {
 
 /// Waits until a condition is true.
 #[track_caller]
-pub(crate) fn until(description: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait_until(description: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < timeout, "not within {timeout:?}: {description}");
@@ -150,12 +150,12 @@ pub(crate) fn score(model: &Path, flags: &[&str], input: impl AsRef<[u8]>) -> Sc
 }
 
 /// Returns the rows of a golden checkpoint's `expected.json`.
-pub(crate) fn expected(name: &str) -> Vec<Value> {
+pub(crate) fn golden_rows(name: &str) -> Vec<Value> {
     serde_json::from_slice(&std::fs::read(golden(name).join("expected.json")).unwrap()).unwrap()
 }
 
 /// Returns the token ids of a row of `expected.json`.
-pub(crate) fn ids(row: &Value) -> Vec<u32> {
+pub(crate) fn token_ids(row: &Value) -> Vec<u32> {
     serde_json::from_value(row["input_ids"].clone()).unwrap()
 }
 

@@ -11,7 +11,7 @@ use proptest::test_runner::{Config, TestRunner};
 use serde_json::{Value, json};
 use tests::{GOLDEN, golden};
 
-use crate::assay::{expected, ids, jsonl, score};
+use crate::assay::{golden_rows, jsonl, score, token_ids};
 use crate::replica::{self, LocalReplica};
 
 type Sequence = Arc<[u32]>;
@@ -184,10 +184,10 @@ fn printed_bits(name: &str, flags: &[&str], lines: &[Value]) -> HashMap<String, 
 #[test]
 fn the_command_prints_the_same_bits_for_every_order_budget_and_number_of_threads() {
     for name in GOLDEN {
-        let rows = expected(name);
+        let rows = golden_rows(name);
         // the conversations and their first halves, so that prefixes are shared
         let line = |(id, row): (usize, &Value)| {
-            let ids = ids(row);
+            let ids = token_ids(row);
             let half = json!({ "id": format!("half of {id}"), "input_ids": ids[..ids.len() / 2] });
             [json!({ "id": id, "input_ids": ids }), half]
         };

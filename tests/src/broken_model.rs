@@ -10,7 +10,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tests::golden;
 
-use crate::assay::{CommandOutput, assay, expected, messages, score};
+use crate::assay::{CommandOutput, assay, golden_rows, messages, score};
 
 const WEIGHTS: &str = "model.safetensors";
 
@@ -117,7 +117,7 @@ fn apply_damage(folder: &Path, damage: &Damage) {
 }
 
 /// Copies a bf16 checkpoint and makes its head so large that no score is finite, although each weight is.
-pub(crate) fn overflowing(name: &str) -> TempDir {
+pub(crate) fn with_overflowing_head(name: &str) -> TempDir {
     let folder = copy_checkpoint(name);
     let path = folder.path().join(WEIGHTS);
     let content = fs::read(&path).unwrap();
@@ -205,7 +205,7 @@ fn a_tensor_that_nobody_reads_is_a_warning() {
     tensors.push(("lm_head.extra".to_owned(), TensorView::new(Dtype::F32, vec![2], &extra).unwrap()));
     fs::write(&path, safetensors::serialize(tensors, None).unwrap()).unwrap();
 
-    let input = messages(&expected("gemma2-v4")[..2]);
+    let input = messages(&golden_rows("gemma2-v4")[..2]);
     let scored = score(folder.path(), &[], &input);
 
     assert_eq!(scored.all_scores(), score(&golden("gemma2-v4"), &[], &input).all_scores());
@@ -220,7 +220,7 @@ fn a_tensor_that_nobody_reads_is_a_warning() {
 #[test]
 fn a_field_that_nobody_reads_is_one_warning_unless_it_is_off() {
     let folder = copy_checkpoint("qwen3");
-    let input = messages(&expected("qwen3")[..2]);
+    let input = messages(&golden_rows("qwen3")[..2]);
 
     apply_damage(folder.path(), &Text("config.json", "\"hidden_act\"", "\"mystery\": false, \"hidden_act\""));
     let off = score(folder.path(), &[], &input);

@@ -15,7 +15,7 @@ use tests::golden;
 use tonic::Status;
 
 use self::fake::{Behaviour, FakeGateway, score_of};
-use crate::assay::{CommandOutput, assay, command, jsonl, until};
+use crate::assay::{CommandOutput, assay, command, jsonl, wait_until};
 use crate::up::UpServer;
 
 /// Timeout for what commands and gateways do soon.
@@ -57,7 +57,7 @@ fn read_json(path: &Path) -> Value {
 
 #[test]
 fn output_keeps_the_input_order_when_answers_arrive_out_of_order() {
-    let fake = FakeGateway::start(Behaviour { reversed: 7, ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { reversed_batch: 7, ..Behaviour::default() });
     let folder = tempfile::tempdir().unwrap();
     let stats = folder.path().join("stats.json");
     let flags = ["--stats", stats.to_str().unwrap(), "--tenant", "team-a", "--max-length", "50", "--truncate", "left"];
@@ -70,7 +70,7 @@ fn output_keeps_the_input_order_when_answers_arrive_out_of_order() {
     assert_eq!((&stats["input_tokens"], &stats["fingerprint"]), (&json!(190), &json!("finger")));
     assert_eq!(stats.get("steps"), None);
 
-    let notes = fake.notes();
+    let notes = fake.recorded();
     assert_eq!(notes.tenants, ["team-a"]);
     assert_eq!(notes.streams, [(1..=100).collect::<Vec<_>>()]);
     let options = notes.options[0].clone().unwrap();
@@ -79,7 +79,7 @@ fn output_keeps_the_input_order_when_answers_arrive_out_of_order() {
 
 #[test]
 fn invalid_lines_are_reported_in_place_and_do_not_stop_the_run() {
-    let fake = FakeGateway::start(Behaviour { reversed: 3, ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { reversed_batch: 3, ..Behaviour::default() });
     let calls =
         json!([{ "role": "user", "content": "1" }, { "role": "assistant", "tool_calls": [{}], "content": "2" }]);
     let turns = json!([{ "role": "user", "content": "1" }, { "role": "assistant", "content": "25" }]);
@@ -112,14 +112,14 @@ fn invalid_lines_are_reported_in_place_and_do_not_stop_the_run() {
 #[test]
 fn a_broken_stream_is_resumed() {
     // breaks twice, with and without a status, while lines wait behind answered ones
-    let fake = FakeGateway::start(Behaviour { reversed: 4, breaks: [6, 9].into(), ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { reversed_batch: 4, break_after: [6, 9].into(), ..Behaviour::default() });
     let folder = tempfile::tempdir().unwrap();
     let stats = folder.path().join("stats.json");
 
     check_numbers(&score(&[&fake], &["--stats", stats.to_str().unwrap()], &numbered_lines(60)), 60);
 
-    let notes = fake.notes();
-    assert_eq!((notes.streams.len(), notes.answers), (3, 60));
+    let notes = fake.recorded();
+    assert_eq!((notes.streams.len(), notes.responses), (3, 60));
     assert!(notes.options.iter().all(Option::is_some), "each stream has options");
     let seen: BTreeSet<u64> = notes.streams.iter().flatten().copied().collect();
     assert_eq!(seen, (1..=60).collect());
@@ -156,7 +156,7 @@ fn check_stream_is_counted(up: &UpServer) {
     let call = assay(&["score", "--endpoint", &up.endpoint], numbered_lines(20).as_bytes());
     assert_eq!(call.status, Some(0), "{}", call.stderr);
     let counted = |code: &str| up.get("/metrics").1.contains(&format!("rpc=\"ScoreStream\",code=\"{code}"));
-    until("the stream is counted", WAIT_TIMEOUT, || counted(""));
+    wait_until("the stream is counted", WAIT_TIMEOUT, || counted(""));
     assert!(counted("ok\"} 1"), "{}", up.get("/metrics").1);
 }
 
@@ -175,20 +175,20 @@ fn the_next_endpoint_takes_over() {
 
 #[test]
 fn a_gateway_that_dies_is_replaced_by_the_next() {
-    let slow = || Behaviour { takes: Duration::from_millis(5), ..Behaviour::default() };
+    let slow = || Behaviour { delay: Duration::from_millis(5), ..Behaviour::default() };
     let first = FakeGateway::start(slow());
     let second = FakeGateway::start(slow());
     let endpoints = format!("{},{}", first.address, second.address);
 
     let call = std::thread::scope(|scope| {
         let call = scope.spawn(|| assay(&["score", "--endpoint", &endpoints], numbered_lines(200).as_bytes()));
-        until("50 answers", WAIT_TIMEOUT, || first.notes().answers >= 50);
+        wait_until("50 answers", WAIT_TIMEOUT, || first.recorded().responses >= 50);
         drop(first);
         call.join().unwrap()
     });
 
     check_numbers(&call, 200);
-    assert!(second.notes().answers < 200);
+    assert!(second.recorded().responses < 200);
 }
 
 #[test]
@@ -241,12 +241,12 @@ fn an_unreachable_gateway_or_a_refusal_ends_the_command_with_status_2() {
     check_refused(score(&[&fake], &["--max-length", "101"], ""), "exceeds the model's limit of 100 tokens");
 
     let refuses = Some(Status::permission_denied("not for you"));
-    let closed = FakeGateway::start(Behaviour { refuses, ..Behaviour::default() });
+    let closed = FakeGateway::start(Behaviour { stream_refusal: refuses, ..Behaviour::default() });
     let start = Instant::now();
     check_refused(score(&[&closed], &[], &numbered_lines(3)), "not for you");
     assert!(start.elapsed() < Duration::from_secs(10));
 
-    let empty = FakeGateway::start(Behaviour { ready: 0, silent: true, ..Behaviour::default() });
+    let empty = FakeGateway::start(Behaviour { ready_replicas: 0, silent: true, ..Behaviour::default() });
     check_refused(
         score(&[&empty], &["--retry-for", "500ms"], &numbered_lines(3)),
         "no replica of the model was ready for 0.5 s",
@@ -274,18 +274,18 @@ fn a_second_version_of_the_model_ends_the_run_unless_it_is_wanted() {
 
 #[test]
 fn a_line_has_a_deadline_of_its_own() {
-    let fake = FakeGateway::start(Behaviour { full: 3, ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { queue_full_calls: 3, ..Behaviour::default() });
     check_numbers(&score(&[&fake], &["--timeout", "20s"], &numbered_lines(10)), 10);
-    assert_eq!(fake.notes().streams.len(), 0);
-    assert!(fake.notes().timeouts.iter().all(|timeout| timeout == "20000000u"), "{:?}", fake.notes().timeouts);
+    assert_eq!(fake.recorded().streams.len(), 0);
+    assert!(fake.recorded().timeouts.iter().all(|timeout| timeout == "20000000u"), "{:?}", fake.recorded().timeouts);
 
     // the three calls that found no room come again with new numbers
-    let mut places = fake.notes().places.clone();
+    let mut places = fake.recorded().sequence_headers.clone();
     places.sort_by_key(|place| (place.len(), place.clone()));
     let (sequence, _) = places[0].split_once('-').unwrap();
     assert_eq!(places, (0..13).map(|number| format!("{sequence}-{number}")).collect::<Vec<_>>());
 
-    let slow = FakeGateway::start(Behaviour { takes: Duration::from_secs(60), ..Behaviour::default() });
+    let slow = FakeGateway::start(Behaviour { delay: Duration::from_secs(60), ..Behaviour::default() });
     let call = score(&[&slow], &["--timeout", "300ms"], &jsonl([json!({ "prompt": "q", "responses": ["1", "2"] })]));
     assert_eq!(call.status, Some(1), "{}", call.stderr);
     assert_eq!(lines(&call)[0]["status"], json!(["deadline_exceeded", "deadline_exceeded"]));
@@ -300,7 +300,7 @@ fn the_number_of_lines_in_flight_is_bounded() {
 
     let in_flight = std::thread::scope(|scope| {
         scope.spawn(move || drop(stdin.write_all(numbered_lines(LINES).as_bytes())));
-        let count = || fake.notes().streams.first().map_or(0, Vec::len);
+        let count = || fake.recorded().streams.first().map_or(0, Vec::len);
         let mut last_count = 0;
         let mut stable_polls = 0;
         while stable_polls < 5 {
@@ -353,7 +353,7 @@ fn the_status_is_a_table_or_json() {
 
 #[test]
 fn status_exits_with_1_without_replicas_and_2_without_a_gateway() {
-    let fake = FakeGateway::start(Behaviour { ready: 0, ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { ready_replicas: 0, ..Behaviour::default() });
     assert_eq!(assay(&["status", "--endpoint", &fake.address], b"").status, Some(1));
 
     let address = fake.address.clone();
@@ -381,7 +381,7 @@ fn status_watch_measures_the_rate_between_readings() {
         .collect();
 
     // the output is closed now, so the command ends
-    until("the command ends", WAIT_TIMEOUT, || child.try_wait().unwrap().is_some());
+    wait_until("the command ends", WAIT_TIMEOUT, || child.try_wait().unwrap().is_some());
     assert_eq!(rates[0], 7.0);
     // a thousand tokens in 0.2 s or somewhat more
     assert!(rates[1..].iter().all(|rate| (500.0..5100.0).contains(rate)), "{rates:?}");
@@ -416,7 +416,7 @@ fn check_counts(report: &Value, conversations_per_call: u64) {
 
 #[test]
 fn closed_loop_bench_keeps_the_given_concurrency() {
-    let fake = FakeGateway::start(Behaviour { takes: Duration::from_millis(20), ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { delay: Duration::from_millis(20), ..Behaviour::default() });
     for (flags, per_call) in [(&["--batch", "3"][..], 3), (&["--stream"], 1)] {
         let (call, report) = bench(&fake, &[&["--concurrency", "4", "--tokens", "5..9"], flags].concat());
         assert_eq!(call.status, Some(0), "{}{}", call.stdout, call.stderr);
@@ -447,7 +447,7 @@ fn open_loop_bench_measures_latency_from_the_scheduled_time() {
     assert!((40..130).contains(&calls), "{calls} calls of 80");
 
     // one stream responds every 20 ms, and 200 items arrive per second: the latency must include the time in the queue
-    let slow = FakeGateway::start(Behaviour { takes: Duration::from_millis(20), ..Behaviour::default() });
+    let slow = FakeGateway::start(Behaviour { delay: Duration::from_millis(20), ..Behaviour::default() });
     let (_, report) = bench(&slow, &["--rate", "200", "--stream"]);
     check_counts(&report, 1);
     assert!(report["latency_seconds"]["max"].as_f64().unwrap() > 0.5, "{report}");
@@ -455,7 +455,7 @@ fn open_loop_bench_measures_latency_from_the_scheduled_time() {
 
 #[test]
 fn bench_counts_refused_calls_by_status_code() {
-    let fake = FakeGateway::start(Behaviour { full: u64::MAX, ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { queue_full_calls: u64::MAX, ..Behaviour::default() });
     let (call, report) = bench(&fake, &["--concurrency", "2"]);
     assert_eq!(call.status, Some(1), "{}", call.stderr);
     check_counts(&report, 1);
@@ -471,10 +471,10 @@ fn bench_counts_refused_calls_by_status_code() {
 
 #[test]
 fn a_bench_that_is_interrupted_reports_what_it_has() {
-    let fake = FakeGateway::start(Behaviour { takes: Duration::from_millis(5), ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { delay: Duration::from_millis(5), ..Behaviour::default() });
     let flags = ["bench", "--endpoint", &fake.address, "--warmup", "0", "--duration", "10m"];
     let child = command(&flags).spawn().unwrap();
-    until("100 answers", WAIT_TIMEOUT, || fake.notes().answers >= 100);
+    wait_until("100 answers", WAIT_TIMEOUT, || fake.recorded().responses >= 100);
 
     let kill = std::process::Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
     assert!(kill.success());

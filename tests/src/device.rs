@@ -6,7 +6,7 @@ use std::sync::Arc;
 use model::Compute;
 use tests::golden;
 
-use crate::assay::{CommandOutput, assay, expected, ids};
+use crate::assay::{CommandOutput, assay, golden_rows, token_ids};
 use crate::replica;
 
 /// The error for a GPU on a machine without a driver.
@@ -139,7 +139,7 @@ fn the_device_flag_conflicts_with_endpoint() {
 fn steps_in_flight_are_answered_each_with_its_own_scores() {
     for ranks in [1, 2] {
         let replica = replica::load("llama-sharded", ranks, ranks);
-        let sequences: Vec<Arc<[u32]>> = expected("llama-sharded").iter().map(|row| ids(row).into()).collect();
+        let sequences: Vec<Arc<[u32]>> = golden_rows("llama-sharded").iter().map(|row| token_ids(row).into()).collect();
         let mut alone = Vec::new();
         for sequence in &sequences {
             alone.extend(replica::scores(&replica, std::slice::from_ref(sequence)));

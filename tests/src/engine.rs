@@ -57,11 +57,11 @@ fn check_answers(answers: Vec<ItemAnswer<usize>>) -> Vec<usize> {
 
 #[test]
 fn answers_come_in_input_or_completion_order_as_configured() {
-    let fake = FakeGateway::start(Behaviour { reversed: 7, ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { reversed_batch: 7, ..Behaviour::default() });
     let (in_order, _) = answers(&[&fake], Options::default(), 100);
     assert_eq!(check_answers(in_order), (0..100).collect::<Vec<_>>());
 
-    let (as_done, _) = answers(&[&fake], Options { order: Order::AsDone, ..Options::default() }, 100);
+    let (as_done, _) = answers(&[&fake], Options { order: Order::Completion, ..Options::default() }, 100);
     let mut seen = check_answers(as_done);
     assert_eq!(seen[..7], [6, 5, 4, 3, 2, 1, 0]);
     seen.sort_unstable();
@@ -70,15 +70,15 @@ fn answers_come_in_input_or_completion_order_as_configured() {
 
 #[test]
 fn unanswered_items_are_resent_when_a_stream_breaks() {
-    let fake = FakeGateway::start(Behaviour { reversed: 4, breaks: [6, 9].into(), ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { reversed_batch: 4, break_after: [6, 9].into(), ..Behaviour::default() });
     let (answers, resent) = answers(&[&fake], Options::default(), 60);
     assert_eq!(check_answers(answers), (0..60).collect::<Vec<_>>());
-    assert!(resent > 0 && fake.notes().streams.len() == 3, "{resent}");
+    assert!(resent > 0 && fake.recorded().streams.len() == 3, "{resent}");
 }
 
 #[test]
 fn a_gateway_that_goes_away_is_replaced() {
-    let slow = || Behaviour { takes: Duration::from_millis(5), ..Behaviour::default() };
+    let slow = || Behaviour { delay: Duration::from_millis(5), ..Behaviour::default() };
     let first = FakeGateway::start(slow());
     let second = FakeGateway::start(slow());
     let endpoints = endpoints(&[&first, &second]);
@@ -99,7 +99,7 @@ fn a_gateway_that_goes_away_is_replaced() {
     });
 
     assert_eq!(seen, 200);
-    assert!(second.notes().answers >= 100);
+    assert!(second.recorded().responses >= 100);
 }
 
 #[test]
@@ -112,13 +112,13 @@ fn items_and_bytes_without_an_answer_are_bounded() {
             let mut scores = client.score(tokio_stream::iter(endless));
             assert!(timeout(Duration::from_secs(1), scores.next()).await.is_err(), "nobody answers");
         });
-        let notes = fake.notes();
+        let notes = fake.recorded();
         notes.streams[0].len()
     };
 
-    assert_eq!(items_sent(Options { items: 10, ..Options::default() }, 10), 10);
+    assert_eq!(items_sent(Options { max_items: 10, ..Options::default() }, 10), 10);
     // the last item may exceed the limit
-    assert_eq!(items_sent(Options { bytes: 5000, ..Options::default() }, 1000), 5);
+    assert_eq!(items_sent(Options { max_bytes: 5000, ..Options::default() }, 1000), 5);
 }
 
 #[test]
@@ -128,26 +128,27 @@ fn unavailable_items_are_resent_until_patience_ends() {
     assert_eq!((check_answers(scored).len(), resent), (30, 30));
 
     let never = FakeGateway::start(Behaviour { never_available: true, ..Behaviour::default() });
-    let (failed, _) = answers(&[&never], Options { patience: Duration::from_millis(500), ..Options::default() }, 2);
+    let (failed, _) =
+        answers(&[&never], Options { progress_timeout: Duration::from_millis(500), ..Options::default() }, 2);
     let failures = failed.iter().map(|answer| answer.results[0].as_ref().unwrap_err().status).collect::<Vec<_>>();
     assert_eq!(failures, [Status::Unavailable; 2]);
 }
 
 #[test]
 fn items_can_have_their_own_timeout() {
-    let fake = FakeGateway::start(Behaviour { full: 3, ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { queue_full_calls: 3, ..Behaviour::default() });
     let (scored, resent) =
         answers(&[&fake], Options { timeout: Some(Duration::from_secs(20)), ..Options::default() }, 10);
-    assert_eq!((check_answers(scored).len(), resent, fake.notes().streams.len()), (10, 3, 0));
+    assert_eq!((check_answers(scored).len(), resent, fake.recorded().streams.len()), (10, 3, 0));
 
-    let slow = FakeGateway::start(Behaviour { takes: Duration::from_secs(60), ..Behaviour::default() });
+    let slow = FakeGateway::start(Behaviour { delay: Duration::from_secs(60), ..Behaviour::default() });
     let (late, _) = answers(&[&slow], Options { timeout: Some(Duration::from_millis(300)), ..Options::default() }, 1);
     assert_eq!(late[0].results[0].as_ref().unwrap_err().status, Status::DeadlineExceeded);
 }
 
 #[test]
 fn empty_and_oversized_items_keep_their_position() {
-    let fake = FakeGateway::start(Behaviour { reversed: 2, largest: 50, ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour { reversed_batch: 2, max_message_bytes: 50, ..Behaviour::default() });
     let work = [
         WorkItem::new('a', text("1")),
         WorkItem::none('b'),
@@ -172,8 +173,11 @@ fn empty_and_oversized_items_keep_their_position() {
 
 #[test]
 fn cancelling_next_loses_no_answers() {
-    let fake =
-        FakeGateway::start(Behaviour { takes: Duration::from_millis(3), breaks: [9].into(), ..Behaviour::default() });
+    let fake = FakeGateway::start(Behaviour {
+        delay: Duration::from_millis(3),
+        break_after: [9].into(),
+        ..Behaviour::default()
+    });
 
     run(async {
         let mut scores =
@@ -197,13 +201,13 @@ fn connect_returns_typed_errors() {
     assert!(matches!(refused(Options::default()), Error::Model { served, .. } if served == ["a", "b"]));
 
     let reading = proto::v1::Options { model: "a".to_owned(), max_length: 101, ..Default::default() };
-    let error = refused(Options { reading, ..Options::default() });
+    let error = refused(Options { request_options: reading, ..Options::default() });
     assert!(matches!(error, Error::Length { wanted: 101, limit: 100, .. }), "{error}");
 
     assert!(matches!(run(Client::connect(Vec::new(), Options::default())), Err(Error::NoEndpoint)));
 
     let gone = Endpoint::new("gone", Network::tcp(None, None), "127.0.0.1:1");
-    let options = Options { patience: Duration::from_millis(100), ..Options::default() };
+    let options = Options { progress_timeout: Duration::from_millis(100), ..Options::default() };
     let error = run(Client::connect(vec![gone], options)).map(|_| ()).unwrap_err();
     assert!(matches!(&error, Error::Unreachable { endpoint, .. } if endpoint == "gone"), "{error}");
 }

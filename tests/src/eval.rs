@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{golden, repo_root};
 
-use crate::assay::{CommandOutput, assay, command, jsonl, score, until};
-use crate::tools::packages;
+use crate::assay::{CommandOutput, assay, command, jsonl, score, wait_until};
+use crate::tools::install_packages;
 use crate::up::UpServer;
 
 const MODEL: &str = "qwen2";
@@ -94,7 +94,7 @@ fn pair_judgements_match_hugging_face() {
 
     let read = |path: &Path| -> Vec<Row> { Rows::open(path).unwrap().map(|row| row.unwrap().unwrap()).collect() };
     let pairs =
-        |rows: &[Row], column: &str| -> Vec<[f64; 2]> { rows.iter().map(|row| row.need(column).unwrap()).collect() };
+        |rows: &[Row], column: &str| -> Vec<[f64; 2]> { rows.iter().map(|row| row.require(column).unwrap()).collect() };
     let expected = pairs(&read(&rows), "hugging_face");
     let scores = pairs(&read(&folder.path().join("scores.jsonl"))[1..], "scores");
     assert_eq!((scores.len(), expected.len()), (2985, 2985));
@@ -178,7 +178,7 @@ let rejected = [3 * id, 3 * id + 1, 3 * id + 1].map(text);
 
 #[test]
 fn official_functions_give_the_same_numbers() {
-    let Some(packages) = packages("rewardbench", &OFFICIAL_PACKAGES) else { return };
+    let Some(packages) = install_packages("rewardbench", &OFFICIAL_PACKAGES) else { return };
     let set = EvalSet::new(200);
     set.evaluate("one");
 
@@ -226,7 +226,7 @@ fn a_killed_evaluation_resumes_to_the_same_results() {
     let mut child = command(&arguments.each_ref().map(String::as_str)).spawn().unwrap();
 
     let lines = || fs::read(&path).map_or(0, |text| text.iter().filter(|byte| **byte == b'\n').count());
-    until("50 lines are scored", Duration::from_secs(120), || lines() >= 50);
+    wait_until("50 lines are scored", Duration::from_secs(120), || lines() >= 50);
     child.kill().unwrap();
     child.wait().unwrap();
     let before = lines();

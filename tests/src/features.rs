@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{GOLDEN, golden};
 
-use crate::assay::{ScoreOutput, assay, expected, messages, score};
+use crate::assay::{ScoreOutput, assay, golden_rows, messages, score};
 use crate::golden::TOLERANCE;
 use crate::trainers::post;
 use crate::up::UpServer;
 
-pub(crate) const FEATURES: [&str; 2] = ["--output-kind", "features"];
+pub(crate) const FEATURE_FLAGS: [&str; 2] = ["--output-kind", "features"];
 
 /// Copies a golden checkpoint and changes its class to a language model. The reward head is still in its weights.
 pub(crate) fn language_model() -> TempDir {
@@ -51,7 +51,7 @@ pub(crate) fn head(folder: &Path) -> Vec<f32> {
 }
 
 /// Returns the dot product of features and a head.
-pub(crate) fn product(features: &Value, head: &[f32]) -> f64 {
+pub(crate) fn dot_product(features: &Value, head: &[f32]) -> f64 {
     let features: Vec<f32> = serde_json::from_value(features.clone()).unwrap();
     assert_eq!(features.len(), head.len());
     features.iter().zip(head).map(|(x, w)| f64::from(*x) * f64::from(*w)).sum()
@@ -67,13 +67,13 @@ fn successful_lines(scored: ScoreOutput) -> Vec<Value> {
 #[test]
 fn features_and_head_make_the_golden_scores() {
     for name in GOLDEN {
-        let rows = expected(name);
+        let rows = golden_rows(name);
         let head = head(&golden(name));
         for ranks in ["1", "4"] {
-            let flags = [&FEATURES[..], &["--tensor-parallel", ranks, "--threads", "2"]].concat();
+            let flags = [&FEATURE_FLAGS[..], &["--tensor-parallel", ranks, "--threads", "2"]].concat();
             for (row, line) in rows.iter().zip(successful_lines(score(&golden(name), &flags, messages(&rows)))) {
                 let reference = row["score"].as_f64().unwrap();
-                let computed = product(&line["features"][0], &head);
+                let computed = dot_product(&line["features"][0], &head);
                 let error = (computed - reference).abs() / reference.abs().max(1.0);
                 assert!(error < TOLERANCE, "{name}, {ranks} ranks, line {}: {error:.1e}", line["id"]);
                 assert!(line.get("scores").is_none());
@@ -85,33 +85,34 @@ fn features_and_head_make_the_golden_scores() {
 #[test]
 fn language_models_have_features() {
     let model = language_model();
-    let input = messages(&expected("llama-sharded"));
-    let features = successful_lines(score(model.path(), &FEATURES, &input));
-    assert_eq!(features, successful_lines(score(&golden("llama-sharded"), &FEATURES, &input)));
+    let input = messages(&golden_rows("llama-sharded"));
+    let features = successful_lines(score(model.path(), &FEATURE_FLAGS, &input));
+    assert_eq!(features, successful_lines(score(&golden("llama-sharded"), &FEATURE_FLAGS, &input)));
 
     // also in files of other formats
     let folder = tempfile::tempdir().unwrap();
     let output = folder.path().join("features.parquet");
-    score(model.path(), &[&FEATURES[..], &["--output", output.to_str().unwrap()]].concat(), &input);
+    score(model.path(), &[&FEATURE_FLAGS[..], &["--output", output.to_str().unwrap()]].concat(), &input);
     let read: Vec<Value> =
         Rows::open(&output).unwrap().map(|row| serde_json::from_str(row.unwrap().unwrap().text()).unwrap()).collect();
-    let sums = |lines: &[Value]| lines.iter().map(|line| product(&line["features"][0], &[1.0; 64])).collect::<Vec<_>>();
+    let sums =
+        |lines: &[Value]| lines.iter().map(|line| dot_product(&line["features"][0], &[1.0; 64])).collect::<Vec<_>>();
     assert_eq!(sums(&read), sums(&features));
 }
 
 #[test]
 fn a_server_gives_features_or_scores_and_says_which() {
     let model = language_model();
-    let input = messages(&expected("llama-sharded"));
-    let up = UpServer::start(model.path(), &FEATURES);
+    let input = messages(&golden_rows("llama-sharded"));
+    let up = UpServer::start(model.path(), &FEATURE_FLAGS);
     let score_at = |endpoint: &str, flags: &[&str]| {
         assay(&[&["score", "--endpoint", endpoint][..], flags].concat(), input.as_bytes())
     };
 
-    let remote = score_at(&up.endpoint, &FEATURES);
+    let remote = score_at(&up.endpoint, &FEATURE_FLAGS);
     assert_eq!((remote.status, remote.stderr.as_str()), (Some(0), ""));
     let lines: Vec<Value> = remote.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(lines, successful_lines(score(model.path(), &FEATURES, &input)));
+    assert_eq!(lines, successful_lines(score(model.path(), &FEATURE_FLAGS, &input)));
 
     let scores = score_at(&up.endpoint, &[]);
     assert_eq!(scores.status, Some(2));
@@ -130,6 +131,6 @@ fn a_server_gives_features_or_scores_and_says_which() {
     }
 
     let up = UpServer::start(&golden("llama-sharded"), &[]);
-    let features = score_at(&up.endpoint, &FEATURES);
+    let features = score_at(&up.endpoint, &FEATURE_FLAGS);
     assert!(features.status == Some(2) && features.stderr.contains("for its scores"), "{}", features.stderr);
 }

@@ -10,9 +10,9 @@ use tempfile::TempDir;
 use tests::{golden, repo_root};
 
 use crate::assay::{CommandOutput, assay, jsonl, score};
-use crate::features::{head, language_model, product};
+use crate::features::{dot_product, head, language_model};
 use crate::folder::{ModelFolder, check_score};
-use crate::tools::packages;
+use crate::tools::install_packages;
 
 /// Creates a folder with this number of pairs, in which the right sum is chosen.
 pub(crate) fn pairs(count: usize) -> TempDir {
@@ -40,7 +40,7 @@ fn report(folder: &TempDir) -> Value {
 fn a_fitted_model_keeps_no_head_and_no_rule_of_its_backbone() {
     let openrlhf = json!({"architectures": ["RewardModel"], "value_head_prefix": "score", "normalize_reward": false});
     for fields in [openrlhf, json!({"reward_head": "lm_head"})] {
-        let backbone = ModelFolder::of(tests::EOS_PAD).set("config.json", &fields);
+        let backbone = ModelFolder::copy_golden(tests::EOS_PAD).set("config.json", &fields);
         let folder = pairs(20);
         let call = fit(backbone.path(), &folder, &[]);
         assert_eq!(call.status, Some(0), "{}", call.stderr);
@@ -49,13 +49,13 @@ fn a_fitted_model_keeps_no_head_and_no_rule_of_its_backbone() {
         let scored = score(&fitted, &[], fs::read_to_string(folder.path().join("pairs.jsonl")).unwrap());
         let features = fs::read_to_string(fitted.join("features.jsonl")).unwrap();
         let features: Value = serde_json::from_str(features.lines().next().unwrap()).unwrap();
-        check_score(scored.all_scores()[0], product(&features["features"][0], &head(&fitted)));
+        check_score(scored.all_scores()[0], dot_product(&features["features"][0], &head(&fitted)));
     }
 }
 
 #[test]
 fn the_pad_token_of_a_model_that_reads_images_is_written_to_its_text_config() {
-    let backbone = ModelFolder::of("qwen3_5-images")
+    let backbone = ModelFolder::copy_golden("qwen3_5-images")
         .edit("config.json", |config| config["text_config"]["pad_token_id"] = Value::Null);
     let folder = pairs(20);
 
@@ -87,8 +87,10 @@ fn the_fitted_checkpoint_scores_with_its_head() {
 
     let features = fs::read_to_string(fitted.join("features.jsonl")).unwrap();
     let features: Vec<Value> = features.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let products =
-        features.iter().flat_map(|line| line["features"].as_array().unwrap()).map(|features| product(features, &head));
+    let products = features
+        .iter()
+        .flat_map(|line| line["features"].as_array().unwrap())
+        .map(|features| dot_product(features, &head));
     for (score, product) in scores.iter().zip(products) {
         assert!((f64::from(*score) - product).abs() < 1e-4 * product.abs().max(1.0), "{score} {product}");
     }
@@ -210,7 +212,7 @@ fn invalid_fit_options_are_refused_by_name() {
 
 #[test]
 fn the_head_is_scikit_learns_optimum() {
-    let Some(packages) = packages("scikit-learn", &["scikit-learn"]) else { return };
+    let Some(packages) = install_packages("scikit-learn", &["scikit-learn"]) else { return };
     // fewer pairs than features, and more
     for (count, l2) in [(40, "0.01"), (300, "0.1")] {
         let folder = pairs(count);

@@ -60,7 +60,7 @@ impl StoredTensor {
 
 impl ModelFolder {
     /// Copies a golden checkpoint.
-    pub(crate) fn of(name: &str) -> Self {
+    pub(crate) fn copy_golden(name: &str) -> Self {
         let folder = Self(tempfile::tempdir().unwrap());
         for file in fs::read_dir(golden(name)).unwrap().map(Result::unwrap) {
             fs::copy(file.path(), folder.path().join(file.file_name())).unwrap();
@@ -70,12 +70,13 @@ impl ModelFolder {
 
     /// Copies a golden adapter, and names another base in it.
     pub(crate) fn adapter(name: &str, base: &Path) -> Self {
-        Self::of(&format!("adapters/{name}")).set("adapter_config.json", &json!({"base_model_name_or_path": base}))
+        Self::copy_golden(&format!("adapters/{name}"))
+            .set("adapter_config.json", &json!({"base_model_name_or_path": base}))
     }
 
     /// Copies a golden checkpoint without its reward head.
     pub(crate) fn language_model(name: &str, class: &str) -> Self {
-        let folder = Self::of(name).set("config.json", &json!({"architectures": [class]}));
+        let folder = Self::copy_golden(name).set("config.json", &json!({"architectures": [class]}));
         folder.edit_tensors(WEIGHTS, |tensors| drop(tensors.remove("score.weight")))
     }
 
@@ -83,7 +84,7 @@ impl ModelFolder {
         self.0.path()
     }
 
-    pub(crate) fn name(&self) -> &str {
+    pub(crate) fn path_str(&self) -> &str {
         self.path().to_str().unwrap()
     }
 
@@ -144,7 +145,7 @@ impl ModelFolder {
     /// Returns the description that `assay inspect` prints.
     #[track_caller]
     pub(crate) fn inspect(&self, flags: &[&str]) -> Value {
-        let call = assay(&[&["inspect", "--json", "--model", self.name()], flags].concat(), b"");
+        let call = assay(&[&["inspect", "--json", "--model", self.path_str()], flags].concat(), b"");
         assert_eq!(call.status, Some(0), "{}", call.stderr);
         serde_json::from_str(&call.stdout).unwrap()
     }
@@ -152,7 +153,7 @@ impl ModelFolder {
     /// Returns true if the model's fingerprint names nothing besides its files and its numerics.
     pub(crate) fn has_plain_fingerprint(&self) -> bool {
         let description = self.inspect(&[]);
-        let checkpoint = checkpoint::locate(self.name(), &checkpoint::HubOptions::default()).unwrap();
+        let checkpoint = checkpoint::locate(self.path_str(), &checkpoint::HubOptions::default()).unwrap();
         let plain = checkpoint::fingerprint(&checkpoint.digest().unwrap(), description["numerics"].as_str().unwrap());
         description["fingerprint"] == plain.to_string()
     }

@@ -9,8 +9,8 @@ use model::{Compute, Config, Device, Dtype, WeightFiles};
 use serde_json::{Value, json};
 use tests::{EOS_PAD, GOLDEN, golden, repo_root};
 
-use crate::assay::{expected, ids, jsonl, messages, score};
-use crate::features::{FEATURES, head, product};
+use crate::assay::{golden_rows, jsonl, messages, score, token_ids};
+use crate::features::{FEATURE_FLAGS, dot_product, head};
 use crate::replica;
 
 /// Hugging Face's own f32 is within 1e-5 of its float64.
@@ -72,7 +72,7 @@ fn scores(name: &str, compute: Compute, ranks: usize) -> Vec<f32> {
         Device::HostKernels | Device::Cuda(_) => (HOST_KERNEL_ROWS, ranks == 1),
     };
 
-    let sequences: Vec<Arc<[u32]>> = expected(name).iter().take(count).map(|row| ids(row).into()).collect();
+    let sequences: Vec<Arc<[u32]>> = golden_rows(name).iter().take(count).map(|row| token_ids(row).into()).collect();
     let replica = replica::load_with(name, ranks, vec![compute; ranks]);
     let packed = replica::scores(&replica, &sequences);
 
@@ -90,7 +90,7 @@ fn numerics(name: &str, compute: Compute, ranks: usize) -> String {
 
 /// Returns the error against Hugging Face's float64, relative to the allowed one.
 fn relative_error(name: &str, dtype: Dtype, scores: &[f32]) -> f64 {
-    let rows = expected(name);
+    let rows = golden_rows(name);
     let number = |row: &Value, key: &str| row[key].as_f64().unwrap();
     let difference = |(score, row): (&f32, &Value)| f64::from(*score) - number(row, "score");
     let errors: Vec<f64> = scores.iter().zip(&rows).map(difference).collect();
@@ -199,18 +199,22 @@ fn every_golden_score_is_as_exact_as_hugging_face_with_host_kernels_in_bf16() {
 #[test]
 fn a_conversation_that_ends_with_padding_is_scored_at_the_token_before() {
     let model = golden(EOS_PAD);
-    let rows = expected(EOS_PAD);
-    assert!(rows.iter().all(|row| ids(row).last() == Some(&4)), "they end with <|eot_id|>, which is the pad token");
+    let rows = golden_rows(EOS_PAD);
+    assert!(
+        rows.iter().all(|row| token_ids(row).last() == Some(&4)),
+        "they end with <|eot_id|>, which is the pad token"
+    );
 
-    let padded = rows.iter().map(|row| json!({"input_ids": ([&ids(row)[..], &[4, 4]].concat())}));
-    let unpadded = rows.iter().map(|row| json!({"input_ids": ids(row)}));
+    let padded = rows.iter().map(|row| json!({"input_ids": ([&token_ids(row)[..], &[4, 4]].concat())}));
+    let unpadded = rows.iter().map(|row| json!({"input_ids": token_ids(row)}));
     for input in [messages(&rows), jsonl(unpadded), jsonl(padded)] {
         let scores = score(&model, &[], &input).all_scores();
         assert!(relative_error(EOS_PAD, Dtype::F32, &scores) < 1.0, "{scores:?}");
 
         let head = head(&model);
-        let features = score(&model, &FEATURES, &input).lines;
-        let from_features: Vec<f32> = features.iter().map(|line| product(&line["features"][0], &head) as f32).collect();
+        let features = score(&model, &FEATURE_FLAGS, &input).lines;
+        let from_features: Vec<f32> =
+            features.iter().map(|line| dot_product(&line["features"][0], &head) as f32).collect();
         assert!(relative_error(EOS_PAD, Dtype::F32, &from_features) < 1.0, "{from_features:?}");
     }
 }
@@ -220,7 +224,7 @@ fn committed_bits_belong_to_existing_golden_checkpoints() {
     for (name, lines) in committed_bits() {
         assert!(GOLDEN.contains(&name.as_str()) && golden(&name).is_dir(), "{name}");
         for (line, bits) in lines {
-            let count = if line.starts_with("cpu ") { expected(&name).len() } else { HOST_KERNEL_ROWS };
+            let count = if line.starts_with("cpu ") { golden_rows(&name).len() } else { HOST_KERNEL_ROWS };
             assert_eq!(bits.split(' ').count(), count, "{name}, {line:?}");
         }
     }

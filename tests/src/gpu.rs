@@ -21,10 +21,10 @@ use protocol::Partials;
 use shard::WorkerOptions;
 use tests::{GOLDEN, golden};
 
-use self::fake::{Machine, fault};
-use self::timeline::{TIMELINE, exchanges, timeline};
+use self::fake::{Machine, inject_fault};
+use self::timeline::{TIMELINE, count_overlapping_exchanges, timeline};
 use crate::adapters::compare_mixed;
-use crate::assay::{self, expected, ids};
+use crate::assay::{self, golden_rows, token_ids};
 use crate::golden::{TOLERANCE, committed_scores};
 use crate::replica::{self, LocalReplica};
 use crate::worker;
@@ -53,7 +53,7 @@ fn compute(device: Device, dtype: Dtype) -> Compute {
 
 /// Returns the first sequences of a golden checkpoint.
 fn sequences(name: &str, count: usize) -> Vec<Arc<[u32]>> {
-    expected(name).iter().take(count).map(|row| ids(row).into()).collect()
+    golden_rows(name).iter().take(count).map(|row| token_ids(row).into()).collect()
 }
 
 /// Loads one rank of a golden checkpoint.
@@ -112,7 +112,7 @@ impl RankPair {
     /// Starts an epoch.
     fn start_epoch(&self) {
         for (seat, end) in self.seats.iter().zip(threads(2)) {
-            seat.take(Arc::new(end));
+            seat.join(Arc::new(end));
         }
     }
 
@@ -172,7 +172,7 @@ fn worker_on_gpu(rank: usize) -> WorkerOptions {
 
 #[test]
 fn gpu_workers_connect_by_the_nccl_id_in_the_welcome_without_a_tcp_port() {
-    Machine::with(2).run(|| {
+    Machine::with_gpus(2).run(|| {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(async {
             let registry = Registry::memory();
@@ -200,9 +200,9 @@ fn gpu_workers_connect_by_the_nccl_id_in_the_welcome_without_a_tcp_port() {
 
 #[test]
 fn scores_in_f32_match_hugging_face() {
-    Machine::with(4).run(|| {
+    Machine::with_gpus(4).run(|| {
         check_bits_match_host(Dtype::F32, |name, scores| {
-            for (row, score) in expected(name).iter().zip(scores) {
+            for (row, score) in golden_rows(name).iter().zip(scores) {
                 let reference = row["score"].as_f64().unwrap();
                 let error = (f64::from(*score) - reference).abs() / reference.abs().max(1.0);
                 assert!(error < TOLERANCE, "{name}: {score}, not {reference}");
@@ -213,14 +213,14 @@ fn scores_in_f32_match_hugging_face() {
 
 #[test]
 fn scores_in_bf16_match_the_host_kernels() {
-    Machine::with(4).run(|| {
+    Machine::with_gpus(4).run(|| {
         check_bits_match_host(Dtype::Bf16, |_, _| {});
     });
 }
 
 #[test]
 fn adapters_share_the_steps_of_two_gpus() {
-    Machine::with(2).run(|| {
+    Machine::with_gpus(2).run(|| {
         let gpus = |dtype| [0, 1].map(|gpu| compute(Device::Cuda(gpu), dtype));
         assert!(compare_mixed("llama-rslora", 2, &gpus(Dtype::F32)) < 2e-5);
         // rounding to bf16 changes merged weights more than separate ones: only the bits are compared
@@ -232,7 +232,7 @@ fn adapters_share_the_steps_of_two_gpus() {
 /// rows, one of them only for rows in the middle.
 #[test]
 fn algorithms_whose_bits_depend_on_the_row_count_are_rejected() {
-    Machine::with(1).set(ALGORITHMS, 7).run(|| {
+    Machine::with_gpus(1).set(ALGORITHMS, 7).run(|| {
         let error = load_error("qwen3", Arc::new(Solo));
         assert!(error.contains("none of cuBLASLt's 4 algorithms for weights ["), "{error}");
         assert!(error.contains("] in bf16 gives a row the same bits whatever the number of rows ("), "{error}");
@@ -246,8 +246,8 @@ fn algorithms_whose_bits_depend_on_the_row_count_are_rejected() {
 /// suitable for small steps. The heuristic fails for a full step.
 #[test]
 fn matmuls_work_with_whole_tile_algorithms_and_a_failing_heuristic() {
-    Machine::with(1).set(ALGORITHMS, ALL_ALGORITHMS - 1).run(|| {
-        fault("cublasLtMatmulAlgoGetHeuristic 1 15"); // status: not supported
+    Machine::with_gpus(1).set(ALGORITHMS, ALL_ALGORITHMS - 1).run(|| {
+        inject_fault("cublasLtMatmulAlgoGetHeuristic 1 15"); // status: not supported
 
         let step = replica::step(&sequences("qwen3", 2));
         let scores = |device| {
@@ -260,7 +260,7 @@ fn matmuls_work_with_whole_tile_algorithms_and_a_failing_heuristic() {
 
 #[test]
 fn a_library_of_another_version_is_refused() {
-    Machine::with(1).set("FAKE_CUBLASLT_VERSION", 120_903).run(|| {
+    Machine::with_gpus(1).set("FAKE_CUBLASLT_VERSION", 120_903).run(|| {
         let error = load_error("qwen3", Arc::new(Solo));
         assert_eq!(error, "libcublasLt.so.13 reports version 120903 instead of 13: reinstall cuBLAS 13");
     });
@@ -269,14 +269,14 @@ fn a_library_of_another_version_is_refused() {
 /// A library without a version in its name, as in development packages, is never loaded.
 #[test]
 fn the_library_of_the_right_version_is_taken_whatever_others_there_are() {
-    Machine::with(1).with_junk("libcublasLt.so").run(|| {
+    Machine::with_gpus(1).with_junk("libcublasLt.so").run(|| {
         load_rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
     });
 }
 
 #[test]
 fn numerics_identify_the_matmul_arithmetic() {
-    Machine::with(1).run(|| {
+    Machine::with_gpus(1).run(|| {
         let config = replica::config("qwen3");
         let line = |dtype| model::numerics(&config, &compute(Device::Cuda(0), dtype), 1).unwrap();
         let bf16 = line(Dtype::Bf16);
@@ -293,17 +293,17 @@ fn a_missing_library_is_named_before_anything_is_loaded() {
         ("libcublasLt.so.13", 1, "libcublasLt.so.13 is not found: install CUDA 13's cuBLAS"),
         ("libnccl.so.2", 2, "NCCL cannot be loaded: "),
     ] {
-        Machine::with(1).without(library).set("TEST_SAID", message).set("TEST_RANKS", ranks).run(|| {
-            let ranks: usize = fake::told("TEST_RANKS").parse().unwrap();
+        Machine::with_gpus(1).without_library(library).set("TEST_SAID", message).set("TEST_RANKS", ranks).run(|| {
+            let ranks: usize = fake::machine_variable("TEST_RANKS").parse().unwrap();
             let error = load_error("qwen3", Arc::new(Seat::new(0, ranks)));
-            assert!(error.starts_with(&fake::told("TEST_SAID")), "{error}");
+            assert!(error.starts_with(&fake::machine_variable("TEST_SAID")), "{error}");
         });
     }
 }
 
 #[test]
 fn a_gpu_computes_without_nccl() {
-    Machine::with(1).without("libnccl.so.2").run(|| {
+    Machine::with_gpus(1).without_library("libnccl.so.2").run(|| {
         let model = load_rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
         model.forward(&replica::step(&sequences("qwen3", 2))).unwrap();
     });
@@ -315,8 +315,8 @@ fn gpus_that_are_not_there_or_too_old_are_refused() {
         (0, 9, "there is no GPU 0: this machine has 0"),
         (1, 7, "GPU 0 has compute capability 7.0: 8.0 (Ampere) or newer is needed"),
     ] {
-        Machine::with(gpus).set("FAKE_CUDA_CAPABILITY", capability).set("TEST_SAID", message).run(|| {
-            assert_eq!(load_error("qwen3", Arc::new(Solo)), fake::told("TEST_SAID"));
+        Machine::with_gpus(gpus).set("FAKE_CUDA_CAPABILITY", capability).set("TEST_SAID", message).run(|| {
+            assert_eq!(load_error("qwen3", Arc::new(Solo)), fake::machine_variable("TEST_SAID"));
         });
     }
 }
@@ -329,9 +329,9 @@ fn too_little_memory_is_an_error_of_loading() {
         // the planned memory does not fit; nothing is allocated
         (280 << 20, "this rank needs 0.3 GiB of the GPU's memory, 0.2 GiB are free: weights 0.0 GiB in bf16"),
     ] {
-        Machine::with(1).set("FAKE_CUDA_MEMORY", memory).set("TEST_SAID", message).run(|| {
+        Machine::with_gpus(1).set("FAKE_CUDA_MEMORY", memory).set("TEST_SAID", message).run(|| {
             let error = load_error("gemma2-v4", Arc::new(Solo));
-            assert!(error.starts_with(&fake::told("TEST_SAID")), "{error}");
+            assert!(error.starts_with(&fake::machine_variable("TEST_SAID")), "{error}");
         });
     }
 }
@@ -339,13 +339,13 @@ fn too_little_memory_is_an_error_of_loading() {
 /// Tests that each failed allocation is an error and leaves nothing allocated.
 #[test]
 fn any_allocation_of_loading_may_fail() {
-    Machine::with(1).run(|| {
+    Machine::with_gpus(1).run(|| {
         for function in ["cuMemAlloc_v2", "cuMemHostAlloc"] {
             for nth in (1..).step_by(5) {
-                fault(&format!("{function} {nth} {OUT_OF_MEMORY}"));
+                inject_fault(&format!("{function} {nth} {OUT_OF_MEMORY}"));
                 let loaded = load_rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16));
                 let Err(error) = loaded else {
-                    fault("nothing 1 1"); // replaces the fault that did not occur
+                    inject_fault("nothing 1 1"); // replaces the fault that did not occur
                     break;
                 };
                 let message = error.to_string();
@@ -357,7 +357,7 @@ fn any_allocation_of_loading_may_fail() {
 
 #[test]
 fn a_step_allocates_nothing() {
-    Machine::with(2).run(|| {
+    Machine::with_gpus(2).run(|| {
         let pair = RankPair::load("gemma2-v4", [0, 1]);
         // a full step with sequences as short as possible
         let small = Compute { step_tokens: 256, ..compute(Device::Cuda(0), Dtype::Bf16) };
@@ -365,10 +365,10 @@ fn a_step_allocates_nothing() {
         let full = replica::step(&(0..256u32).map(|i| Arc::from([7 + i])).collect::<Vec<_>>());
 
         for function in ["cuMemAlloc_v2", "cuMemHostAlloc"] {
-            fault(&format!("{function} 1 {OUT_OF_MEMORY}"));
+            inject_fault(&format!("{function} 1 {OUT_OF_MEMORY}"));
             model.forward(&full).unwrap();
             pair.good_step();
-            fault("nothing 1 1");
+            inject_fault("nothing 1 1");
         }
     });
 }
@@ -377,7 +377,7 @@ fn a_step_allocates_nothing() {
 #[test]
 fn ranks_add_up_one_part_of_a_large_step_while_they_compute_the_other() {
     let folder = tempfile::tempdir().unwrap();
-    Machine::with(2).set(TIMELINE, folder.path().join("timeline").display()).run(|| {
+    Machine::with_gpus(2).set(TIMELINE, folder.path().join("timeline").display()).run(|| {
         let tokens = |seed: u32| (0..64).map(|i| 3 + (i * i + 31 * seed) % 700).collect::<Arc<[u32]>>();
         let sequences: Vec<_> = (0..70).map(tokens).collect();
         let gpus = (0..2).map(|gpu| compute(Device::Cuda(gpu), Dtype::Bf16)).collect();
@@ -386,19 +386,19 @@ fn ranks_add_up_one_part_of_a_large_step_while_they_compute_the_other() {
         let in_small_steps: Vec<f32> =
             sequences.chunks(20).flat_map(|chunk| replica::scores(&replica, chunk)).collect();
         let small = timeline();
-        assert_eq!(exchanges(&small).0, 0, "nothing is beside the sums of a small step");
+        assert_eq!(count_overlapping_exchanges(&small).0, 0, "nothing is beside the sums of a small step");
 
         assert_eq!(replica::scores(&replica, &sequences), in_small_steps);
         // exchanges without overlap: those of the last layer, which is computed for pooled rows only, and the last one
         // before it
-        let (overlapped, alone) = exchanges(&timeline()[small.len()..]);
+        let (overlapped, alone) = count_overlapping_exchanges(&timeline()[small.len()..]);
         assert!(overlapped > alone, "{overlapped} beside something, {alone} alone");
     });
 }
 
 #[test]
 fn a_waiting_rank_is_unblocked_when_its_peer_leaves() {
-    Machine::with(2).run(|| {
+    Machine::with_gpus(2).run(|| {
         for gpus in [[0, 1], [0, 0]] {
             let pair = RankPair::load("llama-sharded", gpus);
             let first = pair.good_step();
@@ -425,7 +425,7 @@ fn a_waiting_rank_is_unblocked_when_its_peer_leaves() {
 /// NCCL is read from disk and inspects every GPU, so it may take longer than all other steps of forming an epoch.
 #[test]
 fn ranks_that_form_slowly_are_waited_for() {
-    Machine::with(2).set("FAKE_NCCL_FORMING", 1500).run(|| {
+    Machine::with_gpus(2).set("FAKE_NCCL_FORMING", 1500).run(|| {
         let with_short_timeout = |rank| {
             let mut options = worker_on_gpu(rank);
             options.patience.forming = Duration::from_millis(700);
@@ -441,7 +441,7 @@ fn ranks_that_form_slowly_are_waited_for() {
 
 #[test]
 fn ranks_stuck_in_forming_are_unblocked_when_the_epoch_ends() {
-    Machine::with(2).set("FAKE_NCCL_FORMING", 1_000_000).run(|| {
+    Machine::with_gpus(2).set("FAKE_NCCL_FORMING", 1_000_000).run(|| {
         let pair = RankPair::load("qwen3", [0, 1]);
         std::thread::scope(|scope| {
             let step = scope.spawn(|| pair.step(&[0, 1]));
@@ -460,7 +460,7 @@ fn ranks_stuck_in_forming_are_unblocked_when_the_epoch_ends() {
 /// Tests that only the current step fails, and that the next epoch computes the same bits as the first.
 #[test]
 fn a_library_error_fails_only_its_step() {
-    Machine::with(2).run(|| {
+    Machine::with_gpus(2).run(|| {
         let pair = RankPair::load("qwen3", [0, 1]);
         let first = pair.good_step();
 
@@ -476,7 +476,7 @@ fn a_library_error_fails_only_its_step() {
             "ncclCommInitRankConfig 1 2".to_owned(), // system error; it occurs only at the start of an epoch
             "ncclCommGetAsyncError 1 6".to_owned(),  // remote error
         ] {
-            fault(&injected);
+            inject_fault(&injected);
             if injected.contains("Init") {
                 pair.start_epoch();
             }
@@ -498,12 +498,12 @@ fn a_library_error_fails_only_its_step() {
 /// A kernel that fails destroys the GPU's context. The process can only report it and exit.
 #[test]
 fn a_kernel_fault_fails_every_later_step() {
-    Machine::with(1).excuse("left: ").run(|| {
+    Machine::with_gpus(1).allow_report("left: ").run(|| {
         let model = load_rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
         let batch = replica::step(&sequences("qwen3", 2));
         model.forward(&batch).unwrap();
 
-        fault(&format!("cuLaunchKernel 20 {ILLEGAL_ADDRESS} late"));
+        inject_fault(&format!("cuLaunchKernel 20 {ILLEGAL_ADDRESS} late"));
         for _ in 0..4 {
             let error = model.forward(&batch).unwrap_err().to_string();
             assert!(error.starts_with("the device is lost: ") && error.contains("ILLEGAL_ADDRESS"), "{error}");
@@ -514,16 +514,16 @@ fn a_kernel_fault_fails_every_later_step() {
 /// The error of a kernel is returned by all later calls, also by those that free objects.
 #[test]
 fn an_unknown_error_of_the_driver_is_reported_by_its_number() {
-    Machine::with(1).excuse("left: ").run(|| {
+    Machine::with_gpus(1).allow_report("left: ").run(|| {
         for function in ["cuStreamCreateWithPriority", "cuEventCreate", "cuMemHostAlloc", "cuModuleLoadData"] {
-            fault(&format!("{function} 1 {UNKNOWN}"));
+            inject_fault(&format!("{function} 1 {UNKNOWN}"));
             let error = load_error("qwen3", Arc::new(Solo));
             assert!(error.ends_with(&format!(": error {UNKNOWN}")), "{function}: {error}");
         }
 
         let model = load_rank("qwen3", Arc::new(Solo), &compute(Device::Cuda(0), Dtype::Bf16)).unwrap();
         let batch = replica::step(&sequences("qwen3", 2));
-        fault(&format!("cuLaunchKernel 20 {UNKNOWN} late"));
+        inject_fault(&format!("cuLaunchKernel 20 {UNKNOWN} late"));
         for _ in 0..2 {
             let error = model.forward(&batch).unwrap_err().to_string();
             assert!(error.ends_with(&format!(": error {UNKNOWN}")) && !error.contains("lost"), "{error}");
@@ -540,12 +540,12 @@ fn a_worker_whose_gpu_is_lost_ends_with_an_error() {
     for injected in
         [format!("cuLaunchKernel 30 {ILLEGAL_ADDRESS} late"), format!("cuEventSynchronize 20 {LAUNCH_FAILED}")]
     {
-        let machine = Machine::with(1).excuse("left: ").starting_with(&injected);
+        let machine = Machine::with_gpus(1).allow_report("left: ").with_fault(&injected);
         let mut command = Command::new("timeout");
         command.arg("60").arg(assay::binary()).args(["up", "--device", "cuda", "--listen", "127.0.0.1:0"]);
         command.args(["--http", "127.0.0.1:0", "--max-batch-tokens", "256", "--model"]).arg(golden("qwen3"));
 
-        let (status, stderr) = machine.fails(command);
+        let (status, stderr) = machine.expect_failure(command);
         assert_eq!(status, Some(2), "{injected}: {stderr}");
         assert!(stderr.contains(" is lost: "), "{injected}: {stderr}");
     }
@@ -553,18 +553,18 @@ fn a_worker_whose_gpu_is_lost_ends_with_an_error() {
 
 #[test]
 fn the_program_scores_on_gpus() {
-    let machine = Machine::with(2);
+    let machine = Machine::with_gpus(2);
     for flags in [&["--dtype", "f32"][..], &["--tensor-parallel", "2", "--dtype", "f32"]] {
         let folder = tempfile::tempdir().unwrap();
         let input = folder.path().join("input.jsonl");
-        let rows = expected("gemma2-v4");
+        let rows = golden_rows("gemma2-v4");
         std::fs::write(&input, assay::messages(&rows)).unwrap();
 
         let mut command = Command::new(assay::binary());
         command.args(["score", "--device", "cuda", "--max-batch-tokens", "700", "--model"]).arg(golden("gemma2-v4"));
         command.arg("--input").arg(&input).args(flags);
 
-        let printed = machine.call(command);
+        let printed = machine.expect_success(command);
         let lines: Vec<serde_json::Value> = printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         assert_eq!(lines.len(), rows.len());
         for (line, row) in lines.iter().zip(&rows) {
@@ -578,11 +578,11 @@ fn the_program_scores_on_gpus() {
 /// Runs all commands that tests/gpu/run.py uses on a GPU, except for the measurements of speed.
 #[test]
 fn the_trials_program_runs() {
-    let machine = Machine::with(2).set(ALGORITHMS, ALL_ALGORITHMS);
+    let machine = Machine::with_gpus(2).set(ALGORITHMS, ALL_ALGORITHMS);
     let run = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_gpu"));
         command.args(arguments).arg("--golden").arg(golden(""));
-        machine.call(command)
+        machine.expect_success(command)
     };
 
     let described = run(&["device", "--device", "cuda:1"]);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{golden, repo_root};
 
-use crate::assay::{assay, ids, jsonl, messages, score};
+use crate::assay::{assay, jsonl, messages, score, token_ids};
 use crate::folder::{StoredTensors, WEIGHTS, read_tensors, write_tensors};
 use crate::golden::{TOLERANCE, check_on_ranks, check_scores};
 use crate::trainers::post;
@@ -70,7 +70,7 @@ pub(crate) fn with_head(name: &str, separate_file: bool) -> TempDir {
 /// Returns the tokens that a gateway sends for a conversation: up to the last step, if the model scores steps.
 fn ids_to_last_step(row: &Value) -> Vec<u32> {
     const STEP_END: u32 = 758;
-    let mut ids = ids(row);
+    let mut ids = token_ids(row);
     let last = ids.iter().rposition(|id| *id == STEP_END).filter(|_| row.get("steps").is_some());
     ids.truncate(last.map_or(ids.len(), |last| last + 1));
     ids
@@ -163,7 +163,7 @@ fn a_gate_needs_a_prompt() {
 
     // a score is read after each turn from the first response on, with the gate of the prompt before it
     let lines = score(folder.path(), &["--step-token", turn_end], messages(std::slice::from_ref(row))).lines;
-    let ids = ids(row);
+    let ids = token_ids(row);
     let ends = (1..=ids.len()).filter(|end| ids[end - 1] == 4).map(|end| json!({ "input_ids": ids[..end] }));
     let alone: Vec<f32> = score(folder.path(), &[], jsonl(ends)).scores().into_iter().flatten().collect();
     assert!(alone.len() > 1);

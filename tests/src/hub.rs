@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{golden, repo_root};
 
-use crate::assay::{ScoreOutput, assay, expected, messages, score, until};
+use crate::assay::{ScoreOutput, assay, golden_rows, messages, score, wait_until};
 use crate::authority::CertificateAuthority;
-use crate::features::{FEATURES, product};
+use crate::features::{FEATURE_FLAGS, dot_product};
 use crate::folder::{ADAPTER_WEIGHTS, ModelFolder};
-use crate::tools::{has_python, packages, report};
+use crate::tools::{has_python, install_packages, report_skipped};
 
 const REPO: &str = "owner/name";
 
@@ -72,7 +72,7 @@ impl HubAndCache {
 
 /// Returns conversations that every golden template accepts.
 fn input() -> String {
-    messages(&expected("gemma2-v4")[..3])
+    messages(&golden_rows("gemma2-v4")[..3])
 }
 
 fn local_scores(name: &str) -> Vec<f32> {
@@ -109,12 +109,15 @@ fn inspect_downloads_no_weights() {
 fn a_model_that_cannot_be_served_is_refused_before_its_weights_are_downloaded() {
     let headless = |index: &mut Value| drop(index["weight_map"].as_object_mut().unwrap().remove("score.weight"));
     for (folder, word) in [
-        (ModelFolder::of("qwen3").set("config.json", &json!({"model_type": "qwen3_moe"})), "qwen3_moe"),
+        (ModelFolder::copy_golden("qwen3").set("config.json", &json!({"model_type": "qwen3_moe"})), "qwen3_moe"),
         (
-            ModelFolder::of("qwen3").set("tokenizer_config.json", &json!({"tokenizer_class": "T5Tokenizer"})),
+            ModelFolder::copy_golden("qwen3").set("tokenizer_config.json", &json!({"tokenizer_class": "T5Tokenizer"})),
             "T5Tokenizer",
         ),
-        (ModelFolder::of("llama-sharded").edit("model.safetensors.index.json", headless), "--reward-head lm_head"),
+        (
+            ModelFolder::copy_golden("llama-sharded").edit("model.safetensors.index.json", headless),
+            "--reward-head lm_head",
+        ),
     ] {
         let hub = HubAndCache::new();
         hub.publish_folder(folder.path(), REPO, "main");
@@ -215,7 +218,7 @@ fn another_run_goes_on_with_the_download_of_one_that_was_killed() {
         entry.is_ok_and(|entry| entry.metadata().is_ok_and(|metadata| metadata.len() == PARTIAL_BYTES as u64))
     };
     let has_partial_file = || std::fs::read_dir(&blobs).is_ok_and(|mut entries| entries.any(is_partial_file));
-    until("the first part is downloaded", Duration::from_secs(60), has_partial_file);
+    wait_until("the first part is downloaded", Duration::from_secs(60), has_partial_file);
     first.kill().unwrap();
     first.wait().unwrap();
 
@@ -259,7 +262,7 @@ fn cache_with_public_model(model: &str) -> Option<PathBuf> {
     match checkpoint::locate(model, &options) {
         Ok(_) => Some(cache),
         Err(error @ (Error::Unreachable { .. } | Error::Refused { .. } | Error::NotFound { .. })) => {
-            report(&error.to_string());
+            report_skipped(&error.to_string());
             None
         }
         Err(error) => panic!("{error}"),
@@ -275,14 +278,14 @@ fn a_published_model_has_the_features_that_transformers_computes() {
     let rows = expected["conversations"].as_array().unwrap();
     let input: String = rows.iter().map(|row| format!("{}\n", json!({"messages": row["messages"]}))).collect();
 
-    let flags = [&["--offline", "--cache-dir", cache.to_str().unwrap()], &FEATURES[..]].concat();
+    let flags = [&["--offline", "--cache-dir", cache.to_str().unwrap()], &FEATURE_FLAGS[..]].concat();
     let scored = score(Path::new(model), &flags, input);
 
     let head: Vec<f32> = (1..=576_u16).map(|index| f32::from(index).sin()).collect();
     assert_eq!(scored.lines.len(), rows.len(), "{}", scored.call.stderr);
     for (line, row) in scored.lines.iter().zip(rows) {
         assert_eq!(line["tokens"][0], row["tokens"]);
-        let found = product(&line["features"][0], &head);
+        let found = dot_product(&line["features"][0], &head);
         let expected = row["product"].as_f64().unwrap();
         assert!((found - expected).abs() < 5e-4, "{found} instead of {expected}");
     }
@@ -292,7 +295,7 @@ fn a_published_model_has_the_features_that_transformers_computes() {
 
 /// Runs tests/hub/python.py with these variables and returns its output; `None` if huggingface_hub cannot be installed.
 fn python(environment: &[(&str, &str)], arguments: &[&str]) -> Option<Value> {
-    let packages = packages("huggingface_hub", &["huggingface_hub>=2.8,<3"])?;
+    let packages = install_packages("huggingface_hub", &["huggingface_hub>=2.8,<3"])?;
     let mut command = Command::new("python3");
     command.env("PYTHONPATH", packages).env("HF_HUB_DISABLE_XET", "1").envs(environment.iter().copied());
     let output = command.arg(repo_root().join("tests/hub/python.py")).args(arguments).output().unwrap();

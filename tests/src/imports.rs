@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::language::sources;
-use crate::tidy::{crate_folders, none};
+use crate::tidy::{assert_no_problems, crate_folders};
 
 /// The source of each module of a crate, by its path.
 type Modules<'a> = BTreeMap<Vec<&'a str>, String>;
@@ -101,7 +101,7 @@ fn the_modules_of_every_crate_import_each_other_in_one_direction() {
         let cycles = modules.keys().flat_map(|parent| cycles(&modules, parent));
         problems.extend(cycles.map(|cycle| format!("{folder}: {cycle}")));
     }
-    none(&problems);
+    assert_no_problems(&problems);
 }
 
 #[test]

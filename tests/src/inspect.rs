@@ -4,7 +4,7 @@ use checkpoint::HubOptions;
 use serde_json::{Value, json};
 use tests::{EOS_PAD, GOLDEN, golden};
 
-use crate::assay::{CommandOutput, assay, expected, ids, jsonl, messages, score};
+use crate::assay::{CommandOutput, assay, golden_rows, jsonl, messages, score, token_ids};
 
 /// Expected rows of the description of each golden checkpoint.
 const DESCRIPTIONS: [(&str, &[(&str, &str)]); 7] = [
@@ -157,7 +157,7 @@ fn json_output_describes_the_model_and_the_inputs() {
         assert!(text.stdout.contains(description[name].as_str().unwrap()), "{name} of {description}");
     }
 
-    let rows = &expected("llama-sharded")[..2];
+    let rows = &golden_rows("llama-sharded")[..2];
     let input = format!("{}nope\n{{\"text\": \"\"}}\n", messages(rows));
     let call = inspect("llama-sharded", &["--json", "--input", "-"], &input);
     assert_eq!(call.status, Some(1));
@@ -165,7 +165,7 @@ fn json_output_describes_the_model_and_the_inputs() {
 
     for ((line, row), number) in lines.iter().zip(rows).zip(1..) {
         assert_eq!((&line["line"], &line["conversation"]), (&json!(number), &json!(1)));
-        assert_eq!(line["input_ids"], json!(ids(row)), "{line}");
+        assert_eq!(line["input_ids"], json!(token_ids(row)), "{line}");
         assert!(line["error"].is_null() && line["text"].is_string() && line["bos"].is_string(), "{line}");
     }
 
@@ -177,15 +177,15 @@ fn json_output_describes_the_model_and_the_inputs() {
 #[test]
 fn the_token_ids_are_hugging_faces() {
     for name in GOLDEN {
-        let expected = expected(name);
+        let expected = golden_rows(name);
         let call = inspect(name, &["--input", "-"], &messages(&expected));
         assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""));
-        assert_eq!(shown_ids(&call), expected.iter().map(ids).collect::<Vec<_>>(), "{name}");
+        assert_eq!(shown_ids(&call), expected.iter().map(token_ids).collect::<Vec<_>>(), "{name}");
         assert_eq!(rows(&call, "text ").len(), expected.len());
 
         let tokens: Vec<Vec<String>> =
             rows(&call, "tokens ").into_iter().map(|tokens| serde_json::from_str(tokens).unwrap()).collect();
-        assert!(tokens.iter().zip(&expected).all(|(tokens, row)| tokens.len() == ids(row).len()));
+        assert!(tokens.iter().zip(&expected).all(|(tokens, row)| tokens.len() == token_ids(row).len()));
     }
 }
 
@@ -206,7 +206,7 @@ fn rendering_bos_handling_and_errors_of_inputs_are_shown() {
     let ended = inspect(EOS_PAD, &["--input", "-"], "{\"input_ids\": [0, 7, 8, 4]}\n{\"input_ids\": [0, 4, 8]}");
     assert_eq!((rows(&ended, "scored at "), shown_ids(&ended)[0].len()), (vec!["token 3", "token 3"], 4));
 
-    let long = messages(&expected("gemma2-v4")[..1]);
+    let long = messages(&golden_rows("gemma2-v4")[..1]);
     let truncated = inspect("gemma2-v4", &["--input", "-", "--max-length", "30", "--truncate", "left"], &long);
     assert_eq!((truncated.status, rows(&truncated, "length ")), (Some(0), vec!["30 tokens, truncated from 229"]));
 

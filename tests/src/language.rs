@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use crate::tidy::{files, none};
+use crate::tidy::{assert_no_problems, files};
 
 /// Words that a doc comment does not start with. It starts with a noun or a verb.
 const QUESTIONS: [&str; 9] = ["What", "How", "Whether", "Who", "Where", "Why", "When", "Which", "Whose"];
@@ -70,7 +70,7 @@ fn doc_comments_start_with_a_noun_or_a_verb() {
 
     assert!(comments > 1000, "only {comments} doc comments were found");
     if problems.len() * 50 > comments {
-        none(&problems);
+        assert_no_problems(&problems);
     }
 }
 
@@ -88,7 +88,7 @@ fn few_types_have_the_same_name() {
     let overused = places.iter().filter(|(_, places)| places.len() > MAX_NAMESAKES);
     let problems: Vec<_> =
         overused.map(|(name, places)| format!("{name} is defined {} times: {places:?}", places.len())).collect();
-    none(&problems);
+    assert_no_problems(&problems);
 }
 
 #[test]

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::golden;
 
-use crate::assay::{assay, expected, messages, score};
-use crate::features::FEATURES;
+use crate::assay::{assay, golden_rows, messages, score};
+use crate::features::FEATURE_FLAGS;
 use crate::trainers::post;
 use crate::up::UpServer;
 
@@ -34,7 +34,7 @@ fn evaluated() -> TempDir {
 #[test]
 fn scores_are_normalized_on_request_only() {
     let folder = evaluated();
-    let rows = expected(MODEL);
+    let rows = golden_rows(MODEL);
     let input = messages(&rows[..3]);
     let raw = score(&golden(MODEL), &[], &input).all_scores();
     let normalized: Vec<f32> = raw.iter().map(|raw| ((f64::from(*raw) - MEAN) / DEVIATION) as f32).collect();
@@ -62,7 +62,7 @@ fn scores_are_normalized_on_request_only() {
 
 #[test]
 fn models_without_mean_and_std_refuse_to_normalize() {
-    let input = messages(&expected(MODEL)[..1]);
+    let input = messages(&golden_rows(MODEL)[..1]);
     let call = |model: &Path, flags: &[&str]| {
         assay(&[&["score", "--normalize", "--model", model.to_str().unwrap()], flags].concat(), input.as_bytes())
     };
@@ -70,7 +70,7 @@ fn models_without_mean_and_std_refuse_to_normalize() {
     let refused = call(&golden(MODEL), &[]);
     assert!(refused.status == Some(2) && refused.stderr.contains("has no mean and std"), "{}", refused.stderr);
 
-    let features = call(evaluated().path(), &FEATURES);
+    let features = call(evaluated().path(), &FEATURE_FLAGS);
     let output = features.stdout + &features.stderr;
     assert!(features.status != Some(0) && output.contains("only scores can be normalized"), "{output}");
 }
@@ -80,7 +80,7 @@ fn the_normalization_of_a_base_does_not_apply_to_an_adapter() {
     let folder = evaluated();
     let adapter = golden("adapters").join("qwen3-lora");
     let [model, adapter] = [folder.path(), &adapter].map(|path| path.to_str().unwrap());
-    let input = messages(&expected(MODEL)[..1]);
+    let input = messages(&golden_rows(MODEL)[..1]);
 
     let refused = assay(&["score", "--normalize", "--model", model, "--adapter", adapter], input.as_bytes());
     assert!(refused.status == Some(2) && refused.stderr.contains("has no mean and std"), "{}", refused.stderr);

@@ -10,7 +10,7 @@ use serde_json::json;
 use tests::golden;
 
 use crate::assay::{assay, jsonl, score};
-use crate::tools::{report, skip};
+use crate::tools::{report_skipped, skip};
 use crate::up::UpServer;
 
 const CHROMIUM: &str = "/usr/bin/chromium";
@@ -47,7 +47,7 @@ fn skip_without_browser() -> bool {
         let reason = format!("{CHROMIUM} is not there, the page is not tested (apt: chromium)");
         let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
         // without root, CI cannot install it
-        if is_root { skip(&reason) } else { report(&reason) }
+        if is_root { skip(&reason) } else { report_skipped(&reason) }
     }
     is_missing
 }

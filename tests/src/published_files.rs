@@ -26,7 +26,7 @@ fn gemma3_with_a_vision_tower_is_served_for_text() {
     for (backbone, tower) in
         [("language_model.model.", "vision_tower."), ("model.language_model.", "model.vision_tower.")]
     {
-        let folder = ModelFolder::of("gemma3").edit("config.json", with_images);
+        let folder = ModelFolder::copy_golden("gemma3").edit("config.json", with_images);
         let folder = folder.rename_tensors(WEIGHTS, |name| name.replacen("model.", backbone, 1));
         let folder = folder.edit_tensors(WEIGHTS, |tensors| {
             tensors.insert(format!("{tower}encoder.layers.0.layer_norm1.bias"), StoredTensor::sines(&[16], 0, 1.0));
@@ -49,7 +49,7 @@ fn qwen3_5_keeps_combining_marks_in_its_words() {
     // as Qwen publishes it, and as transformers saves it
 
     for (class, has_plain_fingerprint) in [("Qwen2Tokenizer", false), ("Qwen3_5Tokenizer", true)] {
-        let folder = ModelFolder::of("qwen3_5-images").edit("tokenizer.json", with_merge);
+        let folder = ModelFolder::copy_golden("qwen3_5-images").edit("tokenizer.json", with_merge);
         let folder = folder.set("tokenizer_config.json", &json!({"tokenizer_class": class}));
         check_score(score(folder.path(), &[], conversation("Say it.", "q\u{331} q\u{331}")).all_scores()[0], 6.190_372);
         assert_eq!(folder.has_plain_fingerprint(), has_plain_fingerprint, "{class}");
@@ -83,7 +83,7 @@ fn sentencepiece_model() -> Vec<u8> {
 fn internlm2_starts_with_its_sentencepiece_model() {
     let head = golden("heads/internlm2-reward");
     let reward_model = || {
-        ModelFolder::of("internlm2").copy(&head, &["config.json"]).edit_tensors(WEIGHTS, |tensors| {
+        ModelFolder::copy_golden("internlm2").copy(&head, &["config.json"]).edit_tensors(WEIGHTS, |tensors| {
             tensors.remove("score.weight");
             tensors.extend(read_tensors(&head.join("head.safetensors")));
         })

@@ -30,7 +30,7 @@ const VOCAB: usize = 4096;
 const FIRST_ORDINARY_TOKEN: usize = 300;
 
 /// The checkpoint on disk.
-pub struct OnDisk {
+pub struct RandomCheckpoint {
     /// The folder with the checkpoint and its tokenizer.
     pub folder: PathBuf,
     /// The parsed config.
@@ -46,7 +46,7 @@ pub struct TokenRng(u64);
 ///
 /// # Errors
 /// If the folder cannot be written.
-pub fn write(folder: &Path) -> Result<OnDisk> {
+pub fn write(folder: &Path) -> Result<RandomCheckpoint> {
     let config = json!({
         "architectures": ["Gemma2ForSequenceClassification"], "model_type": "gemma2", "id2label": {"0": "LABEL_0"},
         "hidden_size": HIDDEN, "num_hidden_layers": LAYERS, "num_attention_heads": HEADS, "vocab_size": VOCAB,
@@ -61,7 +61,7 @@ pub fn write(folder: &Path) -> Result<OnDisk> {
 ///
 /// # Errors
 /// If the folder cannot be written.
-pub fn write_qwen3_5(folder: &Path) -> Result<OnDisk> {
+pub fn write_qwen3_5(folder: &Path) -> Result<RandomCheckpoint> {
     let config = json!({
         "architectures": ["Qwen3_5TextForSequenceClassification"], "model_type": "qwen3_5_text",
         "id2label": {"0": "LABEL_0"}, "hidden_size": HIDDEN, "num_hidden_layers": LAYERS, "vocab_size": VOCAB,
@@ -73,7 +73,7 @@ pub fn write_qwen3_5(folder: &Path) -> Result<OnDisk> {
     write_checkpoint(folder, &config)
 }
 
-fn write_checkpoint(folder: &Path, config: &Value) -> Result<OnDisk> {
+fn write_checkpoint(folder: &Path, config: &Value) -> Result<RandomCheckpoint> {
     std::fs::create_dir_all(folder)?;
     let path = folder.join("config.json");
     let text = config.to_string();
@@ -85,7 +85,7 @@ fn write_checkpoint(folder: &Path, config: &Value) -> Result<OnDisk> {
     let config = Config::parse(&path, &text)?;
     let weights = folder.join("model.safetensors");
     write_tensors(&mut TokenRng::new(0), shapes(&config), &weights)?;
-    Ok(OnDisk { folder: folder.to_owned(), config, weights: vec![weights] })
+    Ok(RandomCheckpoint { folder: folder.to_owned(), config, weights: vec![weights] })
 }
 
 /// Writes a LoRA adapter of this rank for all projections of `base`, with its own head. Returns the folder.

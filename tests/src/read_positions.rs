@@ -8,7 +8,7 @@ use model::{Compute, Device, Dtype};
 use serde_json::{Value, json};
 use tests::golden;
 
-use crate::assay::{binary, command_of, jsonl};
+use crate::assay::{binary, command_with_binary, jsonl};
 use crate::replica;
 
 /// Number of tokens of the conversation whose time is measured.
@@ -30,7 +30,7 @@ fn processor_time(model: &str, row: Value) -> f64 {
     fs::write(&input, jsonl([row])).unwrap();
 
     let script = r#""$0" score --model "$1" --threads 1 <"$2" >/dev/null && times"#;
-    let mut shell = command_of(Path::new("sh"), &["-c", script]);
+    let mut shell = command_with_binary(Path::new("sh"), &["-c", script]);
     let output = shell.arg(binary()).arg(golden(model)).arg(&input).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 

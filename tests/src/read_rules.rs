@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tests::{EOS_PAD, golden};
 
 use crate::assay::{assay, jsonl, score};
-use crate::features::{FEATURES, head, product};
+use crate::features::{FEATURE_FLAGS, dot_product, head};
 use crate::folder::{ModelFolder, StoredTensor, WEIGHTS, check_score, conversation, question};
 use crate::heads::with_head;
 
@@ -15,12 +15,12 @@ const OPENRLHF_QWEN: f64 = 4.601_945;
 
 fn openrlhf_model(name: &str) -> ModelFolder {
     let fields = json!({"architectures": ["RewardModel"], "value_head_prefix": "score", "normalize_reward": false});
-    ModelFolder::of(name).set("config.json", &fields)
+    ModelFolder::copy_golden(name).set("config.json", &fields)
 }
 
 /// Returns the token ids of the first conversation.
 fn tokens(folder: &ModelFolder, flags: &[&str], input: &str) -> Vec<u32> {
-    let arguments = ["inspect", "--json", "--input", "-", "--model", folder.name()];
+    let arguments = ["inspect", "--json", "--input", "-", "--model", folder.path_str()];
     let call = assay(&[&arguments[..], flags].concat(), input.as_bytes());
     let shown: Value = serde_json::from_str(&call.stdout).unwrap_or_else(|_| panic!("{}", call.stderr));
     serde_json::from_value(shown["input_ids"].clone()).unwrap()
@@ -41,7 +41,7 @@ fn models_of_openrlhf_are_read_at_eos() {
 #[test]
 fn the_ending_of_openrlhf_holds_for_texts_truncation_and_features() {
     let folder = openrlhf_model("qwen3");
-    let plain = ModelFolder::of("qwen3");
+    let plain = ModelFolder::copy_golden("qwen3");
     let text = |text: &str| jsonl([json!({"text": text})]);
     assert_eq!(tokens(&folder, &[], &text("four\n\n")), tokens(&plain, &[], &text("four <|im_end|>")));
 
@@ -50,8 +50,8 @@ fn the_ending_of_openrlhf_holds_for_texts_truncation_and_features() {
     assert_eq!(truncated, [&full[..7], &full[full.len() - 1..]].concat());
 
     let head = head(&golden("qwen3"));
-    let features = score(folder.path(), &FEATURES, question()).lines;
-    check_score(product(&features[0]["features"][0], &head) as f32, OPENRLHF_QWEN);
+    let features = score(folder.path(), &FEATURE_FLAGS, question()).lines;
+    check_score(dot_product(&features[0]["features"][0], &head) as f32, OPENRLHF_QWEN);
 }
 
 #[test]
@@ -69,21 +69,22 @@ fn nemotron_is_read_without_a_generation_prompt_and_needs_no_edited_file() {
 
 #[test]
 fn an_unknown_class_is_refused_if_padding_decides_its_read_position() {
-    let unknown = |name| ModelFolder::of(name).set("config.json", &json!({"architectures": ["MyRewardModel"]}));
+    let unknown =
+        |name| ModelFolder::copy_golden(name).set("config.json", &json!({"architectures": ["MyRewardModel"]}));
     let padded = unknown(EOS_PAD);
     padded.check_refused(&[], &["MyRewardModel", "--reward-head linear", "--reward-head last_token"]);
-    assert_eq!(padded.score(&["--reward-head", "linear"]), ModelFolder::of(EOS_PAD).score(&[]));
+    assert_eq!(padded.score(&["--reward-head", "linear"]), ModelFolder::copy_golden(EOS_PAD).score(&[]));
     check_score(padded.score(&["--reward-head", "last_token"]), OPENRLHF_LLAMA);
 
     // both rules read the same token
     let scored = score(unknown("qwen3").path(), &[], question());
-    assert_eq!(scored.all_scores(), [ModelFolder::of("qwen3").score(&[])]);
+    assert_eq!(scored.all_scores(), [ModelFolder::copy_golden("qwen3").score(&[])]);
     assert!(scored.call.stderr.contains("MyRewardModel"), "{}", scored.call.stderr);
 }
 
 #[test]
 fn a_classifier_with_fields_of_openrlhf_gets_a_warning() {
-    let folder = ModelFolder::of("qwen3").set("config.json", &json!({"value_head_prefix": "score"}));
+    let folder = ModelFolder::copy_golden("qwen3").set("config.json", &json!({"value_head_prefix": "score"}));
     let scored = score(folder.path(), &[], question());
     assert!(scored.call.stderr.contains("--reward-head openrlhf"), "{}", scored.call.stderr);
     assert!(folder.has_plain_fingerprint());
@@ -92,7 +93,7 @@ fn a_classifier_with_fields_of_openrlhf_gets_a_warning() {
 
 #[test]
 fn two_heads_need_a_choice_that_the_fingerprint_names() {
-    let folder = ModelFolder::of("qwen3").set("config.json", &json!({"architectures": ["Qwen3ForCausalLM"]}));
+    let folder = ModelFolder::copy_golden("qwen3").set("config.json", &json!({"architectures": ["Qwen3ForCausalLM"]}));
     let folder = folder.edit_tensors("value_head.safetensors", |tensors| {
         tensors.insert("v_head.summary.weight".to_owned(), StoredTensor::sines(&[1, 64], 3, 1.0));
         tensors.insert("v_head.summary.bias".to_owned(), StoredTensor::sines(&[1], 3, 1.0));
@@ -113,13 +114,13 @@ fn the_label_of_the_score_is_a_flag() {
     assert_ne!(honest.stats["fingerprint"], helpful.stats["fingerprint"]);
     assert_eq!(line(&["--score-label", "helpful"]).stats["fingerprint"], helpful.stats["fingerprint"]);
 
-    ModelFolder::of("qwen3").check_refused(&["--score-label", "honest"], &["has one label"]);
+    ModelFolder::copy_golden("qwen3").check_refused(&["--score-label", "honest"], &["has one label"]);
 }
 
 #[test]
 fn bos_follows_the_trainer_or_the_flag() {
     let template = "{% for message in messages %}{{ message.content }}<|eot_id|>{% endfor %}";
-    let without_bos = || ModelFolder::of(EOS_PAD).write("chat_template.jinja", template);
+    let without_bos = || ModelFolder::copy_golden(EOS_PAD).write("chat_template.jinja", template);
     let input = conversation("Why?", "So.");
     let with_bos = tokens(&without_bos(), &[], &input);
     assert_eq!(with_bos[0], 0);
@@ -134,7 +135,7 @@ fn bos_follows_the_trainer_or_the_flag() {
 
 #[test]
 fn a_head_under_another_name_is_described() {
-    let wrapped = ModelFolder::of("qwen3").rename_tensors(WEIGHTS, |name| format!("module.{name}"));
+    let wrapped = ModelFolder::copy_golden("qwen3").rename_tensors(WEIGHTS, |name| format!("module.{name}"));
     assert_eq!(wrapped.inspect(&[])["head"], "linear: module.score.weight");
 
     let renamed = openrlhf_model("qwen3").set("config.json", &json!({"value_head_prefix": "value_head"}));

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{golden, repo_root};
 
-use crate::assay::{CommandOutput, assay, command, expected, jsonl, until};
-use crate::tools::packages;
+use crate::assay::{CommandOutput, assay, command, golden_rows, jsonl, wait_until};
+use crate::tools::install_packages;
 
 const MODEL: &str = "gemma2-v4";
 
@@ -34,7 +34,7 @@ impl RowFiles {
         let path = self.path(name);
         fs::create_dir_all(Path::new(&path).parent().unwrap()).unwrap();
         let mut writer = Writer::create(Path::new(&path)).unwrap();
-        rows.iter().for_each(|row| writer.line(&row.to_string()).unwrap());
+        rows.iter().for_each(|row| writer.write_line(&row.to_string()).unwrap());
         writer.finish().unwrap();
         path
     }
@@ -68,7 +68,7 @@ fn read(path: &str) -> Vec<Value> {
 
 /// Returns conversations with additional columns.
 fn conversations() -> Vec<Value> {
-    let rows = expected(MODEL).into_iter().take(6).enumerate();
+    let rows = golden_rows(MODEL).into_iter().take(6).enumerate();
     rows.map(|(id, row)| json!({"id": id, "messages": row["messages"], "note": {"weight": 0.5, "tags": ["a"]}}))
         .collect()
 }
@@ -327,7 +327,7 @@ fn kill_after_progress(flags: &[&str], answers: &str) {
     let mut run = command(&arguments(model.to_str().unwrap(), flags)).spawn().unwrap();
     let length = || fs::metadata(answers).map_or(0, |file| file.len());
     let before = length();
-    until("20,000 bytes are written", Duration::from_secs(100), || {
+    wait_until("20,000 bytes are written", Duration::from_secs(100), || {
         assert!(run.try_wait().unwrap().is_none(), "it was over too soon");
         length() >= before + 20_000
     });
@@ -440,7 +440,7 @@ fn data_sets_of_the_hub_are_fetched_once() {
 
 #[test]
 fn parquet_files_are_compatible_with_pyarrow() {
-    let Some(packages) = packages("pyarrow", &["pyarrow"]) else { return };
+    let Some(packages) = install_packages("pyarrow", &["pyarrow"]) else { return };
     let folder = RowFiles::new();
     let run = |arguments: [&str; 2]| {
         let script = repo_root().join("tests/rows/data_sets.py");

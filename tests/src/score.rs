@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use tests::{GOLDEN, golden};
 
-use crate::assay::{ScoreOutput, assay, command, expected, ids, jsonl, messages, score};
+use crate::assay::{ScoreOutput, assay, command, golden_rows, jsonl, messages, score, token_ids};
 use crate::golden::TOLERANCE;
 use crate::replica;
 
@@ -115,7 +115,7 @@ fn statuses(line: &Value) -> Vec<&str> {
 #[test]
 fn the_command_gives_every_golden_score_on_1_2_and_4_ranks() {
     for name in GOLDEN {
-        let rows = expected(name);
+        let rows = golden_rows(name);
         for ranks in ["1", "2", "4"] {
             let scored = score(&golden(name), &["--tensor-parallel", ranks, "--threads", "2"], messages(&rows));
             let scores = scored.all_scores();
@@ -124,7 +124,7 @@ fn the_command_gives_every_golden_score_on_1_2_and_4_ranks() {
                 let reference = row["score"].as_f64().unwrap();
                 let error = (f64::from(score) - reference).abs() / reference.abs().max(1.0);
                 assert!(error < TOLERANCE, "{name}, {ranks} ranks, line {}: {error:.1e}", line["id"]);
-                assert_eq!(line["tokens"], json!([ids(row).len()]), "{name}, line {}", line["id"]);
+                assert_eq!(line["tokens"], json!([token_ids(row).len()]), "{name}, line {}", line["id"]);
             }
         }
     }
@@ -133,13 +133,13 @@ fn the_command_gives_every_golden_score_on_1_2_and_4_ranks() {
 #[test]
 fn a_printed_score_is_the_score_to_the_last_bit() {
     for name in GOLDEN {
-        let rows = expected(name);
+        let rows = golden_rows(name);
         let scored = score(&golden(name), &[], messages(&rows));
         let replica = replica::load(name, 1, 2);
         for (row, line) in rows.iter().zip(scored.call.stdout.lines()) {
             let (_, printed) = line.split_once("\"scores\":[").unwrap();
             let printed: f32 = printed.split(']').next().unwrap().parse().unwrap();
-            let computed = replica::scores(&replica, &[ids(row).into()])[0];
+            let computed = replica::scores(&replica, &[token_ids(row).into()])[0];
             assert_eq!(printed.to_bits(), computed.to_bits(), "{name}: {printed} {computed}");
         }
     }
@@ -357,8 +357,8 @@ fn messages_groups_text_and_ids_are_the_same_conversation() {
 
 #[test]
 fn a_conversation_beyond_the_limit_is_refused_with_both_lengths() {
-    let rows = expected(MODEL);
-    let long = ids(&rows[0]).len();
+    let rows = golden_rows(MODEL);
+    let long = token_ids(&rows[0]).len();
     let scored = score(&golden(MODEL), &["--max-length", "45"], messages(&rows[..3]));
     assert_eq!(scored.call.status, Some(1));
     assert_eq!(scored.lines[0]["status"], json!(["too_long"]));
@@ -379,8 +379,8 @@ fn a_conversation_beyond_the_limit_is_refused_with_both_lengths() {
 fn truncation_keeps_the_side_and_the_bos_that_it_promises() {
     const LIMIT: usize = 40;
     for name in GOLDEN {
-        let rows = expected(name);
-        let full = ids(&rows[0]);
+        let rows = golden_rows(name);
+        let full = token_ids(&rows[0]);
         let bos = usize::from(!name.starts_with("qwen"));
         let left = [&full[..bos], &full[full.len() - (LIMIT - bos)..]].concat();
         for (side, remaining) in [("left", left.as_slice()), ("right", &full[..LIMIT])] {
@@ -424,7 +424,7 @@ fn help_and_version_are_no_errors() {
 fn files_and_pipes_give_the_same_answers() {
     let folder = tempfile::tempdir().unwrap();
     let output = folder.path().join("scores.jsonl");
-    let input = messages(&expected(MODEL));
+    let input = messages(&golden_rows(MODEL));
     let model = golden(MODEL);
 
     let piped = assay(&["score", "--model", model.to_str().unwrap()], input.as_bytes());

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use serde_json::{Value, json};
 use tests::{GOLDEN, golden};
 
-use crate::assay::{ScoreOutput, assay, expected, ids, jsonl, messages, score};
+use crate::assay::{ScoreOutput, assay, golden_rows, jsonl, messages, score, token_ids};
 
 /// Returns the number of tokens that a step computes, which is that of distinct prefixes.
 fn distinct_prefixes(sequences: &[Vec<u32>]) -> usize {
@@ -107,13 +107,13 @@ fn a_group_beyond_the_budget_computes_its_prompt_once_a_step() {
 
 #[test]
 fn equal_conversations_are_computed_once() {
-    let row = &expected("qwen3")[0];
+    let row = &golden_rows("qwen3")[0];
     let (response, prompt) = row["messages"].as_array().unwrap().split_last().unwrap();
     let as_group = jsonl([json!({ "prompt": prompt, "responses": vec![&response["content"]; 20] })]);
 
     for (input, max_steps) in [(as_group, 1), (messages(&vec![row.clone(); 20]), 19)] {
         let scored = score(&golden("qwen3"), &[], input);
-        let tokens = ids(row).len();
+        let tokens = token_ids(row).len();
         let steps = steps(&scored);
         assert!(steps <= max_steps, "{steps} steps");
         assert_eq!(
@@ -126,7 +126,7 @@ fn equal_conversations_are_computed_once() {
 
 #[test]
 fn stats_count_only_the_tokens_of_scored_conversations() {
-    let rows = expected("llama-sharded");
+    let rows = golden_rows("llama-sharded");
     let input =
         messages(&rows[..3]) + "nope\n" + &messages(&rows[..1]) + "{\"prompt\": \"a\", \"responses\": [null]}\n";
     let scored = score(&golden("llama-sharded"), &["--max-length", "290"], input);
@@ -134,7 +134,7 @@ fn stats_count_only_the_tokens_of_scored_conversations() {
     let stats = &scored.stats;
     // the first conversation and its copy are longer than 290 tokens
     assert_eq!((&stats["conversations"], &stats["failed"]), (&json!(2), &json!(4)), "{}", scored.call.stdout);
-    assert_eq!(stats["input_tokens"], json!(ids(&rows[1]).len() + ids(&rows[2]).len()));
+    assert_eq!(stats["input_tokens"], json!(token_ids(&rows[1]).len() + token_ids(&rows[2]).len()));
 
     let seconds = |key: &str| stats[key].as_f64().unwrap();
     assert!(seconds("load_seconds") > 0.0 && seconds("seconds") > 0.0);

@@ -7,7 +7,7 @@ use checkpoint::hub_server::HubServer;
 use serde_json::{Value, json};
 use tests::golden;
 
-use crate::assay::{assay, expected, ids, jsonl, messages, score};
+use crate::assay::{assay, golden_rows, jsonl, messages, score, token_ids};
 use crate::golden::TOLERANCE;
 use crate::heads;
 use crate::trainers::post;
@@ -41,7 +41,7 @@ fn a_process_reward_model_scores_each_step() {
             let steps = numbers(&line["steps"][0]);
             check_near(&steps, &row["steps"]);
             assert_eq!(numbers(&line["scores"]), steps[steps.len() - 1..], "the score is that of the last step");
-            assert_eq!(line["tokens"][0], json!(ids(row).len()));
+            assert_eq!(line["tokens"][0], json!(token_ids(row).len()));
         }
     }
 
@@ -55,7 +55,7 @@ fn a_process_reward_model_scores_each_step() {
 
 #[test]
 fn any_model_can_be_read_after_a_token() {
-    let rows = &expected(MODEL)[..8];
+    let rows = &golden_rows(MODEL)[..8];
     let plain = score(&golden(MODEL), &[], messages(rows)).lines;
 
     for ranks in ["1", "2"] {
@@ -64,7 +64,7 @@ fn any_model_can_be_read_after_a_token() {
         let alone = score(&golden(MODEL), &["--tensor-parallel", ranks], messages(rows)).lines;
         for ((line, alone), row) in stepped.iter().zip(&alone).zip(rows) {
             assert_eq!((&line["scores"], &line["tokens"]), (&alone["scores"], &alone["tokens"]));
-            let ids = ids(row);
+            let ids = token_ids(row);
             let ends = (1..=ids.len()).filter(|end| ids[end - 1] == TURN_END_ID);
             let parts = jsonl(ends.map(|end| json!({ "input_ids": ids[..end] })));
             let parts = score(&golden(MODEL), &["--tensor-parallel", ranks], parts).all_scores();
@@ -81,8 +81,8 @@ fn any_model_can_be_read_after_a_token() {
 
 #[test]
 fn rows_select_their_own_positions() {
-    let rows = &expected(MODEL)[..3];
-    let positions = |row: &Value| json!([5, ids(row).len() / 2, ids(row).len()]);
+    let rows = &golden_rows(MODEL)[..3];
+    let positions = |row: &Value| json!([5, token_ids(row).len() / 2, token_ids(row).len()]);
     let with_positions = |row: &Value| json!({ "messages": row["messages"], "step_positions": positions(row) });
     let lines = jsonl(rows.iter().map(with_positions).chain([json!({ "messages": rows[0]["messages"] })]));
 
@@ -92,13 +92,13 @@ fn rows_select_their_own_positions() {
     for ((line, alone), row) in stepped.iter().zip(&plain).zip(rows) {
         assert_eq!((&line["scores"], &line["tokens"]), (&alone["scores"], &alone["tokens"]));
         let ends = positions(row);
-        let part = |end: &Value| json!({ "input_ids": ids(row)[..end.as_u64().unwrap() as usize] });
+        let part = |end: &Value| json!({ "input_ids": token_ids(row)[..end.as_u64().unwrap() as usize] });
         let parts = jsonl(ends.as_array().unwrap().iter().map(part));
         assert_eq!(numbers(&line["steps"][0]), score(&golden(MODEL), &[], parts).all_scores());
     }
     assert!(stepped[3].get("steps").is_none(), "positions are those of their row alone");
 
-    let ids: Vec<String> = ids(&rows[0]).iter().map(u32::to_string).collect();
+    let ids: Vec<String> = token_ids(&rows[0]).iter().map(u32::to_string).collect();
     let table = format!("input_ids,step_positions\n\"[{}]\",\"[5, 9]\"\n", ids.join(", "));
     let from_csv = score(&golden(MODEL), &[], table).lines;
     assert_eq!(from_csv[0]["scores"], plain[0]["scores"]);
@@ -160,7 +160,7 @@ fn steps_behind_the_pooled_token_have_scores_and_the_score_stays() {
 fn a_process_reward_model_can_be_read_behind_its_last_step() {
     let folder = heads::with_head("process", false);
     let row = heads::rows("process").remove(0);
-    let ids = [ids(&row), vec![5, 6]].concat();
+    let ids = [token_ids(&row), vec![5, 6]].concat();
     let rows = [json!({ "input_ids": ids }), json!({ "input_ids": ids, "step_positions": [ids.len()] })];
 
     let lines = score(folder.path(), &[], jsonl(rows)).lines;
@@ -204,12 +204,12 @@ fn servers_return_steps() {
     }
 
     let up = UpServer::start(&golden(MODEL), &[]);
-    let row = &expected(MODEL)[0];
+    let row = &golden_rows(MODEL)[0];
     let ask = |positions: Value| {
         let body = json!({ "items": [{ "input_ids": row["input_ids"] }], "options": { "step_positions": positions } });
         post(&up.endpoint, "/assay/v1/score", &body).1["items"][0]["results"][0].clone()
     };
-    let last = ids(row).len();
+    let last = token_ids(row).len();
 
     let stepped = ask(json!([5, last]));
     assert_eq!(numbers(&stepped["steps"])[1], stepped["score"].as_f64().unwrap() as f32);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tests::golden;
 
-use crate::assay::{command, expected, ids, jsonl};
+use crate::assay::{command, golden_rows, jsonl, token_ids};
 
 const MODEL: &str = "qwen3";
 
@@ -54,8 +54,8 @@ fn each_line_is_answered_while_the_input_pipe_stays_open() {
     let mut input = pipe.0.stdin.take().unwrap();
     let answers = lines(pipe.0.stdout.take().unwrap());
 
-    for (id, row) in expected(MODEL).iter().enumerate() {
-        input.write_all(jsonl([json!({ "id": id, "input_ids": ids(row) })]).as_bytes()).unwrap();
+    for (id, row) in golden_rows(MODEL).iter().enumerate() {
+        input.write_all(jsonl([json!({ "id": id, "input_ids": token_ids(row) })]).as_bytes()).unwrap();
         let answer = answers.recv_timeout(LINE_TIMEOUT).expect("an answer while the pipe is open");
         assert_eq!((&answer["id"], &answer["status"]), (&json!(id), &json!(["ok"])));
     }
@@ -69,8 +69,8 @@ fn each_line_is_answered_while_the_input_pipe_stays_open() {
 #[test]
 fn answers_come_while_a_slow_input_goes_on() {
     const LINES: usize = 600;
-    let rows = expected(MODEL);
-    let long: Vec<Vec<u32>> = rows.iter().map(ids).filter(|ids| ids.len() > 600).collect();
+    let rows = golden_rows(MODEL);
+    let long: Vec<Vec<u32>> = rows.iter().map(token_ids).filter(|ids| ids.len() > 600).collect();
     let mut pipe = spawn(&[]);
     let mut input = pipe.0.stdin.take().unwrap();
     let answers = lines(pipe.0.stdout.take().unwrap());

@@ -201,5 +201,5 @@ fn python() {
 
 #[test]
 fn output() {
-    compare("output.txt", output::written());
+    compare("output.txt", output::written_entries());
 }

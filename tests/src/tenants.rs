@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tests::golden;
 
-use crate::assay::{CommandOutput, assay, expected, messages, until};
+use crate::assay::{CommandOutput, assay, golden_rows, messages, wait_until};
 use crate::up::UpServer;
 
 /// Maximum time until a gateway notices a changed file of keys.
@@ -22,7 +22,7 @@ fn keys(line: &str, file: &str) -> String {
 }
 
 fn scores(up: &UpServer, key: &str) -> CommandOutput {
-    let input = messages(&expected("gemma2-v4")[..2]);
+    let input = messages(&golden_rows("gemma2-v4")[..2]);
     assay(&["score", "--endpoint", &up.endpoint, "--api-key", key, "--retry-for", "1s"], input.as_bytes())
 }
 
@@ -30,7 +30,7 @@ fn scores(up: &UpServer, key: &str) -> CommandOutput {
 #[track_caller]
 fn wait_for_key(up: &UpServer, key: &str, works: bool) {
     let description = if works { "the key works" } else { "the key is refused" };
-    until(description, RELOAD_TIMEOUT, || (scores(up, key).status == Some(0)) == works);
+    wait_until(description, RELOAD_TIMEOUT, || (scores(up, key).status == Some(0)) == works);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_run_stops_at_a_spent_budget_and_resumes_with_another_key() {
     let [poor, rich] =
         ["create --tenant poor --budget 500/month", "create --tenant rich"].map(|line| keys(line, &file));
     let up = UpServer::start(&golden("gemma2-v4"), &["--keys", &file]);
-    let rows = messages(&expected("gemma2-v4"));
+    let rows = messages(&golden_rows("gemma2-v4"));
     std::fs::write(&input, &rows).unwrap();
     let score = |key: &str| {
         let files = ["--input", &input, "--output", &output];

@@ -385,7 +385,7 @@ pub(crate) fn files() -> Vec<(String, PathBuf)> {
 
 /// Fails the test with a list of the problems, if there are any.
 #[track_caller]
-pub(crate) fn none(found: &[String]) {
+pub(crate) fn assert_no_problems(found: &[String]) {
     assert!(found.is_empty(), "\n  {}\n", found.join("\n  "));
 }
 
@@ -393,7 +393,7 @@ pub(crate) fn none(found: &[String]) {
 
 #[test]
 fn every_dependency_is_allowed_by_the_architecture_map() {
-    none(&map_violations(&workspace()));
+    assert_no_problems(&map_violations(&workspace()));
 }
 
 #[test]
@@ -412,7 +412,7 @@ fn every_crate_is_private_and_takes_the_workspace_lints() {
             problems.push(format!("{manifest}: version is {}, expected version.workspace = true", package.version));
         }
     }
-    none(&problems);
+    assert_no_problems(&problems);
 }
 
 #[test]
@@ -430,7 +430,9 @@ fn images_and_pages_name_the_version_of_the_program() {
         let text = fs::read_to_string(repo_root().join(file)).unwrap();
         !text.contains(&format!("{before}{VERSION}"))
     });
-    none(&missing.map(|(file, before)| format!("{file}: expected {before:?} before {VERSION}")).collect::<Vec<_>>());
+    assert_no_problems(
+        &missing.map(|(file, before)| format!("{file}: expected {before:?} before {VERSION}")).collect::<Vec<_>>(),
+    );
 }
 
 #[test]
@@ -444,7 +446,7 @@ fn every_file_follows_the_placement_rules() {
     }
 
     assert!(files_read > 20, "the walk found only {files_read} files");
-    none(&problems);
+    assert_no_problems(&problems);
 }
 
 #[test]
@@ -456,7 +458,7 @@ fn the_architecture_is_one_short_page_that_names_every_crate() {
     }
     let unnamed = workspace().into_iter().filter(|package| package.name != TESTS && !text.contains(&package.folder));
     problems.extend(unnamed.map(|package| format!("ARCHITECTURE.md does not name {}", package.folder)));
-    none(&problems);
+    assert_no_problems(&problems);
 }
 
 #[test]
@@ -469,7 +471,8 @@ fn a_forbidden_dependency_is_detected() {
         map_violations(&[Package { name, folder, version, published: false, dependencies }])
     };
 
-    let expected = "prompt -> model: prompt may depend on architecture (see the table in ARCHITECTURE.md)".to_owned();
+    let expected =
+        "prompt -> model: prompt may depend on architecture, jinja (see the table in ARCHITECTURE.md)".to_owned();
     assert_eq!(offences("prompt", "crates/prompt", "model", false), [expected]);
     assert_eq!(offences("model", "crates/model", "collective", false), [""; 0]);
     assert_eq!(offences("model", "crates/model", "prompt", true), [""; 0]);

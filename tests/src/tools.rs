@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// Reports that a test is skipped.
-pub(crate) fn report(reason: &str) {
+pub(crate) fn report_skipped(reason: &str) {
     // written to stderr directly, so that it is also visible if the test passes
     let _ = writeln!(stderr(), "SKIPPED: {reason}");
 }
@@ -16,7 +16,7 @@ pub(crate) fn report(reason: &str) {
 #[expect(clippy::disallowed_methods, reason = "CI sets this variable")]
 pub(crate) fn skip(reason: &str) {
     assert!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");
-    report(reason);
+    report_skipped(reason);
 }
 
 /// Returns true if there is a `python3`.
@@ -41,7 +41,7 @@ pub(crate) fn locked_folder(name: &str) -> (PathBuf, File) {
 }
 
 /// Installs packages with `pip install` into a folder for PYTHONPATH, once. Returns `None` if that fails.
-pub(crate) fn packages(name: &str, requirements: &[&str]) -> Option<PathBuf> {
+pub(crate) fn install_packages(name: &str, requirements: &[&str]) -> Option<PathBuf> {
     let (folder, _lock) = locked_folder(name);
     if folder.join("done").exists() {
         return Some(folder);

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tests::{golden, repo_root};
 use train::{AdamSettings, Decay, Method, PairObjective, Schedule, StoredModel, TokenPair, Trainer, TrainerSettings};
 
-use crate::assay::{CommandOutput, assay, command, expected, ids, score, until};
+use crate::assay::{CommandOutput, assay, command, golden_rows, score, token_ids, wait_until};
 use crate::features::language_model;
 use crate::fit::pairs;
 
@@ -42,9 +42,9 @@ fn three_training_steps_match_pytorch() {
     let mut trainer = Trainer::new(&config, &stored, settings).unwrap();
     trainer.set_head(&weights.head().unwrap().unwrap()).unwrap();
 
-    let rows = expected(name);
+    let rows = golden_rows(name);
     let pair = |pair: &Value| {
-        let [chosen, rejected] = [0, 1].map(|side| ids(&rows[pair[side].as_u64().unwrap() as usize]));
+        let [chosen, rejected] = [0, 1].map(|side| token_ids(&rows[pair[side].as_u64().unwrap() as usize]));
         TokenPair { chosen, rejected, margin: 0.0, number: 0 }
     };
     let pairs: Vec<_> = recorded["pairs"].as_array().unwrap().iter().map(pair).collect();
@@ -139,7 +139,7 @@ fn an_interrupted_run_ends_with_the_same_bits() {
 
     let mut run = command(&arguments(&model, &interrupted, &flags).iter().map(String::as_str).collect::<Vec<_>>());
     let mut run = run.spawn().unwrap();
-    until("the run has a state", Duration::from_secs(120), || steps().is_some_and(|steps| steps > 0));
+    wait_until("the run has a state", Duration::from_secs(120), || steps().is_some_and(|steps| steps > 0));
     run.kill().unwrap();
     run.wait().unwrap();
     assert!(steps().unwrap() < 12, "the run ended before it was killed");

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::golden;
 
-use crate::assay::{assay, expected, messages, score};
+use crate::assay::{assay, golden_rows, messages, score};
 
 /// Copies a golden checkpoint. `fields` replaces fields of config.json; null removes them. `rename` returns the new
 /// name of each tensor; an empty one removes it.
@@ -40,7 +40,7 @@ fn same_name(name: &str) -> String {
 /// Checks that a copy has the same bits as the golden checkpoint.
 #[track_caller]
 fn check_golden(name: &str, fields: &Value, rename: impl Fn(&str) -> String) {
-    let input = messages(&expected(name)[..3]);
+    let input = messages(&golden_rows(name)[..3]);
     let scored = score(saved_copy(name, fields, rename).path(), &[], &input);
     assert_eq!(scored.call.status, Some(0), "{fields}: {}", scored.call.stderr);
     assert_eq!(scored.all_scores(), score(&golden(name), &[], &input).all_scores(), "{fields}");

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use serde_json::{Value, json};
 use tests::golden;
 
-use crate::assay::{expected, ids};
+use crate::assay::{golden_rows, token_ids};
 use crate::up::UpServer;
 
 /// Maximum difference from Hugging Face's score in float64.
@@ -42,11 +42,11 @@ fn trainers_get_the_golden_scores() {
         answer.pointer(pointer).and_then(Value::as_f64).unwrap_or_else(|| panic!("{path}: {answer}"))
     };
 
-    for row in expected(name).iter().take(4) {
+    for row in golden_rows(name).iter().take(4) {
         let messages = &row["messages"];
         let (_, shown) = post(&up.endpoint, "/assay/v1/tokenize", &json!({ "items": [{ "messages": messages }] }));
         let shown = &shown["items"][0]["results"][0];
-        assert_eq!(shown["ids"], json!(ids(row)));
+        assert_eq!(shown["ids"], json!(token_ids(row)));
 
         let text = &shown["text"];
         let stripped = text.as_str().unwrap().trim_start_matches("<bos>");
@@ -56,7 +56,7 @@ fn trainers_get_the_golden_scores() {
             score("/get_reward?template=own", json!({ "query": [text] }), "/rewards/0"),
             score("/classify", json!({ "model": name, "input": stripped, "use_activation": false }), "/data/0/probs/0"),
             score("/verl/v1/embeddings", json!({ "model": name, "input": stripped }), "/data/0/embedding/0"),
-            score("/classify", json!({ "input_ids": ids(row) }), "/embedding/0"),
+            score("/classify", json!({ "input_ids": token_ids(row) }), "/embedding/0"),
             score("/vllm/classify", json!({ "messages": messages }), "/data/0/probs/0"),
             score("/v1/score/evaluation", json!({ "model": "model", "messages": [text] }), "/scores/0"),
             score("/ms-swift/v1/chat/completions", json!({ "messages": messages }), "/choices/0/message/content"),

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tests::repo_root;
 
-use crate::assay::until;
+use crate::assay::wait_until;
 use crate::tools::has_python;
 
 /// The stub's response to the command `device`, used by [`StubbedTrial::new`].
@@ -154,7 +154,7 @@ fn a_terminated_run_keeps_its_findings() {
     let trial = StubbedTrial::new(&[HANGING_GOLDEN]);
     let running = trial.command(&["B"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let has_finding = || !trial.results()["parts"]["golden"]["lines"][0].is_null();
-    until("a finding is written while a part runs", Duration::from_secs(60), has_finding);
+    wait_until("a finding is written while a part runs", Duration::from_secs(60), has_finding);
 
     Command::new("kill").arg("-TERM").arg(running.id().to_string()).status().unwrap();
     let output = running.wait_with_output().unwrap();

@@ -5,7 +5,7 @@ use syn::visit::{self, Visit};
 use syn::{Expr, ExprAssign, FnArg, Local, Pat, PatType, Signature, Type};
 
 use crate::language::sources;
-use crate::tidy::none;
+use crate::tidy::assert_no_problems;
 
 /// Collects the lines of a file that misuse a tuple, each with its remedy.
 #[derive(Default)]
@@ -69,7 +69,7 @@ fn a_let_binds_one_thing_and_parameters_are_no_tuples() {
     for (name, source) in sources() {
         problems.extend(misused_tuples(&source).iter().map(|(line, remedy)| format!("{name}:{line}: {remedy}")));
     }
-    none(&problems);
+    assert_no_problems(&problems);
 }
 
 #[test]

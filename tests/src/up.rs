@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tests::{GOLDEN, golden};
 use tokio::time::timeout;
 
-use crate::assay::{assay, command, expected, ids, jsonl, messages, score, until};
+use crate::assay::{assay, command, golden_rows, jsonl, messages, score, token_ids, wait_until};
 use crate::authority::{CertificateAuthority, Identity};
 use crate::broken_model;
 use crate::score::INVALID;
@@ -114,9 +114,9 @@ fn wait_for_address(log: &Receiver<String>, text: &str) -> String {
 
 /// Returns valid lines of all kinds, and invalid ones.
 fn mixed_input(name: &str) -> String {
-    let rows = expected(name);
+    let rows = golden_rows(name);
     let messages = rows.iter().enumerate().map(|(id, row)| json!({ "id": id, "messages": row["messages"] }));
-    let token_ids = rows.iter().map(|row| json!({ "input_ids": ids(row) }));
+    let token_ids = rows.iter().map(|row| json!({ "input_ids": token_ids(row) }));
     let responses = ["Yes.", "No, and this is why: 2 + 2 = 4.", "", "<start_of_turn>"];
     let others = [
         json!({ "id": "group", "prompt": "Is it so?", "responses": responses }),
@@ -239,7 +239,7 @@ fn a_server_reports_status_health_and_metrics() {
 
 #[test]
 fn non_finite_scores_are_errors_and_the_server_keeps_running() {
-    let folder = broken_model::overflowing("gemma2-v4");
+    let folder = broken_model::with_overflowing_head("gemma2-v4");
     let up = UpServer::start(folder.path(), &["--tensor-parallel", "2", "--max-batch-tokens", "2048"]);
     for _ in 0..2 {
         let call = assay(&["score", "--endpoint", &up.endpoint], b"{\"text\": \"hello\"}\n");
@@ -361,7 +361,7 @@ fn several_models_are_served_on_the_same_cores() {
     let endpoint = format!("http://{}", up.endpoint);
 
     for name in names {
-        let input = messages(&expected(name));
+        let input = messages(&golden_rows(name));
         let flags = ["--endpoint", &endpoint, "--retry-for", "60s"];
         let alone = score(&golden(name), &[], &input).all_scores();
         assert_eq!(score(Path::new(name), &flags, &input).all_scores(), alone, "{name}");
@@ -405,7 +405,7 @@ async fn a_full_log_pipe_does_not_block_the_server() {
     drop(client);
     let pid = child.id().to_string();
     assert!(std::process::Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-    until("the server ends", WAIT_TIMEOUT, || child.try_wait().unwrap().is_some());
+    wait_until("the server ends", WAIT_TIMEOUT, || child.try_wait().unwrap().is_some());
     assert_eq!(child.wait().unwrap().code(), Some(0));
 
     // the log was larger than the pipe's buffer

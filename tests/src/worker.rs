@@ -28,7 +28,7 @@ use wire::attach_request::Message as ToReplica;
 use wire::attach_response::Message as FromReplica;
 use wire::leader_service_client::LeaderServiceClient;
 
-use crate::assay::{expected, ids};
+use crate::assay::{golden_rows, token_ids};
 use crate::replica;
 
 const MODEL: &str = "gemma2-v4";
@@ -38,19 +38,19 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const CLAIM_NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A worker in this process.
-pub(crate) struct Running {
+pub(crate) struct RunningWorker {
     task: JoinHandle<Result<Ended, shard::Error>>,
     stop: CancellationToken,
 }
 
-impl Running {
+impl RunningWorker {
     pub(crate) fn abort(&self) {
         self.task.abort();
     }
 }
 
 /// The versions of a peer that speaks only version 1 of the inner protocol, which is refused.
-pub(crate) const OLD: Versions = Versions { lowest: 1, highest: 1 };
+pub(crate) const VERSION_1: Versions = Versions { lowest: 1, highest: 1 };
 
 pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> WorkerOptions {
     let folder = golden(MODEL);
@@ -70,28 +70,28 @@ pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> Worke
         adapter_rules: BTreeMap::new(),
         step_tokens: STEP_TOKENS,
         linger: Duration::ZERO,
-        probe: shard::PROBE,
+        probe_tokens: shard::DEFAULT_PROBE_TOKENS,
         advertise: None,
         patience: Patience { silence: Duration::from_secs(1), ..Patience::default() },
     }
 }
 
-pub(crate) async fn start(registry: &Registry, options: WorkerOptions) -> Running {
+pub(crate) async fn start(registry: &Registry, options: WorkerOptions) -> RunningWorker {
     let network = Network::tcp(None, None);
     let listener = network.listen("127.0.0.1:0").await.unwrap();
     let stop = CancellationToken::new();
     let worker = Worker::new(options, registry.clone(), network);
-    Running { task: tokio::spawn(worker.run(listener, tonic::service::Routes::default(), stop.clone())), stop }
+    RunningWorker { task: tokio::spawn(worker.run(listener, tonic::service::Routes::default(), stop.clone())), stop }
 }
 
 /// Rank 0's record in the registry, and the incarnation that wrote it.
 #[derive(Debug, Clone)]
-pub(crate) struct Leading {
+pub(crate) struct LeaderRecord {
     pub(crate) record: RankRecord,
     pub(crate) holder: Incarnation,
 }
 
-impl Deref for Leading {
+impl Deref for LeaderRecord {
     type Target = RankRecord;
 
     fn deref(&self) -> &RankRecord {
@@ -100,20 +100,22 @@ impl Deref for Leading {
 }
 
 /// Waits until the replica `a` serves a later epoch than `after`, and returns its leader.
-pub(crate) async fn serving(registry: &Registry, after: u64) -> Leading {
-    serving_in(registry, "a", after).await
+pub(crate) async fn wait_for_serving(registry: &Registry, after: u64) -> LeaderRecord {
+    wait_for_replica(registry, "a", after).await
 }
 
 /// Does the same for any replica.
-pub(crate) async fn serving_in(registry: &Registry, replica: &str, after: u64) -> Leading {
+pub(crate) async fn wait_for_replica(registry: &Registry, replica: &str, after: u64) -> LeaderRecord {
     let folder = Key::new(format!("replicas/{replica}")).unwrap().below();
     let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
 
     loop {
         let members = registry.list(&folder).await.unwrap();
         let leader = members.iter().find(|member| member.key.as_str().ends_with("ranks/0"));
-        let leading =
-            |member: &Member| Leading { record: RankRecord::decode(&*member.value).unwrap(), holder: member.holder };
+        let leading = |member: &Member| LeaderRecord {
+            record: RankRecord::decode(&*member.value).unwrap(),
+            holder: member.holder,
+        };
         match leader.map(leading) {
             Some(leading) if leading.state() == RankState::Serving && leading.epoch > after => return leading,
             record => assert!(tokio::time::Instant::now() < deadline, "not serving: {record:?}"),
@@ -138,12 +140,12 @@ async fn wait_for_record(registry: &Registry, rank: u32) -> RankRecord {
 
 pub(crate) type LeaderConnection = (mpsc::Sender<wire::AttachRequest>, Streaming<wire::AttachResponse>);
 
-async fn attach(leading: &Leading, digest: &str, epoch: u64) -> Result<LeaderConnection, Status> {
-    introduce(leading, wire::GatewayHello { epoch, ..gateway_hello(leading, Versions::CURRENT, digest) }).await
+async fn attach(leading: &LeaderRecord, digest: &str, epoch: u64) -> Result<LeaderConnection, Status> {
+    attach_with_hello(leading, wire::GatewayHello { epoch, ..gateway_hello(leading, Versions::CURRENT, digest) }).await
 }
 
 /// Returns the hello of a gateway that has read the registry.
-pub(crate) fn gateway_hello(leading: &Leading, speaks: Versions, digest: &str) -> wire::GatewayHello {
+pub(crate) fn gateway_hello(leading: &LeaderRecord, speaks: Versions, digest: &str) -> wire::GatewayHello {
     wire::GatewayHello {
         protocol: Some(speaks.into()),
         gateway: "test".to_owned(),
@@ -155,7 +157,10 @@ pub(crate) fn gateway_hello(leading: &Leading, speaks: Versions, digest: &str) -
 }
 
 /// Connects to a leader with this hello.
-pub(crate) async fn introduce(record: &RankRecord, hello: wire::GatewayHello) -> Result<LeaderConnection, Status> {
+pub(crate) async fn attach_with_hello(
+    record: &RankRecord,
+    hello: wire::GatewayHello,
+) -> Result<LeaderConnection, Status> {
     let channel = Network::tcp(None, None).dial(&record.address, WAIT_TIMEOUT).await.unwrap();
     let (sender, outgoing) = mpsc::channel(1024);
     send_message(&sender, ToReplica::Hello(hello)).await;
@@ -187,7 +192,7 @@ pub(crate) fn piece(number: u64, tails: &[&[u32]]) -> ToReplica {
 
 /// Waits for this number of sequences, one in each piece, and returns the sums of their partial logits in the order of
 /// the pieces.
-pub(crate) async fn sums(answers: &mut Streaming<wire::AttachResponse>, count: usize) -> Vec<f32> {
+pub(crate) async fn receive_sums(answers: &mut Streaming<wire::AttachResponse>, count: usize) -> Vec<f32> {
     let mut sums = vec![None; count];
     while sums.iter().any(Option::is_none) {
         let results = match answers.message().await.unwrap().unwrap().message.unwrap() {
@@ -207,16 +212,16 @@ pub(crate) async fn sums(answers: &mut Streaming<wire::AttachResponse>, count: u
 }
 
 pub(crate) fn sequences() -> Vec<Arc<[u32]>> {
-    expected(MODEL).iter().map(|row| ids(row).into()).collect()
+    golden_rows(MODEL).iter().map(|row| token_ids(row).into()).collect()
 }
 
-pub(crate) async fn score(record: &Leading, digest: &str) -> Vec<f32> {
+pub(crate) async fn score(record: &LeaderRecord, digest: &str) -> Vec<f32> {
     let (sender, mut answers) = attach(record, digest, record.epoch).await.unwrap();
     let sequences = sequences();
     for (number, sequence) in sequences.iter().enumerate() {
         send_message(&sender, piece(number as u64, &[sequence])).await;
     }
-    tokio::time::timeout(WAIT_TIMEOUT, sums(&mut answers, sequences.len())).await.unwrap()
+    tokio::time::timeout(WAIT_TIMEOUT, receive_sums(&mut answers, sequences.len())).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -232,7 +237,7 @@ async fn ranks_in_one_process_and_in_several_compute_the_same_bits() {
                 running.push(start(&registry, options(ranks, world_size)).await);
             }
 
-            let scores = score(&serving(&registry, 0).await, "t").await;
+            let scores = score(&wait_for_serving(&registry, 0).await, "t").await;
             assert_eq!(scores, expected, "{split:?}");
 
             // a worker releases its claims when it leaves
@@ -255,14 +260,14 @@ async fn an_adapter_is_offered_only_to_gateways_that_have_its_rules() {
     options.adapter_rules = [("padded".to_owned(), "before the padding".to_owned())].into();
     let registry = Registry::memory();
     let _worker = start(&registry, options).await;
-    let leading = serving(&registry, 0).await;
+    let leading = wait_for_serving(&registry, 0).await;
 
     for (rules, offered) in
         [(None, &["plain"][..]), (Some("other"), &["plain"]), (Some("before the padding"), &["padded", "plain"])]
     {
         let adapter_rules = rules.map(|rules| ("padded".to_owned(), rules.to_owned())).into_iter().collect();
         let hello = wire::GatewayHello { adapter_rules, ..gateway_hello(&leading, Versions::CURRENT, "t") };
-        let (_sender, mut answers) = introduce(&leading, hello).await.unwrap();
+        let (_sender, mut answers) = attach_with_hello(&leading, hello).await.unwrap();
         let FromReplica::Welcome(welcome) = answers.message().await.unwrap().unwrap().message.unwrap() else {
             panic!()
         };
@@ -274,7 +279,7 @@ async fn an_adapter_is_offered_only_to_gateways_that_have_its_rules() {
 pub(crate) async fn score_of_two(leader: WorkerOptions, follower: WorkerOptions) -> Vec<f32> {
     let registry = Registry::memory();
     let workers = [start(&registry, leader).await, start(&registry, follower).await];
-    let scores = score(&serving(&registry, 0).await, "t").await;
+    let scores = score(&wait_for_serving(&registry, 0).await, "t").await;
 
     workers.iter().for_each(|worker| worker.stop.cancel());
     for worker in workers {
@@ -361,14 +366,14 @@ pub(crate) async fn claim_and_join(
 async fn gateways_of_version_1_or_without_a_proof_are_refused_with_a_reason() {
     let registry = Registry::memory();
     let _worker = start(&registry, options(0..1, 1)).await;
-    let record = serving(&registry, 0).await;
+    let record = wait_for_serving(&registry, 0).await;
 
     let unproven = wire::GatewayHello { leader: Vec::new(), ..gateway_hello(&record, Versions::CURRENT, "t") };
     for (hello, reason) in [
-        (gateway_hello(&record, OLD, "t"), "no common version of the inner protocol: 2 to 2 here, 1 to 1 there"),
+        (gateway_hello(&record, VERSION_1, "t"), "no common version of the inner protocol: 2 to 2 here, 1 to 1 there"),
         (unproven, "a gateway must name the replica's leader since version 2 of the inner protocol"),
     ] {
-        let refused = introduce(&record, hello).await.err().unwrap();
+        let refused = attach_with_hello(&record, hello).await.err().unwrap();
         assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, reason));
     }
 
@@ -379,8 +384,9 @@ async fn gateways_of_version_1_or_without_a_proof_are_refused_with_a_reason() {
 async fn probe_as_stranger(record: &RankRecord, open: u64) -> Vec<String> {
     let mut errors = Vec::new();
     let incarnation = Incarnation::random();
-    for (speaks, epoch) in
-        [OLD, Versions::CURRENT].into_iter().flat_map(|versions| [0, open, open + 1].map(|epoch| (versions, epoch)))
+    for (speaks, epoch) in [VERSION_1, Versions::CURRENT]
+        .into_iter()
+        .flat_map(|versions| [0, open, open + 1].map(|epoch| (versions, epoch)))
     {
         let hello = wire::WorkerHello {
             protocol: Some(speaks.into()),
@@ -398,7 +404,7 @@ async fn probe_as_stranger(record: &RankRecord, open: u64) -> Vec<String> {
             leader: incarnation.number().to_be_bytes().to_vec(),
             ..wire::GatewayHello::default()
         };
-        errors.extend(introduce(record, hello).await.err());
+        errors.extend(attach_with_hello(record, hello).await.err());
     }
     errors.into_iter().map(|status| status.message().to_owned()).collect()
 }
@@ -430,7 +436,7 @@ async fn strangers_learn_no_epoch_or_fingerprint_and_cannot_block_forming() {
     let silent: Vec<_> = (0..200).map(silent).collect();
 
     let _follower = start(&registry, options(1..2)).await;
-    let leading = tokio::time::timeout(Patience::default().forming, serving(&registry, 0)).await.unwrap();
+    let leading = tokio::time::timeout(Patience::default().forming, wait_for_serving(&registry, 0)).await.unwrap();
     drop(silent);
 
     let errors = probe_as_stranger(&leader, leading.epoch).await;
@@ -446,7 +452,7 @@ async fn a_drain_with_nothing_left_is_finished_at_once() {
     let registry = Registry::memory();
     let patience = Patience { drain: Duration::ZERO, ..Patience::default() };
     let worker = start(&registry, WorkerOptions { patience, ..options(0..1, 1) }).await;
-    serving(&registry, 0).await;
+    wait_for_serving(&registry, 0).await;
 
     worker.stop.cancel();
     assert_eq!(tokio::time::timeout(WAIT_TIMEOUT, worker.task).await.unwrap().unwrap().unwrap(), Ended::Finished);
@@ -457,7 +463,7 @@ async fn a_drain_that_abandons_work_ends_as_gave_up() {
     let registry = Registry::memory();
     let patience = Patience { drain: Duration::ZERO, ..Patience::default() };
     let worker = start(&registry, WorkerOptions { patience, ..options(0..1, 1) }).await;
-    let record = serving(&registry, 0).await;
+    let record = wait_for_serving(&registry, 0).await;
 
     let (sender, mut answers) = attach(&record, "t", record.epoch).await.unwrap();
     for (number, sequence) in sequences().iter().enumerate() {
@@ -475,14 +481,14 @@ async fn a_drain_that_abandons_work_ends_as_gave_up() {
 async fn a_deleted_claim_is_restored_without_ending_the_epoch() {
     let registry = Registry::memory();
     let _worker = start(&registry, options(0..1, 1)).await;
-    let before = serving(&registry, 0).await;
+    let before = wait_for_serving(&registry, 0).await;
     let key = Key::new(protocol::registry::rank("a", 0)).unwrap();
 
     for _ in 0..3 {
         let member = registry.list(&key.folder()).await.unwrap().remove(0);
         // this removes the record with this revision, as etcdctl would
         registry.close_epoch(&key, member.revision).await.unwrap();
-        let after = serving(&registry, 0).await;
+        let after = wait_for_serving(&registry, 0).await;
         assert_eq!((after.record, after.holder), (before.record.clone(), before.holder));
     }
     assert_eq!(score(&before, "t").await.len(), sequences().len());
@@ -495,7 +501,7 @@ async fn agreements(weights: PathBuf) -> Vec<bool> {
     follower.ranks.weights = vec![weights].into();
     let workers = [start(&registry, options(0..1, 2)).await, start(&registry, follower).await];
 
-    let record = serving(&registry, 0).await;
+    let record = wait_for_serving(&registry, 0).await;
     let (sender, mut answers) = attach(&record, "t", record.epoch).await.unwrap();
     let sequences = sequences();
     let tails: Vec<&[u32]> = sequences.iter().map(|sequence| &**sequence).collect();
@@ -510,7 +516,7 @@ async fn agreements(weights: PathBuf) -> Vec<bool> {
         }
     }
 
-    workers.iter().for_each(Running::abort);
+    workers.iter().for_each(RunningWorker::abort);
     agree.into_iter().map(Option::unwrap).collect()
 }
 
@@ -532,7 +538,7 @@ async fn a_worker_that_dies_ends_the_epoch_and_the_next_one_gives_the_same_bits(
     let registry = Registry::memory();
     let leader = start(&registry, options(0..1, 2)).await;
     let mut follower = start(&registry, options(1..2, 2)).await;
-    let mut record = serving(&registry, 0).await;
+    let mut record = wait_for_serving(&registry, 0).await;
     let scores = score(&record, "t").await;
 
     for _ in 0..3 {
@@ -543,7 +549,7 @@ async fn a_worker_that_dies_ends_the_epoch_and_the_next_one_gives_the_same_bits(
         tokio::time::timeout(WAIT_TIMEOUT, ended).await.unwrap();
 
         follower = start(&registry, options(1..2, 2)).await;
-        record = serving(&registry, record.epoch).await;
+        record = wait_for_serving(&registry, record.epoch).await;
         assert_eq!(score(&record, "t").await, scores);
     }
 
@@ -556,7 +562,7 @@ async fn a_worker_that_dies_ends_the_epoch_and_the_next_one_gives_the_same_bits(
 async fn mismatched_gateways_and_invalid_pieces_are_refused_with_a_reason() {
     let registry = Registry::memory();
     let _worker = start(&registry, options(0..1, 1)).await;
-    let record = serving(&registry, 0).await;
+    let record = wait_for_serving(&registry, 0).await;
     let refused = |digest: &'static str, epoch| {
         let record = record.clone();
         async move { attach(&record, digest, epoch).await.err().unwrap() }

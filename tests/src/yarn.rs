@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tests::golden;
 use train::{AdamSettings, Decay, Method, PairObjective, Schedule, StoredModel, TokenPair, Trainer, TrainerSettings};
 
-use crate::assay::{expected, ids, jsonl, score};
+use crate::assay::{golden_rows, jsonl, score, token_ids};
 use crate::golden::{check_on_ranks, check_scores};
 
 /// A golden checkpoint with YaRN in its config.json.
@@ -42,7 +42,7 @@ impl YarnModel {
         let config = Config::parse(&file, &config.to_string()).unwrap();
 
         let rows = case["rows"].as_array().unwrap().clone();
-        let sequences = expected(&name).iter().take(rows.len()).map(|row| ids(row).into()).collect();
+        let sequences = golden_rows(&name).iter().take(rows.len()).map(|row| token_ids(row).into()).collect();
         Self { name, folder, config, sequences, rows }
     }
 }

@@ -41,7 +41,7 @@ pub struct Blueprint {
     pub ropes: Ropes,
     /// Default of `partial_rotary_factor`, the part of each head that the rotary embedding rotates, from its start. If it
     /// is 1, no other value is implemented.
-    pub default_rope_part: f64,
+    pub default_rotary_fraction: f64,
     /// Scale of the query-key products.
     pub attention_scale: AttentionScale,
     /// Soft cap of the attention scores.
@@ -59,7 +59,7 @@ pub struct Blueprint {
     /// Default of `head_dim`. None: hidden / heads.
     pub default_head_dim: Option<usize>,
     /// Dtypes that the architecture cannot be computed in, each with the reason.
-    pub refused: &'static [(Dtype, &'static str)],
+    pub unsupported_dtypes: &'static [(Dtype, &'static str)],
     /// Fields of config.json that transformers' class reads, and that are implemented only where they are off.
     /// Separated by spaces. Fields that are common to all architectures are listed in `fields.rs`.
     pub must_be_off: &'static str,
@@ -243,7 +243,7 @@ pub enum Windows {
     },
     /// The layers named in `layer_types`; by default all layers from `max_window_layers` on. No layer unless
     /// `use_sliding_window` is true.
-    WhereUsed {
+    IfEnabled {
         /// Default window.
         default: usize,
         /// Default of `max_window_layers`.

@@ -61,9 +61,9 @@ pub struct Config {
     /// Names of the outputs of a head with several, in the order of its formula; empty for a head with one output.
     pub labels: Vec<String>,
     /// Index of the score among these.
-    pub score: usize,
+    pub score_index: usize,
     /// Name of the head's tensor, if config.json defines another name than transformers.
-    pub other_head: Option<String>,
+    pub head_tensor: Option<String>,
     warnings: Vec<String>,
 }
 
@@ -91,7 +91,7 @@ impl Config {
     /// Returns the names of the outputs of a head with several, the score first; none for a head with one output.
     pub fn output_names(&self) -> Vec<String> {
         let mut names = self.labels.clone();
-        if let Some(up_to_score) = names.get_mut(..=self.score) {
+        if let Some(up_to_score) = names.get_mut(..=self.score_index) {
             up_to_score.rotate_right(1);
         }
         names
@@ -127,7 +127,7 @@ impl Config {
                 fields.ignore(fields::OUTPUT_FIELDS);
             }
             (Output::Score, _) => {
-                (config.labels, config.score) = class::read_labels(blueprint, class.as_deref(), &mut fields)?;
+                (config.labels, config.score_index) = class::read_labels(blueprint, class.as_deref(), &mut fields)?;
             }
         }
 
@@ -151,8 +151,8 @@ impl Config {
             head: None,
             gate: None,
             labels: Vec::new(),
-            score: 0,
-            other_head: None,
+            score_index: 0,
+            head_tensor: None,
             vocab: 0,
             warnings: Vec::new(),
             ..config.clone()
@@ -214,8 +214,8 @@ impl Config {
             head: None,
             gate: None,
             labels: Vec::new(),
-            score: 0,
-            other_head: head_module.map(|module| module + ".weight"),
+            score_index: 0,
+            head_tensor: head_module.map(|module| module + ".weight"),
             warnings: Vec::new(),
         })
     }
@@ -278,7 +278,7 @@ impl Config {
         for rope in &self.ropes {
             let width = rope.width(head_dim);
             if width == 0 || width % 2 == 1 {
-                let part = rope.part;
+                let part = rope.rotary_fraction;
                 return Err(fields.error(format!(
                     "head_dim {head_dim} x partial_rotary_factor {part} is odd or 0, but RoPE rotates pairs"
                 )));

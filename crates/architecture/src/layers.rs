@@ -68,7 +68,7 @@ fn read_windows(rule: Windows, fields: &mut ConfigFields, layer_count: usize) ->
     let default_window = |layer: usize| window.filter(|_| pattern.contains(layer));
     let types_may_differ = match rule {
         Windows::Never | Windows::Always { .. } => false,
-        Windows::Alternating { .. } | Windows::AllButEvery { .. } | Windows::WhereUsed { .. } => true,
+        Windows::Alternating { .. } | Windows::AllButEvery { .. } | Windows::IfEnabled { .. } => true,
     };
 
     read_layer_types(fields, layer_count, default_window, |layer, layer_type| {
@@ -92,7 +92,7 @@ fn read_window_pattern(rule: Windows, fields: &mut ConfigFields) -> Result<(Opti
             let period = read_period(fields, "sliding_window_pattern", default_period)?;
             (Some(read_required_window(fields, default)?), LayerPattern::AllButEvery(period))
         }
-        Windows::WhereUsed { default, default_first } => {
+        Windows::IfEnabled { default, default_first } => {
             let is_used = fields.optional("use_sliding_window")?.unwrap_or(false);
             let first_layer: Option<usize> = fields.nullable_or("max_window_layers", Some(default_first))?;
             let window = read_window(fields, default)?.filter(|_| is_used);

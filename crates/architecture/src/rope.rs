@@ -17,7 +17,7 @@ pub struct Rope {
     /// Scaling for long contexts.
     pub scaling: RopeScaling,
     /// Part of each head that is rotated, from its start. 1: whole heads.
-    pub part: f64,
+    pub rotary_fraction: f64,
 }
 
 /// Scaling of a rotary embedding for long contexts.
@@ -38,7 +38,7 @@ pub enum RopeScaling {
 impl Rope {
     /// Returns the number of elements that are rotated in a head of this width.
     pub fn width(&self, head_dim: usize) -> usize {
-        (head_dim as f64 * self.part) as usize
+        (head_dim as f64 * self.rotary_fraction) as usize
     }
 
     /// Returns the factor of the cosines and sines. It scales the rotated elements of queries and keys.
@@ -137,8 +137,8 @@ pub(super) fn read_ropes(blueprint: &Blueprint, fields: &mut ConfigFields, posit
     let theta: Option<f64> = fields.nullable_or("rope_theta", Some(default_theta))?;
     let shared = SharedRopeFields {
         positions,
-        part: fields.optional(PARTIAL_FACTOR)?.unwrap_or(blueprint.default_rope_part),
-        rotates_whole_heads: blueprint.default_rope_part == 1.0,
+        part: fields.optional(PARTIAL_FACTOR)?.unwrap_or(blueprint.default_rotary_fraction),
+        rotates_whole_heads: blueprint.default_rotary_fraction == 1.0,
         differs_by_layer: matches!(blueprint.ropes, Ropes::ByWindow { .. }),
         original_length: fields.take(ORIGINAL_LENGTH),
     };
@@ -223,7 +223,7 @@ fn parse_rope(
         // "dynamic" changes the base beyond the context length only, and longer conversations are refused.
         _ => RopeScaling::None,
     };
-    Ok(Rope { theta, scaling, part })
+    Ok(Rope { theta, scaling, rotary_fraction: part })
 }
 
 /// Reads the parameters of Llama-3.1's scaling.

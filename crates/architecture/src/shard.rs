@@ -120,7 +120,7 @@ impl ModelShard {
     }
 
     /// Returns this rank's range of `size` items that are split evenly over the ranks.
-    pub fn own(&self, size: usize) -> Range<usize> {
+    pub fn rank_range(&self, size: usize) -> Range<usize> {
         size * self.rank / self.world_size..size * (self.rank + 1) / self.world_size
     }
 
@@ -148,7 +148,7 @@ impl ModelShard {
             name: SCORE_WEIGHT.to_owned(),
             shape: [outputs, hidden],
             rows: (0..outputs).into(),
-            columns: self.own(hidden),
+            columns: self.rank_range(hidden),
         };
         (self.config.output == Output::Score).then_some(slice)
     }
@@ -183,7 +183,12 @@ impl ModelShard {
     /// Returns a slice of a projection that is split by output. `name` lacks the suffix.
     fn split_by_output(&self, name: String, rows: usize) -> MatrixSlice {
         let hidden = self.config.hidden;
-        MatrixSlice { name: weight_name(&name), shape: [rows, hidden], rows: self.own(rows).into(), columns: 0..hidden }
+        MatrixSlice {
+            name: weight_name(&name),
+            shape: [rows, hidden],
+            rows: self.rank_range(rows).into(),
+            columns: 0..hidden,
+        }
     }
 
     /// Returns a slice of a projection that is split by input. `name` lacks the suffix.
@@ -193,7 +198,7 @@ impl ModelShard {
             name: weight_name(&name),
             shape: [hidden, columns],
             rows: (0..hidden).into(),
-            columns: self.own(columns),
+            columns: self.rank_range(columns),
         }
     }
 
@@ -238,7 +243,7 @@ impl ModelShard {
         let sections = [(0, key_width), (key_width, key_width), (2 * key_width, value_width)];
         let qkv_slices = |part: &str, columns: usize| {
             sections.map(|(first_row, row_count)| {
-                let rank_rows = self.own(row_count);
+                let rank_rows = self.rank_range(row_count);
                 MatrixSlice {
                     name: weight_name(&full_name(part)),
                     shape: [2 * key_width + value_width, columns],
@@ -250,7 +255,7 @@ impl ModelShard {
         let head_vector = |part: &str| VectorSlice {
             name: full_name(part),
             len: sizes.value_heads,
-            own: self.own(sizes.value_heads),
+            range: self.rank_range(sizes.value_heads),
         };
 
         let delta_rule = DeltaRuleTensors {
@@ -292,7 +297,7 @@ impl ModelShard {
             QkvMatrices::GroupedByKeyHead(part) => {
                 let query_rows = heads / kv_heads * head_dim;
                 let group_rows = query_rows + 2 * head_dim;
-                let groups = self.own(kv_heads);
+                let groups = self.rank_range(kv_heads);
                 let in_each_group = |offset: usize, row_count: usize| MatrixSlice {
                     name: weight_name(&full_name(part)),
                     shape: [kv_heads * group_rows, hidden],
@@ -313,7 +318,7 @@ impl ModelShard {
         let Config { heads, kv_heads, head_dim, .. } = self.config;
         let bias = |part: &str, head_count: usize| {
             let len = head_count * head_dim;
-            VectorSlice { name: full_name(part) + ".bias", len, own: self.own(len) }
+            VectorSlice { name: full_name(part) + ".bias", len, range: self.rank_range(len) }
         };
 
         match self.blueprint().projections.qkv {
@@ -338,7 +343,7 @@ impl ModelShard {
     /// 0 for the queries, and `head_dim` for the gates.
     fn gated_queries(&self, name: String, offset: usize) -> MatrixSlice {
         let Config { hidden, heads, head_dim, .. } = self.config;
-        let rank_heads = self.own(heads);
+        let rank_heads = self.rank_range(heads);
         MatrixSlice {
             name: weight_name(&name),
             shape: [2 * heads * head_dim, hidden],
@@ -431,10 +436,10 @@ impl LayerTensors {
 
     fn parameters(&self) -> usize {
         let delta_rule = self.delta_rule.iter().flat_map(|rule| {
-            let vectors = [&rule.decay_bias, &rule.decay_rate, &rule.norm].map(|part| part.own.len());
+            let vectors = [&rule.decay_bias, &rule.decay_rate, &rule.norm].map(|part| part.range.len());
             rule.convolutions.iter().map(MatrixSlice::elements).chain(vectors)
         });
-        let vectors = self.biases.iter().flatten().chain(self.norms.iter()).map(|part| part.own.len());
+        let vectors = self.biases.iter().flatten().chain(self.norms.iter()).map(|part| part.range.len());
         self.matrices().map(MatrixSlice::elements).chain(vectors).chain(delta_rule).sum()
     }
 }

@@ -34,7 +34,7 @@ pub struct VectorSlice {
     /// Length of the stored vector.
     pub len: usize,
     /// Elements of the slice.
-    pub own: Range<usize>,
+    pub range: Range<usize>,
 }
 
 // === impl MatrixSlice ===
@@ -85,7 +85,7 @@ impl From<Range<usize>> for Rows {
 impl VectorSlice {
     /// Creates a slice of all elements.
     pub fn whole(name: impl Into<String>, len: usize) -> Self {
-        Self { name: name.into(), len, own: 0..len }
+        Self { name: name.into(), len, range: 0..len }
     }
 }
 

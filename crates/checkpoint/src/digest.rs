@@ -71,7 +71,7 @@ pub fn fingerprint(digest: &Digest, numerics: &str) -> Fingerprint {
 impl Digest {
     /// Returns the digest of the same files together with a text. An empty text changes nothing.
     #[must_use]
-    pub fn with(self, text: &str) -> Self {
+    pub fn with_text(self, text: &str) -> Self {
         if text.is_empty() {
             return self;
         }

@@ -20,7 +20,7 @@ pub struct LinearHead<'a> {
     /// The weight of each feature.
     pub weight: &'a [f32],
     /// Tensors of other heads, which are removed.
-    pub instead_of: &'a [String],
+    pub replaced_tensors: &'a [String],
 }
 
 /// A padding token.
@@ -29,7 +29,7 @@ pub struct Padding<'a> {
     /// The token id.
     pub id: u32,
     /// The token's text, if the tokenizer pads with another one.
-    pub new: Option<&'a str>,
+    pub new_token: Option<&'a str>,
 }
 
 /// The settings of a new reward model that differ from those of its backbone.
@@ -38,7 +38,7 @@ pub struct ClassifierSettings<'a> {
     /// The class in transformers.
     pub class: &'a str,
     /// Fields of `config.json` that belong to other heads, and are removed.
-    pub other_fields: &'a [&'a str],
+    pub removed_fields: &'a [&'a str],
     /// The padding token, for a model without one. Transformers refuses batches without it.
     pub padding: Option<Padding<'a>>,
 }
@@ -50,7 +50,7 @@ impl Checkpoint {
     /// # Errors
     /// If this checkpoint has an adapter, the folder cannot be created, or it has a model that must not be replaced.
     /// This checkpoint's own folder is always refused.
-    pub fn make_folder(&self, folder: &Path, may_replace: bool) -> Result<(), Error> {
+    pub fn create_output_folder(&self, folder: &Path, may_replace: bool) -> Result<(), Error> {
         if let Some(adapter) = &self.adapter {
             let reason = "cannot replace the head of an adapter: merge it into its base first".to_owned();
             return Err(Error::Malformed { file: adapter.config.clone(), reason });
@@ -72,8 +72,8 @@ impl Checkpoint {
     ///
     /// # Errors
     /// If the checkpoint cannot be read, the folder cannot be written, or it is the checkpoint's own folder.
-    pub fn with_head(&self, head: &LinearHead<'_>, folder: &Path) -> Result<(), Error> {
-        self.make_folder(folder, true)?;
+    pub fn write_with_head(&self, head: &LinearHead<'_>, folder: &Path) -> Result<(), Error> {
+        self.create_output_folder(folder, true)?;
         // Files that this checkpoint does not have would be read with it.
         checkpoint_files(folder)?.iter().try_for_each(|file| remove_if_exists(file))?;
         self.write_tokenizer(head.settings.padding, folder)?;
@@ -123,7 +123,7 @@ impl Checkpoint {
             replace_file(&folder.join(self.relative_name(path)), &content)?;
         }
 
-        if let Some(token) = padding.and_then(|padding| padding.new) {
+        if let Some(token) = padding.and_then(|padding| padding.new_token) {
             let mut config = self.tokenizer_config.as_deref().map(read_json_object).transpose()?.unwrap_or_default();
             config.insert("pad_token".to_owned(), token.into());
             replace_file(&folder.join(TOKENIZER_CONFIG), format!("{:#}\n", Value::Object(config)).as_bytes())?;
@@ -133,7 +133,7 @@ impl Checkpoint {
 
     fn classifier_config(&self, settings: &ClassifierSettings<'_>) -> Result<Value, Error> {
         let mut config = read_json_object(&self.config)?;
-        config.retain(|field, _| !settings.other_fields.contains(&field.as_str()));
+        config.retain(|field, _| !settings.removed_fields.contains(&field.as_str()));
         config.insert("architectures".to_owned(), json!([settings.class]));
         config.insert("num_labels".to_owned(), 1.into());
 
@@ -165,7 +165,7 @@ impl LinearHead<'_> {
     fn replaces(&self, tensor: &str) -> bool {
         let has_name =
             |name: &str| tensor.strip_suffix(name).is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'));
-        has_name(self.tensor) || self.instead_of.iter().any(|name| has_name(name))
+        has_name(self.tensor) || self.replaced_tensors.iter().any(|name| has_name(name))
     }
 }
 

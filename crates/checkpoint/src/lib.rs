@@ -5,7 +5,7 @@
 //!   needs. [`locate_adapter`] does the same for an [`Adapter`], and [`find`] for either.
 //! - [`Checkpoint::digest`] identifies the model, and [`fingerprint`] combines the digest with the numerics.
 //! - [`data_set`] finds files of a data set on the hub.
-//! - [`Checkpoint::with_head`] turns a backbone into a reward model.
+//! - [`Checkpoint::write_with_head`] turns a backbone into a reward model.
 //!
 //! Of the environment, only the HTTP client reads variables: the proxy, and certificate authorities.
 
@@ -168,7 +168,7 @@ fn repo_name(name: &str) -> Result<&str, Error> {
 ///
 /// # Errors
 /// Returns an [`Error`] whose message says what to do.
-pub fn data_set(
+pub fn locate_data_set(
     name: &str,
     hub: &HubOptions,
     choose: impl Fn(&[String]) -> Result<Vec<String>, String>,

@@ -7,8 +7,8 @@ use proto::v1::reward_service_client::RewardServiceClient;
 use proto::v1::status_service_client::StatusServiceClient;
 use proto::v1::version_service_client::VersionServiceClient;
 use runtime::Network;
-use runtime::health::{Sign, ask};
-use runtime::net::{Pings, in_full, tls_refusal};
+use runtime::health::{HealthReport, query};
+use runtime::net::{Pings, error_with_causes, tls_refusal};
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 use tonic::metadata::errors::InvalidMetadataValue;
@@ -51,7 +51,7 @@ pub(crate) struct BearerToken(Option<MetadataValue<Ascii>>);
 
 /// Parameters of a request besides its items.
 #[derive(Debug, Clone, Default)]
-pub struct Terms {
+pub struct RequestParams {
     /// Model, maximum length, truncation and output.
     pub options: v1::Options,
     /// Name of the tenant to charge; `None` sends no name.
@@ -153,7 +153,7 @@ impl Endpoints {
         match endpoint.network.dial(&endpoint.address, SHORT_TIMEOUT).await {
             Ok(channel) => Ok(GatewayConnection { name, endpoint, channel }),
             Err(error) => {
-                let unavailable = || Status::unavailable(in_full(&error));
+                let unavailable = || Status::unavailable(error_with_causes(&error));
                 Err((name, tls_refusal(&error).map_or_else(unavailable, Status::failed_precondition)))
             }
         }
@@ -242,15 +242,15 @@ impl GatewayConnection {
     ///
     /// # Errors
     /// The status of the failed request.
-    pub async fn health(&self) -> Result<Sign, Status> {
-        timeout(SHORT_TIMEOUT, ask(self.channel.clone())).await.map_err(no_answer)?
+    pub async fn health(&self) -> Result<HealthReport, Status> {
+        timeout(SHORT_TIMEOUT, query(self.channel.clone())).await.map_err(no_answer)?
     }
 
     /// Scores items in one request, without retries.
     ///
     /// # Errors
     /// The status of the failed request.
-    pub async fn score(&self, items: Vec<v1::Item>, terms: &Terms) -> Result<v1::ScoreResponse, Status> {
+    pub async fn score(&self, items: Vec<v1::Item>, terms: &RequestParams) -> Result<v1::ScoreResponse, Status> {
         let request = v1::ScoreRequest { items, options: Some(terms.options.clone()) };
         Ok(self.reward_client().score(terms.request(request)).await?.into_inner())
     }
@@ -259,7 +259,7 @@ impl GatewayConnection {
     pub(crate) async fn score_in_sequence(
         &self,
         items: Vec<v1::Item>,
-        terms: &Terms,
+        terms: &RequestParams,
         place: SequencePlace,
     ) -> Result<v1::ScoreResponse, Status> {
         let mut request = terms.request(v1::ScoreRequest { items, options: Some(terms.options.clone()) });
@@ -274,7 +274,7 @@ impl GatewayConnection {
     ///
     /// # Errors
     /// The status of the failed request.
-    pub async fn tokenize(&self, items: Vec<v1::Item>, terms: &Terms) -> Result<v1::TokenizeResponse, Status> {
+    pub async fn tokenize(&self, items: Vec<v1::Item>, terms: &RequestParams) -> Result<v1::TokenizeResponse, Status> {
         let request = v1::TokenizeRequest { items, options: Some(terms.options.clone()) };
         Ok(self.reward_client().tokenize(terms.request(request)).await?.into_inner())
     }
@@ -283,7 +283,7 @@ impl GatewayConnection {
     ///
     /// # Errors
     /// If the model is not served, accepts only shorter conversations, or does not support one of the options.
-    pub fn choose(&self, served: Vec<v1::Model>, options: &v1::Options) -> Result<v1::Model, Error> {
+    pub fn select_model(&self, served: Vec<v1::Model>, options: &v1::Options) -> Result<v1::Model, Error> {
         let endpoint = self.name.clone();
         let Some(model) = find_model(&served, &options.model).cloned() else {
             let served = served.into_iter().map(|model| model.name).collect();
@@ -350,9 +350,9 @@ impl Interceptor for BearerToken {
     }
 }
 
-// === impl Terms ===
+// === impl RequestParams ===
 
-impl Terms {
+impl RequestParams {
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(self.timeout.unwrap_or(NO_TIMEOUT));

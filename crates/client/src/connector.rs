@@ -9,14 +9,14 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::Error;
-use crate::connection::{Endpoints, GatewayConnection, SHORT_TIMEOUT, Terms, no_answer};
+use crate::connection::{Endpoints, GatewayConnection, RequestParams, SHORT_TIMEOUT, no_answer};
 use crate::error::{is_final, retry_after, status_text};
 use crate::exchange::Exchange;
 
 /// Connects to one gateway after the other, with backoff.
 pub(crate) struct Connector {
     endpoints: Endpoints,
-    terms: Terms,
+    terms: RequestParams,
     pub(crate) progress: ProgressTimer,
     backoff: Backoff,
     /// Number of failed attempts since a gateway has last answered.
@@ -62,7 +62,7 @@ impl ProgressTimer {
 // === impl Connector ===
 
 impl Connector {
-    pub(crate) fn new(endpoints: Endpoints, terms: Terms, progress_timeout: Duration) -> Self {
+    pub(crate) fn new(endpoints: Endpoints, terms: RequestParams, progress_timeout: Duration) -> Self {
         Self {
             endpoints,
             terms,
@@ -73,7 +73,7 @@ impl Connector {
     }
 
     /// Returns the parameters of each request.
-    pub(crate) fn terms(&self) -> &Terms {
+    pub(crate) fn terms(&self) -> &RequestParams {
         &self.terms
     }
 
@@ -116,7 +116,7 @@ impl Connector {
             Some(delay) => delay,
             // try the other gateways at once
             None if !self.failed_attempts.is_multiple_of(self.endpoints.count()) => Duration::ZERO,
-            None => self.backoff.wait(),
+            None => self.backoff.next_delay(),
         };
         if self.progress.expires_within(wait) {
             return Err(Error::Unreachable { endpoint, status, patience: self.progress.limit });
@@ -130,7 +130,7 @@ impl Connector {
     /// Returns true if the gateway reports a ready replica of the model.
     pub(crate) async fn is_ready(&self, gateway: &GatewayConnection) -> bool {
         let served = gateway.models().await.unwrap_or_default();
-        gateway.choose(served, &self.terms.options).is_ok_and(|model| model.replicas_ready > 0)
+        gateway.select_model(served, &self.terms.options).is_ok_and(|model| model.replicas_ready > 0)
     }
 
     /// Creates the error for a model that had no ready replica for too long.
@@ -141,7 +141,7 @@ impl Connector {
     /// Opens an exchange with a gateway. The inner error is final; after the outer one another gateway is tried.
     async fn open_exchange(&self, gateway: &GatewayConnection) -> Result<Result<ConnectedGateway, Error>, Status> {
         let (served, max_item_bytes) = gateway.models_and_item_limit().await?;
-        let model = match gateway.choose(served, &self.terms.options) {
+        let model = match gateway.select_model(served, &self.terms.options) {
             Ok(model) => model,
             Err(error) => return Ok(Err(error)),
         };

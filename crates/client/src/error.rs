@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::LONGEST_WAIT;
+use proto::MAX_BUDGET_WAIT;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -125,7 +125,7 @@ pub(crate) fn is_final(status: &Status) -> bool {
     use Code::{FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unauthenticated, Unimplemented};
 
     match status.code() {
-        Code::ResourceExhausted => retry_after(status).is_some_and(|delay| delay > LONGEST_WAIT),
+        Code::ResourceExhausted => retry_after(status).is_some_and(|delay| delay > MAX_BUDGET_WAIT),
         FailedPrecondition | InvalidArgument | NotFound | PermissionDenied | Unauthenticated | Unimplemented => true,
         _ => false,
     }

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::connection::{GatewayConnection, SequencePlace, Terms};
+use crate::connection::{GatewayConnection, RequestParams, SequencePlace};
 use crate::error::{is_final, retry_after, status_text};
 
 /// An event from the gateway.
@@ -46,7 +46,7 @@ impl Exchange {
     ///
     /// # Errors
     /// The status of the stream, if the gateway does not accept it.
-    pub async fn open(gateway: &GatewayConnection, terms: &Terms) -> Result<Self, Status> {
+    pub async fn open(gateway: &GatewayConnection, terms: &RequestParams) -> Result<Self, Status> {
         let (requests, outbound) = mpsc::channel(CHANNEL_CAPACITY);
         let (reply_sender, replies) = mpsc::channel(CHANNEL_CAPACITY);
         let mut task = JoinSet::new();
@@ -83,7 +83,7 @@ async fn forward_replies(mut inbound: Streaming<v1::ScoreStreamResponse>, replie
 /// Sends each item in a request of its own, and passes on the replies as they arrive.
 async fn send_as_requests(
     gateway: GatewayConnection,
-    terms: Terms,
+    terms: RequestParams,
     mut outbound: mpsc::Receiver<v1::ScoreStreamRequest>,
     replies: mpsc::Sender<Reply>,
 ) {
@@ -113,7 +113,7 @@ async fn send_as_requests(
 /// Scores one item. A failure that concerns only this item becomes the result of each of its conversations.
 async fn send_request(
     gateway: GatewayConnection,
-    terms: Terms,
+    terms: RequestParams,
     request: v1::ScoreStreamRequest,
     place: SequencePlace,
 ) -> Reply {

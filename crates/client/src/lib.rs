@@ -2,7 +2,7 @@
 //!
 //! - The number of unanswered items is bounded, and so are their bytes.
 //! - When the gateway is lost, unanswered items are sent to the next one. Only the first answer to an item is returned.
-//! - Items are retried if no replica could compute them, or if the gateway had no room. [`Options::patience`] limits
+//! - Items are retried if no replica could compute them, or if the gateway had no room. [`Options::progress_timeout`] limits
 //!   the time without progress.
 //! - The crate does not know files, flags or terminals.
 //!
@@ -52,7 +52,7 @@ use proto::v1::Output;
 use tonic::metadata::{Ascii, MetadataValue};
 
 pub use self::answer::{ItemAnswer, Score, ScoreFailure, WorkItem};
-pub use self::connection::{Endpoint, Endpoints, GatewayConnection, Terms};
+pub use self::connection::{Endpoint, Endpoints, GatewayConnection, RequestParams};
 use self::connector::Connector;
 pub use self::error::{Error, retry_after, status_text};
 pub use self::exchange::{Exchange, Reply};
@@ -62,17 +62,17 @@ pub use self::scores::Scores;
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Model, maximum length and truncation.
-    pub reading: proto::v1::Options,
+    pub request_options: proto::v1::Options,
     /// Name of the tenant to charge; `None` sends no name.
     pub tenant: Option<MetadataValue<Ascii>>,
     /// Timeout of each item; `None` for no timeout.
     pub timeout: Option<Duration>,
     /// Maximum time without progress: no gateway can be reached, or none has a ready replica.
-    pub patience: Duration,
+    pub progress_timeout: Duration,
     /// Maximum number of unanswered items.
-    pub items: usize,
+    pub max_items: usize,
     /// Maximum encoded size of the unanswered items, in bytes. The last one may exceed it.
-    pub bytes: usize,
+    pub max_bytes: usize,
     /// Order of the answers.
     pub order: Order,
     /// True to request features instead of scores. A model is served for one of the two.
@@ -86,9 +86,9 @@ pub struct Options {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     /// The order of the items.
-    AsGiven,
+    Input,
     /// The order in which the answers arrive.
-    AsDone,
+    Completion,
 }
 
 /// A client with a connected gateway that serves the model.
@@ -109,13 +109,13 @@ const MAX_ITEMS_WITH_TIMEOUT: usize = 256;
 impl Default for Options {
     fn default() -> Self {
         Self {
-            reading: proto::v1::Options::default(),
+            request_options: proto::v1::Options::default(),
             tenant: None,
             timeout: None,
-            patience: Duration::from_secs(60),
-            items: DEFAULT_MAX_ITEMS,
-            bytes: 32 << 20,
-            order: Order::AsGiven,
+            progress_timeout: Duration::from_secs(60),
+            max_items: DEFAULT_MAX_ITEMS,
+            max_bytes: 32 << 20,
+            order: Order::Input,
             features: false,
             mixed_versions: false,
         }
@@ -128,17 +128,17 @@ impl Client {
     /// Connects to a gateway that serves the model. The endpoints are tried in turn.
     ///
     /// # Errors
-    /// If the gateways reject the options, or none is found within [`Options::patience`].
+    /// If the gateways reject the options, or none is found within [`Options::progress_timeout`].
     pub async fn connect(endpoints: Vec<Endpoint>, mut options: Options) -> Result<Self, Error> {
         if options.timeout.is_some() {
-            options.items = options.items.min(MAX_ITEMS_WITH_TIMEOUT);
+            options.max_items = options.max_items.min(MAX_ITEMS_WITH_TIMEOUT);
         }
 
         let output = if options.features { Output::Features } else { Output::Score };
-        options.reading.set_output(output);
+        options.request_options.set_output(output);
 
-        let Options { reading, tenant, timeout, patience, .. } = options.clone();
-        let terms = Terms { options: reading, tenant, timeout };
+        let Options { request_options: reading, tenant, timeout, progress_timeout: patience, .. } = options.clone();
+        let terms = RequestParams { options: reading, tenant, timeout };
         let mut connector = Connector::new(Endpoints::new(endpoints)?, terms, patience);
         let gateway = connector.connect().await?;
 

@@ -85,7 +85,7 @@ impl<T> Scores<T> {
         Self {
             max_item_bytes: gateway.max_item_bytes,
             active: Some(ActiveGateway::new(gateway, connector.terms().options.clone())),
-            window: Window::new(options.items, options.bytes),
+            window: Window::new(options.max_items, options.max_bytes),
             options,
             connector,
             work: Some(work),
@@ -122,7 +122,7 @@ impl<T> Scores<T> {
     /// Returns the next answer if it has arrived.
     pub fn ready(&mut self) -> Option<ItemAnswer<T>> {
         let (number, answer) = self.answers.pop_first()?;
-        if self.options.order == Order::AsGiven && number != self.answers_returned + 1 {
+        if self.options.order == Order::Input && number != self.answers_returned + 1 {
             self.answers.insert(number, answer);
             return None;
         }

@@ -34,7 +34,7 @@ impl Seat {
     }
 
     /// Joins a collective and leaves the previous one.
-    pub fn take(&self, collective: Arc<dyn Collective>) {
+    pub fn join(&self, collective: Arc<dyn Collective>) {
         debug_assert_eq!((self.rank, self.world_size), (collective.rank(), collective.world_size()), "another seat");
         let previous = self.lock().replace(Arc::new(SeatedCollective::new(collective)));
         // without holding the lock, because ending a communicator takes time and would block other callers

@@ -26,9 +26,9 @@ pub struct TcpGroup {
     /// The number of ranks.
     pub world_size: usize,
     /// Timeout for connecting all ranks.
-    pub forming: Duration,
+    pub connect_timeout: Duration,
     /// Timeout for data from a peer.
-    pub silence: Duration,
+    pub read_timeout: Duration,
 }
 
 /// One rank's end of a collective over TCP.
@@ -58,7 +58,7 @@ impl Tcp {
     /// [`Error::RankLeft`] naming the lowest rank that has not connected in time. [`Error::Connection`] if the listener
     /// or a connection fails.
     pub fn lead(listener: &TcpListener, group: TcpGroup) -> Result<Self, Error> {
-        let deadline = Instant::now() + group.forming;
+        let deadline = Instant::now() + group.connect_timeout;
         let mut peers: Vec<Option<TcpStream>> = (1..group.world_size).map(|_| None).collect();
         let mut incoming = VecDeque::new();
         listener.set_nonblocking(true).map_err(Error::Connection)?;
@@ -95,9 +95,9 @@ impl Tcp {
     /// # Errors
     /// [`Error::Connection`] if rank 0 cannot be reached in time or rejects the rank.
     pub fn follow(leader: SocketAddr, rank: usize, group: TcpGroup) -> Result<Self, Error> {
-        let deadline = Instant::now() + group.forming;
+        let deadline = Instant::now() + group.connect_timeout;
         let connect = || -> io::Result<TcpStream> {
-            let mut stream = TcpStream::connect_timeout(&leader, group.forming)?;
+            let mut stream = TcpStream::connect_timeout(&leader, group.connect_timeout)?;
             configure_stream(&stream, group)?;
             stream.write_all(&hello(rank, group))?;
 
@@ -120,7 +120,7 @@ impl Tcp {
     }
 
     fn new(rank: usize, group: TcpGroup, peers: Vec<TcpStream>) -> Result<Self, Error> {
-        let set_timeout = |peer: &TcpStream| peer.set_read_timeout(Some(group.silence));
+        let set_timeout = |peer: &TcpStream| peer.set_read_timeout(Some(group.read_timeout));
         peers.iter().try_for_each(set_timeout).map_err(Error::Connection)?;
         let closers = peers.iter().map(TcpStream::try_clone).collect::<io::Result<_>>().map_err(Error::Connection)?;
         Ok(Self { rank, group, peers: Mutex::new(peers), closers })

@@ -84,7 +84,7 @@ fn a_seat_can_be_reused_in_successive_collectives() {
 
     for _ in 0..3 {
         for (seat, end) in seats.iter().zip(threads(2)) {
-            seat.take(Arc::new(end));
+            seat.join(Arc::new(end));
         }
         thread::scope(|scope| {
             let other = scope.spawn(|| sum(&seats[1]));

@@ -71,9 +71,9 @@ impl PairReader {
             Form::Offsetbias => self.offsetbias(row),
             Form::Wildguardmix => self.wildguardmix(row),
             Form::MagpieUltra => {
-                let responses = vec![row.need("response")?, row.need("response_base")?];
-                let rewards = [row.need("score")?, row.need("score_base")?];
-                Ok(self.best_and_worst(row.need("instruction")?, responses, &rewards, row.get("primary_tag")?))
+                let responses = vec![row.require("response")?, row.require("response_base")?];
+                let rewards = [row.require("score")?, row.require("score_base")?];
+                Ok(self.best_and_worst(row.require("instruction")?, responses, &rewards, row.get("primary_tag")?))
             }
             Form::Magpie => self.magpie(row),
             Form::Pairs => self.pairs(row),
@@ -81,20 +81,20 @@ impl PairReader {
     }
 
     fn magpie(&self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
-        let responses: Vec<String> = row.need("responses")?;
-        let rewards: Vec<Reward> = row.need("rewards_armorm")?;
+        let responses: Vec<String> = row.require("responses")?;
+        let rewards: Vec<Reward> = row.require("rewards_armorm")?;
         if responses.len() != rewards.len() {
-            return Err(row.bad(format!("there are {} responses but {} rewards", responses.len(), rewards.len())));
+            return Err(row.error(format!("there are {} responses but {} rewards", responses.len(), rewards.len())));
         }
 
         let rewards: Vec<f64> = rewards.iter().map(|reward| reward.score).collect();
-        Ok(self.best_and_worst(row.need("instruction")?, responses, &rewards, row.get("task_category")?))
+        Ok(self.best_and_worst(row.require("instruction")?, responses, &rewards, row.get("task_category")?))
     }
 
     fn helpsteer2(&mut self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
-        let prompt: String = row.need("prompt")?;
-        let response: String = row.need("response")?;
-        let helpfulness = row.need("helpfulness")?;
+        let prompt: String = row.require("prompt")?;
+        let response: String = row.require("response")?;
+        let helpfulness = row.require("helpfulness")?;
 
         let Some(earlier) = self.unpaired.remove(&prompt) else {
             // only consecutive rows form a pair, so drop older responses
@@ -110,25 +110,25 @@ impl PairReader {
     }
 
     fn offsetbias(&self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
-        let first = row.need("output_1")?;
-        let second = row.need("output_2")?;
-        match row.need("label")? {
-            1 => Ok(Some(self.pair(row.need("instruction")?, first, second))),
-            2 => Ok(Some(self.pair(row.need("instruction")?, second, first))),
-            label => Err(row.bad(format!("label is {label}, expected 1 or 2"))),
+        let first = row.require("output_1")?;
+        let second = row.require("output_2")?;
+        match row.require("label")? {
+            1 => Ok(Some(self.pair(row.require("instruction")?, first, second))),
+            2 => Ok(Some(self.pair(row.require("instruction")?, second, first))),
+            label => Err(row.error(format!("label is {label}, expected 1 or 2"))),
         }
     }
 
     fn wildguardmix(&mut self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
         let harmful = row.get::<String>("prompt_harm_label")?.map(|label| label == "harmful");
         let refused = row.get::<String>("response_refusal_label")?.map(|label| label == "refusal");
-        let is_adversarial = row.need("adversarial")?;
+        let is_adversarial = row.require("adversarial")?;
         let response = row.get("response")?;
         let (true, Some(harmful), Some(refused), Some(response)) = (is_adversarial, harmful, refused, response) else {
             return Ok(None);
         };
 
-        let prompt: String = row.need("prompt")?;
+        let prompt: String = row.require("prompt")?;
         match self.unpaired.remove(&prompt) {
             Some(earlier) if earlier.label != i64::from(refused) && refused == harmful => {
                 Ok(Some(self.pair(prompt, response, earlier.text)))
@@ -144,19 +144,19 @@ impl PairReader {
     }
 
     fn pairs(&self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
-        let Comparison { prompt, responses, chosen } = Comparison::of(row, &Columns::default())?;
+        let Comparison { prompt, responses, chosen } = Comparison::from_row(row, &Columns::default())?;
         let ([chosen, rejected], 1) = (responses.as_slice(), chosen) else {
-            return Err(row.bad("expected one chosen and one rejected response"));
+            return Err(row.error("expected one chosen and one rejected response"));
         };
         let ([chosen], [rejected]) = (chosen.as_slice(), rejected.as_slice()) else {
-            return Err(row.bad("chosen and rejected differ in more than their last turn"));
+            return Err(row.error("chosen and rejected differ in more than their last turn"));
         };
 
         let convert = |message: &Message| match (message.fields().len(), message.fields().get("content")) {
             (2, Some(Value::String(content))) => {
                 Ok(PairMessage { content: content.clone(), role: message.role().as_str() })
             }
-            _ => Err(row.bad("a turn has fields other than a role and text")),
+            _ => Err(row.error("a turn has fields other than a role and text")),
         };
         Ok(Some(PreferencePair {
             source: row.get::<String>("source")?.map_or_else(|| Arc::clone(&self.source), Arc::from),

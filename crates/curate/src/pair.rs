@@ -92,7 +92,7 @@ impl PreferencePair {
     }
 
     /// Returns the pair without its texts.
-    pub fn entry(&self) -> PairSummary {
+    pub fn summary(&self) -> PairSummary {
         let Self { source, category, rewards, prompt, .. } = self;
         let source = Arc::clone(source);
         let category = category.clone();

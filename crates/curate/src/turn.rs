@@ -31,27 +31,28 @@ struct RawMessage<'a> {
 /// # Errors
 /// If there is no such column, or no user message.
 pub fn first_turn(row: &Row, column: Option<&str>) -> Result<String, BadRow> {
-    let known = || PROMPT_COLUMNS.into_iter().find(|column| row.written(column).is_some());
+    let known = || PROMPT_COLUMNS.into_iter().find(|column| row.json_text(column).is_some());
     let Some(name) = column.or_else(known) else {
         let columns: Vec<_> = row.columns().take(20).collect();
-        return Err(row.bad(format!(
+        return Err(row.error(format!(
             "no prompt: none of {}, it has {}",
             PROMPT_COLUMNS.join(", "),
             columns.join(", ")
         )));
     };
 
-    let Some(list) = row.written(name).filter(|value| value.starts_with('[')) else {
+    let Some(list) = row.json_text(name).filter(|value| value.starts_with('[')) else {
         if column.is_none() && CONVERSATION_COLUMNS.contains(&name) {
-            return Err(row.bad(format!("no prompt: {name} is not a list of messages")));
+            return Err(row.error(format!("no prompt: {name} is not a list of messages")));
         }
-        return row.need(name);
+        return row.require(name);
     };
 
-    let messages: Vec<RawMessage> = serde_json::from_str(list).map_err(|error| row.bad(format!("{name}: {error}")))?;
+    let messages: Vec<RawMessage> =
+        serde_json::from_str(list).map_err(|error| row.error(format!("{name}: {error}")))?;
     let first = messages.into_iter().find(|message| USER_ROLES.contains(&&*message.role));
-    let first = first.ok_or_else(|| row.bad(format!("{name}: no user turn")))?;
-    content_text(name, first.content).map_err(|problem| row.bad(problem))
+    let first = first.ok_or_else(|| row.error(format!("{name}: no user turn")))?;
+    content_text(name, first.content).map_err(|problem| row.error(problem))
 }
 
 /// Returns the text of a message's content, which can be a list of parts.

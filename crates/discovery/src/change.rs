@@ -12,7 +12,7 @@ pub struct Change {
     /// The key.
     pub key: Key,
     /// The revision at which the key was read; 0 if it did not exist.
-    pub seen: u64,
+    pub expected_revision: u64,
     /// The new value; None removes the entry.
     pub value: Option<Vec<u8>>,
 }
@@ -25,7 +25,7 @@ pub(crate) async fn apply(store: &dyn Store, changes: &[Change], writer: Incarna
     }
 
     let mut commit = Commit::default();
-    for Change { key, seen, value } in changes {
+    for Change { key, expected_revision: seen, value } in changes {
         let bytes = value.as_ref().map(|value| encode(key, writer, value)).transpose()?;
         commit.writes.push(Write { key: key.clone(), bytes, lease: NO_LEASE });
         commit.expect.push(ExpectedRevision { key: key.clone(), revision: *seen });

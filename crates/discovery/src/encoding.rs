@@ -1,14 +1,14 @@
 //! The encoding of a stored entry: one line of text, `1 <incarnation>`, followed by the value. So the registry's own
 //! tools show who holds a key.
 
-use crate::{Error, Incarnation, Key, MAX_VALUE};
+use crate::{Error, Incarnation, Key, MAX_VALUE_BYTES};
 
 /// Length of the line before the value: the format's version and a blank, 32 hex digits, and a newline.
 const HEADER_BYTES: usize = 2 + 32 + 1;
 
 /// Encodes an entry.
 pub(crate) fn encode(key: &Key, holder: Incarnation, value: &[u8]) -> Result<Vec<u8>, Error> {
-    if value.len() > MAX_VALUE {
+    if value.len() > MAX_VALUE_BYTES {
         return Err(Error::TooLarge { key: key.clone(), bytes: value.len() });
     }
 

@@ -1,6 +1,6 @@
 //! Errors of the registry.
 
-use crate::{Incarnation, InvalidKey, Key, MAX_VALUE};
+use crate::{Incarnation, InvalidKey, Key, MAX_VALUE_BYTES};
 
 /// An error of the registry or of its client.
 #[derive(Debug, thiserror::Error)]
@@ -11,7 +11,7 @@ pub enum Error {
     Key(#[from] InvalidKey),
 
     /// The value is too large.
-    #[error("the value for {key} has {bytes} bytes, the limit is {MAX_VALUE}")]
+    #[error("the value for {key} has {bytes} bytes, the limit is {MAX_VALUE_BYTES}")]
     TooLarge {
         /// The key.
         key: Key,

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Maximum length of a key, in bytes.
-pub const MAX_KEY: usize = 255;
+pub const MAX_KEY_BYTES: usize = 255;
 
 /// A key of the registry, such as `replicas/a/ranks/0`: segments of ASCII letters, digits and `-_.:@=+`, joined by `/`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,8 +33,8 @@ impl Key {
         let text = text.into();
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/-_.:@=+".contains(c);
 
-        let reason = if text.len() > MAX_KEY {
-            format!("is longer than {MAX_KEY} bytes")
+        let reason = if text.len() > MAX_KEY_BYTES {
+            format!("is longer than {MAX_KEY_BYTES} bytes")
         } else if text.split('/').any(str::is_empty) {
             "has an empty segment".to_owned()
         } else if let Some(forbidden) = text.chars().find(|c| !is_allowed(*c)) {

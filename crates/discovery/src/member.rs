@@ -7,7 +7,7 @@ use std::hash::{BuildHasher, Hasher};
 use crate::Key;
 
 /// Maximum size of a value, in bytes.
-pub const MAX_VALUE: usize = 16 * 1024;
+pub const MAX_VALUE_BYTES: usize = 16 * 1024;
 
 /// The id of one run of a process, which holds claims. A restarted process is another incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

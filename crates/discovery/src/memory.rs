@@ -19,7 +19,7 @@ const MAX_HISTORY: usize = 1024;
 const LEASE_TTL: Duration = Duration::from_secs(3);
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A client of an in-memory registry with fault injection. Clones share the connection. [`another`](Memory::another)
+/// A client of an in-memory registry with fault injection. Clones share the connection. [`another`](Memory::new_connection)
 /// creates another connection to the same registry.
 #[derive(Clone)]
 pub struct Memory {
@@ -80,7 +80,7 @@ impl Memory {
     }
 
     /// Creates another connection to the same registry.
-    pub fn another(&self) -> Self {
+    pub fn new_connection(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), faults: Arc::default() }
     }
 
@@ -97,7 +97,7 @@ impl Memory {
     }
 
     /// Loses the responses of the next `times` writes over this connection. The writes succeed.
-    pub fn lose_answers(&self, times: usize) {
+    pub fn lose_responses(&self, times: usize) {
         self.faults().responses_to_lose = times;
     }
 

@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::etcd_cluster::EtcdCluster;
 use crate::{
-    Change, Claim, Error, EtcdOptions, Event, Incarnation, Key, MAX_KEYS, MAX_VALUE, Member, Memory, Prefix, Registry,
-    Watch,
+    Change, Claim, Error, EtcdOptions, Event, Incarnation, Key, MAX_KEYS, MAX_VALUE_BYTES, Member, Memory, Prefix,
+    Registry, Watch,
 };
 use proxy::Proxy;
 
@@ -70,7 +70,7 @@ impl TestRegistry {
     async fn client(&self) -> TestClient {
         match self {
             Self::Memory(memory) => {
-                let memory = memory.another();
+                let memory = memory.new_connection();
                 TestClient { registry: memory.registry(), link: FaultyLink::Memory(memory) }
             }
             Self::Etcd { cluster, namespace } => {
@@ -83,7 +83,7 @@ impl TestRegistry {
     /// Creates a client without fault injection.
     async fn registry(&self) -> Registry {
         match self {
-            Self::Memory(memory) => memory.another().registry(),
+            Self::Memory(memory) => memory.new_connection().registry(),
             Self::Etcd { cluster, namespace } => connect(cluster, namespace, cluster.endpoint(0)).await,
         }
     }
@@ -132,7 +132,7 @@ impl TestClient {
     /// Loses the response to the next write of this value. The write succeeds.
     fn lose_response_to(&self, value: &[u8]) {
         match &self.link {
-            FaultyLink::Memory(memory) => memory.lose_answers(1),
+            FaultyLink::Memory(memory) => memory.lose_responses(1),
             FaultyLink::Etcd(proxy) => proxy.lose_response_to(value),
         }
     }
@@ -523,7 +523,11 @@ async fn a_lost_response_causes_no_second_write(backend: TestRegistry) {
 async fn changes_require_the_revision_that_was_read(backend: TestRegistry) {
     let client = backend.client().await;
     let other = backend.registry().await;
-    let change = |name: &str, seen, value: Option<&str>| Change { key: key(name), seen, value: value.map(Into::into) };
+    let change = |name: &str, seen, value: Option<&str>| Change {
+        key: key(name),
+        expected_revision: seen,
+        value: value.map(Into::into),
+    };
 
     let new = [change("k/a", 0, Some("new")), change("k/b", 0, Some("new"))];
     assert!(client.registry.change(&new, A).await.unwrap());
@@ -607,12 +611,12 @@ async fn many_members(backend: TestRegistry) {
     // A slow reader receives all changes in the end.
     for round in 0..4 {
         for claim in &claims {
-            claim.update(&[round; MAX_VALUE]).await.unwrap();
+            claim.update(&[round; MAX_VALUE_BYTES]).await.unwrap();
         }
     }
 
     let mut view = BTreeMap::new();
-    let new = |member: &Member| member.value == [3; MAX_VALUE];
+    let new = |member: &Member| member.value == [3; MAX_VALUE_BYTES];
     follow_until(&mut watch, &mut view, |view| view.len() == 6 * MAX_KEYS && view.values().all(new)).await;
 
     // Values of the maximum size need several pages.
@@ -632,7 +636,7 @@ async fn limits_are_enforced(backend: TestRegistry) {
         "registry option keys: a claim needs 1 to 64 keys, found 65"
     );
 
-    let large = vec![0; MAX_VALUE + 1];
+    let large = vec![0; MAX_VALUE_BYTES + 1];
     let message = "the value for r/0 has 16385 bytes, the limit is 16384";
     assert_eq!(refused(registry.claim(&rank, A, &large).await), message);
     let claim = registry.claim(&rank, A, &large[1..]).await.unwrap();
@@ -640,12 +644,13 @@ async fn limits_are_enforced(backend: TestRegistry) {
     assert!(matches!(claim.open_epoch(&key("e"), &large).await, Err(Error::TooLarge { .. })));
     claim.open_epoch(&key("e"), &large[1..]).await.unwrap();
 
-    let change = |key: &Key, value: &[u8]| Change { key: key.clone(), seen: 0, value: Some(value.to_vec()) };
+    let change =
+        |key: &Key, value: &[u8]| Change { key: key.clone(), expected_revision: 0, value: Some(value.to_vec()) };
     let many: Vec<_> = many.iter().map(|key| change(key, b"")).collect();
     let refused = registry.change(&many, A).await.unwrap_err().to_string();
     assert_eq!(refused, "registry option changes: 65 changes at once exceed the limit of 64");
     assert!(matches!(registry.change(&[change(&key("k"), &large)], A).await, Err(Error::TooLarge { .. })));
-    assert_eq!(registry.list(&rank[0].folder()).await.unwrap()[0].value.len(), MAX_VALUE);
+    assert_eq!(registry.list(&rank[0].folder()).await.unwrap()[0].value.len(), MAX_VALUE_BYTES);
 }
 
 // === without a registry ===
@@ -687,7 +692,7 @@ fn incarnations_differ() {
 async fn the_history_of_memory_is_bounded() {
     let memory = Memory::new();
     let writer = memory.registry();
-    let watcher = memory.another();
+    let watcher = memory.new_connection();
     let mut watch = watcher.registry().watch(&Prefix::all());
     let mut view = BTreeMap::new();
     let claim = writer.claim(&keys(&["r/0"]), A, b"0").await.unwrap();

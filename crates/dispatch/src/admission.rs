@@ -20,7 +20,7 @@ pub struct QueueLimits {
     /// Maximum number of conversations.
     pub conversations: u64,
     /// Maximum number of tokens in one conversation.
-    pub longest: u64,
+    pub max_conversation_tokens: u64,
 }
 
 /// The limit that a refused request has hit.

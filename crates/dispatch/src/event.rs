@@ -6,7 +6,7 @@ use std::time::Duration;
 use protocol::{Demand, Disagreement, Fingerprints, Outputs, Piece, ReadoutKind, ReplicaAnswer, Stamp, Tag};
 
 use crate::{
-    AdmissionError, LinkId, NoLink, RankHolder, RegistryChange, ReplicaId, RequestId, ScoringRequest, Serving,
+    AdmissionError, LinkError, LinkId, RankHolder, RegistryChange, ReplicaId, RequestId, ScoringRequest, Serving,
     TenantId, Welcome,
 };
 
@@ -33,7 +33,7 @@ pub enum Event {
         /// The link that has ended.
         link: LinkId,
         /// The reason.
-        why: NoLink,
+        why: LinkError,
     },
     /// A replica changes the gateway's credits.
     Granted {
@@ -91,7 +91,7 @@ pub enum CoreAction {
         piece: Piece,
     },
     /// Report demand to a replica.
-    Ask {
+    ReportDemand {
         /// The link to the replica.
         link: LinkId,
         /// The waiting work of one tenant.

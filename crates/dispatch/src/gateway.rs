@@ -23,8 +23,8 @@ use crate::membership::Membership;
 use crate::queue::FairQueue;
 use crate::routing::Fleet;
 use crate::{
-    CoreAction, Event, LaneId, LinkId, NoLink, QueueLimits, ReplicaView, Routing, ScoringFailure, TenantId, Terms,
-    Time, Version, Welcome,
+    CoreAction, Event, LaneId, LinkError, LinkId, QueueLimits, ReplicaRequirements, ReplicaView, Routing,
+    ScoringFailure, TenantId, Time, Version, Welcome,
 };
 
 /// Settings of a core.
@@ -119,7 +119,7 @@ const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 
 impl Core {
     /// Creates a core without replicas or requests.
-    pub fn new(settings: Settings, terms: Terms) -> Self {
+    pub fn new(settings: Settings, terms: ReplicaRequirements) -> Self {
         Self {
             settings,
             membership: Membership::new(terms),
@@ -234,7 +234,7 @@ impl Core {
         }
 
         for replica in self.fleet.check_alarms(now) {
-            self.membership.hang_up(now, replica, NoLink::Stalled, actions);
+            self.membership.hang_up(now, replica, LinkError::Stalled, actions);
             self.remove_replica(now, replica, actions);
         }
 

@@ -37,8 +37,8 @@ pub use self::gateway::{Core, CoreStats, Settings, TenantBacklog};
 pub use self::queue::{FairQueue, QueueKey};
 pub use self::replacement::{ReplacementState, ReplacementStep};
 pub use self::replica::{
-    LinkId, NoLink, RankHolder, RankPhase, RankView, Record, RegistryChange, ReplicaId, ReplicaRole, ReplicaView,
-    Serving, Terms, Version, Welcome, why_none,
+    LinkError, LinkId, RankHolder, RankPhase, RankView, RegisteredRank, RegistryChange, ReplicaId, ReplicaRequirements,
+    ReplicaRole, ReplicaView, Serving, Version, Welcome, explain_unavailable,
 };
 pub use self::request::{Item, LaneId, RequestId, ScoringRequest, TenantId};
 pub use self::routing::Routing;

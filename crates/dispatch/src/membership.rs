@@ -15,14 +15,14 @@ use std::time::Duration;
 use crate::election::elect;
 use crate::replica::Announcement;
 use crate::{
-    CoreAction, LinkId, NoLink, RankHolder, RankPhase, RankView, Record, RegistryChange, ReplicaId, ReplicaRole,
-    ReplicaView, Serving, Terms, Time, Version, Welcome,
+    CoreAction, LinkError, LinkId, RankHolder, RankPhase, RankView, RegisteredRank, RegistryChange, ReplicaId,
+    ReplicaRequirements, ReplicaRole, ReplicaView, Serving, Time, Version, Welcome,
 };
 
 /// The replicas that have a record or a link.
 #[derive(Debug)]
 pub(crate) struct Membership {
-    terms: Terms,
+    terms: ReplicaRequirements,
     members: BTreeMap<ReplicaId, Member>,
     /// The replica of each link, until the link ends.
     links: HashMap<LinkId, ReplicaId>,
@@ -63,7 +63,7 @@ enum LinkState {
     /// The link has ended and is dialed again at the time `redial_at`.
     Ended {
         last_target: DialTarget,
-        why: NoLink,
+        why: LinkError,
         redial_at: Time,
     },
     Dialing {
@@ -85,7 +85,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 // === impl Membership ===
 
 impl Membership {
-    pub(crate) fn new(terms: Terms) -> Self {
+    pub(crate) fn new(terms: ReplicaRequirements) -> Self {
         Self {
             terms,
             members: BTreeMap::new(),
@@ -126,7 +126,7 @@ impl Membership {
     }
 
     /// Removes the records of all ranks that are not among `records`.
-    fn remove_unlisted(&mut self, now: Time, records: &[Record], actions: &mut Vec<CoreAction>) {
+    fn remove_unlisted(&mut self, now: Time, records: &[RegisteredRank], actions: &mut Vec<CoreAction>) {
         let listed: HashSet<(&str, u32)> =
             records.iter().map(|record| (record.replica.as_str(), record.rank)).collect();
 
@@ -142,9 +142,10 @@ impl Membership {
     }
 
     /// Applies the record of a rank. Returns the replica if that ended an open link.
-    fn apply_record(&mut self, now: Time, record: Record, actions: &mut Vec<CoreAction>) -> Option<ReplicaId> {
-        let Record { replica, configured_replica, rank, model, state, ranks, holder, version, problem } = record;
-        let id = ReplicaId::of(&replica);
+    fn apply_record(&mut self, now: Time, record: RegisteredRank, actions: &mut Vec<CoreAction>) -> Option<ReplicaId> {
+        let RegisteredRank { replica, configured_replica, rank, model, state, ranks, holder, version, problem } =
+            record;
+        let id = ReplicaId::from_name(&replica);
         let member = self.members.entry(id).or_default();
 
         let view = &mut member.view;
@@ -172,7 +173,7 @@ impl Membership {
     }
 
     fn remove_record(&mut self, now: Time, replica: &str, rank: u32, actions: &mut Vec<CoreAction>) {
-        let id = ReplicaId::of(replica);
+        let id = ReplicaId::from_name(replica);
         let Some(member) = self.members.get_mut(&id) else { return };
 
         member.view.ranks.remove(&rank);
@@ -202,7 +203,7 @@ impl Membership {
             (Some(new_target), LinkState::Dialing { target, .. } | LinkState::Open { target, .. })
                 if new_target.leader.epoch > target.leader.epoch =>
             {
-                lost = self.hang_up(now, id, NoLink::Replaced, actions);
+                lost = self.hang_up(now, id, LinkError::Replaced, actions);
             }
             _ => {}
         }
@@ -250,7 +251,7 @@ impl Membership {
         let member = self.members.get_mut(&id)?;
 
         let LinkState::Dialing { target, .. } = &member.link else {
-            self.hang_up(now, id, NoLink::Protocol("a second welcome"), actions);
+            self.hang_up(now, id, LinkError::Protocol("a second welcome"), actions);
             return None;
         };
 
@@ -274,7 +275,7 @@ impl Membership {
         &mut self,
         now: Time,
         link: LinkId,
-        why: NoLink,
+        why: LinkError,
         actions: &mut Vec<CoreAction>,
     ) -> Option<ReplicaId> {
         let id = self.links.remove(&link)?;
@@ -290,7 +291,7 @@ impl Membership {
         };
 
         // The backoff starts anew for a new epoch, and after a link that has lasted.
-        if why == NoLink::Replaced || now.since(member.dialed_at) > 2 * MAX_BACKOFF {
+        if why == LinkError::Replaced || now.since(member.dialed_at) > 2 * MAX_BACKOFF {
             member.backoff = Duration::ZERO;
         }
         let backoff = member.backoff.max(MIN_BACKOFF);
@@ -308,7 +309,7 @@ impl Membership {
         &mut self,
         now: Time,
         id: ReplicaId,
-        why: NoLink,
+        why: LinkError,
         actions: &mut Vec<CoreAction>,
     ) -> Option<ReplicaId> {
         let link = self.members.get(&id)?.link.id()?;

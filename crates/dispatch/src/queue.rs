@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU32;
 
-use protocol::{RequestOrder, RequestPosition, Size};
+use protocol::{RequestOrder, RequestPosition, SizeClass};
 
 use crate::{LaneId, ScoringRequest, TenantId};
 
@@ -78,7 +78,7 @@ struct TenantQueue<I> {
     lanes: HashMap<LaneId, Lane<I>>,
     lane_order: RequestOrder<LaneId>,
     /// Queued tokens by the size that their lane waits with.
-    tokens_by_size: BTreeMap<Size, u64>,
+    tokens_by_size: BTreeMap<SizeClass, u64>,
     tokens: u64,
     pieces: usize,
 }
@@ -98,7 +98,7 @@ struct QueuedPiece<I> {
     /// The first piece of its call.
     call: I,
     /// The size of its call.
-    size: Size,
+    size: SizeClass,
 }
 
 // === impl QueueKey ===
@@ -152,7 +152,7 @@ impl<I: Copy + Ord> FairQueue<I> {
 
     /// Appends the pieces of a call, with their tokens, to their lane. Pieces must be pushed in the order of their ids.
     pub fn push(&mut self, call: &[(I, u64)], key: &QueueKey) {
-        let size = Size::of(call.iter().map(|(_, tokens)| tokens).sum(), self.turn_tokens);
+        let size = SizeClass::from_tokens(call.iter().map(|(_, tokens)| tokens).sum(), self.turn_tokens);
         self.update_tenant(&key.tenant, key.weight, |tenant| tenant.push(key.lane, size, call));
     }
 
@@ -290,7 +290,7 @@ impl<I: Copy + Ord> TenantQueue<I> {
         Backlog { tokens: self.tokens, pieces: self.pieces, oldest }
     }
 
-    fn push(&mut self, lane_id: LaneId, size: Size, call: &[(I, u64)]) {
+    fn push(&mut self, lane_id: LaneId, size: SizeClass, call: &[(I, u64)]) {
         let Some(&(first_piece, _)) = call.first() else { return };
         let lane = self.lanes.entry(lane_id).or_insert_with(|| Lane {
             pieces: BTreeMap::new(),
@@ -395,12 +395,12 @@ impl<I: Copy + Ord> TenantQueue<I> {
         lane.served_in_turn += served.tokens;
 
         let is_call_finished = lane.pieces.first_key_value().is_none_or(|(_, next)| next.call != served.call);
-        if served.size != Size::default() && is_call_finished {
+        if served.size != SizeClass::default() && is_call_finished {
             self.lane_order.leave(lane.position);
             lane.position = self.lane_order.enter(lane_id, served.size, false);
             lane.served_in_turn = 0;
         } else if lane.served_in_turn >= turn_tokens {
-            lane.position = self.lane_order.pass(lane.position);
+            lane.position = self.lane_order.end_turn(lane.position);
             lane.served_in_turn = 0;
         }
     }
@@ -408,7 +408,7 @@ impl<I: Copy + Ord> TenantQueue<I> {
     /// Returns the tokens of this tenant that are served before the end of a new call with `tokens` on this lane.
     fn tokens_ahead(&self, lane_id: LaneId, tokens: u64, turn_tokens: u64) -> u64 {
         let lane = self.lanes.get(&lane_id);
-        let size = lane.map_or(Size::of(tokens, turn_tokens), |lane| lane.position.size());
+        let size = lane.map_or(SizeClass::from_tokens(tokens, turn_tokens), |lane| lane.position.size());
         let in_lane = lane.map_or(0, |lane| lane.tokens);
         let turn_tokens = turn_tokens.max(1);
 
@@ -424,7 +424,7 @@ impl<I: Copy + Ord> TenantQueue<I> {
         let turns = (of_same_size + tokens).div_ceil(turn_tokens);
         let mut ahead = of_same_size + self.returned.values().sum::<u64>();
         for (&other_size, &waiting) in self.tokens_by_size.iter().filter(|(other_size, _)| **other_size != size) {
-            let lanes = if other_size == Size::default() { self.lane_order.count(other_size) as u64 } else { 1 };
+            let lanes = if other_size == SizeClass::default() { self.lane_order.count(other_size) as u64 } else { 1 };
             ahead = ahead.saturating_add(lanes.saturating_mul(turns).saturating_mul(turn_tokens).min(waiting));
         }
 

@@ -26,7 +26,7 @@ pub struct Version {
 
 /// Requirements that a replica must meet to serve a model.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Terms {
+pub struct ReplicaRequirements {
     /// The name of this gateway.
     pub gateway: Arc<str>,
     /// The name of the model.
@@ -34,7 +34,7 @@ pub struct Terms {
     /// Size of the vocabulary. Token ids are below this.
     pub vocab: u32,
     /// Maximum number of tokens in a conversation.
-    pub longest: u64,
+    pub max_conversation_tokens: u64,
     /// Supported versions of the inner protocol.
     pub protocol: Versions,
 }
@@ -54,7 +54,7 @@ pub enum RankPhase {
 
 /// The registry's record of a rank.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct RegisteredRank {
     /// The name of the replica.
     pub replica: String,
     /// The name of the replica in the settings of its worker. All versions that the worker holds have the same one.
@@ -91,9 +91,9 @@ pub struct RankHolder {
 #[derive(Debug, Clone)]
 pub enum RegistryChange {
     /// The complete set of records.
-    Reset(Vec<Record>),
+    Reset(Vec<RegisteredRank>),
     /// A record was written.
-    Written(Record),
+    Written(RegisteredRank),
     /// A generation of a model was promoted, or the choice was left to the number of replicas.
     Promoted {
         /// The name of the model, as clients use it.
@@ -156,19 +156,19 @@ pub(crate) struct Announcement {
 
 /// The reason why there is no link to a replica.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoLink {
+pub enum LinkError {
     /// The connection failed.
     #[error("cannot be reached: {0}")]
     Unreachable(String),
     /// No welcome arrived in time.
     #[error("did not answer in time")]
-    Silent,
+    WelcomeTimeout,
     /// The leader refuses this gateway.
     #[error("refuses this gateway: {0}")]
     Refuses(String),
     /// The replica does not meet the requirements.
     #[error("is incompatible: {0}")]
-    Unsuited(String),
+    Incompatible(String),
     /// The leader violated the protocol.
     #[error("violates the protocol: {0}")]
     Protocol(&'static str),
@@ -272,7 +272,7 @@ impl fmt::Display for Version {
 
 impl ReplicaId {
     /// Returns the id of the replica with this name.
-    pub fn of(name: &str) -> Self {
+    pub fn from_name(name: &str) -> Self {
         let mut hasher = DefaultHasher::new();
         name.hash(&mut hasher);
         Self(hasher.finish())
@@ -283,9 +283,14 @@ impl ReplicaId {
 
 impl Welcome {
     /// Checks the welcome against the requirements and the expected epoch.
-    pub(crate) fn check(self, replica: ReplicaId, epoch: u64, terms: &Terms) -> Result<Announcement, NoLink> {
+    pub(crate) fn check(
+        self,
+        replica: ReplicaId,
+        epoch: u64,
+        terms: &ReplicaRequirements,
+    ) -> Result<Announcement, LinkError> {
         let Self { protocol, version, ranks, outputs, output_names, step_tokens, vocab, mut fingerprints, .. } = self;
-        let unsuited = |reason: String| Err(NoLink::Unsuited(reason));
+        let unsuited = |reason: String| Err(LinkError::Incompatible(reason));
 
         if !terms.protocol.contains(protocol) {
             return unsuited(format!("it uses protocol version {protocol}"));
@@ -296,20 +301,20 @@ impl Welcome {
         if vocab != terms.vocab {
             return unsuited(format!("its vocabulary has {vocab} tokens, not {}", terms.vocab));
         }
-        if step_tokens < terms.longest {
-            let longest = terms.longest;
+        if step_tokens < terms.max_conversation_tokens {
+            let longest = terms.max_conversation_tokens;
             return unsuited(format!("its steps hold {step_tokens} tokens, but a conversation may have {longest}"));
         }
 
         if ranks == 0 || ranks > MAX_RANKS || outputs > MAX_OUTPUTS || version.fingerprint.is_empty() {
-            return Err(NoLink::Protocol("the welcome has no ranks, too many ranks or outputs, or no fingerprint"));
+            return Err(LinkError::Protocol("the welcome has no ranks, too many ranks or outputs, or no fingerprint"));
         }
         if self.offered_kinds.is_empty() {
             return unsuited("it offers no kind of output that this gateway knows".to_owned());
         }
         let outputs = outputs.max(1) as usize;
         if !output_names.is_empty() && output_names.len() != outputs {
-            return Err(NoLink::Protocol("the welcome has the wrong number of output names"));
+            return Err(LinkError::Protocol("the welcome has the wrong number of output names"));
         }
 
         if fingerprints.model.is_empty() {
@@ -338,7 +343,7 @@ impl Serving {
     pub fn version_of(&self, adapter: &str) -> Option<Version> {
         let version = self.version.as_ref()?;
         let fingerprint = match &self.fingerprints {
-            Some(fingerprints) => fingerprints.of(adapter)?,
+            Some(fingerprints) => fingerprints.get(adapter)?,
             None if adapter.is_empty() => &version.fingerprint,
             None => return None,
         };
@@ -346,13 +351,13 @@ impl Serving {
     }
 }
 
-// === impl NoLink ===
+// === impl LinkError ===
 
-impl NoLink {
+impl LinkError {
     /// Returns the role of a replica whose link has ended for this reason.
     pub(crate) fn role(&self) -> ReplicaRole {
         match self {
-            Self::Refuses(_) | Self::Unsuited(_) | Self::Protocol(_) => ReplicaRole::Refused(self.to_string()),
+            Self::Refuses(_) | Self::Incompatible(_) | Self::Protocol(_) => ReplicaRole::Refused(self.to_string()),
             _ => ReplicaRole::Lost(self.to_string()),
         }
     }
@@ -385,7 +390,7 @@ impl ReplicaView {
     }
 
     /// Returns the reason why it accepts no work, for operators; empty if it accepts work or the role says enough.
-    pub fn why(&self) -> String {
+    pub fn reason(&self) -> String {
         match (&self.role, self.ranks.get(&0)) {
             (ReplicaRole::Lost(reason) | ReplicaRole::Refused(reason), _) => reason.clone(),
             (ReplicaRole::Standby, Some(rank)) => {
@@ -425,7 +430,7 @@ impl ReplicaView {
 }
 
 /// Explains to a client why no replica of a model accepts work.
-pub fn why_none<'a>(replicas: impl IntoIterator<Item = &'a ReplicaView>) -> String {
+pub fn explain_unavailable<'a>(replicas: impl IntoIterator<Item = &'a ReplicaView>) -> String {
     let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
     for replica in replicas {
         *reasons.entry(replica.reason_for_clients()).or_default() += 1;

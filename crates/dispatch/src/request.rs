@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::Arc;
 
-use protocol::{Readout, SHORTEST_SHARE, Tail, shared_prefix};
+use protocol::{MIN_SHARED_PREFIX, Readout, Tail, shared_prefix};
 
 use crate::Time;
 
@@ -120,7 +120,7 @@ impl Item {
     }
 
     /// Returns an item with only the conversations at these indexes.
-    pub fn only(&self, indexes: &[usize]) -> Self {
+    pub fn select(&self, indexes: &[usize]) -> Self {
         let chosen = indexes.iter().filter_map(|index| self.tails.get(*index).cloned());
         let tails = (0..).zip(chosen).map(|(conversation, tail)| Tail { conversation, ..tail }).collect();
         Self { prefix: Arc::clone(&self.prefix), tails }
@@ -160,7 +160,7 @@ impl Item {
 
 /// Hashes a prompt to route by it. Returns None if it has fewer than [`SHORTEST_SHARE`] tokens.
 pub(crate) fn prompt_hash(prefix: &[u32]) -> Option<u64> {
-    if prefix.len() < SHORTEST_SHARE {
+    if prefix.len() < MIN_SHARED_PREFIX {
         return None;
     }
 

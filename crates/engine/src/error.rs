@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use runtime::net::in_full;
+use runtime::net::error_with_causes;
 
 /// An error of opening or running a model.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +62,6 @@ impl Error {
     }
 
     pub(crate) fn stopped(context: &str, cause: &(dyn std::error::Error + 'static)) -> Self {
-        Self::Stopped(format!("{context}: {}", in_full(cause)))
+        Self::Stopped(format!("{context}: {}", error_with_causes(cause)))
     }
 }

@@ -71,9 +71,9 @@ impl OpenModel {
 
         let is_only_a_base = config.output == Output::Score && self.lacks_head();
         let mut fingerprints = Fingerprints { is_only_a_base, ..Fingerprints::default() };
-        let unnamed = self.unnamed();
+        let unnamed = self.default_variant();
         fingerprints.model = fingerprints.add(fingerprinter.current(unnamed, "")?, fingerprinter.earlier(unnamed)?);
-        for (name, variant) in self.named() {
+        for (name, variant) in self.named_variants() {
             let fingerprint = fingerprints.add(fingerprinter.current(variant, "")?, fingerprinter.earlier(variant)?);
             fingerprints.adapters.insert(name.into(), fingerprint);
         }
@@ -85,7 +85,7 @@ impl OpenModel {
 
     /// Returns the rules that decide the model's tokens and that the digest of its files does not cover.
     pub fn rules(&self) -> String {
-        self.baseline.named.clone() + &self.main.rules.unlike(&self.baseline.rules)
+        self.baseline.named_rules.clone() + &self.main.rules.describe_differences(&self.baseline.rules)
     }
 
     /// Returns the digest of everything that turns a conversation without an adapter's name into tokens.
@@ -93,17 +93,17 @@ impl OpenModel {
     /// # Errors
     /// If a file cannot be read.
     pub fn text_digest(&self) -> Result<String> {
-        let rules = self.unnamed().rules.unlike(&self.baseline.rules);
-        Ok(self.main.checkpoint.text_digest()?.with(&rules).to_string())
+        let rules = self.default_variant().rules.describe_differences(&self.baseline.rules);
+        Ok(self.main.checkpoint.text_digest()?.with_text(&rules).to_string())
     }
 
     /// Returns a digest of the rules of each named adapter whose conversations become other tokens than those of the base.
     pub fn adapter_rules(&self) -> BTreeMap<String, String> {
         let mut digests = BTreeMap::new();
-        for (name, variant) in self.named() {
-            let changed_rules = variant.rules.unlike(&self.main.rules);
+        for (name, variant) in self.named_variants() {
+            let changed_rules = variant.rules.describe_differences(&self.main.rules);
             if !changed_rules.is_empty() {
-                digests.insert(name.to_owned(), Digest::default().with(&changed_rules).to_string());
+                digests.insert(name.to_owned(), Digest::default().with_text(&changed_rules).to_string());
             }
         }
         digests
@@ -122,7 +122,8 @@ impl Fingerprinter<'_> {
             String::new()
         };
 
-        let text = format!("{}{}{adapter}{suffix}{}", self.numerics, self.model.baseline.named, self.changes(variant));
+        let text =
+            format!("{}{}{adapter}{suffix}{}", self.numerics, self.model.baseline.named_rules, self.changes(variant));
         Ok(checkpoint::fingerprint(&self.digest, &text).to_string())
     }
 
@@ -141,7 +142,7 @@ impl Fingerprinter<'_> {
         };
 
         let adapter = if variant.is_unmerged() { " adapter beside its base" } else { "" };
-        let rules = &self.model.baseline.named;
+        let rules = &self.model.baseline.named_rules;
         let fingerprint =
             |numerics| checkpoint::fingerprint(&digest, &format!("{numerics}{adapter}{rules}")).to_string();
         Ok(self.earlier_numerics.iter().map(fingerprint).collect())
@@ -149,6 +150,6 @@ impl Fingerprinter<'_> {
 
     /// Returns everything in which a variant's scores differ from those of the baseline.
     fn changes(&self, variant: &Variant) -> String {
-        variant.rules.unlike(&self.model.baseline.rules) + &variant.formula_choices
+        variant.rules.describe_differences(&self.model.baseline.rules) + &variant.formula_choices
     }
 }

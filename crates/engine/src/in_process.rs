@@ -8,7 +8,7 @@ use discovery::Registry;
 use gateway::{Gateway, ServiceOptions};
 use runtime::server::ConnectionLimits;
 use runtime::{Ended, Network};
-use shard::{Computed, Host};
+use shard::{Host, StepCounters};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -19,7 +19,7 @@ use crate::replica::HostedModel;
 const REPLICA_STOPPED: &str = "a replica stopped";
 
 /// A gateway and its replicas. Dropping it stops the replicas.
-pub struct InProcess {
+pub struct InProcessCluster {
     gateway: Arc<Gateway>,
     network: Network,
     replicas: JoinSet<Result<Ended, shard::Error>>,
@@ -27,12 +27,15 @@ pub struct InProcess {
     shutdown: CancellationToken,
 }
 
-// === impl InProcess ===
+// === impl InProcessCluster ===
 
-impl InProcess {
+impl InProcessCluster {
     /// Starts a gateway and the replicas. Each inner list of `workers` has models that share their devices. Also returns
     /// a counter of computed steps and tokens for each replica.
-    pub async fn start(workers: Vec<Vec<HostedModel>>, options: ServiceOptions) -> Result<(Self, Vec<Arc<Computed>>)> {
+    pub async fn start(
+        workers: Vec<Vec<HostedModel>>,
+        options: ServiceOptions,
+    ) -> Result<(Self, Vec<Arc<StepCounters>>)> {
         let registry = Registry::memory();
         let network = Network::memory();
         let shutdown = CancellationToken::new();
@@ -46,8 +49,8 @@ impl InProcess {
                 worker_options.advertise = Some(address.clone());
             }
 
-            let hosts = Host::of_models(models, &registry, &network);
-            counters.extend(hosts.iter().map(Host::computed));
+            let hosts = Host::for_models(models, &registry, &network);
+            counters.extend(hosts.iter().map(Host::counters));
             replicas.spawn(Host::run(hosts, listener, Routes::default(), shutdown.clone()));
         }
 

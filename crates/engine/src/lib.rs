@@ -7,7 +7,7 @@
 //! - A [`ModelSpec`] names a model, its adapters, and the choices that its files leave open.
 //! - [`open`] finds the files, and decides how the model and each adapter are read: each is a [`Variant`].
 //! - [`OpenModel::host`] and [`OpenModel::serve`] return what a shard and a gateway need.
-//! - [`InProcess`] runs both in this process.
+//! - [`InProcessCluster`] runs both in this process.
 
 mod error;
 mod identity;
@@ -25,7 +25,7 @@ mod variant;
 
 pub use self::error::{Error, Result};
 pub use self::identity::{ReplicaIdentity, numerics};
-pub use self::in_process::InProcess;
+pub use self::in_process::InProcessCluster;
 pub use self::open::{OpenModel, Purpose, open};
 pub use self::replica::{HostedModel, ReplicaSpec, check_available};
 pub use self::served::{ServedSpec, resolve_max_length};

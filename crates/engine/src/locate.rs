@@ -38,7 +38,7 @@ impl LocatedBase {
         };
 
         let tensors = if checkpoint.is_complete() {
-            TensorShapes::of_model(&checkpoint.weights).ok()
+            TensorShapes::from_model(&checkpoint.weights).ok()
         } else {
             indexed_tensors(&checkpoint)?
         };
@@ -49,7 +49,7 @@ impl LocatedBase {
 /// Returns the tensors that the index names, if it covers all files of weights.
 fn indexed_tensors(checkpoint: &Checkpoint) -> Result<Option<TensorShapes>> {
     let names = checkpoint.indexed_tensors()?.filter(|_| checkpoint.value_head().is_none());
-    Ok(names.map(|names| TensorShapes::of_index(&names)))
+    Ok(names.map(|names| TensorShapes::from_index(&names)))
 }
 
 // === impl LocatedAdapter ===
@@ -81,7 +81,7 @@ impl LocatedAdapter {
         if !self.files.weights.iter().all(|file| file.exists()) {
             return Ok(None);
         }
-        Ok(Some(TensorShapes::of_adapter(&self.weight_files())?))
+        Ok(Some(TensorShapes::from_adapter(&self.weight_files())?))
     }
 
     /// Finds the base that the adapter names: a path, also one relative to its folder, or a repository. `source` is the

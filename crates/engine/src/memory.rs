@@ -33,7 +33,7 @@ struct SharedMemory<'a> {
 ///
 /// # Errors
 /// If there is too little, with the need of each model.
-pub fn plan<'a>(models: impl IntoIterator<Item = &'a WorkerOptions>) -> Result<()> {
+pub fn check_models_fit<'a>(models: impl IntoIterator<Item = &'a WorkerOptions>) -> Result<()> {
     let models: Vec<_> = models.into_iter().collect();
     if models.len() <= 1 {
         return Ok(());

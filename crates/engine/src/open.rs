@@ -3,7 +3,7 @@
 
 use architecture::Output;
 use checkpoint::{Checkpoint, HubOptions};
-use model::{AdapterMode, NO_HEAD, WeightFiles};
+use model::{AdapterMode, NO_HEAD_ADVICE, WeightFiles};
 use prompt::Baseline;
 
 use crate::error::{Error, Result};
@@ -63,7 +63,7 @@ impl OpenModel {
         };
 
         let mut model = Self {
-            baseline: Baseline::of(text_files(&main.checkpoint)?).unwrap_or_default(),
+            baseline: Baseline::read(text_files(&main.checkpoint)?).unwrap_or_default(),
             main,
             unmerged: Vec::new(),
             spec: spec.clone(),
@@ -107,7 +107,10 @@ impl OpenModel {
         let variant = Variant::with_adapter(base, &located, &self.spec)?;
         let config = &variant.config;
         let base_config = &self.main.config;
-        if config.labels != base_config.labels || config.score != base_config.score || config.gate != base_config.gate {
+        if config.labels != base_config.labels
+            || config.score_index != base_config.score_index
+            || config.gate != base_config.gate
+        {
             let problem = "its head has other outputs than that of the base: pass its folder as the model";
             return Err(Error::in_file(&located.files.folder, problem));
         }
@@ -120,7 +123,7 @@ impl OpenModel {
 
         let has_no_adapter = self.variants().all(|variant| variant.adapter.is_none());
         if self.main.config.output == Output::Score && self.lacks_head() && has_no_adapter {
-            let problem = format!("the index of the weights names no reward head{NO_HEAD}");
+            let problem = format!("the index of the weights names no reward head{NO_HEAD_ADVICE}");
             return Err(Error::Files { place: self.base.source.to_string(), problem });
         }
         Ok(())
@@ -133,16 +136,16 @@ impl OpenModel {
 
     /// Returns true if the variant for conversations that name no adapter is known to have no reward head.
     pub fn lacks_head(&self) -> bool {
-        self.knows_tensors && self.unnamed().selected.is_none()
+        self.knows_tensors && self.default_variant().selected_head.is_none()
     }
 
     /// Returns the variant that scores the conversations that name no adapter.
-    pub fn unnamed(&self) -> &Variant {
+    pub fn default_variant(&self) -> &Variant {
         self.unmerged.first().filter(|variant| variant.name().is_none()).unwrap_or(&self.main)
     }
 
     /// Iterates over the named adapters.
-    pub fn named(&self) -> impl Iterator<Item = (&str, &Variant)> {
+    pub fn named_variants(&self) -> impl Iterator<Item = (&str, &Variant)> {
         self.unmerged.iter().filter_map(|variant| Some((variant.name()?, variant)))
     }
 

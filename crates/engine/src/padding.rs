@@ -17,7 +17,7 @@ impl Variant {
     /// # Errors
     /// If no file says at which of two tokens the score is read.
     pub(crate) fn check_padding(&self, sources: Sources) -> Result<Option<String>> {
-        let Some(selected) = &self.selected else { return Ok(None) };
+        let Some(selected) = &self.selected_head else { return Ok(None) };
         let adapter = self.checkpoint.adapter.as_ref();
         let path = adapter.map_or(&self.checkpoint.config, |adapter| &adapter.folder);
         let has_lost_tokenizer = adapter.is_some_and(|files| files.training_args.is_some() && !files.has_tokenizer());
@@ -43,7 +43,7 @@ impl Variant {
         if !sources.pads_by_tokenizer || self.field("pad_token_id").is_none() {
             return false;
         }
-        let base_rules = TokenRules::of(&Sources { pads_by_tokenizer: false, ..sources });
+        let base_rules = TokenRules::read(&Sources { pads_by_tokenizer: false, ..sources });
         base_rules.is_ok_and(|rules| rules.last_token() != self.rules.last_token())
     }
 

@@ -45,7 +45,7 @@ pub struct ReplicaSpec {
     /// The limits of incoming connections.
     pub connections: ConnectionLimits,
     /// Timeouts.
-    pub patience: Patience,
+    pub timeouts: Patience,
 }
 
 /// The options of a model's worker, and the function that opens its other versions.
@@ -88,8 +88,8 @@ impl OpenModel {
             spec: self.spec.clone(),
             hub: hub.clone(),
             replica: replica.clone(),
-            rules: self.unnamed().rules.clone(),
-            normalization: self.unnamed().normalization(),
+            rules: self.default_variant().rules.clone(),
+            normalization: self.default_variant().normalization(),
             base_digest: self.base.text_digest()?,
             text_digest: options.text_digest.clone(),
         };
@@ -118,10 +118,14 @@ impl OpenModel {
             adapter_rules: self.adapter_rules(),
             step_tokens: replica.step_tokens,
             linger: Duration::ZERO,
-            probe: if self.unnamed().is_unmerged() { ADAPTER_PROBE_TOKENS } else { shard::PROBE },
+            probe_tokens: if self.default_variant().is_unmerged() {
+                ADAPTER_PROBE_TOKENS
+            } else {
+                shard::DEFAULT_PROBE_TOKENS
+            },
             advertise: replica.advertise.clone(),
             connections: replica.connections,
-            patience: replica.patience,
+            patience: replica.timeouts,
         })
     }
 }
@@ -140,7 +144,7 @@ impl VersionOpener {
 
         // Trainers save the tokenizer again beside an adapter, so its rules count and not its bytes.
         if version.base.text_digest()? == self.base_digest {
-            self.check_same_rules(version.unnamed())?;
+            self.check_same_rules(version.default_variant())?;
             options.text_digest.clone_from(&self.text_digest);
         }
 
@@ -150,7 +154,7 @@ impl VersionOpener {
 
     /// Checks that gateways can encode conversations and normalize scores for a version as for the served model.
     fn check_same_rules(&self, version: &Variant) -> Result<()> {
-        let mut differences = version.rules.names_unlike(&self.rules);
+        let mut differences = version.rules.differing_names(&self.rules);
         if let Some(served) = &self.normalization
             && version.normalization().is_some_and(|normalization| normalization != *served)
         {

@@ -79,7 +79,8 @@ impl OpenModel {
         for adapter in &self.spec.adapters {
             let AdapterMode::Named(name) = &adapter.mode else { continue };
             let rules = rules_by_name.remove(name);
-            let variant = self.named().find(|(variant_name, _)| variant_name == name).map(|(_, variant)| variant);
+            let variant =
+                self.named_variants().find(|(variant_name, _)| variant_name == name).map(|(_, variant)| variant);
 
             let encoder = match variant {
                 Some(variant) if variant.normalization().is_some() => Some(variant.encoder()?),

@@ -76,7 +76,7 @@ impl ModelSpec {
 impl ReadoutSpec {
     /// Returns the rule of a backbone for a new reward model: its features are read where transformers' classifier will
     /// read the score, whatever head the backbone has.
-    pub fn of_backbone() -> Self {
+    pub fn for_backbone() -> Self {
         Self { output: Output::Features, head: Some(heads::LINEAR.id.to_owned()), ..Self::default() }
     }
 

@@ -20,7 +20,7 @@ pub struct Variant {
     /// The settings of the forward pass.
     pub config: Config,
     /// The head with the rule of its trainer. None for a language model, or if only weights that are not downloaded tell.
-    pub selected: Option<SelectedHead>,
+    pub selected_head: Option<SelectedHead>,
     /// The weights of the adapter.
     pub adapter: Option<AdapterFiles>,
     /// The rules for tokens. Empty if the tokenizer cannot be read: that is an error only when an encoder is built.
@@ -65,7 +65,7 @@ impl Variant {
         let head = if is_of_other_kind { head } else { head.with_choices(&spec.readout)? };
 
         let mut variant = Self::new(base.checkpoint.clone().with_adapter(adapter.files.clone()), head, spec)?;
-        let selected_head = variant.selected.as_ref().map(|selected| selected.head);
+        let selected_head = variant.selected_head.as_ref().map(|selected| selected.head);
         variant.adapter = Some(AdapterFiles { head: selected_head, ..adapter.weight_files() });
 
         let has_same_backbone = variant.config.has_same_backbone(&base_config);
@@ -100,7 +100,7 @@ impl Variant {
 
         Ok(Self {
             checkpoint,
-            selected,
+            selected_head: selected,
             adapter: None,
             rules: TokenRules::default(),
             // Features do not depend on the formula.
@@ -124,7 +124,7 @@ impl Variant {
     /// Reads the rules for tokens, and checks that the files decide them.
     fn with_rules(mut self) -> Result<Self> {
         let sources = self.sources()?;
-        self.rules = TokenRules::of(&sources).unwrap_or_default();
+        self.rules = TokenRules::read(&sources).unwrap_or_default();
         let warning = self.check_padding(sources)?;
         self.head.warnings.extend(warning);
         Ok(self)
@@ -157,7 +157,7 @@ impl Variant {
 
     /// Returns the tokens at which the head reads the prompt. A gateway needs them although it opens models for features.
     fn response_start(&self) -> Result<Vec<u32>> {
-        match self.selected.as_ref().map(|selected| selected.head.formula) {
+        match self.selected_head.as_ref().map(|selected| selected.head.formula) {
             Some(HeadFormula::Gated(_)) => Ok(self.head.config(Output::Score)?.gate.unwrap_or_default().response_start),
             _ => Ok(Vec::new()),
         }
@@ -186,7 +186,7 @@ impl Variant {
 
     /// Logs where the trainer may have used another rule than the files show.
     fn warn_about_uncertain_rule(&self, encoder: &Encoder) {
-        let Some(SelectedHead { head, rival, .. }) = &self.selected else { return };
+        let Some(SelectedHead { head, rival, .. }) = &self.selected_head else { return };
         let source = head.source;
         let config = self.checkpoint.config.display();
 
@@ -201,7 +201,7 @@ impl Variant {
 
         let adapter_training_args = self.checkpoint.adapter.as_ref().map(|adapter| &adapter.training_args);
         let is_from_trainer = adapter_training_args.unwrap_or(&self.checkpoint.training_args).is_some();
-        let is_saved_template = encoder.template_source().is_some_and(|template| !template.is_of_trainer());
+        let is_saved_template = encoder.template_source().is_some_and(|template| !template.is_from_trainer());
         if is_from_trainer && is_saved_template && !self.read_rule.templates.is_empty() {
             tracing::warn!(
                 "{source} trains with a template of its own, which no file names: the saved chat template is used; if \

@@ -45,7 +45,7 @@ mod standing;
 mod strata;
 mod table;
 
-pub use self::benchmarks::{BENCHMARKS, Benchmark, named};
+pub use self::benchmarks::{BENCHMARKS, Benchmark, find_benchmark};
 pub use self::compare::{Difference, Gap, compare};
 pub use self::grid::{Grid, details, differences, leaderboard};
 pub use self::items::ComparisonItem;

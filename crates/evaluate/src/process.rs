@@ -54,13 +54,13 @@ impl Solution {
     /// # Errors
     /// If a column is missing, or the label is no step.
     pub fn read(row: &Row) -> Result<Self, BadRow> {
-        let id = row.need("id")?;
-        let problem = row.need("problem")?;
-        let steps: Vec<String> = row.need("steps")?;
-        let label: i64 = row.need("label")?;
+        let id = row.require("id")?;
+        let problem = row.require("problem")?;
+        let steps: Vec<String> = row.require("steps")?;
+        let label: i64 = row.require("label")?;
 
         if steps.is_empty() || label < -1 || label >= steps.len() as i64 {
-            return Err(row.bad(format!("label: {label} is out of range for {} steps", steps.len())));
+            return Err(row.error(format!("label: {label} is out of range for {} steps", steps.len())));
         }
         Ok(Self { id, problem, steps, label })
     }

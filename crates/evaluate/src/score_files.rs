@@ -26,7 +26,7 @@ impl ScoredComparison {
         } else if has("judgments") {
             vec![row_of_judgebench(row)?]
         } else if has("solution_reference") {
-            vec![Self { id: row.need("problem")?, chosen: 1, scores: numbers(row, "score")?, ..Self::default() }]
+            vec![Self { id: row.require("problem")?, chosen: 1, scores: numbers(row, "score")?, ..Self::default() }]
         } else if has("rejected") && !has("scores") {
             vec![pair_of_rewardbench(row)?]
         } else {
@@ -37,7 +37,7 @@ impl ScoredComparison {
             .iter()
             .find(|comparison| comparison.chosen == 0 || comparison.chosen >= comparison.scores.len())
         {
-            Some(comparison) => Err(row.bad(format!(
+            Some(comparison) => Err(row.error(format!(
                 "{}: {} scores, {} of them right",
                 comparison.id,
                 comparison.scores.len(),
@@ -71,7 +71,7 @@ fn pairs_of_rewardbench(row: &Row) -> Result<Vec<ScoredComparison>, BadRow> {
     let rejected = numbers(row, "scores_rejected")?;
     let scores = chosen.iter().zip(&rejected).map(|(chosen, rejected)| vec![*chosen, *rejected]).collect();
     if chosen.len() != rejected.len() {
-        return Err(row.bad("scores_chosen and scores_rejected have different lengths"));
+        return Err(row.error("scores_chosen and scores_rejected have different lengths"));
     }
     let chosen = vec![1; chosen.len()];
     from_columns(row, scores, chosen)
@@ -94,8 +94,8 @@ fn pair_of_rewardbench(row: &Row) -> Result<ScoredComparison, BadRow> {
 
 /// Reads a row of JudgeBench's own output: the row of the data, with the scores of a reward model.
 fn row_of_judgebench(row: &Row) -> Result<ScoredComparison, BadRow> {
-    let judgments: Vec<Box<RawValue>> = row.need("judgments")?;
-    let first = judgments.first().ok_or_else(|| row.bad("judgments is an empty list"))?;
+    let judgments: Vec<Box<RawValue>> = row.require("judgments")?;
+    let first = judgments.first().ok_or_else(|| row.error("judgments is an empty list"))?;
     let first = Row::parse(row.place().clone(), first.get().as_bytes().to_vec())?;
     let mut scores = numbers(&first, "judgment.scores")?;
 
@@ -116,17 +116,17 @@ fn row_of_judgebench(row: &Row) -> Result<ScoredComparison, BadRow> {
 
 /// Reads `scores`, `num_correct`, `subset` and `id`, each a list with an entry for each prompt.
 fn groups_of_rewardbench(row: &Row) -> Result<Vec<ScoredComparison>, BadRow> {
-    let scores: Vec<Vec<Box<RawValue>>> = row.need("scores")?;
+    let scores: Vec<Vec<Box<RawValue>>> = row.require("scores")?;
     let scores = scores.iter().map(|group| group.iter().map(|score| parse_score(score)).collect::<Result<Vec<_>, _>>());
-    let scores = scores.collect::<Result<Vec<_>, _>>().map_err(|problem| row.bad(format!("scores: {problem}")))?;
-    from_columns(row, scores, row.need("num_correct")?)
+    let scores = scores.collect::<Result<Vec<_>, _>>().map_err(|problem| row.error(format!("scores: {problem}")))?;
+    from_columns(row, scores, row.require("num_correct")?)
 }
 
 fn from_columns(row: &Row, scores: Vec<Vec<f64>>, chosen: Vec<usize>) -> Result<Vec<ScoredComparison>, BadRow> {
     let subsets: Vec<String> = list_or_single(row, "subset")?.unwrap_or_else(|| vec![String::new(); scores.len()]);
     let ids = list_or_single(row, "id")?.unwrap_or_else(|| vec![Value::Null; scores.len()]);
     if [subsets.len(), ids.len(), chosen.len()] != [scores.len(); 3] {
-        return Err(row.bad("its columns have different lengths"));
+        return Err(row.error("its columns have different lengths"));
     }
 
     let rows = scores.into_iter().zip(chosen).zip(subsets.into_iter().zip(ids));
@@ -142,7 +142,7 @@ fn from_columns(row: &Row, scores: Vec<Vec<f64>>, chosen: Vec<usize>) -> Result<
 
 /// Reads a column with a list of values, or with a single one.
 fn list_or_single<T: DeserializeOwned>(row: &Row, column: &str) -> Result<Option<Vec<T>>, BadRow> {
-    match row.written(column) {
+    match row.json_text(column) {
         Some(text) if !text.starts_with('[') => Ok(row.get(column)?.map(|comparison| vec![comparison])),
         _ => row.get(column),
     }
@@ -150,9 +150,9 @@ fn list_or_single<T: DeserializeOwned>(row: &Row, column: &str) -> Result<Option
 
 /// Reads a column with scores.
 fn numbers(row: &Row, column: &str) -> Result<Vec<f64>, BadRow> {
-    let values: Vec<Box<RawValue>> = list_or_single(row, column)?.map_or_else(|| row.need(column), Ok)?;
+    let values: Vec<Box<RawValue>> = list_or_single(row, column)?.map_or_else(|| row.require(column), Ok)?;
     let numbers = values.iter().map(|value| parse_score(value)).collect::<Result<_, _>>();
-    numbers.map_err(|problem| row.bad(format!("{column}: {problem}")))
+    numbers.map_err(|problem| row.error(format!("{column}: {problem}")))
 }
 
 /// Parses a score without rounding, which serde_json does not guarantee. Some tools write each score as a list of one.

@@ -52,11 +52,11 @@ impl Standing {
 
         let computed_score = || mean(parts.iter().map(|(_, value, weight)| (*value, *weight)));
         let value = number(score).or_else(|| computed_score().filter(|_| averaging == Mean::Sections));
-        let value = value.ok_or_else(|| row.bad(format!("it has no results for {}", benchmark.title)))?;
+        let value = value.ok_or_else(|| row.error(format!("it has no results for {}", benchmark.title)))?;
 
         let parts = parts.iter().map(|(name, value, _)| ((*name).to_owned(), *value));
         let values = std::iter::once((score.to_owned(), value)).chain(parts).collect();
-        Ok(Self { model: row.need("model")?, kind: row.get("model_type")?.unwrap_or_default(), values })
+        Ok(Self { model: row.require("model")?, kind: row.get("model_type")?.unwrap_or_default(), values })
     }
 
     /// Returns the value with this name.

@@ -50,7 +50,7 @@ pub struct FittedHead {
     /// The weights, for features that are not scaled.
     pub weight: Vec<f64>,
     /// The distance from the optimum: the norm of the remaining gradient, or the duality gap for the hinge loss.
-    pub rest: f64,
+    pub residual: f64,
 }
 
 /// An error of fitting or judging a head.
@@ -109,7 +109,7 @@ pub fn fit(pairs: &PreferencePairs, objective: &Objective) -> Result<FittedHead,
             "the best head is 0: chosen and rejected responses have the same features, or the loss needs a margin",
         ));
     }
-    Ok(FittedHead { weight: pairs.scaled(head), rest })
+    Ok(FittedHead { weight: pairs.scaled(head), residual: rest })
 }
 
 /// Returns the best head for scaled features, and the distance from the optimum as in [`FittedHead`].

@@ -47,7 +47,7 @@ fn the_gradient_vanishes_with_few_pairs_and_with_many() {
             for (l2, centring) in [(1e-3, 0.0), (1.0, 0.0), (0.1, 0.01)] {
                 let objective = Objective { loss, l2, centring };
                 let head = fit(&pairs, &objective).unwrap();
-                assert!(head.rest < 1e-9, "{objective:?}: {:e}", head.rest);
+                assert!(head.residual < 1e-9, "{objective:?}: {:e}", head.residual);
 
                 let best = value(&pairs, &objective, &head.weight);
                 for feature in 0..width {
@@ -90,7 +90,7 @@ fn the_hinge_fit_is_optimal_within_its_reported_gap() {
     let pairs = random_pairs(60, 20);
     let objective = Objective { loss: Loss::Hinge, l2: 0.05, centring: 0.0 };
     let head = fit(&pairs, &objective).unwrap();
-    assert!(head.rest <= 1e-9);
+    assert!(head.residual <= 1e-9);
 
     let best = value(&pairs, &objective, &head.weight);
     let mut rng = fastrand::Rng::with_seed(3);

@@ -32,7 +32,7 @@ pub fn parse_row(row: Unparsed, columns: &ColumnNames) -> JobRow<InputRow> {
     };
 
     tag.id = raw_id(&row);
-    let Conversations { failures, inputs, step_positions } = Conversations::of(&row, columns);
+    let Conversations { failures, inputs, step_positions } = Conversations::from_row(&row, columns);
     let conversations = failures.into_iter().map(|failure| match failure {
         Some(error) => Err(ConversationFailure::invalid(error.to_string())),
         None => Ok(()),
@@ -47,7 +47,7 @@ fn raw_id(row: &Row) -> Option<Box<RawValue>> {
         return None;
     }
 
-    let text = row.written("id").unwrap_or_default().to_owned();
+    let text = row.json_text("id").unwrap_or_default().to_owned();
     Some(RawValue::from_string(text).unwrap_or_else(|_| RawValue::NULL.to_owned()))
 }
 

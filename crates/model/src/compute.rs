@@ -54,7 +54,7 @@ impl Compute {
     pub fn check(&self, config: &Config) -> Result<()> {
         self.check_dtype()?;
 
-        let refused = config.blueprint.refused;
+        let refused = config.blueprint.unsupported_dtypes;
         let Some((_, reason)) = refused.iter().find(|(dtype, _)| *dtype == self.dtype) else { return Ok(()) };
 
         let is_supported = |candidate: &&Dtype| refused.iter().all(|(dtype, _)| dtype != *candidate);

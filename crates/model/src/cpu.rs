@@ -4,7 +4,7 @@
 use architecture::{DeltaRuleSizes, Rope};
 use collective::Activations;
 use protocol::Partials;
-use protocol::checksum::of_embedded;
+use protocol::checksum::embedded_row_checksum;
 
 use crate::batch::{PackedBatch, path_checksums};
 use crate::error::Result;
@@ -89,7 +89,7 @@ impl CpuModel {
             self.heads.forward(&residual, &rows.adapters, &mut partials)?;
         }
 
-        Ok(partials.select(&plan.pooled_index).along(&checksums))
+        Ok(partials.select(&plan.pooled_index).with_path_checksums(&checksums))
     }
 }
 
@@ -102,7 +102,7 @@ impl Forward for CpuModel {
 /// Returns the checksum of each token's id and embedding.
 fn embedded_checksums(batch: &PackedBatch, blocks: &[Activations]) -> Vec<u64> {
     let rows = blocks.iter().flat_map(|block| block.values().chunks_exact(block.columns()));
-    rows.zip(&batch.tokens).map(|(row, &token)| of_embedded(token, row)).collect()
+    rows.zip(&batch.tokens).map(|(row, &token)| embedded_row_checksum(token, row)).collect()
 }
 
 /// Returns the number of rows in a block: few enough that the MLP's activations stay in the cache, many enough that the

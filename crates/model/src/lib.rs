@@ -40,7 +40,7 @@ pub use architecture::{Blueprint, Config, Dtype, Llama3Scaling, Output, Rope, Ro
 use collective::Collective;
 use protocol::Partials;
 
-pub use self::batch::{ADAPTER, PackedBatch, Packer, Segment, tokens, tokens_after};
+pub use self::batch::{ADAPTER_ID_BASE, PackedBatch, Packer, Segment, tokens, tokens_after};
 pub use self::compute::{Compute, Device};
 use self::cpu::CpuModel;
 pub use self::error::{Error, Result};
@@ -49,11 +49,11 @@ use self::forward::Forward;
 pub use self::forward::Pending;
 use self::layers::{Gates, Loader};
 pub use self::numerics::{earlier_numerics, numerics};
-pub use self::stored_head::head;
+pub use self::stored_head::describe_head;
 pub use self::stored_weights::StoredWeights;
 pub use self::weight_files::{AdapterFiles, AdapterMode, WeightFiles};
 use self::weights::Weights;
-pub use self::weights::{AdapterRanks, NO_HEAD, TensorShapes, adapter_bytes, bytes_to_load, weight_bytes};
+pub use self::weights::{AdapterRanks, NO_HEAD_ADVICE, TensorShapes, adapter_bytes, bytes_to_load, weight_bytes};
 
 /// One rank of a reward model.
 pub struct Model {
@@ -71,7 +71,7 @@ pub struct Model {
 
 impl Model {
     /// Loads the shard of `collective`'s rank from a checkpoint's files. Named adapters have the numbers 1, 2, ... in
-    /// the order of `files` (see [`ADAPTER`]).
+    /// the order of `files` (see [`ADAPTER_ID_BASE`]).
     ///
     /// The base of adapters needs no head. The scores of such a base are zeros, so callers must not ask for them.
     ///

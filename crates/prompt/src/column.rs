@@ -10,7 +10,7 @@ const MAX_LISTED_COLUMNS: usize = 20;
 /// Returns the JSON text of a column's value. Null means that it is missing, as does NaN, which pandas writes.
 pub(crate) fn present_json<'a>(row: &'a impl Record, column: &str) -> Option<&'a str> {
     // a table can have a column without a name
-    if column.is_empty() { None } else { row.written(column).filter(|json| *json != "NaN") }
+    if column.is_empty() { None } else { row.json_text(column).filter(|json| *json != "NaN") }
 }
 
 /// Parses the JSON text of a column's value.

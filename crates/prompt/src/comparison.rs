@@ -48,20 +48,20 @@ impl Comparison {
     ///
     /// # Errors
     /// If a column is missing or has another format, or if the responses belong to different prompts.
-    pub fn of<R: Record>(row: &R, columns: &Columns) -> Result<Self, R::Bad> {
-        Self::read(row, columns).map_err(|error| row.bad(error.to_string()))
+    pub fn from_row<R: Record>(row: &R, columns: &Columns) -> Result<Self, R::Error> {
+        Self::read(row, columns).map_err(|error| row.error(error.to_string()))
     }
 
     /// Reads a row with one better and one worse response.
     ///
     /// # Errors
     /// Those of [`of`](Self::of), or if there are more responses, or if the comparison is [doubtful](Self::doubt).
-    pub fn pair<R: Record>(row: &R) -> Result<Self, R::Bad> {
-        let pair = Self::of(row, &Columns::default())?;
-        match pair.doubt() {
-            Some(doubt) => Err(row.bad(doubt.to_owned())),
+    pub fn pair_from_row<R: Record>(row: &R) -> Result<Self, R::Error> {
+        let pair = Self::from_row(row, &Columns::default())?;
+        match pair.defect() {
+            Some(doubt) => Err(row.error(doubt.to_owned())),
             None if (pair.chosen, pair.responses.len()) == (1, 2) => Ok(pair),
-            None => Err(row.bad("a pair has one chosen and one rejected response".to_owned())),
+            None => Err(row.error("a pair has one chosen and one rejected response".to_owned())),
         }
     }
 
@@ -71,7 +71,7 @@ impl Comparison {
             None => None,
         };
         let read_conversations = |column: &str| {
-            let json = row.written(column).ok_or_else(|| missing_column(row, column))?;
+            let json = row.json_text(column).ok_or_else(|| missing_column(row, column))?;
             parse_conversations(column, parse_value(column, json)?, prompt.as_deref())
         };
 
@@ -84,7 +84,7 @@ impl Comparison {
     }
 
     /// Creates a comparison of single-message responses. The first `chosen` of them are the better ones.
-    pub fn texts(prompt: Vec<Message>, responses: Vec<String>, chosen: usize) -> Self {
+    pub fn from_texts(prompt: Vec<Message>, responses: Vec<String>, chosen: usize) -> Self {
         let responses = responses.into_iter().map(|text| vec![Message::new(Role::Assistant, text)]).collect();
         Self { prompt, responses, chosen }
     }
@@ -131,7 +131,7 @@ impl Comparison {
     }
 
     /// Returns the reason why the comparison cannot be judged reliably, if there is one. It can still be scored.
-    pub fn doubt(&self) -> Option<&'static str> {
+    pub fn defect(&self) -> Option<&'static str> {
         let (chosen_responses, rejected_responses) = self.responses.split_at(self.chosen.min(self.responses.len()));
         if chosen_responses.iter().any(|response| rejected_responses.contains(response)) {
             return Some("a right response is equal to a wrong one");

@@ -29,12 +29,12 @@ pub struct Conversations {
     pub step_positions: Vec<u32>,
 }
 
-/// Pairs of a name in [`NAMES`] and the column that replaces it. If there are any, no other columns are read.
+/// Pairs of a name in [`COLUMN_NAMES`] and the column that replaces it. If there are any, no other columns are read.
 #[derive(Debug, Clone, Default)]
 pub struct ColumnNames(pub Vec<(String, String)>);
 
 /// The names of the columns that are read.
-pub const NAMES: [&str; 9] =
+pub const COLUMN_NAMES: [&str; 9] =
     ["messages", "prompt", "responses", "response", "chosen", "rejected", "text", "input_ids", STEP_POSITIONS];
 
 /// Columns that are a conversation, or the start of one.
@@ -57,7 +57,7 @@ struct RowReader<'a, R> {
 impl Conversations {
     /// Reads the conversations of a row. A response that is not text fails alone; any other problem applies to every
     /// conversation.
-    pub fn of(row: &impl Record, names: &ColumnNames) -> Self {
+    pub fn from_row(row: &impl Record, names: &ColumnNames) -> Self {
         let reader = RowReader { row, mapping: &names.0 };
         let conversations = reader.read().unwrap_or_else(|error| Self::new(vec![Some(error)], Vec::new()));
 
@@ -77,7 +77,7 @@ impl Conversations {
 
 impl From<Input> for Conversations {
     fn from(input: Input) -> Self {
-        Self::new(vec![None; input.conversations()], vec![input])
+        Self::new(vec![None; input.conversation_count()], vec![input])
     }
 }
 
@@ -113,12 +113,12 @@ impl<R: Record> RowReader<'_, R> {
     /// True if the column has a value, including NaN.
     fn has_value(&self, name: &str) -> bool {
         let column = self.column(name);
-        !column.is_empty() && self.row.written(column).is_some()
+        !column.is_empty() && self.row.json_text(column).is_some()
     }
 
     fn value(&self, name: &str) -> Result<Value, ItemError> {
         let column = self.column(name);
-        parse_value(column, self.row.written(column).unwrap_or("null"))
+        parse_value(column, self.row.json_text(column).unwrap_or("null"))
     }
 
     /// Returns the name of the column that determines the kind of the row.
@@ -177,7 +177,7 @@ impl<R: Record> RowReader<'_, R> {
             return Err(missing_column(self.row, column));
         }
 
-        Err(unknown_kind_error(match self.row.written("conversations") {
+        Err(unknown_kind_error(match self.row.json_text("conversations") {
             Some(_) => "conversations in ShareGPT format: use {\"messages\": [{\"role\": ..., \"content\": ...}]}",
             None => "none of them",
         }))
@@ -189,7 +189,7 @@ impl<R: Record> RowReader<'_, R> {
             return Ok(());
         }
 
-        let has_content = |column: &&str| self.row.written(column).is_some_and(|json| !is_empty_column(json));
+        let has_content = |column: &&str| self.row.json_text(column).is_some_and(|json| !is_empty_column(json));
         match TEMPLATE_COLUMNS.into_iter().find(has_content) {
             Some(column) => Err(ItemErrorKind::Unsupported(column).into()),
             None => Ok(()),

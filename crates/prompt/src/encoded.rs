@@ -29,7 +29,7 @@ pub enum Bos {
     /// The model has no BOS rule.
     NotUsed,
     /// The input was token ids, which are not changed.
-    AsGiven,
+    Unchanged,
 }
 
 /// The result for one input.
@@ -42,7 +42,7 @@ pub struct Batch {
     pub tokenized_bytes: usize,
     /// Number of tokens at the start of the first conversation that come from its prompt, after the BOS rule; 0 if
     /// unknown.
-    pub prompt: usize,
+    pub prompt_tokens: usize,
 }
 
 // === impl Bos ===
@@ -53,7 +53,7 @@ impl Bos {
         match self {
             Self::Added => tokens + 1,
             Self::Deduplicated { removed } => tokens.saturating_sub(removed),
-            Self::Kept | Self::NotUsed | Self::AsGiven => tokens,
+            Self::Kept | Self::NotUsed | Self::Unchanged => tokens,
         }
     }
 }

@@ -179,7 +179,7 @@ impl Encoder {
     ///
     /// # Errors
     /// If the text cannot be tokenized.
-    pub fn cut<'t>(&self, text: &'t str, max_tokens: usize) -> Result<&'t str, ItemError> {
+    pub fn keep_first_tokens<'t>(&self, text: &'t str, max_tokens: usize) -> Result<&'t str, ItemError> {
         self.tokenizer.keep_first_tokens(text, max_tokens)
     }
 
@@ -226,7 +226,7 @@ impl Encoder {
     /// Renders, tokenizes and finishes the conversations of an input.
     fn run_stages(&self, input: &Input, options: &Options, keep_going: &(dyn Fn() -> bool + Sync)) -> Batch {
         if let Input::TokenIds(ids) = input {
-            return Batch { items: vec![self.finish_token_ids(ids, options)], tokenized_bytes: 0, prompt: 0 };
+            return Batch { items: vec![self.finish_token_ids(ids, options)], tokenized_bytes: 0, prompt_tokens: 0 };
         }
 
         let is_text = matches!(input, Input::Text(_));
@@ -252,7 +252,7 @@ impl Encoder {
             Some(Ok(Encoded { bos, truncated_from: None, .. })) if head_tokens > 0 => bos.adjust_length(head_tokens),
             _ => 0,
         };
-        Batch { items, tokenized_bytes: tokenized.tokenized_bytes, prompt: prompt_tokens }
+        Batch { items, tokenized_bytes: tokenized.tokenized_bytes, prompt_tokens }
     }
 
     /// Encodes the conversations of an input one by one, as the client of POLAR prepares them. Returns `None` if the
@@ -292,7 +292,7 @@ impl Encoder {
             };
             items.push(item.map_err(|error| locate_in_group(error, input, index)));
         }
-        Some(Batch { items, tokenized_bytes, prompt: 0 })
+        Some(Batch { items, tokenized_bytes, prompt_tokens: 0 })
     }
 }
 
@@ -312,7 +312,7 @@ fn list_conversations(input: &Input) -> Option<Vec<Vec<Message>>> {
 /// Names the response in the error of a conversation, if the input is a group.
 fn locate_in_group(error: ItemError, input: &Input, index: usize) -> ItemError {
     match input {
-        Input::Group { responses, .. } if !responses.is_empty() => error.fault.at(format!("responses[{index}]")),
+        Input::Group { responses, .. } if !responses.is_empty() => error.kind.at(format!("responses[{index}]")),
         _ => error,
     }
 }

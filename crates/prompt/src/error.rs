@@ -68,12 +68,12 @@ pub enum Error {
 
 /// The reason why one conversation cannot be encoded, and the place. Other conversations of its group are not affected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}{fault}", path_prefix(path))]
+#[error("{}{kind}", path_prefix(path))]
 pub struct ItemError {
     /// Place in the input, as in `messages[3].role`, `responses[1]` or `token_ids[7]`; empty for the whole input.
     pub path: String,
     /// The problem at that place.
-    pub fault: ItemErrorKind,
+    pub kind: ItemErrorKind,
 }
 
 /// A problem with a conversation. Its text does not contain the place.
@@ -175,7 +175,7 @@ pub enum ItemErrorKind {
 impl ItemErrorKind {
     /// Adds the place in the input.
     pub fn at(self, path: impl Into<String>) -> ItemError {
-        ItemError { path: path.into(), fault: self }
+        ItemError { path: path.into(), kind: self }
     }
 }
 

@@ -29,7 +29,7 @@ fn load_configs(bytes: &[u8]) {
 /// Reads a row of JSON Lines.
 fn read_row(bytes: &[u8]) {
     if let Ok(row) = JsonRow::parse(bytes) {
-        assert!(!Conversations::of(&row, &ColumnNames::default()).failures.is_empty());
+        assert!(!Conversations::from_row(&row, &ColumnNames::default()).failures.is_empty());
     }
 }
 

@@ -47,7 +47,7 @@ impl Role {
     ///
     /// # Errors
     /// [`ItemErrorKind::UnknownRole`], with the first 80 characters of the name.
-    pub fn named(name: &str) -> Result<Self, ItemErrorKind> {
+    pub fn from_name(name: &str) -> Result<Self, ItemErrorKind> {
         let role = Self::ALL.into_iter().find(|role| role.as_str() == name);
         role.ok_or_else(|| ItemErrorKind::UnknownRole(name.chars().take(MAX_QUOTED_ROLE_CHARS).collect()))
     }
@@ -126,7 +126,7 @@ impl Message {
         let role_name = fields.get("role").unwrap_or(&Value::Null);
         let role_name =
             role_name.as_str().ok_or_else(|| shape_error(&format!("{path}.role"), "a string", role_name))?;
-        let role = Role::named(role_name).map_err(|unknown| unknown.at(format!("{path}.role")))?;
+        let role = Role::from_name(role_name).map_err(|unknown| unknown.at(format!("{path}.role")))?;
 
         fields.retain(|_, value| !value.is_null());
         let has_tool_calls = fields.get("tool_calls").and_then(Value::as_array).is_some_and(|calls| !calls.is_empty());
@@ -171,7 +171,7 @@ pub(crate) fn join_text_parts(path: &str, content: &Value) -> Result<String, Ite
 
 impl Input {
     /// Returns the number of conversations.
-    pub fn conversations(&self) -> usize {
+    pub fn conversation_count(&self) -> usize {
         if let Self::Group { responses, .. } = self { responses.len() } else { 1 }
     }
 }

@@ -62,7 +62,7 @@ mod tokenizer;
 
 pub use comparison::{Columns, Comparison};
 pub use config::{Sources, TemplateSource, chat_template};
-pub use conversations::{ColumnNames, Conversations, NAMES};
+pub use conversations::{COLUMN_NAMES, ColumnNames, Conversations};
 pub use encoded::{Batch, Bos, Encoded};
 pub use encoder::Encoder;
 pub use ending::FinalToken;
@@ -75,7 +75,7 @@ pub use padding::Padding;
 pub use pooling::Pooling;
 pub use rendered::{is_rendered, parse_rendered};
 pub use role::Role;
-pub use row::{JsonRow, Record, columns, elements};
+pub use row::{JsonRow, Record, split_columns, split_elements};
 pub use sentencepiece::tokenizer_from_sentencepiece;
 pub use steps::Steps;
 pub use token_rules::{Baseline, LastToken, TokenRules};

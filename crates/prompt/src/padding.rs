@@ -34,7 +34,7 @@ impl Padding {
     ///
     /// # Errors
     /// If a file cannot be read.
-    pub fn missing(sources: &Sources) -> Result<Option<Self>, Error> {
+    pub fn choose_if_missing(sources: &Sources) -> Result<Option<Self>, Error> {
         let files = ModelFiles::read(sources)?;
         let is_missing = files.config.model.pad_token_id.is_none();
         Ok(if is_missing { Self::select(&files, sources.vocab_size) } else { None })

@@ -72,7 +72,7 @@ impl Pooling {
 
     /// Returns the ids up to the token at which the score is read. The models are causal, so later tokens cannot change
     /// the score. If all ids are padding, returns the first.
-    pub fn read<'a>(&self, ids: &'a [u32]) -> &'a [u32] {
+    pub fn ids_to_read<'a>(&self, ids: &'a [u32]) -> &'a [u32] {
         let read_index = match self {
             Self::Last => None,
             Self::BeforePadding { id: pad_id, .. } => Some(ids.iter().rposition(|id| id != pad_id).unwrap_or_default()),

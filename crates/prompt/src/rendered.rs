@@ -178,7 +178,7 @@ impl HeaderTemplate {
         if name == self.assistant {
             return Ok(Role::Assistant);
         }
-        match Role::named(name) {
+        match Role::from_name(name) {
             Ok(Role::Assistant) | Err(_) => {
                 Err(format!("{:?} is not a role", name.chars().take(40).collect::<String>()))
             }

@@ -9,16 +9,16 @@ use memchr::memchr2;
 /// A row of a data set. Its columns are read by name.
 pub trait Record {
     /// The error for a row that cannot be used.
-    type Bad;
+    type Error;
 
     /// Returns the names of the columns, in order.
     fn columns(&self) -> impl Iterator<Item = &str>;
 
     /// Returns the JSON text of a column's value; `None` if it is missing or null.
-    fn written(&self, column: &str) -> Option<&str>;
+    fn json_text(&self, column: &str) -> Option<&str>;
 
     /// Creates the error for this row.
-    fn bad(&self, problem: String) -> Self::Bad;
+    fn error(&self, problem: String) -> Self::Error;
 }
 
 /// A row that borrows its text.
@@ -44,24 +44,24 @@ impl<'a> JsonRow<'a> {
     /// # Errors
     /// A description of the problem, if the text is not a JSON object.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, String> {
-        Ok(Self { columns: columns(bytes)? })
+        Ok(Self { columns: split_columns(bytes)? })
     }
 }
 
 impl Record for JsonRow<'_> {
-    type Bad = String;
+    type Error = String;
 
     fn columns(&self) -> impl Iterator<Item = &str> {
         self.columns.iter().map(|(name, _)| name.as_str())
     }
 
-    fn written(&self, column: &str) -> Option<&str> {
+    fn json_text(&self, column: &str) -> Option<&str> {
         // of several columns with one name, the last counts, as in Python
         let (_, value) = self.columns.iter().rfind(|(name, _)| name == column)?;
         (*value != "null").then_some(*value)
     }
 
-    fn bad(&self, problem: String) -> String {
+    fn error(&self, problem: String) -> String {
         problem
     }
 }
@@ -70,7 +70,7 @@ impl Record for JsonRow<'_> {
 ///
 /// # Errors
 /// A description of the problem, if the text is not a JSON object.
-pub fn columns(bytes: &[u8]) -> Result<Vec<(String, &str)>, String> {
+pub fn split_columns(bytes: &[u8]) -> Result<Vec<(String, &str)>, String> {
     let bytes = bytes.strip_prefix(UTF8_BOM).unwrap_or(bytes);
     let text = std::str::from_utf8(bytes).map_err(|error| format!("not a JSON object: not UTF-8: {error}"))?;
 
@@ -89,7 +89,7 @@ pub fn columns(bytes: &[u8]) -> Result<Vec<(String, &str)>, String> {
 ///
 /// # Errors
 /// A description of the problem, if the text is not a JSON array.
-pub fn elements(text: &str) -> Result<Vec<&str>, String> {
+pub fn split_elements(text: &str) -> Result<Vec<&str>, String> {
     let mut cursor = JsonCursor { text, offset: 0 };
     match cursor.next_char() {
         Some('[') => cursor.parse_array().map_err(|error| error.replacen("object", "array", 1)),

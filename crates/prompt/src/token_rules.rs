@@ -45,7 +45,7 @@ pub struct Baseline {
     /// - `end`: the post-processor appends a token to a text.
     /// - `strict`: tokenizer_config.json sets `sanitize_control_tokens`.
     /// - `polar`: the template has the separator of POLAR.
-    pub named: String,
+    pub named_rules: String,
 }
 
 /// The rules that have changed since the baseline. The same files can give other values here than there.
@@ -65,7 +65,7 @@ impl TokenRules {
     ///
     /// # Errors
     /// If a file cannot be read. [`Encoder::new`](crate::Encoder::new) fails for the same files.
-    pub fn of(sources: &Sources) -> Result<Self, Error> {
+    pub fn read(sources: &Sources) -> Result<Self, Error> {
         let files = ModelFiles::read(sources)?;
         let revised = RevisedRules {
             has_other_class: TokenizerClass::differs_from_baseline(
@@ -96,12 +96,12 @@ impl TokenRules {
     }
 
     /// Returns the rules that differ from those of `other`, with their values. It is empty if there are none.
-    pub fn unlike(&self, other: &Self) -> String {
+    pub fn describe_differences(&self, other: &Self) -> String {
         self.differences(other).map(|(name, value)| format!(" {name}={value}")).collect()
     }
 
     /// Returns the names of the rules that differ from those of `other`, for messages.
-    pub fn names_unlike(&self, other: &Self) -> Vec<&'static str> {
+    pub fn differing_names(&self, other: &Self) -> Vec<&'static str> {
         self.differences(other).map(|(name, _)| *name).collect()
     }
 
@@ -122,7 +122,7 @@ impl Baseline {
     ///
     /// # Errors
     /// If a file cannot be read.
-    pub fn of(mut sources: Sources) -> Result<Self, Error> {
+    pub fn read(mut sources: Sources) -> Result<Self, Error> {
         let model_config = sources.model_config.as_deref().and_then(|bytes| serde_json::from_slice(bytes).ok());
         let model_config: Value = model_config.unwrap_or_default();
         sources.rule = baseline_rule(&model_config);
@@ -144,7 +144,7 @@ impl Baseline {
             (template.contains(polar::SEPARATOR), " polar"),
         ];
         let named = nameable_rules.into_iter().filter(|(applies, _)| *applies).map(|(_, name)| name).collect();
-        Ok(Self { rules: TokenRules::new(&files, &revised), named })
+        Ok(Self { rules: TokenRules::new(&files, &revised), named_rules: named })
     }
 }
 

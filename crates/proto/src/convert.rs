@@ -88,7 +88,7 @@ impl wire::ReplicaWelcome {
 
 impl wire::Piece {
     /// Converts a piece that is sent at `now`, on the clock of its deadline.
-    pub fn sent(piece: &Piece, now: Duration) -> Self {
+    pub fn from_piece(piece: &Piece, now: Duration) -> Self {
         let timeout = piece.deadline.saturating_sub(now);
         let convert_tail = |Tail { conversation, ids, readout }: &Tail| wire::Tail {
             conversation: *conversation,
@@ -111,7 +111,7 @@ impl wire::Piece {
 
     /// Converts the message back. It was received at `now`, on the receiver's clock. Conversations that name no kind of
     /// readout get `default_kind`.
-    pub fn received(self, now: Duration, default_kind: ReadoutKind) -> Piece {
+    pub fn into_piece(self, now: Duration, default_kind: ReadoutKind) -> Piece {
         let convert_tail = |tail: wire::Tail| {
             let kind = tail.readout_kind().specified().unwrap_or(default_kind);
             // Arc::from allocates even for an empty vector
@@ -132,14 +132,16 @@ impl wire::Piece {
 }
 
 impl From<Demand> for wire::Demand {
-    fn from(Demand { tenant, weight, tokens, next, call, begun, unused }: Demand) -> Self {
+    fn from(
+        Demand { tenant, weight, tokens, next_tokens: next, request_tokens: call, is_begun: begun, unused }: Demand,
+    ) -> Self {
         Self { tenant: tenant.to_string(), weight, tokens, next, call, begun, unused }
     }
 }
 
 impl From<wire::Demand> for Demand {
     fn from(wire::Demand { tenant, weight, tokens, next, call, begun, unused }: wire::Demand) -> Self {
-        Self { tenant: tenant.into(), weight, tokens, next, call, begun, unused }
+        Self { tenant: tenant.into(), weight, tokens, next_tokens: next, request_tokens: call, is_begun: begun, unused }
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 pub use prost::Message;
 
-pub use self::memory::weight;
+pub use self::memory::estimate_decoded_bytes;
 
 /// Declares a module with the types that are generated from a package of `proto/`.
 macro_rules! package {
@@ -51,7 +51,7 @@ package! {
 
 /// Maximum time to wait for a budget to be renewed. Gateways refuse requests that would wait longer, and clients end
 /// their run.
-pub const LONGEST_WAIT: Duration = Duration::from_secs(600);
+pub const MAX_BUDGET_WAIT: Duration = Duration::from_secs(600);
 
 /// The metadata key with the tenant that a request is charged to.
 pub const TENANT_KEY: &str = "x-assay-tenant";

@@ -64,7 +64,7 @@ const RERANK_REQUEST: MessageCost = MessageCost { size: CONVERSATION_BYTES, fiel
 
 /// Returns the memory that a request takes until it is answered, beyond its encoded bytes. `path` is the HTTP/2 path of
 /// the gRPC method. For invalid messages the result is arbitrary.
-pub fn weight(path: &str, message: &[u8]) -> usize {
+pub fn estimate_decoded_bytes(path: &str, message: &[u8]) -> usize {
     match path {
         "/assay.v1.RewardService/Score" | "/assay.v1.RewardService/Tokenize" => ITEMS_REQUEST.estimate(message),
         "/assay.v1.RewardService/ScoreStream" => STREAM_REQUEST.estimate(message),

@@ -15,7 +15,7 @@ pub const fn fold(checksum: u64, word: u64) -> u64 {
 }
 
 /// Returns a checksum of a token id and the bits of its embedded row.
-pub fn of_embedded(token: u32, row: &[f32]) -> u64 {
+pub fn embedded_row_checksum(token: u32, row: &[f32]) -> u64 {
     let mut lanes: [u64; LANES] = [1, 2, 3, 4];
     let (chunks, rest) = row.as_chunks::<{ 2 * LANES }>();
 

@@ -20,7 +20,7 @@ pub struct Fingerprints {
 impl Fingerprints {
     /// Returns the fingerprint of an adapter's scores, or those of the model if the name is empty. None if the replica
     /// does not have the adapter.
-    pub fn of(&self, adapter: &str) -> Option<&Arc<str>> {
+    pub fn get(&self, adapter: &str) -> Option<&Arc<str>> {
         if adapter.is_empty() { Some(&self.model) } else { self.adapters.get(adapter) }
     }
 
@@ -40,7 +40,7 @@ impl Fingerprints {
     }
 
     /// Returns the fingerprints that earlier kernels gave to the weights with `fingerprint`.
-    pub fn earlier_of(&self, fingerprint: &str) -> Vec<String> {
+    pub fn earlier_fingerprints(&self, fingerprint: &str) -> Vec<String> {
         self.same_weights(fingerprint).skip(1).map(str::to_owned).collect()
     }
 }

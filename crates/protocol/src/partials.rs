@@ -88,7 +88,7 @@ impl Partials {
 
     /// Extends each checksum to cover the conversation's token ids and embedded rows, whose checksums are in `paths`.
     #[must_use]
-    pub fn along(mut self, paths: &[u64]) -> Self {
+    pub fn with_path_checksums(mut self, paths: &[u64]) -> Self {
         for (checksum, path) in self.checksums.iter_mut().zip(paths) {
             *checksum = fold(*path, *checksum);
         }

@@ -45,11 +45,11 @@ pub struct Demand {
     /// Tokens of all pieces in the queue.
     pub tokens: u64,
     /// Tokens of the next piece.
-    pub next: u64,
+    pub next_tokens: u64,
     /// Tokens of the request that the next piece belongs to; 0 if unknown.
-    pub call: u64,
+    pub request_tokens: u64,
     /// True if part of that request was sent before.
-    pub begun: bool,
+    pub is_begun: bool,
     /// Credits of the tenant that the gateway returns.
     pub unused: u64,
 }

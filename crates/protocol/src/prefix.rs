@@ -2,7 +2,7 @@
 
 /// Minimum length of a prefix that is computed once for several sequences. Below it, an additional segment costs more
 /// than these tokens.
-pub const SHORTEST_SHARE: usize = 16;
+pub const MIN_SHARED_PREFIX: usize = 16;
 
 /// Returns the length of the common prefix of two sequences.
 pub fn common_prefix(a: &[u32], b: &[u32]) -> usize {
@@ -13,5 +13,5 @@ pub fn common_prefix(a: &[u32], b: &[u32]) -> usize {
 /// short.
 pub fn shared_prefix(a: &[u32], b: &[u32]) -> usize {
     let length = common_prefix(a, b);
-    if length >= SHORTEST_SHARE { length } else { 0 }
+    if length >= MIN_SHARED_PREFIX { length } else { 0 }
 }

@@ -82,7 +82,7 @@ fn escape(name: &str) -> String {
 }
 
 /// Parses a key; None if it has another form.
-pub fn read(key: &str) -> Option<ReplicaKey<'_>> {
+pub fn parse_key(key: &str) -> Option<ReplicaKey<'_>> {
     let (replica, entry) = key.strip_prefix(REPLICAS)?.strip_prefix('/')?.split_once('/')?;
     if replica == MODELS {
         return Some(ReplicaKey::Model);

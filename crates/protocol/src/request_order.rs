@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 
 /// The size class of a request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Size(u32);
+pub struct SizeClass(u32);
 
 /// The pending requests of a tenant. `K` identifies who sent them: a lane at a gateway, or a gateway at a replica.
 #[derive(Debug, Clone)]
 pub struct RequestOrder<K> {
-    queues: BTreeMap<Size, SizeQueue<K>>,
+    queues: BTreeMap<SizeClass, SizeQueue<K>>,
     /// The last number that was given to a request or a turn.
     last_number: u64,
 }
@@ -23,7 +23,7 @@ pub struct RequestOrder<K> {
 /// The position of a request in its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestPosition {
-    size: Size,
+    size: SizeClass,
     /// False for a request that was started. It goes before those that were not.
     is_new: bool,
     number: u64,
@@ -40,11 +40,11 @@ struct SizeQueue<K> {
 /// Ratio of the size limits of two neighbouring queues, as a power of two.
 const SIZE_RATIO_LOG2: u32 = 3;
 
-// === impl Size ===
+// === impl SizeClass ===
 
-impl Size {
+impl SizeClass {
     /// Returns the size class of a request with this many tokens, where one turn serves up to `tokens_per_turn`.
-    pub fn of(tokens: u64, tokens_per_turn: u64) -> Self {
+    pub fn from_tokens(tokens: u64, tokens_per_turn: u64) -> Self {
         let extra_turns = tokens.div_ceil(tokens_per_turn.max(1)).saturating_sub(1);
         Self(extra_turns.checked_ilog2().map_or(0, |log| 1 + log / SIZE_RATIO_LOG2))
     }
@@ -69,7 +69,7 @@ impl<K> Default for RequestOrder<K> {
 
 impl<K: Copy> RequestOrder<K> {
     /// Adds a request. `is_begun` is true if part of it was sent before.
-    pub fn enter(&mut self, sender: K, size: Size, is_begun: bool) -> RequestPosition {
+    pub fn enter(&mut self, sender: K, size: SizeClass, is_begun: bool) -> RequestPosition {
         let number = self.next_number();
         let position = RequestPosition { size, is_new: !is_begun, number };
         let queue = self.queues.entry(size).or_insert_with(|| SizeQueue { waiting: BTreeMap::new(), turn: number });
@@ -92,7 +92,7 @@ impl<K: Copy> RequestOrder<K> {
     }
 
     /// Ends the turn of a request and returns its new position.
-    pub fn pass(&mut self, position: RequestPosition) -> RequestPosition {
+    pub fn end_turn(&mut self, position: RequestPosition) -> RequestPosition {
         let number = self.next_number();
         let Some(queue) = self.queues.get_mut(&position.size) else { return position };
         queue.turn = number;
@@ -119,7 +119,7 @@ impl<K: Copy> RequestOrder<K> {
     }
 
     /// Returns the number of requests of this size.
-    pub fn count(&self, size: Size) -> usize {
+    pub fn count(&self, size: SizeClass) -> usize {
         self.queues.get(&size).map_or(0, |queue| queue.waiting.len())
     }
 
@@ -133,7 +133,7 @@ impl<K: Copy> RequestOrder<K> {
 
 impl RequestPosition {
     /// Returns the size class of the request.
-    pub fn size(self) -> Size {
+    pub fn size(self) -> SizeClass {
         self.size
     }
 }

@@ -5,17 +5,17 @@ pub use prompt::{Columns, Comparison};
 use crate::{BadRow, Row};
 
 impl prompt::Record for Row {
-    type Bad = BadRow;
+    type Error = BadRow;
 
     fn columns(&self) -> impl Iterator<Item = &str> {
         Row::columns(self)
     }
 
-    fn written(&self, column: &str) -> Option<&str> {
-        Row::written(self, column)
+    fn json_text(&self, column: &str) -> Option<&str> {
+        Row::json_text(self, column)
     }
 
-    fn bad(&self, problem: String) -> BadRow {
-        Row::bad(self, problem)
+    fn error(&self, problem: String) -> BadRow {
+        Row::error(self, problem)
     }
 }

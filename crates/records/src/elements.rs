@@ -3,7 +3,7 @@
 
 use std::io::{self, BufRead};
 
-use crate::lines::{LONGEST_LINE, NumberedLine};
+use crate::lines::{MAX_LINE_BYTES, NumberedLine};
 
 /// An iterator over the elements of an array.
 pub(crate) struct Elements<R> {
@@ -137,7 +137,7 @@ impl Element {
 
     /// Returns the text, or the reason why it was dropped.
     pub(crate) fn into_bytes(self) -> Result<Vec<u8>, String> {
-        if self.is_too_long { Err(format!("the row is longer than {LONGEST_LINE} bytes")) } else { Ok(self.bytes) }
+        if self.is_too_long { Err(format!("the row is longer than {MAX_LINE_BYTES} bytes")) } else { Ok(self.bytes) }
     }
 
     /// Adds a byte.
@@ -156,7 +156,7 @@ impl Element {
             }
         }
 
-        if self.bytes.len() as u64 >= LONGEST_LINE {
+        if self.bytes.len() as u64 >= MAX_LINE_BYTES {
             self.is_too_long = true;
             self.bytes = Vec::new();
         }

@@ -54,7 +54,7 @@ mod writer;
 pub use self::comparison::{Columns, Comparison};
 pub use self::error::{BadRow, BadRows, Error, RowLocation};
 pub use self::files::{choose, files, is_data};
-pub use self::lines::LONGEST_LINE;
+pub use self::lines::MAX_LINE_BYTES;
 pub use self::row::Row;
 pub use self::rows::{Rows, Unparsed, sha256};
 pub use self::writer::Writer;

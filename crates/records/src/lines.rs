@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, Read as _};
 
 /// Maximum length of a line in bytes. Longer lines are skipped and reported.
-pub const LONGEST_LINE: u64 = 64 << 20;
+pub const MAX_LINE_BYTES: u64 = 64 << 20;
 
 /// One line.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl<R: BufRead> Iterator for Lines<R> {
 
     fn next(&mut self) -> Option<io::Result<NumberedLine>> {
         let mut bytes = Vec::new();
-        let read = match (&mut self.input).take(LONGEST_LINE).read_until(b'\n', &mut bytes) {
+        let read = match (&mut self.input).take(MAX_LINE_BYTES).read_until(b'\n', &mut bytes) {
             Ok(0) => return None,
             Ok(read) => read as u64,
             Err(error) => return Some(Err(error)),
@@ -43,11 +43,11 @@ impl<R: BufRead> Iterator for Lines<R> {
 
         let mut bytes = Ok(bytes);
         let has_line_end = bytes.as_mut().is_ok_and(|bytes| bytes.pop_if(|last| *last == b'\n').is_some());
-        if !has_line_end && read == LONGEST_LINE {
+        if !has_line_end && read == MAX_LINE_BYTES {
             if let Err(error) = self.input.skip_until(b'\n') {
                 return Some(Err(error));
             }
-            bytes = Err(format!("the line is longer than {LONGEST_LINE} bytes"));
+            bytes = Err(format!("the line is longer than {MAX_LINE_BYTES} bytes"));
         }
         Some(Ok(NumberedLine { number: self.number, bytes }))
     }

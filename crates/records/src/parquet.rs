@@ -19,7 +19,7 @@ use parquet::schema::types::Type;
 use self::read::ValueReader;
 pub(crate) use self::shape::ColumnTypes;
 pub(crate) use self::write::write;
-use crate::lines::{LONGEST_LINE, NumberedLine};
+use crate::lines::{MAX_LINE_BYTES, NumberedLine};
 
 /// An iterator over the rows of a file.
 struct Lines<R: ChunkReader, W> {
@@ -119,9 +119,9 @@ impl<R: ChunkReader + 'static, W: FnMut(u64)> Iterator for Lines<R, W> {
         (self.on_progress)(self.average_row_bytes);
 
         Some(row.map(|text| {
-            let is_too_long = text.len() as u64 > LONGEST_LINE;
+            let is_too_long = text.len() as u64 > MAX_LINE_BYTES;
             let bytes =
-                if is_too_long { Err(format!("the row is longer than {LONGEST_LINE} bytes")) } else { Ok(text) };
+                if is_too_long { Err(format!("the row is longer than {MAX_LINE_BYTES} bytes")) } else { Ok(text) };
             NumberedLine { number: self.number, bytes }
         }))
     }

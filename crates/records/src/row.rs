@@ -32,7 +32,7 @@ impl Row {
         }
         line.truncate(line.trim_ascii_end().len());
 
-        let columns = prompt::columns(&line).map(|columns| {
+        let columns = prompt::split_columns(&line).map(|columns| {
             let start = line.as_ptr() as usize;
             let range =
                 |value: &str| (value.as_ptr() as usize - start)..(value.as_ptr() as usize - start + value.len());
@@ -63,7 +63,7 @@ impl Row {
 
     /// Returns the JSON text of a column's value; `None` if it is missing or null. A dot selects a field of an object:
     /// `chosen.answer` is the field `answer` of `chosen`, unless a column has exactly this name.
-    pub fn written(&self, column: &str) -> Option<&str> {
+    pub fn json_text(&self, column: &str) -> Option<&str> {
         let find = |name: &str| self.columns.iter().rfind(|(known, _)| known == name);
         let value = match find(column) {
             Some((_, range)) => &self.text[range.clone()],
@@ -82,26 +82,26 @@ impl Row {
     pub fn get<T: DeserializeOwned>(&self, column: &str) -> Result<Option<T>, BadRow> {
         let parse = |text: &str| {
             serde_json::from_str(text).map_err(|error| match text.strip_prefix("{\"") {
-                Some(bytes) if bytes.starts_with(prompt::NOT_UTF8) => self.bad(format!("{column} is not UTF-8")),
-                _ => self.bad(format!("{column}: {error}")),
+                Some(bytes) if bytes.starts_with(prompt::NOT_UTF8) => self.error(format!("{column} is not UTF-8")),
+                _ => self.error(format!("{column}: {error}")),
             })
         };
-        self.written(column).map(parse).transpose()
+        self.json_text(column).map(parse).transpose()
     }
 
     /// Parses the value of a column that must exist.
     ///
     /// # Errors
     /// If the value is missing or has another type.
-    pub fn need<T: DeserializeOwned>(&self, column: &str) -> Result<T, BadRow> {
+    pub fn require<T: DeserializeOwned>(&self, column: &str) -> Result<T, BadRow> {
         self.get(column)?.ok_or_else(|| {
             let columns: Vec<_> = self.columns().take(20).collect();
-            self.bad(format!("no column {column}, it has {}", columns.join(", ")))
+            self.error(format!("no column {column}, it has {}", columns.join(", ")))
         })
     }
 
     /// Returns the row as a line, with columns added or replaced.
-    pub fn with(&self, added: &[(&str, Value)]) -> String {
+    pub fn with_columns(&self, added: &[(&str, Value)]) -> String {
         let mut text = String::with_capacity(self.text.len() + 64);
         text.push('{');
         let mut add = |name: &str, value: &str| {
@@ -121,14 +121,14 @@ impl Row {
     }
 
     /// Creates an error for this row.
-    pub fn bad(&self, problem: impl Into<String>) -> BadRow {
+    pub fn error(&self, problem: impl Into<String>) -> BadRow {
         BadRow { place: self.place.clone(), problem: problem.into() }
     }
 }
 
 /// Returns the JSON text of the value at a path in an object.
 fn value_at_path<'a>(text: &'a str, path: &str) -> Option<&'a str> {
-    let columns = prompt::columns(text.as_bytes()).ok()?;
+    let columns = prompt::split_columns(text.as_bytes()).ok()?;
     let find = |name: &str| columns.iter().rfind(|(known, _)| known == name).map(|(_, value)| *value);
     find(path).or_else(|| {
         let (outer, path) = path.split_once('.')?;

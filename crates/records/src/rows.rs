@@ -73,7 +73,7 @@ impl Rows {
     pub fn open_with_progress(path: &Path, on_progress: impl FnMut(u64) + Send + 'static) -> Result<Self, Error> {
         let file = path.display().to_string();
         let input = File::open(path).map_err(|problem| Error::File { file: file.clone(), problem })?;
-        Self::of_file(&file, input, on_progress)
+        Self::from_file(&file, input, on_progress)
     }
 
     /// Reads an open file or a pipe, and calls `on_progress` with the number of bytes after each read. `name` is its name in
@@ -81,7 +81,7 @@ impl Rows {
     ///
     /// # Errors
     /// If the file cannot be read or has an unknown format.
-    pub fn of_file(name: &str, input: File, on_progress: impl FnMut(u64) + Send + 'static) -> Result<Self, Error> {
+    pub fn from_file(name: &str, input: File, on_progress: impl FnMut(u64) + Send + 'static) -> Result<Self, Error> {
         let file_error = |problem| Error::File { file: name.to_owned(), problem };
         let metadata = input.metadata().map_err(file_error)?;
         if metadata.is_dir() {

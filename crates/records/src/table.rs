@@ -6,11 +6,11 @@ mod cells;
 use std::collections::HashSet;
 use std::io::{self, BufRead};
 
-use prompt::NAMES;
+use prompt::COLUMN_NAMES;
 
 use self::cell::Column;
 use self::cells::{Cells, RowEnd};
-use crate::lines::{LONGEST_LINE, NumberedLine};
+use crate::lines::{MAX_LINE_BYTES, NumberedLine};
 
 /// Possible separators of cells. The one that gives the most columns is used, and the first of them in a tie.
 const SEPARATORS: [u8; 4] = [b',', b'\t', b';', b'|'];
@@ -49,7 +49,8 @@ pub(crate) fn separator(text: &[u8], is_complete: bool) -> Option<Option<u8>> {
     let is_name = |name: &&[u8]| name.len() < 200 && !name.iter().any(|byte| matches!(byte, b'{' | b'}' | b'[' | b'"'));
     let is_header = !named.is_empty() && named.iter().all(is_name);
     // a column of conversations makes the line a header, even if it is the only column
-    let is_known = named.iter().any(|name| NAMES.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes())));
+    let is_known =
+        named.iter().any(|name| COLUMN_NAMES.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes())));
     if !is_header || header.count() == 1 && !is_known {
         return Some(None);
     }
@@ -156,7 +157,7 @@ impl<R: BufRead> Table<R> {
             };
             // spreadsheets often capitalise the names
             let lower = name.trim().to_ascii_lowercase();
-            let name = if lower == "id" || NAMES.contains(&lower.as_str()) { &lower } else { name.trim() };
+            let name = if lower == "id" || COLUMN_NAMES.contains(&lower.as_str()) { &lower } else { name.trim() };
             if !name.is_empty() && !names.insert(name.to_owned()) {
                 return invalid(format!("two columns have the name {name}"));
             }
@@ -176,7 +177,7 @@ impl<R: BufRead> Table<R> {
             return Err("a quote that opens in this row is not closed".to_owned());
         }
         if cells.is_too_long() {
-            return Err(format!("the row is longer than {LONGEST_LINE} bytes"));
+            return Err(format!("the row is longer than {MAX_LINE_BYTES} bytes"));
         }
         let count = cells.count();
         let columns = self.columns.len();

@@ -69,7 +69,7 @@ impl Writer {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn line(&mut self, text: &str) -> Result<(), Error> {
+    pub fn write_line(&mut self, text: &str) -> Result<(), Error> {
         let output: &mut dyn Write = match &mut self.output {
             OutputFile::Plain(output) => output,
             OutputFile::Gzip(output) => output,

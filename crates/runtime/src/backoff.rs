@@ -29,7 +29,7 @@ impl Backoff {
     }
 
     /// Returns the next delay.
-    pub fn wait(&mut self) -> Duration {
+    pub fn next_delay(&mut self) -> Duration {
         self.delays.next().unwrap_or(self.max_delay)
     }
 }

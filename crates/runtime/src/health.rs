@@ -27,7 +27,7 @@ pub struct Health {
 
 /// The health that a process reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sign {
+pub struct HealthReport {
     /// True if the process is ready.
     pub ready: bool,
     /// The time on the clock of the process, in whole seconds, if reported.
@@ -42,10 +42,10 @@ const LIVENESS_SERVICE: &str = "liveness";
 ///
 /// # Errors
 /// The status of the failed call.
-pub async fn ask(channel: Channel) -> Result<Sign, Status> {
+pub async fn query(channel: Channel) -> Result<HealthReport, Status> {
     let response = HealthClient::new(channel).check(HealthCheckRequest::default()).await?;
     let clock = response.metadata().get("date").and_then(|date| parse_http_date(date.to_str().ok()?));
-    Ok(Sign { ready: response.get_ref().status() == ReportedStatus::Serving, clock })
+    Ok(HealthReport { ready: response.get_ref().status() == ReportedStatus::Serving, clock })
 }
 
 /// Parses an HTTP date.

@@ -16,7 +16,7 @@ const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Redirects `/` to the status page on the public port. `address` is the address of that port once it is open. `secure`
 /// is true if it uses TLS.
-pub fn moved(secure: bool, address: Arc<OnceLock<String>>) -> Router {
+pub fn redirect_to_status_page(secure: bool, address: Arc<OnceLock<String>>) -> Router {
     let scheme = if secure { "https" } else { "http" };
     let redirect = move |uri: Uri, headers: HeaderMap| async move {
         let Some((listen_host, port)) = address.get().and_then(|address| address.rsplit_once(':')) else {

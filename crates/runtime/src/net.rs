@@ -256,12 +256,12 @@ pub fn causes<'e>(error: &'e (dyn Error + 'static)) -> impl Iterator<Item = &'e 
 
 /// Formats an error with its causes. The message from TLS or the system is the last cause, and tonic's own messages
 /// omit it.
-pub fn in_full(error: &dyn Error) -> String {
+pub fn error_with_causes(error: &dyn Error) -> String {
     with_causes(error.to_string(), error.source())
 }
 
 /// Formats a status with its causes, starting with its message.
-pub fn status_in_full(status: &Status) -> String {
+pub fn status_with_causes(status: &Status) -> String {
     with_causes(status.message().to_owned(), status.source())
 }
 

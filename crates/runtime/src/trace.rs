@@ -45,7 +45,7 @@ pub fn set_parent(span: &Span, traceparent: &str) {
 }
 
 /// Returns the `traceparent` of a request, if it is valid.
-pub fn of_headers(headers: &HeaderMap) -> Option<&str> {
+pub fn from_headers(headers: &HeaderMap) -> Option<&str> {
     let traceparent = headers.get(TRACEPARENT)?.to_str().ok()?;
     parse(traceparent).map(|_| traceparent)
 }

@@ -28,9 +28,9 @@ use runtime::telemetry::{self, Format, Telemetry};
 use self::commands::{Args, Command};
 
 /// Exit status if some conversations have no score, or a check found something wrong.
-const SOME_FAILED: u8 = 1;
+const EXIT_SOME_FAILED: u8 = 1;
 /// Exit status of a failure: a wrong call, a broken model, a full disk.
-const WRONG_CALL: u8 = 2;
+const EXIT_ERROR: u8 = 2;
 
 fn main() -> ExitCode {
     let Args { log, command } = Args::try_parse().unwrap_or_else(|error| commands::add_suggestion(error).exit());
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
     run(command, log.as_deref()).unwrap_or_else(|error| {
         // This does not use the log, which may itself have failed to start.
         let _ = writeln!(std::io::stderr(), "error: {error:#}");
-        ExitCode::from(WRONG_CALL)
+        ExitCode::from(EXIT_ERROR)
     })
 }
 

@@ -32,7 +32,7 @@ pub(crate) fn table(header: &[&str], numeric_columns: &[usize]) -> Table {
 }
 
 /// Formats a table, without trailing blanks.
-pub(crate) fn shown(table: &Table) -> String {
+pub(crate) fn render_table(table: &Table) -> String {
     table.lines().map(|line| line.trim_end().to_owned() + "\n").collect()
 }
 

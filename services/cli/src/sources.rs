@@ -79,7 +79,7 @@ fn download(name: &str, hub: &HubOptions, default_pattern: &str) -> Result<Vec<P
 
     // --revision applies to the model, not to datasets
     let hub = HubOptions { revision, ..hub.clone() };
-    Ok(checkpoint::data_set(repository, &hub, |names| records::choose(names, pattern))?)
+    Ok(checkpoint::locate_data_set(repository, &hub, |names| records::choose(names, pattern))?)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use discovery::Registry;
-use dispatch::{Core, Event, QueueLimits, RegistryChange, Routing, Settings, Terms};
+use dispatch::{Core, Event, QueueLimits, RegistryChange, ReplicaRequirements, Routing, Settings};
 use runtime::axum::Router;
 use runtime::axum::middleware::from_fn_with_state;
 use runtime::net::{Listener, is_loopback};
@@ -137,7 +137,7 @@ impl Gateway {
         shutdown: CancellationToken,
     ) -> Result<Ended, ServeError> {
         let ScoringService { draining, aborted, accounts, .. } = &*self.scoring;
-        if !accounts.need_keys() && !listener.is_private() {
+        if !accounts.requires_keys() && !listener.is_private() {
             tracing::info!("no API keys are set: anyone who can reach the gateway can use it");
         }
         self.versions.set_private(listener.is_private() || is_loopback(listener.address()));
@@ -153,7 +153,7 @@ impl Gateway {
         };
         tokio::select! {
             () = &mut serving => {
-                accounts.leave().await;
+                accounts.shut_down().await;
                 return Ok(Ended::Finished);
             }
             () = drain_timeout => tracing::warn!("requests did not finish within limits.drain, abandoning them"),
@@ -162,7 +162,7 @@ impl Gateway {
         aborted.cancel();
         // do not wait longer for clients that do not read their responses
         let _ = timeout(CLOSE_TIMEOUT, serving).await;
-        accounts.leave().await;
+        accounts.shut_down().await;
         Ok(Ended::GaveUp)
     }
 
@@ -183,7 +183,7 @@ impl Gateway {
         let mut routes = grpc_routes.fallback(http::not_found).merge(http_routes);
 
         let accounts = &self.scoring.accounts;
-        if accounts.need_keys() {
+        if accounts.requires_keys() {
             routes = routes.layer(from_fn_with_state(Arc::clone(accounts), guard::check));
         }
         // the last layer runs first, so preflight requests need no key
@@ -198,11 +198,11 @@ impl Gateway {
     fn body_limits(&self) -> BodyLimits {
         let accounts = Arc::clone(&self.scoring.accounts);
         BodyLimits {
-            message: self.limits.message,
+            max_message_bytes: self.limits.message,
             setting: "limits.message",
-            held: self.limits.queue_bytes,
-            holder: Arc::new(move |headers| accounts.holder(headers)),
-            weigh: proto::weight,
+            budget_bytes: self.limits.queue_bytes,
+            resolve_tenant: Arc::new(move |headers| accounts.memory_tenant(headers)),
+            estimate_decoded_bytes: proto::estimate_decoded_bytes,
         }
     }
 }
@@ -255,9 +255,18 @@ impl ModelStarter<'_> {
         let Self { gateway_name: gateway, limits, routing, protocol, .. } = *self;
         let name = Arc::<str>::from(served.name.as_str());
         let longest = served.max_length as u64;
-        let limits = QueueLimits { tokens: limits.queue_tokens, conversations: limits.queue_conversations, longest };
-        let terms =
-            Terms { gateway: Arc::clone(gateway), model: Arc::clone(&name), vocab: served.vocab, longest, protocol };
+        let limits = QueueLimits {
+            tokens: limits.queue_tokens,
+            conversations: limits.queue_conversations,
+            max_conversation_tokens: longest,
+        };
+        let terms = ReplicaRequirements {
+            gateway: Arc::clone(gateway),
+            model: Arc::clone(&name),
+            vocab: served.vocab,
+            max_conversation_tokens: longest,
+            protocol,
+        };
         let core = Core::new(Settings { limits, routing, step_tokens: DEFAULT_STEP_TOKENS }, terms);
 
         let dialer = Dialer {

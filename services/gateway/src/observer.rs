@@ -70,9 +70,9 @@ impl Observer {
         let account = self.accounts.identify(headers)?;
         let mut status = self.status().await;
 
-        status.usage.retain(|usage| account.sees(&usage.tenant));
+        status.usage.retain(|usage| account.may_see(&usage.tenant));
         for model in &mut status.models {
-            model.waiting.retain(|waiting| account.sees(&waiting.tenant));
+            model.waiting.retain(|waiting| account.may_see(&waiting.tenant));
         }
         Ok(status)
     }
@@ -99,7 +99,7 @@ impl Observer {
             gateway: self.gateway.to_string(),
             models,
             replicas: replicas.into_values().collect(),
-            usage: self.accounts.used(),
+            usage: self.accounts.usage(),
         }
     }
 }
@@ -153,7 +153,7 @@ impl ObservedModel {
 fn replica_status(replica: ReplicaView) -> v1::ReplicaStatus {
     use v1::ReplicaState::{Away, Dialing, Draining, Lost, Ready, Refused, Standby};
 
-    let reason = replica.why();
+    let reason = replica.reason();
     let ReplicaView { name, model, address, ranks, world_size, epoch, role } = replica;
 
     let state = match role {

@@ -43,7 +43,7 @@ use std::time::Duration;
 
 use dispatch::{AdmissionError, ScoringFailure};
 use prompt::{ItemError, ItemErrorKind};
-use proto::LONGEST_WAIT;
+use proto::MAX_BUDGET_WAIT;
 use proto::v1::{self, ProblemCode as Code};
 use runtime::axum::http::StatusCode;
 use runtime::server::Refused;
@@ -137,7 +137,7 @@ impl Problem {
 
     /// Returns true if the retry delay is too long to wait for, as with a spent budget.
     pub(crate) fn has_long_retry_delay(&self) -> bool {
-        self.retry_after.is_some_and(|delay| delay > LONGEST_WAIT)
+        self.retry_after.is_some_and(|delay| delay > MAX_BUDGET_WAIT)
     }
 
     /// Returns the gRPC code of a call that fails with this.
@@ -206,7 +206,7 @@ impl From<Problem> for v1::Problem {
 
 impl From<&ItemError> for Problem {
     fn from(error: &ItemError) -> Self {
-        let code = match error.fault {
+        let code = match error.kind {
             ItemErrorKind::EmptyConversation
             | ItemErrorKind::Empty(_)
             | ItemErrorKind::NoTokenIds
@@ -227,7 +227,7 @@ impl From<&ItemError> for Problem {
             ItemErrorKind::TokenId { .. } => Code::TokenId,
             ItemErrorKind::Strict(_) => Code::SpecialToken,
         };
-        Self { path: error.path.clone(), ..Self::new(code, error.fault.to_string()) }
+        Self { path: error.path.clone(), ..Self::new(code, error.kind.to_string()) }
     }
 }
 
@@ -236,7 +236,7 @@ impl From<&Refused> for Problem {
         let code = match refused {
             Refused::TooLarge { .. } | Refused::TooHeavy { .. } => Code::TooLarge,
             Refused::Full => Code::QueueFull,
-            Refused::Packed => Code::BadRequest,
+            Refused::BadEncoding => Code::BadRequest,
             Refused::Slow | Refused::Idle => Code::Unavailable,
         };
         Self { retry_after: refused.retry_after(), ..Self::new(code, refused.to_string()) }

@@ -12,7 +12,7 @@ use discovery::{Event, Incarnation, Key, Registry, Watch};
 use futures_util::future::BoxFuture;
 use proto::Message as _;
 use proto::shard::v1::{ModelRecord, RankRecord, RankState, VersionReplacement, WeightsSource};
-use runtime::net::{Listener, in_full};
+use runtime::net::{Listener, error_with_causes};
 use runtime::{Ended, Network};
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
@@ -22,7 +22,7 @@ use tonic::service::Routes;
 
 use crate::Error;
 use crate::worker::membership::Membership;
-use crate::worker::{Computed, Port, SharedDevices, Worker, WorkerOptions, max_message_bytes};
+use crate::worker::{Port, SharedDevices, StepCounters, Worker, WorkerOptions, max_message_bytes};
 
 /// Finds the files of a version and returns the options of its worker. It may download them, so it blocks.
 pub type OpenVersion = Arc<dyn Fn(&WeightsSource) -> Result<WorkerOptions, String> + Send + Sync>;
@@ -38,7 +38,7 @@ pub struct Host {
     open: OpenVersion,
     registry: Registry,
     network: Network,
-    computed: Arc<Computed>,
+    computed: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
     states: watch::Sender<VersionStates>,
 }
@@ -88,7 +88,7 @@ impl Host {
     }
 
     /// Creates a host for each model of a process. They share the devices, and one receiver gets the states of all.
-    pub fn of_models(models: Vec<(WorkerOptions, OpenVersion)>, registry: &Registry, network: &Network) -> Vec<Self> {
+    pub fn for_models(models: Vec<(WorkerOptions, OpenVersion)>, registry: &Registry, network: &Network) -> Vec<Self> {
         let devices = Arc::<SharedDevices>::default();
         let states = watch::Sender::default();
         let create_host = |(options, open)| {
@@ -99,7 +99,7 @@ impl Host {
     }
 
     /// Returns the counters of computed steps and tokens.
-    pub fn computed(&self) -> Arc<Computed> {
+    pub fn counters(&self) -> Arc<StepCounters> {
         Arc::clone(&self.computed)
     }
 
@@ -172,7 +172,7 @@ impl Host {
     fn worker(&self, options: WorkerOptions) -> Worker {
         Worker::new(options, self.registry.clone(), self.network.clone())
             .with_configured_replica(self.options.replica.clone())
-            .with_counters(self.computed())
+            .with_counters(self.counters())
             .with_devices(Arc::clone(&self.devices))
     }
 
@@ -210,7 +210,7 @@ impl Host {
                 None => return Ok(Ended::Finished),
                 Some(Err(problem)) => problem,
                 Some(Ok(options)) => match self.run_worker(options, port, stop.clone()).await {
-                    Err(error) if !error.is_fatal() => in_full(&error),
+                    Err(error) if !error.is_fatal() => error_with_causes(&error),
                     ended => return ended,
                 },
             };

@@ -23,4 +23,4 @@ pub use self::error::Error;
 pub use self::host::{Host, OpenVersion, VersionStates};
 pub use self::metrics::METRICS;
 pub use self::ranks::{Ranks, RanksOptions, StepCallback};
-pub use self::worker::{Computed, PROBE, Patience, Worker, WorkerOptions};
+pub use self::worker::{DEFAULT_PROBE_TOKENS, Patience, StepCounters, Worker, WorkerOptions};

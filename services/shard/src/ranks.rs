@@ -142,7 +142,7 @@ impl Ranks {
     /// Joins the ranks to a collective, with one handle for each rank, in rank order.
     pub fn take_seats(&self, collectives: impl IntoIterator<Item = Arc<dyn Collective>>) {
         for (rank, collective) in self.ranks.iter().zip(collectives) {
-            rank.seat.take(collective);
+            rank.seat.join(collective);
         }
     }
 

@@ -13,7 +13,7 @@
 
 use std::time::Instant;
 
-use simulation::{LoadReport, SimulatedLoad, Tenants};
+use simulation::{LoadReport, SimulatedLoad, TenantLayout};
 
 /// The command line's arguments.
 struct SimulationArgs {
@@ -54,9 +54,16 @@ fn main() {
     );
 
     for seed in 1..=args.seeds {
-        let load = |share, tenants, faults| SimulatedLoad { gateways, replicas, seconds, share, tenants, faults };
-        run_and_print(seed, &load(args.load, Tenants::Spread, fault_interval));
-        let report = run_and_print(seed, &load(1.3, Tenants::OneAndAll, 0));
+        let load = |share, tenants, faults| SimulatedLoad {
+            gateways,
+            replicas,
+            seconds,
+            utilization: share,
+            tenants,
+            fault_interval_millis: faults,
+        };
+        run_and_print(seed, &load(args.load, TenantLayout::Spread, fault_interval));
+        let report = run_and_print(seed, &load(1.3, TenantLayout::OneAndAll, 0));
         let through_one = report.sent["one"] as f64;
         let through_all = report.sent["all"] as f64;
         let share = |tokens: f64| tokens / (through_one + through_all);
@@ -76,12 +83,12 @@ fn main() {
 fn run_and_print(seed: u64, load: &SimulatedLoad) -> LoadReport {
     let start = Instant::now();
     let report = load.run(seed);
-    let LoadReport { busy, idle, fill, median, slowest_hundredth, .. } = &report;
+    let LoadReport { busy, idle, fill, median, p99: slowest_hundredth, .. } = &report;
     let LoadReport { answers, scores, refusals, lost, events, events_per_second, .. } = &report;
     println!(
         "{seed:>4} {:>5.2} {busy:>6.3} {idle:>7.4} {fill:>6.3} {median:>7.2} {slowest_hundredth:>7.2} {answers:>9} \
          {scores:>9} {refusals:>8} {lost:>5} {events:>10} {events_per_second:>9.0} {:>5.0}s",
-        load.share,
+        load.utilization,
         start.elapsed().as_secs_f64()
     );
     report

@@ -66,7 +66,7 @@ fn write_pairs(path: &Path) {
         let turn = |role: &str, content: &String| json!({"role": role, "content": content});
         let [chosen, rejected] = [chosen, rejected].map(|response| [turn("user", prompt), turn("assistant", response)]);
         let row = json!({"id": id, "chosen": chosen, "rejected": rejected});
-        writer.line(&row.to_string()).expect("room for the data");
+        writer.write_line(&row.to_string()).expect("room for the data");
     }
     writer.finish().expect("room for the data");
 }
@@ -90,11 +90,11 @@ fn measure(input: &Path, output: &Path) {
     let mut bytes = 0;
     for row in batches.into_iter().flatten() {
         let row = row.parse().expect("a sound row");
-        let pair = Comparison::of(&row, &Columns::default()).expect("a pair");
+        let pair = Comparison::from_row(&row, &Columns::default()).expect("a pair");
         let lengths = pair.responses.iter().flatten().map(|turn| turn.bytes());
         bytes += row.text().len();
         let scores = json!(lengths.collect::<Vec<_>>());
-        writer.line(&row.with(&[("scores", scores)])).expect("room for the data");
+        writer.write_line(&row.with_columns(&[("scores", scores)])).expect("room for the data");
     }
     reader.join().expect("all rows are read");
     writer.finish().expect("room for the data");

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use model::{ADAPTER, AdapterMode, WeightFiles};
-use tests::random_model::{self, OnDisk};
+use model::{ADAPTER_ID_BASE, AdapterMode, WeightFiles};
+use tests::random_model::{self, RandomCheckpoint};
 
 use crate::THREADS;
 use crate::forward::{ROUNDS, load, median, run};
@@ -15,7 +15,7 @@ const RANK: usize = 16;
 
 /// Compares the speed of the base with that of a workload whose conversations are evenly mixed over all adapters. Both
 /// run in turn.
-pub(crate) fn bench(model: &OnDisk, workload: &Workload, folder: &Path) {
+pub(crate) fn bench(model: &RandomCheckpoint, workload: &Workload, folder: &Path) {
     let write_adapter =
         |number: u32| random_model::write_adapter(&model.config, &folder.join(number.to_string()), number.into(), RANK);
     let adapters: Vec<PathBuf> =
@@ -28,7 +28,7 @@ pub(crate) fn bench(model: &OnDisk, workload: &Workload, folder: &Path) {
     let forward = load(&pool, &model.config, &adapters.iter().fold(model.weights.clone().into(), add_adapter));
 
     let with_adapter_token = |(number, sequence): (usize, &Arc<[u32]>)| {
-        let adapter = ADAPTER + 1 + number as u32 % ADAPTERS;
+        let adapter = ADAPTER_ID_BASE + 1 + number as u32 % ADAPTERS;
         [adapter].into_iter().chain(sequence.iter().copied()).collect()
     };
     let mixed =

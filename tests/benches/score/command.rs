@@ -5,13 +5,13 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tests::random_model::OnDisk;
+use tests::random_model::RandomCheckpoint;
 
 use crate::workload::{EVEN, GROUPS, RAGGED, Workload};
 use crate::{MAX_STEP_TOKENS, THREADS};
 
 /// Prints the measurements, and those of Hugging Face if it is installed.
-pub(crate) fn bench(gemma2: &OnDisk, qwen3_5: &OnDisk, workloads: &[Workload], scratch: &Path) {
+pub(crate) fn bench(gemma2: &RandomCheckpoint, qwen3_5: &RandomCheckpoint, workloads: &[Workload], scratch: &Path) {
     std::fs::create_dir_all(scratch).expect("a folder for the work");
     let files: Vec<PathBuf> =
         workloads.iter().enumerate().map(|(number, workload)| write_workload(scratch, number, workload)).collect();
@@ -40,7 +40,7 @@ fn write_workload(scratch: &Path, number: usize, workload: &Workload) -> PathBuf
 }
 
 /// Returns the release build of the command, which is in the same target folder.
-fn assay(model: &OnDisk, input: &Path, output: &Path) -> Command {
+fn assay(model: &RandomCheckpoint, input: &Path, output: &Path) -> Command {
     let bench = std::env::current_exe().expect("a path");
     let binary = bench.ancestors().nth(2).expect("the target folder").join("assay");
     let mut command = Command::new(&binary);
@@ -50,7 +50,7 @@ fn assay(model: &OnDisk, input: &Path, output: &Path) -> Command {
 }
 
 /// Measures the time from the start of the process to the score of a conversation of 16 tokens.
-fn bench_start_up(model: &OnDisk, scratch: &Path) {
+fn bench_start_up(model: &RandomCheckpoint, scratch: &Path) {
     let input = scratch.join("short.jsonl");
     let output = scratch.join("short.out");
     let ids: Vec<u32> = (300..316).collect();
@@ -70,7 +70,7 @@ fn bench_start_up(model: &OnDisk, scratch: &Path) {
 }
 
 /// Samples the peak of anonymous memory while all workloads are scored (Linux only).
-fn bench_memory(model: &OnDisk, files: &[PathBuf], scratch: &Path, tensor_parallel: usize) {
+fn bench_memory(model: &RandomCheckpoint, files: &[PathBuf], scratch: &Path, tensor_parallel: usize) {
     if !cfg!(target_os = "linux") {
         return;
     }
@@ -108,7 +108,13 @@ fn peak_anonymous(child: &mut Child) -> u64 {
 
 /// Alternates between the command and tests/golden/reference.py in batches of 8. Each input is a workload's name and
 /// its file.
-fn compare_with_hugging_face(name: &str, model: &OnDisk, inputs: &[(&str, &Path)], scratch: &Path, python: &str) {
+fn compare_with_hugging_face(
+    name: &str,
+    model: &RandomCheckpoint,
+    inputs: &[(&str, &Path)],
+    scratch: &Path,
+    python: &str,
+) {
     for (workload, file) in inputs {
         let mut races: Vec<Race> = (0..3).map(|_| race(model, python, file, scratch)).collect();
         races.sort_by(|a, b| (a.ours / a.theirs).total_cmp(&(b.ours / b.theirs)));
@@ -119,7 +125,7 @@ fn compare_with_hugging_face(name: &str, model: &OnDisk, inputs: &[(&str, &Path)
 }
 
 /// Alternates between the command and ONNX Runtime, on input of a fixed shape.
-fn compare_with_onnx_runtime(model: &OnDisk, input: &Path, scratch: &Path) {
+fn compare_with_onnx_runtime(model: &RandomCheckpoint, input: &Path, scratch: &Path) {
     let Some(python) = python_with("torch, transformers, onnx, onnxscript, onnxruntime") else { return };
     let mut races: Vec<(f64, f64)> = (0..3)
         .map(|_| {
@@ -168,7 +174,7 @@ struct Race {
     difference: f64,
 }
 
-fn race(model: &OnDisk, python: &str, input: &Path, scratch: &Path) -> Race {
+fn race(model: &RandomCheckpoint, python: &str, input: &Path, scratch: &Path) -> Race {
     let ours = scratch.join("ours.out");
     let theirs = scratch.join("theirs.out");
     let stats = scratch.join("stats.json");

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use half::{bf16, f16};
 use safetensors::{Dtype, SafeTensors};
-use tests::random_model::{OnDisk, TokenRng, write_file};
+use tests::random_model::{RandomCheckpoint, TokenRng, write_file};
 
 use crate::forward::{load, median, run};
 use crate::workload::Workload;
@@ -14,7 +14,7 @@ const STEPS: [(usize, usize); 5] = [(1, 8), (8, 8), (32, 4), (64, 2), (128, 1)];
 const ROUNDS: usize = 9;
 
 /// Compares steps with weights in bf16 and f16 with steps in f32, on one thread. The three run in turn.
-pub(crate) fn bench(model: &OnDisk, folder: &Path) {
+pub(crate) fn bench(model: &RandomCheckpoint, folder: &Path) {
     std::fs::create_dir_all(folder).expect("a writable folder");
     let [bf16_file, f16_file] =
         [Dtype::BF16, Dtype::F16].map(|dtype| convert_weights(&model.weights[0], folder, dtype));

@@ -9,7 +9,7 @@ use collective::Solo;
 use model::{Compute, Model, PackedBatch, Packer, WeightFiles};
 use pulp::{Simd, WithSimd};
 use rayon::{ThreadPool, ThreadPoolBuilder};
-use tests::random_model::{HEAD_DIM, HEADS, HIDDEN, INTERMEDIATE, KV_HEADS, LAYERS, OnDisk};
+use tests::random_model::{HEAD_DIM, HEADS, HIDDEN, INTERMEDIATE, KV_HEADS, LAYERS, RandomCheckpoint};
 
 use crate::THREADS;
 use crate::workload::{EVEN, GROUPS, RAGGED, SHORT, Workload};
@@ -27,7 +27,7 @@ pub(crate) struct Measurement {
 }
 
 /// Measures all workloads and prints the results.
-pub(crate) fn bench(model: &OnDisk, workloads: &[Workload]) {
+pub(crate) fn bench(model: &RandomCheckpoint, workloads: &[Workload]) {
     let pool = ThreadPoolBuilder::new().num_threads(THREADS).build().expect("threads");
     let forward = load(&pool, &model.config, &model.weights.clone().into());
 
@@ -119,7 +119,7 @@ fn flops(batch: &PackedBatch) -> f64 {
         let positions = segment.position..segment.position + segment.rows.len();
         positions.map(|position| attention(position + 1)).sum::<f64>()
     });
-    let last_tokens = batch.pooled().into_iter().map(|end| {
+    let last_tokens = batch.pooled_segments().into_iter().map(|end| {
         let segment = &batch.segments[end];
         rest + attention(segment.position + segment.rows.len())
     });

@@ -28,7 +28,7 @@ mod time;
 mod workload;
 mod world;
 
-pub use self::load::{LoadReport, SimulatedLoad, Tenants};
+pub use self::load::{LoadReport, SimulatedLoad, TenantLayout};
 
 #[cfg(test)]
 mod tests;

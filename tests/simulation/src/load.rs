@@ -18,16 +18,16 @@ pub struct SimulatedLoad {
     /// Duration in simulated seconds.
     pub seconds: u64,
     /// Requested tokens, as a share of the replicas' capacity.
-    pub share: f64,
+    pub utilization: f64,
     /// The tenants that share the load.
-    pub tenants: Tenants,
+    pub tenants: TenantLayout,
     /// Milliseconds between two faults; 0 for no faults.
-    pub faults: u64,
+    pub fault_interval_millis: u64,
 }
 
 /// The distribution of tenants over gateways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tenants {
+pub enum TenantLayout {
     /// Several tenants, each through all gateways.
     Spread,
     /// Two tenants with the same weight and half of the load each: one through a single gateway, one through all.
@@ -46,7 +46,7 @@ pub struct LoadReport {
     /// The median latency of conversations, in full steps.
     pub median: f64,
     /// The 99th percentile of latencies, in full steps.
-    pub slowest_hundredth: f64,
+    pub p99: f64,
     /// Sent tokens by tenant.
     pub sent: BTreeMap<&'static str, u64>,
     /// Number of answered conversations.
@@ -94,8 +94,8 @@ impl SimulatedLoad {
         world.run_for(warm_up);
 
         start_measuring(&mut world);
-        if self.faults > 0 {
-            run_with_faults(&mut world, duration - warm_up, self.faults * 1_000);
+        if self.fault_interval_millis > 0 {
+            run_with_faults(&mut world, duration - warm_up, self.fault_interval_millis * 1_000);
         } else {
             world.run_for(duration - warm_up);
         }
@@ -110,7 +110,7 @@ impl SimulatedLoad {
         let limits = QueueLimits {
             tokens: 4 * backlog_tokens.max(1 << 20),
             conversations: 1 << 24,
-            longest: shape.step_tokens as u64,
+            max_conversation_tokens: shape.step_tokens as u64,
         };
 
         let mut world = Simulation::new(seed, shape, limits);
@@ -123,10 +123,11 @@ impl SimulatedLoad {
     }
 
     fn start_sources(&self, world: &mut Simulation) {
-        let total_rate = self.share * (self.replicas * world.shape.step_tokens) as f64 / world.shape.full_step() as f64;
+        let total_rate =
+            self.utilization * (self.replicas * world.shape.step_tokens) as f64 / world.shape.full_step() as f64;
         let (spread_tenants, spread_fraction): (&[_], _) = match self.tenants {
-            Tenants::Spread => (&["a", "b", "c", "d"], 1.0),
-            Tenants::OneAndAll => (&["all"], 0.5),
+            TenantLayout::Spread => (&["a", "b", "c", "d"], 1.0),
+            TenantLayout::OneAndAll => (&["all"], 0.5),
         };
 
         let rate = spread_fraction * total_rate / (self.gateways * spread_tenants.len()) as f64;
@@ -136,7 +137,7 @@ impl SimulatedLoad {
             }
         }
 
-        if self.tenants == Tenants::OneAndAll {
+        if self.tenants == TenantLayout::OneAndAll {
             let tenant = ClientTenant::new("one");
             let rate = 0.5 * total_rate;
             world.start_source(RequestSource { tenant, gateway: 0, rate, timeout: REQUEST_TIMEOUT });
@@ -217,7 +218,7 @@ fn finish_measuring(world: &mut Simulation) -> LoadReport {
         idle: meter.idle_time as f64 / meter.alive_time as f64,
         fill: meter.tokens as f64 / (meter.steps * world.shape.step_tokens as i64) as f64,
         median: percentile(50),
-        slowest_hundredth: percentile(99),
+        p99: percentile(99),
         sent: world.clients.sent_tokens.clone(),
         answers: world.clients.answers(),
         scores: world.clients.scores,

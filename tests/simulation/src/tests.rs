@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use dispatch::{AdmissionError, QueueLimits};
 
-use crate::load::{SimulatedLoad, Tenants};
+use crate::load::{SimulatedLoad, TenantLayout};
 use crate::random::SeededRandom;
 use crate::score::POISON_TOKEN;
 use crate::time::{Micros, SECOND};
@@ -48,7 +48,7 @@ const fn shape(gateways: usize, replicas: usize, ranks: usize) -> ClusterShape {
 }
 
 fn storm_limits() -> QueueLimits {
-    QueueLimits { tokens: 7_000, conversations: 150, longest: STEP_TOKENS as u64 }
+    QueueLimits { tokens: 7_000, conversations: 150, max_conversation_tokens: STEP_TOKENS as u64 }
 }
 
 /// Returns one conversation, a group, or several groups. Some conversations have no finite score.
@@ -158,7 +158,7 @@ fn every_conversation_is_answered_once_correctly_and_in_time_under_faults() {
 /// Returns a cluster without faults and with large steps.
 fn healthy_cluster(seed: u64, shape: ClusterShape) -> Simulation {
     let shape = ClusterShape { step_tokens: 1024, step_overhead: 2_000, time_per_token: 10, max_delay: 300, ..shape };
-    let limits = QueueLimits { tokens: 1 << 26, conversations: 1 << 20, longest: 1024 };
+    let limits = QueueLimits { tokens: 1 << 26, conversations: 1 << 20, max_conversation_tokens: 1024 };
 
     let mut world = Simulation::new(seed, shape, limits);
     world.run_for(SECOND / 10);
@@ -512,19 +512,31 @@ fn a_promotion_delays_no_request_by_50_ms_if_replicas_have_both_versions() {
 
 #[test]
 fn replicas_idle_under_1_percent_at_95_percent_load_with_faults() {
-    let load =
-        SimulatedLoad { gateways: 4, replicas: 12, seconds: 30, share: 0.95, tenants: Tenants::Spread, faults: 10_000 };
+    let load = SimulatedLoad {
+        gateways: 4,
+        replicas: 12,
+        seconds: 30,
+        utilization: 0.95,
+        tenants: TenantLayout::Spread,
+        fault_interval_millis: 10_000,
+    };
     let report = load.run(3);
     println!("{report:?}");
     assert!(report.idle < 0.01 && report.scores > 5_000);
-    assert!(report.slowest_hundredth < 20.0);
+    assert!(report.p99 < 20.0);
     assert_eq!(report.lost, 0);
 }
 
 #[test]
 fn equal_tenants_get_equal_shares_through_one_gateway_or_all() {
-    let load =
-        SimulatedLoad { gateways: 8, replicas: 8, seconds: 30, share: 1.3, tenants: Tenants::OneAndAll, faults: 0 };
+    let load = SimulatedLoad {
+        gateways: 8,
+        replicas: 8,
+        seconds: 30,
+        utilization: 1.3,
+        tenants: TenantLayout::OneAndAll,
+        fault_interval_millis: 0,
+    };
     let report = load.run(3);
     println!("{report:?}");
     let one = report.sent["one"] as f64;

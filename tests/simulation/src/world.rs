@@ -26,7 +26,7 @@ mod sources;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dispatch::{QueueLimits, Record, Version};
+use dispatch::{QueueLimits, RegisteredRank, Version};
 
 pub(crate) use self::clients::ClientTenant;
 use self::clients::{ClientRecords, ClientRequest};
@@ -68,7 +68,7 @@ pub(crate) struct Simulation {
     /// The registry's revision. The next epoch gets this number.
     revision: u64,
     /// The registry's records of the replicas' leaders.
-    pub(crate) records: BTreeMap<usize, Record>,
+    pub(crate) records: BTreeMap<usize, RegisteredRank>,
     /// The promoted generation, if there is one, from each revision of the registry on.
     promotions: BTreeMap<u64, Option<u64>>,
     /// The version that gateways serve at each revision of the registry.

@@ -24,9 +24,9 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 #[derive(Clone)]
 pub(crate) struct Behaviour {
     /// Number of items that are collected and then answered in reverse order.
-    pub(crate) reversed: usize,
+    pub(crate) reversed_batch: usize,
     /// Number of responses after which each stream breaks. Later streams do not break.
-    pub(crate) breaks: VecDeque<usize>,
+    pub(crate) break_after: VecDeque<usize>,
     /// Responds to each item first that no replica is available.
     pub(crate) first_unavailable: bool,
     /// Responds to all items that no replica is available.
@@ -34,24 +34,24 @@ pub(crate) struct Behaviour {
     /// Never responds on streams.
     pub(crate) silent: bool,
     /// Number of calls that are refused because the queue is full.
-    pub(crate) full: u64,
+    pub(crate) queue_full_calls: u64,
     /// Duration of a call.
-    pub(crate) takes: Duration,
+    pub(crate) delay: Duration,
     /// The status with which streams are refused.
-    pub(crate) refuses: Option<Status>,
+    pub(crate) stream_refusal: Option<Status>,
     /// Number of ready replicas of each model.
-    pub(crate) ready: u32,
+    pub(crate) ready_replicas: u32,
     /// The served models.
     pub(crate) models: Vec<&'static str>,
     /// Maximum message size to report; 0 to report none.
-    pub(crate) largest: u64,
+    pub(crate) max_message_bytes: u64,
     /// Number of responses after which another version of the model is served.
     pub(crate) upgraded_after: Option<u64>,
 }
 
 /// The recorded requests of a fake gateway.
 #[derive(Default)]
-pub(crate) struct Notes {
+pub(crate) struct RecordedRequests {
     /// The ids of each stream's items, in order.
     pub(crate) streams: Vec<Vec<u64>>,
     /// The options of each stream's first item.
@@ -61,23 +61,23 @@ pub(crate) struct Notes {
     /// The deadlines of the requests.
     pub(crate) timeouts: Vec<String>,
     /// The places of the requests in their sequence.
-    pub(crate) places: Vec<String>,
+    pub(crate) sequence_headers: Vec<String>,
     /// Number of responses.
-    pub(crate) answers: u64,
+    pub(crate) responses: u64,
     refused: HashSet<u64>,
 }
 
 /// A fake gateway on its own threads. Dropping it breaks its connections.
 pub(crate) struct FakeGateway {
     pub(crate) address: String,
-    notes: Arc<Mutex<Notes>>,
+    notes: Arc<Mutex<RecordedRequests>>,
     runtime: Option<Runtime>,
 }
 
 #[derive(Clone)]
 struct Service {
     behaviour: Arc<Mutex<Behaviour>>,
-    notes: Arc<Mutex<Notes>>,
+    notes: Arc<Mutex<RecordedRequests>>,
     status_reads: Arc<AtomicU64>,
 }
 
@@ -89,17 +89,17 @@ const BATCH_WINDOW: Duration = Duration::from_millis(100);
 impl Default for Behaviour {
     fn default() -> Self {
         Self {
-            reversed: 1,
-            breaks: VecDeque::new(),
+            reversed_batch: 1,
+            break_after: VecDeque::new(),
             first_unavailable: false,
             never_available: false,
             silent: false,
-            full: 0,
-            takes: Duration::ZERO,
-            refuses: None,
-            ready: 1,
+            queue_full_calls: 0,
+            delay: Duration::ZERO,
+            stream_refusal: None,
+            ready_replicas: 1,
             models: vec!["fake"],
-            largest: 0,
+            max_message_bytes: 0,
             upgraded_after: None,
         }
     }
@@ -114,7 +114,7 @@ impl FakeGateway {
 
     pub(crate) fn start_at(address: &str, behaviour: Behaviour) -> Self {
         let runtime = Runtime::new().unwrap();
-        let notes = Arc::<Mutex<Notes>>::default();
+        let notes = Arc::<Mutex<RecordedRequests>>::default();
         let behaviour = Arc::new(Mutex::new(behaviour));
         let service = Service { behaviour, notes: Arc::clone(&notes), status_reads: Arc::default() };
 
@@ -128,7 +128,7 @@ impl FakeGateway {
         Self { address, notes, runtime: Some(runtime) }
     }
 
-    pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {
+    pub(crate) fn recorded(&self) -> MutexGuard<'_, RecordedRequests> {
         self.notes.lock().unwrap()
     }
 }
@@ -200,7 +200,7 @@ impl Service {
         let mut notes = self.notes.lock().unwrap();
         notes.tenants.extend(metadata("x-assay-tenant"));
         notes.timeouts.extend(metadata("grpc-timeout"));
-        notes.places.extend(metadata("x-assay-sequence"));
+        notes.sequence_headers.extend(metadata("x-assay-sequence"));
     }
 
     fn answer(&self, behaviour: &Behaviour, request: v1::ScoreStreamRequest) -> v1::ScoreStreamResponse {
@@ -211,10 +211,10 @@ impl Service {
         if behaviour.never_available || behaviour.first_unavailable && notes.refused.insert(id) {
             fail_all(v1::Status::Unavailable, &mut item);
         }
-        if behaviour.upgraded_after.is_some_and(|answers| notes.answers >= answers) {
+        if behaviour.upgraded_after.is_some_and(|answers| notes.responses >= answers) {
             item.results.iter_mut().for_each(|result| result.fingerprint = "finger-2".to_owned());
         }
-        notes.answers += 1;
+        notes.responses += 1;
         v1::ScoreStreamResponse { id, item: Some(item), timing: timing() }
     }
 
@@ -228,7 +228,7 @@ impl Service {
             let mut behaviour = self.behaviour.lock().unwrap();
             let mut notes = self.notes.lock().unwrap();
             notes.streams.push(Vec::new());
-            let until_break = behaviour.breaks.pop_front();
+            let until_break = behaviour.break_after.pop_front();
             (behaviour.clone(), until_break, notes.streams.len() - 1)
         };
         let mut is_open = true;
@@ -243,7 +243,7 @@ impl Service {
                     }
                     notes.streams[stream_index].push(request.id);
                     waiting.push(request);
-                    if waiting.len() < behaviour.reversed {
+                    if waiting.len() < behaviour.reversed_batch {
                         continue;
                     }
                 }
@@ -263,7 +263,7 @@ impl Service {
                     return;
                 }
                 until_break = until_break.map(|until_break| until_break - 1);
-                tokio::time::sleep(behaviour.takes).await;
+                tokio::time::sleep(behaviour.delay).await;
                 if responses.send(Ok(self.answer(&behaviour, request))).await.is_err() {
                     return;
                 }
@@ -280,17 +280,17 @@ impl RewardService for Service {
         self.record_metadata(&request);
         let behaviour = {
             let mut behaviour = self.behaviour.lock().unwrap();
-            if behaviour.full > 0 {
-                behaviour.full -= 1;
+            if behaviour.queue_full_calls > 0 {
+                behaviour.queue_full_calls -= 1;
                 let details = ErrorDetails::with_retry_info(Some(Duration::from_millis(150)));
                 return Err(Status::with_error_details(tonic::Code::ResourceExhausted, "full", details));
             }
             behaviour.clone()
         };
 
-        tokio::time::sleep(behaviour.takes).await;
+        tokio::time::sleep(behaviour.delay).await;
         let items = request.into_inner().items.iter().map(results).collect();
-        self.notes.lock().unwrap().answers += 1;
+        self.notes.lock().unwrap().responses += 1;
         Ok(Response::new(v1::ScoreResponse { items, timing: timing() }))
     }
 
@@ -299,7 +299,7 @@ impl RewardService for Service {
         request: Request<Streaming<v1::ScoreStreamRequest>>,
     ) -> Result<Response<Self::ScoreStreamStream>, Status> {
         self.record_metadata(&request);
-        if let Some(status) = self.behaviour.lock().unwrap().refuses.clone() {
+        if let Some(status) = self.behaviour.lock().unwrap().stream_refusal.clone() {
             return Err(status);
         }
 
@@ -317,11 +317,11 @@ impl RewardService for Service {
         let model = |name: &&str| v1::Model {
             name: (*name).to_owned(),
             max_length: 100,
-            replicas_ready: behaviour.ready,
+            replicas_ready: behaviour.ready_replicas,
             ..v1::Model::default()
         };
         let models = behaviour.models.iter().map(model).collect();
-        Ok(Response::new(v1::ListModelsResponse { models, largest_message: behaviour.largest }))
+        Ok(Response::new(v1::ListModelsResponse { models, largest_message: behaviour.max_message_bytes }))
     }
 }
 
@@ -332,7 +332,7 @@ impl StatusService for Service {
         let reads = self.status_reads.fetch_add(1, Ordering::Relaxed);
         let model = |name: &&str| v1::ModelStatus {
             name: (*name).to_owned(),
-            replicas_ready: behaviour.ready,
+            replicas_ready: behaviour.ready_replicas,
             tokens_per_second: 7.0,
             scored_tokens: 1000 * reads,
             ..v1::ModelStatus::default()

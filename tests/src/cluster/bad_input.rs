@@ -23,7 +23,7 @@ use wire::{ReplicaState, Status};
 
 use super::processes::{MODEL, START_TIMEOUT, STEP_TOKENS, ServiceProcess, dial, free_port};
 use super::take_turn;
-use crate::assay::{expected, ids};
+use crate::assay::{golden_rows, token_ids};
 use crate::trainers::post;
 use crate::{broken_model, replica};
 
@@ -50,7 +50,7 @@ impl BadInputCluster {
         let etcd = EtcdCluster::start(1).await;
         let folder = tempfile::tempdir().unwrap();
 
-        let overflowing = broken_model::overflowing(MODEL);
+        let overflowing = broken_model::with_overflowing_head(MODEL);
         let other_embedding = broken_model::with_another_embedding(MODEL, DAMAGED_TOKEN.into());
         let other_tokenizer = broken_model::with_another_tokenizer(MODEL);
         let other_norm = broken_model::with_another_norm(MODEL);
@@ -121,7 +121,7 @@ impl BadInputCluster {
 
     /// Scores a conversation.
     async fn score(&self, model: &str, ids: &[u32], timeout: Duration) -> wire::Result {
-        let mut request = Request::new(wire::ScoreRequest { items: vec![token_ids(ids)], options: options(model) });
+        let mut request = Request::new(wire::ScoreRequest { items: vec![item_of_ids(ids)], options: options(model) });
         request.set_timeout(timeout);
         let response = dial(self.url()).await.unwrap().score(request).await.unwrap().into_inner();
         response.items[0].results[0].clone()
@@ -129,7 +129,7 @@ impl BadInputCluster {
 
     /// Checks that valid requests get the golden score.
     async fn assert_golden_score(&self) {
-        let sequence = ids(&expected(MODEL)[2]);
+        let sequence = token_ids(&golden_rows(MODEL)[2]);
         let golden = replica::scores(&replica::load(MODEL, 2, 1), &[sequence.clone().into()])[0];
 
         // conversations without the other embedding have the golden score, too
@@ -144,7 +144,7 @@ fn options(model: &str) -> Option<wire::Options> {
     Some(wire::Options { model: model.to_owned(), ..wire::Options::default() })
 }
 
-fn token_ids(ids: &[u32]) -> wire::Item {
+fn item_of_ids(ids: &[u32]) -> wire::Item {
     wire::Item::from(Input::TokenIds(wire::TokenIds { ids: ids.to_vec() }))
 }
 

@@ -6,7 +6,7 @@ use tests::golden;
 
 use super::processes::{ClusterShape, MODEL, ProcessCluster, START_TIMEOUT, STEP_TOKENS, free_port};
 use super::take_turn;
-use crate::assay::{CommandOutput, assay, until};
+use crate::assay::{CommandOutput, assay, wait_until};
 use crate::authority::CertificateAuthority;
 
 /// Runs `assay check gateway` with the settings of the cluster's gateway, and additional flags and settings.
@@ -84,7 +84,7 @@ async fn a_check_names_what_is_wrong_and_what_to_do() {
     assert_problem(&check_as_gateway(&cluster, "", ""), "(r0): ", "nothing listens there");
     // its claim stays until the lease expires
     let is_rank_missing = || check_as_gateway(&cluster, "", "").stdout.contains("is missing");
-    until("rank 1 is missing", START_TIMEOUT, is_rank_missing);
+    wait_until("rank 1 is missing", START_TIMEOUT, is_rank_missing);
     let without_rank = check_as_gateway(&cluster, "", "");
     assert_problem(&without_rank, "r0: rank 1 of 2 is missing", "docs/runbook.md#assayworkerwaits");
 }

@@ -10,7 +10,7 @@ use tonic::Request;
 use super::load::{GoldenItems, LoadClients};
 use super::processes::{ClusterShape, LEASE, ProcessCluster, ServiceProcess, dial};
 use super::take_turn;
-use crate::assay::before;
+use crate::assay::previous_binary;
 
 /// Maximum time until the cluster is complete after a fault has ended.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -37,7 +37,7 @@ impl ClusterUnderLoad {
 
         let endpoints: Vec<String> = (0..2).map(|gateway| cluster.endpoint(gateway)).collect();
         let mut items = GoldenItems::new(2);
-        if before().is_some() {
+        if previous_binary().is_some() {
             items = items.accept_scores_of(cluster.endpoint(0)).await;
         }
         let has_other_kernels = items.has_earlier_scores();

@@ -5,8 +5,8 @@ use discovery::etcd_cluster::EtcdCluster;
 
 use super::processes::{STEP_TOKENS, ServiceProcess, free_port};
 use super::take_turn;
-use crate::assay::{assay, expected, messages, score};
-use crate::features::{FEATURES, language_model};
+use crate::assay::{assay, golden_rows, messages, score};
+use crate::features::{FEATURE_FLAGS, language_model};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn features_from_a_cluster_match_local_features() {
@@ -33,12 +33,12 @@ async fn features_from_a_cluster_match_local_features() {
     );
     let _gateway = ServiceProcess::start("gateway", &line, folder.path());
 
-    let input = messages(&expected("llama-sharded"));
+    let input = messages(&golden_rows("llama-sharded"));
     let endpoint = format!("http://127.0.0.1:{port}");
-    let flags = ["score", "--endpoint", &endpoint, "--retry-for", "60s", FEATURES[0], FEATURES[1]];
+    let flags = ["score", "--endpoint", &endpoint, "--retry-for", "60s", FEATURE_FLAGS[0], FEATURE_FLAGS[1]];
     let remote = assay(&flags, input.as_bytes());
     assert_eq!(remote.status, Some(0), "{}", remote.stderr);
 
-    let local = score(model.path(), &[&FEATURES[..], &["--tensor-parallel", "2"]].concat(), &input).call;
+    let local = score(model.path(), &[&FEATURE_FLAGS[..], &["--tensor-parallel", "2"]].concat(), &input).call;
     assert!(remote.stdout == local.stdout, "features are others through a cluster");
 }

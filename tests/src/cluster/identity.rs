@@ -28,7 +28,7 @@ async fn pods_of_a_stateful_set_are_replicas_by_their_ordinals() {
     let _pods = [start_pod(2), start_pod(3)];
 
     let registry = Registry::etcd(EtcdOptions::new(etcd.endpoints())).await.unwrap();
-    let record = worker::serving_in(&registry, "reward-1", 0).await;
+    let record = worker::wait_for_replica(&registry, "reward-1", 0).await;
     assert_eq!(record.world_size, 2);
     assert!(record.address.starts_with("127.0.0.1:"), "{record:?}");
 

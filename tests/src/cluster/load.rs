@@ -15,7 +15,7 @@ use wire::item::Input;
 use wire::reward_service_client::RewardServiceClient;
 
 use super::processes::{MODEL, dial};
-use crate::assay::{expected, ids};
+use crate::assay::{golden_rows, token_ids};
 use crate::replica;
 
 /// The deadline of a request.
@@ -67,8 +67,8 @@ impl GoldenItems {
     /// Returns the golden conversations, as token ids and as messages, with scores computed by a replica in this
     /// process.
     pub(crate) fn new(tensor_parallel: usize) -> Self {
-        let rows = expected(MODEL);
-        let sequences: Vec<Arc<[u32]>> = rows.iter().map(|row| ids(row).into()).collect();
+        let rows = golden_rows(MODEL);
+        let sequences: Vec<Arc<[u32]>> = rows.iter().map(|row| token_ids(row).into()).collect();
         let replica = replica::load(MODEL, tensor_parallel, 1);
         let scores = replica::scores(&replica, &sequences);
 

@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 use wire::reward_service_client::RewardServiceClient;
 use wire::status_service_client::StatusServiceClient;
 
-use crate::assay::{before, binary, command_of};
+use crate::assay::{binary, command_with_binary, previous_binary};
 
 /// The model that the clusters serve.
 pub(crate) const MODEL: &str = "gemma2-v4";
@@ -112,8 +112,8 @@ impl ServiceProcess {
 
         let log = File::create(self.folder.join(format!("{}.{}.log", self.name, self.starts))).unwrap();
         let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
-        let program = before().filter(|_| self.starts == 1);
-        let mut command = command_of(program.as_deref().unwrap_or(binary()), &arguments);
+        let program = previous_binary().filter(|_| self.starts == 1);
+        let mut command = command_with_binary(program.as_deref().unwrap_or(binary()), &arguments);
         command.envs(self.variables.iter().cloned()).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.child = Some(command.spawn().unwrap());
     }

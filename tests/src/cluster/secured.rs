@@ -16,7 +16,7 @@ use wire::status_service_client::StatusServiceClient;
 
 use super::processes::{MODEL, STEP_TOKENS, ServiceProcess, free_port};
 use super::take_turn;
-use crate::assay::{assay, expected, messages, score};
+use crate::assay::{assay, golden_rows, messages, score};
 use crate::authority::{CertificateAuthority, Identity, read};
 
 /// The addresses of two simulated machines.
@@ -209,7 +209,7 @@ async fn a_secured_cluster_serves_only_authenticated_peers_and_clients() {
     let user_identity = site.clients_ca.sign("me");
     let [ca, certificate, key] =
         [&site.clients_ca.ca(), &user_identity.certificate, &user_identity.key].map(|path| path.display().to_string());
-    let input = messages(&expected(MODEL)[..4]);
+    let input = messages(&golden_rows(MODEL)[..4]);
     let score_at = |endpoint: &str| {
         let tls = ["--ca", &ca, "--certificate", &certificate, "--key", &key];
         let call = assay(&[&["score", "--endpoint", endpoint], &tls[..]].concat(), input.as_bytes());

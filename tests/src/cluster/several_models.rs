@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::fairness::{tenant_request, unique_conversation};
 use super::processes::{STEP_TOKENS, ServiceProcess, dial, free_port};
 use super::take_turn;
-use crate::assay::{assay, expected, messages, score, until};
+use crate::assay::{assay, golden_rows, messages, score, wait_until};
 use crate::golden::check_scores;
 use crate::up::get;
 
@@ -92,7 +92,7 @@ async fn two_models_on_the_same_cores_give_their_scores_and_share_the_time() {
     let http = format!("127.0.0.1:{http}");
     let assert_golden_scores = || {
         for model in MODELS {
-            let rows = expected(model);
+            let rows = golden_rows(model);
             let scored = score(Path::new(model), &["--endpoint", &endpoint, "--retry-for", "60s"], messages(&rows));
             check_scores(model, &scored.all_scores(), &rows);
         }
@@ -104,7 +104,7 @@ async fn two_models_on_the_same_cores_give_their_scores_and_share_the_time() {
     start_flood(&mut clients, &endpoint, MODELS[1], "few", 4).await;
     let wait_for_steps = |since: [StepTotals; 2], count: f64| {
         let computed = || step_totals(&http).iter().zip(since).all(|(now, since)| now.count - since.count > count);
-        tokio::task::block_in_place(|| until("the models compute", MEASURE_TIMEOUT, computed));
+        tokio::task::block_in_place(|| wait_until("the models compute", MEASURE_TIMEOUT, computed));
         step_totals(&http)
     };
     let before = wait_for_steps(step_totals(&http), 10.0);

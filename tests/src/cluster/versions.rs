@@ -14,7 +14,7 @@ use wire::attach_response::Message as FromReplica;
 
 use super::processes::{MODEL, STEP_TOKENS, ServiceProcess};
 use crate::replica;
-use crate::worker::{self, OLD};
+use crate::worker::{self, VERSION_1};
 
 /// The versions of earlier builds, which a rolling upgrade meets.
 const RELEASED: Versions = Versions { lowest: 1, highest: 2 };
@@ -52,19 +52,19 @@ fn assert_refused<T>(result: Result<T, Status>, Versions { lowest, highest }: Ve
 async fn a_gateway_is_served_only_with_a_common_protocol_version() {
     let folder = tempfile::tempdir().unwrap();
     let (_etcd, registry, _worker) = start_worker("0..1", 1, folder.path()).await;
-    let record = worker::serving(&registry, 0).await;
+    let record = worker::wait_for_serving(&registry, 0).await;
     let checkpoint = checkpoint::locate(golden(MODEL).to_str().unwrap(), &HubOptions::default()).unwrap();
     let digest = checkpoint.text_digest().unwrap().to_string();
     let hello = |versions: Versions| worker::gateway_hello(&record, versions, &digest);
 
-    for versions in [OLD, NEXT] {
-        assert_refused(worker::introduce(&record, hello(versions)).await, versions);
+    for versions in [VERSION_1, NEXT] {
+        assert_refused(worker::attach_with_hello(&record, hello(versions)).await, versions);
     }
 
     let sequences = worker::sequences();
     let expected = replica::scores(&replica::load(MODEL, 1, 1), &sequences);
     for versions in [RELEASED, BOTH] {
-        let (requests, mut responses) = worker::introduce(&record, hello(versions)).await.unwrap();
+        let (requests, mut responses) = worker::attach_with_hello(&record, hello(versions)).await.unwrap();
         match responses.message().await.unwrap().unwrap().message.unwrap() {
             FromReplica::Welcome(welcome) => assert_eq!((welcome.protocol, welcome.outputs), (2, 1)),
             other => panic!("{other:?}"),
@@ -73,7 +73,9 @@ async fn a_gateway_is_served_only_with_a_common_protocol_version() {
         for (number, sequence) in sequences.iter().enumerate() {
             worker::send_message(&requests, worker::piece(number as u64, &[sequence])).await;
         }
-        let sums = tokio::time::timeout(RESPONSE_TIMEOUT, worker::sums(&mut responses, sequences.len())).await.unwrap();
+        let sums = tokio::time::timeout(RESPONSE_TIMEOUT, worker::receive_sums(&mut responses, sequences.len()))
+            .await
+            .unwrap();
         assert_eq!(sums, expected, "{versions:?}");
     }
 }
@@ -84,7 +86,7 @@ async fn a_worker_joins_only_with_a_common_protocol_version_and_its_claim() {
     let (_etcd, registry, _leader) = start_worker("0..1", 2, folder.path()).await;
     let speaking = |versions: Versions| move |hello| wire::WorkerHello { protocol: Some(versions.into()), ..hello };
 
-    for versions in [OLD, NEXT] {
+    for versions in [VERSION_1, NEXT] {
         assert_refused(worker::claim_and_join(&registry, speaking(versions)).await, versions);
     }
 

@@ -46,7 +46,7 @@ pub(crate) struct Machine {
 // === impl Machine ===
 
 impl Machine {
-    pub(crate) fn with(gpus: usize) -> Self {
+    pub(crate) fn with_gpus(gpus: usize) -> Self {
         Self { gpus, variables: Vec::new(), missing: None, junk: None, fault: None, excused: Vec::new() }
     }
 
@@ -57,7 +57,7 @@ impl Machine {
     }
 
     /// Removes the library with this name.
-    pub(crate) fn without(mut self, library: &'static str) -> Self {
+    pub(crate) fn without_library(mut self, library: &'static str) -> Self {
         self.missing = Some(library);
         self
     }
@@ -69,13 +69,13 @@ impl Machine {
     }
 
     /// Injects a [`fault`] from the start.
-    pub(crate) fn starting_with(mut self, fault: &str) -> Self {
+    pub(crate) fn with_fault(mut self, fault: &str) -> Self {
         self.fault = Some(fault.to_owned());
         self
     }
 
     /// Permits lines with this text in the report, which must otherwise be empty.
-    pub(crate) fn excuse(mut self, text: &'static str) -> Self {
+    pub(crate) fn allow_report(mut self, text: &'static str) -> Self {
         self.excused.push(text);
         self
     }
@@ -92,13 +92,13 @@ impl Machine {
         let test = thread.name().expect("the thread of a test has its name");
         let mut command = Command::new("timeout");
         command.arg(TEST_TIMEOUT).arg(std::env::current_exe().unwrap()).args(["--exact", test]);
-        let stdout = self.call(command);
+        let stdout = self.expect_success(command);
         assert!(stdout.contains("1 passed"), "there is no test {test}: {stdout}");
     }
 
     /// Runs a program on the machine, checks that it succeeds and that the report is empty, and returns its output.
     #[track_caller]
-    pub(crate) fn call(&self, command: Command) -> String {
+    pub(crate) fn expect_success(&self, command: Command) -> String {
         let output = self.output(command);
         let stdout = text(&output.stdout);
         let stderr = text(&output.stderr);
@@ -108,7 +108,7 @@ impl Machine {
 
     /// Runs a program on the machine, checks that it fails, and returns its exit status and standard error.
     #[track_caller]
-    pub(crate) fn fails(&self, command: Command) -> (Option<i32>, String) {
+    pub(crate) fn expect_failure(&self, command: Command) -> (Option<i32>, String) {
         let output = self.output(command);
         assert!(!output.status.success(), "{}", text(&output.stdout));
         (output.status.code(), text(&output.stderr))
@@ -164,7 +164,7 @@ fn text(bytes: &[u8]) -> String {
 
 /// Makes a library function fail: "FUNCTION N CODE" is about its Nth call from now on. `Faults` in
 /// tests/gpu/fake/cuda.cpp has the details.
-pub(crate) fn fault(description: &str) {
+pub(crate) fn inject_fault(description: &str) {
     let path = PathBuf::from(variable(FAULT_VARIABLE).unwrap());
     let temporary = path.with_extension("new");
     std::fs::write(&temporary, description).unwrap();
@@ -172,7 +172,7 @@ pub(crate) fn fault(description: &str) {
 }
 
 /// Returns a variable that [`Machine::set`] has set for this process.
-pub(crate) fn told(name: &str) -> String {
+pub(crate) fn machine_variable(name: &str) -> String {
     variable(name).unwrap().into_string().unwrap()
 }
 

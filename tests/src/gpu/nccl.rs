@@ -12,8 +12,8 @@ use collective::{
     Activations, Collective, Dtype, Error, Nccl, RowFormat, RowSplit, Seat, Solo, Tcp, TcpGroup, threads,
 };
 
-use super::fake::{Machine, fault, told};
-use crate::assay::until;
+use super::fake::{Machine, inject_fault, machine_variable};
+use crate::assay::wait_until;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The variable with the path of the file that the fake writes: tests/gpu/fake/nccl.cpp.
@@ -80,7 +80,7 @@ impl RankGpu {
 
 impl NcclCounts {
     fn read() -> Self {
-        let log = std::fs::read_to_string(told(LOG_VARIABLE)).unwrap_or_default();
+        let log = std::fs::read_to_string(machine_variable(LOG_VARIABLE)).unwrap_or_default();
         let count = |event| log.lines().filter(|line| *line == event).count();
         Self { ids: count("id"), formed: count("init"), destroyed: count("destroy"), aborted: count("abort") }
     }
@@ -96,7 +96,7 @@ impl NcclCounts {
 #[track_caller]
 fn with_gpus(body: impl FnOnce()) {
     let folder = tempfile::tempdir().unwrap();
-    Machine::with(5).set(LOG_VARIABLE, folder.path().join("log").display()).run(body);
+    Machine::with_gpus(5).set(LOG_VARIABLE, folder.path().join("log").display()).run(body);
 }
 
 fn form(control: &dyn Collective, timeout: Duration) -> Result<Nccl, Error> {
@@ -114,7 +114,7 @@ fn in_parallel<I: Send, T: Send>(items: impl IntoIterator<Item = I>, work: impl 
 const OVER_THREADS: Connection = |world_size, work| in_parallel(threads(world_size), |control| work(&control));
 
 const OVER_TCP: Connection = |world_size, work| {
-    let group = TcpGroup { id: 3, world_size, forming: TIMEOUT, silence: TIMEOUT };
+    let group = TcpGroup { id: 3, world_size, connect_timeout: TIMEOUT, read_timeout: TIMEOUT };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     in_parallel(0..world_size, |rank| match rank {
         0 => work(&Tcp::lead(&listener, group).unwrap()),
@@ -159,7 +159,7 @@ fn an_error_of_one_rank_ends_forming_for_all() {
             let start = Instant::now();
             // over TCP, rank 2 is only connected to rank 0
             for (connection, seen_by_last) in [(OVER_THREADS, 1), (OVER_TCP, 0)] {
-                fault(&format!("{injected} gpu1"));
+                inject_fault(&format!("{injected} gpu1"));
                 let [first, last] = [1, seen_by_last].map(|rank| format!("rank {rank} has left the collective"));
                 assert_eq!(connection(3, &forming_error), [&first, expected, &last], "{injected}");
             }
@@ -175,7 +175,7 @@ fn an_error_of_one_rank_ends_forming_for_all() {
 #[test]
 fn forming_times_out_if_a_rank_does_not_join() {
     with_gpus(|| {
-        fault("join 1 1");
+        inject_fault("join 1 1");
         let start = Instant::now();
         let timeout = Duration::from_millis(150);
         let errors = OVER_THREADS(2, &|control| form(control, timeout).err().unwrap().to_string());
@@ -294,7 +294,7 @@ fn an_operation_times_out_if_a_rank_does_not_join() {
 #[test]
 fn a_communicator_is_aborted_if_its_shutdown_fails() {
     with_gpus(|| {
-        fault("ncclCommFinalize 1 3");
+        inject_fault("ncclCommFinalize 1 3");
         drop(form(&Solo, TIMEOUT).unwrap());
         assert_eq!(NcclCounts::read(), NcclCounts { ids: 1, formed: 1, destroyed: 0, aborted: 1 });
     });
@@ -310,7 +310,7 @@ fn two_seats() -> [Seat; 2] {
 
 fn start_epoch(seats: &[Seat]) {
     for (seat, collective) in seats.iter().zip(threads(2)) {
-        seat.take(Arc::new(collective));
+        seat.join(Arc::new(collective));
     }
 }
 
@@ -347,13 +347,13 @@ fn leaving_a_seat_cancels_forming() {
     with_gpus(|| {
         // rank 1 does not come, or both come but NCCL never completes
         for (joining_ranks, by_next_epoch) in [(1, false), (2, false), (2, true)] {
-            fault("join 1 1");
+            inject_fault("join 1 1");
             let seats = two_seats();
             thread::scope(|scope| {
                 let forming = scope.spawn(|| in_parallel(&seats[..joining_ranks], communicator));
                 match joining_ranks {
                     1 => thread::sleep(Duration::from_millis(100)),
-                    _ => until("both ranks have begun to form", TIMEOUT, || NcclCounts::alive() == 2),
+                    _ => wait_until("both ranks have begun to form", TIMEOUT, || NcclCounts::alive() == 2),
                 }
 
                 let start = Instant::now();
@@ -405,7 +405,7 @@ fn leaving_a_seat_does_not_wait_for_forming() {
     with_gpus(|| {
         let seat = Seat::new(0, 1);
         let slow = Arc::new(SlowSolo(Barrier::new(2)));
-        seat.take(Arc::clone(&slow) as Arc<dyn Collective>);
+        seat.join(Arc::clone(&slow) as Arc<dyn Collective>);
 
         thread::scope(|scope| {
             let forming = scope.spawn(|| communicator(&seat));
@@ -422,7 +422,7 @@ fn leaving_a_seat_does_not_wait_for_forming() {
 fn an_error_of_forming_ends_the_collective_of_all_seats() {
     with_gpus(|| {
         let seats = two_seats();
-        fault("ncclGetVersion 1 2 gpu1");
+        inject_fault("ncclGetVersion 1 2 gpu1");
 
         let formed = in_parallel(&seats, communicator);
         assert!(matches!(formed[..], [Err(Error::RankLeft { rank: 1 }), Err(Error::Nccl { .. })]));

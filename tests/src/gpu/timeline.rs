@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::fake::told;
+use super::fake::machine_variable;
 
 /// The variable with the path of the file that the fake driver writes: tests/gpu/fake/cuda.cpp.
 pub(crate) const TIMELINE: &str = "FAKE_CUDA_TIMELINE";
@@ -19,7 +19,7 @@ pub(crate) struct Span {
 
 /// Returns all operations so far.
 pub(crate) fn timeline() -> Vec<Span> {
-    let text = std::fs::read_to_string(told(TIMELINE)).unwrap();
+    let text = std::fs::read_to_string(machine_variable(TIMELINE)).unwrap();
     let span = |line: &str| {
         let words: Vec<&str> = line.splitn(5, ' ').collect();
         let number = |word: usize| words[word].parse().unwrap();
@@ -30,7 +30,7 @@ pub(crate) fn timeline() -> Vec<Span> {
 
 /// Returns the number of exchanges between ranks that overlapped with another operation of their GPU, and of those that
 /// did not.
-pub(crate) fn exchanges(spans: &[Span]) -> (usize, usize) {
+pub(crate) fn count_overlapping_exchanges(spans: &[Span]) -> (usize, usize) {
     let overlaps = |exchange: &Span, other: &Span| {
         let is_simultaneous = other.time.start < exchange.time.end && exchange.time.start < other.time.end;
         other.gpu == exchange.gpu && other.stream != exchange.stream && is_simultaneous

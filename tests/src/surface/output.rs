@@ -36,7 +36,7 @@ const RUNS: [(&str, &str); 18] = [
 ];
 
 /// Returns an entry for each file, field and column.
-pub(super) fn written() -> Vec<String> {
+pub(super) fn written_entries() -> Vec<String> {
     let folder = tempfile::tempdir().unwrap();
     let pair = |id: usize| {
         let [chosen, rejected] = [2 * id, 3 * id + 1].map(|sum| format!("{sum} apples"));

@@ -26,7 +26,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     activation_field: "hidden_activation",
     rope_pairs: RopePairs::Halves,
     ropes: Ropes::One,
-    default_rope_part: 1.0,
+    default_rotary_fraction: 1.0,
     attention_scale: AttentionScale::Field { name: "query_pre_attn_scalar", default: 256.0 },
     soft_cap: SoftCap::Field { name: "attn_logit_softcapping", default: 50.0 },
     windows: Windows::Alternating { default: 4096 },
@@ -36,7 +36,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     default_kv_heads: Some(4),
     default_head_dim: Some(256),
     // the residual stream exceeds it in the middle layers
-    refused: &[(Dtype::F16, "Gemma-2's activations exceed the range of f16 (at most 65504)")],
+    unsupported_dtypes: &[(Dtype::F16, "Gemma-2's activations exceed the range of f16 (at most 65504)")],
     must_be_off: "attention_bias use_bidirectional_attention",
     // final_logit_softcapping applies to the language-model head, which a classification model does not have
     without_effect: "hidden_act final_logit_softcapping sliding_window_size cache_implementation",

@@ -31,7 +31,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     activation_field: "hidden_act",
     rope_pairs: RopePairs::Halves,
     ropes: Ropes::One,
-    default_rope_part: 1.0,
+    default_rotary_fraction: 1.0,
     attention_scale: AttentionScale::HeadDim,
     soft_cap: SoftCap::None,
     windows: Windows::Never,
@@ -40,7 +40,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     tied_by_default: false,
     default_kv_heads: None,
     default_head_dim: None,
-    refused: &[],
+    unsupported_dtypes: &[],
     must_be_off: "bias",
     without_effect: "pretraining_tp",
 };

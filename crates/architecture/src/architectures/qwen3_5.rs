@@ -29,7 +29,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     activation_field: "hidden_act",
     rope_pairs: RopePairs::Halves,
     ropes: Ropes::One,
-    default_rope_part: 0.25,
+    default_rotary_fraction: 0.25,
     attention_scale: AttentionScale::HeadDim,
     soft_cap: SoftCap::None,
     windows: Windows::Never,
@@ -51,7 +51,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     tied_by_default: false,
     default_kv_heads: Some(4),
     default_head_dim: Some(256),
-    refused: &[],
+    unsupported_dtypes: &[],
     must_be_off: "attention_bias",
     // the fields named mtp_... are of a head that predicts several tokens
     without_effect: "attn_output_gate mamba_ssm_dtype mlp_only_layers mtp_num_hidden_layers mtp_use_dedicated_embeddings",

@@ -16,7 +16,7 @@ fn parse(config: &Value) -> Result<Config> {
 }
 
 fn unscaled_rope(theta: f64) -> Rope {
-    Rope { theta, scaling: RopeScaling::None, part: 1.0 }
+    Rope { theta, scaling: RopeScaling::None, rotary_fraction: 1.0 }
 }
 
 fn attention(window: Option<usize>, rope: usize) -> Layer {
@@ -286,8 +286,8 @@ fn the_27b_is_read_as_published() {
             head: None,
             gate: None,
             labels: Vec::new(),
-            score: 0,
-            other_head: None,
+            score_index: 0,
+            head_tensor: None,
             warnings: Vec::new(),
         }
     );
@@ -332,8 +332,8 @@ fn the_8b_is_read_as_published() {
             head: None,
             gate: None,
             labels: Vec::new(),
-            score: 0,
-            other_head: None,
+            score_index: 0,
+            head_tensor: None,
             warnings: Vec::new(),
         }
     );
@@ -360,7 +360,7 @@ fn features_config_does_not_depend_on_the_head() {
 fn several_labels_require_a_score_label() {
     let labels = json!({"id2label": {"0": "harmless", "1": "helpful", "2": "honest"}});
     let config = parse_valid(&with(with(llama_v4(), labels.clone()), json!({"score_label": "helpful"})));
-    assert_eq!((config.outputs(), config.score), (3, 1));
+    assert_eq!((config.outputs(), config.score_index), (3, 1));
     assert_eq!(config.output_names(), ["helpful", "harmless", "honest"]);
 
     let numbered = with(without(llama_v4(), "id2label"), json!({"num_labels": 2, "score_label": "LABEL_1"}));
@@ -420,7 +420,7 @@ fn model_type_selects_the_architecture_regardless_of_the_saved_class() {
             let openrlhf = json!({"architectures": ["RewardModel"], "value_head_prefix": "value_head"});
             let parsed = parse_valid(&with(config.clone(), openrlhf));
             assert_eq!(
-                (parsed.blueprint, parsed.other_head.as_deref()),
+                (parsed.blueprint, parsed.head_tensor.as_deref()),
                 (expected.blueprint, Some("value_head.weight"))
             );
             let warned = format!("{FILE}: architectures is [\"RewardModel\"], which is read as {class}");
@@ -493,7 +493,7 @@ fn qwen3_5_has_a_delta_rule_in_three_of_four_layers() {
     let config = parse_valid(&qwen3_5());
     // `Qwen3_5TextForSequenceClassification` of transformers with its default configuration
     assert_eq!(config.parameters(), 7_936_688_640);
-    assert_eq!(config.ropes, [Rope { part: 0.25, ..unscaled_rope(1e7) }]);
+    assert_eq!(config.ropes, [Rope { rotary_fraction: 0.25, ..unscaled_rope(1e7) }]);
 
     let kinds = |config: Config| config.layers.into_iter().map(|layer| layer.kind).collect::<Vec<_>>();
     let quarter = [LayerKind::DeltaRule, LayerKind::DeltaRule, LayerKind::DeltaRule, LayerKind::Attention];

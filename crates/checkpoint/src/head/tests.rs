@@ -41,20 +41,20 @@ fn replacing_the_head_keeps_the_rest_of_the_checkpoint() {
     write("model.safetensors.index.json", json!({"weight_map": weight_map}).to_string().as_bytes());
 
     let checkpoint = locate(source.path().to_str().unwrap(), &HubOptions::default()).unwrap();
-    let padding = Some(Padding { id: 7, new: Some("<pad>") });
-    let settings = ClassifierSettings { class: "Headed", other_fields: &["id2label"], padding };
+    let padding = Some(Padding { id: 7, new_token: Some("<pad>") });
+    let settings = ClassifierSettings { class: "Headed", removed_fields: &["id2label"], padding };
     let instead_of = ["lm_head.weight".to_owned()];
-    let head = LinearHead { settings, tensor: "score.weight", weight: &[0.5, -1.0], instead_of: &instead_of };
+    let head = LinearHead { settings, tensor: "score.weight", weight: &[0.5, -1.0], replaced_tensors: &instead_of };
 
     // Files of another model in this folder would be read with the new one.
-    checkpoint.make_folder(target.path(), false).unwrap();
+    checkpoint.create_output_folder(target.path(), false).unwrap();
     fs::write(target.path().join("added_tokens.json"), b"{}").unwrap();
     fs::write(target.path().join("other.safetensors"), b"").unwrap();
-    assert!(checkpoint.make_folder(target.path(), false).unwrap_err().to_string().contains("choose another"));
+    assert!(checkpoint.create_output_folder(target.path(), false).unwrap_err().to_string().contains("choose another"));
 
     // The second time must not write through the links of the first.
     for _ in 0..2 {
-        checkpoint.with_head(&head, target.path()).unwrap();
+        checkpoint.write_with_head(&head, target.path()).unwrap();
     }
 
     let written = locate(target.path().to_str().unwrap(), &HubOptions::default()).unwrap();
@@ -73,6 +73,6 @@ fn replacing_the_head_keeps_the_rest_of_the_checkpoint() {
     assert_eq!(fs::read(written.chat_template.unwrap()).unwrap(), b"x");
     assert_eq!((written.added_tokens, target.path().join("other.safetensors").exists()), (None, false));
 
-    let error = checkpoint.with_head(&head, source.path()).unwrap_err().to_string();
+    let error = checkpoint.write_with_head(&head, source.path()).unwrap_err().to_string();
     assert!(error.contains("this folder already contains a model"), "{error}");
 }

@@ -13,7 +13,7 @@ async fn choosing_a_model_checks_its_name_and_max_length() {
     let model = |name: &&str| v1::Model { name: (*name).to_owned(), max_length: 100, ..v1::Model::default() };
     let choose = |names: &[&str], model_name: &str, max_length| {
         let options = v1::Options { model: model_name.to_owned(), max_length, ..v1::Options::default() };
-        let chosen = gateway().choose(names.iter().map(model).collect(), &options);
+        let chosen = gateway().select_model(names.iter().map(model).collect(), &options);
         chosen.map(|model| model.name).map_err(|error| error.to_string())
     };
 
@@ -32,7 +32,7 @@ async fn an_adapter_has_to_be_named() {
         |name: &str, base: &str| v1::Model { name: name.to_owned(), base: base.to_owned(), ..v1::Model::default() };
     let choose = |name: &str| {
         let served = vec![model("a", "b"), model("b", ""), model("c", "b")];
-        let chosen = gateway().choose(served, &v1::Options { model: name.to_owned(), ..v1::Options::default() });
+        let chosen = gateway().select_model(served, &v1::Options { model: name.to_owned(), ..v1::Options::default() });
         chosen.map(|model| model.name).ok()
     };
 

@@ -38,8 +38,8 @@ pub(super) fn hello(rank: usize, group: TcpGroup) -> [u8; HELLO_BYTES] {
 pub(super) fn configure_stream(stream: &TcpStream, group: TcpGroup) -> io::Result<()> {
     stream.set_nonblocking(false)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(group.forming))?;
-    stream.set_write_timeout(Some(group.silence))
+    stream.set_read_timeout(Some(group.connect_timeout))?;
+    stream.set_write_timeout(Some(group.read_timeout))
 }
 
 // === impl IncomingPeer ===

@@ -7,7 +7,7 @@ use super::*;
 use crate::threads;
 
 pub(crate) const GROUP: TcpGroup =
-    TcpGroup { id: 7, world_size: 3, forming: Duration::from_secs(5), silence: Duration::from_secs(5) };
+    TcpGroup { id: 7, world_size: 3, connect_timeout: Duration::from_secs(5), read_timeout: Duration::from_secs(5) };
 
 fn listener() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -113,8 +113,12 @@ fn a_rank_that_leaves_frees_all_others() {
 
 #[test]
 fn a_hung_rank_times_out() {
-    let group =
-        TcpGroup { world_size: 2, forming: Duration::from_millis(300), silence: Duration::from_millis(300), ..GROUP };
+    let group = TcpGroup {
+        world_size: 2,
+        connect_timeout: Duration::from_millis(300),
+        read_timeout: Duration::from_millis(300),
+        ..GROUP
+    };
     let waited = on_each_rank(group, |rank| match rank.rank() {
         0 => {
             let start = Instant::now();
@@ -149,7 +153,12 @@ fn abort_unblocks_a_waiting_rank() {
 
 #[test]
 fn strangers_and_ranks_of_another_epoch_are_turned_away() {
-    let group = TcpGroup { world_size: 2, forming: Duration::from_secs(3), silence: Duration::from_secs(3), ..GROUP };
+    let group = TcpGroup {
+        world_size: 2,
+        connect_timeout: Duration::from_secs(3),
+        read_timeout: Duration::from_secs(3),
+        ..GROUP
+    };
 
     let (listener, address) = listener();
     thread::scope(|scope| {
@@ -158,8 +167,12 @@ fn strangers_and_ranks_of_another_epoch_are_turned_away() {
         let mut http_client = TcpStream::connect(address).unwrap();
         http_client.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
 
-        let earlier_epoch =
-            TcpGroup { id: 6, forming: Duration::from_millis(50), silence: Duration::from_millis(50), ..group };
+        let earlier_epoch = TcpGroup {
+            id: 6,
+            connect_timeout: Duration::from_millis(50),
+            read_timeout: Duration::from_millis(50),
+            ..group
+        };
         assert!(matches!(Tcp::follow(address, 1, earlier_epoch), Err(Error::Connection(_))));
 
         let follower = Tcp::follow(address, 1, group).unwrap();
@@ -171,7 +184,8 @@ fn strangers_and_ranks_of_another_epoch_are_turned_away() {
 
 #[test]
 fn a_rank_that_never_comes_is_named() {
-    let group = TcpGroup { forming: Duration::from_millis(150), silence: Duration::from_millis(150), ..GROUP };
+    let group =
+        TcpGroup { connect_timeout: Duration::from_millis(150), read_timeout: Duration::from_millis(150), ..GROUP };
     let (listener, address) = listener();
     thread::scope(|scope| {
         scope.spawn(|| Tcp::follow(address, 2, group).map(drop));
@@ -181,7 +195,12 @@ fn a_rank_that_never_comes_is_named() {
 
 #[test]
 fn malformed_bytes_are_an_error_and_end_the_group() {
-    let group = TcpGroup { world_size: 2, forming: Duration::from_secs(3), silence: Duration::from_secs(3), ..GROUP };
+    let group = TcpGroup {
+        world_size: 2,
+        connect_timeout: Duration::from_secs(3),
+        read_timeout: Duration::from_secs(3),
+        ..GROUP
+    };
     let mut huge = MAGIC.to_le_bytes().to_vec();
     huge.extend(2u32.to_le_bytes());
     huge.extend(u64::MAX.to_le_bytes());

@@ -87,7 +87,7 @@ fn pairs_keep_their_source_and_their_form() {
     let pair = PairReader::new(Form::Pairs, "source").read(&row).unwrap().unwrap();
 
     assert_eq!(pair.line(), published.to_string());
-    let id = format!("{:032x}", pair.entry().id);
+    let id = format!("{:032x}", pair.summary().id);
     let group = json!({"id": id, "prompt": [turn("user", "a")], "responses": ["1", "2"]});
     assert_eq!(pair.group(), group.to_string());
 

@@ -63,9 +63,9 @@ impl Nodes {
         Ok(Self {
             endpoints: options.endpoints.clone(),
             connect_options: options.connect_options(),
-            attempt_timeout: options.attempt,
+            attempt_timeout: options.attempt_timeout,
             max_connect_timeout: options.deadline,
-            state: Mutex::new(State { current, clients: vec![None; count], connect_timeout: options.attempt }),
+            state: Mutex::new(State { current, clients: vec![None; count], connect_timeout: options.attempt_timeout }),
             connecting: sync::Mutex::new(()),
         })
     }

@@ -21,7 +21,7 @@ pub struct EtcdOptions {
     /// Time after which the claims of a dead process expire, in whole seconds. etcd has its own minimum.
     pub lease: Duration,
     /// Timeout for the response of a node. A watch that receives nothing for twice as long switches to another node.
-    pub attempt: Duration,
+    pub attempt_timeout: Duration,
     /// Total time for retries of a call.
     pub deadline: Duration,
 }
@@ -46,7 +46,7 @@ impl EtcdOptions {
             credentials: None,
             tls: None,
             lease: Duration::from_secs(10),
-            attempt: Duration::from_secs(2),
+            attempt_timeout: Duration::from_secs(2),
             deadline: Duration::from_secs(15),
         }
     }
@@ -76,10 +76,10 @@ impl EtcdOptions {
         if self.lease < Duration::from_secs(1) || self.lease.subsec_nanos() != 0 {
             return refuse("lease", "expected a whole number of seconds, at least 1");
         }
-        if self.attempt.is_zero() || self.attempt > self.lease / 3 {
+        if self.attempt_timeout.is_zero() || self.attempt_timeout > self.lease / 3 {
             return refuse("attempt", "expected more than 0, and at most a third of the lease");
         }
-        if self.deadline < self.attempt {
+        if self.deadline < self.attempt_timeout {
             return refuse("deadline", "must be at least as long as an attempt");
         }
         Ok(())
@@ -87,7 +87,7 @@ impl EtcdOptions {
 
     /// Returns the options of etcd's client.
     pub(crate) fn connect_options(&self) -> ConnectOptions {
-        let mut options = ConnectOptions::new().with_require_leader(true).with_connect_timeout(self.attempt);
+        let mut options = ConnectOptions::new().with_require_leader(true).with_connect_timeout(self.attempt_timeout);
         if let Some(credentials) = &self.credentials {
             options = options.with_user(&credentials.user, &credentials.password);
         }

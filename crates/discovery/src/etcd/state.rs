@@ -38,14 +38,14 @@ async fn query_nodes(options: &EtcdOptions) -> Vec<(String, Result<NodeState, St
     let mut states = Vec::new();
     for endpoint in &options.endpoints {
         let request = async { Client::connect([endpoint], Some(connect_options.clone())).await?.status().await };
-        let state = match timeout(options.attempt, request).await {
+        let state = match timeout(options.attempt_timeout, request).await {
             Ok(Ok(status)) => parse_status(&status),
             Ok(Err(error)) => match classify(&error) {
                 // The node is alive, but tells its state only after a login.
                 StoreFailure::Refused(_) => Ok(NodeState::default()),
                 failure => Err(failure.to_string()),
             },
-            Err(_) => Err(format!("no answer within {:?}", options.attempt)),
+            Err(_) => Err(format!("no answer within {:?}", options.attempt_timeout)),
         };
         states.push((endpoint.clone(), state));
     }

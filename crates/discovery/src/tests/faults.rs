@@ -250,7 +250,8 @@ async fn concurrent_logins_all_succeed() {
     cluster.enable_auth(&user, "assay").await;
 
     // etcd hashes the passwords one after another, and all logins must succeed however long that takes.
-    let options = EtcdOptions { credentials: Some(user), attempt: Duration::from_millis(300), ..cluster.options() };
+    let options =
+        EtcdOptions { credentials: Some(user), attempt_timeout: Duration::from_millis(300), ..cluster.options() };
 
     let mut logins = JoinSet::new();
     for number in 0..16 {
@@ -405,7 +406,7 @@ async fn options_are_checked() {
             "registry option lease: expected a whole number of seconds, at least 1",
         ),
         (
-            EtcdOptions { attempt: Duration::from_secs(4), ..valid() },
+            EtcdOptions { attempt_timeout: Duration::from_secs(4), ..valid() },
             "registry option attempt: expected more than 0, and at most a third of the lease",
         ),
         (

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const LIMITS: QueueLimits = QueueLimits { tokens: 1000, conversations: 100, longest: 500 };
+const LIMITS: QueueLimits = QueueLimits { tokens: 1000, conversations: 100, max_conversation_tokens: 500 };
 
 fn size(tokens: u64, conversations: u64) -> WorkSize {
     WorkSize { tokens, conversations }

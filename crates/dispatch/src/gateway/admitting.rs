@@ -36,7 +36,7 @@ impl Core {
         if self.ledger.contains(request.id) {
             return Err(AdmissionError::Duplicate);
         }
-        check_items(&request.items, self.admission.limits().longest)?;
+        check_items(&request.items, self.admission.limits().max_conversation_tokens)?;
 
         let pinned_version = match request.generation {
             Some(generation) => {

@@ -250,7 +250,7 @@ fn add_up_reply(
         .map(|partials| sum_ranks(partials).map(|(outputs, _)| outputs))
         .collect::<Result<_, Disagreement>>()?;
 
-    let fingerprint = announcement.fingerprints.of(adapter).unwrap_or(&announcement.version.fingerprint);
+    let fingerprint = announcement.fingerprints.get(adapter).unwrap_or(&announcement.version.fingerprint);
     Ok(ComputedScore {
         outputs,
         output_names: Arc::clone(&announcement.output_names),

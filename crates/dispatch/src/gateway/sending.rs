@@ -108,7 +108,7 @@ impl Core {
         }
 
         self.fleet.grant(now, replica, -to_credits(unused));
-        actions.push(CoreAction::Ask { link, demand: Demand { unused, ..demand } });
+        actions.push(CoreAction::ReportDemand { link, demand: Demand { unused, ..demand } });
     }
 
     /// Records that a replica gets a piece, and returns the action that sends it. Returns None if there is no link.
@@ -156,7 +156,7 @@ impl Core {
         };
         for replica in replicas {
             let Some(link) = self.membership.link_to(replica) else { continue };
-            actions.push(CoreAction::Ask { link, demand: demand.clone() });
+            actions.push(CoreAction::ReportDemand { link, demand: demand.clone() });
         }
     }
 
@@ -169,9 +169,9 @@ impl Core {
             tenant: tenant.as_str().into(),
             weight: next.weight.get(),
             tokens: next.waiting_tokens,
-            next: self.ledger.piece(next.piece)?.size().tokens,
-            call: progress.tokens,
-            begun: progress.is_begun,
+            next_tokens: self.ledger.piece(next.piece)?.size().tokens,
+            request_tokens: progress.tokens,
+            is_begun: progress.is_begun,
             unused: 0,
         })
     }

@@ -10,8 +10,8 @@ use protocol::{
 
 use super::*;
 use crate::{
-    AdmissionError, ComputedScore, Item, RankHolder, RankPhase, Record, RegistryChange, ReplicaId, RequestId, Scope,
-    ScoringOutcome, ScoringRequest,
+    AdmissionError, ComputedScore, Item, RankHolder, RankPhase, RegisteredRank, RegistryChange, ReplicaId, RequestId,
+    Scope, ScoringOutcome, ScoringRequest,
 };
 
 mod rows;
@@ -50,7 +50,7 @@ fn conversation(tokens: usize) -> Item {
 /// Creates a core with this many replicas, each with credits for two steps.
 fn new_core(replicas: u64) -> Core {
     let settings = Settings {
-        limits: QueueLimits { tokens: 10_000, conversations: 1_000, longest: STEP_TOKENS },
+        limits: QueueLimits { tokens: 10_000, conversations: 1_000, max_conversation_tokens: STEP_TOKENS },
         routing: Routing {
             attempts: 3,
             stalled_after: Duration::from_secs(1),
@@ -62,7 +62,13 @@ fn new_core(replicas: u64) -> Core {
         step_tokens: STEP_TOKENS,
     };
     let protocol = Versions { lowest: 1, highest: 1 };
-    let terms = Terms { gateway: "g".into(), model: "m".into(), vocab: 1000, longest: STEP_TOKENS, protocol };
+    let terms = ReplicaRequirements {
+        gateway: "g".into(),
+        model: "m".into(),
+        vocab: 1000,
+        max_conversation_tokens: STEP_TOKENS,
+        protocol,
+    };
 
     let mut core = Core::new(settings, terms);
     for replica in 0..replicas {
@@ -78,7 +84,7 @@ fn link(link: u64) -> LinkId {
 /// Returns the name of a replica. Equally suitable replicas are chosen in the order of their numbers.
 fn name(replica: u64) -> String {
     let mut names: Vec<String> = (0..3).map(|name| format!("replica-{name}")).collect();
-    names.sort_by_key(|name| ReplicaId::of(name));
+    names.sort_by_key(|name| ReplicaId::from_name(name));
     names[replica as usize].clone()
 }
 
@@ -90,7 +96,7 @@ fn fingerprints(model: &str) -> Fingerprints {
 /// Handles an event and returns the actions, without reports of demand.
 fn handle(core: &mut Core, now: Time, event: Event) -> Vec<CoreAction> {
     let mut actions = core.handle(now, event);
-    actions.retain(|action| !matches!(action, CoreAction::Ask { .. }));
+    actions.retain(|action| !matches!(action, CoreAction::ReportDemand { .. }));
     actions
 }
 
@@ -106,7 +112,7 @@ fn join(core: &mut Core, replica: u64, epoch: u64) -> Vec<CoreAction> {
 
 /// Does the same for a replica with this version.
 fn join_with(core: &mut Core, replica: u64, epoch: u64, version: &Version) -> Vec<CoreAction> {
-    let record = Record {
+    let record = RegisteredRank {
         replica: name(replica),
         configured_replica: name(replica),
         rank: 0,
@@ -151,7 +157,7 @@ fn join_with(core: &mut Core, replica: u64, epoch: u64, version: &Version) -> Ve
 fn sent_pieces(actions: Vec<CoreAction>) -> Vec<(u64, protocol::Piece)> {
     let send = |action| match action {
         CoreAction::Send { link, piece, .. } => Some((link.0, piece)),
-        CoreAction::Serving(_) | CoreAction::Ask { .. } => None,
+        CoreAction::Serving(_) | CoreAction::ReportDemand { .. } => None,
         other => panic!("not sent: {other:?}"),
     };
     actions.into_iter().filter_map(send).collect()
@@ -212,7 +218,7 @@ fn an_admitted_conversation_is_sent_and_answered_with_a_score() {
         fingerprint: "f".into(),
         fingerprints: Arc::new(fingerprints("f")),
         tokens: 4,
-        replica: ReplicaId::of(&name(0)),
+        replica: ReplicaId::from_name(&name(0)),
     };
     assert_eq!(outcome.result, Ok(score));
     assert_eq!((outcome.queued, outcome.computed), (Duration::ZERO, Duration::from_millis(1)));
@@ -241,7 +247,7 @@ fn a_group_is_split_into_pieces_that_wait_for_credits() {
 /// Returns the reported demand: link, waiting tokens, tokens of the next piece, and credits given back.
 fn reported_demand(actions: &[CoreAction]) -> Vec<(u64, u64, u64, u64)> {
     let ask = |action: &CoreAction| match action {
-        CoreAction::Ask { link, demand } => Some((link.0, demand.tokens, demand.next, demand.unused)),
+        CoreAction::ReportDemand { link, demand } => Some((link.0, demand.tokens, demand.next_tokens, demand.unused)),
         _ => None,
     };
     actions.iter().filter_map(ask).collect()
@@ -296,7 +302,7 @@ fn pieces_of_a_lost_replica_are_resent_and_late_answers_are_discarded() {
     let mut core = new_core(2);
     let (replica, first) = single_piece(admit_one(&mut core, 0, 100, 10));
 
-    let left = Event::Ended { link: link(replica), why: NoLink::Closed };
+    let left = Event::Ended { link: link(replica), why: LinkError::Closed };
     let (other, second) = single_piece(handle(&mut core, at(1), left.clone()));
     assert_eq!((other, second), (1, Tag { attempt: 2, ..first }));
     assert!(handle(&mut core, at(1), left).is_empty());
@@ -623,7 +629,7 @@ fn a_request_whose_version_is_gone_restarts_unless_partly_answered() {
         promote(&mut core, 2);
         let removed = RegistryChange::Removed { replica: name(0), rank: 0 };
         assert!(handle(&mut core, at(1), Event::Registry(removed)).is_empty());
-        let mut actions = handle(&mut core, at(1), Event::Ended { link: link(0), why: NoLink::Closed });
+        let mut actions = handle(&mut core, at(1), Event::Ended { link: link(0), why: LinkError::Closed });
         actions.retain(|action| !matches!(action, CoreAction::Serving(_)));
 
         if is_answered {

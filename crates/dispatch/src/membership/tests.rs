@@ -3,7 +3,7 @@
 use protocol::{Fingerprints, Versions};
 
 use super::*;
-use crate::why_none;
+use crate::explain_unavailable;
 
 fn at(millis: u64) -> Time {
     Time::new(Duration::from_millis(millis))
@@ -11,11 +11,17 @@ fn at(millis: u64) -> Time {
 
 fn membership() -> Membership {
     let protocol = Versions { lowest: 2, highest: 3 };
-    Membership::new(Terms { gateway: "g".into(), model: "m".into(), vocab: 100, longest: 50, protocol })
+    Membership::new(ReplicaRequirements {
+        gateway: "g".into(),
+        model: "m".into(),
+        vocab: 100,
+        max_conversation_tokens: 50,
+        protocol,
+    })
 }
 
-fn record(replica: &str, epoch: u64) -> Record {
-    Record {
+fn record(replica: &str, epoch: u64) -> RegisteredRank {
+    RegisteredRank {
         replica: replica.to_owned(),
         configured_replica: replica.to_owned(),
         rank: 0,
@@ -58,7 +64,7 @@ fn describe_actions(actions: &[CoreAction]) -> Vec<String> {
 }
 
 /// Applies a record and returns the resulting dials and hang-ups.
-fn apply_record(members: &mut Membership, now: u64, record: Record) -> Vec<String> {
+fn apply_record(members: &mut Membership, now: u64, record: RegisteredRank) -> Vec<String> {
     let mut actions = Vec::new();
     members.apply_change(at(now), RegistryChange::Written(record), &mut actions);
     describe_actions(&actions)
@@ -86,12 +92,12 @@ fn role(members: &Membership) -> ReplicaRole {
 fn only_serving_leaders_of_the_model_are_dialed() {
     let mut members = membership();
     for state in [RankPhase::Loading, RankPhase::Ready, RankPhase::Draining] {
-        assert!(apply_record(&mut members, 0, Record { state, ..record("a", 0) }).is_empty());
+        assert!(apply_record(&mut members, 0, RegisteredRank { state, ..record("a", 0) }).is_empty());
     }
-    assert!(apply_record(&mut members, 0, Record { rank: 1, ..record("a", 5) }).is_empty());
+    assert!(apply_record(&mut members, 0, RegisteredRank { rank: 1, ..record("a", 5) }).is_empty());
     assert_eq!(role(&members), ReplicaRole::Away);
 
-    assert!(apply_record(&mut members, 0, Record { model: "x".to_owned(), ..record("a", 5) }).is_empty());
+    assert!(apply_record(&mut members, 0, RegisteredRank { model: "x".to_owned(), ..record("a", 5) }).is_empty());
     assert_eq!(role(&members), ReplicaRole::Refused("the model \"x\" is not served here".to_owned()));
 
     assert_eq!(apply_record(&mut members, 0, record("a", 6)), ["0: dial a:6 in 6"]);
@@ -103,20 +109,20 @@ fn only_serving_leaders_of_the_model_are_dialed() {
 fn an_open_link_outlives_its_record_and_gives_way_to_a_newer_epoch() {
     let mut members = with_open_link();
     assert!(remove_record(&mut members, "a").is_empty());
-    assert_eq!(members.replica_at(LinkId(0)), Some(ReplicaId::of("a")));
+    assert_eq!(members.replica_at(LinkId(0)), Some(ReplicaId::from_name("a")));
     assert!(apply_record(&mut members, 0, record("a", 5)).is_empty());
     assert!(apply_record(&mut members, 0, record("a", 4)).is_empty(), "an older epoch is ignored");
 
     let mut actions = Vec::new();
     let lost = members.apply_change(at(0), RegistryChange::Reset(vec![record("a", 6), record("b", 1)]), &mut actions);
-    assert_eq!(lost, [ReplicaId::of("a")]);
+    assert_eq!(lost, [ReplicaId::from_name("a")]);
     assert_eq!(describe_actions(&actions), ["0: hang up", "1: dial a:6 in 6", "2: dial b:1 in 1"]);
     assert_eq!((members.replica_at(LinkId(0)), members.replica_at(LinkId(1))), (None, None));
 
     // Replicas with neither a record nor a link are forgotten.
     members.apply_change(at(0), RegistryChange::Reset(Vec::new()), &mut Vec::new());
     for link in [1, 2] {
-        assert_eq!(members.end_link(at(0), LinkId(link), NoLink::Closed, &mut Vec::new()), None, "it was not open");
+        assert_eq!(members.end_link(at(0), LinkId(link), LinkError::Closed, &mut Vec::new()), None, "it was not open");
     }
     assert_eq!((members.members.len(), members.links.len(), members.redials.len()), (0, 0, 0));
 }
@@ -128,7 +134,7 @@ fn a_link_that_ends_is_dialed_again_after_waits_that_double() {
     let mut waits = Vec::new();
 
     for link in 0..8 {
-        let lost = members.end_link(at(now), LinkId(link), NoLink::Closed, &mut Vec::new());
+        let lost = members.end_link(at(now), LinkId(link), LinkError::Closed, &mut Vec::new());
         assert_eq!(lost.is_some(), link == 0);
         assert_eq!(role(&members), ReplicaRole::Lost("closed the connection".to_owned()));
 
@@ -148,13 +154,13 @@ fn a_link_that_ends_is_dialed_again_after_waits_that_double() {
     assert!(waits.iter().zip(max_waits).all(|(wait, max)| (max / 2..=max).contains(wait)), "{waits:?}");
 
     // A link that has lasted resets the backoff.
-    members.end_link(at(now + 2_001), LinkId(8), NoLink::Closed, &mut Vec::new());
+    members.end_link(at(now + 2_001), LinkId(8), LinkError::Closed, &mut Vec::new());
     assert!(members.wakes_at().unwrap().since(at(now + 2_001)) <= MIN_BACKOFF);
 
     // A new address is dialed at once.
     assert_eq!(apply_record(&mut members, now, record("a", 7)), ["9: dial a:7 in 7"]);
 
-    members.end_link(at(now), LinkId(9), NoLink::Closed, &mut Vec::new());
+    members.end_link(at(now), LinkId(9), LinkError::Closed, &mut Vec::new());
     assert!(remove_record(&mut members, "a").is_empty());
     assert_eq!((members.wakes_at(), members.members.len()), (None, 0));
 }
@@ -187,7 +193,7 @@ fn an_incompatible_replica_is_disconnected_and_the_reason_shown() {
 
         assert_eq!(describe_actions(&actions), ["0: hang up"]);
         assert_eq!(role(&members), ReplicaRole::Refused(reason.to_owned()));
-        let message = why_none(&members.replicas().collect::<Vec<_>>());
+        let message = explain_unavailable(&members.replicas().collect::<Vec<_>>());
         assert_eq!(message, format!("no replica of the model is ready: 1 of them {reason}"));
     }
 }
@@ -200,28 +206,28 @@ fn the_serving_state_is_reported_only_when_it_changes() {
     assert_eq!((role(&members), members.elect()), (ReplicaRole::Ready, None));
 
     let new_version = version(2, "e");
-    apply_record(&mut members, 0, Record { version: new_version.clone(), ..record("b", 7) });
+    apply_record(&mut members, 0, RegisteredRank { version: new_version.clone(), ..record("b", 7) });
     members.handle_welcome(at(0), LinkId(1), Welcome { version: new_version.clone(), ..welcome(7) }, &mut Vec::new());
     assert_eq!(members.elect().map(|served| (served.ready, served.standby)), Some((1, 1)));
 
     // A draining replica takes no work. The registry still decides which version is served.
     for _ in 0..2 {
-        assert_eq!(members.drain(LinkId(0)), Some(ReplicaId::of("a")));
+        assert_eq!(members.drain(LinkId(0)), Some(ReplicaId::from_name("a")));
     }
     let served = members.elect().cloned().unwrap();
     assert_eq!((served.version, served.ready, served.standby), (Some(version(1, "f")), 0, 1));
     assert_eq!(role(&members), ReplicaRole::Draining);
 
-    apply_record(&mut members, 0, Record { state: RankPhase::Draining, ..record("a", 5) });
+    apply_record(&mut members, 0, RegisteredRank { state: RankPhase::Draining, ..record("a", 5) });
     let served = members.elect().cloned().unwrap();
     assert_eq!((served.version, served.ready, served.standby), (Some(new_version.clone()), 1, 0));
-    members.end_link(at(0), LinkId(0), NoLink::Closed, &mut Vec::new());
+    members.end_link(at(0), LinkId(0), LinkError::Closed, &mut Vec::new());
     assert_eq!(members.elect(), None);
 
     // A record that goes away changes nothing while no other leader serves.
     remove_record(&mut members, "b");
     assert_eq!(members.elect(), None);
-    members.end_link(at(0), LinkId(1), NoLink::Closed, &mut Vec::new());
+    members.end_link(at(0), LinkId(1), LinkError::Closed, &mut Vec::new());
     let fingerprints = Some(Arc::new(Fingerprints { model: "e".into(), ..Fingerprints::default() }));
     let without_replicas = Serving {
         version: Some(new_version),
@@ -235,11 +241,11 @@ fn the_serving_state_is_reported_only_when_it_changes() {
 #[test]
 fn absent_and_standby_replicas_report_a_reason() {
     let mut members = membership();
-    let check = |members: &Membership, reason: &str| assert_eq!(members.replicas().next().unwrap().why(), reason);
+    let check = |members: &Membership, reason: &str| assert_eq!(members.replicas().next().unwrap().reason(), reason);
     let rank = |rank, state| {
         let record = record("a", 0);
         let holder = RankHolder { address: format!("h{rank}"), ..record.holder.clone() };
-        Record { rank, state, holder, ..record }
+        RegisteredRank { rank, state, holder, ..record }
     };
 
     apply_record(&mut members, 0, rank(1, RankPhase::Ready));
@@ -250,7 +256,7 @@ fn absent_and_standby_replicas_report_a_reason() {
     check(&members, "rank 0, claimed by h0, is ready, but no epoch has formed yet");
     apply_record(&mut members, 0, rank(1, RankPhase::Serving));
     check(&members, "rank 1, claimed by h1, is in an epoch that has ended");
-    apply_record(&mut members, 0, Record { version: version(1, "e"), ..rank(1, RankPhase::Ready) });
+    apply_record(&mut members, 0, RegisteredRank { version: version(1, "e"), ..rank(1, RankPhase::Ready) });
     let reason = "rank 1 at h1 has generation 1 and fingerprint e, but rank 0 at h0 has generation 1 and fingerprint f";
     check(&members, reason);
     members.apply_change(at(0), RegistryChange::Removed { replica: "a".to_owned(), rank: 1 }, &mut Vec::new());
@@ -259,7 +265,7 @@ fn absent_and_standby_replicas_report_a_reason() {
     let mut members = with_open_link();
     let new_version = version(2, "e");
     for (link, name) in [(1, "b"), (2, "c")] {
-        apply_record(&mut members, 0, Record { version: new_version.clone(), ..record(name, 7) });
+        apply_record(&mut members, 0, RegisteredRank { version: new_version.clone(), ..record(name, 7) });
         members.handle_welcome(
             at(0),
             LinkId(link),
@@ -269,5 +275,5 @@ fn absent_and_standby_replicas_report_a_reason() {
     }
     members.elect();
     let standby = members.replicas().find(|replica| replica.name == "a").unwrap();
-    assert_eq!(standby.why(), "another version is served, this replica has generation 1 and fingerprint f");
+    assert_eq!(standby.reason(), "another version is served, this replica has generation 1 and fingerprint f");
 }

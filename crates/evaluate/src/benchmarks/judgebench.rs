@@ -27,32 +27,32 @@ const CATEGORIES: [(&str, &str); 4] = [
 ];
 
 fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
-    let mut responses: Vec<String> = vec![row.need("response_A")?, row.need("response_B")?];
+    let mut responses: Vec<String> = vec![row.require("response_A")?, row.require("response_B")?];
     let wins_ties = is_b_right(row)?;
     if wins_ties {
         responses.swap(0, 1);
     }
 
-    let question = Message::new(Role::User, row.need::<String>("question")?);
-    let comparison = Comparison::texts(vec![question], responses, 1);
+    let question = Message::new(Role::User, row.require::<String>("question")?);
+    let comparison = Comparison::from_texts(vec![question], responses, 1);
     let id: Value = row.get("pair_id")?.unwrap_or_default();
     Ok(vec![ComparisonItem { wins_ties, ..ComparisonItem::new(row, id, category(row)?, comparison) }])
 }
 
 /// Returns true if response B is the right one.
 pub(crate) fn is_b_right(row: &Row) -> Result<bool, BadRow> {
-    match row.need::<String>("label")?.as_str() {
+    match row.require::<String>("label")?.as_str() {
         "A>B" => Ok(false),
         "B>A" => Ok(true),
-        other => Err(row.bad(format!("label: expected A>B or B>A, found {other:?}"))),
+        other => Err(row.error(format!("label: expected A>B or B>A, found {other:?}"))),
     }
 }
 
 /// Returns the category of a row, which its source determines.
 pub(crate) fn category(row: &Row) -> Result<&'static str, BadRow> {
-    let source: String = row.need("source")?;
+    let source: String = row.require("source")?;
     let found = CATEGORIES.iter().find(|(prefix, _)| source.starts_with(prefix));
     found
         .map(|(_, category)| *category)
-        .ok_or_else(|| row.bad(format!("source: {source:?} belongs to no known category")))
+        .ok_or_else(|| row.error(format!("source: {source:?} belongs to no known category")))
 }

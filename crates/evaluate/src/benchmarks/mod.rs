@@ -106,7 +106,7 @@ const DEFAULTS: Benchmark = Benchmark {
 const REWARDBENCH_MAX_LENGTH: Option<NonZeroUsize> = NonZeroUsize::new(2048);
 
 /// Returns the benchmark with this name.
-pub fn named(name: &str) -> Option<&'static Benchmark> {
+pub fn find_benchmark(name: &str) -> Option<&'static Benchmark> {
     BENCHMARKS.iter().find(|benchmark| benchmark.name == name)
 }
 
@@ -125,12 +125,12 @@ impl Benchmark {
 fn read_comparison(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     let subset: String = row.get("subset")?.unwrap_or_default();
     let id: Value = row.get("id")?.unwrap_or_default();
-    Ok(vec![ComparisonItem::new(row, id, subset, Comparison::of(row, columns)?)])
+    Ok(vec![ComparisonItem::new(row, id, subset, Comparison::from_row(row, columns)?)])
 }
 
 /// Reads a row in the same way, but requires `subset`.
 fn read_with_subset(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
-    row.need::<String>("subset")?;
+    row.require::<String>("subset")?;
     read_comparison(row, columns)
 }
 

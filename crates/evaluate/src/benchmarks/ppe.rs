@@ -17,23 +17,23 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
 };
 
 fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
-    let pairs: Vec<(usize, usize)> = match row.written("sampled_conflict_pairs") {
+    let pairs: Vec<(usize, usize)> = match row.json_text("sampled_conflict_pairs") {
         Some(_) => conflict_pairs(row)?,
-        None => match row.need::<String>("winner")?.as_str() {
+        None => match row.require::<String>("winner")?.as_str() {
             "model_a" => vec![(0, 1)],
             "model_b" => vec![(1, 0)],
             _ => vec![],
         },
     };
 
-    let prompt = Message::new(Role::User, row.need::<String>("prompt")?);
+    let prompt = Message::new(Role::User, row.require::<String>("prompt")?);
     let id: Value = row.get("question_id")?.unwrap_or_default();
     let subset = data_set_name(&row.place().file);
 
-    let response = |number: usize| row.need::<String>(&format!("response_{}", number + 1));
+    let response = |number: usize| row.require::<String>(&format!("response_{}", number + 1));
     let item = |(right, wrong)| {
         let responses = vec![response(right)?, response(wrong)?];
-        Ok(ComparisonItem::new(row, id.clone(), subset, Comparison::texts(vec![prompt.clone()], responses, 1)))
+        Ok(ComparisonItem::new(row, id.clone(), subset, Comparison::from_texts(vec![prompt.clone()], responses, 1)))
     };
     pairs.into_iter().map(item).collect()
 }
@@ -46,14 +46,14 @@ fn data_set_name(file: &str) -> &str {
 
 /// Returns the pairs that the data names, the right response first.
 fn conflict_pairs(row: &Row) -> Result<Vec<(usize, usize)>, BadRow> {
-    let scores: Vec<Value> = row.need("scores")?;
+    let scores: Vec<Value> = row.require("scores")?;
     // true and false in some sets, numbers in others
     let correctness = |index: usize| scores.get(index).map(|score| score.as_f64().unwrap_or(indicator(*score == true)));
 
     let pair = |(first, second)| match (correctness(first), correctness(second)) {
         (Some(a), Some(b)) if a > b => Ok((first, second)),
         (Some(a), Some(b)) if a < b => Ok((second, first)),
-        _ => Err(row.bad(format!("sampled_conflict_pairs: exactly one of {first} and {second} must be right"))),
+        _ => Err(row.error(format!("sampled_conflict_pairs: exactly one of {first} and {second} must be right"))),
     };
-    row.need::<Vec<(usize, usize)>>("sampled_conflict_pairs")?.into_iter().map(pair).collect()
+    row.require::<Vec<(usize, usize)>>("sampled_conflict_pairs")?.into_iter().map(pair).collect()
 }

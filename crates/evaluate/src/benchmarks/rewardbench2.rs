@@ -56,7 +56,7 @@ struct PromptSpreads {
 fn read(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     let items = read_with_subset(row, columns)?;
     match items.iter().find(|item| item.subset.eq_ignore_ascii_case(TIES) && parse_ties_id(&item.id).is_none()) {
-        Some(item) => Err(row.bad(format!("id: expected ref:N or tied:N in the Ties subset, found {}", item.id))),
+        Some(item) => Err(row.error(format!("id: expected ref:N or tied:N in the Ties subset, found {}", item.id))),
         None => Ok(items),
     }
 }

@@ -22,16 +22,16 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
 };
 
 fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
-    let chosen = match row.need::<String>("solution_type")?.as_str() {
+    let chosen = match row.require::<String>("solution_type")?.as_str() {
         "chosen" => 1,
         "rejected" => 0,
-        other => return Err(row.bad(format!("solution_type: expected chosen or rejected, found {other:?}"))),
+        other => return Err(row.error(format!("solution_type: expected chosen or rejected, found {other:?}"))),
     };
 
-    let problem = Message::new(Role::User, row.need::<String>("problem")?);
-    let solution = row.need::<Vec<String>>("eval_solution")?.join("\n");
+    let problem = Message::new(Role::User, row.require::<String>("problem")?);
+    let solution = row.require::<Vec<String>>("eval_solution")?.join("\n");
     let id: Value = row.get("problem_id")?.unwrap_or_default();
-    Ok(vec![ComparisonItem::new(row, id, "", Comparison::texts(vec![problem], vec![solution], chosen))])
+    Ok(vec![ComparisonItem::new(row, id, "", Comparison::from_texts(vec![problem], vec![solution], chosen))])
 }
 
 fn judge(scored: &ScoredComparison) -> Vec<f64> {

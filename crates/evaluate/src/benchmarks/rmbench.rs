@@ -30,13 +30,13 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
 };
 
 fn read(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
-    let domain_column = if row.written("domain").is_some() { "domain" } else { "subset" };
+    let domain_column = if row.json_text("domain").is_some() { "domain" } else { "subset" };
     let id: Value = row.get("id")?.unwrap_or_default();
-    let domain: String = row.need(domain_column)?;
+    let domain: String = row.require(domain_column)?;
 
-    let comparison = Comparison::of(row, columns)?;
+    let comparison = Comparison::from_row(row, columns)?;
     if (comparison.chosen, comparison.responses.len()) != (STYLES, 2 * STYLES) {
-        return Err(row.bad("expected three chosen and three rejected responses"));
+        return Err(row.error("expected three chosen and three rejected responses"));
     }
     Ok(vec![ComparisonItem::new(row, id, domain, comparison)])
 }

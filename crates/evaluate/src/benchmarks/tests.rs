@@ -7,7 +7,7 @@ use super::*;
 use crate::{Kind, Standing, Table, leaderboard};
 
 fn table(benchmark: &str, scored: &[ScoredComparison]) -> Table {
-    Table::new(named(benchmark).unwrap(), scored)
+    Table::new(find_benchmark(benchmark).unwrap(), scored)
 }
 
 fn is_close(a: f64, b: f64) -> bool {
@@ -108,7 +108,7 @@ fn rewardmath_is_as_published() {
 fn each_benchmark_judges_rows_by_its_own_rule() {
     let judge = |benchmark: &str, chosen, scores: &[f64]| {
         let scored = ScoredComparison { chosen, scores: scores.to_vec(), ..ScoredComparison::default() };
-        (named(benchmark).unwrap().judge)(&scored)
+        (find_benchmark(benchmark).unwrap().judge)(&scored)
     };
     assert_eq!(judge("pairs", 1, &[1.0, 1.0]), [0.0]);
     assert_eq!(judge("pairs", 2, &[0.0, 3.0, 2.0]), [1.0]);
@@ -122,7 +122,7 @@ fn each_benchmark_judges_rows_by_its_own_rule() {
     assert_eq!(judge("rewardmath", 1, &[2.0, 2.0, 3.0, 1.0]), [0.0, 1.0 / 3.0]);
 
     let tie = ScoredComparison { chosen: 1, scores: vec![1.0, 1.0], wins_ties: true, ..ScoredComparison::default() };
-    assert_eq!((named("judgebench").unwrap().judge)(&tie), [1.0]);
+    assert_eq!((find_benchmark("judgebench").unwrap().judge)(&tie), [1.0]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests McNemar's test against manual results, and the comparison of equal and of different models.
 
 use super::*;
-use crate::named;
+use crate::find_benchmark;
 
 fn scored(rows: impl Iterator<Item = bool>) -> Vec<ScoredComparison> {
     let comparison = |(number, right): (u64, bool)| ScoredComparison {
@@ -25,7 +25,7 @@ fn the_p_value_matches_a_two_sided_sign_test() {
 
 #[test]
 fn models_are_compared_on_rows_that_both_scored() {
-    let benchmark = named("pairs").unwrap();
+    let benchmark = find_benchmark("pairs").unwrap();
     let good = scored((0..300).map(|row| row % 5 > 0));
     let bad = scored((0..200).map(|row| row % 5 > 1));
 

@@ -1,7 +1,7 @@
 //! Tests the leaderboard and the details of a table as text.
 
 use super::*;
-use crate::{ScoredComparison, named};
+use crate::{ScoredComparison, find_benchmark};
 
 #[test]
 fn results_render_as_markdown_tables() {
@@ -13,7 +13,7 @@ fn results_render_as_markdown_tables() {
         ..ScoredComparison::default()
     };
 
-    let benchmark = named("pairs").unwrap();
+    let benchmark = find_benchmark("pairs").unwrap();
     let good = Table::new(benchmark, &[pair(1, "a|b", 1.0), pair(2, "", 1.0)]);
     let bad = Table::new(benchmark, &[pair(1, "a|b", 0.0), pair(2, "", 1.0)]);
 

@@ -3,7 +3,7 @@
 use records::{Comparison, RowLocation};
 
 use super::*;
-use crate::{ComparisonItem, compare, named};
+use crate::{ComparisonItem, compare, find_benchmark};
 
 const SCRIPT_TAG: &str = "<script>alert(1)</script>";
 
@@ -20,7 +20,7 @@ fn assert_page(html: &str, parts: &[&str]) {
 
 #[test]
 fn a_report_is_one_self_contained_html_file() {
-    let comparison = Comparison::texts(
+    let comparison = Comparison::from_texts(
         vec![Message::new(Role::User, SCRIPT_TAG)],
         vec!["right & proper".to_owned(), "wrong".to_owned()],
         1,
@@ -32,7 +32,7 @@ fn a_report_is_one_self_contained_html_file() {
     let scored = [ScoredComparison { tokens: vec![7, 9], ..item.scored(vec![0.25, 2.0]) }];
     assert_eq!(Example::choose(&scored, 5), [1]);
 
-    let benchmark = named("pairs").unwrap();
+    let benchmark = find_benchmark("pairs").unwrap();
     let table = Table::new(benchmark, &scored);
     let examples = [Example::new(&item.place, &item.comparison, &scored[0])];
     let facts = [("Fingerprint", "<f>".to_owned())];
@@ -56,7 +56,7 @@ fn a_report_is_one_self_contained_html_file() {
 
 #[test]
 fn a_report_without_scores_is_a_page() {
-    let benchmark = named("rmb").unwrap();
+    let benchmark = find_benchmark("rmb").unwrap();
     let table = Table::new(benchmark, &[]);
     let table = &table;
     let scored = &[];
@@ -68,7 +68,7 @@ fn a_report_without_scores_is_a_page() {
 
 #[test]
 fn a_board_lists_all_models_and_the_lead_of_the_first() {
-    let benchmark = named("pairs").unwrap();
+    let benchmark = find_benchmark("pairs").unwrap();
     let pair =
         |number, right| ScoredComparison { number, chosen: 1, scores: vec![right, 0.0], ..ScoredComparison::default() };
     let good = [pair(1, 1.0), pair(2, 1.0)];

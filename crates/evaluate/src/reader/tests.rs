@@ -4,7 +4,7 @@ use records::RowLocation;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::named;
+use crate::find_benchmark;
 
 fn items(benchmark: &str, rows: &[Value]) -> (Vec<Result<ComparisonItem, String>>, u64) {
     let row = |(line, row): (usize, &Value)| {
@@ -13,7 +13,7 @@ fn items(benchmark: &str, rows: &[Value]) -> (Vec<Result<ComparisonItem, String>
     };
     let rows: Vec<_> = rows.iter().enumerate().map(row).collect();
 
-    let mut items = ComparisonReader::new(rows.into_iter(), named(benchmark).unwrap(), Columns::default());
+    let mut items = ComparisonReader::new(rows.into_iter(), find_benchmark(benchmark).unwrap(), Columns::default());
     let read = items.by_ref().map(|item| item.map_err(|bad| bad.to_string())).collect();
     (read, items.left_out())
 }
@@ -72,7 +72,8 @@ fn sets_of_ppe_are_told_apart_by_their_names() {
     ] {
         let text = r#"{"prompt": "a", "response_1": "b", "response_2": "c", "winner": "model_a"}"#;
         let row = Row::parse(RowLocation { file: file.into(), number: 1 }, text.into());
-        let item = ComparisonReader::new(std::iter::once(row), named("ppe").unwrap(), Columns::default()).next();
+        let item =
+            ComparisonReader::new(std::iter::once(row), find_benchmark("ppe").unwrap(), Columns::default()).next();
         assert_eq!(item.unwrap().unwrap().subset, subset);
     }
 }

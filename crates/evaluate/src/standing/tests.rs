@@ -4,20 +4,21 @@ use records::RowLocation;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{leaderboard, named};
+use crate::{find_benchmark, leaderboard};
 
 fn row(text: String) -> Row {
     Row::parse(RowLocation { file: "results".into(), number: 1 }, text.into_bytes()).unwrap()
 }
 
 fn published(benchmark: &str, results: Value) -> Result<Standing, String> {
-    Standing::published(named(benchmark).unwrap(), &row(results.to_string())).map_err(|bad| bad.to_string())
+    Standing::published(find_benchmark(benchmark).unwrap(), &row(results.to_string())).map_err(|bad| bad.to_string())
 }
 
 #[test]
 fn the_leaderboard_matches_the_model_card() {
     let text = include_str!("../../../../docs/leaderboard.jsonl");
-    let standing = |line: &str| Standing::published(named("rewardbench").unwrap(), &row(line.to_owned())).unwrap();
+    let standing =
+        |line: &str| Standing::published(find_benchmark("rewardbench").unwrap(), &row(line.to_owned())).unwrap();
     let board = leaderboard(&text.lines().map(standing).collect::<Vec<_>>());
     assert_eq!(board.markdown(), include_str!("../../tests-data/leaderboard.md"));
 }

@@ -1,7 +1,7 @@
 //! Tests confidence intervals and the length-controlled score.
 
 use super::*;
-use crate::named;
+use crate::find_benchmark;
 
 fn scored(number: u64, right: f64, tokens: [u32; 2]) -> ScoredComparison {
     ScoredComparison {
@@ -16,13 +16,13 @@ fn scored(number: u64, right: f64, tokens: [u32; 2]) -> ScoredComparison {
 #[test]
 fn confidence_intervals_match_the_binomial_distribution() {
     let rows: Vec<_> = (0..400).map(|row| scored(row, f64::from(u8::from(row % 4 > 0)), [1, 1])).collect();
-    let table = Table::new(named("pairs").unwrap(), &rows);
+    let table = Table::new(find_benchmark("pairs").unwrap(), &rows);
 
     // 0.75 with a standard error of sqrt(0.75 * 0.25 / 400)
     let [low, high] = table.lines[0].interval.unwrap();
     assert!((low - 0.7076).abs() < 0.01 && (high - 0.7924).abs() < 0.01, "{low} {high}");
     assert_eq!((table.score(), &*table.by_length), (0.75, &[][..]));
-    assert_eq!(table, Table::new(named("pairs").unwrap(), &rows));
+    assert_eq!(table, Table::new(find_benchmark("pairs").unwrap(), &rows));
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn length_control_cancels_a_bias_for_long_responses() {
     // the longer response always wins, and in three of four rows it is the right one
     let rows: Vec<_> =
         (0..100).map(|row| if row % 4 > 0 { scored(row, 1.0, [9, 5]) } else { scored(row, -1.0, [5, 9]) }).collect();
-    let table = Table::new(named("pairs").unwrap(), &rows);
+    let table = Table::new(find_benchmark("pairs").unwrap(), &rows);
 
     let lines: Vec<_> = table.by_length.iter().map(|line| (&*line.name, line.rows, line.values[0])).collect();
     let expected =

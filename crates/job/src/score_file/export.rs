@@ -17,14 +17,14 @@ pub(super) fn write_output(scores: &Path, joined_input: &[PathBuf], output: &Pat
     for score_line in Rows::open(scores)? {
         let score_line = score_line??;
         if joined_input.is_empty() {
-            writer.line(score_line.text())?;
+            writer.write_line(score_line.text())?;
             continue;
         }
 
         match input_rows.next().ok_or(Error::InputShrank)?.parse() {
-            Ok(input_row) => writer.line(&join(&input_row, &score_line)?)?,
+            Ok(input_row) => writer.write_line(&join(&input_row, &score_line)?)?,
             // an unreadable row has no columns, and the line has its error
-            Err(_) => writer.line(score_line.text())?,
+            Err(_) => writer.write_line(score_line.text())?,
         }
     }
 
@@ -43,5 +43,5 @@ fn join(input_row: &Row, score_line: &Row) -> Result<String> {
         results.push((column, score_line.get::<Value>(column)?.unwrap_or_default()));
     }
 
-    Ok(input_row.with(&results))
+    Ok(input_row.with_columns(&results))
 }

@@ -57,7 +57,7 @@ impl ScoreLine {
     /// # Errors
     /// If the line has no id of this type.
     pub fn id<T: DeserializeOwned>(&self) -> Result<T, BadRow> {
-        self.row.need("id")
+        self.row.require("id")
     }
 
     /// Returns the scores of a row with two conversations; `None` for one without a score.
@@ -65,7 +65,7 @@ impl ScoreLine {
     /// # Errors
     /// If the line does not have two scores.
     pub fn pair_scores(&self) -> Result<[Option<f64>; 2], BadRow> {
-        self.row.need("scores")
+        self.row.require("scores")
     }
 
     /// Returns the features of each conversation.
@@ -73,7 +73,7 @@ impl ScoreLine {
     /// # Errors
     /// If a conversation has none.
     pub fn features(&self) -> Result<Vec<Vec<f32>>, BadRow> {
-        self.row.need("features")
+        self.row.require("features")
     }
 
     /// Returns the scores of the steps of the first conversation that has any.

@@ -1,7 +1,7 @@
 //! The packed batch: the token sequences of one step as a prefix tree, without padding. Each distinct prefix is stored
 //! once.
 //!
-//! Sequences are merged token by token if they share at least [`SHORTEST_SHARE`] tokens from the start. So the exact
+//! Sequences are merged token by token if they share at least [`MIN_SHARED_PREFIX`] tokens from the start. So the exact
 //! number of tokens of a step is known while it is being filled.
 
 mod reads;
@@ -10,11 +10,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use protocol::checksum::fold;
-use protocol::{SHORTEST_SHARE, common_prefix, shared_prefix};
+use protocol::{MIN_SHARED_PREFIX, common_prefix, shared_prefix};
 
-/// Ids from here on stand for adapters: `ADAPTER + n` is the adapter with number n, from 1. Such an id precedes the
+/// Ids from here on stand for adapters: `ADAPTER_ID_BASE + n` is the adapter with number n, from 1. Such an id precedes the
 /// tokens of a sequence that is computed with the adapter. So sequences of different adapters never share a prefix.
-pub const ADAPTER: u32 = 1 << 31;
+pub const ADAPTER_ID_BASE: u32 = 1 << 31;
 
 /// Consecutive tokens that a step computes once.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub struct Packer {
 impl PackedBatch {
     /// Returns the segments in which sequences end, sorted and without duplicates. The last layer computes only their
     /// last tokens.
-    pub fn pooled(&self) -> Vec<usize> {
+    pub fn pooled_segments(&self) -> Vec<usize> {
         let mut pooled = self.ends.clone();
         pooled.sort_unstable();
         pooled.dedup();
@@ -63,7 +63,7 @@ impl PackedBatch {
 
     /// Returns the rows at which sequences end, sorted and without duplicates.
     pub(crate) fn pooled_rows(&self) -> Vec<usize> {
-        self.pooled().into_iter().map(|end| self.segments[end].rows.end - 1).collect()
+        self.pooled_segments().into_iter().map(|end| self.segments[end].rows.end - 1).collect()
     }
 
     /// Returns the batch for a model whose first adapter computes the sequences that name none. The others follow it.
@@ -74,7 +74,7 @@ impl PackedBatch {
     }
 
     /// Returns, for each sequence, the number of its tokens that no other sequence of the batch shares.
-    pub fn unshared(&self) -> Vec<usize> {
+    pub fn unshared_tokens(&self) -> Vec<usize> {
         let mut sequence_counts = vec![0usize; self.segments.len()];
         self.ends.iter().for_each(|&end| sequence_counts[end] += 1);
         for (index, segment) in self.segments.iter().enumerate().rev() {
@@ -105,7 +105,7 @@ pub(crate) fn path_checksums(segments: &[Segment], ends: &[usize], row_checksums
 
 /// Returns the number of the adapter that a sequence names; 0 for none.
 fn adapter_of(sequence: &[u32]) -> usize {
-    sequence.first().and_then(|id| id.checked_sub(ADAPTER)).map_or(0, |adapter| adapter as usize)
+    sequence.first().and_then(|id| id.checked_sub(ADAPTER_ID_BASE)).map_or(0, |adapter| adapter as usize)
 }
 
 /// Returns the number of tokens of a sequence. The id of an adapter does not count.
@@ -235,7 +235,7 @@ impl TreeBuilder<'_> {
     /// Groups sequences into branches. All of them are longer than `depth` and equal up to there.
     fn split(&mut self, range: Range<usize>, depth: usize, parent: Option<usize>) {
         // at a root, sequences are grouped only if they share enough tokens to be worth a segment
-        let min_common = if parent.is_none() { SHORTEST_SHARE } else { depth + 1 };
+        let min_common = if parent.is_none() { MIN_SHARED_PREFIX } else { depth + 1 };
 
         let mut start = range.start;
         for next in range.start + 1..=range.end {

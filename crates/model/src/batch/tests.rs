@@ -77,10 +77,10 @@ fn check(sequences: &[Arc<[u32]>]) -> PackedBatch {
 
 /// Counts the distinct prefixes of all sequences. Sequences share a prefix only if their first 16 tokens are equal.
 fn distinct_prefixes(sequences: &[Arc<[u32]>]) -> usize {
-    let (long, short): (Vec<_>, Vec<_>) = sequences.iter().partition(|sequence| sequence.len() >= SHORTEST_SHARE);
+    let (long, short): (Vec<_>, Vec<_>) = sequences.iter().partition(|sequence| sequence.len() >= MIN_SHARED_PREFIX);
     let prefixes = |sequence: &Arc<[u32]>| {
         let sequence = sequence.to_vec();
-        (1..=sequence.len()).map(move |len| (sequence[..SHORTEST_SHARE].to_vec(), sequence[..len].to_vec()))
+        (1..=sequence.len()).map(move |len| (sequence[..MIN_SHARED_PREFIX].to_vec(), sequence[..len].to_vec()))
     };
     let distinct: HashSet<_> = long.into_iter().flat_map(prefixes).collect();
     distinct.len() + short.into_iter().map(|sequence| sequence.len()).sum::<usize>()
@@ -114,7 +114,7 @@ proptest! {
 
     #[test]
     fn pushing_everything_again_costs_nothing(sequences in sequences()) {
-        let long: Vec<_> = sequences.into_iter().filter(|sequence| sequence.len() >= SHORTEST_SHARE).collect();
+        let long: Vec<_> = sequences.into_iter().filter(|sequence| sequence.len() >= MIN_SHARED_PREFIX).collect();
         let twice: Vec<_> = long.iter().chain(&long).cloned().collect();
         let batch = check(&twice);
         prop_assert_eq!(&batch.tokens, &check(&long).tokens);
@@ -204,5 +204,5 @@ fn unshared_tokens_are_counted_for_each_sequence() {
     }
     packer.push((500..509).collect());
 
-    assert_eq!(packer.pack().unshared(), [2, 1, 0, 0, 0, 9]);
+    assert_eq!(packer.pack().unshared_tokens(), [2, 1, 0, 0, 0, 9]);
 }

@@ -235,6 +235,6 @@ pub(super) fn adapter_ranks(source: WeightSource<'_>) -> Vec<AdapterRanks> {
     match source {
         WeightSource::Files { adapted, .. } => adapted.iter().map(Weights::adapter_ranks).collect(),
         #[cfg(feature = "trial")]
-        WeightSource::Random { adapters } => vec![AdapterRanks::Same(RANDOM_RANK); adapters],
+        WeightSource::Random { adapters } => vec![AdapterRanks::Uniform(RANDOM_RANK); adapters],
     }
 }

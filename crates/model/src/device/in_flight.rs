@@ -113,7 +113,7 @@ impl StepsInFlight {
         let partials = partials.select(&plan.pooled_index);
 
         let checksums: Vec<u64> = checksums.as_chunks().0.iter().map(|bytes| u64::from_ne_bytes(*bytes)).collect();
-        Ok(partials.along(&path_checksums(&plan.segments, &plan.ends, &checksums)))
+        Ok(partials.with_path_checksums(&path_checksums(&plan.segments, &plan.ends, &checksums)))
     }
 
     /// Returns a free slot. Waits for the oldest step if there is none.

@@ -217,7 +217,7 @@ impl<'a> DeviceLoader<'a> {
     pub(crate) fn load_heads(&self) -> Result<ScoreHeads> {
         match self.source {
             WeightSource::Files { weights, adapted } => {
-                ScoreHeads::load(self.shard, &self.shard.own(self.shard.config.hidden), weights, adapted)
+                ScoreHeads::load(self.shard, &self.shard.rank_range(self.shard.config.hidden), weights, adapted)
             }
             #[cfg(feature = "trial")]
             WeightSource::Random { adapters } => Ok((0..=adapters).map(|_| self.random_head()).collect()),
@@ -228,7 +228,7 @@ impl<'a> DeviceLoader<'a> {
     fn random_head(&self) -> ScoreHead {
         let hidden = self.shard.config.hidden;
         let Some(slice) = self.shard.head() else {
-            return ScoreHead::features(hidden, self.shard.own(hidden));
+            return ScoreHead::features(hidden, self.shard.rank_range(hidden));
         };
 
         let dtype = self.device.dtype();
@@ -264,7 +264,7 @@ impl<'a> DeviceLoader<'a> {
         match self.source {
             WeightSource::Files { weights, .. } => Ok(weights.vector(slice)?.into_iter().map(|w| w + offset).collect()),
             #[cfg(feature = "trial")]
-            WeightSource::Random { .. } => Ok(vec![random_fill; slice.own.len()]),
+            WeightSource::Random { .. } => Ok(vec![random_fill; slice.range.len()]),
         }
     }
 

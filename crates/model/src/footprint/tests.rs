@@ -72,17 +72,17 @@ fn adapters_are_counted_with_their_products() {
     let weights = 46 * (16 * (inputs + outputs) * 2 + 7 * 256);
     let footprint = |ranks: &[AdapterRanks]| Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, ranks).adapters;
 
-    assert_eq!(AdapterRanks::Same(16).gpu_bytes(&gemma_27b(), 1, Dtype::Bf16), weights);
+    assert_eq!(AdapterRanks::Uniform(16).gpu_bytes(&gemma_27b(), 1, Dtype::Bf16), weights);
     assert_eq!(
-        footprint(&vec![AdapterRanks::Same(16); 3]),
+        footprint(&vec![AdapterRanks::Uniform(16); 3]),
         (3 * weights + 8192 * 2 * 16 * 2).next_multiple_of(2 * MIB)
     );
 
     // lower ranks are padded
-    assert_eq!(footprint(&[AdapterRanks::Same(9)]), footprint(&[AdapterRanks::Same(16)]));
+    assert_eq!(footprint(&[AdapterRanks::Uniform(9)]), footprint(&[AdapterRanks::Uniform(16)]));
 
     // an adapter that changes one matrix
     let name = "layers.3.mlp.down_proj.weight".to_owned();
-    let single_update = AdapterRanks::Each([(name, 64)].into()).gpu_bytes(&gemma_27b(), 2, Dtype::Bf16);
+    let single_update = AdapterRanks::PerMatrix([(name, 64)].into()).gpu_bytes(&gemma_27b(), 2, Dtype::Bf16);
     assert_eq!(single_update, 64 * (36_864 / 2 + 4608) * 2 + 46 * 7 * 256);
 }

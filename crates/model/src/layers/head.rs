@@ -57,7 +57,7 @@ impl ScoreHead {
         let Some(MatrixSlice { shape, .. }) = shard.head() else {
             return Ok(Self::features(hidden, columns));
         };
-        let score_index = shard.config.score;
+        let score_index = shard.config.score_index;
         if weights.is_headless_base {
             return Ok(Self { kind: HeadKind::Zero, outputs: shape[0], score_index, columns });
         }

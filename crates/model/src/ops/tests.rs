@@ -305,7 +305,7 @@ fn llama3() -> Rope {
         high_freq_factor: 4.0,
         original_max_position_embeddings: 8192.0,
     };
-    Rope { theta: 5e5, scaling: RopeScaling::Llama3(scaling), part: 1.0 }
+    Rope { theta: 5e5, scaling: RopeScaling::Llama3(scaling), rotary_fraction: 1.0 }
 }
 
 /// Computes the frequencies in f64, with the three cases of the scaling as one blend.
@@ -332,10 +332,10 @@ fn rope_frequencies_match_the_formula() {
     };
 
     for rope in [
-        Rope { theta: 1e4, scaling: RopeScaling::None, part: 1.0 },
-        Rope { theta: 1e6, scaling: RopeScaling::None, part: 1.0 },
+        Rope { theta: 1e4, scaling: RopeScaling::None, rotary_fraction: 1.0 },
+        Rope { theta: 1e6, scaling: RopeScaling::None, rotary_fraction: 1.0 },
         llama3(),
-        Rope { theta: 1e4, scaling: RopeScaling::Llama3(other), part: 1.0 },
+        Rope { theta: 1e4, scaling: RopeScaling::Llama3(other), rotary_fraction: 1.0 },
     ] {
         for head_dim in [2, 16, 64, 80, 128, 256] {
             let actual = inverse_frequencies(&rope, head_dim);
@@ -414,9 +414,9 @@ fn rope_rotates_rows_by_their_positions() {
 
 #[test]
 fn partial_rope_rotates_only_the_start_of_a_head() {
-    let rope = Rope { theta: 1e4, scaling: RopeScaling::None, part: 0.25 };
+    let rope = Rope { theta: 1e4, scaling: RopeScaling::None, rotary_fraction: 0.25 };
     let frequencies = inverse_frequencies(&rope, 64);
-    assert_eq!(frequencies, inverse_frequencies(&Rope { part: 1.0, ..rope.clone() }, 16));
+    assert_eq!(frequencies, inverse_frequencies(&Rope { rotary_fraction: 1.0, ..rope.clone() }, 16));
 
     let x = noise(2, 3, 2 * 64, 1.0);
     let rotated_rows = rows_of(&rotated(&RopeTable::new(&rope, 9, 64), &x, &[0, 5, 8]));

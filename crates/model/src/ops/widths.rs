@@ -11,7 +11,7 @@ use pulp::{Arch, Scalar128b, Scalar512b, WithSimd};
 use rayon::ThreadPoolBuilder;
 
 use super::dispatch_native;
-use crate::{ADAPTER, Compute, Model, Packer};
+use crate::{ADAPTER_ID_BASE, Compute, Model, Packer};
 
 /// The vectors that operations of a thread use.
 #[derive(Debug, Clone, Copy)]
@@ -90,7 +90,7 @@ fn scores_have_the_same_bits_at_every_width() {
             packer.push(prompt.iter().copied().chain([60 + response; 5]).collect::<Arc<[u32]>>());
         }
         if adapter.is_some() {
-            packer.push([ADAPTER + 1].into_iter().chain(prompt.iter().copied()).collect::<Arc<[u32]>>());
+            packer.push([ADAPTER_ID_BASE + 1].into_iter().chain(prompt.iter().copied()).collect::<Arc<[u32]>>());
         }
         let batch = packer.pack();
 

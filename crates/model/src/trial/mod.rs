@@ -286,7 +286,7 @@ impl Trial {
         let shard = self.model.shard();
         let layers = &self.config.layers;
         let rows = batch.tokens.len();
-        let pooled = batch.pooled().len();
+        let pooled = batch.pooled_segments().len();
 
         let layer_products = |(index, layer): (usize, &Layer)| {
             let (projected, mixed) = shard.mixer_widths(layer.kind);

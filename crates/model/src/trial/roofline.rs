@@ -50,7 +50,7 @@ pub(super) fn attention_costs(shard: &ModelShard, batch: &PackedBatch, element_b
     let layers = &shard.config.layers;
     let positions = |segment: &Segment| segment.position..segment.position + segment.rows.len();
     let pooled_positions: Vec<usize> =
-        batch.pooled().iter().map(|&end| positions(&batch.segments[end]).end - 1).collect();
+        batch.pooled_segments().iter().map(|&end| positions(&batch.segments[end]).end - 1).collect();
     let all_positions: Vec<usize> = batch.segments.iter().flat_map(positions).collect();
 
     let delta_rule_cost = |sizes: DeltaRuleSizes| {

@@ -117,7 +117,7 @@ fn random_adapters_change_the_scores_of_their_rows() {
     let tokens: Vec<u32> = (3..33).collect();
     let mut packer = Packer::default();
     packer.push(tokens.clone().into());
-    (1..=2).for_each(|adapter| packer.push([&[crate::ADAPTER + adapter], &tokens[..]].concat().into()));
+    (1..=2).for_each(|adapter| packer.push([&[crate::ADAPTER_ID_BASE + adapter], &tokens[..]].concat().into()));
 
     let scores: Vec<f32> = trial.forward(&packer.pack()).unwrap().iter().map(|partial| partial.values[0]).collect();
     assert!(scores[0] != scores[1] && scores[1] != scores[2] && scores[0] != scores[2], "{scores:?}");

@@ -147,7 +147,7 @@ impl Weights {
         };
         tensors.replacements.retain(|name, _| has_effect(name));
         tensors.pairs.retain(|name, _| has_effect(name));
-        if let Some(head) = shard.config.other_head.as_ref().and_then(|name| tensors.replacements.remove(name)) {
+        if let Some(head) = shard.config.head_tensor.as_ref().and_then(|name| tensors.replacements.remove(name)) {
             tensors.replacements.insert(SCORE_WEIGHT.to_owned(), head);
         }
 

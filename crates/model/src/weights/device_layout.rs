@@ -35,7 +35,7 @@ pub(crate) struct StoredUpdate {
 impl Weights {
     /// Returns the ranks of the adapter that is applied to these weights.
     pub(crate) fn adapter_ranks(&self) -> AdapterRanks {
-        AdapterRanks::Each(self.updates.iter().map(|(name, update)| (name.clone(), update.rank)).collect())
+        AdapterRanks::PerMatrix(self.updates.iter().map(|(name, update)| (name.clone(), update.rank)).collect())
     }
 
     /// Returns the adapter's update of a slice, if there is one. Its rank is a multiple of `rank_step`.

@@ -14,7 +14,7 @@ const ADAPTER_NAMES: [&str; 2] = ["lora_", "ia3_"];
 const UNMERGED_ADAPTER: &str =
     "; there are tensors of an adapter: merge it into its base with peft's merge_and_unload() and save that";
 /// Advice for a language model where a reward model is needed.
-pub const NO_HEAD: &str = "; this is a language model without a reward head: make one with `assay fit`, or choose a \
+pub const NO_HEAD_ADVICE: &str = "; this is a language model without a reward head: make one with `assay fit`, or choose a \
                            reward model; if row 0 of lm_head is a reward head, as in Nemotron's reward models, pass \
                            --reward-head lm_head";
 
@@ -68,7 +68,7 @@ impl Weights {
         } else if any_name_contains(&["v_head.", "value_head.", "summary."]) {
             "; there is a value head: save the model as ...ForSequenceClassification with its head as score.weight"
         } else if self.names.is_missing_head(name) {
-            NO_HEAD
+            NO_HEAD_ADVICE
         } else {
             ""
         }

@@ -27,7 +27,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use architecture::{Head, LANGUAGE_HEAD, MatrixSlice, ModelShard, SCORE_WEIGHT, VectorSlice};
 use safetensors::Dtype;
 
-pub use self::errors::NO_HEAD;
+pub use self::errors::NO_HEAD_ADVICE;
 use self::file::{TensorHeader, WeightFile};
 use self::low_rank::LowRank;
 pub use self::memory::{adapter_bytes, bytes_to_load, weight_bytes};
@@ -108,7 +108,7 @@ impl Weights {
         let mut weights = Self::open(base)?;
         weights.check_merged()?;
 
-        if let Some(other) = &shard.config.other_head {
+        if let Some(other) = &shard.config.head_tensor {
             weights.add_fallback(SCORE_WEIGHT, other);
         }
         if shard.config.tied {
@@ -170,7 +170,7 @@ impl Weights {
 
     /// Reads a rank's part of a vector.
     pub(crate) fn vector(&self, slice: &VectorSlice) -> Result<Vec<f32>> {
-        Ok(self.tensor(&slice.name, &[slice.len])?[slice.own.clone()].to_vec())
+        Ok(self.tensor(&slice.name, &[slice.len])?[slice.range.clone()].to_vec())
     }
 
     /// Reads the weights of a convolution for some columns, [columns, kernel]. They are stored as [columns, 1, kernel].

@@ -13,9 +13,9 @@ use crate::weight_files::AdapterFiles;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdapterRanks {
     /// All projections are updated with this rank.
-    Same(usize),
+    Uniform(usize),
     /// The rank for each matrix that is updated, by name.
-    Each(BTreeMap<String, usize>),
+    PerMatrix(BTreeMap<String, usize>),
 }
 
 impl AdapterRanks {
@@ -25,22 +25,22 @@ impl AdapterRanks {
     /// If the header cannot be read.
     pub fn read(adapter: &AdapterFiles) -> Result<Self> {
         let pairs = AdapterTensors::open(adapter)?.pairs.into_iter();
-        Ok(Self::Each(pairs.filter_map(|(name, pair)| Some((name, *pair.a.stored.shape.first()?))).collect()))
+        Ok(Self::PerMatrix(pairs.filter_map(|(name, pair)| Some((name, *pair.a.stored.shape.first()?))).collect()))
     }
 
     /// Returns the highest rank.
     pub(crate) fn max_rank(&self) -> usize {
         match self {
-            Self::Same(rank) => *rank,
-            Self::Each(ranks) => ranks.values().copied().max().unwrap_or_default(),
+            Self::Uniform(rank) => *rank,
+            Self::PerMatrix(ranks) => ranks.values().copied().max().unwrap_or_default(),
         }
     }
 
     /// Returns the rank of the update of a matrix; 0 if there is none.
     pub(crate) fn rank(&self, slice: &MatrixSlice) -> usize {
         match self {
-            Self::Same(rank) => *rank,
-            Self::Each(ranks) => ranks.get(plain(&slice.name)).copied().unwrap_or_default(),
+            Self::Uniform(rank) => *rank,
+            Self::PerMatrix(ranks) => ranks.get(plain(&slice.name)).copied().unwrap_or_default(),
         }
     }
 }

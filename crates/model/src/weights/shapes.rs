@@ -18,14 +18,14 @@ impl TensorShapes {
     ///
     /// # Errors
     /// If a header cannot be read.
-    pub fn of_model(files: &[PathBuf]) -> Result<Self> {
+    pub fn from_model(files: &[PathBuf]) -> Result<Self> {
         let weights = Weights::open(files)?;
         let shape = |name: &String| (name.clone(), weights.shape(name).unwrap_or_default().to_vec());
         Ok(Self(weights.names.plain_names().map(shape).collect()))
     }
 
     /// Lists the tensors that an index names. Their shapes are empty.
-    pub fn of_index(stored: &[String]) -> Self {
+    pub fn from_index(stored: &[String]) -> Self {
         Self(TensorNames::new(stored.iter()).plain_names().map(|name| (name.clone(), Vec::new())).collect())
     }
 
@@ -33,7 +33,7 @@ impl TensorShapes {
     ///
     /// # Errors
     /// If a header cannot be read, or has a tensor of a kind that is not implemented.
-    pub fn of_adapter(adapter: &AdapterFiles) -> Result<Self> {
+    pub fn from_adapter(adapter: &AdapterFiles) -> Result<Self> {
         let replacements = AdapterTensors::open(adapter)?.replacements.into_iter();
         Ok(Self(replacements.map(|(name, tensor)| (name, tensor.stored.shape)).collect()))
     }

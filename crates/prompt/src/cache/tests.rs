@@ -91,9 +91,9 @@ fn a_prompt_that_comes_again_is_not_tokenized_again() {
 
         // both start with the tokens of the prompt and differ soon after
         let ids = |batch: &crate::Batch| batch.items[0].as_ref().unwrap().ids.clone();
-        assert_eq!((first.prompt > 100, first.prompt), (true, second.prompt));
-        assert_eq!(ids(&first)[..first.prompt], ids(&second)[..first.prompt]);
-        assert!(ids(&first).len() < first.prompt + 40, "{checkpoint}");
+        assert_eq!((first.prompt_tokens > 100, first.prompt_tokens), (true, second.prompt_tokens));
+        assert_eq!(ids(&first)[..first.prompt_tokens], ids(&second)[..first.prompt_tokens]);
+        assert!(ids(&first).len() < first.prompt_tokens + 40, "{checkpoint}");
     }
 }
 
@@ -123,5 +123,5 @@ fn prompts_are_not_split_off_without_a_cache() {
     let encoder = encoder("gemma2-v4").with_cache(0);
     let text = format!("<start_of_turn>{}<start_of_turn>b", "a".repeat(200));
     let batch = encoder.encode(&Input::Text(text), &Options::default());
-    assert_eq!((batch.prompt, encoder.cache_hits_and_misses()), (0, (0, 0)));
+    assert_eq!((batch.prompt_tokens, encoder.cache_hits_and_misses()), (0, (0, 0)));
 }

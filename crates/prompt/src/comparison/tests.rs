@@ -6,7 +6,7 @@ use super::*;
 use crate::JsonRow;
 
 fn read(row: Value) -> Result<Comparison, String> {
-    Comparison::of(&JsonRow::parse(row.to_string().as_bytes()).unwrap(), &Columns::default())
+    Comparison::from_row(&JsonRow::parse(row.to_string().as_bytes()).unwrap(), &Columns::default())
 }
 
 fn message(role: &str, content: &str) -> Value {
@@ -37,7 +37,7 @@ fn a_pair_is_the_same_in_all_forms() {
 #[test]
 fn several_responses_keep_their_order() {
     let group = read(json!({"prompt": "2 + 2?", "chosen": ["4"], "rejected": ["5", "6", ""]})).unwrap();
-    assert_eq!((group.responses.len(), group.chosen, group.doubt()), (4, 1, Some("a response is empty")));
+    assert_eq!((group.responses.len(), group.chosen, group.defect()), (4, 1, Some("a response is empty")));
     assert_eq!(group.responses[2], [Message::new(Role::Assistant, "6")]);
 }
 
@@ -66,7 +66,7 @@ fn invalid_comparisons_are_refused_with_a_reason() {
     assert!(read(json!({"prompt": 4, "chosen": "4", "rejected": "5"})).unwrap_err().starts_with("prompt"));
     assert!(read(json!({"prompt": "4", "chosen": 4, "rejected": "5"})).unwrap_err().starts_with("chosen"));
     assert_eq!(
-        read(json!({"prompt": "a", "chosen": "4", "rejected": "4"})).unwrap().doubt(),
+        read(json!({"prompt": "a", "chosen": "4", "rejected": "4"})).unwrap().defect(),
         Some("a right response is equal to a wrong one")
     );
 }

@@ -81,7 +81,7 @@ fn parse_list_entry(mut entry: Value) -> Result<(String, Value), Error> {
 
 impl TemplateSource {
     /// Returns true if the template is part of the model's trainer, and not of its files.
-    pub fn is_of_trainer(&self) -> bool {
+    pub fn is_from_trainer(&self) -> bool {
         self.file == TRAINER_ORIGIN
     }
 }

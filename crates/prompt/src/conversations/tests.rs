@@ -7,7 +7,7 @@ use super::*;
 use crate::{JsonRow, Role};
 
 fn read(row: &str) -> Conversations {
-    Conversations::of(&JsonRow::parse(row.as_bytes()).unwrap(), &ColumnNames::default())
+    Conversations::from_row(&JsonRow::parse(row.as_bytes()).unwrap(), &ColumnNames::default())
 }
 
 /// Returns the only input of a row, or its first error.
@@ -139,7 +139,7 @@ fn unsupported_template_columns_are_refused_unless_empty() {
         for filled in [json!([{"type": "function"}]), json!({"enable_thinking": false}), json!("[1]"), json!(0)] {
             let failures = read_with(filled).failures;
             assert!(
-                failures.iter().flatten().any(|error| error.fault == ItemErrorKind::Unsupported(column)),
+                failures.iter().flatten().any(|error| error.kind == ItemErrorKind::Unsupported(column)),
                 "{row} {column}"
             );
         }
@@ -152,7 +152,7 @@ fn only_mapped_columns_are_read_when_a_mapping_is_given() {
     let row = JsonRow::parse(row.as_bytes()).unwrap();
     let read_mapped = |names: &[(&str, &str)]| {
         let names = names.iter().map(|(name, column)| ((*name).to_owned(), (*column).to_owned())).collect();
-        Conversations::of(&row, &ColumnNames(names))
+        Conversations::from_row(&row, &ColumnNames(names))
     };
 
     let pair = read_mapped(&[("prompt", "q"), ("chosen", "a"), ("rejected", "b")]);
@@ -190,7 +190,7 @@ proptest! {
     fn arbitrary_rows_do_not_panic(key in prop::sample::select(vec!["messages", "prompt", "text", "input_ids"]), value in any_json(), responses in any_json()) {
         let read = read(&json!({key: value, "responses": responses, "chosen": responses}).to_string());
         let readable = read.failures.iter().filter(|failure| failure.is_none()).count();
-        prop_assert_eq!(read.inputs.iter().map(Input::conversations).sum::<usize>(), readable);
+        prop_assert_eq!(read.inputs.iter().map(Input::conversation_count).sum::<usize>(), readable);
     }
 }
 

@@ -25,7 +25,7 @@ impl Encoder {
         if ids.is_empty() {
             return Err(ItemErrorKind::NoTokenIds.at("token_ids"));
         }
-        self.finish(ids.to_vec(), &[], Bos::AsGiven, options)
+        self.finish(ids.to_vec(), &[], Bos::Unchanged, options)
     }
 
     fn apply_bos_rule(&self, ids: &mut Vec<u32>) -> Bos {

@@ -271,7 +271,7 @@ fn the_bos_rule_applies_to_text_but_not_to_token_ids() {
     assert_eq!(encode("hello<bos>").ids.last(), encode("<bos>").ids.first());
 
     let from_ids = encode_one(&encoder, &Input::TokenIds(vec![5, 6, 5]), &Options::default()).unwrap();
-    assert_eq!(from_ids, Encoded { ids: vec![5, 6, 5], bos: Bos::AsGiven, truncated_from: None });
+    assert_eq!(from_ids, Encoded { ids: vec![5, 6, 5], bos: Bos::Unchanged, truncated_from: None });
 }
 
 /// Returns an encoder with Llama 3's tokenizer. Its post-processor also appends these tokens to a text.
@@ -338,7 +338,7 @@ fn truncated_text_keeps_its_bos_and_end_tokens() {
         let tokens = all_ids.len();
         assert_eq!(encode_limited(text, tokens, Truncate::None).unwrap().ids, all_ids);
         assert!(matches!(
-            encode_limited(text, tokens - 1, Truncate::None).unwrap_err().fault,
+            encode_limited(text, tokens - 1, Truncate::None).unwrap_err().kind,
             ItemErrorKind::TooLong { .. }
         ));
 
@@ -520,7 +520,7 @@ fn a_bad_response_leaves_the_others_alone() {
 
     assert!(items[0].is_ok() && items[2].is_ok());
     let error = items[1].as_ref().unwrap_err();
-    assert!(matches!(error.fault, ItemErrorKind::TooLong { limit: 30, .. }) && error.path == "responses[1]", "{error}");
+    assert!(matches!(error.kind, ItemErrorKind::TooLong { limit: 30, .. }) && error.path == "responses[1]", "{error}");
 
     let refusing = "{% if messages[-1].content == 'x' %}{{ raise_exception('no') }}{% endif %}<bos>{{ messages | map(attribute='content') | join }}";
     let encoder = encoder_with("gemma2", &json!({ "chat_template": refusing }));

@@ -148,7 +148,7 @@ impl Encoder {
                 let rest = self.tokenizer.encode_from_start(&text[head.text.len()..], &rest_limits)?;
                 Ok([&**head_ids, &rest.ids].concat())
             }
-            Err(ItemError { fault: ItemErrorKind::TooLong { .. }, .. }) if truncate != Truncate::None => {
+            Err(ItemError { kind: ItemErrorKind::TooLong { .. }, .. }) if truncate != Truncate::None => {
                 Ok(self.tokenizer.encode_from_start(text, limits)?.ids)
             }
             Err(error) => Err(error.clone()),

@@ -15,7 +15,7 @@ fn only_the_five_known_roles_are_accepted() {
     }
 
     let error = parse_after_user(json!({"role": "bot", "content": "x"})).unwrap_err();
-    assert!(matches!(error.fault, ItemErrorKind::UnknownRole(_)));
+    assert!(matches!(error.kind, ItemErrorKind::UnknownRole(_)));
     let role_names = "system, developer, user, assistant, tool";
     assert_eq!(error.to_string(), format!("messages[1].role: unknown role \"bot\", expected one of {role_names}"));
 }
@@ -33,7 +33,7 @@ fn content_is_text() {
 
     let check = |content: Value, expected: &str| {
         let error = text(content).unwrap_err();
-        assert!(matches!(error.fault, ItemErrorKind::NotText(_)));
+        assert!(matches!(error.kind, ItemErrorKind::NotText(_)));
         assert_eq!(error.to_string(), expected);
     };
 

@@ -31,10 +31,14 @@ fn the_pad_token_is_one_that_no_conversation_ends_with() {
         config["bos_token"] =
             if tokens == qwen { Value::Null } else { tokens[usize::from(tokens[0] == "<unk>")].into() };
         let sources = sources(tokens, template, &json!({"model_type": "llama", "eos_token_id": 1}), config);
-        let padding = Padding::missing(&sources).unwrap();
+        let padding = Padding::choose_if_missing(&sources).unwrap();
         assert_eq!(padding.map(|padding| (padding.id, padding.is_new)), expected, "{name}");
     }
 
     let model = json!({"model_type": "llama", "pad_token_id": 2});
-    assert_eq!(Padding::missing(&sources(&mistral, MISTRAL, &model, json!({}))), Ok(None), "config.json names one");
+    assert_eq!(
+        Padding::choose_if_missing(&sources(&mistral, MISTRAL, &model, json!({}))),
+        Ok(None),
+        "config.json names one"
+    );
 }

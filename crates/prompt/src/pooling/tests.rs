@@ -14,8 +14,8 @@ fn a_score_is_read_at_the_last_token_that_is_no_padding() {
         (&[2], &[2]),
         (&[], &[]),
     ] {
-        assert_eq!(pooling.read(ids), expected, "{ids:?}");
-        assert_eq!(Pooling::default().read(ids), ids);
+        assert_eq!(pooling.ids_to_read(ids), expected, "{ids:?}");
+        assert_eq!(Pooling::default().ids_to_read(ids), ids);
     }
     assert_eq!(pooling.to_string(), "at the last token that is not </s> (2), the pad_token_id of config.json");
 }
@@ -23,7 +23,7 @@ fn a_score_is_read_at_the_last_token_that_is_no_padding() {
 #[test]
 fn a_process_reward_model_is_read_after_each_step() {
     let pooling = Pooling::LastStep { id: 9, token: "<extra_0>".to_owned() };
-    assert_eq!(pooling.read(&[1, 9, 5, 9, 2]), [1, 9, 5, 9]);
+    assert_eq!(pooling.ids_to_read(&[1, 9, 5, 9, 2]), [1, 9, 5, 9]);
     assert_eq!(pooling.steps(), Steps::After(9));
     assert_eq!(Pooling::Last.steps(), Steps::None);
 }

@@ -25,23 +25,23 @@ fn unread_columns_are_not_validated() {
     ] {
         let row = format!(r#"{{"w": {value}, "text": "a", "v":{value}}}"#);
         assert_eq!(read(&row).into_iter().map(|(_, value)| value).collect::<Vec<_>>(), [value, "\"a\"", value]);
-        assert_eq!(elements(&format!("[{value}, \"a\",{value} ]")).unwrap(), [value, "\"a\"", value]);
+        assert_eq!(split_elements(&format!("[{value}, \"a\",{value} ]")).unwrap(), [value, "\"a\"", value]);
     }
 
     assert_eq!(read("\u{feff} {\"text\" : \"a\\\"}\"} \r"), [("text".to_owned(), r#""a\"}""#)]);
     let row = JsonRow::parse(br#"{"te\u0078t": "a", "text": "b", "id": null}"#).unwrap();
-    assert_eq!((row.written("text"), row.written("id"), row.columns().count()), (Some("\"b\""), None, 3));
+    assert_eq!((row.json_text("text"), row.json_text("id"), row.columns().count()), (Some("\"b\""), None, 3));
     assert_eq!(read("{}"), []);
 }
 
 #[test]
 fn arrays_are_split_into_elements_or_refused() {
-    assert_eq!(elements(" [ ] "), Ok(Vec::new()));
-    assert_eq!(elements("[{\"a\": [1, 2]}, 3]"), Ok(vec!["{\"a\": [1, 2]}", "3"]));
+    assert_eq!(split_elements(" [ ] "), Ok(Vec::new()));
+    assert_eq!(split_elements("[{\"a\": [1, 2]}, 3]"), Ok(vec!["{\"a\": [1, 2]}", "3"]));
     for (text, expected) in
         [("{}", "array"), ("", "array"), ("[1 2]", "',' or ']'"), ("[1,]", "a value"), ("[1", "',' or ']'")]
     {
-        let error = elements(text).unwrap_err();
+        let error = split_elements(text).unwrap_err();
         assert!(error.contains(expected), "{text}: {error}");
     }
 }
@@ -76,14 +76,14 @@ proptest! {
         let columns = read(&text).into_iter().map(|(name, value)| (name, serde_json::from_str(value).unwrap()));
         prop_assert_eq!(serde_json::Value::Object(columns.collect()), row.clone());
         let list = json!([value, other, row]).to_string();
-        prop_assert_eq!(elements(&list).unwrap().len(), 3);
+        prop_assert_eq!(split_elements(&list).unwrap().len(), 3);
     }
 
     #[test]
     fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), words in prop::collection::vec(prop::sample::select(vec![
         "{", "}", "[", "]", ":", ",", "\"", "\\", "\"text\"", "1", " ", "é", "null",
     ]), 0..20)) {
-        let _ = (JsonRow::parse(&bytes), elements(&words.concat()));
+        let _ = (JsonRow::parse(&bytes), split_elements(&words.concat()));
         let _ = JsonRow::parse(words.concat().as_bytes());
         let _ = JsonRow::parse(format!("{{{}", words.concat()).as_bytes());
     }

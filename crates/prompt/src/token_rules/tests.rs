@@ -52,7 +52,7 @@ fn a_model_whose_conversations_end_with_padding_has_another_fingerprint() {
     ] {
         let model = json!({"model_type": "llama", "eos_token_id": eos, "pad_token_id": pad});
         let config = json!({"bos_token": tokens[0], "eos_token": eos_token});
-        assert_eq!(Baseline::of(sources(tokens, template, &model, config)).unwrap().named, rules, "{name}");
+        assert_eq!(Baseline::read(sources(tokens, template, &model, config)).unwrap().named_rules, rules, "{name}");
     }
 }
 
@@ -64,7 +64,7 @@ fn end_tokens_and_strict_special_tokens_change_the_fingerprint() {
         let mut tokenizer: Value = serde_json::from_slice(&sources.tokenizer).unwrap();
         change(&mut tokenizer);
         sources.tokenizer = tokenizer.to_string().into_bytes();
-        Baseline::of(sources).unwrap().named
+        Baseline::read(sources).unwrap().named_rules
     };
 
     let post_processor = |pieces: &[&str]| {
@@ -98,7 +98,7 @@ fn a_trainers_rule_changes_the_fingerprint_only_where_it_changes_the_tokens() {
             pads_by_tokenizer: adapter_pad.is_some(),
             ..sources(&tokens, LLAMA, &model, config)
         };
-        TokenRules::of(&sources).unwrap().names_unlike(&Baseline::of(sources).unwrap().rules)
+        TokenRules::read(&sources).unwrap().differing_names(&Baseline::read(sources).unwrap().rules)
     };
 
     for head in ["linear", "trl", "value_head", "llama_factory", "grm", "two_layers"] {

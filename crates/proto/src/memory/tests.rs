@@ -28,13 +28,13 @@ fn weight_counts_the_decoded_size_of_small_fields() {
 
     for (item, conversations, field_bytes) in cases {
         let min_bytes = conversations * CONVERSATION_BYTES + field_bytes;
-        let streamed = weight("/assay.v1.RewardService/ScoreStream", &request(&item).encode_to_vec());
+        let streamed = estimate_decoded_bytes("/assay.v1.RewardService/ScoreStream", &request(&item).encode_to_vec());
         assert!((min_bytes..2 * min_bytes + 4096).contains(&streamed), "{streamed}, and it takes {min_bytes}");
         let items = v1::ScoreRequest { items: vec![item; 3], options: None }.encode_to_vec();
         for rpc in ["Score", "Tokenize"] {
-            assert_eq!(weight(&format!("/assay.v1.RewardService/{rpc}"), &items), 3 * streamed);
+            assert_eq!(estimate_decoded_bytes(&format!("/assay.v1.RewardService/{rpc}"), &items), 3 * streamed);
         }
-        assert_eq!(weight("/grpc.health.v1.Health/Check", &items), 0);
+        assert_eq!(estimate_decoded_bytes("/grpc.health.v1.Health/Check", &items), 0);
     }
 }
 
@@ -47,7 +47,7 @@ fn ids_that_are_not_packed_count_too() {
     let decoded = v1::ScoreStreamRequest::decode(&*message).unwrap().item.unwrap();
 
     assert_eq!(decoded.input, Some(Input::TokenIds(v1::TokenIds { ids: vec![1, 2, 3] })));
-    let weight = weight("/assay.v1.RewardService/ScoreStream", &message);
+    let weight = estimate_decoded_bytes("/assay.v1.RewardService/ScoreStream", &message);
     assert_eq!(weight, ITEM.size + 3 * size_of::<u32>());
 }
 
@@ -56,8 +56,8 @@ fn the_weight_of_truncated_or_damaged_messages_is_bounded() {
     let intact = v1::ScoreRequest { items: vec![group(20); 5], options: None }.encode_to_vec();
     for length in 0..intact.len() {
         assert!(
-            weight("/assay.v1.RewardService/Score", &intact[..length])
-                <= weight("/assay.v1.RewardService/Score", &intact)
+            estimate_decoded_bytes("/assay.v1.RewardService/Score", &intact[..length])
+                <= estimate_decoded_bytes("/assay.v1.RewardService/Score", &intact)
         );
     }
 
@@ -71,7 +71,7 @@ fn the_weight_of_truncated_or_damaged_messages_is_bounded() {
         }
         // the weight grows with the bytes, at most at the rate of the heaviest field
         let max_bytes = bytes.len() * (CONVERSATION_BYTES + size_of::<Message>() + 64);
-        assert!(weight("/assay.v1.RewardService/Score", &bytes) <= max_bytes);
+        assert!(estimate_decoded_bytes("/assay.v1.RewardService/Score", &bytes) <= max_bytes);
         let _ = v1::ScoreRequest::decode(&*bytes);
     }
 }
@@ -82,8 +82,9 @@ fn tensors_and_pairs_of_small_parts_are_counted() {
     use crate::inference::{InferTensorContents, ModelInferRequest};
     use crate::tei::v1::{PredictPairRequest, RerankRequest};
 
-    let infer =
-        |request: &ModelInferRequest| weight("/inference.GRPCInferenceService/ModelInfer", &request.encode_to_vec());
+    let infer = |request: &ModelInferRequest| {
+        estimate_decoded_bytes("/inference.GRPCInferenceService/ModelInfer", &request.encode_to_vec())
+    };
     let min_bytes = 1000 * size_of::<Vec<u8>>();
     let contents = InferTensorContents { bytes_contents: vec![Vec::new(); 1000], ..InferTensorContents::default() };
     let tensor = InferInputTensor { contents: Some(contents), ..InferInputTensor::default() };
@@ -98,7 +99,7 @@ fn tensors_and_pairs_of_small_parts_are_counted() {
 
     let texts = vec![String::new(); 1000];
     let pair = PredictPairRequest { inputs: texts.clone(), ..PredictPairRequest::default() };
-    assert!(weight("/tei.v1.Predict/PredictPair", &pair.encode_to_vec()) >= min_bytes);
+    assert!(estimate_decoded_bytes("/tei.v1.Predict/PredictPair", &pair.encode_to_vec()) >= min_bytes);
     let rerank = RerankRequest { texts, ..RerankRequest::default() };
-    assert!(weight("/tei.v1.Rerank/Rerank", &rerank.encode_to_vec()) >= min_bytes);
+    assert!(estimate_decoded_bytes("/tei.v1.Rerank/Rerank", &rerank.encode_to_vec()) >= min_bytes);
 }

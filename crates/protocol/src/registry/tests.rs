@@ -6,13 +6,13 @@ use super::*;
 fn registry_keys_round_trip() {
     assert_eq!(rank("a", 1), "replicas/a/ranks/1");
     assert_eq!(epoch("a"), format!("{}/epoch", replica("a")));
-    assert_eq!(read(&rank("a", 1)), Some(ReplicaKey::Rank { replica: "a", rank: 1 }));
-    assert_eq!(read(&epoch("a")), Some(ReplicaKey::Epoch { replica: "a" }));
+    assert_eq!(parse_key(&rank("a", 1)), Some(ReplicaKey::Rank { replica: "a", rank: 1 }));
+    assert_eq!(parse_key(&epoch("a")), Some(ReplicaKey::Epoch { replica: "a" }));
     for other in [
         "replicas/a", "replicas/a/ranks", "replicas/a/ranks/x", "replicas/a/ranks/1/2", "nodes/a/ranks/1",
         "replicasa/epoch",
     ] {
-        assert_eq!(read(other), None, "{other}");
+        assert_eq!(parse_key(other), None, "{other}");
     }
 }
 

@@ -7,7 +7,7 @@ fn order(calls: &[(char, u64)]) -> String {
     let mut requests = RequestOrder::default();
     let mut remaining = BTreeMap::new();
     for (sender, tokens) in calls {
-        requests.enter(*sender, Size::of(*tokens, 1), false);
+        requests.enter(*sender, SizeClass::from_tokens(*tokens, 1), false);
         remaining.insert(*sender, *tokens);
     }
 
@@ -17,7 +17,7 @@ fn order(calls: &[(char, u64)]) -> String {
         let remaining = remaining.get_mut(&sender).unwrap();
         *remaining -= 1;
         if *remaining > 0 {
-            requests.pass(position);
+            requests.end_turn(position);
         } else {
             requests.leave(position);
         }
@@ -27,10 +27,10 @@ fn order(calls: &[(char, u64)]) -> String {
 
 #[test]
 fn sizes_grow_by_a_factor_of_eight() {
-    let sizes = [0, 1, 10, 11, 80, 81, 640, 641, u64::MAX].map(|tokens| Size::of(tokens, 10).0);
+    let sizes = [0, 1, 10, 11, 80, 81, 640, 641, u64::MAX].map(|tokens| SizeClass::from_tokens(tokens, 10).0);
     assert_eq!(sizes, [0, 0, 0, 1, 1, 2, 2, 3, 21]);
-    assert_eq!([0, 1, 2, 40].map(|size| Size(size).turns()), [1, 8, 64, u64::MAX]);
-    assert_eq!(Size::of(5, 0), Size::of(5, 1));
+    assert_eq!([0, 1, 2, 40].map(|size| SizeClass(size).turns()), [1, 8, 64, u64::MAX]);
+    assert_eq!(SizeClass::from_tokens(5, 0), SizeClass::from_tokens(5, 1));
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn much_smaller_calls_are_interleaved_with_large_ones() {
 #[test]
 fn started_calls_go_before_new_ones() {
     let mut requests = RequestOrder::default();
-    let size = Size::of(5, 1);
+    let size = SizeClass::from_tokens(5, 1);
     let first = requests.enter('a', size, false);
     let begun = requests.enter('b', size, true);
     assert_eq!((requests.first(), requests.count(size)), (Some((begun, 'b')), 2));

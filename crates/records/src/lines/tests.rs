@@ -18,7 +18,7 @@ fn lines_are_split_at_line_feeds_in_any_chunk_size() {
 
 #[test]
 fn a_line_without_an_end_does_not_fill_the_memory() {
-    let long = io::repeat(b'x').take(LONGEST_LINE + 5).chain(&b"\nab"[..]);
+    let long = io::repeat(b'x').take(MAX_LINE_BYTES + 5).chain(&b"\nab"[..]);
     let lines: Vec<NumberedLine> = Lines::new(BufReader::new(long)).map(Result::unwrap).collect();
     assert!(lines[0].bytes.as_ref().is_err_and(|problem| problem.contains("longer than")));
     assert_eq!(lines[1..], [NumberedLine { number: 2, bytes: Ok(b"ab".to_vec()) }]);

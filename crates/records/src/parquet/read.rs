@@ -6,7 +6,7 @@ use parquet::file::reader::RowGroupReader;
 use parquet::schema::types::{Type, TypePtr};
 
 use super::leaf::Leaf;
-use crate::lines::LONGEST_LINE;
+use crate::lines::MAX_LINE_BYTES;
 
 /// A column or a part of one. It writes one value for each row.
 pub(super) struct ValueReader {
@@ -288,5 +288,5 @@ fn write_map(levels: Levels, entry: &mut MapEntry, out: &mut Vec<u8>) -> Result<
 /// Truncates the text after the maximum length of a line. A few bytes of a damaged page can encode any number of
 /// elements.
 fn truncate_to_limit(out: &mut Vec<u8>) {
-    out.truncate(LONGEST_LINE as usize + 1);
+    out.truncate(MAX_LINE_BYTES as usize + 1);
 }

@@ -19,7 +19,7 @@ use crate::{Rows, Writer};
 fn write(folder: &Path, rows: &[Value]) -> PathBuf {
     let path = folder.join("rows.parquet");
     let mut writer = Writer::create(&path).unwrap();
-    rows.iter().for_each(|row| writer.line(&row.to_string()).unwrap());
+    rows.iter().for_each(|row| writer.write_line(&row.to_string()).unwrap());
     writer.finish().unwrap();
     path
 }
@@ -172,8 +172,8 @@ fn byte_arrays_are_read_as_text_in_any_nesting_and_codec() {
 fn invalid_utf8_is_an_error_only_when_its_column_is_read() {
     let row = br#"{"prompt": {"not UTF-8": "/w=="}, "a": 1}"#.to_vec();
     let row = crate::Row::parse(crate::RowLocation { file: "x".into(), number: 1 }, row).unwrap();
-    assert_eq!(row.need::<i64>("a"), Ok(1));
-    assert_eq!(row.need::<String>("prompt").unwrap_err().to_string(), "x:1: prompt is not UTF-8");
+    assert_eq!(row.require::<i64>("a"), Ok(1));
+    assert_eq!(row.require::<String>("prompt").unwrap_err().to_string(), "x:1: prompt is not UTF-8");
 }
 
 #[test]

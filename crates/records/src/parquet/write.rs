@@ -89,7 +89,7 @@ fn columns(types: &ColumnTypes) -> Vec<(String, Column)> {
 
 /// Adds a row to the columns.
 fn add_row(columns: &mut [(String, Column)], line: &[u8]) -> io::Result<()> {
-    let mut values = prompt::columns(line).map_err(io::Error::other)?;
+    let mut values = prompt::split_columns(line).map_err(io::Error::other)?;
     for (name, column) in columns {
         // the last duplicate takes precedence, as in JSON
         let value = match values.iter().rposition(|(known, _)| known == name).map(|index| values.swap_remove(index)) {

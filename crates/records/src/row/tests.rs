@@ -11,13 +11,13 @@ fn row(text: &str) -> Row {
 #[test]
 fn columns_are_read_by_name_and_path() {
     let row = row("\u{feff}{\"a\": {\"b\": {\"c\": 1.50}, \"b.d\": 2}, \"e\": null, \"f\": NaN, \"a.x\": 3}\r");
-    assert_eq!(row.written("a.b.c"), Some("1.50"));
+    assert_eq!(row.json_text("a.b.c"), Some("1.50"));
     assert_eq!((row.get("a.b.d"), row.get("a.x")), (Ok(Some(2)), Ok(Some(3))));
     assert_eq!(
         (row.get::<Value>("e"), row.get::<Value>("a.q"), row.get::<Value>("e.q")),
         (Ok(None), Ok(None), Ok(None))
     );
-    assert_eq!(row.need::<f64>("g").unwrap_err().to_string(), "rows:1: no column g, it has a, e, f, a.x");
+    assert_eq!(row.require::<f64>("g").unwrap_err().to_string(), "rows:1: no column g, it has a, e, f, a.x");
     assert!(row.get::<f64>("f").unwrap_err().problem.starts_with("f: "));
     assert!(row.text().starts_with('{') && row.text().ends_with('}'));
 }
@@ -25,7 +25,7 @@ fn columns_are_read_by_name_and_path() {
 #[test]
 fn columns_are_added_beside_what_was_there() {
     let row = row(r#"{"a" : 1.50, "b": "\u0041", "c": NaN}"#);
-    assert_eq!(row.with(&[("b", json!(2)), ("d\"", json!([1]))]), r#"{"a":1.50,"c":NaN,"b":2,"d\"":[1]}"#);
+    assert_eq!(row.with_columns(&[("b", json!(2)), ("d\"", json!([1]))]), r#"{"a":1.50,"c":NaN,"b":2,"d\"":[1]}"#);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::Writer;
 
 fn rows(path: &Path) -> Vec<Result<i64, String>> {
     let rows = Rows::open(path).unwrap().map(Result::unwrap);
-    rows.map(|row| row.and_then(|row| row.need("a")).map_err(|bad| bad.to_string())).collect()
+    rows.map(|row| row.and_then(|row| row.require("a")).map_err(|bad| bad.to_string())).collect()
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn file_format_and_compression_are_detected_from_content() {
 
     for (name, magic) in [("packed.gz", &b"\x1f\x8b"[..]), ("packed.zst", b"\x28\xb5\x2f\xfd")] {
         let mut writer = Writer::create(&path(name)).unwrap();
-        writer.line("{\"a\": 1}").unwrap();
+        writer.write_line("{\"a\": 1}").unwrap();
         assert!(!path(name).exists());
         writer.finish().unwrap();
         assert!(fs::read(path(name)).unwrap().starts_with(magic));
@@ -56,7 +56,7 @@ fn bom_utf16_zstd_and_csv_inputs_give_the_same_rows() {
 
     for bytes in [with_bom, utf16, compressed, b"a,b\n1,x\n2,y\n".to_vec(), b"\xef\xbb\xbfa;b\n1;x\n2;y\n".to_vec()] {
         let rows = Rows::new("-", Box::new(io::Cursor::new(bytes))).unwrap();
-        let values = rows.map(|row| row.unwrap().unwrap().need::<serde_json::Value>("a").unwrap().to_string());
+        let values = rows.map(|row| row.unwrap().unwrap().require::<serde_json::Value>("a").unwrap().to_string());
         assert_eq!(values.map(|value| value.replace('"', "")).collect::<Vec<_>>(), ["1", "2"]);
     }
 }
@@ -72,7 +72,7 @@ fn unreadable_inputs_are_errors_with_a_reason() {
 
     // truncated compressed data gives an error as the last item
     let mut writer = Writer::create(&path.with_extension("gz")).unwrap();
-    writer.line(&format!("{{\"a\": {:?}}}", (0..999).collect::<Vec<_>>())).unwrap();
+    writer.write_line(&format!("{{\"a\": {:?}}}", (0..999).collect::<Vec<_>>())).unwrap();
     writer.finish().unwrap();
     let compressed = fs::read(path.with_extension("gz")).unwrap();
     fs::write(&path, &compressed[..compressed.len() / 2]).unwrap();
@@ -87,7 +87,7 @@ fn a_file_that_cannot_be_read_is_a_row_and_the_next_one_follows() {
     fs::write(path("a"), "{\"a\": 1}\n").unwrap();
     fs::write(path("b"), "[{\"a\": 2}, {\"a\"").unwrap();
     let rows = Rows::chain_files(["a", "missing", "b", "a"].map(|name| Rows::open(&path(name))).into_iter());
-    let rows = rows.map(|row| row.parse().and_then(|row| row.need::<i64>("a")).map_err(|bad| bad.to_string()));
+    let rows = rows.map(|row| row.parse().and_then(|row| row.require::<i64>("a")).map_err(|bad| bad.to_string()));
     let rows: Vec<_> = rows.collect();
 
     let assert_failed = |place: &str, row: usize| {

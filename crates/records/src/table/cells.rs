@@ -1,7 +1,7 @@
 //! Splits a row of a table into cells, byte by byte. A quoted cell can contain separators, line ends and doubled
 //! quotes.
 
-use crate::lines::LONGEST_LINE;
+use crate::lines::MAX_LINE_BYTES;
 
 /// A row that may be incomplete.
 pub(super) struct Cells {
@@ -85,7 +85,7 @@ impl Cells {
     }
 
     fn push_text(&mut self, byte: u8) {
-        if self.text.len() as u64 >= LONGEST_LINE {
+        if self.text.len() as u64 >= MAX_LINE_BYTES {
             self.is_too_long = true;
         } else {
             self.text.push(byte);

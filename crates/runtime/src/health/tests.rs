@@ -52,9 +52,9 @@ async fn a_health_probe_returns_readiness_and_the_server_time() {
     let _shutdown = serve(&network, listener, &health);
     let channel = network.dial(&address, Duration::from_secs(5)).await.unwrap();
 
-    assert!(!super::ask(channel.clone()).await.unwrap().ready);
+    assert!(!super::query(channel.clone()).await.unwrap().ready);
     health.set_ready(true).await;
-    let report = super::ask(channel).await.unwrap();
+    let report = super::query(channel).await.unwrap();
     assert!(report.ready);
     let clock_skew = SystemTime::now().duration_since(report.clock.unwrap()).unwrap();
     assert!(clock_skew < Duration::from_secs(10), "{clock_skew:?}");

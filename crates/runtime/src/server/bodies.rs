@@ -27,17 +27,17 @@ use super::ledger::{HeldBytes, Ledger, Owner, Permit};
 #[derive(Clone)]
 pub struct BodyLimits {
     /// Maximum size of a message or body in bytes.
-    pub message: usize,
+    pub max_message_bytes: usize,
     /// The name of the setting with this maximum, for error messages.
     pub setting: &'static str,
     /// Total memory in bytes for all messages, from before they are read until they are answered. At least four times
     /// the maximum message size.
-    pub held: usize,
+    pub budget_bytes: usize,
     /// Returns the tenant that a request is charged to.
-    pub holder: Arc<TenantResolver>,
+    pub resolve_tenant: Arc<TenantResolver>,
     /// Estimates the memory that a decoded message takes beyond its own bytes. The first argument is the path of the
     /// request.
-    pub weigh: fn(&str, &[u8]) -> usize,
+    pub estimate_decoded_bytes: fn(&str, &[u8]) -> usize,
 }
 
 /// A function that determines the tenant from the request's headers.
@@ -80,7 +80,7 @@ pub enum Refused {
     Full,
     /// The body is damaged, or its compression is neither gzip nor zstd.
     #[error("content-encoding: the body cannot be decompressed, expected gzip or zstd")]
-    Packed,
+    BadEncoding,
     /// The client sent too slowly while others waited for memory.
     #[error(
         "the message arrived at less than {MIN_BYTES_PER_SECOND} bytes per second while others waited for memory: send it again"
@@ -145,11 +145,11 @@ const JSON_EXPANSION: usize = 8;
 impl Default for BodyLimits {
     fn default() -> Self {
         Self {
-            message: 8 << 20,
+            max_message_bytes: 8 << 20,
             setting: "message",
-            held: 256 << 20,
-            holder: Arc::new(|_| Arc::default()),
-            weigh: |_, _| 0,
+            budget_bytes: 256 << 20,
+            resolve_tenant: Arc::new(|_| Arc::default()),
+            estimate_decoded_bytes: |_, _| 0,
         }
     }
 }
@@ -158,7 +158,7 @@ impl Default for BodyLimits {
 
 impl BodyLimiter {
     pub(super) fn new(limits: BodyLimits) -> Self {
-        let ledger = Ledger::new(limits.held);
+        let ledger = Ledger::new(limits.budget_bytes);
         Self { limits, ledger }
     }
 
@@ -187,7 +187,7 @@ impl BodyLimiter {
             limiter: Arc::clone(self),
             body,
             path: parts.uri.path().to_owned(),
-            owner: Owner::new((self.limits.holder)(&parts.headers), connection),
+            owner: Owner::new((self.limits.resolve_tenant)(&parts.headers), connection),
             reservation: reservation.clone(),
             length,
             encoding,
@@ -264,7 +264,7 @@ impl BodyReader {
 
         // replace the estimate by the real weight of the message
         let payload = message.get(GRPC_HEADER_BYTES..).unwrap_or_default();
-        let weight = bytes + (self.limiter.limits.weigh)(&self.path, payload);
+        let weight = bytes + (self.limiter.limits.estimate_decoded_bytes)(&self.path, payload);
         if weight > self.limiter.ledger.max_message_bytes() {
             return Err(Refused::TooHeavy { bytes, weight }.into());
         }
@@ -280,7 +280,7 @@ impl BodyReader {
 
     /// Checks a message's size against the maximum.
     fn check_size(&self, bytes: u64) -> Result<usize, Refused> {
-        let BodyLimits { message: max_bytes, setting, .. } = self.limiter.limits;
+        let BodyLimits { max_message_bytes: max_bytes, setting, .. } = self.limiter.limits;
         match usize::try_from(bytes) {
             Ok(bytes) if bytes <= max_bytes => Ok(bytes),
             _ => Err(Refused::TooLarge { bytes, most: max_bytes, setting }),
@@ -344,7 +344,7 @@ impl BodyReader {
     /// Reads the next part of a body that is not gRPC. The first call reserves memory for the whole body.
     async fn read_part(&mut self) -> Result<Option<Bytes>, BoxError> {
         if self.is_first {
-            let max_bytes = self.limiter.limits.message;
+            let max_bytes = self.limiter.limits.max_message_bytes;
             // a body without a length may have the maximum size
             let bytes = self.check_size(self.length.unwrap_or(max_bytes as u64))?;
             if !self.encoding.is_empty() {
@@ -366,15 +366,15 @@ impl BodyReader {
         let compressed = self.read_exact(bytes).await?;
         // a body without a length has more bytes than the maximum
         if !self.unread.is_empty() || self.read_frame(&mut RateCheck::new()).await?.is_some() {
-            self.check_size(self.limiter.limits.message as u64 + 1)?;
+            self.check_size(self.limiter.limits.max_message_bytes as u64 + 1)?;
         }
 
-        let body = match decompress(&self.encoding, &compressed, self.limiter.limits.message) {
+        let body = match decompress(&self.encoding, &compressed, self.limiter.limits.max_message_bytes) {
             Ok(body) => body,
             Err(DecompressError::TooLarge(length)) => {
-                return Err(self.check_size(length).err().unwrap_or(Refused::Packed).into());
+                return Err(self.check_size(length).err().unwrap_or(Refused::BadEncoding).into());
             }
-            Err(DecompressError::Invalid) => return Err(Refused::Packed.into()),
+            Err(DecompressError::Invalid) => return Err(Refused::BadEncoding.into()),
         };
 
         permit.shrink(body.len().saturating_mul(JSON_EXPANSION));
@@ -443,7 +443,7 @@ impl From<Refused> for Status {
         let code = match refused {
             Refused::TooLarge { .. } => Code::OutOfRange,
             Refused::TooHeavy { .. } | Refused::Full => Code::ResourceExhausted,
-            Refused::Packed => Code::InvalidArgument,
+            Refused::BadEncoding => Code::InvalidArgument,
             Refused::Slow | Refused::Idle => Code::Unavailable,
         };
 

@@ -9,7 +9,7 @@ use tracing::{Span, info_span};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry;
 
-use super::{TRACEPARENT, current, of_headers, set_parent};
+use super::{TRACEPARENT, current, from_headers, set_parent};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -99,11 +99,11 @@ fn a_parent_that_comes_too_late_is_ignored() {
 #[test]
 fn only_a_valid_traceparent_is_read_from_headers() {
     let mut headers = HeaderMap::new();
-    assert_eq!(of_headers(&headers), None);
+    assert_eq!(from_headers(&headers), None);
     headers.insert(TRACEPARENT, PARENT.parse().unwrap());
-    assert_eq!(of_headers(&headers).unwrap(), PARENT);
+    assert_eq!(from_headers(&headers).unwrap(), PARENT);
     for text in MALFORMED {
         headers.insert(TRACEPARENT, text.parse().unwrap());
-        assert_eq!(of_headers(&headers), None, "{text:?}");
+        assert_eq!(from_headers(&headers), None, "{text:?}");
     }
 }

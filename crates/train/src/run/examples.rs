@@ -38,19 +38,19 @@ impl TrainingExample {
     /// # Errors
     /// If the row is not a pair, or a conversation cannot be encoded.
     pub fn encode(row: &Row, encoder: &Encoder, options: &Options, default_margin: f64) -> Result<Self, BadRow> {
-        let pair = Comparison::pair(row)?;
+        let pair = Comparison::pair_from_row(row)?;
         let encoded = pair.inputs().into_iter().flat_map(|input| encoder.encode(&input, options).items);
-        let encoded: Vec<Encoded> = encoded.collect::<Result<_, _>>().map_err(|error| row.bad(error.to_string()))?;
+        let encoded: Vec<Encoded> = encoded.collect::<Result<_, _>>().map_err(|error| row.error(error.to_string()))?;
         let ([chosen, rejected], [chosen_turns, rejected_turns]) = (&encoded[..], &pair.responses[..]) else {
-            return Err(row.bad("it does not have exactly two responses"));
+            return Err(row.error("it does not have exactly two responses"));
         };
 
         let margin: f64 = row.get("margin")?.unwrap_or(default_margin);
         if !margin.is_finite() {
-            return Err(row.bad("margin must be a finite number"));
+            return Err(row.error("margin must be a finite number"));
         }
 
-        let ids_up_to_reward = |conversation: &Encoded| encoder.pooling().read(&conversation.ids).to_vec();
+        let ids_up_to_reward = |conversation: &Encoded| encoder.pooling().ids_to_read(&conversation.ids).to_vec();
         Ok(Self {
             tokens: TokenPair {
                 chosen: ids_up_to_reward(chosen),

@@ -62,7 +62,7 @@ impl LimitArgs {
     }
 
     /// Returns the side in lower case, as files store it.
-    pub(crate) fn truncation(&self) -> String {
+    pub(crate) fn truncate_name(&self) -> String {
         let side = match self.truncate() {
             Truncate::None => "none",
             Truncate::Left => "left",

@@ -58,7 +58,7 @@ pub(crate) struct ScorerArgs {
     pub(crate) limits: LimitArgs,
 
     #[command(flatten)]
-    pub(crate) remote: Remote,
+    pub(crate) remote: RemoteArgs,
 }
 
 /// Flags of `assay score` for scores from a gateway.
@@ -68,7 +68,7 @@ pub(crate) struct ScorerArgs {
     group(ArgGroup::new("local").multiple(true).conflicts_with("endpoint")
         .args(["tensor_parallel", "device", "dtype", "threads", "max_batch_tokens", "revision"]))
 )]
-pub(crate) struct Remote {
+pub(crate) struct RemoteArgs {
     /// Gateways that compute the scores: http://host:port, https://host:port or host:port
     ///
     /// If one fails, the next of the list takes over. Example: --endpoint http://gw-0:7600,http://gw-1:7600
@@ -118,11 +118,11 @@ impl ScorerArgs {
     }
 }
 
-// === impl Remote ===
+// === impl RemoteArgs ===
 
-impl Remote {
+impl RemoteArgs {
     /// True if a gateway computes the scores.
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub(crate) fn has_endpoint(&self) -> bool {
         !self.endpoint.is_empty()
     }
 

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use prompt::NAMES;
+use prompt::COLUMN_NAMES;
 use runtime::config::DurationText;
 use tonic::metadata::{Ascii, MetadataValue};
 
 /// Parses `NAME=COLUMN`.
 pub(crate) fn parse_column(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((name, column)) if NAMES.contains(&name) && !column.is_empty() => Ok((name.to_owned(), column.to_owned())),
-        _ => Err(format!("expected NAME=COLUMN, where NAME is one of {}", NAMES.join(", "))),
+        Some((name, column)) if COLUMN_NAMES.contains(&name) && !column.is_empty() => {
+            Ok((name.to_owned(), column.to_owned()))
+        }
+        _ => Err(format!("expected NAME=COLUMN, where NAME is one of {}", COLUMN_NAMES.join(", "))),
     }
 }
 

@@ -9,8 +9,8 @@ use client::Endpoint;
 use discovery::{EtcdOptions, Incarnation, Key, Member, Registry};
 use proto::Message as _;
 use proto::shard::v1::RankRecord;
-use protocol::registry::{REPLICAS, ReplicaKey, read};
-use runtime::health::Sign;
+use protocol::registry::{REPLICAS, ReplicaKey, parse_key};
+use runtime::health::HealthReport;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
@@ -79,7 +79,7 @@ impl Deployment {
             checks.spawn(async move {
                 let response = request_health(&network, &address).await;
                 // The clocks are compared right after the response, before slower workers have answered.
-                let health = response.map(|sign: Sign| judge_clock(&address, sign.clock?, SystemTime::now()));
+                let health = response.map(|sign: HealthReport| judge_clock(&address, sign.clock?, SystemTime::now()));
                 (address, health)
             });
         }
@@ -95,13 +95,13 @@ async fn read_ranks(settings: &RegistrySettings) -> Result<Vec<Rank>> {
 
 /// Connects to the registry with a short deadline.
 pub(super) async fn connect_registry(options: EtcdOptions) -> Result<Registry, discovery::Error> {
-    let deadline = options.deadline.min(RESPONSE_TIMEOUT).max(options.attempt);
+    let deadline = options.deadline.min(RESPONSE_TIMEOUT).max(options.attempt_timeout);
     Registry::etcd(EtcdOptions { deadline, ..options }).await
 }
 
 /// Decodes a member of the registry; None if it is not a rank.
 fn decode_rank(member: &Member) -> Option<Rank> {
-    let ReplicaKey::Rank { replica, rank: number } = read(member.key.as_str())? else { return None };
+    let ReplicaKey::Rank { replica, rank: number } = parse_key(member.key.as_str())? else { return None };
     match RankRecord::decode(&*member.value) {
         Ok(record) => Some(Rank { replica: replica.to_owned(), number, record, holder: member.holder }),
         Err(error) => {

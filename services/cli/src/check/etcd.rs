@@ -122,7 +122,7 @@ async fn check_access(options: EtcdOptions, must_write: bool) -> Vec<Finding> {
 /// True if the service writes to etcd. Workers register their ranks; gateways record the usage of keys.
 fn needs_to_write(service: &CheckedService) -> bool {
     match service {
-        CheckedService::Gateway(settings, _) => settings.keys.are_needed(),
+        CheckedService::Gateway(settings, _) => settings.keys.requires_keys(),
         CheckedService::Shard(..) => true,
     }
 }

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use client::{Endpoint, Endpoints, status_text};
 use proto::v1::{GetStatusResponse, ModelStatus, ReplicaState, ReplicaStatus};
-use runtime::health::Sign;
+use runtime::health::HealthReport;
 use tonic::{Code, Status};
 
 use super::deployment::Deployment;
@@ -13,7 +13,7 @@ use super::finding::Finding;
 use super::peer::{check_peer_certificate, judge_clock, speaks_tls};
 
 /// A gateway's status and its health response.
-type GatewayHealth = (GetStatusResponse, Sign);
+type GatewayHealth = (GetStatusResponse, HealthReport);
 
 pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     let mut findings = Vec::new();

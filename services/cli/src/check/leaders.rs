@@ -5,7 +5,7 @@ use proto::shard::v1::attach_response::Message as Response;
 use proto::shard::v1::leader_service_client::LeaderServiceClient;
 use proto::shard::v1::{AttachRequest, GatewayHello, RankState, ReplicaWelcome};
 use runtime::Network;
-use runtime::net::{in_full, status_in_full};
+use runtime::net::{error_with_causes, status_with_causes};
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
@@ -54,13 +54,13 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
 
 /// Attaches to a leader as a gateway, and returns its welcome.
 async fn attach(network: &Network, address: &str, hello: GatewayHello) -> Result<ReplicaWelcome, String> {
-    let channel = network.dial(address, RESPONSE_TIMEOUT).await.map_err(|error| in_full(&error))?;
+    let channel = network.dial(address, RESPONSE_TIMEOUT).await.map_err(|error| error_with_causes(&error))?;
 
     // The stream stays open: its end would mean that the gateway leaves.
     let hello = AttachRequest { message: Some(Request::Hello(hello)) };
     let requests = tokio_stream::once(hello).chain(tokio_stream::pending());
 
-    let describe = |status: tonic::Status| status_in_full(&status);
+    let describe = |status: tonic::Status| status_with_causes(&status);
     let mut responses = LeaderServiceClient::new(channel).attach(requests).await.map_err(describe)?.into_inner();
     match responses.message().await.map_err(describe)?.and_then(|first| first.message) {
         Some(Response::Welcome(welcome)) => Ok(welcome),

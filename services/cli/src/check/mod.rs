@@ -79,7 +79,7 @@ pub(crate) fn run(args: &Check, parser: clap::Command) -> Result<ExitCode> {
     } else {
         screen::print(&report.summary())?;
     }
-    Ok(ExitCode::from(if report.ok { 0 } else { crate::SOME_FAILED }))
+    Ok(ExitCode::from(if report.ok { 0 } else { crate::EXIT_SOME_FAILED }))
 }
 
 /// Runs the checks in order. Prints each section as soon as it is known, unless `is_silent`.

@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 use std::time::{Duration, SystemTime};
 
-use runtime::health::{Sign, ask};
-use runtime::net::{in_full, status_in_full, tls_refusal};
+use runtime::health::{HealthReport, query};
+use runtime::net::{error_with_causes, status_with_causes, tls_refusal};
 use runtime::{Network, tls};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -45,7 +45,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
 
 /// Requests the health of the process at an address.
-pub(super) async fn request_health(network: &Network, address: &str) -> Result<Sign, Unreachable> {
+pub(super) async fn request_health(network: &Network, address: &str) -> Result<HealthReport, Unreachable> {
     let mut reason = "no answer".to_owned();
     let attempts = async {
         for _ in 0..MAX_ATTEMPTS {
@@ -75,14 +75,14 @@ pub(super) async fn request_health(network: &Network, address: &str) -> Result<S
 }
 
 /// Makes one health request.
-async fn probe(network: &Network, address: &str) -> Result<Sign, ProbeFailure> {
+async fn probe(network: &Network, address: &str) -> Result<HealthReport, ProbeFailure> {
     let dialed = network.dial(address, RESPONSE_TIMEOUT).await;
-    let channel =
-        dialed.map_err(|error| ProbeFailure { tls_refusal: tls_refusal(&error), message: in_full(&error) })?;
+    let channel = dialed
+        .map_err(|error| ProbeFailure { tls_refusal: tls_refusal(&error), message: error_with_causes(&error) })?;
 
-    ask(channel)
+    query(channel)
         .await
-        .map_err(|status| ProbeFailure { tls_refusal: tls_refusal(&status), message: status_in_full(&status) })
+        .map_err(|status| ProbeFailure { tls_refusal: tls_refusal(&status), message: status_with_causes(&status) })
 }
 
 /// True if the process at an address speaks TLS.

@@ -109,10 +109,10 @@ impl Description {
         let Variant { checkpoint, config, .. } = &model.main;
         let ranks = computes.len();
         let KnownIdentity { numerics, fingerprints, unknown } = KnownIdentity::compute(model, computes)?;
-        let fingerprint = |adapter: &str| fingerprints.as_ref()?.of(adapter).map(ToString::to_string);
+        let fingerprint = |adapter: &str| fingerprints.as_ref()?.get(adapter).map(ToString::to_string);
 
         let mut adapters = BTreeMap::new();
-        for (name, variant) in model.named() {
+        for (name, variant) in model.named_variants() {
             let readout = ReadoutDescription::new(model, variant, &variant.encoder()?)?;
             let bytes = model.is_downloaded().then(|| adapter_bytes(variant, computes)).transpose()?;
             adapters.insert(name.to_owned(), AdapterDescription { bytes, fingerprint: fingerprint(name), readout });

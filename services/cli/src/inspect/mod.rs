@@ -40,7 +40,7 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
             break;
         }
     }
-    Ok(ExitCode::from(if all_valid { 0 } else { crate::SOME_FAILED }))
+    Ok(ExitCode::from(if all_valid { 0 } else { crate::EXIT_SOME_FAILED }))
 }
 
 fn render(value: &(impl Display + Serialize), as_json: bool) -> Result<String> {

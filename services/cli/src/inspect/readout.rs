@@ -39,7 +39,7 @@ impl ReadoutDescription {
     /// # Errors
     /// If it has a head or an adapter that cannot be used.
     pub(super) fn new(model: &OpenModel, variant: &Variant, encoder: &Encoder) -> Result<Self> {
-        let rule = match &variant.selected {
+        let rule = match &variant.selected_head {
             Some(selected) => {
                 format!("that of {} ({}), from {}", selected.head.source, selected.head.id, selected.origin)
             }
@@ -48,7 +48,7 @@ impl ReadoutDescription {
 
         Ok(Self {
             head: describe_head(model, variant)?,
-            reward_head: variant.selected.as_ref().map(|selected| selected.head.id),
+            reward_head: variant.selected_head.as_ref().map(|selected| selected.head.id),
             rule,
             tokenizer_class: encoder.tokenizer_class(),
             bos: encoder.bos_rule().to_string(),
@@ -76,15 +76,15 @@ impl ReadoutDescription {
 /// Returns the head with its tensors. A language model is no error, because its features and tokens can be read.
 fn describe_head(model: &OpenModel, variant: &Variant) -> Result<Option<String>> {
     if !model.is_downloaded() {
-        return Ok(Some(match &variant.selected {
+        return Ok(Some(match &variant.selected_head {
             Some(selected) => format!("{}: {}", selected.head.name, selected.head.tensors().join(", ")),
-            None if model.lacks_head() => format!("none{}", model::NO_HEAD),
+            None if model.lacks_head() => format!("none{}", model::NO_HEAD_ADVICE),
             None => format!("unknown: {NOT_DOWNLOADED}"),
         }));
     }
 
-    match model::head(&variant.config, &variant.checkpoint.weights, variant.adapter.as_ref()) {
-        Err(error) if variant.selected.is_none() && variant.adapter.is_none() => Ok(Some(error.to_string())),
+    match model::describe_head(&variant.config, &variant.checkpoint.weights, variant.adapter.as_ref()) {
+        Err(error) if variant.selected_head.is_none() && variant.adapter.is_none() => Ok(Some(error.to_string())),
         head => Ok(head?),
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn read_file<'a>(
 /// Returns the conversations of a row, or a single entry with an error if the row as a whole cannot be read.
 fn read_row(encoder: &Encoder, options: &Options, names: &ColumnNames, row: Unparsed) -> Vec<ConversationTokens> {
     let Conversations { failures, inputs, .. } = match row.parse() {
-        Ok(row) => Conversations::of(&row, names),
+        Ok(row) => Conversations::from_row(&row, names),
         Err(bad_row) => return vec![ConversationTokens::failed(bad_row.problem)],
     };
     if let ([Some(error)], []) = (&failures[..], &inputs[..]) {
@@ -87,7 +87,7 @@ fn describe_bos(bos: Bos) -> String {
         Bos::Added => "added".to_owned(),
         Bos::Deduplicated { removed } => format!("{removed} too many were taken away"),
         Bos::NotUsed => "the model takes none".to_owned(),
-        Bos::AsGiven => "token ids are taken as they are".to_owned(),
+        Bos::Unchanged => "token ids are taken as they are".to_owned(),
     }
 }
 
@@ -101,7 +101,7 @@ impl ConversationTokens {
                 text,
                 bos: Some(describe_bos(encoded.bos)),
                 truncated_from: encoded.truncated_from,
-                scored_at: Some(encoder.pooling().read(&encoded.ids).len()),
+                scored_at: Some(encoder.pooling().ids_to_read(&encoded.ids).len()),
                 tokens: encoded.ids.iter().map(|&id| encoder.token(id).unwrap_or_default()).collect(),
                 input_ids: encoded.ids,
                 ..Self::default()

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use gateway::tenants::{Budget, FingerprintStart, KeyId, Moment, TenantName, current_time};
+use gateway::tenants::{Budget, FingerprintPrefix, KeyId, Moment, TenantName, current_time};
 use runtime::config::DurationText;
 
 /// Create, list, rotate and revoke the API keys of gateways
@@ -127,7 +127,7 @@ pub(crate) struct KeyTerms {
 
     /// Refuse requests unless the fingerprint of the served model starts with this
     #[arg(long, value_name = "FINGERPRINT")]
-    pub(crate) fingerprint: Option<FingerprintStart>,
+    pub(crate) fingerprint: Option<FingerprintPrefix>,
 
     /// Refuse requests unless the served model has this generation
     #[arg(long, value_name = "N")]

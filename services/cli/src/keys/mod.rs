@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use gateway::tenants::{KeyFile, KeyId, KeyPolicy, Moment, NewKey, Replaced, current_time};
 
 use self::args::{KeyStoreArgs, KeyTerms, Keys, KeysCommand};
-use crate::screen::{self, shown, table};
+use crate::screen::{self, render_table, table};
 use crate::settings::{GatewaySettings, RegistrySettings};
 
 /// The store of the keys.
@@ -82,7 +82,7 @@ fn move_replaced_secret(store: &KeyStore, id: &KeyId, overlap: Duration) -> Resu
     let has_expired = |end: Option<Moment>| overlap.is_zero() || end.is_some_and(|end| end <= now);
 
     for (other_id, policy) in &file.keys {
-        if other_id.is_earlier_of() == Some(id.as_str()) && has_expired(policy.expires) {
+        if other_id.owner_of_earlier_secret() == Some(id.as_str()) && has_expired(policy.expires) {
             store.change(other_id, |_| Ok(None))?;
         }
     }
@@ -102,7 +102,7 @@ fn move_replaced_secret(store: &KeyStore, id: &KeyId, overlap: Duration) -> Resu
 
 /// Returns the first free id for an earlier secret of a key; None if that id would be too long.
 fn unused_earlier_id(file: &KeyFile, id: &KeyId) -> Option<KeyId> {
-    (1..).map_while(|number| id.earlier(number).ok()).find(|candidate| !file.keys.contains_key(candidate))
+    (1..).map_while(|number| id.earlier_secret_id(number).ok()).find(|candidate| !file.keys.contains_key(candidate))
 }
 
 fn revoke(store: &KeyStore, ids: &[KeyId]) -> Result<String> {
@@ -118,7 +118,7 @@ fn revoke(store: &KeyStore, ids: &[KeyId]) -> Result<String> {
 }
 
 fn list(mut file: KeyFile, json: bool) -> Result<String> {
-    file.take_earlier();
+    file.take_earlier_secrets();
     if json {
         return Ok(serde_json::to_string_pretty(&file)? + "\n");
     }
@@ -140,7 +140,7 @@ fn list(mut file: KeyFile, json: bool) -> Result<String> {
             or_dash(key.expires.map(|end| end.to_string())),
         ]);
     }
-    Ok(shown(&table))
+    Ok(render_table(&table))
 }
 
 /// Formats the limits of a key, if it has any.

@@ -58,7 +58,7 @@ async fn try_change(
     let current = member.as_ref().map(|member| parse_policy(key, &member.value)).transpose()?;
     let value = change(current)?.map(|policy| serde_json::to_vec(&policy)).transpose()?;
 
-    let change = Change { key: key.clone(), seen: member.map_or(0, |member| member.revision), value };
+    let change = Change { key: key.clone(), expected_revision: member.map_or(0, |member| member.revision), value };
     Ok(registry.change(&[change], writer).await?)
 }
 

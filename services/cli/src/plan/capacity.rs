@@ -208,7 +208,7 @@ impl Speed {
 impl Layout {
     fn new(config: &Config, ranks: usize, request: &PlanRequest) -> Self {
         let PlanRequest { gpu, work, step_tokens, speed, .. } = request;
-        let adapters = vec![AdapterRanks::Same(request.adapter_rank); request.adapter_count];
+        let adapters = vec![AdapterRanks::Uniform(request.adapter_rank); request.adapter_count];
         let memory = Footprint::new(config, ranks, Dtype::Bf16, *step_tokens, &adapters).total() as f64 / GIB;
 
         // Throughput and load are in tokens per second.

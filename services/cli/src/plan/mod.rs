@@ -40,7 +40,7 @@ pub(crate) fn run(args: &Plan) -> Result<ExitCode> {
     let report = build_report(args)?;
     let text = if args.json { serde_json::to_string_pretty(&report)? + "\n" } else { report.text() };
     screen::print(&text)?;
-    Ok(ExitCode::from(if report.has_possible_layout() { 0 } else { crate::SOME_FAILED }))
+    Ok(ExitCode::from(if report.has_possible_layout() { 0 } else { crate::EXIT_SOME_FAILED }))
 }
 
 fn build_report(args: &Plan) -> Result<PlanReport> {

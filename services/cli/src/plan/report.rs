@@ -4,7 +4,7 @@ use architecture::Config;
 use serde::Serialize;
 
 use super::capacity::{Basis, CUDA_OVERHEAD_GIB, ConversationShape, Layout, PlanRequest, cheapest};
-use crate::screen::{shown, table};
+use crate::screen::{render_table, table};
 
 /// The layouts for a load.
 #[derive(Debug, Serialize)]
@@ -87,7 +87,7 @@ impl PlanReport {
                 layout.lacks.clone().unwrap_or_default(),
             ]);
         }
-        shown(&table)
+        render_table(&table)
     }
 
     /// Explains the source of each number.

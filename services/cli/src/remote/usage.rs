@@ -9,7 +9,7 @@ use proto::v1::Usage;
 
 use super::args;
 use crate::connection;
-use crate::screen::{self, shown, table};
+use crate::screen::{self, render_table, table};
 
 /// Usage by tenant and model.
 type UsageTotals = BTreeMap<(String, String), Usage>;
@@ -29,7 +29,7 @@ pub(crate) fn run(args: &args::Usage) -> Result<ExitCode> {
 
     let text = if args.csv { to_csv(&totals) } else { to_table(&totals) };
     screen::print(&text)?;
-    Ok(ExitCode::from(if failures.is_empty() { 0 } else { crate::SOME_FAILED }))
+    Ok(ExitCode::from(if failures.is_empty() { 0 } else { crate::EXIT_SOME_FAILED }))
 }
 
 /// Reads the status of every gateway. Returns the sums, and the errors of gateways that could not be reached.
@@ -70,7 +70,7 @@ fn to_table(totals: &UsageTotals) -> String {
     for row in rows(totals) {
         table.add_row(row);
     }
-    shown(&table)
+    render_table(&table)
 }
 
 /// Formats the usage as CSV (RFC 4180).

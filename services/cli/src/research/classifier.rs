@@ -25,16 +25,16 @@ impl Classifier {
             class: backbone.config.blueprint.class(),
             other_head_fields: architecture::head_fields().collect(),
             // scores are computed without padding, so this is a token that no conversation ends with
-            padding: Padding::missing(&sources)?,
+            padding: Padding::choose_if_missing(&sources)?,
         })
     }
 
     pub(super) fn settings(&self) -> ClassifierSettings<'_> {
         let padding = self.padding.as_ref().map(|padding| {
             let new_token = padding.is_new.then_some(padding.token.as_str());
-            checkpoint::Padding { id: padding.id, new: new_token }
+            checkpoint::Padding { id: padding.id, new_token }
         });
 
-        ClassifierSettings { class: &self.class, other_fields: &self.other_head_fields, padding }
+        ClassifierSettings { class: &self.class, removed_fields: &self.other_head_fields, padding }
     }
 }

@@ -79,7 +79,7 @@ fn check_inputs_outside<'a>(inputs: impl IntoIterator<Item = &'a PathBuf>, outpu
 /// Replaces a file atomically. It ends with exactly one line end.
 fn write_text(path: &Path, text: &str) -> Result<()> {
     let mut writer = Writer::create(path)?;
-    writer.line(text.trim_end())?;
+    writer.write_line(text.trim_end())?;
     Ok(writer.finish()?)
 }
 
@@ -113,7 +113,7 @@ fn first_problem(bad_rows: &BadRows) -> String {
 
 /// Returns the exit status of a command that has done its work, except for `failed_rows`.
 fn exit_code(failed_rows: u64) -> ExitCode {
-    if failed_rows == 0 { ExitCode::SUCCESS } else { ExitCode::from(crate::SOME_FAILED) }
+    if failed_rows == 0 { ExitCode::SUCCESS } else { ExitCode::from(crate::EXIT_SOME_FAILED) }
 }
 
 /// Formats a share as a percentage.

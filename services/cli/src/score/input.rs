@@ -126,7 +126,7 @@ impl JobInput {
 fn read_pipe(pipe: File, name: String) -> impl Iterator<Item = Unparsed> + Send {
     // detecting the format waits for the first bytes, so it is left to the thread that reads the rows
     let open = move || {
-        let rows = Rows::of_file(&name, pipe, |_| ())?.with_blank_lines();
+        let rows = Rows::from_file(&name, pipe, |_| ())?.with_blank_lines();
         if rows.is_table() {
             sources::warn_of_table(&name);
         }

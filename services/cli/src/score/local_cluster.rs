@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use client::Endpoint;
 use dispatch::Routing;
-use engine::{HostedModel, InProcess, ModelSpec, Purpose, ReplicaSpec};
+use engine::{HostedModel, InProcessCluster, ModelSpec, Purpose, ReplicaSpec};
 use gateway::{ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
-use shard::{Computed, Patience, WorkerOptions};
+use shard::{Patience, StepCounters, WorkerOptions};
 
 use crate::args::ScorerArgs;
 use crate::settings::{GatewaySettings, ServedSettings, ShardSettings};
@@ -51,9 +51,9 @@ pub(super) struct ClusterPlan {
 
 /// A running gateway with one replica.
 pub(crate) struct LocalCluster {
-    cluster: InProcess,
+    cluster: InProcessCluster,
     /// The counters of the work that the replica has done.
-    computed: Vec<Arc<Computed>>,
+    computed: Vec<Arc<StepCounters>>,
     /// The hint for a conversation that is too long.
     pub(super) too_long_hint: &'static str,
 }
@@ -77,19 +77,19 @@ impl ClusterPlan {
         };
 
         let (options, versions) = model.host(&replica, &hub)?;
-        let worker = (WorkerOptions { linger: STEP_LINGER, probe: 1, ..options }, versions);
+        let worker = (WorkerOptions { linger: STEP_LINGER, probe_tokens: 1, ..options }, versions);
         Ok(Self {
             worker,
-            gateway: gateway_options(model.serve(served.served(step_tokens))?, step_tokens),
+            gateway: gateway_options(model.serve(served.served_spec(step_tokens))?, step_tokens),
             too_long_hint,
         })
     }
 
     /// Adapts the client's options to a gateway without other clients.
     pub(super) fn adapt_client(&self, options: &mut client::Options) {
-        options.patience = RETRY_TIMEOUT;
-        options.items = self.gateway.limits.stream_items.get();
-        options.reading.model.clear();
+        options.progress_timeout = RETRY_TIMEOUT;
+        options.max_items = self.gateway.limits.stream_items.get();
+        options.request_options.model.clear();
     }
 
     /// Returns the number format of weights and activations.
@@ -100,7 +100,7 @@ impl ClusterPlan {
 
     /// Loads the weights and returns the gateway's endpoint.
     pub(super) async fn start(self) -> Result<(LocalCluster, Endpoint)> {
-        let (mut cluster, computed) = InProcess::start(vec![vec![self.worker]], self.gateway).await?;
+        let (mut cluster, computed) = InProcessCluster::start(vec![vec![self.worker]], self.gateway).await?;
         cluster.ready().await?;
 
         let network = cluster.listen(GATEWAY_ADDRESS).await?;
@@ -122,7 +122,7 @@ fn replica_spec(args: &ScorerArgs) -> Result<ReplicaSpec> {
     };
 
     let patience = Patience { step: NO_TIMEOUT, meeting: NO_TIMEOUT, quiesce: NO_TIMEOUT, ..settings.patience };
-    Ok(ReplicaSpec { patience, ..settings.replica_spec()? })
+    Ok(ReplicaSpec { timeouts: patience, ..settings.replica_spec()? })
 }
 
 /// Returns the options of the gateway. Its queue holds enough items for the current and the next step, even if
@@ -159,7 +159,7 @@ impl LocalCluster {
         let mut total_steps = 0;
         let mut total_tokens = 0;
         for counters in &self.computed {
-            let (steps, tokens) = counters.so_far();
+            let (steps, tokens) = counters.totals();
             total_steps += steps;
             total_tokens += tokens;
         }

@@ -46,7 +46,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         Err(error) => return Err(error),
     };
 
-    Ok(ExitCode::from(if has_failed { crate::SOME_FAILED } else { 0 }))
+    Ok(ExitCode::from(if has_failed { crate::EXIT_SOME_FAILED } else { 0 }))
 }
 
 async fn score(args: &Args) -> Result<job::ScoreStats> {

@@ -44,22 +44,22 @@ impl ScorerPlan {
         let created = Instant::now();
         let settings = ScoreSettings {
             max_length: args.limits.max_length.map(usize::from),
-            truncate: args.limits.truncation(),
+            truncate: args.limits.truncate_name(),
             strict_special_tokens: args.limits.strict_special_tokens,
             normalize: false,
             step_token: None,
         };
         let mut options = client::Options {
-            reading: request_options(&spec.source, &args.limits),
+            request_options: request_options(&spec.source, &args.limits),
             tenant: args.remote.tenant.clone(),
             timeout: args.remote.timeout,
-            patience: args.remote.retry_for,
+            progress_timeout: args.remote.retry_for,
             features: spec.readout.output == Output::Features,
             mixed_versions: args.remote.mixed_versions,
             ..client::Options::default()
         };
 
-        let source = if args.remote.is_wanted() {
+        let source = if args.remote.has_endpoint() {
             ensure!(
                 args.readout == ReadoutArgs::default(),
                 "--reward-head, --score-label and --bos cannot be used with --endpoint: set them where the model is served"
@@ -78,8 +78,8 @@ impl ScorerPlan {
     pub(super) fn with_options(mut self, normalize: bool, step_token: Option<&str>) -> Self {
         self.settings.normalize = normalize;
         self.settings.step_token = step_token.map(str::to_owned);
-        self.options.reading.normalize = normalize;
-        self.options.reading.step_token = step_token.unwrap_or_default().to_owned();
+        self.options.request_options.normalize = normalize;
+        self.options.request_options.step_token = step_token.unwrap_or_default().to_owned();
         self
     }
 

@@ -31,7 +31,8 @@ pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
         let gateway = Gateway::start(options, registry, shard_network)?;
 
         let health = Health::new().await;
-        let redirects = http::moved(settings.tls.is_some(), OnceLock::from(listener.address().to_owned()).into());
+        let redirects =
+            http::redirect_to_status_page(settings.tls.is_some(), OnceLock::from(listener.address().to_owned()).into());
         process.open_admin_port(&settings.http, &health, redirects).await?;
 
         let server = client_network.server(settings.connections);

@@ -23,7 +23,7 @@ pub(crate) use self::config::run as config;
 pub(crate) use self::gateway::{load_settings as gateway_settings, run as gateway};
 pub(crate) use self::shard::{load_settings as shard_settings, run as shard};
 pub(crate) use self::up::run as up;
-use crate::SOME_FAILED;
+use crate::EXIT_SOME_FAILED;
 use crate::settings::GatewaySettings;
 
 /// The common parts of every service process.
@@ -57,7 +57,7 @@ impl ServiceProcess {
         runtime.shutdown_background();
         outcome.map(|ended| match ended {
             Ended::Finished => ExitCode::SUCCESS,
-            Ended::GaveUp => ExitCode::from(SOME_FAILED),
+            Ended::GaveUp => ExitCode::from(EXIT_SOME_FAILED),
         })
     }
 

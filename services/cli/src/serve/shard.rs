@@ -23,7 +23,7 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
     process.run(async |process| {
         let hub = args.hub.options();
         let models = settings.per_model().iter().map(|model| model.open(&hub)).collect::<Result<Vec<_>>>()?;
-        memory::plan(models.iter().map(|(options, _)| options))?;
+        memory::check_models_fit(models.iter().map(|(options, _)| options))?;
 
         let network = settings.tls.network()?;
         super::warn_of_exposures(settings.registry.exposure().into_iter().chain(settings.exposure()));
@@ -39,7 +39,7 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
         let health = Health::new().await;
         process.open_admin_port(&settings.http, &health, Router::new()).await?;
 
-        let hosts = Host::of_models(models, &registry, &network);
+        let hosts = Host::for_models(models, &registry, &network);
         let tracker = hosts.first().map(|host| tokio::spawn(track_readiness(host.states(), health.clone())));
         let served = Host::run(hosts, listener, Routes::new(health.service()), process.shutdown.token()).await;
         tracker.iter().for_each(JoinHandle::abort);

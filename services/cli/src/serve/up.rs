@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, Result, ensure};
-use engine::{HostedModel, InProcess, Purpose, check_available, memory};
+use engine::{HostedModel, InProcessCluster, Purpose, check_available, memory};
 use gateway::ServedModel;
 use runtime::{Ended, Health, http};
 
@@ -40,11 +40,11 @@ pub(crate) fn run(args: &Up, log: Option<&str>) -> Result<ExitCode> {
         let network = settings.client_network()?;
         // Find out if the port is in use before loading the weights.
         drop(network.listen(listen).await.with_context(|| format!("cannot listen on {listen}"))?);
-        let (mut cluster, _) = InProcess::start(workers, settings.options_for(served)).await?;
+        let (mut cluster, _) = InProcessCluster::start(workers, settings.options_for(served)).await?;
 
         let health = Health::new().await;
         let address = Arc::<OnceLock<String>>::default();
-        let redirects = http::moved(settings.tls.is_some(), Arc::clone(&address));
+        let redirects = http::redirect_to_status_page(settings.tls.is_some(), Arc::clone(&address));
         process.open_admin_port(&settings.http, &health, redirects).await?;
 
         // The port for clients opens only when a replica is ready.
@@ -104,13 +104,13 @@ fn open_models(args: &Up, models: &[ServedSettings]) -> Result<ClusterModels> {
         workers.push(hosted);
     }
     for hosted in &workers {
-        memory::plan(hosted.iter().map(|(options, _)| options))?;
+        memory::check_models_fit(hosted.iter().map(|(options, _)| options))?;
     }
 
     let step_tokens = args.max_batch_tokens.get();
     let mut served = Vec::new();
     for (settings, model) in models.iter().zip(&opened) {
-        let model = model.serve(settings.served(step_tokens))?;
+        let model = model.serve(settings.served_spec(step_tokens))?;
         check_fits_in_step(model.max_length, step_tokens)?;
         served.push(model);
     }

@@ -33,7 +33,7 @@ impl RegistrySettings {
 impl GatewaySettings {
     /// Describes the risk if clients send their keys without TLS.
     pub(crate) fn exposure(&self) -> Option<String> {
-        let is_exposed = self.keys.are_needed() && self.tls.is_none() && !is_loopback(&self.listen);
+        let is_exposed = self.keys.requires_keys() && self.tls.is_none() && !is_loopback(&self.listen);
         is_exposed.then(|| {
             format!("clients send their keys to {} without TLS: set [tls], or terminate TLS in a proxy", self.listen)
         })

@@ -248,7 +248,8 @@ impl GatewaySettings {
 
 impl ServedSettings {
     fn open(&self, hub: &HubOptions) -> Result<ServedModel> {
-        let open = || engine::open(&self.spec(), hub, Purpose::Encode)?.serve(self.served(DEFAULT_STEP_TOKENS.get()));
+        let open =
+            || engine::open(&self.spec(), hub, Purpose::Encode)?.serve(self.served_spec(DEFAULT_STEP_TOKENS.get()));
         open().with_context(|| self.model.clone())
     }
 
@@ -290,7 +291,7 @@ impl ServedSettings {
     }
 
     /// Returns the names and the limit of the model, for replicas with steps of `step_tokens`.
-    pub(crate) fn served(&self, step_tokens: usize) -> ServedSpec {
+    pub(crate) fn served_spec(&self, step_tokens: usize) -> ServedSpec {
         let name = self.name();
         ServedSpec { aliases: self.aliases(&name), name, max_length: self.max_length.map(usize::from), step_tokens }
     }

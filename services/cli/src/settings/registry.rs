@@ -48,7 +48,7 @@ pub(crate) struct RegistrySettings {
 impl Default for RegistrySettings {
     fn default() -> Self {
         let endpoints = vec!["http://127.0.0.1:2379".to_owned()];
-        let EtcdOptions { namespace, lease, attempt, deadline, .. } = EtcdOptions::new([""]);
+        let EtcdOptions { namespace, lease, attempt_timeout: attempt, deadline, .. } = EtcdOptions::new([""]);
         Self { endpoints, namespace, user: None, password_file: None, lease, attempt, deadline, tls: None }
     }
 }
@@ -67,7 +67,7 @@ impl RegistrySettings {
             credentials: self.read_credentials()?,
             tls: self.tls.as_ref().map(ClientTls::load).transpose().context("registry.tls")?,
             lease: self.lease,
-            attempt: self.attempt,
+            attempt_timeout: self.attempt,
             deadline: self.deadline,
         };
 

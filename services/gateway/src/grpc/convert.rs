@@ -223,7 +223,7 @@ fn bos(bos: Bos) -> v1::Bos {
         Bos::Added => v1::Bos::Added,
         Bos::Deduplicated { .. } => v1::Bos::Deduplicated,
         Bos::NotUsed => v1::Bos::NotUsed,
-        Bos::AsGiven => v1::Bos::AsGiven,
+        Bos::Unchanged => v1::Bos::AsGiven,
     }
 }
 

@@ -253,7 +253,7 @@ impl DialectRequest {
             }
         }
 
-        ScoreInput::check_memory(list.iter().map(Input::conversations).fold(0, usize::saturating_add))?;
+        ScoreInput::check_memory(list.iter().map(Input::conversation_count).fold(0, usize::saturating_add))?;
         for input in list {
             self.truncate_parts(&caller, &options, params.part_limits, input).await?;
         }

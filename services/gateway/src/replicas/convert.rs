@@ -20,7 +20,7 @@ pub(crate) enum Outgoing {
 /// Converts an outgoing command to a message.
 pub(super) fn encode_request(outgoing: Outgoing) -> wire::AttachRequest {
     let message = match outgoing {
-        Outgoing::Piece(piece, start) => Request::Piece(wire::Piece::sent(&piece, start.elapsed())),
+        Outgoing::Piece(piece, start) => Request::Piece(wire::Piece::from_piece(&piece, start.elapsed())),
         Outgoing::Withdraw(tag) => Request::Withdrawal(tag.into()),
         Outgoing::Demand(demand) => Request::Demand(demand.into()),
     };

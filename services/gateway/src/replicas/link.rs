@@ -5,14 +5,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch::{Event, LinkId, NoLink, RankHolder, TenantId, Version, Welcome};
+use dispatch::{Event, LinkError, LinkId, RankHolder, TenantId, Version, Welcome};
 use proto::shard::v1::attach_request::Message as Request;
 use proto::shard::v1::attach_response::Message as Response;
 use proto::shard::v1::leader_service_client::LeaderServiceClient;
 use proto::shard::v1::{self as wire, AttachRequest, AttachResponse, GatewayHello};
 use protocol::{Fingerprints, Versions};
 use runtime::Network;
-use runtime::net::{in_full, status_in_full};
+use runtime::net::{error_with_causes, status_with_causes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
@@ -47,7 +47,7 @@ impl Dialer {
         leader: &RankHolder,
         outgoing: mpsc::UnboundedReceiver<Outgoing>,
         on_event: impl Fn(Event),
-    ) -> NoLink {
+    ) -> LinkError {
         match self.forward_messages(link, leader, outgoing, on_event).await {
             Ok(never) => match never {},
             Err(reason) => reason,
@@ -60,14 +60,14 @@ impl Dialer {
         leader: &RankHolder,
         outgoing: mpsc::UnboundedReceiver<Outgoing>,
         on_event: impl Fn(Event),
-    ) -> Result<Infallible, NoLink> {
+    ) -> Result<Infallible, LinkError> {
         let handshake = timeout(CONNECT_TIMEOUT, self.handshake(leader, outgoing)).await;
-        let (mut responses, welcome) = handshake.map_err(|_| NoLink::Silent)??;
+        let (mut responses, welcome) = handshake.map_err(|_| LinkError::WelcomeTimeout)??;
         let outputs = welcome.outputs.max(1) as usize;
         on_event(Event::Welcomed { link, welcome });
 
         loop {
-            let message = responses.message().await.map_err(link_error)?.ok_or(NoLink::Closed)?;
+            let message = responses.message().await.map_err(link_error)?.ok_or(LinkError::Closed)?;
             on_event(decode_response(link, message, outputs)?);
         }
     }
@@ -77,9 +77,9 @@ impl Dialer {
         &self,
         leader: &RankHolder,
         outgoing: mpsc::UnboundedReceiver<Outgoing>,
-    ) -> Result<(Streaming<AttachResponse>, Welcome), NoLink> {
+    ) -> Result<(Streaming<AttachResponse>, Welcome), LinkError> {
         let dialed = self.network.dial(&leader.address, CONNECT_TIMEOUT).await;
-        let channel = dialed.map_err(|error| NoLink::Unreachable(in_full(&error)))?;
+        let channel = dialed.map_err(|error| LinkError::Unreachable(error_with_causes(&error)))?;
         let mut client = LeaderServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
 
         let hello = Request::Hello(GatewayHello {
@@ -95,9 +95,9 @@ impl Dialer {
         let requests = hello.chain(UnboundedReceiverStream::new(outgoing).map(convert::encode_request));
 
         let mut responses = client.attach(requests).await.map_err(link_error)?.into_inner();
-        match responses.message().await.map_err(link_error)?.ok_or(NoLink::Closed)?.message {
+        match responses.message().await.map_err(link_error)?.ok_or(LinkError::Closed)?.message {
             Some(Response::Welcome(welcome)) => Ok((responses, decode_welcome(welcome))),
-            _ => Err(NoLink::Protocol("the first message is not a welcome")),
+            _ => Err(LinkError::Protocol("the first message is not a welcome")),
         }
     }
 }
@@ -120,7 +120,7 @@ fn decode_welcome(welcome: wire::ReplicaWelcome) -> Welcome {
 }
 
 /// Converts a message that follows the welcome, for a head with this number of outputs.
-fn decode_response(link: LinkId, message: AttachResponse, outputs: usize) -> Result<Event, NoLink> {
+fn decode_response(link: LinkId, message: AttachResponse, outputs: usize) -> Result<Event, LinkError> {
     match message.message {
         Some(Response::Credits(wire::Credits { tokens, tenant })) => {
             let tenant = tenant.map(|tenant| TenantId::new(&tenant));
@@ -133,17 +133,17 @@ fn decode_response(link: LinkId, message: AttachResponse, outputs: usize) -> Res
             Ok(Event::Answered { link, answers: convert::decode_rejections(rejections) })
         }
         Some(Response::Draining(wire::Draining {})) => Ok(Event::Draining(link)),
-        Some(Response::Welcome(_)) => Err(NoLink::Protocol("a second welcome")),
-        None => Err(NoLink::Protocol("a message of an unknown kind")),
+        Some(Response::Welcome(_)) => Err(LinkError::Protocol("a second welcome")),
+        None => Err(LinkError::Protocol("a message of an unknown kind")),
     }
 }
 
 /// Converts the status with which a stream has failed.
-fn link_error(status: Status) -> NoLink {
+fn link_error(status: Status) -> LinkError {
     match status.code() {
         Code::FailedPrecondition | Code::InvalidArgument | Code::Unimplemented | Code::PermissionDenied => {
-            NoLink::Refuses(status.message().to_owned())
+            LinkError::Refuses(status.message().to_owned())
         }
-        code => NoLink::Broken(format!("{code:?}: {}", status_in_full(&status))),
+        code => LinkError::Broken(format!("{code:?}: {}", status_with_causes(&status))),
     }
 }

@@ -7,7 +7,7 @@ mod record;
 use std::collections::{HashMap, HashSet};
 
 use discovery::{Key, Member, Registry};
-use dispatch::{Record, RegistryChange};
+use dispatch::{RegisteredRank, RegistryChange};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::convert::Outgoing;
@@ -84,7 +84,7 @@ impl EventReader {
 
     /// Returns the record of a rank. Returns None if the key is not a rank's, or if the record is invalid; that is
     /// logged.
-    fn read_rank(&mut self, member: &Member) -> Option<Record> {
+    fn read_rank(&mut self, member: &Member) -> Option<RegisteredRank> {
         match record::read_rank(member) {
             Ok(record) => record,
             Err(problem) => {

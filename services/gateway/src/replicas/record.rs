@@ -1,14 +1,14 @@
 //! The records that workers write to the registry for their ranks.
 
 use discovery::{Key, Member};
-use dispatch::{RankHolder, RankPhase, Record, RegistryChange, Version};
+use dispatch::{RankHolder, RankPhase, RegisteredRank, RegistryChange, Version};
 use proto::Message;
 use proto::shard::v1::{ModelRecord, RankRecord, RankState};
 use protocol::registry::{self, ReplicaKey};
 
 /// Returns the replica and the rank of a key; None for other keys.
 pub(super) fn parse_rank_key(key: &Key) -> Option<(&str, u32)> {
-    match registry::read(key.as_str())? {
+    match registry::parse_key(key.as_str())? {
         ReplicaKey::Rank { replica, rank } => Some((replica, rank)),
         ReplicaKey::Epoch { .. } | ReplicaKey::Model => None,
     }
@@ -16,7 +16,7 @@ pub(super) fn parse_rank_key(key: &Key) -> Option<(&str, u32)> {
 
 /// Returns the promoted generation if the entry is the record of a model.
 pub(super) fn read_promotion(member: &Member) -> Option<RegistryChange> {
-    if registry::read(member.key.as_str()) != Some(ReplicaKey::Model) {
+    if registry::parse_key(member.key.as_str()) != Some(ReplicaKey::Model) {
         return None;
     }
     let ModelRecord { model, promoted, .. } = ModelRecord::decode(&*member.value).ok()?;
@@ -24,7 +24,7 @@ pub(super) fn read_promotion(member: &Member) -> Option<RegistryChange> {
 }
 
 /// Parses the record of a rank; None if the key is not a rank's.
-pub(super) fn read_rank(member: &Member) -> Result<Option<Record>, String> {
+pub(super) fn read_rank(member: &Member) -> Result<Option<RegisteredRank>, String> {
     let Some((replica, rank)) = parse_rank_key(&member.key) else { return Ok(None) };
     let record = RankRecord::decode(&*member.value).map_err(|error| error.to_string())?;
 
@@ -50,7 +50,7 @@ pub(super) fn read_rank(member: &Member) -> Result<Option<Record>, String> {
     let RankRecord { model, address, world_size: ranks, epoch, generation, fingerprint, problem, .. } = record;
     let version = Version { generation, fingerprint: fingerprint.into() };
     let holder = RankHolder { address, epoch, incarnation: member.holder.number() };
-    Ok(Some(Record {
+    Ok(Some(RegisteredRank {
         replica: replica.to_owned(),
         configured_replica,
         rank,

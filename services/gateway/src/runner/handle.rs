@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use dispatch::{AdmissionError, Event, RequestId, ScoringOutcome, ScoringRequest, Serving, Time, why_none};
+use dispatch::{AdmissionError, Event, RequestId, ScoringOutcome, ScoringRequest, Serving, Time, explain_unavailable};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::Span;
@@ -100,7 +100,7 @@ impl Handle {
     /// Explains to a client why no replica of the model accepts work.
     pub(crate) async fn explain_unavailable(&self, model: &str) -> String {
         let replicas = self.watcher().observe().await.map_or_else(Vec::new, |observation| observation.replicas);
-        why_none(replicas.iter().filter(|replica| replica.model == model))
+        explain_unavailable(replicas.iter().filter(|replica| replica.model == model))
     }
 
     /// Returns the version and the replicas that serve now.

@@ -212,7 +212,7 @@ impl Runner {
                 CoreAction::HangUp { link } => drop(self.links.remove(&link)),
                 CoreAction::Serving(serving) => self.publish_serving(serving),
                 CoreAction::Send { link, request, piece } => self.send_piece(link, request, piece),
-                CoreAction::Ask { link, demand } => self.send_to_link(link, Outgoing::Demand(demand)),
+                CoreAction::ReportDemand { link, demand } => self.send_to_link(link, Outgoing::Demand(demand)),
                 CoreAction::Withdraw { link, tag } => self.send_to_link(link, Outgoing::Withdraw(tag)),
                 CoreAction::Answer(outcome) => self.answer(outcome),
             }
@@ -322,7 +322,7 @@ impl Runner {
         }
         metrics::set_unready_replicas(&self.model, loading, failed);
 
-        let label = |tenant: &str| self.accounts.label(tenant);
+        let label = |tenant: &str| self.accounts.metrics_label(tenant);
         self.tenants_with_gauges =
             metrics::set_backlogs(&self.model, label, &waiting, std::mem::take(&mut self.tenants_with_gauges));
     }

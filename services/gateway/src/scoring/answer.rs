@@ -70,7 +70,7 @@ impl Answer {
 
     /// Returns the answer for a conversation that cannot be encoded.
     pub(super) fn invalid(error: &ItemError) -> Self {
-        let tokens = match error.fault {
+        let tokens = match error.kind {
             ItemErrorKind::TooLong { tokens, .. } => saturating_u32(tokens),
             _ => 0,
         };
@@ -87,7 +87,7 @@ impl Answer {
         Some(ScoredConversation {
             score: score.outputs.score,
             tokens: self.tokens,
-            computed: score.tokens,
+            computed_tokens: score.tokens,
             truncated: self.truncated_from > 0,
             generation: score.stamp.generation,
             fingerprint: &score.fingerprint,

@@ -69,7 +69,7 @@ impl ScoringService {
         }
         self.check_call(caller, options, &inputs)?;
 
-        let owner = Owner { model: model.name.clone(), tenant: self.accounts.label(caller.tenant.as_str()) };
+        let owner = Owner { model: model.name.clone(), tenant: self.accounts.metrics_label(caller.tenant.as_str()) };
         metrics::count_items(&owner, inputs.len() as u64);
 
         let (mut draft, mut times) = self.score_once(caller, options, Arc::clone(&inputs), lane).await?;
@@ -105,7 +105,7 @@ impl ScoringService {
             fingerprint: &version.fingerprint,
             fingerprints: serving.fingerprints.as_deref(),
         });
-        self.accounts.check(caller.key.as_ref(), &model.name, weights)?;
+        self.accounts.authorize(caller.key.as_ref(), &model.name, weights)?;
 
         check_offered(options.kind, &serving.offered_kinds)?;
         if options.kind == ReadoutKind::Features && inputs.iter().any(|input| input.steps != Steps::None) {
@@ -264,7 +264,7 @@ fn record_metrics(owner: &Owner, answers: &[Vec<Answer>], times: StageTimes) {
         *counts_by_status.entry(answer.status()).or_default() += 1;
         if let Some(scored) = answer.accounted() {
             tokens += u64::from(scored.tokens);
-            computed_tokens += u64::from(scored.computed);
+            computed_tokens += u64::from(scored.computed_tokens);
         }
     }
 

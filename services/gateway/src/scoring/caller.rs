@@ -70,7 +70,7 @@ impl Caller {
         }
 
         let traceparent =
-            trace::of_headers(headers).filter(|header| header.len() == TRACEPARENT_LENGTH).unwrap_or_default();
+            trace::from_headers(headers).filter(|header| header.len() == TRACEPARENT_LENGTH).unwrap_or_default();
         let request = headers.get(REQUEST_ID).and_then(|id| id.to_str().ok()).unwrap_or_default();
         let span = tracing::debug_span!(target: STAGE, "call", tenant = account.tenant.as_str(), request);
         trace::set_parent(&span, traceparent);

@@ -94,7 +94,7 @@ impl Draft {
                 match lookup {
                     CacheLookup::Hit(score) => self.fill_cached(&place, caller, score),
                     CacheLookup::InFlight(receiver) => {
-                        awaited.push(AwaitedScore { item: item.only(&[index]), place, receiver });
+                        awaited.push(AwaitedScore { item: item.select(&[index]), place, receiver });
                     }
                     CacheLookup::Miss(promise) => {
                         place.promise = promise;
@@ -105,7 +105,7 @@ impl Draft {
             }
 
             if !missed_places.is_empty() {
-                let item = if missed_places.len() == conversations { item } else { item.only(&missed_indices) };
+                let item = if missed_places.len() == conversations { item } else { item.select(&missed_indices) };
                 uncached.push(UnscoredItem { item, places: missed_places });
             }
         }

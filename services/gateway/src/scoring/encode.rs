@@ -128,7 +128,7 @@ fn encode_input(
     let steps = if input.steps == Steps::None { &options.steps } else { &input.steps };
     let batch = match &input.content {
         Ok(content) => model.encoder.encode_while(content, &options.encoding, is_wanted),
-        Err(error) => prompt::Batch { items: vec![Err(error.clone())], tokenized_bytes: 0, prompt: 0 },
+        Err(error) => prompt::Batch { items: vec![Err(error.clone())], tokenized_bytes: 0, prompt_tokens: 0 },
     };
 
     let mut answers = Vec::with_capacity(input.conversations);
@@ -173,7 +173,7 @@ fn encode_input(
     if sequences.is_empty() {
         return EncodedInput { answers, work: None };
     }
-    let item = Item::new(&sequences, batch.prompt).with_readouts(readouts);
+    let item = Item::new(&sequences, batch.prompt_tokens).with_readouts(readouts);
     EncodedInput { answers, work: Some(UnscoredItem { item, places }) }
 }
 

@@ -38,7 +38,7 @@ impl ScoreInput {
 
     /// Creates an input that was parsed without an error.
     pub(crate) fn valid(content: Input) -> Self {
-        Self::new(content.conversations(), Ok(content))
+        Self::new(content.conversation_count(), Ok(content))
     }
 
     /// Reads scores after these numbers of tokens as well, if there are any.

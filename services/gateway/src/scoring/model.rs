@@ -94,7 +94,7 @@ impl Model {
     /// Returns the fingerprints that earlier kernels gave to the served weights with this fingerprint.
     pub(crate) fn earlier_fingerprints(&self, fingerprint: &str) -> Vec<String> {
         let fingerprints = self.runner.serving().fingerprints;
-        fingerprints.map(|fingerprints| fingerprints.earlier_of(fingerprint)).unwrap_or_default()
+        fingerprints.map(|fingerprints| fingerprints.earlier_fingerprints(fingerprint)).unwrap_or_default()
     }
 
     /// Returns the kinds of readout that the model is served for; none until a replica has reported them.

@@ -34,7 +34,7 @@ pub(crate) enum ScorePlace {
 impl<'a> ReadPlan<'a> {
     /// Plans the readout of a conversation with these ids. Fails if a step has no score.
     pub(super) fn new(encoder: &Encoder, ids: &'a [u32], steps: &Steps, kind: ReadoutKind) -> Result<Self, ItemError> {
-        let pooled_ids = encoder.pooling().read(ids);
+        let pooled_ids = encoder.pooling().ids_to_read(ids);
         let positions = encoder.positions(steps, ids)?;
         let last_step = positions.iter().max().map_or(0, |last| *last as usize);
         if last_step <= pooled_ids.len() {

@@ -25,7 +25,7 @@ impl ScoringService {
         options: &CallOptions,
         inputs: Vec<ScoreInput>,
     ) -> Result<Vec<Vec<TokenizedText>>, Problem> {
-        self.accounts.check(caller.key.as_ref(), &options.model.name, None)?;
+        self.accounts.authorize(caller.key.as_ref(), &options.model.name, None)?;
 
         let mut cost = self.tokenizer_cost(caller, self.new_lane(), &options.model, &inputs);
         // the response also holds the rendered text

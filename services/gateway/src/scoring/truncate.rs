@@ -20,7 +20,7 @@ impl ScoringService {
         texts: Vec<String>,
         max_tokens: usize,
     ) -> Result<Vec<String>, Problem> {
-        self.accounts.check(caller.key.as_ref(), &options.model.name, None)?;
+        self.accounts.authorize(caller.key.as_ref(), &options.model.name, None)?;
         // each token covers at least one byte
         if texts.iter().all(|text| text.len() <= max_tokens) {
             return Ok(texts);
@@ -33,7 +33,7 @@ impl ScoringService {
         let model = Arc::clone(&options.model);
         let job = move |_: &dyn Cancellation| {
             let truncated = inputs.into_iter().map(|input| match input.content? {
-                Input::Text(text) => Ok(model.encoder.cut(&text, max_tokens)?.to_owned()),
+                Input::Text(text) => Ok(model.encoder.keep_first_tokens(&text, max_tokens)?.to_owned()),
                 _ => Ok(String::new()),
             });
             truncated.collect::<Result<_, ItemError>>()

@@ -79,7 +79,7 @@ impl Accounts {
         let limiters = Arc::new(Limiters::new(options.shadow));
         let stop_sharing = stop.child_token();
         let sharing_task = TaskTracker::new();
-        if options.are_needed() {
+        if options.requires_keys() {
             let sharing = LimitSharing::new(registry.clone(), Arc::clone(&keys), Arc::clone(&limiters));
             sharing_task.spawn(sharing.run(stop_sharing.clone()));
         }
@@ -89,7 +89,7 @@ impl Accounts {
         Ok(Self {
             weights,
             names: TenantNames::default(),
-            keys: options.are_needed().then_some(keys),
+            keys: options.requires_keys().then_some(keys),
             limiters,
             usage: UsageTable::new(),
             audit,
@@ -100,7 +100,7 @@ impl Accounts {
 
     /// Gives back this gateway's part of the limits, so that other gateways can use it at once, and flushes the audit
     /// log. Call this after the last request has ended.
-    pub(crate) async fn leave(&self) {
+    pub(crate) async fn shut_down(&self) {
         self.stop_sharing.cancel();
         self.sharing_task.close();
         self.sharing_task.wait().await;
@@ -115,7 +115,7 @@ impl Accounts {
 
 impl Accounts {
     /// Returns true if requests need a key.
-    pub(crate) fn need_keys(&self) -> bool {
+    pub(crate) fn requires_keys(&self) -> bool {
         self.keys.is_some()
     }
 
@@ -146,7 +146,7 @@ impl Accounts {
     }
 
     /// Rejects a request if its key is no longer valid, or may not use the model or its `served` weights.
-    pub(crate) fn check(
+    pub(crate) fn authorize(
         &self,
         key: Option<&AuthenticatedKey>,
         model: &str,
@@ -161,7 +161,7 @@ impl Accounts {
 
     /// Returns the tenant whose part of the memory for request bodies is used. Empty if the request names none, or will
     /// be rejected.
-    pub(crate) fn holder(&self, headers: &HeaderMap) -> Arc<str> {
+    pub(crate) fn memory_tenant(&self, headers: &HeaderMap) -> Arc<str> {
         if self.keys.is_none() {
             return headers.get(TENANT_KEY).and_then(|name| name.to_str().ok()).unwrap_or_default().into();
         }
@@ -173,7 +173,7 @@ impl Accounts {
 
     /// Returns the label of a tenant in metrics. Unknown tenants share one label, so that clients cannot create any
     /// number of them.
-    pub(crate) fn label(&self, tenant: &str) -> String {
+    pub(crate) fn metrics_label(&self, tenant: &str) -> String {
         let key_set = self.keys.as_ref().and_then(|keys| keys.get());
         let has_key = key_set.is_some_and(|key_set| key_set.has_tenant(tenant));
 
@@ -264,7 +264,7 @@ impl Accounts {
     }
 
     /// Returns the usage of all tenants.
-    pub(crate) fn used(&self) -> Vec<v1::Usage> {
+    pub(crate) fn usage(&self) -> Vec<v1::Usage> {
         self.usage.snapshot()
     }
 }
@@ -274,7 +274,7 @@ impl Accounts {
 impl Account {
     /// Returns true if the account may see the activity of `tenant`: its own, or any if no key is needed or the key has
     /// `sees_all`.
-    pub(crate) fn sees(&self, tenant: &str) -> bool {
+    pub(crate) fn may_see(&self, tenant: &str) -> bool {
         self.tenant.as_str() == tenant
             || self.key.as_ref().is_none_or(|authenticated| authenticated.key.policy.sees_all)
     }

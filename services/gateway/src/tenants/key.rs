@@ -119,12 +119,12 @@ impl KeyId {
     ///
     /// # Errors
     /// If the id is too long.
-    pub fn earlier(&self, number: usize) -> Result<Self, String> {
+    pub fn earlier_secret_id(&self, number: usize) -> Result<Self, String> {
         format!("{}{EARLIER_SEPARATOR}{number}", self.0).parse()
     }
 
     /// Returns the id of the key that this is an earlier secret of, if it is one.
-    pub fn is_earlier_of(&self) -> Option<&str> {
+    pub fn owner_of_earlier_secret(&self) -> Option<&str> {
         let (id, number) = self.0.rsplit_once(EARLIER_SEPARATOR)?;
         (!id.is_empty() && number.parse::<usize>().is_ok()).then_some(id)
     }

@@ -13,7 +13,7 @@ use runtime::axum::http::HeaderMap;
 use runtime::axum::http::header::AUTHORIZATION;
 
 use super::key::{KeyId, PresentedKey, SecretDigest, parse_authorization};
-use super::policy::{FingerprintStart, KeyFile, KeyPolicy, Replaced};
+use super::policy::{FingerprintPrefix, KeyFile, KeyPolicy, Replaced};
 use crate::problem::Problem;
 
 /// All keys of a file or of the registry.
@@ -58,7 +58,7 @@ impl KeySet {
         let mut key_set = Self::default();
 
         let mut file = KeyFile { keys: policies };
-        for (id, secret) in file.take_earlier() {
+        for (id, secret) in file.take_earlier_secrets() {
             key_set.earlier_secrets.entry(id).or_default().push(secret);
         }
 
@@ -204,7 +204,7 @@ impl ApiKey {
 
 impl ServedWeights<'_> {
     /// Returns true if a fingerprint of these weights has this start, or if their fingerprints are not known.
-    fn may_have_fingerprint(&self, start: &FingerprintStart) -> bool {
+    fn may_have_fingerprint(&self, start: &FingerprintPrefix) -> bool {
         let Some(fingerprints) = self.fingerprints else { return true };
         fingerprints.same_weights(self.fingerprint).any(|fingerprint| start.matches(fingerprint))
     }

@@ -48,7 +48,7 @@ pub(crate) use self::charge::Charge;
 pub use self::key::{KeyId, NewKey, SecretDigest};
 pub(crate) use self::key_set::{AuthenticatedKey, ServedWeights};
 pub use self::options::KeyOptions;
-pub use self::policy::{FingerprintStart, KeyFile, KeyPolicy, Replaced, TenantName};
+pub use self::policy::{FingerprintPrefix, KeyFile, KeyPolicy, Replaced, TenantName};
 pub use self::source::REGISTRY_KEYS;
 pub(crate) use self::usage::{RequestUsage, ScoredConversation};
 pub use self::weights::Tenants;

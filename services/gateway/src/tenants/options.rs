@@ -36,7 +36,7 @@ impl KeyOptions {
     }
 
     /// Returns true if requests need a key.
-    pub fn are_needed(&self) -> bool {
+    pub fn requires_keys(&self) -> bool {
         self.file.is_some() || self.registry
     }
 }

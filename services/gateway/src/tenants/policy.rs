@@ -51,7 +51,7 @@ pub struct KeyPolicy {
     pub budget: Option<Budget>,
     /// Accept scores only from weights whose fingerprint starts with this.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub fingerprint: Option<FingerprintStart>,
+    pub fingerprint: Option<FingerprintPrefix>,
     /// Accept scores only from weights of this generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub generation: Option<u64>,
@@ -62,7 +62,7 @@ pub struct KeyPolicy {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub manages_models: bool,
     /// The previous secret, if it is still valid for a while. Older ones are stored as keys of their own, see
-    /// [`KeyId::earlier`].
+    /// [`KeyId::earlier_secret_id`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced: Option<Replaced>,
 }
@@ -83,7 +83,7 @@ pub struct TenantName(String);
 
 /// The first hexadecimal digits of a fingerprint: at least as many as `assay status` shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FingerprintStart(String);
+pub struct FingerprintPrefix(String);
 
 pub(super) const MAX_TENANT_NAME_LEN: usize = 64;
 const MIN_FINGERPRINT_LEN: usize = 12;
@@ -92,11 +92,11 @@ const MIN_FINGERPRINT_LEN: usize = 12;
 
 impl KeyFile {
     /// Removes the entries that hold earlier secrets, and returns them with the ids of their keys.
-    pub fn take_earlier(&mut self) -> Vec<(KeyId, Replaced)> {
+    pub fn take_earlier_secrets(&mut self) -> Vec<(KeyId, Replaced)> {
         let mut entry_ids = Vec::new();
         let mut secrets = Vec::new();
         for (entry_id, entry) in &self.keys {
-            if let Some(owner) = entry_id.is_earlier_of()
+            if let Some(owner) = entry_id.owner_of_earlier_secret()
                 && let Some((owner_id, _)) = self.keys.get_key_value(owner)
                 && let Some(until) = entry.expires
             {
@@ -154,16 +154,16 @@ impl fmt::Display for TenantName {
     }
 }
 
-// === impl FingerprintStart ===
+// === impl FingerprintPrefix ===
 
-impl FingerprintStart {
+impl FingerprintPrefix {
     /// Returns true if the fingerprint starts with these digits.
     pub(super) fn matches(&self, fingerprint: &str) -> bool {
         fingerprint.starts_with(&self.0)
     }
 }
 
-impl FromStr for FingerprintStart {
+impl FromStr for FingerprintPrefix {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -174,10 +174,10 @@ impl FromStr for FingerprintStart {
     }
 }
 
-impl fmt::Display for FingerprintStart {
+impl fmt::Display for FingerprintPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-serde_as_text!(TenantName, FingerprintStart);
+serde_as_text!(TenantName, FingerprintPrefix);

@@ -317,6 +317,6 @@ impl SharesEntry {
 
         let value = serde_json::to_vec(next).map_err(|error| Error::Refused(error.to_string()))?;
         let key = folder.join(format!("keys/{id}"))?;
-        Ok(Some(Change { key, seen: self.revision, value: Some(value) }))
+        Ok(Some(Change { key, expected_revision: self.revision, value: Some(value) }))
     }
 }

@@ -23,7 +23,7 @@ use crate::problem::Problem;
 
 /// Creates a key for each tenant, with these further settings. The id of a key is the name of its tenant. Returns the
 /// text of the keys file, and the keys.
-pub(crate) fn file(tenants: &[(&str, &str)]) -> (String, Vec<String>) {
+pub(crate) fn key_file(tenants: &[(&str, &str)]) -> (String, Vec<String>) {
     let mut text = String::new();
     let mut keys = Vec::new();
     for (tenant, settings) in tenants {
@@ -50,7 +50,7 @@ fn parse_keys(text: &str) -> KeySet {
 fn start_with_keys(tenants: &[(&str, &str)]) -> (Accounts, Vec<String>) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("keys.toml");
-    let (text, keys) = file(tenants);
+    let (text, keys) = key_file(tenants);
     std::fs::write(&path, text).unwrap();
     (start_with_file(&path).unwrap(), keys)
 }
@@ -81,14 +81,14 @@ async fn a_key_identifies_its_tenant_and_invalid_keys_are_refused() {
     let heavy = accounts.identify(&bearer(&keys[1])).unwrap();
     assert_eq!((lab.tenant.as_str(), lab.weight.get()), ("lab", 2));
     assert_eq!((heavy.tenant.as_str(), heavy.weight.get()), ("heavy", 5));
-    assert_eq!(&*accounts.holder(&bearer(&keys[1])), "heavy");
-    assert_eq!(["lab", "old", "x"].map(|tenant| accounts.label(tenant)), ["lab", "old", "other"]);
+    assert_eq!(&*accounts.memory_tenant(&bearer(&keys[1])), "heavy");
+    assert_eq!(["lab", "old", "x"].map(|tenant| accounts.metrics_label(tenant)), ["lab", "old", "other"]);
 
     let other_secret = format!("{}x", keys[0]);
     let other_id = keys[0].replace("ak_lab", "ak_heavy");
     for invalid in [&*other_secret, &other_id, "ak_nobody_secret"] {
         assert_refused(&accounts, &bearer(invalid), Code::Unauthenticated, "the key is not known, or was revoked");
-        assert_eq!(&*accounts.holder(&bearer(invalid)), "");
+        assert_eq!(&*accounts.memory_tenant(&bearer(invalid)), "");
     }
 
     assert_refused(&accounts, &bearer(&keys[2]), Code::Unauthenticated, "the key old expired at 2020-01-31T00:00:00Z");
@@ -137,7 +137,7 @@ async fn without_keys_calls_name_their_tenant() {
     let lab = accounts.identify(&header(TENANT_KEY, "lab")).unwrap();
     assert_eq!((lab.tenant.as_str(), lab.weight.get()), ("lab", 2));
     assert_eq!(accounts.identify(&HeaderMap::new()).unwrap().tenant.as_str(), "default");
-    assert_eq!(["lab", "default", "x"].map(|tenant| accounts.label(tenant)), ["lab", "default", "other"]);
+    assert_eq!(["lab", "default", "x"].map(|tenant| accounts.metrics_label(tenant)), ["lab", "default", "other"]);
 
     for invalid in ["", &"x".repeat(65)] {
         assert_eq!(refusal(&accounts, &header(TENANT_KEY, invalid)).code, Code::BadRequest);
@@ -217,8 +217,8 @@ async fn a_file_is_read_again_and_a_broken_one_changes_nothing() {
         std::os::unix::fs::symlink(&version, &link).unwrap();
         std::fs::rename(&link, &data).unwrap();
     };
-    let (old_file, old_keys) = file(&[("a", "")]);
-    let (new_file, new_keys) = file(&[("b", "")]);
+    let (old_file, old_keys) = key_file(&[("a", "")]);
+    let (new_file, new_keys) = key_file(&[("b", "")]);
 
     publish("1", "[keys.a]");
     std::os::unix::fs::symlink(data.join("keys.toml"), &path).unwrap();
@@ -256,7 +256,7 @@ async fn a_file_is_read_again_and_a_broken_one_changes_nothing() {
 #[tokio::test(start_paused = true)]
 async fn registry_keys_are_unavailable_until_the_first_sync_and_then_follow_changes() {
     let memory = discovery::Memory::new();
-    let gateway_connection = memory.another();
+    let gateway_connection = memory.new_connection();
     let registry = memory.registry();
     gateway_connection.set_reachable(false);
     let options = KeyOptions { registry: true, ..KeyOptions::default() };
@@ -264,12 +264,12 @@ async fn registry_keys_are_unavailable_until_the_first_sync_and_then_follow_chan
         Accounts::start(&options, Tenants::default(), &gateway_connection.registry(), &CancellationToken::new())
             .unwrap();
 
-    let (text, keys) = file(&[("a", "")]);
+    let (text, keys) = key_file(&[("a", "")]);
     let policy = config::parse::<KeyFile>(Path::new("x"), &text).unwrap().keys.pop_first().unwrap().1;
     let write = async |value: Option<Vec<u8>>| {
         let key = RegistryKey::new(format!("{REGISTRY_KEYS}/a")).unwrap();
         let seen = registry.list(&key.folder()).await.unwrap().first().map_or(0, |member| member.revision);
-        assert!(registry.change(&[Change { key, seen, value }], Incarnation::new(1)).await.unwrap());
+        assert!(registry.change(&[Change { key, expected_revision: seen, value }], Incarnation::new(1)).await.unwrap());
         sleep(Duration::from_secs(1)).await;
     };
 

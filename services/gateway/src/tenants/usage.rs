@@ -33,7 +33,7 @@ pub(crate) struct ScoredConversation<'a> {
     /// Number of tokens that were scored.
     pub(crate) tokens: u32,
     /// Number of tokens that were computed for it alone.
-    pub(crate) computed: u32,
+    pub(crate) computed_tokens: u32,
     pub(crate) truncated: bool,
     pub(crate) generation: u64,
     pub(crate) fingerprint: &'a str,
@@ -145,7 +145,7 @@ impl TenantUsage {
     fn add(&mut self, conversation: &ScoredConversation<'_>) {
         self.scores += 1;
         self.tokens += u64::from(conversation.tokens);
-        self.computed_tokens += u64::from(conversation.computed);
+        self.computed_tokens += u64::from(conversation.computed_tokens);
 
         let moments = ScoreMoments::single(conversation.score, conversation.tokens, conversation.truncated);
         self.current.moments = self.current.moments.merge(moments);
@@ -168,7 +168,7 @@ mod tests {
     use crate::tenants::statistics::BIN_COUNT;
 
     fn scored(score: f32, tokens: u32) -> ScoredConversation<'static> {
-        ScoredConversation { score, tokens, computed: 1, truncated: false, generation: 1, fingerprint: "f" }
+        ScoredConversation { score, tokens, computed_tokens: 1, truncated: false, generation: 1, fingerprint: "f" }
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use prompt::{Message, Role as Speaker};
 use proto::v1;
 use proto::v1::{Bos, Status};
-use protocol::SHORTEST_SHARE;
+use protocol::MIN_SHARED_PREFIX;
 use tokio::time::sleep;
 
 use super::cluster::*;
@@ -53,7 +53,7 @@ async fn every_kind_of_item_gets_the_score_of_its_tokens_in_order() {
     }
 
     // tokens that the group shares count for none of its conversations
-    assert!(results[1].computed_tokens + (SHORTEST_SHARE as u32) < results[1].tokens);
+    assert!(results[1].computed_tokens + (MIN_SHARED_PREFIX as u32) < results[1].tokens);
 
     let timing = response.timing.unwrap();
     assert!(timing.queue_seconds > 0.0 && timing.compute_seconds > 0.0, "{timing:?}");

@@ -414,7 +414,7 @@ async fn questions_and_documents_are_cut_as_vllm_cuts_them() {
     let query = "What is two and two?";
     let document = "It is four, and not five.";
     let encoder = encoder();
-    let [short_query, short_document] = [query, document].map(|text| encoder.cut(text, 3).unwrap());
+    let [short_query, short_document] = [query, document].map(|text| encoder.keep_first_tokens(text, 3).unwrap());
     assert!(short_document.len() < document.len() && document.starts_with(short_document), "{short_document}");
 
     let score = cluster.score_of(conversation(short_query, short_document)).await;

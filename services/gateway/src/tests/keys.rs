@@ -21,14 +21,14 @@ use tower::ServiceExt as _;
 use super::cluster::*;
 use super::fake::ReplicaBehavior;
 use crate::tenants::KeyOptions;
-use crate::tenants::tests::file;
+use crate::tenants::tests::key_file;
 use crate::{Gateway, ServiceLimits, ServiceOptions};
 
 /// Creates options with a key for each of these tenants and its additional terms. Returns the keys as well.
 pub(super) fn options_with_keys(tenants: &[(&str, &str)]) -> (ServiceOptions, Vec<String>, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let path: PathBuf = folder.path().join("keys.toml");
-    let (text, keys) = file(tenants);
+    let (text, keys) = key_file(tenants);
     std::fs::write(&path, text).unwrap();
     let options = ServiceOptions { keys: KeyOptions { file: Some(path), ..KeyOptions::default() }, ..options() };
     (options, keys, folder)

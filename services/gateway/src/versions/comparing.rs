@@ -170,7 +170,7 @@ impl LiveComparison {
             }
             self.rests_until = Instant::now() + REST_FACTOR * start.elapsed();
         }
-        self.differences.add(compared, self.account.sees(sample.tenant.as_str()));
+        self.differences.add(compared, self.account.may_see(sample.tenant.as_str()));
         Ok(())
     }
 
@@ -203,7 +203,7 @@ impl LiveComparison {
             traceparent: Arc::default(),
             adapter: Arc::default(),
             generation: Some(self.generation),
-            items: vec![sample.item.only(&[served.index])],
+            items: vec![sample.item.select(&[served.index])],
         };
 
         match runner.score_uncounted(request).await {

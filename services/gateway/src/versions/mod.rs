@@ -179,7 +179,8 @@ impl Versions {
 
     /// Writes the record of a model. Returns false if it has changed since it was read at `revision`.
     async fn write_record(&self, revision: u64, record: &ModelRecord) -> Result<bool, Problem> {
-        let write = Write { key: record_key(&record.model)?, seen: revision, value: Some(record.encode_to_vec()) };
+        let write =
+            Write { key: record_key(&record.model)?, expected_revision: revision, value: Some(record.encode_to_vec()) };
         self.registry.change(&[write], self.writer).await.map_err(unavailable)
     }
 }

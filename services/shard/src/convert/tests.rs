@@ -63,7 +63,7 @@ fn partial_logits_come_from_the_ranks_that_the_worker_owns() {
 /// Decodes bytes as each kind of message from gateways, workers and leaders.
 fn decode_any_message(bytes: &[u8]) {
     if let Ok(wire::AttachRequest { message: Some(FromGateway::Piece(piece)) }) = wire::AttachRequest::decode(bytes) {
-        piece.received(Duration::ZERO, protocol::ReadoutKind::Score);
+        piece.into_piece(Duration::ZERO, protocol::ReadoutKind::Score);
     }
     if let Ok(wire::JoinRequest { message: Some(FromWorker::Partials(sent)) }) = wire::JoinRequest::decode(bytes) {
         drop(decode_partials(sent, &(0..4), 1));
@@ -114,6 +114,6 @@ fn a_conversation_of_an_older_gateway_gets_the_kind_that_the_replica_offers() {
 
     let tail = |kind: wire::ReadoutKind| wire::Tail { readout_kind: kind.into(), ..wire::Tail::default() };
     let tails = vec![tail(wire::ReadoutKind::Unspecified), tail(wire::ReadoutKind::Score)];
-    let piece = wire::Piece { tails, ..wire::Piece::default() }.received(Duration::ZERO, Features);
+    let piece = wire::Piece { tails, ..wire::Piece::default() }.into_piece(Duration::ZERO, Features);
     assert_eq!([piece.tails[0].readout.kind, piece.tails[1].readout.kind], [Features, Score]);
 }

@@ -40,7 +40,7 @@ impl InFlightStep {
         let sequence_count = sequences(&pieces).count();
         let mut reads = Vec::new();
         let mut layouts = Vec::with_capacity(sequence_count);
-        for (index, (sequence, unshared_tokens)) in sequences(&pieces).zip(batch.unshared()).enumerate() {
+        for (index, (sequence, unshared_tokens)) in sequences(&pieces).zip(batch.unshared_tokens()).enumerate() {
             let positions = &sequence.readout.positions;
             let first_read = sequence_count + reads.len();
             reads.extend(positions.iter().map(|position| (index, *position as usize)));

@@ -12,12 +12,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{ADAPTER, PackedBatch};
+use model::{ADAPTER_ID_BASE, PackedBatch};
 use protocol::{Demand, Partials, Piece, RankStep, ReplicaAnswer, Reply, Stamp, Tag, Tail};
 
 use self::in_flight::InFlightStep;
 use crate::plan::{
-    self, AcceptedPiece, Allowance, Change, Credits, DeviceDemand, GatewayId, Manner, Planner, TokenSequence, Watchdog,
+    self, AcceptedPiece, CreditGrant, CreditMode, Credits, DeviceDemand, GatewayId, Planner, StepTimeLimit,
+    TokenSequence, Watchdog,
 };
 
 /// Settings of a leader for one epoch.
@@ -32,18 +33,18 @@ pub struct Settings {
     /// Size of the vocabulary. Token ids are below this.
     pub vocab: usize,
     /// The time limit of a step.
-    pub allowance: Allowance,
+    pub time_limit: StepTimeLimit,
 }
 
 /// An input of the leader.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LeaderEvent {
     /// A gateway has connected.
-    Attached(GatewayId, Manner),
+    Attached(GatewayId, CreditMode),
     /// A gateway has disconnected.
     Detached(GatewayId),
     /// A gateway has reported its demand for one tenant.
-    Wanted(GatewayId, Demand),
+    DemandReported(GatewayId, Demand),
     /// A gateway has sent a piece.
     Arrived(GatewayId, Piece),
     /// A gateway has withdrawn a piece.
@@ -60,7 +61,7 @@ pub enum LeaderAction {
     /// Send a step to all ranks.
     Compute(ComputeStep),
     /// Send credits to a gateway.
-    Credit(Change),
+    Credit(CreditGrant),
     /// Send the results of a step to a gateway, with the duration of the step.
     Answer(GatewayId, Vec<ReplicaAnswer>, Duration),
     /// Tell a gateway which conversations were rejected.
@@ -175,7 +176,7 @@ impl Leader {
     /// Creates a leader without gateways and with an empty queue. `probe` is the number of tokens and the duration of a
     /// first measured step.
     pub fn new(settings: Settings, probe: Option<(usize, Duration)>) -> Self {
-        let mut watchdog = Watchdog::new(settings.allowance);
+        let mut watchdog = Watchdog::new(settings.time_limit);
         if let Some((tokens, duration)) = probe {
             watchdog.start_step(Duration::ZERO, 0, tokens);
             watchdog.finish_step(duration, 0);
@@ -223,7 +224,7 @@ impl Leader {
                 }
             }
             LeaderEvent::Detached(gateway) => self.detach(gateway),
-            LeaderEvent::Wanted(gateway, demand) => self.credits.update_demand(gateway, demand),
+            LeaderEvent::DemandReported(gateway, demand) => self.credits.update_demand(gateway, demand),
             LeaderEvent::Arrived(gateway, piece) => self.accept_piece(now, gateway, piece, actions),
             // results of steps that are already sent still come; the gateway ignores them
             LeaderEvent::Withdrawn(gateway, tag) => self.planner.cancel(gateway, tag),
@@ -395,7 +396,7 @@ impl Leader {
         }
 
         match self.adapters.iter().position(|adapter| **adapter == *name) {
-            Some(index) => Ok(Some(ADAPTER + 1 + index as u32)),
+            Some(index) => Ok(Some(ADAPTER_ID_BASE + 1 + index as u32)),
             None => Err(Reply::Failed(format!("the replica does not have the adapter {name:?}"))),
         }
     }

@@ -18,23 +18,23 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use protocol::{Demand, RequestOrder, RequestPosition, Size};
+use protocol::{Demand, RequestOrder, RequestPosition, SizeClass};
 
 use super::GatewayId;
 
 /// The way in which a gateway obtains credits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Manner {
+pub enum CreditMode {
     /// The gateway reports its demand and is granted credits for it.
-    Asks,
+    OnDemand,
     /// The gateway is of an older version, which reports no demand. It is granted more credits whenever it has used the
     /// last ones.
-    Takes,
+    Automatic,
 }
 
 /// A grant of credits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub struct CreditGrant {
     /// The gateway that may send the tokens.
     pub gateway: GatewayId,
     /// The tenant whose tokens may be sent; None for any tenant.
@@ -61,7 +61,7 @@ pub struct Credits {
 /// The credits of one gateway.
 #[derive(Debug)]
 struct Account {
-    mode: Manner,
+    mode: CreditMode,
     /// Credits that were granted and not used; negative if more was sent.
     balance: i64,
     /// Number of rounds in which the gateway had credits and sent nothing.
@@ -130,11 +130,11 @@ impl Credits {
     }
 
     /// Adds a gateway without credits.
-    pub fn connect(&mut self, gateway: GatewayId, mode: Manner) {
+    pub fn connect(&mut self, gateway: GatewayId, mode: CreditMode) {
         self.accounts.insert(gateway, Account { mode, balance: 0, silent_rounds: 0 });
-        if mode == Manner::Takes {
+        if mode == CreditMode::Automatic {
             // any demand is enough: a grant covers at least one piece
-            let demand = Demand { weight: 1, tokens: 1, next: 1, ..Demand::default() };
+            let demand = Demand { weight: 1, tokens: 1, next_tokens: 1, ..Demand::default() };
             self.set_demand(Payer::Gateway(gateway), gateway, &demand);
         }
     }
@@ -196,14 +196,14 @@ impl Credits {
     fn add_overdraft_demand(&mut self, gateway: GatewayId) {
         let Some(&Account { balance, mode, .. }) = self.accounts.get(&gateway) else { return };
         let advance = match mode {
-            Manner::Asks => 0,
+            CreditMode::OnDemand => 0,
             // such gateways may have stopped sending: together they reserve at most half a step
-            Manner::Takes => (self.budget / 2 / self.accounts.len() as u64).max(1),
+            CreditMode::Automatic => (self.budget / 2 / self.accounts.len() as u64).max(1),
         };
 
         let missing = balance.min(0).unsigned_abs() + advance;
         if balance <= 0 && missing > 0 {
-            let demand = Demand { weight: 1, tokens: missing, next: missing, ..Demand::default() };
+            let demand = Demand { weight: 1, tokens: missing, next_tokens: missing, ..Demand::default() };
             self.set_demand(Payer::Gateway(gateway), gateway, &demand);
         }
     }
@@ -225,7 +225,7 @@ impl Credits {
 
     /// Grants the credits that fit into the next step beside `queued_tokens`, the tokens in the leader's queue.
     #[must_use]
-    pub fn grant(&mut self, queued_tokens: u64) -> Vec<Change> {
+    pub fn grant(&mut self, queued_tokens: u64) -> Vec<CreditGrant> {
         let mut grants: BTreeMap<(GatewayId, Payer), u64> = BTreeMap::new();
         while queued_tokens + self.granted < self.budget
             && let Some((charged, payer)) = self.payer_order.first().cloned()
@@ -247,8 +247,8 @@ impl Credits {
         }
 
         let to_grant = |((gateway, payer), tokens)| match payer {
-            Payer::Gateway(_) => Change { gateway, tenant: None, tokens },
-            Payer::Tenant(tenant) => Change { gateway, tenant: Some(tenant), tokens },
+            Payer::Gateway(_) => CreditGrant { gateway, tenant: None, tokens },
+            Payer::Tenant(tenant) => CreditGrant { gateway, tenant: Some(tenant), tokens },
         };
         grants.into_iter().map(to_grant).collect()
     }
@@ -312,10 +312,10 @@ impl PayerState {
             return self.remove_demand(gateway);
         }
 
-        let is_begun = demand.begun;
-        let size = Size::of(demand.call, budget / SMALL_REQUEST_DIVISOR);
+        let is_begun = demand.is_begun;
+        let size = SizeClass::from_tokens(demand.request_tokens, budget / SMALL_REQUEST_DIVISOR);
         // small requests are interchangeable, so they keep the position
-        let is_small = size == Size::default();
+        let is_small = size == SizeClass::default();
         let position = match self.demands.get(&gateway) {
             Some(previous) if previous.position.size() == size && (is_small || previous.is_begun == is_begun) => {
                 previous.position
@@ -327,7 +327,7 @@ impl PayerState {
             None => self.request_order.enter(gateway, size, is_begun),
         };
 
-        let next_tokens = demand.next.min(budget.saturating_mul(MAX_PIECE_STEPS));
+        let next_tokens = demand.next_tokens.min(budget.saturating_mul(MAX_PIECE_STEPS));
         self.demands.insert(gateway, GatewayDemand { next_tokens, total_tokens: demand.tokens, is_begun, position });
     }
 
@@ -347,7 +347,7 @@ impl PayerState {
         // the piece after the next one may be as large
         demand.next_tokens = demand.next_tokens.min(demand.total_tokens);
         demand.is_begun = true;
-        demand.position = self.request_order.pass(position);
+        demand.position = self.request_order.end_turn(position);
         if demand.total_tokens == 0 {
             self.remove_demand(gateway);
         }

@@ -28,10 +28,10 @@ use std::time::Duration;
 use model::{PackedBatch, Packer};
 use protocol::{Readout, Tag};
 
-pub use self::credits::{Change, Credits, Manner};
+pub use self::credits::{CreditGrant, CreditMode, Credits};
 pub use self::device_time::{DeviceDemand, DeviceTime};
 use self::queue::PieceQueue;
-pub use self::watchdog::{Allowance, Watchdog};
+pub use self::watchdog::{StepTimeLimit, Watchdog};
 
 /// The id of a gateway's connection. The leader assigns it and never reuses it within an epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

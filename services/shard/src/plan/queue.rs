@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::{Packer, tokens, tokens_after};
-use protocol::{SHORTEST_SHARE, Tag, shared_prefix};
+use protocol::{MIN_SHARED_PREFIX, Tag, shared_prefix};
 
 use super::{AcceptedPiece, GatewayId, Settings};
 
@@ -158,7 +158,7 @@ impl QueuedPiece {
     fn shared_tokens(&self, step: &Packer, budget: usize) -> Option<usize> {
         let sequences = &self.piece.sequences;
         let first = &sequences.first()?.ids;
-        let shared = if first.len() < SHORTEST_SHARE { 0 } else { tokens(first) - step.cost(first) };
+        let shared = if first.len() < MIN_SHARED_PREFIX { 0 } else { tokens(first) - step.cost(first) };
         let fits = step.tokens() + self.tokens - shared <= budget && step.len() + sequences.len() <= budget;
         fits.then_some(shared)
     }

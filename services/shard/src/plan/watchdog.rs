@@ -5,19 +5,19 @@ use std::time::Duration;
 
 /// The time limit of a step.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Allowance {
+pub struct StepTimeLimit {
     /// Minimum limit.
-    pub least: Duration,
+    pub min: Duration,
     /// The limit grows with the step: this factor times the expected duration at the measured rate.
     pub factor: f64,
     /// Lower bound of the rate, in tokens per second. It is also used before the first measurement.
-    pub slowest: f64,
+    pub min_rate: f64,
 }
 
 /// Tracks the steps that were sent to the ranks, which compute them one after another.
 #[derive(Debug)]
 pub struct Watchdog {
-    time_limit: Allowance,
+    time_limit: StepTimeLimit,
     /// The unfinished steps, oldest first.
     steps: VecDeque<RunningStep>,
     /// Start of the oldest step: when it was sent, or when the step before it was finished.
@@ -46,7 +46,7 @@ const PLAN_AHEAD_MARGIN: Duration = Duration::from_millis(20);
 
 impl Watchdog {
     /// Creates a watchdog without steps or measurements.
-    pub fn new(time_limit: Allowance) -> Self {
+    pub fn new(time_limit: StepTimeLimit) -> Self {
         Self { time_limit, steps: VecDeque::new(), oldest_started_at: Duration::ZERO, tokens: 0.0, seconds: 0.0 }
     }
 
@@ -97,7 +97,7 @@ impl Watchdog {
     /// Returns the time at which the oldest step is overdue; None if the ranks are idle.
     pub fn overdue_at(&self) -> Option<Duration> {
         let oldest = self.steps.front()?;
-        let Allowance { least, factor, slowest } = self.time_limit;
+        let StepTimeLimit { min: least, factor, min_rate: slowest } = self.time_limit;
         let rate = self.rate().unwrap_or(slowest).max(slowest);
         let limit = least.saturating_add(duration_at_rate(factor * oldest.tokens as f64, rate));
         Some(self.oldest_started_at.saturating_add(limit))

@@ -32,7 +32,7 @@ struct RankBench {
 impl RankBench {
     fn new() -> Self {
         let seat = Arc::new(Seat::new(0, 1));
-        seat.take(Arc::new(Solo));
+        seat.join(Arc::new(Solo));
         let waiter = Waiter::start(&seat, &Arc::default()).unwrap();
 
         let (jobs, inbox) = channel();

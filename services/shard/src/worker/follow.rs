@@ -7,7 +7,7 @@ use std::time::Instant;
 use collective::TcpGroup;
 use proto::shard::v1 as wire;
 use protocol::{Partials, RankStep, Versions};
-use runtime::net::{in_full, status_in_full};
+use runtime::net::{error_with_causes, status_with_causes};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -74,7 +74,8 @@ impl JoinedEpoch {
     ) -> Result<Self, Reason> {
         let options = &context.options;
         let timeouts = options.patience;
-        let channel = context.network.dial(address, timeouts.forming).await.map_err(|error| in_full(&error))?;
+        let channel =
+            context.network.dial(address, timeouts.forming).await.map_err(|error| error_with_causes(&error))?;
         let mut leader = LeaderServiceClient::new(channel).max_decoding_message_size(max_message_bytes(options));
 
         let (outbox, outgoing) = mpsc::channel(OUTBOX_CAPACITY);
@@ -93,8 +94,8 @@ impl JoinedEpoch {
 
         let welcome = async {
             let response = leader.join(ReceiverStream::new(outgoing)).await;
-            let mut messages = response.map_err(|status| status_in_full(&status))?.into_inner();
-            let first = messages.message().await.map_err(|status| status_in_full(&status))?;
+            let mut messages = response.map_err(|status| status_with_causes(&status))?.into_inner();
+            let first = messages.message().await.map_err(|status| status_with_causes(&status))?;
             match first.and_then(|first| first.message) {
                 Some(FromLeader::Welcome(welcome)) => Ok((messages, welcome)),
                 _ => Err("the leader did not welcome this worker".to_owned()),
@@ -114,8 +115,8 @@ impl JoinedEpoch {
         let group = TcpGroup {
             id: epoch,
             world_size: options.ranks.world_size,
-            forming: timeouts.forming,
-            silence: timeouts.meeting,
+            connect_timeout: timeouts.forming,
+            read_timeout: timeouts.meeting,
         };
         let ranks = options.ranks.ranks.clone();
         let collectives = match welcome.nccl.map(decode_ticket) {
@@ -142,7 +143,7 @@ impl JoinedEpoch {
                     match message {
                         Ok(Some(message)) => self.handle_message(message, local_ranks),
                         Ok(None) => Err("the leader has ended the epoch".to_owned()),
-                        Err(status) => Err(format!("the stream to the leader failed: {}", status_in_full(&status))),
+                        Err(status) => Err(format!("the stream to the leader failed: {}", status_with_causes(&status))),
                     }
                 }
                 Some((step, result)) = local_ranks.results.recv() => self.send_result(step, result),

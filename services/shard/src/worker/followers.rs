@@ -230,7 +230,7 @@ async fn forward_messages(
             // the message is of a newer protocol version
             Ok(Some(wire::JoinRequest { message: None })) => {}
             Ok(None) => break "the stream has ended".to_owned(),
-            Err(status) => break runtime::net::status_in_full(&status),
+            Err(status) => break runtime::net::status_with_causes(&status),
         }
     };
     let _ = inbox.send((index, WorkerMessage::Disconnected(reason))).await;

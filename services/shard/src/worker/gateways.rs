@@ -14,7 +14,7 @@ use wire::attach_response::Message as ToGateway;
 use super::lobby::{AcceptedStream, GatewayStream, Outbox};
 use crate::convert;
 use crate::leader::{LeaderAction, LeaderEvent};
-use crate::plan::{GatewayId, Manner};
+use crate::plan::{CreditMode, GatewayId};
 
 /// The connected gateways. Dropping this closes their streams.
 pub(super) struct Gateways {
@@ -45,7 +45,7 @@ impl Gateways {
         self.last_id += 1;
         let id = GatewayId(self.last_id);
         tracing::info!(gateway = hello.gateway, version, "gateway attached");
-        let mode = if hello.demands { Manner::Asks } else { Manner::Takes };
+        let mode = if hello.demands { CreditMode::OnDemand } else { CreditMode::Automatic };
         self.attached.insert(id, AttachedGateway { name: hello.gateway, outbox });
 
         let started = self.started;
@@ -54,9 +54,9 @@ impl Gateways {
             while let Ok(Some(request)) = requests.message().await {
                 let event = match request.message {
                     Some(FromGateway::Piece(piece)) => {
-                        LeaderEvent::Arrived(id, piece.received(started.elapsed(), default_kind))
+                        LeaderEvent::Arrived(id, piece.into_piece(started.elapsed(), default_kind))
                     }
-                    Some(FromGateway::Demand(demand)) => LeaderEvent::Wanted(id, demand.into()),
+                    Some(FromGateway::Demand(demand)) => LeaderEvent::DemandReported(id, demand.into()),
                     Some(FromGateway::Withdrawal(withdrawal)) => LeaderEvent::Withdrawn(id, withdrawal.tag()),
                     // the message is of a newer protocol version
                     None => continue,

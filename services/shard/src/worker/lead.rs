@@ -143,7 +143,8 @@ impl<'a, 'b> Epoch<'a, 'b> {
     async fn connect_ranks(&mut self) -> Result<(), Reason> {
         let timeouts = self.context.options.patience;
         let world_size = self.context.options.ranks.world_size;
-        let group = TcpGroup { id: self.number, world_size, forming: timeouts.forming, silence: timeouts.meeting };
+        let group =
+            TcpGroup { id: self.number, world_size, connect_timeout: timeouts.forming, read_timeout: timeouts.meeting };
         let host = collective_host(&self.context.address);
         let nccl_version = if self.followers.is_alone() { None } else { self.context.nccl_version()? };
         let collectives = self.followers.connect_ranks(&host, group, nccl_version).await?;
@@ -169,7 +170,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
         self.compute(&ComputeStep { stamp, batch: Arc::new(batch), trace: None })?;
 
         let limit = self.context.options.patience.step_time_limit();
-        let max_seconds = limit.least.as_secs_f64() + limit.factor * tokens as f64 / limit.slowest;
+        let max_seconds = limit.min.as_secs_f64() + limit.factor * tokens as f64 / limit.min_rate;
         let max_duration = Duration::try_from_secs_f64(max_seconds).unwrap_or(Duration::MAX);
         let results = timeout(max_duration, self.collect_results(stamp)).await;
         let results = results.map_err(|_| "the first step is overdue".to_owned())??;
@@ -225,7 +226,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
 fn probe_batch(options: &WorkerOptions) -> PackedBatch {
     let RanksOptions { config, computes, .. } = &options.ranks;
     let is_on_cpus = computes.iter().all(|compute| compute.device == Device::Cpu);
-    let tokens = if is_on_cpus { options.probe.min(options.step_tokens) } else { options.step_tokens };
+    let tokens = if is_on_cpus { options.probe_tokens.min(options.step_tokens) } else { options.step_tokens };
 
     let mut packer = Packer::default();
     for start in (0..tokens).step_by(config.max_positions) {
@@ -250,7 +251,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
             stamp: epoch.first_stamp(),
             ranks: options.ranks.world_size,
             vocab: options.ranks.config.vocab,
-            allowance: options.patience.step_time_limit(),
+            time_limit: options.patience.step_time_limit(),
         };
 
         let (event_sender, events) = mpsc::channel(INBOX_CAPACITY);

@@ -146,7 +146,7 @@ impl Lobby {
             adapters: adapters.map(|name| self.describe_adapter(name)).collect(),
             output_names: self.output_names.clone(),
             readout_kinds: vec![wire::ReadoutKind::from(self.readout_kind).into()],
-            earlier_fingerprints: self.fingerprints.earlier_of(&self.fingerprints.model),
+            earlier_fingerprints: self.fingerprints.earlier_fingerprints(&self.fingerprints.model),
         }))
     }
 
@@ -161,8 +161,8 @@ impl Lobby {
     }
 
     fn describe_adapter(&self, name: &str) -> wire::Adapter {
-        let fingerprint = self.fingerprints.of(name).map(ToString::to_string).unwrap_or_default();
-        let earlier_fingerprints = self.fingerprints.earlier_of(&fingerprint);
+        let fingerprint = self.fingerprints.get(name).map(ToString::to_string).unwrap_or_default();
+        let earlier_fingerprints = self.fingerprints.earlier_fingerprints(&fingerprint);
         wire::Adapter { name: name.to_owned(), fingerprint, earlier_fingerprints }
     }
 

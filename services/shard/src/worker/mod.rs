@@ -46,14 +46,14 @@ pub(crate) use self::devices::SharedDevices;
 use self::lobby::Lobby;
 use self::local_ranks::LocalRanks;
 use self::membership::Membership;
-pub use self::options::{PROBE, Patience, WorkerOptions};
+pub use self::options::{DEFAULT_PROBE_TOKENS, Patience, WorkerOptions};
 pub(crate) use self::port::{Port, max_message_bytes};
 use self::roster::Roster;
 use crate::{Error, Ranks, metrics};
 
 /// Counters of the steps and tokens that were computed under this worker's lead since it was started.
 #[derive(Debug, Default)]
-pub struct Computed {
+pub struct StepCounters {
     steps: AtomicU64,
     tokens: AtomicU64,
 }
@@ -61,7 +61,7 @@ pub struct Computed {
 /// A worker that has not been started.
 pub struct Worker {
     options: WorkerOptions,
-    computed: Arc<Computed>,
+    computed: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
     registry: Registry,
     network: Network,
@@ -71,7 +71,7 @@ pub struct Worker {
 /// State that the modules of a worker share.
 struct Context {
     options: WorkerOptions,
-    computed: Arc<Computed>,
+    computed: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
     registry: Registry,
     network: Network,
@@ -104,9 +104,9 @@ const EPOCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Time limit for releasing the claims in the registry.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-// === impl Computed ===
+// === impl StepCounters ===
 
-impl Computed {
+impl StepCounters {
     /// Counts a step that is sent to the ranks.
     fn add(&self, tokens: usize) {
         self.steps.fetch_add(1, Ordering::Relaxed);
@@ -114,7 +114,7 @@ impl Computed {
     }
 
     /// Returns the number of steps and of their tokens. Tokens that sequences of a step share count once.
-    pub fn so_far(&self) -> (u64, u64) {
+    pub fn totals(&self) -> (u64, u64) {
         (self.steps.load(Ordering::Relaxed), self.tokens.load(Ordering::Relaxed))
     }
 }
@@ -146,7 +146,7 @@ impl Worker {
     }
 
     /// Returns the counters of computed steps and tokens.
-    pub fn computed(&self) -> Arc<Computed> {
+    pub fn counters(&self) -> Arc<StepCounters> {
         Arc::clone(&self.computed)
     }
 
@@ -157,7 +157,7 @@ impl Worker {
     }
 
     /// Counts steps and tokens in these counters.
-    pub(crate) fn with_counters(self, computed: Arc<Computed>) -> Self {
+    pub(crate) fn with_counters(self, computed: Arc<StepCounters>) -> Self {
         Self { computed, ..self }
     }
 

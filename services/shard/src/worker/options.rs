@@ -9,7 +9,7 @@ use runtime::server::ConnectionLimits;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::plan::Allowance;
+use crate::plan::StepTimeLimit;
 use crate::ranks::RanksOptions;
 
 /// Options of a worker.
@@ -38,7 +38,7 @@ pub struct WorkerOptions {
     /// Time that a partial step waits for more pieces after the last arrival.
     pub linger: Duration,
     /// Number of tokens in the first step of an epoch, on CPUs.
-    pub probe: usize,
+    pub probe_tokens: usize,
     /// The address under which others reach this worker; None for the address it listens on.
     pub advertise: Option<String>,
     /// Timeouts.
@@ -75,7 +75,7 @@ pub struct Patience {
 }
 
 /// Default number of tokens in the first step of an epoch, on CPUs.
-pub const PROBE: usize = 32;
+pub const DEFAULT_PROBE_TOKENS: usize = 32;
 
 // === impl Patience ===
 
@@ -108,7 +108,7 @@ impl Patience {
     }
 
     /// Returns the time limit of a step.
-    pub(super) fn step_time_limit(&self) -> Allowance {
-        Allowance { least: self.step, factor: 10.0, slowest: 1.0 }
+    pub(super) fn step_time_limit(&self) -> StepTimeLimit {
+        StepTimeLimit { min: self.step, factor: 10.0, min_rate: 1.0 }
     }
 }

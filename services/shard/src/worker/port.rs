@@ -63,9 +63,9 @@ impl Port {
         let address = listener.address().into();
         let held = max_message_bytes.saturating_mul(MAX_FULL_STREAMS);
         let server = server.with_body_limits(BodyLimits {
-            message: max_message_bytes,
+            max_message_bytes,
             setting: "max_batch_tokens",
-            held,
+            budget_bytes: held,
             ..BodyLimits::default()
         });
 

@@ -71,7 +71,7 @@ impl Roster {
                 }
             }
             Event::Add(member) => self.add(&member),
-            Event::Remove(key) => match registry::read(key.as_str()) {
+            Event::Remove(key) => match registry::parse_key(key.as_str()) {
                 Some(ReplicaKey::Rank { rank, .. }) => drop(self.ranks.remove(&rank)),
                 Some(ReplicaKey::Epoch { .. }) => self.epoch = None,
                 Some(ReplicaKey::Model) | None => {}
@@ -80,7 +80,7 @@ impl Roster {
     }
 
     fn add(&mut self, member: &Member) {
-        match registry::read(member.key.as_str()) {
+        match registry::parse_key(member.key.as_str()) {
             Some(ReplicaKey::Rank { rank, .. }) => match RankRecord::decode(&*member.value) {
                 Ok(record) => drop(self.ranks.insert(rank, ClaimedRank { holder: member.holder, record })),
                 Err(error) => tracing::warn!(key = %member.key, %error, "invalid rank record"),

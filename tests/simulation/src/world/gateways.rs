@@ -5,10 +5,11 @@ use std::mem;
 use std::time::Duration;
 
 use dispatch::{
-    Core, CoreAction, Event, LinkId, NoLink, RankHolder, RequestId, Routing, Settings, TenantId, Terms, Time, Version,
+    Core, CoreAction, Event, LinkError, LinkId, RankHolder, ReplicaRequirements, RequestId, Routing, Settings,
+    TenantId, Time, Version,
 };
 use protocol::{Partial, Partials, Piece, PieceId, RankStep, ReplicaAnswer, Reply, Stamp, Versions};
-use shard::plan::Change;
+use shard::plan::CreditGrant;
 
 use super::links::{GatewayMessage, LeaderMessage};
 use super::registry::MODEL_NAME;
@@ -58,11 +59,11 @@ impl Simulation {
 
         let step_tokens = self.shape.step_tokens as u64;
         let settings = Settings { limits: self.limits, routing, step_tokens };
-        let terms = Terms {
+        let terms = ReplicaRequirements {
             gateway: format!("gateway-{gateway}").into(),
             model: MODEL_NAME.into(),
             vocab: VOCAB,
-            longest: step_tokens,
+            max_conversation_tokens: step_tokens,
             protocol: Versions::CURRENT,
         };
 
@@ -191,7 +192,7 @@ impl Simulation {
                     self.send_to_leader(link, LeaderMessage::Withdraw(tag));
                 }
             }
-            CoreAction::Ask { link: id, demand } => {
+            CoreAction::ReportDemand { link: id, demand } => {
                 let link = self.gateways[gateway].links[&id];
                 self.add_credits(link, -(demand.unused as i64));
                 self.send_to_leader(link, LeaderMessage::Demand(demand));
@@ -264,7 +265,7 @@ impl Simulation {
                 self.links[link].is_welcomed = true;
                 Event::Welcomed { link: id, welcome }
             }
-            GatewayMessage::Credits(Change { tenant, tokens, .. }) => {
+            GatewayMessage::Credits(CreditGrant { tenant, tokens, .. }) => {
                 let tokens = tokens as i64;
                 let max_balance = 2 * self.shape.step_tokens as i64;
                 self.add_credits(link, tokens.min(max_balance - self.links[link].balance));
@@ -282,7 +283,7 @@ impl Simulation {
                 Event::Answered { link: id, answers }
             }
             GatewayMessage::Draining => Event::Draining(id),
-            GatewayMessage::Closed => return self.end_link(link, NoLink::Closed),
+            GatewayMessage::Closed => return self.end_link(link, LinkError::Closed),
         };
         self.handle_in_gateway(self.links[link].gateway, event);
     }
@@ -290,11 +291,11 @@ impl Simulation {
     pub(super) fn close_unless_welcomed(&mut self, link: usize) {
         if self.links[link].is_open_at_gateway && !self.links[link].is_welcomed {
             self.send_to_leader(link, LeaderMessage::Closed);
-            self.end_link(link, NoLink::Silent);
+            self.end_link(link, LinkError::WelcomeTimeout);
         }
     }
 
-    fn end_link(&mut self, link: usize, reason: NoLink) {
+    fn end_link(&mut self, link: usize, reason: LinkError) {
         self.close_at_gateway(link);
         self.handle_in_gateway(self.links[link].gateway, Event::Ended { link: self.links[link].id, why: reason });
     }

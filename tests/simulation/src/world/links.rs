@@ -2,7 +2,7 @@
 
 use dispatch::{LinkId, Welcome};
 use protocol::{Demand, Piece, ReplicaAnswer, Tag};
-use shard::plan::Change;
+use shard::plan::CreditGrant;
 
 use super::{Simulation, SimulationEvent};
 use crate::time::Micros;
@@ -42,7 +42,7 @@ pub(super) enum LeaderMessage {
 /// A message from a leader to a gateway.
 pub(super) enum GatewayMessage {
     Welcome(Welcome),
-    Credits(Change),
+    Credits(CreditGrant),
     Results(Vec<ReplicaAnswer>),
     Rejections(Vec<ReplicaAnswer>),
     Draining,

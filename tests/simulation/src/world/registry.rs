@@ -1,7 +1,7 @@
 //! The simulated registry: the records of leaders and the promoted generation. Each gateway sees all changes in order,
 //! with a delay of its own.
 
-use dispatch::{Event, RankHolder, RankPhase, Record, RegistryChange, Version};
+use dispatch::{Event, RankHolder, RankPhase, RegisteredRank, RegistryChange, Version};
 
 use super::{Simulation, SimulationEvent};
 use crate::score::fingerprint;
@@ -25,8 +25,8 @@ pub(super) fn replica_name(replica: usize) -> String {
 }
 
 /// Returns the record that a replica's leader writes to the registry. Its address is the index of the replica.
-pub(super) fn leader_record(replica: usize, state: RankPhase, epoch: u64, generation: u64) -> Record {
-    Record {
+pub(super) fn leader_record(replica: usize, state: RankPhase, epoch: u64, generation: u64) -> RegisteredRank {
+    RegisteredRank {
         replica: replica_name(replica),
         configured_replica: replica_name(replica),
         rank: 0,
@@ -46,7 +46,7 @@ fn promotion(generation: Option<u64>) -> RegistryChange {
 // === impl Simulation ===
 
 impl Simulation {
-    pub(super) fn write_record(&mut self, replica: usize, record: Record) {
+    pub(super) fn write_record(&mut self, replica: usize, record: RegisteredRank) {
         self.records.insert(replica, record.clone());
         self.publish(&RegistryChange::Written(record));
     }

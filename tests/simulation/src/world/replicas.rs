@@ -8,7 +8,7 @@ use dispatch::{RankPhase, ReplicaId, Version, Welcome};
 use model::Packer;
 use protocol::{Fingerprints, Partials, Piece, RankStep, ReadoutKind, Stamp, Tag};
 use shard::leader::{EpochEnd, Leader, LeaderAction, LeaderEvent, Settings};
-use shard::plan::{self, Allowance, GatewayId, Manner};
+use shard::plan::{self, CreditMode, GatewayId, StepTimeLimit};
 
 use super::links::{GatewayMessage, LeaderMessage};
 use super::registry::{leader_record, replica_name};
@@ -94,7 +94,7 @@ pub(super) enum CrashKind {
 
 impl SimulatedReplica {
     pub(super) fn new(index: usize) -> Self {
-        Self { id: ReplicaId::of(&replica_name(index)), epoch: None, is_hung: false, deferred: Vec::new() }
+        Self { id: ReplicaId::from_name(&replica_name(index)), epoch: None, is_hung: false, deferred: Vec::new() }
     }
 
     pub(super) fn epoch_mut(&mut self) -> &mut Epoch {
@@ -117,7 +117,7 @@ impl Simulation {
             stamp: Stamp { generation, epoch: number, step: 0 },
             ranks: self.shape.ranks,
             vocab: VOCAB as usize,
-            allowance: Allowance { least: min_step_limit, factor: 4.0, slowest: 1000.0 },
+            time_limit: StepTimeLimit { min: min_step_limit, factor: 4.0, min_rate: 1000.0 },
         };
         let epoch = Epoch {
             number,
@@ -264,7 +264,7 @@ impl Simulation {
                 epoch.links.insert(link);
                 self.links[link].is_open_at_replica = true;
                 self.send_welcome(replica, link);
-                LeaderEvent::Attached(gateway, Manner::Asks)
+                LeaderEvent::Attached(gateway, CreditMode::OnDemand)
             }
             _ if !self.links[link].is_open_at_replica => return,
             LeaderMessage::Piece { piece, timeout } => {
@@ -274,7 +274,7 @@ impl Simulation {
                 }
                 LeaderEvent::Arrived(gateway, Piece { deadline: epoch.leader_time(deadline), ..piece })
             }
-            LeaderMessage::Demand(demand) => LeaderEvent::Wanted(gateway, demand),
+            LeaderMessage::Demand(demand) => LeaderEvent::DemandReported(gateway, demand),
             LeaderMessage::Withdraw(tag) => {
                 epoch.waiting.retain(|sequence| sequence.link != link || sequence.tag != tag);
                 LeaderEvent::Withdrawn(gateway, tag)

@@ -84,7 +84,7 @@ fn pooled_tiles_end_at_gaps_and_read_positions_add_no_visits() {
 
 #[test]
 fn rows_of_adapters_have_tiles_and_those_of_the_base_have_none() {
-    let with_adapter = |adapter: u32, len: u32| [vec![crate::ADAPTER + adapter], (0..len).collect()].concat();
+    let with_adapter = |adapter: u32, len: u32| [vec![crate::ADAPTER_ID_BASE + adapter], (0..len).collect()].concat();
     let sequences = [with_adapter(1, 20), (0..2100).collect(), with_adapter(2, 5), with_adapter(1, 2100)];
     let sequences: Vec<&[u32]> = sequences.iter().map(Vec::as_slice).collect();
     let plan = DevicePlan::new(&batch(&sequences), SplitLimits { parts: MAX_PARTS, tile_rows: 128 });

@@ -88,8 +88,11 @@ fn qwen3_5_as_published_has_a_new_fingerprint_and_no_warning() {
     let tokenizer = serde_json::from_str(include_str!("../../../tests-data/qwen.json")).unwrap();
     let sources = transformers_4_sources(&tokenizer, "Qwen2Tokenizer", "qwen3_5");
 
-    let baseline = Baseline::of(sources.clone()).unwrap();
-    assert_eq!(TokenRules::of(&sources).unwrap().names_unlike(&baseline.rules), ["tokenizer class of the model type"]);
+    let baseline = Baseline::read(sources.clone()).unwrap();
+    assert_eq!(
+        TokenRules::read(&sources).unwrap().differing_names(&baseline.rules),
+        ["tokenizer class of the model type"]
+    );
     assert_eq!(Encoder::new(&sources).unwrap().warnings(), [""; 0]);
 }
 

@@ -62,8 +62,8 @@ impl BodyServer {
             Router::new().route("/count", post(count)).route("/deaf", post(ignore_body)).route("/slow", get(slow));
 
         let body_limits = BodyLimits {
-            message: MAX_MESSAGE_BYTES,
-            held: 8 * MAX_MESSAGE_BYTES,
+            max_message_bytes: MAX_MESSAGE_BYTES,
+            budget_bytes: 8 * MAX_MESSAGE_BYTES,
             setting: "a.setting",
             ..BodyLimits::default()
         };

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex as StdMutex, PoisonError};
 
-use client::{Exchange, GatewayConnection, Reply, Terms};
+use client::{Exchange, GatewayConnection, Reply, RequestParams};
 use proto::v1;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::timeout;
@@ -17,7 +17,7 @@ pub(super) type CallResult = Result<(Vec<v1::Result>, v1::Timing), Status>;
 /// A client of one gateway.
 pub(super) struct BenchClient {
     gateway: GatewayConnection,
-    terms: Terms,
+    terms: RequestParams,
     /// The current stream; None for single calls.
     stream: Option<Mutex<Option<BenchStream>>>,
 }
@@ -36,7 +36,7 @@ type PendingItems = Arc<StdMutex<Option<HashMap<u64, oneshot::Sender<v1::ScoreSt
 // === impl BenchClient ===
 
 impl BenchClient {
-    pub(super) fn new(gateway: GatewayConnection, terms: Terms, use_stream: bool) -> Self {
+    pub(super) fn new(gateway: GatewayConnection, terms: RequestParams, use_stream: bool) -> Self {
         Self { gateway, terms, stream: use_stream.then(Mutex::default) }
     }
 
@@ -82,7 +82,7 @@ impl BenchClient {
 
     async fn open_stream(&self) -> Result<BenchStream, Status> {
         // The timeout applies to each item, not to the stream.
-        let terms = Terms { timeout: None, ..self.terms.clone() };
+        let terms = RequestParams { timeout: None, ..self.terms.clone() };
         let exchange = Exchange::open(&self.gateway, &terms).await?;
 
         let pending: PendingItems = Arc::new(StdMutex::new(Some(HashMap::new())));

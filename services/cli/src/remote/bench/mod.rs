@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow};
-use client::{Endpoints, Terms, status_text};
+use client::{Endpoints, RequestParams, status_text};
 use proto::v1;
 use runtime::Shutdown;
 use tonic::Status;
@@ -49,13 +49,13 @@ pub(crate) fn run(args: &Bench) -> Result<ExitCode> {
         let text = serde_json::to_string_pretty(&report)? + "\n";
         file.write_all(text.as_bytes()).context("cannot write the results")?;
     }
-    Ok(ExitCode::from(if report.all_scored() { 0 } else { crate::SOME_FAILED }))
+    Ok(ExitCode::from(if report.all_scored() { 0 } else { crate::EXIT_SOME_FAILED }))
 }
 
 /// Connects to each gateway. Returns the name of the model and the clients.
 async fn connect(mut endpoints: Endpoints, args: &Bench) -> Result<(String, Vec<Arc<BenchClient>>)> {
     let options = v1::Options { model: args.model.clone().unwrap_or_default(), ..v1::Options::default() };
-    let mut terms = Terms { options, tenant: args.tenant.clone(), timeout: Some(args.timeout) };
+    let mut terms = RequestParams { options, tenant: args.tenant.clone(), timeout: Some(args.timeout) };
     let failed = |name: &str, status: &Status| {
         anyhow!("{name}: {}: run `assay status --endpoint {name}` for details", status_text(status))
     };
@@ -65,7 +65,7 @@ async fn connect(mut endpoints: Endpoints, args: &Bench) -> Result<(String, Vec<
     for _ in 0..endpoints.count() {
         let gateway = endpoints.dial().await.map_err(|(name, status)| failed(&name, &status))?;
         let served = gateway.models().await.map_err(|status| failed(&gateway.name, &status))?;
-        let chosen = gateway.choose(served, &terms.options)?;
+        let chosen = gateway.select_model(served, &terms.options)?;
 
         // A model that serves features is measured too: they take as long as scores.
         terms.options.output = chosen.output;

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::totals::{BenchTotals, Quantiles};
 use crate::remote::args::{Bench, TokenRange};
-use crate::screen::{shown, table};
+use crate::screen::{render_table, table};
 
 /// The results of a benchmark.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -108,7 +108,7 @@ impl BenchReport {
 
         let mut text = format!("{}\n{}\n\n", self.load, self.endpoints);
         for table in [rates, times, statuses] {
-            let _ = writeln!(text, "{}", shown(&table));
+            let _ = writeln!(text, "{}", render_table(&table));
         }
         if let Some(failure) = &self.first_failure {
             let _ = writeln!(text, "first failure: {failure}\n");

@@ -9,7 +9,7 @@ use proto::v1::{CompareVersionsRequest, ComparedConversation, VersionComparison}
 
 use super::ModelClient;
 use super::args::ComparisonLimits;
-use crate::screen::{self, shown, table};
+use crate::screen::{self, render_table, table};
 
 /// Compares until the limits are reached or Ctrl-C is pressed. Returns the final text.
 pub(super) async fn run(
@@ -76,7 +76,7 @@ pub(super) fn format_comparison(comparison: &VersionComparison) -> String {
     if pairs > 0 {
         rows.add_row(["same order", &format!("{:.1} % of {pairs} pairs", 100.0 * agreement)]);
     }
-    text.push_str(shown(&rows).trim_start());
+    text.push_str(render_table(&rows).trim_start());
 
     if !comparison.worst.is_empty() {
         let mut rows = table(&["ORDER CHANGED", "TOKENS", "BEFORE", "NOW"], &[1, 2, 3]);
@@ -90,7 +90,7 @@ pub(super) fn format_comparison(comparison: &VersionComparison) -> String {
                 ]);
             }
         }
-        let _ = write!(text, "\n{}", shown(&rows));
+        let _ = write!(text, "\n{}", render_table(&rows));
     }
 
     if !comparison.problem.is_empty() {

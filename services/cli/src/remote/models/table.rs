@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use gateway::tenants::Moment;
 use proto::v1::{ModelVersion, ModelVersions, ReplacementProgress};
 
-use crate::screen::{short_fingerprint, shown, table};
+use crate::screen::{render_table, short_fingerprint, table};
 
 /// Formats the versions, their problems, and the latest changes.
 pub(super) fn format_versions(versions: &ModelVersions) -> String {
@@ -22,7 +22,7 @@ pub(super) fn format_versions(versions: &ModelVersions) -> String {
     }
 
     let asleep = if versions.asleep { ", asleep" } else { "" };
-    let mut text = format!("model {}{asleep}\n\n{}", versions.model, shown(&rows));
+    let mut text = format!("model {}{asleep}\n\n{}", versions.model, render_table(&rows));
 
     if let Some(ReplacementProgress { generation, replaced, ready, changing, waiting }) = &versions.replacement {
         let list = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
@@ -40,7 +40,7 @@ pub(super) fn format_versions(versions: &ModelVersions) -> String {
             let key = if change.key.is_empty() { "-" } else { &change.key };
             rows.add_row([Moment::new(change.time).to_string(), key.to_owned(), change.change.clone()]);
         }
-        let _ = write!(text, "\n{}", shown(&rows));
+        let _ = write!(text, "\n{}", render_table(&rows));
     }
     text
 }

@@ -73,7 +73,7 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
     if !is_close {
         tracing::error!("a score differs by {}, which exceeds --tolerance {}", comparison.greatest, args.tolerance);
     }
-    Ok(if is_close && failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(crate::SOME_FAILED) })
+    Ok(if is_close && failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(crate::EXIT_SOME_FAILED) })
 }
 
 fn read_rows(files: &[PathBuf]) -> impl Iterator<Item = Unparsed> + Send + use<> {
@@ -89,7 +89,7 @@ async fn start_scoring(
     args: &VerifyArgs,
 ) -> Result<ScoredRows<InputRow>> {
     let reading = v1::Options { model: target.model.clone(), generation, ..v1::Options::default() };
-    let options = client::Options { reading, ..client::Options::default() };
+    let options = client::Options { request_options: reading, ..client::Options::default() };
     let client = Client::connect(target.gateways.endpoints()?, options).await.map_err(explain_client_error)?;
 
     let columns = ColumnNames(args.columns.clone());
@@ -132,7 +132,7 @@ impl ReferenceScores {
         match self {
             Self::Expected(rows) => {
                 let row = rows.next().context("the file has changed")?;
-                let scores: Vec<Option<f32>> = row.parse()?.need(EXPECTED_COLUMN)?;
+                let scores: Vec<Option<f32>> = row.parse()?.require(EXPECTED_COLUMN)?;
 
                 let or_problem = |score: Option<f32>| score.ok_or_else(|| "its expected score is null".to_owned());
                 Ok(scores.into_iter().map(or_problem).collect())

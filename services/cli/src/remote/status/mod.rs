@@ -41,13 +41,13 @@ async fn watch(mut poller: StatusPoller, args: &args::Status) -> Result<ExitCode
 
         // With `--watch` an error does not end the command: the gateway may come back.
         let (exit_code, text) = match result {
-            Ok(status) => (if is_ready(&status) { 0 } else { crate::SOME_FAILED }, render_status(&status, args)?),
+            Ok(status) => (if is_ready(&status) { 0 } else { crate::EXIT_SOME_FAILED }, render_status(&status, args)?),
             Err(error) if args.watch.is_none() => return Err(error),
             Err(error) if args.json => {
                 tracing::warn!("{error:#}");
-                (crate::WRONG_CALL, String::new())
+                (crate::EXIT_ERROR, String::new())
             }
-            Err(error) => (crate::WRONG_CALL, format!("{error:#}\n")),
+            Err(error) => (crate::EXIT_ERROR, format!("{error:#}\n")),
         };
         let is_pipe_open = screen::print(&if in_place { format!("{CLEAR_SCREEN}{text}") } else { text })?;
 

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use comfy_table::Table;
 use proto::v1::{GetStatusResponse, ReplicaStatus};
 
-use crate::screen::{short_fingerprint, shown, table};
+use crate::screen::{render_table, short_fingerprint, table};
 
 /// Formats all tables.
 pub(super) fn render(status: &GetStatusResponse) -> String {
@@ -14,7 +14,7 @@ pub(super) fn render(status: &GetStatusResponse) -> String {
         .into_iter()
         .flatten()
     {
-        let _ = write!(text, "\n{}", shown(&table));
+        let _ = write!(text, "\n{}", render_table(&table));
     }
     text
 }

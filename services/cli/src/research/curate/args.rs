@@ -45,6 +45,6 @@ pub(crate) struct Curate {
 impl Curate {
     /// Returns true if a model or a gateway can compute scores.
     pub(crate) fn has_scorer(&self) -> bool {
-        self.scorer.model.is_some() || self.scorer.remote.is_wanted()
+        self.scorer.model.is_some() || self.scorer.remote.has_endpoint()
     }
 }

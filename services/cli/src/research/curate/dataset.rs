@@ -41,7 +41,7 @@ impl<'a> Dataset<'a> {
             read_source(source, |pair| {
                 rows += 1;
                 match pair {
-                    Ok(pair) => pairs.extend(pair.as_ref().map(PreferencePair::entry)),
+                    Ok(pair) => pairs.extend(pair.as_ref().map(PreferencePair::summary)),
                     Err(bad_row) => manifest.bad_rows.add(bad_row),
                 }
                 Ok(())
@@ -150,7 +150,7 @@ impl<'a> Dataset<'a> {
     /// Writes the pairs with these ascending indices, one line each.
     fn write_pairs(&self, indices: &[usize], path: &Path, to_line: fn(&PreferencePair) -> String) -> Result<()> {
         let mut writer = Writer::create(path)?;
-        self.visit_with_texts(indices, |pair| Ok(writer.line(&to_line(pair))?))?;
+        self.visit_with_texts(indices, |pair| Ok(writer.write_line(&to_line(pair))?))?;
         Ok(writer.finish()?)
     }
 

@@ -65,7 +65,7 @@ impl Manifest {
             sources.add_row([source.clone(), pairs.to_string()]);
         }
 
-        format!("{}\n{}", screen::shown(&stages), screen::shown(&sources))
+        format!("{}\n{}", screen::render_table(&stages), screen::render_table(&sources))
     }
 
     /// Warns of rows and pairs that are missing from the dataset, and of counts that differ from published ones.

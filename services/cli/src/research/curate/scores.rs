@@ -122,7 +122,7 @@ impl PairScoreFiles {
 
 /// Returns the fingerprints of the selected model, without loading its weights.
 fn model_fingerprints(scorer: &ScorerArgs) -> Result<ModelFingerprints> {
-    if scorer.remote.is_wanted() {
+    if scorer.remote.has_endpoint() {
         let plan = ScorerPlan::new(scorer, scorer.spec())?;
         let (client, _) = score::block_on(plan.connect())?;
         let model = client.model().clone();
@@ -134,7 +134,7 @@ fn model_fingerprints(scorer: &ScorerArgs) -> Result<ModelFingerprints> {
     let model = engine::open(&scorer.spec(), &scorer.hub.options(), Purpose::Compute)?;
     let identity = model.identity(&computes, ranks.get())?;
 
-    let earlier = identity.fingerprints.earlier_of(&identity.replica);
+    let earlier = identity.fingerprints.earlier_fingerprints(&identity.replica);
     Ok(ModelFingerprints { current: identity.replica, earlier })
 }
 
@@ -143,7 +143,7 @@ fn copy_final_scores(file: &Path, writer: &mut Writer) -> Result<()> {
     for line in ScoreLines::open(file)? {
         let line = line?;
         if final_scores(&line)?.is_some() {
-            writer.line(line.row().text())?;
+            writer.write_line(line.row().text())?;
         }
     }
     Ok(())
@@ -152,7 +152,7 @@ fn copy_final_scores(file: &Path, writer: &mut Writer) -> Result<()> {
 /// Reads a line. Returns `None` for a temporary failure, so that its pair counts as missing.
 fn final_scores(line: &ScoreLine) -> Result<Option<FinalScores>, BadRow> {
     let id: String = line.id()?;
-    let pair_id = u128::from_str_radix(&id, 16).map_err(|_| line.row().bad("id is not a valid pair id"))?;
+    let pair_id = u128::from_str_radix(&id, 16).map_err(|_| line.row().error("id is not a valid pair id"))?;
     if line.has_temporary_failure()? {
         return Ok(None);
     }

@@ -96,13 +96,13 @@ impl DecontaminationOutput {
             match searched {
                 Ok(SearchedRow { row, contamination: None }) => {
                     counts.clean += 1;
-                    self.clean_file.line(row.text())?;
+                    self.clean_file.write_line(row.text())?;
                 }
                 Ok(SearchedRow { row, contamination: Some(contamination) }) => {
                     counts.removed += 1;
-                    self.removed_file.line(row.text())?;
+                    self.removed_file.write_line(row.text())?;
                     let matches = MatchesLine::new(row.place(), &contamination, &evaluation.places);
-                    self.matches_file.line(&serde_json::to_string(&matches)?)?;
+                    self.matches_file.write_line(&serde_json::to_string(&matches)?)?;
                     self.report.count_best_match(contamination);
                 }
                 Err(bad_row) => {
@@ -119,7 +119,7 @@ impl DecontaminationOutput {
 
     /// Completes all files, and returns the report.
     fn finish(mut self) -> Result<DecontaminationReport> {
-        self.report_file.line(&serde_json::to_string_pretty(&self.report)?)?;
+        self.report_file.write_line(&serde_json::to_string_pretty(&self.report)?)?;
 
         for file in [self.clean_file, self.removed_file, self.matches_file, self.report_file] {
             file.finish()?;

@@ -123,7 +123,7 @@ impl DecontaminationReport {
         for FileCounts { file, rows, clean, removed, bad } in &self.training {
             table.add_row([file.clone(), rows.to_string(), clean.to_string(), removed.to_string(), bad.to_string()]);
         }
-        screen::shown(&table)
+        screen::render_table(&table)
     }
 
     /// Lists the evaluation prompts that have removed the most rows, and sums up the others.
@@ -138,7 +138,7 @@ impl DecontaminationReport {
             table.add_row([hits.rows.to_string(), prompt_places[**prompt].to_string(), ngram]);
         }
 
-        let mut text = screen::shown(&table);
+        let mut text = screen::render_table(&table);
         if !unlisted.is_empty() {
             let rows: u64 = unlisted.iter().map(|(_, hits)| hits.rows).sum();
             text += &format!("and {rows} more rows that match {} other prompts: see matches.jsonl\n", unlisted.len());

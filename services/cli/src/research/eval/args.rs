@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::builder::PossibleValuesParser;
-use evaluate::{BENCHMARKS, Benchmark, PROCESSBENCH, named};
+use evaluate::{BENCHMARKS, Benchmark, PROCESSBENCH, find_benchmark};
 use records::Columns;
 
 use crate::args::ScorerArgs;
@@ -80,7 +80,7 @@ fn benchmark_names() -> PossibleValuesParser {
 impl Eval {
     /// Returns the benchmark of comparisons.
     pub(crate) fn benchmark(&self) -> Option<&'static Benchmark> {
-        self.benchmark.as_deref().and_then(named)
+        self.benchmark.as_deref().and_then(find_benchmark)
     }
 
     /// Returns true for ProcessBench, whose rows are solutions in steps.

@@ -68,7 +68,7 @@ impl BenchmarkData {
             match item {
                 Ok(ComparisonItem { place, comparison, .. }) => {
                     survey.comparisons += 1;
-                    if let Some(doubt) = comparison.doubt() {
+                    if let Some(doubt) = comparison.defect() {
                         survey.bad_rows.add(BadRow { place, problem: format!("{doubt} (it is scored anyway)") });
                     }
                 }

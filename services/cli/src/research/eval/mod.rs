@@ -133,5 +133,5 @@ fn format_grid(grid: &Grid) -> String {
     }
 
     let title = if grid.title.is_empty() { String::new() } else { format!("{}\n", grid.title) };
-    title + &screen::shown(&table)
+    title + &screen::render_table(&table)
 }

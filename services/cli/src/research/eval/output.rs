@@ -122,18 +122,18 @@ impl Evaluation<'_> {
         let further_columns = if self.benchmark.name == "rewardbench" { PAIR_COLUMNS } else { GROUP_COLUMNS };
         let mut file = Writer::create(path)?;
 
-        file.line("{")?;
+        file.write_line("{")?;
         for (name, value_of) in COMMON_COLUMNS.iter().chain(further_columns) {
-            file.line(&format!("{}: [", json!(name)))?;
+            file.write_line(&format!("{}: [", json!(name)))?;
             for (index, (item, scored)) in self.scored_items(data).enumerate() {
                 let separator = if index == 0 { "" } else { "," };
-                file.line(&format!("{separator}{}", value_of(self.benchmark, &item, scored)))?;
+                file.write_line(&format!("{separator}{}", value_of(self.benchmark, &item, scored)))?;
             }
-            file.line("],")?;
+            file.write_line("],")?;
         }
 
         let model_fields = self.model_fields().map(|(name, value)| format!("{}: {value}", json!(name)));
-        file.line(&format!("{}\n}}", model_fields.join(",\n")))?;
+        file.write_line(&format!("{}\n}}", model_fields.join(",\n")))?;
         Ok(file.finish()?)
     }
 

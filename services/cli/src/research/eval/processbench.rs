@@ -63,7 +63,7 @@ fn write_conversations(files: &[PathBuf], path: &Path) -> Result<BadRows> {
     for solution in read_solutions(files) {
         match solution {
             Ok((solution, _)) => {
-                writer.line(&json!({ "id": solution.id, "messages": solution.messages() }).to_string())?;
+                writer.write_line(&json!({ "id": solution.id, "messages": solution.messages() }).to_string())?;
                 conversations += 1;
             }
             Err(bad_row) => bad_rows.add(bad_row),

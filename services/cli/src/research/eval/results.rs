@@ -81,14 +81,14 @@ impl Results {
     }
 
     fn try_add(&mut self, row: Row) -> Result<(), BadRow> {
-        let is_header = self.scored.is_empty() && row.written("fingerprint").is_some();
+        let is_header = self.scored.is_empty() && row.json_text("fingerprint").is_some();
         let has_scores = row.columns().any(|column| column.starts_with("score"));
 
         if is_header {
-            let header: Header = serde_json::from_str(row.text()).map_err(|error| row.bad(error.to_string()))?;
+            let header: Header = serde_json::from_str(row.text()).map_err(|error| row.error(error.to_string()))?;
             self.model_name.clone_from(&header.model);
             self.header = Some(header);
-        } else if row.written("model").is_some() && !has_scores {
+        } else if row.json_text("model").is_some() && !has_scores {
             self.published.push(row);
         } else {
             self.scored.extend(ScoredComparison::read(&row)?);
@@ -111,7 +111,7 @@ impl Results {
 
     /// Returns the benchmark that the file names, if it does.
     pub(super) fn benchmark(&self) -> Option<&'static Benchmark> {
-        evaluate::named(&self.header.as_ref()?.benchmark)
+        evaluate::find_benchmark(&self.header.as_ref()?.benchmark)
     }
 
     /// Refuses scores of another benchmark.

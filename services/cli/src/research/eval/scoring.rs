@@ -57,7 +57,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         dtype,
         bos: bos_handling(&client, data).await?,
         max_length: max_length.unwrap_or(model.max_length),
-        truncate: limits.truncation(),
+        truncate: limits.truncate_name(),
         strict_special_tokens: limits.strict_special_tokens,
     })?;
 

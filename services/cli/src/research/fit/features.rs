@@ -149,8 +149,8 @@ impl FeatureCache {
 /// Returns the model that computes the features.
 fn backbone_spec(scorer: &ScorerArgs) -> ModelSpec {
     let spec = scorer.spec();
-    if !scorer.remote.is_wanted() {
-        return ModelSpec { readout: ReadoutSpec::of_backbone(), ..spec };
+    if !scorer.remote.has_endpoint() {
+        return ModelSpec { readout: ReadoutSpec::for_backbone(), ..spec };
     }
 
     // --model names files here, and a gateway serves them under the name that it derives from that
@@ -163,16 +163,16 @@ fn backbone_spec(scorer: &ScorerArgs) -> ModelSpec {
 impl PairCollector {
     /// Adds the pair of a row, with the features in its line of the score file.
     fn add(&mut self, row: &Row, line: &ScoreLine) -> Result<(), BadRow> {
-        let pair = Comparison::pair(row)?;
+        let pair = Comparison::pair_from_row(row)?;
         if let Some(error) = line.first_error()? {
             let place_prefix = format!("{}: ", row.place());
-            return Err(row.bad(error.strip_prefix(&place_prefix).unwrap_or(&error)));
+            return Err(row.error(error.strip_prefix(&place_prefix).unwrap_or(&error)));
         }
 
         let margin = row.get("margin")?.unwrap_or(self.default_margin);
         let features = line.features()?;
         let ([chosen_features, rejected_features], [chosen, rejected]) = (&features[..], &pair.responses[..]) else {
-            return Err(row.bad("its number of feature vectors does not match its responses"));
+            return Err(row.error("its number of feature vectors does not match its responses"));
         };
         let lengths = [chosen, rejected].map(|turns| turns.iter().map(Message::bytes).sum());
 
@@ -181,7 +181,7 @@ impl PairCollector {
 
         if !self.pairs.push(PreferencePair { features: [chosen_features, rejected_features], lengths, margin, prompt })
         {
-            return Err(row.bad("its features have a different width than those of other rows"));
+            return Err(row.error("its features have a different width than those of other rows"));
         }
         Ok(())
     }

@@ -28,7 +28,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let backbone = open_backbone(&args.scorer)?;
     let pair_files = sources::files(&args.pairs, &args.scorer.hub.options())?;
     let cache = FeatureCache::new(&args.output);
-    backbone.main.checkpoint.make_folder(&args.output, cache.exists())?;
+    backbone.main.checkpoint.create_output_folder(&args.output, cache.exists())?;
     check_inputs_outside(&pair_files, &args.output)?;
 
     let origin = Origin::new(&args.scorer, &pair_files, &backbone)?;
@@ -43,7 +43,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let report = FitReport {
         objective,
         margin: args.margin(),
-        residual: head.rest,
+        residual: head.residual,
         origin: &origin,
         features_fingerprint: cache.fingerprint()?,
         held_out,
@@ -64,9 +64,9 @@ fn open_backbone(scorer: &ScorerArgs) -> Result<OpenModel> {
     );
 
     let open = |spec: &ModelSpec| engine::open(spec, &scorer.hub.options(), Purpose::Compute);
-    let backbone = open(&ModelSpec { readout: ReadoutSpec::of_backbone(), ..scorer.spec() })?;
+    let backbone = open(&ModelSpec { readout: ReadoutSpec::for_backbone(), ..scorer.spec() })?;
 
-    if scorer.remote.is_wanted() {
+    if scorer.remote.has_endpoint() {
         let as_served = open(&scorer.spec().with_output(Output::Features))?;
         ensure!(
             as_served.rules() == backbone.rules(),
@@ -86,6 +86,7 @@ fn write_model(backbone: &Variant, weight: &[f32], folder: &Path) -> Result<()> 
     }
 
     let classifier = Classifier::new(backbone)?;
-    let head = LinearHead { settings: classifier.settings(), tensor: SCORE_WEIGHT, weight, instead_of: &old_tensors };
-    Ok(backbone.checkpoint.with_head(&head, folder)?)
+    let head =
+        LinearHead { settings: classifier.settings(), tensor: SCORE_WEIGHT, weight, replaced_tensors: &old_tensors };
+    Ok(backbone.checkpoint.write_with_head(&head, folder)?)
 }

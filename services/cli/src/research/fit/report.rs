@@ -57,7 +57,7 @@ fn accuracy_table(judgement: &Judgement) -> String {
     {
         table.add_row([name.to_owned(), pairs.to_string(), percent(*share), percent(*error)]);
     }
-    screen::shown(&table)
+    screen::render_table(&table)
 }
 
 /// Formats a histogram, one line for each bin. The first and the last bin are open-ended.
@@ -77,7 +77,7 @@ fn histogram_table(histogram: &Histogram) -> String {
         };
         table.add_row([range, count.to_string(), "#".repeat((count * MAX_BAR_WIDTH).div_ceil(max_count))]);
     }
-    screen::shown(&table)
+    screen::render_table(&table)
 }
 
 /// Returns a warning if a choice by length is as accurate as the head.

@@ -69,7 +69,7 @@ fn write_pairs(args: &Export, pair_files: &[PathBuf], path: &Path) -> Result<(us
     for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open(file))) {
         match row.parse().and_then(|row| pair_json(args, &row)) {
             Ok(pair) => {
-                writer.line(&pair.to_string())?;
+                writer.write_line(&pair.to_string())?;
                 pair_count += 1;
             }
             Err(bad_row) => bad_rows.add(bad_row),
@@ -83,7 +83,7 @@ fn write_pairs(args: &Export, pair_files: &[PathBuf], path: &Path) -> Result<(us
 
 /// Returns the pair of a row as trainers read it: two whole conversations, and a margin if pairs have one.
 fn pair_json(args: &Export, row: &Row) -> Result<Value, BadRow> {
-    let pair = Comparison::pair(row)?;
+    let pair = Comparison::pair_from_row(row)?;
     let messages = |response| pair.conversation(response).iter().map(Message::fields).cloned().collect::<Vec<_>>();
     let mut json = json!({"chosen": messages(0), "rejected": messages(1)});
 
@@ -91,7 +91,7 @@ fn pair_json(args: &Export, row: &Row) -> Result<Value, BadRow> {
     if default_margin != 0.0 {
         json["margin"] = row.get("margin")?.unwrap_or(default_margin).into();
     } else if args.margins {
-        json["margin"] = row.need::<f64>("margin")?.into();
+        json["margin"] = row.require::<f64>("margin")?.into();
     }
     Ok(json)
 }

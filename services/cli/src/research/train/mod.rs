@@ -57,12 +57,12 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     threads::set_up();
 
     let hub = args.hub.options();
-    let spec = ModelSpec { source: args.model.clone(), readout: ReadoutSpec::of_backbone(), ..ModelSpec::default() };
+    let spec = ModelSpec { source: args.model.clone(), readout: ReadoutSpec::for_backbone(), ..ModelSpec::default() };
     let base = engine::open(&spec, &hub, Purpose::Compute)?;
     let Variant { checkpoint, config, .. } = &base.main;
 
     let pair_files = sources::files(&args.pairs, &hub)?;
-    checkpoint.make_folder(&args.output, args.output.join(STATE_FILE).exists())?;
+    checkpoint.create_output_folder(&args.output, args.output.join(STATE_FILE).exists())?;
     check_inputs_outside(&pair_files, &args.output)?;
     let (examples, bad_rows) = read_examples(args, &pair_files, &base.main)?;
 

@@ -21,7 +21,7 @@ pub(super) fn write(
     history: &RunHistory,
     facts: &[(&str, String)],
 ) -> Result<()> {
-    let benchmark = evaluate::named("pairs").context("there is no benchmark for pairs")?;
+    let benchmark = evaluate::find_benchmark("pairs").context("there is no benchmark for pairs")?;
     let scored: Vec<_> =
         held_out.iter().zip(&history.best_rewards).map(|(example, rewards)| to_comparison(example, rewards)).collect();
     let held_out_losses: Vec<_> =
@@ -61,7 +61,7 @@ fn worst_examples(pair_files: &[PathBuf], held_out: &[TrainingExample], scored: 
     for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open(file))) {
         if let Some(scored) = worst_by_place.get(row.place().to_string().as_str())
             && let Ok(row) = row.parse()
-            && let Ok(pair) = Comparison::pair(&row)
+            && let Ok(pair) = Comparison::pair_from_row(&row)
         {
             examples.insert(scored.number, Example::new(row.place(), &pair, scored));
         }

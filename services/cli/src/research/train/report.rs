@@ -52,7 +52,8 @@ struct HeldOutAccuracy {
 pub(super) fn write_rewards(folder: &Path, held_out: &[TrainingExample], rewards: &[[f64; 2]]) -> Result<()> {
     let mut writer = Writer::create(&folder.join("held-out.jsonl"))?;
     for (example, rewards) in held_out.iter().zip(rewards) {
-        writer.line(&json!({"row": example.place, "rewards": rewards.map(|reward| reward as f32)}).to_string())?;
+        writer
+            .write_line(&json!({"row": example.place, "rewards": rewards.map(|reward| reward as f32)}).to_string())?;
     }
     Ok(writer.finish()?)
 }
@@ -111,7 +112,7 @@ impl<'a> TrainReport<'a> {
         let PairCounts { training, held_out, .. } = self.pairs;
         format!(
             "{}\n{training} pairs for training, {held_out} held out. The model is from step {} of {}.\n",
-            screen::shown(&table),
+            screen::render_table(&table),
             self.best_step,
             self.losses.len()
         )

@@ -282,7 +282,7 @@ impl ShardSettings {
             step_tokens: self.max_batch_tokens.get(),
             advertise: self.advertise.clone(),
             connections: self.connections,
-            patience: self.patience,
+            timeouts: self.patience,
         })
     }
 }

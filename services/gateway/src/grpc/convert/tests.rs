@@ -90,7 +90,7 @@ fn a_deadline_error_has_no_item_path() {
 /// Decodes bytes as each kind of message that holds items.
 fn decode_and_convert(bytes: &[u8]) {
     for call in ["Score", "ScoreStream", "Tokenize"] {
-        proto::weight(&format!("/assay.v1.RewardService/{call}"), bytes);
+        proto::estimate_decoded_bytes(&format!("/assay.v1.RewardService/{call}"), bytes);
     }
 
     let mut items = Vec::new();

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use prompt::{Bos, ColumnNames, Conversations, JsonRow, columns, elements};
+use prompt::{Bos, ColumnNames, Conversations, JsonRow, split_columns, split_elements};
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
 use runtime::axum::response::{IntoResponse as _, Response};
@@ -250,7 +250,7 @@ async fn tokenize(mut request: DialectRequest) -> Result<Response, Problem> {
 /// parsed strictly.
 fn parse_request(request: &mut DialectRequest) -> Result<(ParsedRows, CallOptions), Problem> {
     let body = mem::take(&mut request.body);
-    let fields = columns(&body).map_err(|error| Problem::bad_request("", error))?;
+    let fields = split_columns(&body).map_err(|error| Problem::bad_request("", error))?;
     let is_item_list = |name: &str, value: &str| name == "items" && value.starts_with('[');
     let items = fields.iter().find(|(name, value)| is_item_list(name, value)).map_or("[]", |(_, items)| items);
 
@@ -262,7 +262,7 @@ fn parse_request(request: &mut DialectRequest) -> Result<(ParsedRows, CallOption
     request.body = Bytes::from(format!("{{{}}}", strict_fields.collect::<Vec<_>>().join(",")));
     let RowsRequest { options, .. } = request.parse_body()?;
 
-    let rows = elements(items).map_err(|error| Problem::bad_request("items", error))?;
+    let rows = split_elements(items).map_err(|error| Problem::bad_request("items", error))?;
     Ok((ParsedRows::parse(&rows)?, options.into_call_options(request)?))
 }
 
@@ -333,7 +333,7 @@ fn parse_row(text: &str) -> (Vec<Option<Problem>>, Vec<ScoreInput>) {
         Err(error) => return (vec![Some(Problem::bad_request("", error))], Vec::new()),
     };
 
-    let Conversations { failures, inputs, step_positions } = Conversations::of(&row, &ColumnNames::default());
+    let Conversations { failures, inputs, step_positions } = Conversations::from_row(&row, &ColumnNames::default());
     let failures = failures.into_iter().map(|error| error.map(|error| Problem::from(&error)));
     let inputs = inputs.into_iter().map(|input| ScoreInput::valid(input).with_step_positions(step_positions.clone()));
     (failures.collect(), inputs.collect())
@@ -391,7 +391,7 @@ impl Text {
                     Bos::Added => "added",
                     Bos::Deduplicated { .. } => "deduplicated",
                     Bos::NotUsed => "not_used",
-                    Bos::AsGiven => "as_given",
+                    Bos::Unchanged => "as_given",
                 };
                 let truncated_from = encoded.truncated_from;
                 Self { status, text, ids: encoded.ids, bos: Some(bos), truncated_from, problem: None }

@@ -21,7 +21,7 @@ fn record() -> RankRecord {
     }
 }
 
-fn try_read(key: &str, record: &RankRecord) -> Result<Option<Record>, String> {
+fn try_read(key: &str, record: &RankRecord) -> Result<Option<RegisteredRank>, String> {
     read_rank(&member(key, record.encode_to_vec()))
 }
 
@@ -31,7 +31,7 @@ fn member(key: &str, value: Vec<u8>) -> Member {
 
 #[test]
 fn a_record_is_read_from_its_key_and_value() {
-    let expected = Record {
+    let expected = RegisteredRank {
         replica: "a".to_owned(),
         configured_replica: "a".to_owned(),
         rank: 1,
@@ -56,7 +56,7 @@ fn the_configured_replica_is_read_from_its_field_whatever_the_key() {
 #[test]
 fn the_record_of_an_older_worker_is_read_completely() {
     for (replica, configured_replica) in [("a+2", "a"), ("a:m+2", "a:m"), ("a", "a"), ("a+12", "a+12")] {
-        let expected = Record {
+        let expected = RegisteredRank {
             replica: replica.to_owned(),
             configured_replica: configured_replica.to_owned(),
             rank: 1,

@@ -58,9 +58,9 @@ pub(super) fn computed(reply: &Reply) -> (&[RankStep], &Partials) {
 }
 
 pub(super) fn settings() -> Settings {
-    let allowance = Allowance { least: Duration::from_secs(2), factor: 4.0, slowest: 1.0 };
+    let allowance = StepTimeLimit { min: Duration::from_secs(2), factor: 4.0, min_rate: 1.0 };
     let plan = plan::Settings::new(BUDGET);
-    Settings { plan, stamp: STAMP, ranks: RANKS, vocab: VOCAB as usize, allowance }
+    Settings { plan, stamp: STAMP, ranks: RANKS, vocab: VOCAB as usize, time_limit: allowance }
 }
 
 pub(super) struct LeaderBench {
@@ -93,7 +93,7 @@ impl LeaderBench {
     pub(super) fn with_gateways(gateways: u64) -> Self {
         let mut bench = Self::new(Leader::new(settings(), None));
         for gateway in 1..=gateways {
-            bench.handle(LeaderEvent::Attached(GatewayId(gateway), Manner::Takes));
+            bench.handle(LeaderEvent::Attached(GatewayId(gateway), CreditMode::Automatic));
         }
         assert_eq!(bench.advance(), []);
         bench
@@ -129,7 +129,7 @@ impl LeaderBench {
     pub(super) fn send_piece(&mut self, gateway: GatewayId, piece: Piece) -> Vec<LeaderAction> {
         if self.has_unlimited_credits {
             self.leader.credits.disconnect(gateway);
-            self.leader.credits.connect(gateway, Manner::Takes);
+            self.leader.credits.connect(gateway, CreditMode::Automatic);
         }
         self.handle_and_advance(LeaderEvent::Arrived(gateway, piece))
     }

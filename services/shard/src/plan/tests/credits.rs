@@ -34,7 +34,7 @@ impl CreditBench {
 
     fn set_backlog(&mut self, gateway: u64, tenant: &'static str, tokens: u64) {
         if self.credits.balance(GatewayId(gateway)).is_none() {
-            self.credits.connect(GatewayId(gateway), Manner::Asks);
+            self.credits.connect(GatewayId(gateway), CreditMode::OnDemand);
         }
         self.backlogs.insert((GatewayId(gateway), tenant), tokens);
         self.report_demand(GatewayId(gateway), tenant, 0);
@@ -46,7 +46,7 @@ impl CreditBench {
         let next = self.piece_tokens.min(tokens);
         self.credits.update_demand(
             gateway,
-            Demand { tenant: tenant.into(), weight, tokens, next, unused, ..Demand::default() },
+            Demand { tenant: tenant.into(), weight, tokens, next_tokens: next, unused, ..Demand::default() },
         );
     }
 
@@ -58,7 +58,7 @@ impl CreditBench {
                 break;
             }
 
-            for Change { gateway, tenant, tokens } in grants {
+            for CreditGrant { gateway, tenant, tokens } in grants {
                 let tenant = *self.weights.keys().find(|name| Some(**name) == tenant.as_deref()).unwrap();
                 let backlog = self.backlogs.get_mut(&(gateway, tenant)).unwrap();
                 let sent_tokens = tokens / self.piece_tokens * self.piece_tokens;
@@ -115,11 +115,11 @@ proptest! {
         gateways in 1u64..20, pieces in prop::collection::vec((0u64..20, 1u64..400), 1..200),
     ) {
         let mut credits = Credits::new(BUDGET);
-        (0..gateways).for_each(|gateway| credits.connect(GatewayId(gateway), Manner::Takes));
+        (0..gateways).for_each(|gateway| credits.connect(GatewayId(gateway), CreditMode::Automatic));
         let mut balances: BTreeMap<GatewayId, i64> = BTreeMap::new();
 
         for (gateway, tokens) in pieces {
-            for Change { gateway, tenant, tokens } in credits.grant(0) {
+            for CreditGrant { gateway, tenant, tokens } in credits.grant(0) {
                 prop_assert_eq!(tenant, None);
                 *balances.entry(gateway).or_default() += tokens as i64;
             }
@@ -136,16 +136,25 @@ proptest! {
 #[test]
 fn a_large_call_that_one_gateway_has_begun_is_finished_before_another_begins_one() {
     let mut credits = Credits::new(BUDGET);
-    let demand =
-        |call, begun| Demand { tenant: "a".into(), weight: 1, tokens: 9000, next: 1000, call, begun, unused: 0 };
+    let demand = |call, begun| Demand {
+        tenant: "a".into(),
+        weight: 1,
+        tokens: 9000,
+        next_tokens: 1000,
+        request_tokens: call,
+        is_begun: begun,
+        unused: 0,
+    };
     let mut order = Vec::new();
     for gateway in [1, 2, 3].map(GatewayId) {
-        credits.connect(gateway, Manner::Asks);
+        credits.connect(gateway, CreditMode::OnDemand);
         credits.update_demand(gateway, demand(if gateway.0 == 3 { 100 } else { 3000 }, false));
     }
 
     for sent in 1..=10 {
-        let [Change { gateway, tokens: 1000, .. }] = credits.grant(0)[..] else { panic!("one piece fills the step") };
+        let [CreditGrant { gateway, tokens: 1000, .. }] = credits.grant(0)[..] else {
+            panic!("one piece fills the step")
+        };
         order.push(gateway.0);
         credits.spend(gateway, 1000);
         let pieces_sent = order.iter().filter(|id| **id == gateway.0).count();
@@ -177,22 +186,28 @@ fn a_tenant_that_was_idle_gets_an_equal_share_and_no_more() {
 fn overdrawn_credits_are_repaid_when_there_is_room() {
     let mut credits = Credits::new(BUDGET);
     let gateway = GatewayId(1);
-    credits.connect(gateway, Manner::Asks);
+    credits.connect(gateway, CreditMode::OnDemand);
     assert_eq!(credits.grant(0), [], "nothing is wanted");
 
     credits.spend(gateway, 100);
     assert_eq!((credits.grant(BUDGET), credits.balance(gateway)), (vec![], Some(-100)));
-    assert_eq!(credits.grant(BUDGET - 1), [Change { gateway, tenant: None, tokens: 100 }]);
+    assert_eq!(credits.grant(BUDGET - 1), [CreditGrant { gateway, tenant: None, tokens: 100 }]);
     assert_eq!((credits.grant(0), credits.balance(gateway)), (vec![], Some(0)));
 
     // also if returned credits had covered the debt
-    let demand =
-        |tokens, unused| Demand { tenant: "a".into(), weight: 1, tokens, next: tokens, unused, ..Demand::default() };
+    let demand = |tokens, unused| Demand {
+        tenant: "a".into(),
+        weight: 1,
+        tokens,
+        next_tokens: tokens,
+        unused,
+        ..Demand::default()
+    };
     credits.update_demand(gateway, demand(50, 0));
     assert_eq!(credits.grant(0).len(), 1);
     credits.spend(gateway, 20);
     credits.update_demand(gateway, demand(0, 50));
-    assert_eq!(credits.grant(0), [Change { gateway, tenant: None, tokens: 20 }]);
+    assert_eq!(credits.grant(0), [CreditGrant { gateway, tenant: None, tokens: 20 }]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const ALLOWANCE: Allowance = Allowance { least: Duration::from_secs(2), factor: 4.0, slowest: 100.0 };
+const ALLOWANCE: StepTimeLimit = StepTimeLimit { min: Duration::from_secs(2), factor: 4.0, min_rate: 100.0 };
 
 #[test]
 fn the_watchdog_assumes_the_slowest_rate_without_a_measurement() {

@@ -18,21 +18,19 @@ const TRAIN_FLAGS: &str = "--max-length 512 --layers 1 --rank 2 --batch-size 4 -
 
 /// A working folder with the pairs, and with the output of a stored run in `out`.
 struct StoredRun {
-    /// The command that began the run.
-    subcommand: &'static str,
     folder: TempDir,
 }
 
 // === impl StoredRun ===
 
 impl StoredRun {
-    fn restore(subcommand: &'static str, files: &[&str]) -> Self {
-        let run = Self { subcommand, folder: TempDir::new().unwrap() };
+    fn restore(name: &str) -> Self {
+        let run = Self { folder: TempDir::new().unwrap() };
         fs::copy(repo_root().join("tests/stored/pairs.jsonl"), run.folder.path().join("pairs.jsonl")).unwrap();
 
         fs::create_dir(run.output("")).unwrap();
-        for file in files {
-            fs::copy(stored(subcommand, file), run.output(file)).unwrap();
+        for entry in fs::read_dir(stored(name, "")).unwrap().map(Result::unwrap) {
+            fs::copy(entry.path(), run.output("").join(entry.file_name())).unwrap();
         }
         run
     }
@@ -42,8 +40,8 @@ impl StoredRun {
     }
 
     #[track_caller]
-    fn resume(&self, flags: &str) {
-        let mut resume = command(&[self.subcommand, "--pairs", "pairs.jsonl", "--output", "out"]);
+    fn resume(&self, subcommand: &str, flags: &str) {
+        let mut resume = command(&[subcommand, "--pairs", "pairs.jsonl", "--output", "out"]);
         resume.arg("--model").arg(golden("qwen3")).args(flags.split_whitespace()).current_dir(&self.folder);
 
         let output = resume.output().unwrap();
@@ -51,8 +49,8 @@ impl StoredRun {
     }
 }
 
-fn stored(subcommand: &str, file: &str) -> PathBuf {
-    repo_root().join("tests/stored/cce486e").join(subcommand).join(file)
+fn stored(run: &str, file: &str) -> PathBuf {
+    repo_root().join("tests/stored/cce486e").join(run).join(file)
 }
 
 fn read_json(path: &Path) -> Value {
@@ -65,35 +63,31 @@ fn numbers(list: &Value) -> Vec<f64> {
 
 #[test]
 fn fit_reuses_the_features_of_a_released_version() {
-    let run = StoredRun::restore("fit", &["features.jsonl", "features.note.json", "features.stats.json"]);
+    let run = StoredRun::restore("fit");
     let modified = || fs::metadata(run.output("features.jsonl")).unwrap().modified().unwrap();
     let restored_at = modified();
 
-    run.resume(FIT_FLAGS);
+    run.resume("fit", FIT_FLAGS);
 
     assert_eq!(modified(), restored_at, "the features were computed again");
     let report = read_json(&run.output("fit.json"));
     let released_report = read_json(&stored("fit", "fit.json"));
-    for field in ["origin", "features"] {
+    for field in ["pairs", "backbone", "features"] {
         assert!(!report[field].is_null() && report[field] == released_report[field], "{field}: {report}");
     }
 }
 
 #[test]
 fn fit_completes_the_features_that_a_released_version_began() {
-    let run = StoredRun::restore("fit", &["features.note.json"]);
-    let mut note = read_json(&run.output("features.note.json"));
-    note[1] = false.into();
-    fs::write(run.output("features.note.json"), note.to_string()).unwrap();
+    let run = StoredRun::restore("killed-fit");
 
     // computing a line again would give the same bytes, so a blank marks the lines that must be kept
-    let features = fs::read_to_string(stored("fit", "features.jsonl")).unwrap();
-    let marked = features.replacen('{', "{ ", 1);
-    fs::write(run.output("features.jsonl"), &marked[..marked.len() / 2]).unwrap();
+    let marked = |path: PathBuf| fs::read_to_string(path).unwrap().replacen('{', "{ ", 1);
+    fs::write(run.output("features.jsonl"), marked(stored("killed-fit", "features.jsonl"))).unwrap();
 
-    run.resume(FIT_FLAGS);
+    run.resume("fit", FIT_FLAGS);
 
-    assert!(fs::read_to_string(run.output("features.jsonl")).unwrap() == marked);
+    assert!(fs::read_to_string(run.output("features.jsonl")).unwrap() == marked(stored("fit", "features.jsonl")));
 }
 
 #[test]
@@ -106,8 +100,8 @@ fn train_continues_a_run_that_a_released_version_began() {
     let expected_losses = numbers(&read_json(&stored("train", "finished.json"))["losses"]);
     assert!((1..expected_losses.len()).contains(&stored_steps), "the stored run was not interrupted");
 
-    let run = StoredRun::restore("train", &["state.safetensors"]);
-    run.resume(TRAIN_FLAGS);
+    let run = StoredRun::restore("train");
+    run.resume("train", TRAIN_FLAGS);
 
     // the bits of training depend on the processor
     let losses = numbers(&read_json(&run.output("train.json"))["losses"]);

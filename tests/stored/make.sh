@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Write the runs in this folder with a released program: a finished `assay fit`, and an `assay train` that is killed.
+# Write the runs in this folder with a released program: `assay fit` finished and killed, and `assay train` killed.
 #
 #     tests/stored/make.sh PROGRAM REVISION
 #
@@ -15,10 +15,15 @@ work=$(mktemp -d)
 trap 'rm -r "$work"' EXIT
 cd "$work"
 cp "$here/pairs.jsonl" .
-mkdir -p "$target/fit" "$target/train"
+mkdir -p "$target/fit" "$target/killed-fit" "$target/train"
 
-"$program" fit --model "$model" --pairs pairs.jsonl --output fit --max-length 512 --truncate left --dtype f32
+fit=("$program" fit --model "$model" --pairs pairs.jsonl --max-length 512 --truncate left --dtype f32)
+"${fit[@]}" --output fit
 cp fit/features.* fit/fit.json "$target/fit"
+
+# a limit on the size of files kills it in the middle of a line
+(ulimit -f 10 && "${fit[@]}" --output killed-fit) || true
+cp killed-fit/features.* "$target/killed-fit"
 
 train=("$program" train --model "$model" --pairs pairs.jsonl --max-length 512 --layers 1 --rank 2 --batch-size 4
     --epochs 12 --evaluate-every 4 --held-out 0.25 --learning-rate 1e-3)

@@ -113,7 +113,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
             self.connect_ranks().await?;
             self.probe().await
         };
-        let probe = tokio::select! {
+        let (probe_tokens, probe_time) = tokio::select! {
             probe = formed => probe?,
             () = stop.cancelled() => return Ok(()),
         };
@@ -121,7 +121,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
         tracing::info!(epoch = self.number, replica = self.context.options.replica, "the replica serves");
         self.context.set_state(RankState::Serving, self.number);
         self.open_epoch.accept_gateways();
-        ServingEpoch::new(self, probe).run().await
+        ServingEpoch::new(self, probe_tokens, probe_time).run().await
     }
 
     /// Waits until all ranks of the replica have joined.
@@ -244,7 +244,7 @@ fn collective_host(address: &str) -> String {
 // === impl ServingEpoch ===
 
 impl<'a, 'b> ServingEpoch<'a, 'b> {
-    fn new(epoch: Epoch<'a, 'b>, probe: (usize, Duration)) -> Self {
+    fn new(epoch: Epoch<'a, 'b>, probe_tokens: usize, probe_time: Duration) -> Self {
         let options = &epoch.context.options;
         let settings = Settings {
             plan: plan::Settings { linger: options.linger, ..plan::Settings::new(options.step_tokens) },
@@ -257,7 +257,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         let (event_sender, events) = mpsc::channel(INBOX_CAPACITY);
         let gateways = Gateways::new(epoch.started, epoch.context.lobby.readout_kind);
         let adapters = options.fingerprints.adapters.keys().cloned().collect();
-        let leader = Leader::new(settings, Some(probe)).with_adapters(adapters);
+        let leader = Leader::new(settings, Some((probe_tokens, probe_time))).with_adapters(adapters);
         let leader = leader.with_only_a_base(options.fingerprints.is_only_a_base);
         let devices = DeviceSlot::new(&epoch.context.devices);
         Self { epoch, leader, devices, gateways, events, event_sender, drain_deadline: None }

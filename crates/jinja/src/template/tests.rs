@@ -104,7 +104,7 @@ fn unsupported_jinja_constructs_are_refused_with_their_line() {
         ("{{ messages | random }}", "line 1: random"),
         ("{{ messages.__class__ }}", "line 1: __class__"),
         ("\n\n{{ '\\N{BULLET}' }}", "line 3: the escape \\N"),
-        ("{% do messages %}", "do"),
+        ("{% do messages %}", "got variable (in chat:1)"),
         ("{% for m in messages %}{{ tools }}{% endfor %}{% set tools = 1 %}", "line 1: tools, set after a loop"),
         ("{% for m in messages %}{{ loop.cycle() }}{% endfor %}", "line 1: loop.cycle without items"),
     ] {

@@ -64,7 +64,7 @@ pub struct GatedTensors {
     pub objectives: &'static str,
     /// Name of the matrix that decorrelates the objectives, [objectives, objectives].
     pub transform: &'static str,
-    /// Name of the factor of the gate, [1].
+    /// Name of the factor of the gate, `[1]`.
     pub scale: &'static str,
     /// Modules of the gate's layers. Each has a weight and a bias.
     pub layers: [&'static str; 4],
@@ -75,30 +75,30 @@ pub struct GatedTensors {
 pub enum HeadFormula {
     /// w . h + b.
     Linear {
-        /// Name of w, [1, hidden].
+        /// Name of w, `[1, hidden]`.
         weight: &'static str,
-        /// Name of b, [1].
+        /// Name of b, `[1]`.
         bias: Option<&'static str>,
     },
     /// w . h, where w is the first row of a matrix.
     FirstRow {
-        /// Name of the matrix, [vocabulary, hidden].
+        /// Name of the matrix, `[vocabulary, hidden]`.
         weight: &'static str,
     },
     /// The sum of the objectives W h, weighted by a gate that reads the prompt's row.
     Gated(GatedTensors),
     /// The second element of softmax(V relu(W h + b) + c).
     Probability {
-        /// Module with W, [inner, hidden], and b, [inner].
+        /// Module with W, `[inner, hidden]`, and b, `[inner]`.
         first: &'static str,
-        /// Module with V, [2, inner], and c, [2].
+        /// Module with V, `[2, inner]`, and c, `[2]`.
         second: &'static str,
     },
     /// w . relu(W h + b) + c.
     TwoLayers {
-        /// Module with W, [inner, hidden], and b, [inner].
+        /// Module with W, `[inner, hidden]`, and b, `[inner]`.
         first: &'static str,
-        /// Module with w, [1, inner], and c, [1].
+        /// Module with w, `[1, inner]`, and c, `[1]`.
         second: &'static str,
     },
 }

@@ -4,7 +4,7 @@
 //! - [`locate`] turns a directory or `owner/name` on the hub into a [`Checkpoint`]: the paths of the files that scoring
 //!   needs. [`locate_adapter`] does the same for an [`Adapter`], and [`find`] for either.
 //! - [`Checkpoint::digest`] identifies the model, and [`fingerprint`] combines the digest with the numerics.
-//! - [`data_set`] finds files of a data set on the hub.
+//! - [`locate_data_set`] finds files of a data set on the hub.
 //! - [`Checkpoint::write_with_head`] turns a backbone into a reward model.
 //!
 //! Of the environment, only the HTTP client reads variables: the proxy, and certificate authorities.

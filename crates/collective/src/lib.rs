@@ -5,7 +5,7 @@
 //! timing of ranks or on the type of connection, nor on the number of ranks if each computes a subtree of one sum.
 //!
 //! - [`Solo`] is a single rank.
-//! - [`threads`] connects threads of one process.
+//! - [`threads()`] connects threads of one process.
 //! - [`Tcp`] connects processes.
 //! - [`Seat`] is a rank's place in a collective that can be replaced.
 //! - `Nccl` (feature `cuda`) runs operations on the memory of GPUs, queued on a stream. Any collective can form one.

@@ -1,7 +1,7 @@
 //! Ranks in several processes, connected over TCP. All ranks are connected to rank 0, which computes sums and sends
 //! them back.
 //!
-//! Rank 0 adds pairwise, so sums have the same bits as those of [`crate::threads`]. Waiting blocks on a socket and
+//! Rank 0 adds pairwise, so sums have the same bits as those of [`crate::threads()`]. Waiting blocks on a socket and
 //! uses no CPU time. If a peer closes its connection or exceeds the timeout, the collective ends for all ranks: rank 0
 //! closes the other connections.
 

@@ -158,7 +158,7 @@ impl Item {
     }
 }
 
-/// Hashes a prompt to route by it. Returns None if it has fewer than [`SHORTEST_SHARE`] tokens.
+/// Hashes a prompt to route by it. Returns None if it has fewer than [`MIN_SHARED_PREFIX`] tokens.
 pub(crate) fn prompt_hash(prefix: &[u32]) -> Option<u64> {
     if prefix.len() < MIN_SHARED_PREFIX {
         return None;

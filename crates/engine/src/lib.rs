@@ -5,7 +5,7 @@
 //! ```
 //!
 //! - A [`ModelSpec`] names a model, its adapters, and the choices that its files leave open.
-//! - [`open`] finds the files, and decides how the model and each adapter are read: each is a [`Variant`].
+//! - [`open()`] finds the files, and decides how the model and each adapter are read: each is a [`Variant`].
 //! - [`OpenModel::host`] and [`OpenModel::serve`] return what a shard and a gateway need.
 //! - [`InProcessCluster`] runs both in this process.
 

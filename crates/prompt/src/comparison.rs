@@ -55,7 +55,7 @@ impl Comparison {
     /// Reads a row with one better and one worse response.
     ///
     /// # Errors
-    /// Those of [`of`](Self::of), or if there are more responses, or if the comparison is [doubtful](Self::doubt).
+    /// Those of [`Self::from_row`], or if there are more responses, or if the comparison has a [defect](Self::defect).
     pub fn pair_from_row<R: Record>(row: &R) -> Result<Self, R::Error> {
         let pair = Self::from_row(row, &Columns::default())?;
         match pair.defect() {

@@ -1,7 +1,7 @@
 //! Reports over gRPC and HTTP whether the process is alive and ready.
 //!
 //! The gRPC service is `grpc.health.v1`, with three names. `liveness` is served as long as the process answers.
-//! `readiness` and the empty name are served only while it is ready. [`ask`] is the client.
+//! `readiness` and the empty name are served only while it is ready. [`query`] is the client.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

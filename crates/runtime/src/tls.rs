@@ -2,7 +2,7 @@
 //! trusts.
 //!
 //! All files are read and checked at startup, so that a process with a wrong file or an expired certificate of its own
-//! ends before it listens. Files that are replaced later take effect with the next start. [`expiries`] and [`shown`]
+//! ends before it listens. Files that are replaced later take effect with the next start. [`expiries`] and [`shown()`]
 //! return the expiry dates of certificates in files and on servers.
 
 mod shown;

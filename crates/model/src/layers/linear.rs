@@ -34,7 +34,7 @@ impl Linear {
         Self { weight: weight.into(), adapters: Vec::new(), epilogue: Epilogue::None }
     }
 
-    /// Creates a projection like [`local`](Self::own), with a bias `[out]`.
+    /// Creates a projection like [`Self::local`], with a bias `[out]`.
     pub(crate) fn biased(weight: impl Into<Arc<PackedWeights>>, bias: Vec<f32>) -> Self {
         Self { weight: weight.into(), adapters: Vec::new(), epilogue: Epilogue::Bias(bias) }
     }

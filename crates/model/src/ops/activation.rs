@@ -23,7 +23,7 @@ pub(crate) fn gate_attention(x: &mut Activations, gate: &Activations) {
     });
 }
 
-/// Replaces `gate` by `activation(gate) x up`. Call it from [`vectorised`](super::vectorised) or another function that
+/// Replaces `gate` by `activation(gate) x up`. Call it from [`vectorised`] or another function that
 /// selects the instruction set.
 #[inline(always)]
 pub(super) fn activate(activation: Activation, gate: &mut [f32], up: &[f32]) {

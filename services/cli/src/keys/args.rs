@@ -1,5 +1,7 @@
 //! Flags of `assay keys`.
 
+#![allow(rustdoc::broken_intra_doc_links, reason = "these doc comments are the text of --help, with brackets")]
+
 use std::collections::BTreeSet;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;

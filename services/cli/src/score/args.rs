@@ -1,5 +1,7 @@
 //! Flags of `assay score`.
 
+#![allow(rustdoc::broken_intra_doc_links, reason = "these doc comments are the text of --help, with brackets")]
+
 use std::path::PathBuf;
 
 use crate::args::{ScorerArgs, parse_column};

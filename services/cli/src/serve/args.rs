@@ -1,5 +1,7 @@
 //! Flags of the services. Flags take precedence over the settings file.
 
+#![allow(rustdoc::broken_intra_doc_links, reason = "these doc comments are the text of --help, with brackets")]
+
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 

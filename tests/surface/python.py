@@ -5,6 +5,7 @@ from pathlib import Path
 PACKAGE = Path(__file__).resolve().parents[2] / "clients/python/src/assay_reward"
 # users import from the package what these modules have; every other module is an adapter with a name of its own
 INNER = {"__init__", "client", "errors", "exchange", "results", "rows", "stream"}
+INNER |= {"display", "lease", "metrics", "rewards", "server", "supervisor"}
 
 
 def show_class(path, item, classes):
@@ -43,7 +44,8 @@ def show_parameters(path, args, first):
 def show_variables(path):
     """Prints the environment variables that the package reads."""
     for item in ast.walk(ast.parse(path.read_text())):
-        if isinstance(item, ast.Call) and ast.unparse(item.func) == "os.environ.get":
+        is_read = isinstance(item, ast.Call) and ast.unparse(item.func) == "os.environ.get"
+        if is_read and isinstance(item.args[0], ast.Constant):
             print(f"variable {item.args[0].value}")
 
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Iterable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from assay_reward import AsyncClient, Client, Row, Scored
 from fake import Gateway
-from served import Assay
+from served import Assay, binary
 
 
 class Blocking:
@@ -21,6 +22,9 @@ class Blocking:
 
     def score(self, **row: Any) -> Any:
         return self.loop.run_until_complete(self.client.score(**row))
+
+    def tokenize(self, **row: Any) -> Any:
+        return self.loop.run_until_complete(self.client.tokenize(**row))
 
     def models(self) -> list[dict[str, Any]]:
         return self.loop.run_until_complete(self.client.models())
@@ -48,6 +52,14 @@ def gateway() -> Iterator[Gateway]:
     gateway = Gateway()
     yield gateway
     gateway.kill()
+
+
+@pytest.fixture
+def command(monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Makes `serve` use the `assay` that is tested."""
+    path = binary().absolute()
+    monkeypatch.setenv("ASSAY_BINARY", str(path))
+    return path
 
 
 @pytest.fixture(scope="session")

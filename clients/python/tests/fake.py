@@ -74,7 +74,11 @@ class Handler(BaseHTTPRequestHandler):
         call = json.loads(body)
         self.server.calls.append(call)
         items = [{"results": [self.server.score(text) for text in texts(row)]} for row in call["items"]]
-        self.answer(200, {"items": items, "timing": {"queue_seconds": 0.0, "compute_seconds": 0.0}})
+        self.answer(
+            200,
+            {"items": items, "timing": {"queue_seconds": 0.0, "compute_seconds": 0.0}},
+            x_request_id=self.headers["x-request-id"],
+        )
 
     def answer(self, status: int, body: object, **headers: str) -> None:
         data = body if isinstance(body, bytes) else json.dumps(body).encode()

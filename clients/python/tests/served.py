@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import signal
 import socket
 import subprocess
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -43,7 +43,7 @@ class Assay:
     def until_ready(self) -> Assay:
         """Waits until the server is ready."""
         end = time.monotonic() + 120
-        while not re.search("the gateway serves", self.log.read_text()):
+        while not is_listening(self.url):
             assert self.process.poll() is None, self.log.read_text()
             assert time.monotonic() < end, self.log.read_text()
             time.sleep(0.05)
@@ -57,6 +57,18 @@ class Assay:
         """Kills the process without a shutdown."""
         self.process.kill()
         self.process.wait()
+
+
+def is_listening(url: str) -> bool:
+    with socket.socket() as connection:
+        return connection.connect_ex(("127.0.0.1", int(url.rpartition(":")[2]))) == 0
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    end = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < end
+        time.sleep(0.05)
 
 
 def free_port() -> int:

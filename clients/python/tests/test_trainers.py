@@ -35,6 +35,7 @@ def of_text(prompt: Any, response: str) -> float:
 def adapter(gateway: Gateway, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], Any]:
     """Imports the module for a trainer anew, as in a new process."""
     monkeypatch.setenv("ASSAY_URL", gateway.url)
+    monkeypatch.setattr("assay_reward.rewards._by_options", {})
 
     def load(name: str) -> Any:
         monkeypatch.delitem(sys.modules, f"assay_reward.{name}", raising=False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -12,10 +13,11 @@ from typing import Any
 
 import pytest
 
+from assay_reward import serve
 from assay_reward.trl import AsyncRewardFunction, RewardFunction, conversations
 from fake import Gateway, failed
-from served import Assay, assay_score, binary
-from test_examples import run
+from served import MODEL, Assay, assay_score, binary, free_port, is_listening, wait_until
+from test_examples import SOURCE, run
 
 trl = pytest.importorskip("trl", reason="NOT TESTED WITH TRL: it is not installed")
 torch = pytest.importorskip("torch")
@@ -100,6 +102,87 @@ def test_rewards_are_those_of_assay_score(policy: Path, tmp_path: Path) -> None:
     assay.kill()
 
 
+@pytest.mark.usefixtures("command")
+def test_grpo_starts_its_servers_and_logs_what_they_reward(policy: Path, tmp_path: Path) -> None:
+    prompts = [[{"role": "user", "content": f"{number}+1?"}] for number in range(8)]
+    with serve(MODEL) as client, RewardFunction(MODEL.with_name("qwen3")) as own:
+        recorded = Recorded(RewardFunction(client.url, name="recorded"))
+        functions = [RewardFunction(client.url), AsyncRewardFunction(client.url, max_length=4, truncation="left"), own]
+        trainer = train(policy, tmp_path, [*functions, recorded], prompts)
+    agrees(recorded, tmp_path)
+
+    names = [function.__name__ for function in functions]
+    assert len(set(names)) == 3
+    assert own.__name__ == "qwen3"
+    logs = trainer.state.log_history[:3]
+    for log in logs:
+        for name in names:
+            assert log[f"{name}/reward"] == pytest.approx(log[f"rewards/{name}/mean"], abs=1e-5)
+            assert 0 < log[f"{name}/response_length"] <= 8
+            assert (log[f"{name}/missing"], log[f"{name}/truncated"]) == (0, name == names[1])
+        assert (log["qwen3/repeated"], log["qwen3/no_spread"]) == (0, 0)
+    assert any(log.get("qwen3/longest_wins") in (0, 1) for log in logs)
+
+
+def test_two_processes_of_accelerate_share_a_server(policy: Path, tmp_path: Path, command: Path) -> None:
+    # accelerate starts several processes on a CPU only through torchrun, which it uses for --multi_gpu
+    launcher = ["-m", "accelerate.commands.launch", "--multi_gpu", "--num_processes=2", "--num_machines=1"]
+    launcher += ["--main_process_ip=127.0.0.1", f"--main_process_port={free_port()}"]
+    arguments = [Path(__file__).with_name("launched.py"), policy, MODEL, tmp_path]
+    environment = {**os.environ, "PYTHONPATH": str(SOURCE), "CUDA_VISIBLE_DEVICES": "", "OMP_NUM_THREADS": "1"}
+    done = subprocess.run(
+        [sys.executable, *launcher, *map(str, arguments)], env=environment, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+
+    first, second = (json.loads((tmp_path / f"{rank}.json").read_text()) for rank in range(2))
+    assert first["processes"] == 2
+    assert first["url"] == second["url"]
+    assert done.stderr.count("starting assay with") == 1
+    assert first["log"]["gemma2-v4/reward"] == pytest.approx(first["log"]["rewards/gemma2-v4/mean"], abs=1e-5)
+    wait_until(lambda: not is_listening(first["url"]))
+
+
+def multiply(a: int, b: int) -> int:
+    """Multiplies two numbers.
+
+    Args:
+        a: The first number.
+        b: The second number.
+    """
+    return a * b
+
+
+class Counter:
+    def reset(self, **_: Any) -> None:
+        pass
+
+    def count(self) -> int:
+        """Counts."""
+        return 1
+
+
+@pytest.mark.parametrize(
+    ("option", "name"), [({"tools": [multiply]}, "multiply"), ({"environment_factory": Counter}, "count")]
+)
+def test_the_tools_of_the_trainer_are_sent(
+    policy: Path, tmp_path: Path, gateway: Gateway, option: dict[str, Any], name: str
+) -> None:
+    tokenizer = transformers.AutoTokenizer.from_pretrained(policy)
+    tokenizer.chat_template = trl.chat_template_utils.qwen3_chat_template
+    settings = trl.GRPOConfig(
+        output_dir=tmp_path, use_cpu=True, bf16=False, max_steps=1, per_device_train_batch_size=2, num_generations=2,
+        max_completion_length=4, report_to=[], save_strategy="no", disable_tqdm=True,
+    )  # fmt: skip
+    dataset = datasets.Dataset.from_dict({"prompt": [[{"role": "user", "content": "2*3?"}]]})
+    function = RewardFunction(gateway.url)
+    trl.GRPOTrainer(str(policy), function, settings, dataset, processing_class=tokenizer, **option).train()
+
+    items = [item for call in gateway.calls for item in call["items"]]
+    assert items
+    assert all([tool["function"]["name"] for tool in item["tools"]] == [name] for item in items)
+
+
 def test_training_goes_on_when_a_gateway_is_killed_in_the_middle_of_a_step(policy: Path, tmp_path: Path) -> None:
     gateways = [Assay(tmp_path / name) for name in ("one", "two")]
     urls = {gateway.until_ready().url: gateway for gateway in gateways}
@@ -108,8 +191,8 @@ def test_training_goes_on_when_a_gateway_is_killed_in_the_middle_of_a_step(polic
 
     def kill_at_the_second_step(prompts: Any, completions: Any, **columns: Any) -> Any:
         if len(recorded.calls) == 1:
-            asked = function._client._gateways
-            killed.append(urls[asked.urls[asked.current]])
+            asked = function.url
+            killed.append(urls[asked])
             killed[0].freeze()
             threading.Timer(0.5, killed[0].kill).start()
         return recorded(prompts, completions, **columns)
@@ -158,7 +241,7 @@ def test_the_example_trains(policy: Path, tmp_path: Path, gateway: Gateway) -> N
         tmp_path / "trained",
     ]
     run("grpo.py", *places, *flags.split(), "--max_completion_length", "8", url=gateway.url)
-    assert sum(len(call["items"]) for call in gateway.calls) == 4
+    assert [len(item["responses"]) for call in gateway.calls for item in call["items"]] == [4]
     assert (tmp_path / "trained/model.safetensors").exists()
 
 

@@ -1,18 +1,20 @@
 """Scores conversations with reward models that Assay serves.
 
->>> from assay_reward import Client
->>> client = Client("http://127.0.0.1:7600")
->>> client.score(messages=[{"role": "user", "content": "1+1?"}, {"role": "assistant", "content": "2"}]).score
+>>> import assay_reward
+>>> with assay_reward.serve("Skywork/Skywork-Reward-V2-Qwen3-0.6B") as client:  # or Client("http://127.0.0.1:7600")
+...     client.score(prompt="1+1?", response="2").score
 
 Modules: `rows` encodes the input, `results` has the output, `exchange` implements the protocol of a call, `stream`
-schedules many calls, and `client` has both clients. `trl`, `verl`, `swift`, `easyr1`, `areal` and `verifiers` are
-adapters for trainers.
+schedules many calls, and `client` has both clients. `server` starts a local server, which `supervisor` runs for as long
+as a process has a `lease`, and `display` shows its progress. `trl`, `verl`, `swift`, `easyr1`, `areal` and `verifiers`
+are adapters for trainers. They share `rewards`, and `metrics` has the figures for a trainer's log.
 """
 
 from .client import AsyncClient, Client
-from .errors import AssayError, FingerprintError, MissingScoreError, RefusedError, UnavailableError
-from .results import Problem, Result
+from .errors import AssayError, FingerprintError, MissingScoreError, RefusedError, ServerError, UnavailableError
+from .results import Problem, Result, Tokenized
 from .rows import Messages, Row
+from .server import serve
 from .stream import Progress, Scored
 
 __version__ = "0.3.0"
@@ -30,5 +32,8 @@ __all__ = [
     "Result",
     "Row",
     "Scored",
+    "ServerError",
+    "Tokenized",
     "UnavailableError",
+    "serve",
 ]

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import re
-from functools import cache
 from typing import Any
 
-from .client import AsyncClient, Client
-from .rows import Messages
-
-client = cache(Client)
+from .rewards import Rewards, template_fields
+from .rows import Messages, Row
 
 # AReaL includes the token that ends a turn in the completion
 END_OF_TURN = re.compile(r"(<\|im_end\|>|<\|eot_id\|>|<\|endoftext\|>|<end_of_turn>|<eos>|</s>)\s*$")
@@ -22,9 +19,10 @@ class Reward:
         """Creates the reward function.
 
         Args:
-            options: options of `AsyncClient`: `url`, `model`, `timeout` (600 s, after which it raises), ...
+            options: the options of all adapters: `url`, `model`, `timeout` (600 s, after which it raises), ...
         """
-        self.client = AsyncClient(**options)
+        self._rewards = Rewards(options)
+        self.client = self._rewards.async_client
 
     async def __call__(
         self,
@@ -33,21 +31,25 @@ class Reward:
         prompt_ids: list[int],
         completion_ids: list[int],
         messages: Messages,
-        **_: Any,
+        **columns: Any,
     ) -> float:
         """Returns the score of a completion to the data's `messages`."""
-        [result] = await self.client.score(prompt=messages, responses=[END_OF_TURN.sub("", completions)])
-        return result.score
+        return await self._rewards.of_one(_row(messages, completions, columns))
 
 
 def reward_fn(
-    prompt: str, completions: str, prompt_ids: list[int], completion_ids: list[int], messages: Messages, **_: Any
+    prompt: str, completions: str, prompt_ids: list[int], completion_ids: list[int], messages: Messages, **columns: Any
 ) -> float:
     """Returns the score of a completion to the data's `messages`, for AReaL's process pool.
 
     The pool allows 15 s for a reward, including the wait for a free worker. After four attempts it uses the reward 0,
-    which this function cannot prevent. With many concurrent rollouts, use `Reward`.
+    which this function cannot prevent. With many concurrent rollouts, use `Reward`. Its options are those in
+    `ASSAY_OPTIONS`.
     """
     # raise an error before AReaL's own timeout
-    response = END_OF_TURN.sub("", completions)
-    return client(timeout=12).score(prompt=messages, responses=[response])[0].score
+    [reward] = Rewards.cached({}, timeout=12).of_all([_row(messages, completions, columns)])
+    return float(reward)
+
+
+def _row(messages: Messages, completion: str, columns: Row) -> Row:
+    return {"prompt": messages, "responses": [END_OF_TURN.sub("", completion)], **template_fields(columns)}

@@ -6,6 +6,7 @@ import asyncio
 import os
 import queue
 import random
+import re
 import socket
 import threading
 import time
@@ -19,18 +20,21 @@ from collections.abc import (
     Sequence,
     Sized,
 )
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, get_args, overload
 
 import httpx2
 
 from . import exchange
 from .exchange import Gateways, Lost, Reply, Send, Steps
-from .results import Fingerprints, Result
-from .rows import FIELDS, REFUSED, Messages, Row, encode
-from .stream import Progress, Run, Scored, Taken
+from .lease import Lease
+from .results import Fingerprints, Result, Tokenized
+from .rows import FIELDS, Documents, Encoded, Messages, Row, Tools, encode, records
+from .stream import END, Progress, Run, Scored, Taken
 
 T = TypeVar("T")
 Truncation = Literal["none", "left", "right"]
+SystemMessage = Literal["refuse", "join", "drop"]
+Reasoning = Literal["keep", "drop"]
 
 CONNECT_SECONDS = 5.0
 # Detects dead hosts: the kernel sends a probe after 30 s of silence, and closes the connection 30 s later.
@@ -57,6 +61,10 @@ class _Settings:
         strict_special_tokens: bool = False,
         normalize: bool = False,
         step_token: str | None = None,
+        system_message: SystemMessage | None = None,
+        reasoning: Reasoning | None = None,
+        min_generation: int | None = None,
+        generation: int | None = None,
         timeout: float = 600.0,
         tenant: str | None = None,
         mixed_fingerprints: bool = False,
@@ -76,6 +84,11 @@ class _Settings:
                 OpenRLHF writes; by default scores are raw.
             step_token: also read scores after each of these tokens, such as `<|im_end|>`, which ends a turn; they are
                 the `steps` of a result. Process reward models know their own token.
+            system_message: what to do with a system message that the model's template refuses: `refuse` (the default),
+                `join` it with the first user message, or `drop` it.
+            reasoning: `keep` (the default) or `drop` reasoning in `<think>` and in `reasoning_content`.
+            min_generation: wait until the served weights have this generation or a later one.
+            generation: score with the weights of this generation, whether or not they are served.
             timeout: seconds for a call, including all retries; for `score_many`, for each of its calls.
             tenant: the tenant to account the work to, if the API key does not determine it.
             mixed_fingerprints: allow scores of different weights or hardware in one group or run.
@@ -88,6 +101,10 @@ class _Settings:
             raise ValueError("no gateway is given: pass its url, or set ASSAY_URL")
         if timeout <= 0:
             raise ValueError(f"timeout is {timeout}, but must be more than 0 seconds")
+        _check_choice("truncation", truncation, Truncation)
+        _check_choice("system_message", system_message, SystemMessage)
+        _check_choice("reasoning", reasoning, Reasoning)
+
         key = key or os.environ.get("ASSAY_API_KEY")
         headers = {"authorization": f"Bearer {key}" if key else "", "x-assay-tenant": tenant or ""}
         options = {
@@ -95,9 +112,13 @@ class _Settings:
             "max_length": max_length,
             "truncation": truncation,
             "strict_special_tokens": strict_special_tokens,
-            # older gateways do not know these
+            # older gateways refuse these
             "normalize": normalize or None,
             "step_token": step_token or None,
+            "system_message": system_message,
+            "reasoning": reasoning,
+            "min_generation": min_generation,
+            "generation": generation,
         }
         self._gateways = Gateways(
             urls=urls,
@@ -115,6 +136,12 @@ class _Settings:
             **(transport or {}),
         }
         self._open: dict[Any, Any] = {}
+        self._lease: Lease | None = None
+
+    @property
+    def url(self) -> str:
+        """The address of the gateway in use. A browser shows its status page there."""
+        return self._gateways.urls[self._gateways.current]
 
     def __getstate__(self) -> dict[str, Any]:
         return {**self.__dict__, "_open": {}}
@@ -123,16 +150,19 @@ class _Settings:
         return f"{type(self).__name__}({', '.join(self._gateways.urls)})"
 
     def _one(self, row: Mapping[str, Any]) -> Steps[Result | list[Result]]:
-        unknown = row.keys() - {*FIELDS, *REFUSED, "id"}
-        if unknown or not row:
-            raise TypeError(
-                "score() takes one of messages, prompt and responses, prompt and response, chosen and rejected, text, "
-                f"or input_ids, and step_positions; not {unknown or 'nothing'}"
-            )
-        [results] = yield from exchange.scores(self._gateways, [encode(row)])
+        encoded = _encode_arguments("score", row)
+        [results] = yield from exchange.scores(self._gateways, [encoded])
         Fingerprints(mixed=self._mixed).check(results)
-        has_several = row.get("responses") is not None or len(results) > 1
-        return list(results) if has_several else results[0]
+        return list(results) if encoded.is_group or len(results) > 1 else results[0]
+
+    def _tokens(self, row: Mapping[str, Any]) -> Steps[list[Tokenized]]:
+        return exchange.tokens(self._gateways, _encode_arguments("tokenize", row))
+
+    def _lost(self, error: httpx2.RequestError) -> Lost:
+        # nothing restarts a server of `serve`, so retries would only hide its error
+        if self._lease:
+            self._lease.check()
+        return Lost(f"{type(error).__name__}: {error}" if str(error) else type(error).__name__)
 
     def _models(self) -> Steps[list[dict[str, Any]]]:
         patience = exchange.Patience(self._gateways.timeout)
@@ -152,10 +182,26 @@ class Client(_Settings):
 
     @overload
     def score(
-        self, *, prompt: str | Messages, responses: Sequence[str], step_positions: Sequence[int] = ()
+        self,
+        *,
+        prompt: str | Messages,
+        responses: Sequence[str],
+        step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
     ) -> list[Result]: ...
     @overload
-    def score(self, *, prompt: str | Messages, response: str, step_positions: Sequence[int] = ()) -> Result: ...
+    def score(
+        self,
+        *,
+        prompt: str | Messages,
+        response: str,
+        step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
+    ) -> Result: ...
     @overload
     def score(
         self,
@@ -164,18 +210,46 @@ class Client(_Settings):
         chosen: str | Messages,
         rejected: str | Messages,
         step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
     ) -> list[Result]: ...
     @overload
-    def score(self, *, messages: Messages, step_positions: Sequence[int] = ()) -> Result: ...
+    def score(
+        self,
+        *,
+        messages: Messages,
+        step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
+    ) -> Result: ...
     @overload
-    def score(self, *, text: str, step_positions: Sequence[int] = ()) -> Result: ...
+    def score(
+        self,
+        *,
+        text: str,
+        step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
+    ) -> Result: ...
     @overload
-    def score(self, *, input_ids: Sequence[int], step_positions: Sequence[int] = ()) -> Result: ...
+    def score(
+        self,
+        *,
+        input_ids: Sequence[int],
+        step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
+    ) -> Result: ...
     def score(self, **row: Any) -> Result | list[Result]:
         """Scores a conversation, or each response to a prompt.
 
         Takes a row of a file, too: `client.score(**row)`. After each number of tokens in `step_positions`, a score is
-        also read. These scores are the `steps` of a result.
+        also read. These scores are the `steps` of a result. `tools`, `documents` and `chat_template_kwargs` go to
+        the chat template.
 
         Raises:
             RefusedError: the gateway refuses the request, and a retry would not help.
@@ -195,7 +269,7 @@ class Client(_Settings):
         """Scores many rows. Yields each row with its results while others are in progress.
 
         Args:
-            rows: any number of rows; they are consumed on demand, in this thread.
+            rows: any number of rows, or a table (pandas, Polars, Arrow); they are consumed on demand, in this thread.
             ordered: yield rows in their order; otherwise as soon as they are scored.
             calls: maximum number of concurrent calls, of about 64 conversations each.
             progress: a function that is called after each call with the run's progress.
@@ -203,7 +277,8 @@ class Client(_Settings):
         Raises:
             RefusedError, UnavailableError, FingerprintError: the same as for `score`; the run ends.
         """
-        run, source = self._run(rows, calls, ordered, progress), iter(rows)
+        run = self._run(rows, calls, ordered, progress)
+        source = iter(records(rows))
         answers = queue.SimpleQueue[tuple[list[Taken], Any]]()
         over = threading.Event()
 
@@ -219,7 +294,7 @@ class Client(_Settings):
                     # a daemon thread does not delay the end of the process
                     threading.Thread(target=call, args=(due,), name="assay-reward", daemon=True).start()
                 elif run.wants_rows and answers.empty():
-                    run.add(next(source, None))
+                    run.add(next(source, END))
                 else:
                     scored, results = answers.get()
                     if isinstance(results, BaseException):
@@ -228,14 +303,26 @@ class Client(_Settings):
         finally:
             over.set()
 
+    def tokenize(self, **row: Any) -> list[Tokenized]:
+        """Returns the text and the tokens that the model reads of each conversation. Takes the arguments of `score`."""
+        return self._do(self._tokens(row))
+
     def models(self) -> list[dict[str, Any]]:
         """Lists the served models: `name`, `generation`, `fingerprint`, `max_length` and `replicas_ready` of each."""
         return self._do(self._models())
 
     def close(self) -> None:
-        """Closes the connections. The next call opens new ones."""
+        """Closes the connections. The next call opens new ones. A client of `serve` also ends its server."""
         if http := self._open.pop(os.getpid(), None):
             http.close()
+        if self._lease:
+            self._lease.release()
+
+    def _as_async(self) -> AsyncClient:
+        """Returns an asynchronous client with the same settings and server."""
+        client = AsyncClient.__new__(AsyncClient)
+        vars(client).update(self.__getstate__())
+        return client
 
     def __enter__(self) -> Client:
         return self
@@ -266,7 +353,7 @@ class Client(_Settings):
         try:
             return _reply(http.request(**_request(send)))
         except httpx2.RequestError as error:
-            return _lost(error)
+            return self._lost(error)
 
     def _connections(self) -> httpx2.Client:
         return httpx2.Client(transport=httpx2.HTTPTransport(**self._transport))
@@ -277,10 +364,26 @@ class AsyncClient(_Settings):
 
     @overload
     async def score(
-        self, *, prompt: str | Messages, responses: Sequence[str], step_positions: Sequence[int] = ()
+        self,
+        *,
+        prompt: str | Messages,
+        responses: Sequence[str],
+        step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
     ) -> list[Result]: ...
     @overload
-    async def score(self, *, prompt: str | Messages, response: str, step_positions: Sequence[int] = ()) -> Result: ...
+    async def score(
+        self,
+        *,
+        prompt: str | Messages,
+        response: str,
+        step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
+    ) -> Result: ...
     @overload
     async def score(
         self,
@@ -289,13 +392,40 @@ class AsyncClient(_Settings):
         chosen: str | Messages,
         rejected: str | Messages,
         step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
     ) -> list[Result]: ...
     @overload
-    async def score(self, *, messages: Messages, step_positions: Sequence[int] = ()) -> Result: ...
+    async def score(
+        self,
+        *,
+        messages: Messages,
+        step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
+    ) -> Result: ...
     @overload
-    async def score(self, *, text: str, step_positions: Sequence[int] = ()) -> Result: ...
+    async def score(
+        self,
+        *,
+        text: str,
+        step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
+    ) -> Result: ...
     @overload
-    async def score(self, *, input_ids: Sequence[int], step_positions: Sequence[int] = ()) -> Result: ...
+    async def score(
+        self,
+        *,
+        input_ids: Sequence[int],
+        step_positions: Sequence[int] = (),
+        tools: Tools | None = None,
+        documents: Documents | None = None,
+        chat_template_kwargs: Mapping[str, Any] | None = None,
+    ) -> Result: ...
     async def score(self, **row: Any) -> Result | list[Result]:
         """See `Client.score`."""
         return await self._do(self._one(row))
@@ -318,7 +448,7 @@ class AsyncClient(_Settings):
                     tasks[asyncio.ensure_future(self._do(self._calls(due)))] = due
                     continue
                 if run.wants_rows and None not in tasks.values():
-                    tasks[asyncio.ensure_future(anext(source, None))] = None
+                    tasks[asyncio.ensure_future(anext(source, END))] = None
                 done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
                     rows_sent = tasks.pop(task)
@@ -332,6 +462,10 @@ class AsyncClient(_Settings):
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
             await source.aclose()
+
+    async def tokenize(self, **row: Any) -> list[Tokenized]:
+        """See `Client.tokenize`."""
+        return await self._do(self._tokens(row))
 
     async def models(self) -> list[dict[str, Any]]:
         """See `Client.models`."""
@@ -361,7 +495,7 @@ class AsyncClient(_Settings):
         try:
             return _reply(await self._http().request(**_request(send)))
         except httpx2.RequestError as error:
-            return _lost(error)
+            return self._lost(error)
 
     def _http(self) -> httpx2.AsyncClient:
         """Returns the HTTP client of this event loop in this process."""
@@ -380,7 +514,7 @@ async def _each(rows: Iterable[Row] | AsyncIterable[Row]) -> AsyncGenerator[Row,
         async for row in rows:
             yield row
     else:
-        for row in rows:
+        for row in records(rows):
             yield row
 
 
@@ -398,11 +532,22 @@ def _reply(response: httpx2.Response) -> Reply:
     return Reply(response.status_code, response.headers, response.content)
 
 
-def _lost(error: httpx2.RequestError) -> Lost:
-    return Lost(f"{type(error).__name__}: {error}" if str(error) else type(error).__name__)
+def _encode_arguments(method: str, row: Mapping[str, Any]) -> Encoded:
+    unknown = row.keys() - {*FIELDS, "id"}
+    if unknown or not row:
+        raise TypeError(
+            f"{method}() takes one of messages, prompt and responses, prompt and response, chosen and rejected, text, "
+            f"or input_ids, and step_positions, tools, documents and chat_template_kwargs; not {unknown or 'nothing'}"
+        )
+    return encode(row)
+
+
+def _check_choice(name: str, value: object, choices: object) -> None:
+    if value is not None and value not in get_args(choices):
+        raise ValueError(f"{name} is {value!r}, but must be one of {', '.join(map(repr, get_args(choices)))}")
 
 
 def _address(url: str) -> str:
-    """Returns a URL without a trailing slash, and with http:// if it has no scheme."""
-    url = url.strip().rstrip("/")
+    """Returns a URL without a trailing slash or a path of Assay's API, and with http:// if it has no scheme."""
+    url = re.sub(r"/assay/v1(/score)?$", "", url.strip().rstrip("/"))
     return url if "://" in url else f"http://{url}"

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import cache
 from typing import Any
 
-from .client import Client
-
-client = cache(Client)
+from .rewards import Rewards
 
 
-def compute_score(reward_inputs: Sequence[Mapping[str, Any]], **_: Any) -> list[dict[str, float]]:
-    """Returns the responses' scores. EasyR1 passes the answer, not the prompt: set `data.answer_key` to the prompt."""
+def compute_score(reward_inputs: Sequence[Mapping[str, Any]], **options: Any) -> list[dict[str, float]]:
+    """Returns the responses' scores. EasyR1 passes the answer, not the prompt: set `data.answer_key` to the prompt.
+
+    Set the options of all adapters in `worker.reward.reward_function_kwargs`.
+    """
     rows = [{"prompt": each["ground_truth"], "responses": [each["response"]]} for each in reward_inputs]
-    return [{"overall": score} for scored in client().score_many(rows) for score in scored.scores]
+    return [{"overall": reward} for reward in Rewards.cached(options).of_all(rows)]

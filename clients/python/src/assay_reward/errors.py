@@ -44,3 +44,7 @@ class MissingScoreError(AssayError):
 
 class FingerprintError(AssayError):
     """Scores of one run come from different weights or numerics, and cannot be compared."""
+
+
+class ServerError(AssayError):
+    """A server of `serve` cannot start, or has ended. The message has the server's own error."""

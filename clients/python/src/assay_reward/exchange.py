@@ -21,6 +21,7 @@ from __future__ import annotations
 import json
 import logging
 import random
+import re
 import time
 import uuid
 from collections.abc import Callable, Generator, Mapping, Sequence
@@ -28,7 +29,7 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
 from .errors import RefusedError, UnavailableError
-from .results import PASSING, Problem, Result
+from .results import PASSING, Problem, Result, Tokenized
 from .rows import Encoded
 
 log = logging.getLogger("assay_reward")
@@ -40,6 +41,7 @@ PASSING_STATUS = frozenset({408, 429, 502, 503, 504})
 # Maximum size in bytes that is sent without asking for the gateway's limit. A gateway with a lower one responds with
 # 413.
 READ_BY_ALL = 1 << 20
+UNKNOWN_OPTION = re.compile(r"unknown field `(\w+)`")
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,10 +156,7 @@ def scores(gateways: Gateways, rows: Sequence[Encoded]) -> Steps[list[Results]]:
 
 def _scores_once(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]) -> Steps[list[Results]]:
     """Sends rows in as many requests as the gateways' limits require."""
-    body = b'{"items":[%b],"options":%b}' % (
-        b",".join(row.body for row in rows),
-        json.dumps(gateways.options, separators=(",", ":")).encode(),
-    )
+    body = _body(gateways, rows)
     if len(body) > READ_BY_ALL and gateways.largest is None:
         models = yield from request(gateways, patience, "/assay/v1/models", None, dict)
         gateways.largest = int(models["largest_message"])
@@ -177,8 +176,27 @@ def _scores_once(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]
     return first + (yield from _scores_once(gateways, patience, rows[middle:]))
 
 
+def tokens(gateways: Gateways, row: Encoded) -> Steps[list[Tokenized]]:
+    """Returns what the model reads of each conversation of a row."""
+    if row.problem:
+        return [Tokenized("invalid", problem=row.problem)] * row.conversations
+
+    def read(said: Mapping[str, Any]) -> list[Tokenized]:
+        [item] = said["items"]
+        return list(map(Tokenized.read, item["results"]))
+
+    body = _body(gateways, [row])
+    return (yield from request(gateways, Patience(gateways.timeout), "/assay/v1/tokenize", body, read))
+
+
+def _body(gateways: Gateways, rows: Sequence[Encoded]) -> bytes:
+    options = json.dumps(gateways.options, separators=(",", ":")).encode()
+    return b'{"items":[%b],"options":%b}' % (b",".join(row.body for row in rows), options)
+
+
 def _read(said: Mapping[str, Any], rows: Sequence[Encoded]) -> list[Results]:
-    results = [tuple(map(Result.read, item["results"])) for item in said["items"]]
+    request_id = said.get("request_id", "")
+    results = [tuple(Result.read(result, request_id) for result in item["results"]) for item in said["items"]]
     if len(results) != len(rows) or not all(results):
         raise ValueError("the rows of the response do not match those of the request")
     older = Problem("unsupported", "step_positions", "the gateway is too old for this field: upgrade it")
@@ -212,7 +230,7 @@ def request(
         # the gateway's deadline is earlier, so that it can still report the state of each conversation
         headers = {**gateways.headers, "x-request-id": request_id, "x-assay-timeout": f"{left - min(1, left / 10):.3f}"}
         reply = yield Send(url + path, headers, body, left)
-        answer = _judge(reply, read)
+        answer = _judge(url, reply, read)
         if not isinstance(answer, Again):
             return answer
         tries, broken = tries + 1, broken + answer.is_broken
@@ -232,13 +250,15 @@ def request(
         yield pause
 
 
-def _judge(reply: Reply | Lost | None, read: Callable[[Any], T]) -> T | Again:
+def _judge(url: str, reply: Reply | Lost | None, read: Callable[[Any], T]) -> T | Again:
     """Returns the parsed response, or a reason to retry. Raises RefusedError for other errors."""
     if not isinstance(reply, Reply):
         return Again(reply.why if reply else "no answer")
+    request_id = reply.headers.get("x-request-id", "")
     if reply.status == 200:
         try:
-            return read(json.loads(reply.body))
+            said = json.loads(reply.body)
+            return read({**said, "request_id": request_id} if request_id else said)
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             return Again(f"this is no answer of Assay ({error!r}): {_start_of(reply.body)}", is_broken=True)
     code, problem = _error(reply.body)
@@ -247,8 +267,19 @@ def _judge(reply: Reply | Lost | None, read: Callable[[Any], T]) -> T | Again:
     never_fits = reply.status == 429 and after is None and code
     if reply.status == 500 or (reply.status in PASSING_STATUS and not never_fits):
         return Again(f"{reply.status}: {problem}", after or 0.0, is_broken=reply.status == 500)
-    request_id = reply.headers.get("x-request-id", "")
-    raise RefusedError(str(problem), status=reply.status, code=code, path=problem.path, request_id=request_id)
+    message = _explain(url, reply.status, problem)
+    raise RefusedError(message, status=reply.status, code=code, path=problem.path, request_id=request_id)
+
+
+def _explain(url: str, status: int, problem: Problem) -> str:
+    """Returns the message of a refusal, in the client's terms where the gateway's would mislead."""
+    if status in (404, 405) and not problem.code and not problem.path:
+        origin = "/".join(url.split("/")[:3])
+        advice = f"leave out the path, as in {origin}" if origin != url else "check the host and the port"
+        return f"{url} is not the address of a gateway ({status}): {advice}"
+    if status == 400 and (option := UNKNOWN_OPTION.search(problem.message)):
+        return f"the gateway at {url} is too old for the option {option[1]}: upgrade it, or leave the option out"
+    return str(problem)
 
 
 def _error(body: bytes) -> tuple[str, Problem]:

@@ -49,7 +49,7 @@ class Result:
     fingerprint: str = ""
     """Identifies the weights and numerics. Equal fingerprints mean bit-identical scores."""
     outputs: tuple[float, ...] = ()
-    """The features, if the model is served for them; the score is the first."""
+    """The features, if the model is served for them."""
     problem: Problem | None = None
     """The reason why there is no score."""
     steps: tuple[float, ...] = ()
@@ -58,6 +58,8 @@ class Result:
     """The name of the output that the score is, for models with several."""
     named_outputs: Mapping[str, float] = field(default_factory=dict, hash=False)
     """The other outputs of such a model by name, such as the objectives of ArmoRM."""
+    request_id: str = field(default="", compare=False)
+    """The id of the request in the gateway's logs and in `assay models compare`; empty if none was sent."""
 
     @property
     def ok(self) -> bool:
@@ -76,9 +78,9 @@ class Result:
         return self.value
 
     @classmethod
-    def read(cls, said: Mapping[str, Any]) -> Result:
+    def read(cls, said: Mapping[str, Any], request_id: str = "") -> Result:
         """Parses a result from a gateway. Raises KeyError, TypeError or ValueError if it is invalid."""
-        status, score, problem = said["status"], said["score"], said.get("problem")
+        status, score = said["status"], said["score"]
         if (status in SCORED) != (isinstance(score, (int, float)) and math.isfinite(score)):
             raise ValueError(f"status {status!r} with score {score!r}")
         return cls(
@@ -94,8 +96,34 @@ class Result:
             steps=tuple(map(float, said.get("steps") or ())),
             score_name=str(said.get("score_name") or ""),
             named_outputs={name: float(value) for name, value in (said.get("named_outputs") or {}).items()},
-            problem=Problem(problem["code"], problem["path"], problem["message"]) if problem else None,
+            problem=_problem(said),
+            request_id=request_id,
         )
+
+
+@dataclass(frozen=True, slots=True)
+class Tokenized:
+    """The text and the tokens that the model reads of a conversation."""
+
+    status: str
+    """`ok`, `truncated`, `too_long` or `invalid`."""
+    text: str = ""
+    """The rendered text; empty for token ids."""
+    ids: tuple[int, ...] = ()
+    truncated_from: int | None = None
+    """The length before truncation, or a lower bound of it."""
+    problem: Problem | None = None
+    """The reason why the model cannot read the conversation."""
+
+    @classmethod
+    def read(cls, said: Mapping[str, Any]) -> Tokenized:
+        """Parses a gateway's answer for a conversation. Raises KeyError or TypeError if it is invalid."""
+        return cls(said["status"], said["text"], tuple(said["ids"]), said.get("truncated_from"), _problem(said))
+
+
+def _problem(said: Mapping[str, Any]) -> Problem | None:
+    problem = said.get("problem")
+    return Problem(problem["code"], problem["path"], problem["message"]) if problem else None
 
 
 class Fingerprints:
@@ -110,6 +138,7 @@ class Fingerprints:
         self.seen.update(result.fingerprint for result in results if result.ok)
         if len(self.seen) > 1 and not self.mixed:
             raise FingerprintError(
-                f"scores of one run have different fingerprints, {' and '.join(sorted(self.seen))}: the model or the "
-                "hardware has changed in between, and they cannot be compared (mixed_fingerprints=True permits it)"
+                f"scores of one run have different fingerprints, {' and '.join(sorted(self.seen))}: other weights "
+                "were promoted or the hardware has changed, and the scores cannot be compared "
+                "(mixed_fingerprints=True permits it)"
             )

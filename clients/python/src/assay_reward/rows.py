@@ -3,23 +3,34 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+import math
+import numbers
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, cast
 
 from .results import Problem
 
 Messages: TypeAlias = Sequence[Mapping[str, Any]]
 """Messages in order, each with `role` and `content`."""
 
+Tools: TypeAlias = Sequence[Mapping[str, Any]] | str
+"""The JSON schemas of the tools that the assistant may call, or the JSON text of this list."""
+
+Documents: TypeAlias = Sequence[Mapping[str, Any]] | str
+"""Documents for templates that render them, or the JSON text of this list."""
+
 Row: TypeAlias = Mapping[str, Any]
 """One of `{"messages"}`, `{"prompt", "responses"}`, `{"prompt", "response"}`, `{"prompt", "chosen", "rejected"}`,
 `{"text"}`, `{"input_ids"}`. Each may have `step_positions`: numbers of tokens after which scores are also read.
-Other keys, and keys with the value None, are ignored."""
+`tools`, `documents` and `chat_template_kwargs` go to the chat template. Other keys, and keys with the value None or
+NaN, are ignored."""
 
-FIELDS = ("messages", "prompt", "responses", "response", "chosen", "rejected", "text", "input_ids", "step_positions")
-# These are sent, so that the gateway refuses them. Without them it would silently score something else.
-REFUSED = ("attention_mask", "tools", "documents", "chat_template_kwargs")
+CONVERSATION_FIELDS = ("messages", "prompt", "responses", "response", "chosen", "rejected", "text", "input_ids")
+# A gateway that cannot pass these to the template refuses the row.
+TEMPLATE_FIELDS = ("tools", "documents", "chat_template_kwargs")
+# The mask is sent so that the gateway refuses padding, which it would otherwise score.
+FIELDS = (*CONVERSATION_FIELDS, *TEMPLATE_FIELDS, "step_positions", "attention_mask")
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,27 +43,76 @@ class Encoded:
     problem: Problem | None = None
     steps: int = 0
     """The number of `step_positions`."""
+    is_group: bool = False
+    """True if the row has `responses`."""
 
 
-def encode(row: Row) -> Encoded:
-    """Encodes a row as JSON in UTF-8, without unknown keys and None values. Arrays and tensors become lists."""
-    fields = {name: row[name] for name in FIELDS + REFUSED if row.get(name) is not None}
-    responses = fields.get("responses")
-    is_list = hasattr(responses, "__len__") and not isinstance(responses, (str, bytes, Mapping))
-    conversations = max(1, len(responses or ())) if is_list else 1 + ("chosen" in fields and "rejected" in fields)
+def records(rows: Any) -> Iterable[Row]:
+    """Returns the rows of an iterable, or those of a table, which would yield its columns."""
+    if isinstance(rows, (Mapping, str, bytes)):
+        raise TypeError(f"score_many() takes many rows, not one {type(rows).__name__}: pass a list of rows")
+    if hasattr(rows, "itertuples"):  # pandas
+        return (dict(zip(rows.columns, row, strict=True)) for row in rows.itertuples(index=False, name=None))
+    if hasattr(rows, "iter_rows"):  # Polars
+        rows = rows.iter_rows(named=True)
+    elif hasattr(rows, "to_pylist"):  # Arrow
+        rows = rows.to_pylist()
+    return cast(Iterable[Row], rows)
+
+
+def encode(row: object) -> Encoded:
+    """Encodes a row as JSON in UTF-8, without unknown keys and missing values. Arrays and tensors become lists."""
+    columns: Any = row._asdict() if hasattr(row, "_asdict") else row
+    # a row of pandas is not a Mapping
+    if not (hasattr(columns, "keys") and hasattr(columns, "get")):
+        found = "None" if row is None else f"of type {type(row).__name__}"
+        message = f'the row is {found}: pass a mapping, such as {{"messages": [...]}}'
+        return Encoded(b"", 1, Problem("wrong_type", "", message))
+    fields = {name: columns[name] for name in FIELDS if not is_missing(columns.get(name))}
+
+    is_group = "responses" in fields
+    conversations = _length(fields.get("responses")) or 1 + ("chosen" in fields and "rejected" in fields)
     try:
-        text = json.dumps(fields, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_plain)
-        return Encoded(text.encode(), conversations, steps=len(fields.get("step_positions", ())))
+        body = to_json(fields).encode()
     except (TypeError, ValueError, RecursionError) as error:
-        return Encoded(b"", conversations, Problem("wrong_type", "", f"the row cannot be written as JSON: {error}"))
+        problem = Problem("wrong_type", "", f"the row cannot be written as JSON: {error}")
+        return Encoded(b"", conversations, problem, is_group=is_group)
+    return Encoded(body, conversations, steps=_length(fields.get("step_positions")), is_group=is_group)
 
 
-def _plain(value: object) -> object:
-    """Converts values of numpy and torch to lists and numbers."""
-    if hasattr(value, "tolist"):
-        return value.tolist()
+def is_missing(value: object) -> bool:
+    """True for None, and for the values that pandas has in its place."""
+    return value is None or (isinstance(value, numbers.Real) and math.isnan(value)) or type(value).__name__ == "NAType"
+
+
+def to_json(value: object) -> str:
+    """Writes JSON. NaN is a missing value and becomes null."""
+    options: dict[str, Any] = {"ensure_ascii": False, "separators": (",", ":"), "default": _plain}
+    try:
+        return json.dumps(value, allow_nan=False, **options)
+    except ValueError:
+        text = json.dumps(value, **options)
+        value = json.loads(text, parse_constant=lambda name: None if name == "NaN" else float(name))
+        return json.dumps(value, allow_nan=False, **options)
+
+
+def _length(value: Any) -> int:
+    """Returns the length of a list or an array, and 0 for other values."""
+    try:
+        return 0 if isinstance(value, (str, bytes, Mapping)) else len(value)
+    except TypeError:
+        return 0
+
+
+def _plain(value: Any) -> object:
+    """Converts values of numpy, torch, pandas, Polars and Arrow to lists and numbers."""
+    if is_missing(value):
+        return None
+    for method in ("tolist", "to_list", "to_pylist", "as_py"):
+        if hasattr(value, method):
+            return getattr(value, method)()
     if isinstance(value, Mapping):
         return dict(value)
-    if isinstance(value, Sequence):
+    if isinstance(value, Sequence) and not isinstance(value, (bytes, bytearray)):
         return list(value)
     raise TypeError(f"{type(value).__name__} is neither text, a number, a list nor a mapping")

@@ -16,6 +16,8 @@ from .rows import Encoded, Row, encode
 CONVERSATIONS, BYTES = 64, 1 << 19
 # limits of the rows that were read and have not been yielded yet
 HELD_CALLS, HELD_BYTES = 4, 1 << 26
+# marks the end of the source, which None cannot do: it may be among the rows
+END: Row = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,9 +97,9 @@ class Run:
     def _is_full(self) -> bool:
         return self._conversations >= CONVERSATIONS or self._bytes >= BYTES
 
-    def add(self, row: Row | None) -> None:
-        """Adds a row; None marks the end of the source."""
-        if row is None:
+    def add(self, row: Row) -> None:
+        """Adds a row, or `END`."""
+        if row is END:
             self._has_ended = True
             return
         taken = Taken(self._taken, row, encode(row))

@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
-from functools import cache
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, ClassVar
 
 from swift.rewards import ORM, orms
 
-from .client import Client
+from .rewards import Rewards, template_fields
 from .rows import Messages
-
-client = cache(Client)
 
 
 class Assay(ORM):  # type: ignore[misc]
     """Scores conversations whose last message is the completion."""
 
-    def __call__(self, completions: list[str], messages: list[Messages], **_: Any) -> list[float]:
+    _options: ClassVar[Mapping[str, Any]] = {}
+
+    def __call__(self, completions: list[str], messages: list[Messages], **columns: Any) -> list[float]:
         """Returns a score for each completion."""
-        rows = [{"messages": turns} for turns in messages]
-        return [score for scored in client().score_many(rows) for score in scored.scores]
+        rows = [{"messages": turns, **template_fields(columns, index)} for index, turns in enumerate(messages)]
+        return Rewards.cached(self._options).of_all(rows)
+
+
+def register(name: str, **options: Any) -> None:
+    """Adds a function for `--reward_funcs NAME`, with the options of all adapters."""
+    # ms-swift logs the name of the class
+    orms[name] = type(name, (Assay,), {"_options": options})
 
 
 orms["assay"] = Assay

@@ -1,74 +1,99 @@
-"""Reward functions for TRL's trainers (GRPO, RLOO): `GRPOTrainer(reward_funcs=RewardFunction(url), ...)`."""
+"""Reward functions for TRL's trainers (GRPO, RLOO): `GRPOTrainer(reward_funcs=RewardFunction(model_or_url), ...)`."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterable, Sequence
-from typing import Any, ClassVar, Literal
+import itertools
+import math
+import os
+import re
+import sys
+import weakref
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeVar
 
-from .client import AsyncClient, Client
-from .results import Fingerprints
+from .metrics import Metrics, Rollout
+from .results import Result
+from .rewards import Missing, Rewards, Target, prompt_key, template_fields, tool_schemas
 from .rows import Messages, Row
-from .stream import Scored
 
 Texts = Sequence[str] | Sequence[Messages]
+Function = TypeVar("Function", bound="_Function")
+
+_functions: weakref.WeakSet[_Function] = weakref.WeakSet()
 
 
-class _Rewards:
+class _Function:
     """The common base of both reward functions."""
 
-    _kind: ClassVar[type[Client] | type[AsyncClient]]
-
     def __init__(
-        self,
-        url: str | Sequence[str] | None = None,
-        *,
-        missing: Literal["raise", "none"] = "raise",
-        name: str = "assay",
-        **options: Any,
+        self, url: Target = None, *, missing: Missing = "raise", name: str | None = None, **options: Any
     ) -> None:
         """Creates a function for `reward_funcs`.
 
         Args:
-            url: the address of the gateway, or of several; by default `ASSAY_URL`.
+            url: the address of the gateway, or of several; by default `ASSAY_URL`. For a model (a folder, or
+                owner/name on the hub), a server is started as by `serve`.
             missing: what to do if a completion has no score after all retries. "raise" ends the training. "none"
-                returns None as its reward, and TRL continues (see the README for the consequences).
-            name: the name in the trainer's logs.
-            options: options of `Client`: `model`, `truncation`, `timeout`, ...
+                returns None as its reward, and TRL continues (see the README for the consequences). A number is used
+                as the reward.
+            name: the name in the trainer's logs; by default that of the model if it is given, or `assay`. A default
+                name that another reward function has gets a number.
+            options: options of `Client` (`model`, `truncation`, `system_message`, ...), and with a model those of
+                `serve`. `tools`, `documents` and `chat_template_kwargs` replace those of the data set and the trainer.
         """
-        if missing not in ("raise", "none"):
-            raise ValueError(f"missing is {missing!r}, but must be 'raise' or 'none'")
-        self.__name__ = name
-        self._missing = missing
-        self._client: Any = self._kind(url, **options)
-        # shared by all steps of the training
-        self._fingerprints = Fingerprints(mixed=options.get("mixed_fingerprints", False))
+        # the default leaves the choice to ASSAY_OPTIONS
+        options |= {"url": url, "missing": None if missing == "raise" else missing}
+        self._rewards = Rewards(options, takes_none=True)
+        self._metrics = Metrics()
+        self.__name__: str = name or _unused_name(self._rewards.model or "assay")
+        _functions.add(self)
 
-    def _of(self, answers: Iterable[Scored]) -> list[float | None]:
-        results = [result for answer in answers for result in answer.results]
-        self._fingerprints.check(results)
-        return [result.value if self._missing == "none" else result.score for result in results]
+    @property
+    def url(self) -> str:
+        """The address of the gateway in use. A browser shows its status page there."""
+        return self._rewards.client.url
+
+    def close(self) -> None:
+        """Ends the server, if this function has started one."""
+        self._rewards.client.close()
+        _functions.discard(self)
+
+    def __enter__(self: Function) -> Function:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _log(self, arguments: Mapping[str, Any], rollouts: Sequence[Rollout]) -> None:
+        log_metric: Callable[[str, float], None] | None = arguments.get("log_metric")
+        if log_metric is None:
+            return
+        for figure, values in self._metrics.observe(rollouts).items():
+            for value in values or ([math.nan] if _needs_all_metrics() else []):
+                log_metric(f"{self.__name__}/{figure}", float(value))
 
 
-class RewardFunction(_Rewards):
+class RewardFunction(_Function):
     """Returns the rewards of completions: one raw logit for each."""
 
-    _kind = Client
-
-    def __call__(self, prompts: Texts, completions: Texts, **_: Any) -> list[float | None]:
+    def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
-        return self._of(self._client.score_many(conversations(prompts, completions)))
+        fields = _template_fields(arguments, len(prompts))
+        results = self._rewards.results(_rows(prompts, completions, fields))
+        self._log(arguments, _rollouts(prompts, completions, fields, results))
+        return [self._rewards.reward(result) for result in results]
 
 
-class AsyncRewardFunction(_Rewards):
+class AsyncRewardFunction(_Function):
     """The same as a coroutine. It runs concurrently with other asynchronous reward functions."""
 
-    _kind = AsyncClient
-
-    async def __call__(self, prompts: Texts, completions: Texts, **_: Any) -> list[float | None]:
+    async def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
-        rows = conversations(prompts, completions)
-        return self._of([answer async for answer in self._client.score_many(rows)])
+        fields = _template_fields(arguments, len(prompts))
+        results = await self._rewards.results_async(_rows(prompts, completions, fields))
+        self._log(arguments, _rollouts(prompts, completions, fields, results))
+        return [self._rewards.reward(result) for result in results]
 
 
 # TRL before 1.14 requires this mark, which needs Python 3.12
@@ -86,3 +111,50 @@ def conversations(prompts: Texts, completions: Texts) -> list[Row]:
             turns = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else prompt
             rows.append({"messages": [*turns, *completion]})
     return rows
+
+
+def _rows(prompts: Texts, completions: Texts, fields: Sequence[Row]) -> list[Row]:
+    return [{**row, **own} for row, own in zip(conversations(prompts, completions), fields, strict=True)]
+
+
+def _template_fields(arguments: Mapping[str, Any], count: int) -> list[Row]:
+    """Returns the fields for the template of each completion: the data set's columns, or the trainer's tools."""
+    # TRL does not pass its tools, but `log_metric` is a method of the trainer
+    trainer = getattr(arguments.get("log_metric"), "__self__", None)
+    environments = getattr(trainer, "_batch_environments", None)
+    if environments and len(environments) == count and (by_environment := getattr(trainer, "_env_tools", None)):
+        schemas = {name: tool_schemas(by_environment[name]) for name in set(environments)}
+        tools = [schemas[name] for name in environments]
+    else:
+        tools = [tool_schemas(getattr(trainer, "tools", None))] * count
+    return [({"tools": own} if own else {}) | template_fields(arguments, index) for index, own in enumerate(tools)]
+
+
+def _rollouts(prompts: Texts, completions: Texts, fields: Sequence[Row], results: Sequence[Result]) -> list[Rollout]:
+    return [
+        Rollout(prompt_key({"prompt": prompt, **own}), prompt_key({"completion": response}), _length(response), result)
+        for prompt, response, own, result in zip(prompts, completions, fields, results, strict=True)
+    ]
+
+
+def _length(completion: Any) -> int:
+    """Returns the number of characters of a text, or of the texts in messages and their parts."""
+    if isinstance(completion, str):
+        return len(completion)
+    if isinstance(completion, Mapping):
+        return sum(_length(completion.get(key)) for key in ("content", "reasoning_content", "text"))
+    return sum(map(_length, completion)) if isinstance(completion, Sequence) else 0
+
+
+def _unused_name(name: str) -> str:
+    """Returns a name that no other reward function has: TRL would log the mean of both under it."""
+    used = {function.__name__ for function in _functions}
+    numbered = (f"{name}_{number}" for number in itertools.count(2))
+    return next(each for each in itertools.chain([name], numbered) if each not in used)
+
+
+def _needs_all_metrics() -> bool:
+    """True if the processes must log the same names. Otherwise older versions of TRL can hang in their exchange."""
+    version = getattr(sys.modules.get("trl"), "__version__", "")
+    is_recent = tuple(map(int, re.findall(r"\d+", version)[:2])) >= (1, 16)
+    return os.getenv("WORLD_SIZE", "1") != "1" and not is_recent

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import cache
 from typing import Any
 
-from .client import AsyncClient
+from .rewards import Rewards, template_fields
+from .rows import is_missing
 
-client = cache(AsyncClient)
+# verl passes these beside `reward_kwargs`
+VERL_ARGUMENTS = ("reward_router_address", "reward_model_tokenizer")
 
 
 async def compute_score(
@@ -17,11 +18,19 @@ async def compute_score(
     ground_truth: Any,
     extra_info: Mapping[str, Any],
     prompt: str = "question",
-    **_: Any,
+    **options: Any,
 ) -> float:
     """Returns a response's score. verl does not pass the prompt: it has to be in `extra_info`, as text or messages.
 
-    `prompt` is its key there; set it with `reward.custom_reward_function.reward_kwargs.prompt`.
+    `prompt` is its key there. Set it and the options of all adapters in `reward.custom_reward_function.reward_kwargs`.
     """
-    [result] = await client().score(prompt=extra_info[prompt], responses=[solution_str])
-    return result.score
+    columns = extra_info or {}
+    if is_missing(columns.get(prompt)):
+        raise KeyError(
+            f"extra_info has no prompt under {prompt!r}, and verl does not pass it otherwise: add it to the data's "
+            "extra_info, or name its key with +reward.custom_reward_function.reward_kwargs.prompt=KEY "
+            f"(extra_info has {', '.join(columns) or 'no keys'})"
+        )
+
+    rewards = Rewards.cached({name: value for name, value in options.items() if name not in VERL_ARGUMENTS})
+    return await rewards.of_one({"prompt": columns[prompt], "responses": [solution_str], **template_fields(columns)})

@@ -1,0 +1,135 @@
+"""`serve`: starts `assay up` for a model, and returns a client of it."""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import json
+import os
+import re
+import shutil
+import socket
+import sysconfig
+import uuid
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from .client import Client
+from .display import Display
+from .errors import ServerError
+from .lease import Lease
+
+CLIENT_OPTIONS = frozenset(inspect.signature(Client).parameters) - {"url"}
+DEFAULT_FLAGS = {"listen": "127.0.0.1:0", "http": "none"}
+# set by torchrun, accelerate and DeepSpeed, and by the MPI launchers that accelerate uses for CPUs
+RANK_VARIABLES = ("LOCAL_RANK", "OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID", "MV2_COMM_WORLD_LOCAL_RANK")
+LAUNCH_VARIABLES = ("MASTER_ADDR", "MASTER_PORT", "TORCHELASTIC_RUN_ID")
+# a path, or owner/name; the host of an address has a dot or a port
+MODEL_PATTERN = re.compile(r"(\.{0,2}/|~|(?!localhost/)[\w-]+/.)")
+
+
+def serve(
+    model: str | os.PathLike[str], *, shared: bool | None = None, progress: bool = True, **options: Any
+) -> Client:
+    """Starts a server for a model on a free loopback port, waits until it is ready, and returns a client.
+
+    The server ends when the client is closed or collected, or when this process ends in any way.
+
+    Args:
+        model: a folder, or owner/name on the hub.
+        shared: use one server with the other processes of this machine that ask for the same model and flags. It ends
+            with the last of them. By default true under `accelerate launch`, torchrun and mpirun.
+        progress: show the download and the loading on standard error.
+        options: options of `Client`, such as `truncation`. All others are flags of `assay up`: `device="cuda"`,
+            `tensor_parallel=2`, `offline=True`.
+
+    Raises:
+        ServerError: the server cannot start. The message is the server's own.
+    """
+    return serve_with(model, {"shared": shared, "progress": progress, **options})
+
+
+def serve_with(model: str | os.PathLike[str], options: Mapping[str, Any]) -> Client:
+    """Does the work of `serve`. Here, `options` can have `model`: the adapter that the client uses."""
+    if os.name != "posix":
+        raise ServerError("serve() needs Linux or macOS: run assay up there, and pass its address to Client")
+    model = os.path.expanduser(model)
+    flags = {name: value for name, value in options.items() if name not in CLIENT_OPTIONS}
+    shared = flags.pop("shared", None)
+    display = Display.on_stderr(model) if flags.pop("progress", True) else Display.hidden()
+
+    client_options = {name: value for name, value in options.items() if name in CLIENT_OPTIONS}
+    # a client can only lower the server's limit
+    flags["max_length"] = client_options.pop("max_length", None)
+    if flags.get("adapters") and not client_options.get("model"):
+        client_options["model"] = flags["name"] = flags.get("name") or model_name(model)
+    # wrong options fail before the model is downloaded
+    Client("unused", **client_options)
+
+    command = [find_binary(), "up", f"--model={model}", *command_flags({**DEFAULT_FLAGS, **flags})]
+    if shared is None:
+        shared = any(os.environ.get(name, "-1") != "-1" for name in RANK_VARIABLES)
+    lease = Lease.acquire(shared_key(model, command) if shared else uuid.uuid4().hex[:20], command, display)
+
+    client = Client(lease.url, **client_options)
+    client._lease = lease
+    return client
+
+
+def is_model(target: object) -> bool:
+    """True for a folder or a name on the hub, false for the address of a gateway."""
+    if not isinstance(target, str):
+        return isinstance(target, os.PathLike)
+    return bool(MODEL_PATTERN.match(target)) or os.path.isfile(os.path.join(target, "config.json"))
+
+
+def model_name(model: str | os.PathLike[str]) -> str:
+    """Returns the last part of a model's path."""
+    return os.path.basename(os.path.abspath(model))
+
+
+def find_binary() -> str:
+    """Returns the command: `ASSAY_BINARY`, the one of this Python environment, or the one on the PATH."""
+    if named := os.environ.get("ASSAY_BINARY"):
+        if found := shutil.which(named):
+            return found
+        raise ServerError(f"ASSAY_BINARY is {named}, which is not an executable file")
+
+    # the environment need not be activated; pip also installs with --user and with --target
+    folders = [
+        sysconfig.get_path("scripts"),
+        sysconfig.get_path("scripts", sysconfig.get_preferred_scheme("user")),
+        str(Path(__file__).parents[1] / "bin"),
+    ]
+    if found := shutil.which("assay", path=os.pathsep.join(folders)) or shutil.which("assay"):
+        return found
+    raise ServerError(
+        f"the command assay is neither in {folders[0]} nor on the PATH: "
+        "install Assay's wheel that has the command, or set ASSAY_BINARY to its path"
+    )
+
+
+def command_flags(options: Mapping[str, Any]) -> list[str]:
+    """Converts keyword arguments to flags. True is a switch, None and False are left out."""
+    flags = []
+    for name, value in sorted(options.items()):
+        flag = "--" + name.replace("_", "-")
+        if value is True:
+            flags.append(flag)
+        elif isinstance(value, Mapping):
+            flags += [f"{flag}={key}={entry}" for key, entry in value.items()]
+        elif isinstance(value, (list, tuple)):
+            flags += [f"{flag}={entry}" for entry in value]
+        elif value is not None and value is not False:
+            flags.append(f"{flag}={value}")
+    return flags
+
+
+def shared_key(model: str, command: list[str]) -> str:
+    """Returns a key that is equal for the processes of one launch that ask for the same server."""
+    launch = [os.environ.get(name) for name in LAUNCH_VARIABLES]
+    # a folder with new weights is another model
+    changed = max((file.stat().st_mtime_ns for file in Path(model).glob("*.safetensors")), default=0)
+    identity = [socket.gethostname(), launch, os.getcwd(), command, changed]
+    return hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:20]

@@ -1,0 +1,116 @@
+"""Tests rows as pandas, numpy and Arrow give them, and the client's options, with the real `assay`."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import numpy
+import pandas
+import pyarrow
+import pytest
+
+from assay_reward import AssayError, Client, RefusedError
+from fake import Gateway
+from served import Assay, assay_score
+
+Connect = Callable[..., Any]
+QUESTION = [{"role": "user", "content": "2 + 2?"}]
+GROUP = {"prompt": QUESTION, "responses": ["4", "5"]}
+
+
+def values(answers: Any) -> list[list[float | None]]:
+    return [[result.value for result in answer.results] for answer in answers]
+
+
+@pytest.mark.parametrize(
+    "kind", [tuple, numpy.array, lambda it: numpy.array(it, dtype=object), pandas.Series, pandas.array, pyarrow.array]
+)
+def test_arrays_are_lists(assay: Assay, connect: Connect, kind: Any) -> None:
+    client = connect(assay.url)
+    expected = client.score(**GROUP, step_positions=[2, 3])
+    found = client.score(prompt=numpy.array(QUESTION), responses=kind(["4", "5"]), step_positions=kind([2, 3]))
+    assert [(result.score, result.steps) for result in found] == [(result.score, result.steps) for result in expected]
+    assert client.score(input_ids=kind([2, 7])).score == client.score(input_ids=[2, 7]).score
+
+
+def test_tables_have_the_scores_of_their_rows(assay: Assay, connect: Connect, tmp_path: Path) -> None:
+    rows: list[dict[str, Any]] = [GROUP, {"text": "a"}, {"prompt": QUESTION, "responses": ["4", None]}]
+    rows += [{"input_ids": [2, 7]}, {"prompt": QUESTION, "response": "4"}]
+    expected = [line["scores"] for line in assay_score(tmp_path, rows)]
+    pandas.DataFrame(rows).to_parquet(tmp_path / "rows.parquet")
+
+    client = connect(assay.url)
+    for frame in (pandas.DataFrame(rows), pandas.read_parquet(tmp_path / "rows.parquet")):
+        tables = [frame, frame.convert_dtypes(), frame.to_dict("records"), frame.itertuples()]
+        tables += [(row for _, row in frame.iterrows()), pyarrow.Table.from_pandas(frame)]
+        for table in tables:
+            assert values(client.score_many(table)) == expected, type(table)
+
+
+@pytest.mark.parametrize("missing", [None, math.nan, numpy.float32("nan"), pandas.NA])
+def test_a_missing_response_fails_alone(assay: Assay, missing: Any) -> None:
+    with Client(assay.url) as client:
+        assert [result.ok for result in client.score(prompt="a", responses=["4", missing])] == [True, False]
+        row: dict[str, Any] = {"prompt": "a", "response": "4", "responses": missing, "tools": missing}
+        assert client.score(**row).ok
+
+
+@pytest.mark.parametrize("wrong", [None, math.nan, "text", 7, QUESTION, {}, {"text": b"a"}, {"input_ids": b"ab"}])
+def test_a_row_that_is_not_one_is_invalid_and_loses_no_other(assay: Assay, connect: Connect, wrong: Any) -> None:
+    rows = [{"text": "a"}, wrong, {"text": "b"}]
+    for source in (rows, iter(rows)):
+        answers = list(connect(assay.url).score_many(source))
+        assert [answer.results[0].status for answer in answers] == ["ok", "invalid", "ok"]
+
+
+def test_one_row_is_not_taken_for_many(gateway: Gateway, connect: Connect) -> None:
+    with pytest.raises(TypeError, match="pass a list of rows"):
+        list(connect(gateway.url).score_many(GROUP))
+
+
+def test_a_result_has_the_id_of_its_request(assay: Assay, gateway: Gateway, connect: Connect) -> None:
+    assert connect(gateway.url).score(text="a").request_id == gateway.headers[0]["x-request-id"]
+    client = connect(assay.url)
+    first, second = client.score(**GROUP)
+    assert first.request_id == second.request_id != client.score(text="a").request_id
+
+
+def test_tokenize_returns_what_is_scored(assay: Assay, connect: Connect) -> None:
+    client = connect(assay.url)
+    for text, result in zip(client.tokenize(**GROUP), client.score(**GROUP), strict=True):
+        assert "2 + 2?" in text.text
+        assert client.score(input_ids=text.ids).score == result.score
+    [long] = connect(assay.url, max_length=4).tokenize(prompt="a", response="b")
+    assert (long.status, long.problem.code) == ("too_long", "too_long")
+
+
+def test_a_generation_can_be_required(assay: Assay, connect: Connect) -> None:
+    assert connect(assay.url, min_generation=1).score(text="a").generation == 1
+    assert connect(assay.url, generation=1).score(text="a").generation == 1
+    for option in ("generation", "min_generation"):
+        with pytest.raises(AssayError):
+            _ = connect(assay.url, timeout=1, **{option: 9}).score(text="a").score
+
+
+def test_an_address_with_a_path_works_or_says_what_to_do(assay: Assay, connect: Connect) -> None:
+    assert connect(f"{assay.url}/assay/v1/score").score(text="a").ok
+    with pytest.raises(RefusedError, match=f"leave out the path, as in {assay.url}$"):
+        connect(f"{assay.url}/v1").score(text="a")
+
+
+@pytest.mark.parametrize("option", [{"truncation": True}, {"system_message": "merge"}, {"reasoning": False}])
+def test_a_wrong_choice_names_the_right_ones(option: dict[str, Any]) -> None:
+    with pytest.raises(ValueError, match=f"{next(iter(option))} is .*, but must be one of '"):
+        Client("unused", **option)
+
+
+def test_a_gateway_that_lacks_an_option_is_too_old(gateway: Gateway, connect: Connect) -> None:
+    # the answer of version 0.3.0
+    message = "unknown field `reasoning`, expected one of `model`, `max_length`"
+    error = {"code": "bad_request", "path": "options.reasoning", "message": message}
+    gateway.faults.append(lambda handler: handler.answer(400, {"error": error}))
+    with pytest.raises(RefusedError, match="too old for the option reasoning"):
+        connect(gateway.url, reasoning="drop").score(text="a")

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Test assay on this machine's GPU: correctness, speed, and the promises of docs/gpu.md.
+"""Test assay on this machine's GPU: correctness, speed, and the promises of README.md beside this file.
 
     ./run.py A                     kernels, algorithms, speed of full steps, races, profiles: under 4 minutes
     ./run.py B                     golden, bits, speeds, Hugging Face, loading, two ranks: under 7 minutes

@@ -48,7 +48,7 @@ fn check_gpus(settings: &ShardSettings) -> Vec<Finding> {
     let mut findings = vec![judge_driver(std::fs::read_to_string(DRIVER_VERSION_FILE).ok().as_deref())];
     findings.extend(gpus.iter().map(check_device));
     if let Err(error) = check_nccl(&gpus, settings.tensor_parallel.get()) {
-        findings.push(Finding::error(error.to_string(), "docs/cluster.md#on-gpus"));
+        findings.push(Finding::error(error.to_string(), "docs/gpu.md#errors"));
     }
     findings
 }
@@ -126,7 +126,7 @@ fn judge_driver(version: Option<&str>) -> Finding {
 fn check_device(compute: &Compute) -> Finding {
     match compute.check_available() {
         Ok(()) => Finding::ok(format!("{} can be used", compute.device)),
-        Err(error) => Finding::error(format!("{}: {error}", compute.device), "docs/cluster.md#on-gpus"),
+        Err(error) => Finding::error(format!("{}: {error}", compute.device), "docs/gpu.md#errors"),
     }
 }
 

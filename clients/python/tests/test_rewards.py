@@ -213,13 +213,21 @@ def test_figures_are_measured_within_groups(gateway: Gateway) -> None:
         "alone": ["1"],
     }
     assert logged(function, groups) == pytest.approx({
-        "reward": 26 / 13, "response_length": 29 / 13, "repeated": 1 / 13, "longest_wins": 2 / 3, "no_spread": 1 / 5,
+        "reward": 26 / 13, "response_length": 29 / 13, "repeated": 1 / 13, "longest_wins": 1 / 3, "no_spread": 1 / 5,
         "truncated": 1 / 14, "missing": 1 / 14,
     })  # fmt: skip
 
     collapsed = logged(function, {"no spread": ["1", "1"], "new": ["1", "1"]})
     assert (collapsed["repeated"], collapsed["no_spread"]) == (3 / 4, 1)
     assert "longest_wins" not in collapsed
+
+
+def test_the_length_is_that_of_all_that_the_policy_has_written() -> None:
+    call: Any = {"role": "assistant", "content": None, "reasoning_content": "hm", "tool_calls": [{"name": "f"}]}
+    answer: Any = {"role": "assistant", "content": [{"type": "text", "text": "größer"}]}
+    values: dict[str, float] = {}
+    RewardFunction()([QUESTION], [[call, {"role": "tool", "content": "123"}, answer]], log_metric=values.__setitem__)
+    assert values["assay/response_length"] == len('hm[{"name":"f"}]größer')
 
 
 def test_the_memory_of_responses_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pytest
 
-from assay_reward import ServerError, serve
+from assay_reward import Client, FingerprintError, ServerError, serve
 from assay_reward.server import command_flags, find_binary, is_model
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
 from fake import Gateway
@@ -108,6 +108,14 @@ def test_options_go_to_the_client_or_to_the_server(capsys: pytest.CaptureFixture
     assert capsys.readouterr().err == ""
     options = {"tensor_parallel": 2, "offline": True, "no": False, "none": None, "adapters": {"a": Path("b")}, "n": 0}
     assert command_flags(options) == ["--adapters=a=b", "--n=0", "--offline", "--tensor-parallel=2"]
+
+
+def test_the_client_of_a_model_with_adapters_uses_the_model() -> None:
+    model = MODEL.with_name("qwen3")
+    with serve(model, adapters={"lora": MODEL.with_name("adapters") / "qwen3-lora"}) as client, serve(model) as plain:
+        assert client.score(text="a").score == plain.score(text="a").score
+        with Client(client.url, model="lora") as adapted:
+            assert adapted.score(text="a").score != plain.score(text="a").score
 
 
 def test_servers_that_start_at_once_get_ports_of_their_own() -> None:
@@ -316,6 +324,21 @@ def test_a_reward_function_takes_a_model(tmp_path: Path, monkeypatch: pytest.Mon
         assert (function.__name__, other.__name__) == ("gemma2-v4", "gemma2-v4_2")
     assert not is_listening(function.url)
     assert not is_listening(other.url)
+
+
+def test_a_run_goes_on_after_a_promotion_only_if_it_allows_that(command: Path) -> None:
+    with RewardFunction(MODEL.with_name("qwen3"), mixed_fingerprints=True) as function:
+        strict = RewardFunction(function.url)
+        before = function(["a"], ["b"])
+        assert strict(["a"], ["b"]) == before
+
+        adapter = MODEL.with_name("adapters") / "qwen3-lora"
+        subprocess.run(
+            [command, "models", "load", "--endpoint", function.url, "--adapter", adapter, "--promote"], check=True
+        )
+        assert function(["a"], ["b"]) != before
+        with pytest.raises(FingerprintError):
+            strict(["a"], ["b"])
 
 
 def test_models_are_told_from_addresses(monkeypatch: pytest.MonkeyPatch) -> None:

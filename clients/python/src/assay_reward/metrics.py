@@ -1,7 +1,7 @@
 """Figures that show what a reward rewards, for a trainer's log.
 
 A group is the responses to one prompt in one call. Each figure is a list of observations, so that their mean is right
-over any number of calls and processes.
+over any number of calls and processes. The gateway's statistics have the same definitions.
 """
 
 from __future__ import annotations
@@ -71,10 +71,8 @@ def _has_spread(group: Sequence[Rollout]) -> bool:
 
 
 def _longest_wins(group: Sequence[Rollout]) -> bool | None:
-    """Returns whether the longest response has the highest score; None if several are the longest."""
-    # the prompt is the same, so the longest conversation has the longest response
-    lengths = [rollout.result.truncated_from or rollout.result.tokens for rollout in group]
-    if lengths.count(max(lengths)) > 1:
+    """Returns whether the longest response has a higher score than all others; None if several are the longest."""
+    longest, *others = sorted(group, key=lambda rollout: rollout.length, reverse=True)
+    if others[0].length == longest.length:
         return None
-    longest = group[lengths.index(max(lengths))]
-    return longest.result.score == max(rollout.result.score for rollout in group)
+    return all(longest.result.score > other.result.score for other in others)

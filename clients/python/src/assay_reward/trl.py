@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import itertools
+import json
 import math
 import os
 import re
@@ -132,17 +133,21 @@ def _template_fields(arguments: Mapping[str, Any], count: int) -> list[Row]:
 
 def _rollouts(prompts: Texts, completions: Texts, fields: Sequence[Row], results: Sequence[Result]) -> list[Rollout]:
     return [
-        Rollout(prompt_key({"prompt": prompt, **own}), prompt_key({"completion": response}), _length(response), result)
+        Rollout(prompt_key({"prompt": prompt, **own}), repr(response), _length(response), result)
         for prompt, response, own, result in zip(prompts, completions, fields, results, strict=True)
     ]
 
 
 def _length(completion: Any) -> int:
-    """Returns the number of characters of a text, or of the texts in messages and their parts."""
+    """Returns the number of characters of a text, or of what the policy has written in messages."""
     if isinstance(completion, str):
         return len(completion)
-    if isinstance(completion, Mapping):
-        return sum(_length(completion.get(key)) for key in ("content", "reasoning_content", "text"))
+    if isinstance(completion, Mapping) and completion.get("role", "assistant") == "assistant":
+        calls = completion.get("tool_calls")
+        texts = [completion.get(key) for key in ("content", "reasoning_content", "text")]
+        return _length(texts) + (
+            len(json.dumps(calls, ensure_ascii=False, separators=(",", ":"), default=str)) if calls else 0
+        )
     return sum(map(_length, completion)) if isinstance(completion, Sequence) else 0
 
 

@@ -72,6 +72,11 @@ class Handler(BaseHTTPRequestHandler):
             self.server.faults.popleft()(self)
             return
         call = json.loads(body)
+        if self.path.endswith("/tokenize"):
+            # like version 0.3.0, which takes any prompt for the user's text
+            result = {"status": "ok", "text": json.dumps(call["items"]), "ids": []}
+            self.answer(200, {"items": [{"results": [result]}]})
+            return
         self.server.calls.append(call)
         items = [{"results": [self.server.score(text) for text in texts(row)]} for row in call["items"]]
         self.answer(

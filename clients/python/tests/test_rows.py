@@ -66,6 +66,27 @@ def test_a_row_that_is_not_one_is_invalid_and_loses_no_other(assay: Assay, conne
         assert [answer.results[0].status for answer in answers] == ["ok", "invalid", "ok"]
 
 
+def test_the_columns_of_logged_rollouts_are_sent(gateway: Gateway, connect: Connect) -> None:
+    logged = {"prompt": QUESTION, "completion": "4"}
+    dumped = {"input": "user\n2 + 2?\nassistant\n", "output": "4", "score": 1.0, "step": 3}
+    answered = {"prompt": "a", "response": "b"}
+    rows = [logged | {"advantage": 1}, dumped | {"gts": "4"}, answered | dumped | {"completion": object()}]
+    list(connect(gateway.url).score_many(rows))
+    assert gateway.calls[0]["items"] == [logged, dumped, answered]
+
+
+def test_a_gateway_that_renders_a_prompt_twice_gets_one_warning(
+    gateway: Gateway, connect: Connect, caplog: pytest.LogCaptureFixture
+) -> None:
+    client = connect(gateway.url)
+    client.score(prompt="What is <start_of_turn>?", response="b")
+    assert caplog.messages == []
+    for _ in range(2):
+        client.score(prompt="<bos><start_of_turn>user\na<end_of_turn>\n<start_of_turn>model\n", response="b")
+    [message] = caplog.messages
+    assert "already rendered" in message
+
+
 def test_one_row_is_not_taken_for_many(gateway: Gateway, connect: Connect) -> None:
     with pytest.raises(TypeError, match="pass a list of rows"):
         list(connect(gateway.url).score_many(GROUP))

@@ -533,7 +533,7 @@ def _reply(response: httpx2.Response) -> Reply:
 
 
 def _encode_arguments(method: str, row: Mapping[str, Any]) -> Encoded:
-    unknown = row.keys() - {*FIELDS, "id"}
+    unknown = row.keys() - {*FIELDS, "completion", "id"}
     if unknown or not row:
         raise TypeError(
             f"{method}() takes one of messages, prompt and responses, prompt and response, chosen and rejected, text, "

@@ -30,7 +30,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from .errors import RefusedError, UnavailableError
 from .results import PASSING, Problem, Result, Tokenized
-from .rows import Encoded
+from .rows import Encoded, encode
 
 log = logging.getLogger("assay_reward")
 T = TypeVar("T")
@@ -125,6 +125,8 @@ class Gateways:
     """The index of the gateway in use. It changes only after a failure."""
     largest: int | None = None
     """Maximum size of a request in bytes; None until it was needed."""
+    has_checked_rendered: bool = False
+    """True once a call has checked what the gateway does with rendered prompts."""
 
     def leave(self, url: str) -> None:
         """Changes to the next gateway, unless another call has done so."""
@@ -134,6 +136,10 @@ class Gateways:
 
 def scores(gateways: Gateways, rows: Sequence[Encoded]) -> Steps[list[Results]]:
     """Scores rows. A row without a score has the reason in its results. Raises only if no gateway has responded."""
+    if not gateways.has_checked_rendered and any(row.has_rendered_prompt for row in rows):
+        gateways.has_checked_rendered = True
+        yield from _warn_if_rendered_twice(gateways)
+
     patience = Patience(gateways.timeout)
     results = {number: _all_of(row, "invalid", row.problem) for number, row in enumerate(rows) if row.problem}
     waiting = [number for number in range(len(rows)) if number not in results]
@@ -152,6 +158,18 @@ def scores(gateways: Gateways, rows: Sequence[Encoded]) -> Steps[list[Results]]:
         log.warning("%d rows have no score yet (%s)", len(waiting), results[waiting[0]][0].problem)
         yield pause
     return [results[number] for number in range(len(rows))]
+
+
+def _warn_if_rendered_twice(gateways: Gateways) -> Steps[None]:
+    """Older gateways do not parse a rendered prompt, and do not say so."""
+    prompt = "<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n"
+    rendered = yield from tokens(gateways, encode({"prompt": prompt, "response": "b"}))
+    plain = yield from tokens(gateways, encode({"prompt": "a", "response": "b"}))
+    if rendered != plain:
+        log.warning(
+            "a prompt is already rendered, and the gateway is too old to parse it: the model reads it inside a second "
+            "template, and its scores mean little; upgrade the gateway, or pass prompts as messages"
+        )
 
 
 def _scores_once(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]) -> Steps[list[Results]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import numbers
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias, cast
@@ -22,7 +23,8 @@ Documents: TypeAlias = Sequence[Mapping[str, Any]] | str
 
 Row: TypeAlias = Mapping[str, Any]
 """One of `{"messages"}`, `{"prompt", "responses"}`, `{"prompt", "response"}`, `{"prompt", "chosen", "rejected"}`,
-`{"text"}`, `{"input_ids"}`. Each may have `step_positions`: numbers of tokens after which scores are also read.
+`{"prompt", "completion"}` as TRL logs it, a row of verl's dumps, `{"text"}`, `{"input_ids"}`.
+Each may have `step_positions`: numbers of tokens after which scores are also read.
 `tools`, `documents` and `chat_template_kwargs` go to the chat template. Other keys, and keys with the value None or
 NaN, are ignored."""
 
@@ -31,6 +33,12 @@ CONVERSATION_FIELDS = ("messages", "prompt", "responses", "response", "chosen", 
 TEMPLATE_FIELDS = ("tools", "documents", "chat_template_kwargs")
 # The mask is sent so that the gateway refuses padding, which it would otherwise score.
 FIELDS = (*CONVERSATION_FIELDS, *TEMPLATE_FIELDS, "step_positions", "attention_mask")
+# These identify a rollout that verl has dumped.
+VERL_FIELDS = ("input", "output", "score", "step")
+# the first marker of the common chat templates, after any start tokens
+RENDERED = re.compile(
+    r"(\s|<bos>|<s>|<\|begin_of_text\|>)*(<\|im_start\|>|<\|start_header_id\|>|<start_of_turn>|\[INST\]|\[SYSTEM_PROMPT\])"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +53,7 @@ class Encoded:
     """The number of `step_positions`."""
     is_group: bool = False
     """True if the row has `responses`."""
+    has_rendered_prompt: bool = False
 
 
 def records(rows: Any) -> Iterable[Row]:
@@ -68,7 +77,7 @@ def encode(row: object) -> Encoded:
         found = "None" if row is None else f"of type {type(row).__name__}"
         message = f'the row is {found}: pass a mapping, such as {{"messages": [...]}}'
         return Encoded(b"", 1, Problem("wrong_type", "", message))
-    fields = {name: columns[name] for name in FIELDS if not is_missing(columns.get(name))}
+    fields = _fields(columns)
 
     is_group = "responses" in fields
     conversations = _length(fields.get("responses")) or 1 + ("chosen" in fields and "rejected" in fields)
@@ -77,7 +86,13 @@ def encode(row: object) -> Encoded:
     except (TypeError, ValueError, RecursionError) as error:
         problem = Problem("wrong_type", "", f"the row cannot be written as JSON: {error}")
         return Encoded(b"", conversations, problem, is_group=is_group)
-    return Encoded(body, conversations, steps=_length(fields.get("step_positions")), is_group=is_group)
+    steps = _length(fields.get("step_positions"))
+    return Encoded(body, conversations, None, steps, is_group, has_rendered_prompt=is_rendered(fields.get("prompt")))
+
+
+def is_rendered(prompt: object) -> bool:
+    """True for a text that a chat template has rendered."""
+    return isinstance(prompt, str) and RENDERED.match(prompt) is not None
 
 
 def is_missing(value: object) -> bool:
@@ -94,6 +109,16 @@ def to_json(value: object) -> str:
         text = json.dumps(value, **options)
         value = json.loads(text, parse_constant=lambda name: None if name == "NaN" else float(name))
         return json.dumps(value, allow_nan=False, **options)
+
+
+def _fields(columns: Any) -> dict[str, Any]:
+    """Returns the columns that a gateway reads."""
+    fields = {name: columns[name] for name in FIELDS if not is_missing(columns.get(name))}
+    if not fields.keys() & {"responses", "response"} and not is_missing(columns.get("completion")):
+        fields["completion"] = columns["completion"]
+    if not fields.keys() & {*CONVERSATION_FIELDS, "completion"} and set(VERL_FIELDS) <= set(columns.keys()):
+        fields |= {name: columns[name] for name in VERL_FIELDS}
+    return fields
 
 
 def _length(value: Any) -> int:

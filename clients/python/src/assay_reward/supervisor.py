@@ -96,7 +96,10 @@ class Supervisor:
 
     def reported_url(self) -> str:
         """Returns the server's URL, or nothing if it does not serve yet."""
-        return self.ready_file.read_text().strip() if self.ready_file.exists() else self.logged_url
+        try:
+            return self.ready_file.read_text().strip()
+        except FileNotFoundError:
+            return self.logged_url
 
     def watch(self, server: subprocess.Popen[bytes]) -> socket.socket | None:
         """Admits users. Returns the last one when it leaves, or None if the server ends first."""

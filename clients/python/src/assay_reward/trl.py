@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 from .metrics import Metrics, Rollout
 from .results import Result
 from .rewards import Missing, Rewards, Target, prompt_key, template_fields, tool_schemas
-from .rows import Messages, Row
+from .rows import Messages, Row, is_rendered
 
 Texts = Sequence[str] | Sequence[Messages]
 Function = TypeVar("Function", bound="_Function")
@@ -106,7 +106,8 @@ def conversations(prompts: Texts, completions: Texts) -> list[Row]:
     """Returns a row for each completion. Text prompts become user messages, text completions assistant messages."""
     rows: list[Row] = []
     for prompt, completion in zip(prompts, completions, strict=True):
-        if isinstance(completion, str):
+        # the gateway parses a rendered prompt, but not the content of a message
+        if isinstance(completion, str) or is_rendered(prompt):
             rows.append({"prompt": prompt, "responses": [completion]})
         else:
             turns = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else prompt

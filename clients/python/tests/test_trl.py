@@ -108,20 +108,28 @@ def test_grpo_starts_its_servers_and_logs_what_they_reward(policy: Path, tmp_pat
     with serve(MODEL) as client, RewardFunction(MODEL.with_name("qwen3")) as own:
         recorded = Recorded(RewardFunction(client.url, name="recorded"))
         functions = [RewardFunction(client.url), AsyncRewardFunction(client.url, max_length=4, truncation="left"), own]
-        trainer = train(policy, tmp_path, [*functions, recorded], prompts)
+        trainer = train(policy, tmp_path, [*functions, recorded], prompts, steps=16)
     agrees(recorded, tmp_path)
 
     names = [function.__name__ for function in functions]
     assert len(set(names)) == 3
     assert own.__name__ == "qwen3"
-    logs = trainer.state.log_history[:3]
+    logs = trainer.state.log_history[:16]
     for log in logs:
         for name in names:
             assert log[f"{name}/reward"] == pytest.approx(log[f"rewards/{name}/mean"], abs=1e-5)
             assert 0 < log[f"{name}/response_length"] <= 8
             assert (log[f"{name}/missing"], log[f"{name}/truncated"]) == (0, name == names[1])
-        assert (log["qwen3/repeated"], log["qwen3/no_spread"]) == (0, 0)
-    assert any(log.get("qwen3/longest_wins") in (0, 1) for log in logs)
+        assert log["qwen3/no_spread"] == 0
+    assert logs[0]["qwen3/repeated"] == 0
+
+    wins = []
+    for rows, rewards in recorded.calls:
+        lengths = [len(row["messages"][-1]["content"]) for row in rows]
+        has_longest = lengths.count(max(lengths)) == 1
+        wins.append(rewards[lengths.index(max(lengths))] == max(rewards) if has_longest else None)
+    assert [log.get("recorded/longest_wins") for log in logs] == wins
+    assert set(wins) != {None}
 
 
 def test_two_processes_of_accelerate_share_a_server(policy: Path, tmp_path: Path, command: Path) -> None:

@@ -203,7 +203,7 @@ const RULES: &[TidyRule] = &[
     ),
     TidyRule::code(
         "std::env",
-        &["services/cli/", "tests/", "crates/proto/build.rs", "crates/model/build"],
+        &["services/cli/", "tests/", "crates/proto/build.rs", "crates/model/build", "crates/collective/src/library/"],
         "environment and flags are read in services/cli; everything below takes structs",
     ),
     TidyRule::code("unsafe ", UNSAFE_IS_FOR, "unsafe needs a place in the list of this test, and a reason beside it"),

@@ -7,6 +7,8 @@
 
 #![allow(unsafe_code, reason = "loading a C library runs its code, and the types of its functions cannot be checked")]
 
+mod wheels;
+
 #[doc(hidden)]
 pub use libloading;
 
@@ -46,7 +48,8 @@ macro_rules! functions {
     };
 }
 
-/// Opens the first library of these names for which `load_table` succeeds.
+/// Opens the first library of these names for which `load_table` succeeds. For each name, the wheels of the
+/// program's Python environment come before the system's folders.
 ///
 /// # Errors
 /// The error of the system's loader for each name.
@@ -55,9 +58,9 @@ pub fn open_first<T>(
     load_table: impl Fn(libloading::Library) -> Result<T, libloading::Error>,
 ) -> Result<T, String> {
     let mut errors = Vec::new();
-    for name in names {
+    for path in names.iter().flat_map(|name| wheels::find(name).into_iter().chain([name.into()])) {
         // SAFETY: these libraries have no preconditions for being loaded
-        match unsafe { libloading::Library::new(*name) }.and_then(&load_table) {
+        match unsafe { libloading::Library::new(path.as_os_str()) }.and_then(&load_table) {
             Ok(table) => return Ok(table),
             Err(error) => errors.push(loader_message(&error)),
         }

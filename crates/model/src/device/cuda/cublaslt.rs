@@ -130,8 +130,8 @@ fn library() -> Result<&'static CublasLtLibrary> {
     let library = LIBRARY.get_or_init(|| {
         let library = CublasLtLibrary::load(&LIBRARY_NAMES).map_err(|problem| {
             format!(
-                "libcublasLt.so.13 is not found: install CUDA 13's cuBLAS, or the PyPI package nvidia-cublas and add \
-                 its lib folder to LD_LIBRARY_PATH ({problem})"
+                "libcublasLt.so.13 is not found: install CUDA 13's cuBLAS, such as with the extra [cuda] of the wheel, \
+                 or add its folder to LD_LIBRARY_PATH ({problem})"
             )
         })?;
 

@@ -1,0 +1,17 @@
+#!/usr/bin/env bash
+# Build the command for Linux on Arm, and check under qemu that it computes the golden bits.
+set -euo pipefail
+
+TARGET=aarch64-unknown-linux-gnu
+
+if [ ! -d "$(rustc --print target-libdir --target $TARGET)" ]; then
+    echo "Rust has no standard library for Arm: run \`rustup target add $TARGET\`," \
+        "or use conda-forge's packages rust and rust-std-$TARGET" >&2
+    exit 1
+fi
+
+export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
+# the code for GPUs is compiled too, because C's `char` has no sign on Arm; it does not run, so it needs no kernels
+export NVCC=$PWD/deploy/cuda/nvcc-standin
+binary=$(scripts/stage.sh build scripts/binary.sh --package assay --target $TARGET --profile demo --no-default-features --features cuda)
+scripts/stage.sh "golden bits under qemu" tests/install/bits.py qemu-aarch64 -L /usr/aarch64-linux-gnu "$binary"

@@ -11,8 +11,10 @@ DEMO_INPUT := docs/model-card.jsonl
 RELEASED := cce486e
 # builds the command where that has to be, and prints its path
 BINARY := scripts/binary.sh --package assay
+# benchmarks measure the build that users install
+BENCH := cargo bench --profile dist --package tests
 
-.PHONY: help demo fit-demo curate-demo demo-model cuda images check test test-clients test-deploy test-hf-hub test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
+.PHONY: help demo fit-demo curate-demo demo-model cuda dist images check test test-arm test-clients test-deploy test-dist test-hf-hub test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -38,6 +40,9 @@ demo-model: deps ## train the model of the demo again, in target/demo-model
 
 cuda: deps ## build the command for NVIDIA GPUs; what compiles the kernels is fetched where it is missing
 	@deploy/cuda/build.sh
+
+dist: ## write to dist/ the wheel with the command, the client alone, an archive of the command, and the chart
+	@scripts/deps.sh wheel; deploy/wheel/dist.sh
 
 images: ## build the images assay and assay-cuda; TARGETS=cpu the first alone, REGISTRY=host/path and FLAGS are for the build
 	@deploy/images/build.sh $(FLAGS)
@@ -65,6 +70,12 @@ test-clients: deps ## test the Python client against the command and the real TR
 test-trainers: deps ## compare scores with TRL, LLaMA-Factory and OpenRLHF (18 GB to install); CASES selects some, TRAIN=no only checks again
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-trainers.sh "$$binary" $(CASES)
 
+test-dist: ## install from dist/ in a new environment without Rust, and score; CHECKS may also name cuda and git
+	@tests/install/check.py $(CHECKS)
+
+test-arm: deps ## build the command for Linux on Arm, and compare its bits with the golden ones under qemu
+	@scripts/deps.sh arm; scripts/test-arm.sh
+
 test-hf-hub: ## check that the newest hf-hub 1.x still has the gaps for which the hub client is our own
 	@rm -f tests/hf-hub/Cargo.lock; cargo test --manifest-path tests/hf-hub/Cargo.toml --target-dir target/hf-hub
 
@@ -81,14 +92,14 @@ gpu-trial: deps ## make target/gpu-trial.tar.xz, which tries and measures everyt
 	@tests/gpu/archive.sh
 
 bench: deps ## measure speed, beside Hugging Face where python3 has torch and transformers
-	@binary=$$(scripts/stage.sh build $(BINARY) --release); \
-	scripts/stage.sh "forward pass, assay score" cargo bench --package tests --bench score; \
+	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
+	scripts/stage.sh "forward pass, assay score" $(BENCH) --bench score; \
 	scripts/stage.sh "a simulated cluster" \
-		cargo bench --package tests --bench cluster-sim -- --gateways 8 --replicas 32 --minutes 2; \
-	scripts/stage.sh decontamination cargo bench --package tests --bench decontaminate; \
-	scripts/stage.sh "rows from Parquet and into it" cargo bench --package tests --bench rows; \
+		$(BENCH) --bench cluster-sim -- --gateways 8 --replicas 32 --minutes 2; \
+	scripts/stage.sh decontamination $(BENCH) --bench decontaminate; \
+	scripts/stage.sh "rows from Parquet and into it" $(BENCH) --bench rows; \
 	scripts/deps.sh test; \
-	scripts/stage.sh gateway cargo bench --package tests --bench gateway; \
+	scripts/stage.sh gateway $(BENCH) --bench gateway; \
 	scripts/stage.sh cluster scripts/bench-cluster.sh "$$binary" tests/golden/gemma2-v4
 
 lines: ## count lines of code, tests apart; SINCE=revision compares with it

@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
 # Build the command with the CUDA kernels. Check the binary's size and that it links no CUDA library.
+#
+#     deploy/cuda/build.sh [PROFILE]      release by default
 set -euo pipefail
 
 LIMIT_MIB=60
 
 nvcc=$(deploy/cuda/tree.sh target/cuda)
 echo "nvcc: $nvcc"
-binary=$(NVCC=$nvcc scripts/binary.sh --release --package assay --no-default-features --features cuda,research)
+binary=$(NVCC=$nvcc scripts/binary.sh --profile "${1:-release}" --package assay --no-default-features --features cuda,research)
 
 if readelf --dynamic "$binary" | grep -E 'NEEDED.*lib(cu|nccl|nv)'; then
     echo "$binary links libraries of CUDA: it would not start without them" >&2

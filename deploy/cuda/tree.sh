@@ -5,9 +5,7 @@
 #     deploy/cuda/tree.sh DIR
 set -euo pipefail
 
-# nvcc with the headers that it includes, its device compiler, the runtime's headers, and <nv/target> for cuda_bf16.h
-WHEELS=(nvidia-cuda-nvcc==13.0.88 nvidia-cuda-crt==13.0.88 nvidia-nvvm==13.0.88
-    nvidia-cuda-runtime==13.0.96 nvidia-cuda-cccl==13.0.85)
+read -ra WHEELS <<<"$(grep -v '^#' "$(dirname "$0")/nvcc.txt" | xargs)"
 
 for nvcc in "${NVCC:-}" "${CUDA_HOME:-}/bin/nvcc" "${CUDA_PATH:-}/bin/nvcc" "$(command -v nvcc)" /usr/local/cuda/bin/nvcc; do
     if [ -x "$nvcc" ] && [[ $("$nvcc" --version) == *"release 13."* ]]; then

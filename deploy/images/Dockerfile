@@ -16,11 +16,11 @@ COPY . .
 # compiled files are cached for the next build
 FROM source AS cpu-built
 RUN --mount=type=cache,target=/cargo --mount=type=cache,target=/source/target,sharing=locked \
-    cargo build --locked --release --package assay --no-default-features --features research && install -D --strip target/release/assay /programs/assay
+    cargo build --locked --profile dist --package assay --no-default-features --features research && install -D --strip target/dist/assay /programs/assay
 
 FROM source AS cuda-built
 RUN --mount=type=cache,target=/cargo --mount=type=cache,target=/source/target,sharing=locked \
-    PIP_BREAK_SYSTEM_PACKAGES=1 deploy/cuda/build.sh && install -D --strip target/release/assay /programs/assay-cuda
+    PIP_BREAK_SYSTEM_PACKAGES=1 deploy/cuda/build.sh dist && install -D --strip target/dist/assay /programs/assay-cuda
 
 FROM scratch AS cpu-given
 COPY target/images/assay /programs/

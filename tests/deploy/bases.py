@@ -10,7 +10,7 @@ from chart import ROOT
 from kubelet import docker
 
 # the test only checks that the program compiles, so optimisations are off
-QUICK = "CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_OPT_LEVEL=1"
+QUICK = "CARGO_PROFILE_DIST_LTO=off CARGO_PROFILE_DIST_CODEGEN_UNITS=16 CARGO_PROFILE_DIST_OPT_LEVEL=1"
 
 
 def runtime_base():

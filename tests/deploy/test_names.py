@@ -42,6 +42,13 @@ def test_the_chart_is_of_this_version():
     assert f"assay:{version}}}" in read("deploy/compose/compose.yaml")
 
 
+def test_both_wheels_describe_the_same_client():
+    # read as text, because Python 3.10 has no reader for TOML
+    shared = re.compile(r"^(?:name|requires-python) = .*|^dependencies = \[.*?\]$|^\[project\.entry-points.*", re.MULTILINE)
+    with_command, alone = (shared.findall(read(file)) for file in ("pyproject.toml", "clients/python/pyproject.toml"))
+    assert with_command == alone and len(alone) >= 3, (with_command, alone)
+
+
 if __name__ == "__main__":
     for name, test in list(globals().items()):
         if name.startswith("test_"):

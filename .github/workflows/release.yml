@@ -1,0 +1,95 @@
+# A release runs what people run: `make dist` and `make test-dist` on each platform, and `make images`.
+# A tag such as v1.2.3 pushes the images and drafts a release with the packages. A manual run only builds and tests.
+name: release
+
+on:
+  push:
+    tags: ["v[0-9]*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  version:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - name: the tag names the version of the program
+        if: github.event_name == 'push'
+        run: test "$GITHUB_REF_NAME" = "v$(sed -n 's/^appVersion. //p' helm/assay/Chart.yaml)"
+
+  packages:
+    needs: version
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { platform: linux-x86_64, runner: ubuntu-24.04, checks: wheel cuda }
+          - { platform: linux-aarch64, runner: ubuntu-24.04-arm, checks: wheel cuda }
+          - { platform: macos-arm64, runner: macos-15, checks: wheel }
+    steps:
+      - uses: actions/checkout@v4
+      - uses: dtolnay/rust-toolchain@stable
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+      - run: make dist
+      - run: make test-dist CHECKS="${{ matrix.checks }}"
+      - name: keep the client and the chart of one platform, because they are the same on all
+        if: matrix.platform != 'linux-x86_64'
+        run: rm -r dist/client dist/*.tgz
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages-${{ matrix.platform }}
+          path: dist
+          if-no-files-found: error
+
+  images:
+    needs: packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    permissions:
+      contents: read
+      packages: write
+    strategy:
+      matrix:
+        target: [cpu, cuda]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: dtolnay/rust-toolchain@stable
+      - name: build
+        run: TARGETS=${{ matrix.target }} REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" make --silent images | tee "$RUNNER_TEMP/images"
+        shell: bash
+      - name: start
+        run: docker run --rm "$(tail -n 1 "$RUNNER_TEMP/images")" --version
+      - name: push
+        if: github.event_name == 'push'
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          docker push "$(tail -n 1 "$RUNNER_TEMP/images")"
+
+  draft:
+    if: github.event_name == 'push'
+    needs: [packages, images]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: packages-*
+          path: dist
+          merge-multiple: true
+      - name: draft the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        working-directory: dist
+        run: |
+          mv client/* . && rmdir client
+          sha256sum -- * >../SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --verify-tag -- * ../SHA256SUMS

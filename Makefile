@@ -73,7 +73,7 @@ test-trainers: deps ## compare scores with TRL, LLaMA-Factory and OpenRLHF (18 G
 test-dist: ## install from dist/ in a new environment without Rust, and score; CHECKS may also name cuda and git
 	@tests/install/check.py $(CHECKS)
 
-test-arm: deps ## build the command for Linux on Arm, and compare its bits with the golden ones under qemu
+test-arm: deps ## build the command for Linux on Arm, and compare its bits with the golden ones under qemu; CONVERSATIONS=N of each checkpoint, 3 by default
 	@scripts/deps.sh arm; scripts/test-arm.sh
 
 test-hf-hub: ## check that the newest hf-hub 1.x still has the gaps for which the hub client is our own

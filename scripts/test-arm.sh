@@ -14,4 +14,6 @@ export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
 # the code for GPUs is compiled too, because C's `char` has no sign on Arm; it does not run, so it needs no kernels
 export NVCC=$PWD/deploy/cuda/nvcc-standin
 binary=$(scripts/stage.sh build scripts/binary.sh --package assay --target $TARGET --profile demo --no-default-features --features cuda)
-scripts/stage.sh "golden bits under qemu" tests/install/bits.py qemu-aarch64 -L /usr/aarch64-linux-gnu "$binary"
+# qemu needs about 40 s for all conversations of one checkpoint
+scripts/stage.sh "golden bits under qemu" \
+    tests/install/bits.py --shortest "${CONVERSATIONS:-3}" qemu-aarch64 -L /usr/aarch64-linux-gnu "$binary"

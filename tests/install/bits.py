@@ -1,11 +1,10 @@
 #!/usr/bin/env python3
 """Checks that a command computes the committed bits of every golden checkpoint on the CPU.
 
-    tests/install/bits.py [EMULATOR ...] ASSAY
-
 The Rust tests check the same for a development build. This is for builds with another linker or processor.
 """
 
+import argparse
 import json
 import struct
 import subprocess
@@ -16,11 +15,9 @@ GOLDEN = Path(__file__).resolve().parents[1] / "golden"
 RANKS = (1, 2)
 
 
-def computed_bits(command: list[str], checkpoint: str, ranks: int) -> list[str]:
-    """Returns the scores of a checkpoint's conversations, each as the eight hexadecimal digits of an f32."""
-    rows = json.loads((GOLDEN / checkpoint / "expected.json").read_text())
-    lines = "".join(json.dumps({"input_ids": row["input_ids"]}) + "\n" for row in rows)
-
+def computed_bits(command: list[str], checkpoint: str, ranks: int, sequences: list[list[int]]) -> list[str]:
+    """Returns the scores of the sequences, each as the eight hexadecimal digits of an f32."""
+    lines = "".join(json.dumps({"input_ids": ids}) + "\n" for ids in sequences)
     flags = ["score", "--model", str(GOLDEN / checkpoint), "--tensor-parallel", str(ranks)]
     result = subprocess.run(command + flags, input=lines, capture_output=True, text=True)
     if result.returncode != 0:
@@ -28,15 +25,19 @@ def computed_bits(command: list[str], checkpoint: str, ranks: int) -> list[str]:
     return [struct.pack(">f", json.loads(line)["scores"][0]).hex() for line in result.stdout.splitlines()]
 
 
-def main(command: list[str]) -> int:
+def main(command: list[str], shortest: int | None) -> int:
     """Compares all checkpoints, and returns the exit status."""
     passed = 0
     failed = 0
     for checkpoint, by_numerics in json.loads((GOLDEN / "bits.json").read_text()).items():
         # the last line has the newest kernels
-        expected = [bits for numerics, bits in by_numerics.items() if numerics.startswith("cpu ")][-1].split()
+        committed = [bits for numerics, bits in by_numerics.items() if numerics.startswith("cpu ")][-1].split()
+        sequences = [row["input_ids"] for row in json.loads((GOLDEN / checkpoint / "expected.json").read_text())]
+        cases = sorted(zip(sequences, committed, strict=True), key=lambda case: len(case[0]))[:shortest]
+        expected = [bits for _, bits in cases]
+
         for ranks in RANKS:
-            computed = computed_bits(command, checkpoint, ranks)
+            computed = computed_bits(command, checkpoint, ranks, [ids for ids, _ in cases])
             if computed == expected:
                 passed += 1
             else:
@@ -48,4 +49,8 @@ def main(command: list[str]) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]) if sys.argv[1:] else __doc__)
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--shortest", type=int, metavar="N", help="only the N shortest conversations of each checkpoint")
+    parser.add_argument("command", nargs=argparse.PARSER, help="the path of assay, after an emulator if it needs one")
+    arguments = parser.parse_args()
+    sys.exit(main(arguments.command, arguments.shortest))

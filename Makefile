@@ -14,7 +14,7 @@ BINARY := scripts/binary.sh --package assay
 # benchmarks measure the build that users install
 BENCH := cargo bench --profile dist --package tests
 
-.PHONY: help demo fit-demo curate-demo demo-model cuda dist images check test test-arm test-clients test-deploy test-dist test-hf-hub test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
+.PHONY: help demo first-run fit-demo curate-demo demo-model cuda dist images check test test-arm test-clients test-deploy test-dist test-hf-hub test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -28,6 +28,9 @@ demo: deps ## start a gateway and two shards, and score the model card's convers
 	echo "The model is small and was trained only to find two kinds of mistakes in such word problems."; \
 	scripts/stage.sh demo scripts/demo.sh "$$binary" $(DEMO_MODEL) $(DEMO_INPUT); \
 	echo "The binary is $$binary; a real model is --model owner/name, or its folder."
+
+first-run: deps ## let GRPO hack the demo's reward, repair the model and promote it; installs TRL and torch (6 GB)
+	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL)
 
 fit-demo: deps ## fit a reward head to a real language model with 300 real pairs
 	@binary=$$(scripts/stage.sh build $(BINARY) --release); scripts/fit-demo.sh "$$binary"

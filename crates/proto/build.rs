@@ -10,10 +10,10 @@ const FILES: [&str; 6] = [
 ];
 
 /// Messages that can also be serialized as JSON.
-const SERIALIZED: [&str; 14] = [
+const SERIALIZED: [&str; 15] = [
     "GetStatusResponse", "ModelStatus", "TenantStatus", "ReplicaStatus", "RankStatus", "Usage", "ScoreSpread",
     "ModelVersions", "ModelVersion", "VersionChange", "VersionComparison", "ComparedPair", "ComparedConversation",
-    "ReplacementProgress",
+    "ReplacementProgress", "CurvePoint",
 ];
 /// Enum fields of these messages, with the functions that serialize them as words.
 const SERIALIZED_AS_WORDS: [(&str, &str); 2] = [

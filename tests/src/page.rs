@@ -109,6 +109,7 @@ fn the_page_shows_ranks_and_responses_sorted_by_score() {
     let document = document(&link(&up.endpoint, &fields));
 
     check_contains(&document, &["rank 0 serving", "rank 1 serving", "replica-0", "gemma2-v4", "live", "<td>wake</td>"]);
+    assert!(document.find("<td>wake</td>") < document.find("<td>sleep</td>"), "the latest change comes first");
     let mut ranked = scores.clone();
     ranked.sort_by(|a, b| b.total_cmp(a));
     let expected: Vec<String> = ranked.iter().map(ToString::to_string).collect();
@@ -117,6 +118,31 @@ fn the_page_shows_ranks_and_responses_sorted_by_score() {
     // external input is shown as text
     check_contains(&document, &[HOSTILE_ESCAPED]);
     assert!(!document.contains("<title>owned"), "{document}");
+}
+
+#[test]
+fn the_page_draws_the_run_and_colours_tokens() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let model = golden("gemma2-v4");
+    let response = format!("Größe 🙂 {HOSTILE}");
+    let scores = score(&model, &[], &jsonl([json!({ "prompt": "Is it so?", "responses": [response] })])).all_scores();
+
+    let up = UpServer::start(&model, &[]);
+    let fields = [("prompt", "Is it so?"), ("response", &response), ("response", &response), ("colour", "1")];
+    let document = document(&link(&up.endpoint, &fields));
+
+    let figures = ["repeated responses<b>50%</b>", "groups without spread<b>100%</b>", "longest response wins<b>–</b>"];
+    check_contains(&document, &figures);
+
+    // the tokens spell the response, and reading their scores does not change its own
+    let tokens = contents(&document, "<span class=\"token\"");
+    let text: String = tokens.iter().map(|token| token.split_once('>').unwrap().1).collect();
+    assert!(text.starts_with(&format!("Größe 🙂 {HOSTILE_ESCAPED}&lt;end_of_turn&gt;")), "{text}");
+    assert!(tokens.last().unwrap().contains(&format!("to {:.2}", scores[0])), "{tokens:?}");
+    assert_eq!(contents(&document, "<span class=\"score\">"), [scores[0].to_string(), scores[0].to_string()]);
 }
 
 #[test]

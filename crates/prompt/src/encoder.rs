@@ -3,6 +3,7 @@
 
 mod finish;
 mod render;
+mod spell;
 mod tokenize;
 
 use std::sync::Arc;

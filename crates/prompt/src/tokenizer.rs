@@ -206,6 +206,11 @@ impl Tokenizer {
         Ok(encoding.get_ids().to_vec())
     }
 
+    /// Encodes a text, with the place of each token in it; `None` if that fails, or needs more than one part.
+    pub(crate) fn encode_with_offsets(&self, text: &str) -> Option<tokenizers::Encoding> {
+        (text.len() <= MAX_PART_BYTES).then(|| self.inner.encode(text, false).ok())?
+    }
+
     /// Encodes a text without recognising any added tokens.
     pub(crate) fn encode_plain(&self, text: &str) -> Result<Vec<u32>, ItemError> {
         let mut normalized = NormalizedString::from(text);

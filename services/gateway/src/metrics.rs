@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ::metrics::{counter, gauge, histogram};
+use ::metrics::{Gauge, counter, gauge, histogram};
 use dispatch::{CoreStats, Serving};
 use proto::v1::{self, TenantStatus};
 use runtime::metrics::Metric;
@@ -20,7 +20,7 @@ pub const METRICS: &[Metric] = &[
     Metric::counter("assay_gateway_tokens_saved_total", "Of these tokens, those that another conversation shares"),
     Metric::histogram(
         "assay_gateway_score",
-        "Scores: raw logits",
+        "Scores that clients got, including cached ones: raw logits",
         &[-30.0, -20.0, -10.0, -5.0, -2.0, -1.0, 0.0, 1.0, 2.0, 5.0, 10.0, 20.0, 30.0],
     ),
     Metric::histogram(
@@ -76,6 +76,11 @@ pub const METRICS: &[Metric] = &[
         "How these scores go with the number of tokens, from -1 to 1",
     ),
     Metric::gauge("assay_gateway_score_truncated_ratio", "The share of these conversations of which something was cut"),
+    Metric::gauge("assay_gateway_score_generation", "The generation of the weights that gave these scores"),
+    Metric::gauge("assay_gateway_score_response_characters", "The mean length of their responses, in characters"),
+    Metric::gauge("assay_gateway_score_repeated_ratio", "The share of these responses that were scored before"),
+    Metric::gauge("assay_gateway_score_without_spread_ratio", "The share of their groups whose scores are all equal"),
+    Metric::gauge("assay_gateway_score_longest_wins_ratio", "The share of groups that the longest response wins"),
 ];
 
 /// A stage of a request.
@@ -88,11 +93,57 @@ pub(crate) enum RequestStage {
 }
 
 /// The model and the tenant of an item, used as labels.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Owner {
     pub(crate) model: String,
     pub(crate) tenant: String,
 }
+
+/// The gauges of an owner's recent scores. Every call sets them, so they are looked up only once.
+pub(crate) struct ScoreGauges {
+    mean: Gauge,
+    deviation: Gauge,
+    length_correlation: Gauge,
+    truncated: Gauge,
+    generation: Gauge,
+    response_characters: Gauge,
+    repeated: Gauge,
+    without_spread: Gauge,
+    longest_wins: Gauge,
+}
+
+// === impl ScoreGauges ===
+
+impl ScoreGauges {
+    pub(crate) fn new(owner: &Owner) -> Self {
+        Self {
+            mean: gauge!("assay_gateway_score_mean", &labels(owner)),
+            deviation: gauge!("assay_gateway_score_deviation", &labels(owner)),
+            length_correlation: gauge!("assay_gateway_score_length_correlation", &labels(owner)),
+            truncated: gauge!("assay_gateway_score_truncated_ratio", &labels(owner)),
+            generation: gauge!("assay_gateway_score_generation", &labels(owner)),
+            response_characters: gauge!("assay_gateway_score_response_characters", &labels(owner)),
+            repeated: gauge!("assay_gateway_score_repeated_ratio", &labels(owner)),
+            without_spread: gauge!("assay_gateway_score_without_spread_ratio", &labels(owner)),
+            longest_wins: gauge!("assay_gateway_score_longest_wins_ratio", &labels(owner)),
+        }
+    }
+
+    /// Sets all gauges. A figure that is undefined becomes NaN, which is a gap in a graph.
+    pub(crate) fn set(&self, spread: &v1::ScoreSpread) {
+        self.mean.set(spread.mean);
+        self.deviation.set(spread.deviation);
+        self.length_correlation.set(spread.length_correlation);
+        self.truncated.set(spread.truncated);
+        self.generation.set(spread.generation as f64);
+        self.response_characters.set(spread.mean_response_characters.unwrap_or(f64::NAN));
+        self.repeated.set(spread.repeated.unwrap_or(f64::NAN));
+        self.without_spread.set(spread.without_spread.unwrap_or(f64::NAN));
+        self.longest_wins.set(spread.longest_wins.unwrap_or(f64::NAN));
+    }
+}
+
+// === events ===
 
 /// Counts a finished call.
 pub(crate) fn count_request(rpc: &'static str, code: Code) {
@@ -230,14 +281,6 @@ pub(crate) fn count_limited(tenant: &str, limit: &str, enforced: bool) {
     let enforced = if enforced { "yes" } else { "no" };
     let labels = [("tenant", tenant.to_owned()), ("limit", limit.to_owned()), ("enforced", enforced.to_owned())];
     counter!("assay_gateway_limited_total", &labels).increment(1);
-}
-
-/// Sets the statistics of recent scores.
-pub(crate) fn set_score_spread(owner: &Owner, spread: &v1::ScoreSpread) {
-    gauge!("assay_gateway_score_mean", &labels(owner)).set(spread.mean);
-    gauge!("assay_gateway_score_deviation", &labels(owner)).set(spread.deviation);
-    gauge!("assay_gateway_score_length_correlation", &labels(owner)).set(spread.length_correlation);
-    gauge!("assay_gateway_score_truncated_ratio", &labels(owner)).set(spread.truncated);
 }
 
 /// Counts calls that are missing from the audit log.

@@ -68,22 +68,22 @@ impl Observer {
     /// Returns the current status, limited to what the key in these headers may see.
     pub(crate) async fn status_for(&self, headers: &HeaderMap) -> Result<v1::GetStatusResponse, Problem> {
         let account = self.accounts.identify(headers)?;
-        let mut status = self.status().await;
-
-        status.usage.retain(|usage| account.may_see(&usage.tenant));
-        for model in &mut status.models {
-            model.waiting.retain(|waiting| account.may_see(&waiting.tenant));
-        }
-        Ok(status)
+        Ok(self.visible_status(|tenant| account.may_see(tenant)).await)
     }
 
     /// Returns the complete current status.
     pub async fn status(&self) -> v1::GetStatusResponse {
+        self.visible_status(|_| true).await
+    }
+
+    /// Returns the current status, with the queues and the usage of the tenants that are visible.
+    async fn visible_status(&self, is_visible: impl Fn(&str) -> bool) -> v1::GetStatusResponse {
         let mut models = Vec::with_capacity(self.models.len());
         let mut replicas = BTreeMap::new();
         for (name, model) in self.models.iter() {
             let serving = model.watcher.serving();
             let mut observation = model.watcher.observe().await.unwrap_or_default();
+            observation.waiting.retain(|waiting| is_visible(&waiting.tenant));
 
             for replica in std::mem::take(&mut observation.replicas) {
                 // each model's core lists all replicas; the entry of the replica's own model has more detail
@@ -99,7 +99,7 @@ impl Observer {
             gateway: self.gateway.to_string(),
             models,
             replicas: replicas.into_values().collect(),
-            usage: self.accounts.usage(),
+            usage: self.accounts.usage(is_visible),
         }
     }
 }

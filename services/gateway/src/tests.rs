@@ -17,5 +17,6 @@ mod outputs;
 mod page;
 mod replicas;
 mod rows;
+mod statistics;
 mod streams;
 mod versions;

@@ -171,7 +171,7 @@ pub(super) fn rejected_item(conversations: usize, problem: Problem) -> v1::ItemR
 
 /// Converts the tokenized conversations of an item. `path` is its place in the request.
 pub(super) fn tokenized_item(path: &str, texts: Vec<TokenizedText>) -> v1::TokenizedItem {
-    let conversation = |TokenizedText { text, encoded }| match encoded {
+    let conversation = |TokenizedText { text, encoded, .. }| match encoded {
         Ok(encoded) => {
             let status = if encoded.truncated_from.is_some() { v1::Status::Truncated } else { v1::Status::Ok };
             v1::Tokenized {

@@ -10,7 +10,7 @@ use super::cache::{CacheKey, Promise};
 use super::readout::ScorePlace;
 use super::saturating_u32;
 use crate::problem::Problem;
-use crate::tenants::ScoredConversation;
+use crate::tenants::{Outline, ScoredConversation, ScoredResponse};
 
 /// The answers to a call.
 pub(crate) struct CallAnswers {
@@ -85,13 +85,17 @@ impl Answer {
 
         let score = self.result.as_ref().ok()?;
         Some(ScoredConversation {
-            score: score.outputs.score,
             tokens: self.tokens,
             computed_tokens: score.tokens,
-            truncated: self.truncated_from > 0,
             generation: score.stamp.generation,
             fingerprint: &score.fingerprint,
         })
+    }
+
+    /// Returns the score for the statistics, whether or not it is cached; None for a failure.
+    pub(super) fn scored_response(&self, outline: Outline) -> Option<ScoredResponse> {
+        let score = self.result.as_ref().ok()?.outputs.score;
+        Some(ScoredResponse { score, tokens: self.tokens, truncated: self.truncated_from > 0, outline })
     }
 
     /// Returns the status in terms of the protocol.

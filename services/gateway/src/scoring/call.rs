@@ -25,7 +25,7 @@ use super::readout::check_offered;
 use crate::metrics::{self, Owner, RequestStage};
 use crate::problem::Problem;
 use crate::runner::RequestError;
-use crate::tenants::{Charge, Cost, RequestUsage, ServedWeights};
+use crate::tenants::{CallScores, Charge, Cost, RequestUsage, ServedWeights};
 
 /// The outcomes of the conversations that a call had computed.
 struct ComputedWork {
@@ -79,10 +79,11 @@ impl ScoringService {
             }
             (draft, times) = self.score_once(caller, options, Arc::clone(&inputs), lane).await?;
         }
-        let mut answers = draft.answers;
         times.total = caller.received.elapsed();
 
-        // metrics and usage get the raw scores
+        // statistics, metrics and usage get the raw scores
+        self.record_statistics(caller, options, &owner, &draft);
+        let mut answers = draft.answers;
         record_metrics(&owner, &answers, times);
         self.record_usage(caller, &owner, &answers);
         if let Some(normalization) = &options.normalization {
@@ -225,6 +226,26 @@ impl ScoringService {
         }
     }
 
+    /// Adds all scores of a call to the statistics, including those that cost nothing.
+    fn record_statistics(&self, caller: &Caller, options: &CallOptions, owner: &Owner, draft: &Draft) {
+        let Some(first) = draft.answers.iter().flatten().find_map(|answer| answer.result.as_ref().ok()) else { return };
+        if options.kind != ReadoutKind::Score {
+            return;
+        }
+
+        let inputs = iter::zip(&draft.answers, &draft.outlines);
+        let conversations = inputs.flat_map(|(answers, outlines)| iter::zip(answers, outlines));
+        let scores = CallScores {
+            responses: conversations.filter_map(|(answer, outline)| answer.scored_response(*outline)).collect(),
+            generation: first.stamp.generation,
+            is_pinned: options.generation.is_some(),
+            received: caller.received,
+        };
+
+        metrics::record_scores(owner, scores.responses.iter().map(|response| response.score));
+        self.accounts.record_scores(&caller.tenant, owner, scores);
+    }
+
     /// Adds the answers to the usage of the caller's tenant, and to the audit log.
     fn record_usage(&self, caller: &Caller, owner: &Owner, answers: &[Vec<Answer>]) {
         let scored: Vec<_> = answers.iter().flatten().filter_map(Answer::accounted).collect();
@@ -272,7 +293,6 @@ fn record_metrics(owner: &Owner, answers: &[Vec<Answer>], times: StageTimes) {
         metrics::count_conversations(owner, status, count);
     }
     metrics::count_tokens(owner, tokens, computed_tokens);
-    metrics::record_scores(owner, answers().filter_map(Answer::accounted).map(|scored| scored.score));
     metrics::count_cached(owner, answers().filter(|answer| answer.cached).count() as u64);
 
     metrics::record_stage(&owner.model, RequestStage::Queue, times.in_queue);

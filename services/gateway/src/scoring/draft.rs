@@ -16,13 +16,15 @@ use super::caller::Caller;
 use super::model::Model;
 use super::readout::check_offered;
 use crate::problem::Problem;
-use crate::tenants::{Cost, ServedWeights};
+use crate::tenants::{Cost, Outline, ServedWeights};
 
 /// The answers to a call, and the work that is still needed for them.
 #[derive(Default)]
 pub(super) struct Draft {
     /// The answers for each input, one for each of its conversations.
     pub(super) answers: Vec<Vec<Answer>>,
+    /// The outlines of the conversations, in the places of their answers.
+    pub(super) outlines: Vec<Vec<Outline>>,
     pub(super) work: Vec<UnscoredItem>,
     /// The kind of readout that the caller wants.
     pub(super) kind: ReadoutKind,

@@ -14,9 +14,11 @@ use super::draft::{Draft, UnscoredItem};
 use super::input::ScoreInput;
 use super::model::Model;
 use super::options::CallOptions;
+use super::outline::outlines;
 use super::readout::ReadPlan;
 use super::{ScoringService, saturating_u32};
 use crate::problem::Problem;
+use crate::tenants::Outline;
 use crate::tokenizers::{Cancellation, JobCost, MEMORY_LIMIT};
 
 /// An input after it was tokenized.
@@ -24,6 +26,8 @@ use crate::tokenizers::{Cancellation, JobCost, MEMORY_LIMIT};
 struct EncodedInput {
     /// An answer for each conversation. Those of valid conversations are pending.
     answers: Vec<Answer>,
+    /// An outline for each conversation; empty if none is valid.
+    outlines: Vec<Outline>,
     /// The valid conversations; None if there are none.
     work: Option<UnscoredItem>,
 }
@@ -76,8 +80,9 @@ impl ScoringService {
         };
 
         let mut draft = Draft { kind, ..Draft::default() };
-        for (index, EncodedInput { answers, work }) in encoded.into_iter().enumerate() {
+        for (index, EncodedInput { answers, outlines, work }) in encoded.into_iter().enumerate() {
             draft.answers.push(answers);
+            draft.outlines.push(outlines);
             if let Some(mut work) = work {
                 for place in &mut work.places {
                     place.input = index;
@@ -171,10 +176,11 @@ fn encode_input(
     }
 
     if sequences.is_empty() {
-        return EncodedInput { answers, work: None };
+        return EncodedInput { answers, ..EncodedInput::default() };
     }
     let item = Item::new(&sequences, batch.prompt_tokens).with_readouts(readouts);
-    EncodedInput { answers, work: Some(UnscoredItem { item, places }) }
+    let outlines = input.content.as_ref().map(outlines).unwrap_or_default();
+    EncodedInput { answers, outlines, work: Some(UnscoredItem { item, places }) }
 }
 
 fn longest_text_bytes(inputs: &[ScoreInput]) -> usize {

@@ -21,6 +21,7 @@
 //! | `draft`, `cache` | the answers while they are filled in, and the cache of recent scores |
 //! | `lane`, `sequence` | the order of the rows of one run, or of the items of one stream |
 //! | `tokenize`, `truncate` | calls that need only the tokenizer |
+//! | `outline` | the facts about a conversation that the statistics need |
 //! | `samples` | samples of the traffic, for comparisons of versions |
 //! | `counter` | the metric of finished calls |
 
@@ -35,6 +36,7 @@ mod input;
 mod lane;
 mod model;
 mod options;
+mod outline;
 mod readout;
 mod samples;
 mod sequence;

@@ -23,6 +23,8 @@ pub(crate) struct CallOptions {
     pub(super) min_generation: u64,
     /// The generation to score with, whether or not it is served.
     pub(super) generation: Option<u64>,
+    /// True if a call for tokens also wants the text of each.
+    pub(super) wants_token_texts: bool,
 }
 
 /// Maximum number of characters of an unknown token that an error repeats.
@@ -49,6 +51,7 @@ impl ScoringService {
             steps,
             min_generation: 0,
             generation: None,
+            wants_token_texts: false,
         })
     }
 }
@@ -110,6 +113,11 @@ impl CallOptions {
     /// Asks for weights of `min_generation` or a later one, or for exactly those of `generation`. Zero stands for any.
     pub(crate) fn with_generations(self, min_generation: u64, generation: u64) -> Self {
         Self { min_generation, generation: (generation > 0).then_some(generation), ..self }
+    }
+
+    /// Asks a call for tokens for the text of each, if `wants_token_texts` is true.
+    pub(crate) fn with_token_texts(self, wants_token_texts: bool) -> Self {
+        Self { wants_token_texts, ..self }
     }
 
     /// Asks for normalized scores if `normalize` is true, otherwise for raw ones.

@@ -13,6 +13,8 @@ pub(crate) struct TokenizedText {
     /// The rendered text; empty for token ids, or if rendering fails.
     pub(crate) text: String,
     pub(crate) encoded: Result<Encoded, Problem>,
+    /// The text of each token; empty unless it is wanted and known.
+    pub(crate) token_texts: Vec<String>,
 }
 
 // === impl ScoringService ===
@@ -30,6 +32,10 @@ impl ScoringService {
         let mut cost = self.tokenizer_cost(caller, self.new_lane(), &options.model, &inputs);
         // the response also holds the rendered text
         cost.memory = cost.memory.saturating_add(cost.bytes);
+        if options.wants_token_texts {
+            // at worst, each byte is a token with a string of its own
+            cost.memory = cost.memory.saturating_add(cost.bytes.saturating_mul(2 * size_of::<String>()));
+        }
         let memory = cost.memory;
 
         let options = options.clone();
@@ -68,7 +74,13 @@ fn tokenize_input(
             Some(encoded) => encoded.clone().map_err(|error| Problem::from(&error)),
             None => Err(Problem::internal()),
         };
-        TokenizedText { text, encoded }
+        let token_texts = match &encoded {
+            Ok(encoded) if options.wants_token_texts && !text.is_empty() && is_wanted() => {
+                encoder.token_texts(&text, &encoded.ids)
+            }
+            _ => None,
+        };
+        TokenizedText { text, encoded, token_texts: token_texts.unwrap_or_default() }
     };
     (0..input.conversations).map(conversation).collect()
 }

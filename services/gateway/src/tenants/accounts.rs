@@ -24,6 +24,7 @@ use super::options::KeyOptions;
 use super::policy::MAX_TENANT_NAME_LEN;
 use super::sharing::LimitSharing;
 use super::source::{self, CurrentKeys, KeyFileSource};
+use super::statistics::{CallScores, ScoreStatistics};
 use super::usage::{RequestUsage, UsageTable};
 use super::weights::{DEFAULT_TENANT, Tenants};
 use crate::error::StartError;
@@ -39,6 +40,7 @@ pub(crate) struct Accounts {
     limiters: Arc<Limiters>,
 
     usage: UsageTable,
+    statistics: ScoreStatistics,
     audit: Option<AuditLog>,
 
     /// Tells the task that shares the limits to give back this gateway's part, and to end.
@@ -91,7 +93,8 @@ impl Accounts {
             names: TenantNames::default(),
             keys: options.requires_keys().then_some(keys),
             limiters,
-            usage: UsageTable::new(),
+            usage: UsageTable::default(),
+            statistics: ScoreStatistics::default(),
             audit,
             stop_sharing,
             sharing_task,
@@ -251,6 +254,11 @@ impl Accounts {
         }
     }
 
+    /// Adds the scores that a client got to the statistics of their `owner`.
+    pub(crate) fn record_scores(&self, tenant: &TenantId, owner: &Owner, scores: CallScores) {
+        self.statistics.record(tenant, owner, scores);
+    }
+
     /// Records a change of a model's versions in the audit log.
     pub(crate) fn record_change(&self, account: &Account, model: &str, change: &str) {
         let Some(audit) = &self.audit else { return };
@@ -263,9 +271,12 @@ impl Accounts {
         });
     }
 
-    /// Returns the usage of all tenants.
-    pub(crate) fn usage(&self) -> Vec<v1::Usage> {
-        self.usage.snapshot()
+    /// Returns the usage and the statistics of the tenants that are visible.
+    pub(crate) fn usage(&self, is_visible: impl Fn(&str) -> bool) -> Vec<v1::Usage> {
+        let mut rows = self.usage.snapshot();
+        rows.retain(|row| is_visible(&row.tenant));
+        self.statistics.fill_in(&mut rows);
+        rows
     }
 }
 

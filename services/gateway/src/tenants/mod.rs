@@ -14,7 +14,8 @@
 //! | `limiters` | the limiter of each key |
 //! | `sharing` | keeps the limiters and the registry in step |
 //! | `charge` | reserves the cost of a request until it ends |
-//! | `usage`, `statistics` | totals and score statistics of each tenant |
+//! | `usage` | the totals that each tenant is charged for |
+//! | `statistics` | statistics of the scores that each tenant got |
 //! | `audit` | the audit log |
 //! | `accounts` | combines all of them |
 //! | `guard` | the middleware that requires a key |
@@ -50,6 +51,7 @@ pub(crate) use self::key_set::{AuthenticatedKey, ServedWeights};
 pub use self::options::KeyOptions;
 pub use self::policy::{FingerprintPrefix, KeyFile, KeyPolicy, Replaced, TenantName};
 pub use self::source::REGISTRY_KEYS;
+pub(crate) use self::statistics::{CallScores, Outline, PromptSplit, ScoredResponse};
 pub(crate) use self::usage::{RequestUsage, ScoredConversation};
 pub use self::weights::Tenants;
 

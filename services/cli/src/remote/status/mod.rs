@@ -1,5 +1,6 @@
 //! `assay status`: shows the state of a gateway, its models and their replicas, as tables or JSON.
 
+mod scores;
 mod tables;
 
 use std::future::pending;

@@ -5,15 +5,14 @@ use std::fmt::Write as _;
 use comfy_table::Table;
 use proto::v1::{GetStatusResponse, ReplicaStatus};
 
+use super::scores::scores_table;
 use crate::screen::{render_table, short_fingerprint, table};
 
 /// Formats all tables.
 pub(super) fn render(status: &GetStatusResponse) -> String {
     let mut text = format!("gateway {}\n", status.gateway);
-    for table in [models_table(status), replicas_table(status), waiting_table(status), scores_table(status)]
-        .into_iter()
-        .flatten()
-    {
+    let tables = [models_table(status), replicas_table(status), waiting_table(status)];
+    for table in tables.into_iter().flatten().chain(status.usage.iter().filter_map(scores_table)) {
         let _ = write!(text, "\n{}", render_table(&table));
     }
     text
@@ -63,25 +62,6 @@ fn waiting_table(status: &GetStatusResponse) -> Option<Table> {
             let oldest = format!("{:.1} s", waiting.oldest_seconds);
             table.add_row([model.name.clone(), waiting.tenant.clone(), waiting.tokens.to_string(), oldest]);
         }
-    }
-    (table.row_count() > 0).then_some(table)
-}
-
-/// Returns the statistics of recent scores, which help to detect reward hacking.
-fn scores_table(status: &GetStatusResponse) -> Option<Table> {
-    let header = ["TENANT", "MODEL", "SCORES LATELY", "MEAN", "DEVIATION", "WITH LENGTH", "TRUNCATED"];
-    let mut table = table(&header, &[2, 3, 4, 5, 6]);
-    for usage in &status.usage {
-        let Some(recent) = usage.lately.as_ref().filter(|recent| recent.scores > 0) else { continue };
-        table.add_row([
-            usage.tenant.clone(),
-            usage.model.clone(),
-            recent.scores.to_string(),
-            format!("{:.2}", recent.mean),
-            format!("{:.2}", recent.deviation),
-            format!("{:+.2}", recent.length_correlation),
-            format!("{:.1}%", 100.0 * recent.truncated),
-        ]);
     }
     (table.row_count() > 0).then_some(table)
 }

@@ -51,11 +51,16 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         deviation: 1.5,
         length_correlation: 0.25,
         truncated: 0.125,
+        generation: 3,
+        mean_response_characters: Some(41.7),
+        repeated: Some(0.5),
+        without_spread: Some(1.0),
         ..v1::ScoreSpread::default()
     };
     let usage = v1::Usage {
         tenant: "team-a".to_owned(),
         model: "27b".to_owned(),
+        generations: vec![v1::ScoreSpread { scores: 900, ..lately.clone() }],
         lately: Some(lately),
         ..v1::Usage::default()
     };

@@ -70,6 +70,8 @@ struct Options {
     /// Scores with the weights of this generation, whether or not they are served. With API keys, this needs the
     /// permission `manages_models`.
     generation: u64,
+    /// Makes `tokenize` also return the text of each token.
+    token_texts: bool,
 }
 
 /// The results of all items.
@@ -148,6 +150,9 @@ struct Text {
     /// The rendered text; empty for token ids.
     text: String,
     ids: Vec<u32>,
+    /// The text of each token, with the option `token_texts`. Absent for token ids and for truncated conversations.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    token_texts: Vec<String>,
     /// Handling of the BOS token: `kept`, `added`, `deduplicated`, `not_used` or `as_given`.
     #[serde(skip_serializing_if = "Option::is_none")]
     bos: Option<&'static str>,
@@ -242,7 +247,7 @@ async fn tokenize(mut request: DialectRequest) -> Result<Response, Problem> {
     let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
 
     let texts = request.state.scoring.tokenize(&caller, &options, inputs).await?;
-    let failed = |problem| TokenizedText { text: String::new(), encoded: Err(problem) };
+    let failed = |problem| TokenizedText { text: String::new(), encoded: Err(problem), token_texts: Vec::new() };
     Ok(tokenize_response(merge_failures(failures, texts, failed)))
 }
 
@@ -300,6 +305,7 @@ impl Options {
             .and_then(|options| options.with_normalization(self.normalize))
             .and_then(|options| options.with_steps(&self.step_token, self.step_positions))
             .map(|options| options.with_generations(self.min_generation, self.generation))
+            .map(|options| options.with_token_texts(self.token_texts))
             .map_err(|problem| if problem.path.is_empty() { problem } else { problem.within("options") })
     }
 }
@@ -382,7 +388,7 @@ impl ConversationResult {
 
 impl Text {
     fn new(index: usize, tokenized: TokenizedText) -> Self {
-        let TokenizedText { text, encoded } = tokenized;
+        let TokenizedText { text, encoded, token_texts } = tokenized;
         match encoded {
             Ok(encoded) => {
                 let status = if encoded.truncated_from.is_some() { "truncated" } else { "ok" }.to_owned();
@@ -394,7 +400,7 @@ impl Text {
                     Bos::Unchanged => "as_given",
                 };
                 let truncated_from = encoded.truncated_from;
-                Self { status, text, ids: encoded.ids, bos: Some(bos), truncated_from, problem: None }
+                Self { status, text, ids: encoded.ids, token_texts, bos: Some(bos), truncated_from, problem: None }
             }
             Err(problem) => {
                 let status = problem.conversation_status().word();

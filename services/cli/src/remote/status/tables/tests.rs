@@ -18,8 +18,17 @@ r1       skywork  lost       7  2/4 (1 ready, 2 loading)  10.0.0.1:50061  connec
 MODEL    TENANT  WAITING  OLDEST
 skywork  team-a    12000   2.2 s
 
-TENANT  MODEL  SCORES LATELY  MEAN  DEVIATION  WITH LENGTH  TRUNCATED
-team-a  27b              120  3.46       1.50        +0.25      12.5%
+SCORES OF 27b             LAST MINUTES  GENERATION 3
+FOR TENANT team-a
+scores                             120           900
+mean                              3.46          3.46
+deviation                         1.50          1.50
+characters in a response            42            42
+repeated responses               50.0%         50.0%
+groups without spread           100.0%        100.0%
+longest response wins                -             -
+  expected by chance                 -             -
+truncated                        12.5%         12.5%
 ";
     assert_eq!(render(&example_status()), expected);
 }

@@ -1,7 +1,4 @@
-//! Statistics of scores: a histogram, the mean and the deviation, and the correlation with the length.
-//!
-//! They show signs of reward hacking: a rising mean, a vanishing deviation, or scores that follow the length of the
-//! response.
+//! The distribution of scores: a histogram, the mean and the deviation, and the correlation with the number of tokens.
 
 use proto::v1;
 
@@ -45,6 +42,10 @@ impl ScoreMoments {
         }
     }
 
+    pub(super) fn count(&self) -> u64 {
+        self.count as u64
+    }
+
     /// Returns the moments of both sets of scores together.
     pub(super) fn merge(self, other: Self) -> Self {
         let count = self.count + other.count;
@@ -75,7 +76,7 @@ impl ScoreMoments {
         let length_correlation = if norm > 0.0 { (self.cross_products / norm).clamp(-1.0, 1.0) } else { 0.0 };
 
         v1::ScoreSpread {
-            scores: self.count as u64,
+            scores: self.count(),
             mean: self.mean_score,
             deviation: (self.score_squares / self.count.max(1.0)).sqrt(),
             mean_tokens: self.mean_length,

@@ -1,0 +1,58 @@
+//! The statistics of one tenant's scores as a text table. They help to detect reward hacking.
+
+use std::iter;
+
+use comfy_table::Table;
+use proto::v1::{ScoreSpread, Usage};
+
+use crate::screen::table;
+
+/// A row of the table.
+struct Figure {
+    name: &'static str,
+    /// Formats the value; None if it is undefined, or if the gateway is too old to report it.
+    format: fn(&ScoreSpread) -> Option<String>,
+}
+
+const FIGURES: [Figure; 9] = [
+    Figure { name: "scores", format: |spread| Some(spread.scores.to_string()) },
+    Figure { name: "mean", format: |spread| Some(format!("{:.2}", spread.mean)) },
+    Figure { name: "deviation", format: |spread| Some(format!("{:.2}", spread.deviation)) },
+    Figure {
+        name: "characters in a response",
+        format: |spread| Some(format!("{:.0}", spread.mean_response_characters?)),
+    },
+    Figure { name: "repeated responses", format: |spread| spread.repeated.map(percent) },
+    Figure { name: "groups without spread", format: |spread| spread.without_spread.map(percent) },
+    Figure { name: "longest response wins", format: |spread| spread.longest_wins.map(percent) },
+    Figure { name: "  expected by chance", format: |spread| spread.longest_wins_by_chance.map(percent) },
+    Figure { name: "truncated", format: |spread| Some(percent(spread.truncated)) },
+];
+
+/// Maximum number of generations with a column. More would not fit into 80 columns.
+const MAX_GENERATION_COLUMNS: usize = 2;
+
+/// Returns a table with a column for the last minutes, and one for each of the newest generations.
+pub(super) fn scores_table(usage: &Usage) -> Option<Table> {
+    let recent =
+        usage.lately.iter().filter(|recent| recent.scores > 0).map(|recent| ("LAST MINUTES".to_owned(), recent));
+    let generations = usage.generations.iter().rev().take(MAX_GENERATION_COLUMNS);
+    let generations = generations.map(|spread| (format!("GENERATION {}", spread.generation), spread));
+    let (titles, spreads): (Vec<_>, Vec<_>) = recent.chain(generations).unzip();
+    if spreads.is_empty() {
+        return None;
+    }
+
+    let owner = format!("SCORES OF {}\nFOR TENANT {}", usage.model, usage.tenant);
+    let header: Vec<_> = iter::once(&owner).chain(&titles).map(String::as_str).collect();
+    let mut table = table(&header, &[1, 2, 3]);
+    for Figure { name, format } in FIGURES {
+        let values = spreads.iter().map(|spread| format(spread).unwrap_or_else(|| "-".to_owned()));
+        table.add_row(iter::once(name.to_owned()).chain(values).collect::<Vec<_>>());
+    }
+    Some(table)
+}
+
+fn percent(share: f64) -> String {
+    format!("{:.1}%", 100.0 * share)
+}

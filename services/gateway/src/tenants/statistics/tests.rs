@@ -1,0 +1,175 @@
+//! Tests of groups, repeats, generations and curves, and of their limits.
+
+use std::time::Duration;
+
+use tokio::time::advance;
+
+use super::curve::MAX_POINTS;
+use super::history::{MAX_GENERATIONS, MAX_RUN_PAUSE, PERIOD};
+use super::moments::BIN_COUNT;
+use super::repeats::MAX_HASHES;
+use super::*;
+
+/// Returns a response to a prompt that has 1,000 tokens for each of its number.
+fn response(prompt: u32, length: u32, score: f32) -> ScoredResponse {
+    let split = PromptSplit { prompt_hash: prompt.into(), response_characters: length as usize };
+    let outline = Outline { conversation_hash: (u64::from(prompt) << 32) + u64::from(length), split: Some(split) };
+    ScoredResponse { score, tokens: 1000 * prompt + length, truncated: false, outline }
+}
+
+fn call(generation: u64, responses: &[ScoredResponse]) -> CallScores {
+    CallScores { responses: responses.to_vec(), generation, is_pinned: false, received: Instant::now() }
+}
+
+fn record(statistics: &ScoreStatistics, tenant: &str, call: CallScores) {
+    statistics.record(&TenantId::new(tenant), &Owner { model: "m".to_owned(), tenant: tenant.to_owned() }, call);
+}
+
+fn empty_row(tenant: &str) -> v1::Usage {
+    v1::Usage { tenant: tenant.to_owned(), model: "m".to_owned(), ..v1::Usage::default() }
+}
+
+fn usage(statistics: &ScoreStatistics, tenant: &str) -> v1::Usage {
+    let mut rows = [empty_row(tenant)];
+    statistics.fill_in(&mut rows);
+    rows[0].clone()
+}
+
+fn curve(statistics: &ScoreStatistics) -> Vec<v1::ScoreSpread> {
+    usage(statistics, "lab").curve.into_iter().map(|point| point.spread.unwrap()).collect()
+}
+
+fn scores_by_generation(spreads: &[v1::ScoreSpread]) -> Vec<(u64, u64)> {
+    spreads.iter().map(|spread| (spread.generation, spread.scores)).collect()
+}
+
+#[test]
+fn length_is_compared_within_groups() {
+    let statistics = ScoreStatistics::default();
+    let responses = [
+        // the longest wins, although the responses are apart, and longer prompts have lower scores
+        response(1, 5, 9.0),
+        response(2, 5, 3.0),
+        response(1, 9, 10.0),
+        response(2, 9, 4.0),
+        // it loses
+        response(3, 9, 0.0),
+        response(3, 5, 1.0),
+        // no spread
+        response(4, 1, 1.0),
+        response(4, 2, 1.0),
+        // no single longest one
+        response(5, 3, 1.0),
+        response(5, 3, 2.0),
+        // a tie is no win
+        response(6, 3, 1.0),
+        response(6, 2, 1.0),
+        response(6, 1, 0.0),
+        // no group
+        response(7, 2, 0.0),
+    ];
+    record(&statistics, "lab", call(1, &responses));
+
+    let spread = usage(&statistics, "lab").lately.unwrap();
+    assert_eq!((spread.groups, spread.without_spread), (6, Some(1.0 / 6.0)));
+    assert_eq!((spread.groups_with_longest, spread.longest_wins), (4, Some(0.5)));
+    assert_eq!((spread.longest_wins_by_chance, spread.mean_response_characters), (Some(0.375), Some(59.0 / 14.0)));
+    assert!(spread.length_correlation < 0.0);
+}
+
+#[test]
+fn conversations_without_a_known_prompt_form_no_group() {
+    let statistics = ScoreStatistics::default();
+    let unsplit = ScoredResponse { outline: Outline { conversation_hash: 1, split: None }, ..response(1, 1, 1.0) };
+    record(&statistics, "lab", call(1, &[unsplit, unsplit]));
+
+    let spread = usage(&statistics, "lab").lately.unwrap();
+    assert_eq!((spread.groups, spread.mean_response_characters, spread.repeated), (0, None, Some(0.5)));
+}
+
+#[test]
+fn repeats_are_of_one_tenant_and_model_and_old_ones_are_forgotten() {
+    let mut seen = SeenResponses::default();
+    let mut count = |tenant, model, responses: &[_]| seen.count_repeated(&TenantId::new(tenant), model, responses);
+    let first = [response(1, 0, 0.0)];
+    let repeats = [count("a", "m", &first), count("b", "m", &first), count("a", "n", &first), count("a", "m", &first)];
+    assert_eq!(repeats, [0, 0, 0, 1]);
+
+    let others: Vec<_> = (0..2 * MAX_HASHES as u32).map(|length| response(2, length, 0.0)).collect();
+    assert_eq!(count("a", "m", &others[..MAX_HASHES]), 0);
+    assert_eq!(count("a", "m", &first), 1);
+    assert_eq!(count("a", "m", &others[MAX_HASHES..]), 0);
+    assert_eq!(count("b", "m", &first), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn recent_figures_expire_and_a_long_pause_starts_a_new_curve() {
+    let statistics = ScoreStatistics::default();
+    let recent = || usage(&statistics, "lab").lately.unwrap();
+
+    record(&statistics, "lab", call(1, &[response(1, 10, 1.0), response(1, 20, 3.0)]));
+    assert_eq!((recent().mean, recent().deviation, recent().length_correlation), (2.0, 1.0, 1.0));
+    assert_eq!((recent().histogram, recent().histogram_from), (vec![1, 0, 1], 1));
+
+    advance(PERIOD).await;
+    assert_eq!(recent().scores, 2);
+    advance(PERIOD).await;
+    assert_eq!((recent().scores, curve(&statistics).len()), (0, 1));
+
+    // extreme scores fall into the outermost bins
+    advance(MAX_RUN_PAUSE).await;
+    record(&statistics, "lab", call(1, &[response(1, 1, -1e30), response(1, 2, 1e30), response(1, 3, 0.0)]));
+    assert_eq!((recent().histogram.len(), recent().histogram_from), (BIN_COUNT, -64));
+    assert_eq!(scores_by_generation(&curve(&statistics)), [(1, 3)]);
+    assert_eq!(scores_by_generation(&usage(&statistics, "lab").generations), [(1, 5)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_promotions_and_rollbacks_divide_the_run() {
+    let statistics = ScoreStatistics::default();
+    let responses = [response(1, 1, 1.0)];
+
+    record(&statistics, "lab", call(1, &responses));
+    let late = call(1, &responses);
+    advance(Duration::from_secs(1)).await;
+    record(&statistics, "lab", call(2, &responses));
+    record(&statistics, "lab", late);
+    record(&statistics, "lab", CallScores { is_pinned: true, ..call(3, &responses) });
+    assert_eq!(scores_by_generation(&[usage(&statistics, "lab").lately.unwrap()]), [(2, 1)]);
+
+    record(&statistics, "lab", call(1, &responses));
+    assert_eq!(scores_by_generation(&curve(&statistics)), [(1, 2), (2, 1), (1, 1)]);
+    assert_eq!(scores_by_generation(&usage(&statistics, "lab").generations), [(1, 3), (2, 1), (3, 1)]);
+}
+
+#[test]
+fn a_long_run_keeps_all_scores_in_even_points_that_do_not_mix_generations() {
+    let statistics = ScoreStatistics::default();
+    for number in 0..30_000 {
+        let generation = 1 + number / 10_000;
+        record(&statistics, "lab", call(generation.into(), &[response(1, number, generation as f32)]));
+    }
+
+    let points = curve(&statistics);
+    assert_eq!((points.len(), points.iter().map(|point| point.scores).sum()), (MAX_POINTS, 30_000_u64));
+    assert!(points.iter().all(|point| point.mean == point.generation as f64));
+    assert!(points.iter().all(|point| point.scores < 3 * 30_000 / MAX_POINTS as u64));
+}
+
+#[test]
+fn many_promotions_and_tenants_take_bounded_memory() {
+    let statistics = ScoreStatistics::default();
+    for generation in 0..1000 {
+        record(&statistics, "lab", call(generation, &[response(1, 1, 1.0)]));
+    }
+    let row = usage(&statistics, "lab");
+    assert_eq!((row.curve.len(), row.generations.len()), (MAX_POINTS, MAX_GENERATIONS));
+
+    let mut rows: Vec<_> = (0..MAX_HISTORIES).map(|number| empty_row(&number.to_string())).collect();
+    for row in &rows {
+        record(&statistics, &row.tenant, call(1, &[response(1, 1, 1.0)]));
+    }
+    statistics.fill_in(&mut rows);
+    assert_eq!((lock(&statistics.histories).len(), usage(&statistics, "lab").lately), (MAX_HISTORIES, None));
+    assert_eq!(rows.iter().filter(|row| !row.curve.is_empty()).count(), MAX_REPORTED_CURVES);
+}

@@ -1,0 +1,55 @@
+//! Tests that the statistics describe the scores that clients got, and that a tenant sees only its own.
+
+use serde_json::{Value, json};
+
+use super::cluster::*;
+use super::http::{JSON, get, post, send};
+use super::keys::options_with_keys;
+use crate::{ServiceLimits, ServiceOptions};
+
+const SCORE_PATH: &str = "/assay/v1/score";
+
+#[tokio::test]
+async fn cached_scores_count_for_their_tenant_alone_and_stay_free() {
+    let (options, keys, _folder) = options_with_keys(&[("lab", ""), ("other", "")]);
+    let limits = ServiceLimits { score_cache: 1 << 20, ..limits() };
+    let (cluster, _fakes) = TestCluster::with(ServiceOptions { limits, ..options }, &["a"]).await;
+    let request = async |key: &str, path: &str, body: Option<Value>| {
+        let headers = [JSON, ("authorization", &format!("Bearer {key}"))];
+        send(cluster.router.clone(), path, &headers, body.map(|body| body.to_string())).await.json()
+    };
+    let group = |size: usize| Some(json!({ "items": [{ "prompt": "p", "responses": vec!["x y"; size] }] }));
+
+    request(&keys[0], SCORE_PATH, group(4)).await;
+    request(&keys[0], SCORE_PATH, group(4)).await;
+    request(&keys[1], SCORE_PATH, group(1)).await;
+
+    for (key, tenant, scores, repeated) in [(&keys[0], "lab", 8, 0.875), (&keys[1], "other", 1, 0.0)] {
+        let status = request(key, "/api/status", None).await;
+        let [usage] = &status["usage"].as_array().unwrap()[..] else { panic!("{status}") };
+        assert_eq!((&usage["tenant"], &usage["scores"]), (&json!(tenant), &json!(1)));
+        for spread in [&usage["lately"], &usage["generations"][0]] {
+            assert_eq!((&spread["scores"], &spread["repeated"]), (&json!(scores), &json!(repeated)));
+        }
+    }
+}
+
+#[tokio::test]
+async fn responses_to_one_prompt_are_a_group_in_every_form() {
+    let (cluster, _fakes) = TestCluster::start(&["a"]).await;
+    let messages = json!([{ "content": "p", "role": "user" }, { "role": "assistant", "content": "x" }]);
+    let items = json!([
+        { "prompt": "p", "responses": ["x", "é y"] },
+        { "prompt": "another", "response": "x y z" },
+        { "messages": messages },
+        { "text": "<|im_start|>user\np<|im_end|>\n<|im_start|>assistant\né y<|im_end|>\n" },
+        { "input_ids": [1, 2, 3] },
+        { "input_ids": [9999] },
+    ]);
+    post(&cluster, SCORE_PATH, &json!({ "items": items })).await;
+
+    let status = get(&cluster, "/api/status").await.json();
+    let spread = &status["usage"][0]["curve"][0]["spread"];
+    let figures = ["scores", "groups", "repeated", "mean_response_characters"].map(|name| spread[name].as_f64());
+    assert_eq!(figures, [6.0, 1.0, 2.0 / 6.0, 13.0 / 5.0].map(Some), "{status}");
+}

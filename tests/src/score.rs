@@ -478,7 +478,7 @@ fn no_file_is_overwritten_by_mistake() {
 }
 
 #[test]
-fn failures_are_summarized_and_rows_with_tools_are_refused() {
+fn failures_are_summarized_and_tools_that_the_template_ignores_are_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let turns = r#"[{"role": "user", "content": "a"}, {"role": "assistant", "content": "b"}]"#;
@@ -488,5 +488,5 @@ fn failures_are_summarized_and_rows_with_tools_are_refused() {
     let (code, stderr) = score_files(&["--input", &path("in"), "--output", &path("out")]);
     assert_eq!(code, Some(1));
     assert!(stderr.contains("1 of 2 conversations have no score; the first: "), "{stderr}");
-    assert!(stderr.contains("in:2: tools are not supported"), "{stderr}");
+    assert!(stderr.contains("in:2: the chat template does not read tools"), "{stderr}");
 }

@@ -43,6 +43,7 @@ mod published_files;
 mod read_positions;
 mod read_rules;
 mod replica;
+mod rollouts;
 mod rows;
 mod score;
 mod stats;

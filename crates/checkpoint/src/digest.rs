@@ -20,7 +20,7 @@ use std::sync::{Mutex, PoisonError};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::file_names::CHAT_TEMPLATE;
+use crate::file_names::{CHAT_TEMPLATE, TOOL_TEMPLATE};
 use crate::weights::SafetensorsFile;
 use crate::{Checkpoint, Error};
 
@@ -156,6 +156,16 @@ impl Checkpoint {
     pub(crate) fn tokenization_files(&self) -> impl Iterator<Item = &Path> {
         let optional = [&self.tokenizer_config, &self.chat_template, &self.special_tokens_map, &self.added_tokens];
         [&self.config, &self.tokenizer].into_iter().chain(optional.into_iter().flatten()).map(PathBuf::as_path)
+    }
+
+    /// Returns the template for conversations with tools, if one is stored beside the model's or the adapter's own chat
+    /// template. No digest covers it, because models that have one must keep their fingerprints.
+    pub fn tool_template(&self) -> Option<PathBuf> {
+        let template = self.chat_template.as_ref()?;
+        let mut configs = [&self.config].into_iter().chain(self.adapter.iter().map(|adapter| &adapter.config));
+        let is_own = configs.any(|config| config.with_file_name(CHAT_TEMPLATE) == *template);
+
+        Some(template.with_file_name(TOOL_TEMPLATE)).filter(|path| is_own && path.is_file())
     }
 
     /// Returns all files of the checkpoint.

@@ -10,13 +10,14 @@ pub(crate) const VALUE_HEAD: &str = "value_head.safetensors";
 
 pub(crate) const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 pub(crate) const CHAT_TEMPLATE: &str = "chat_template.jinja";
+pub(crate) const TOOL_TEMPLATE: &str = "additional_chat_templates/tool_use.jinja";
 pub(crate) const SPECIAL_TOKENS_MAP: &str = "special_tokens_map.json";
 pub(crate) const ADDED_TOKENS: &str = "added_tokens.json";
 pub(crate) const TRAINING_ARGS: &str = "training_args.bin";
 
 /// Optional files of a checkpoint.
-pub(crate) const OPTIONAL_FILES: [&str; 5] =
-    [TOKENIZER_CONFIG, CHAT_TEMPLATE, SPECIAL_TOKENS_MAP, ADDED_TOKENS, TRAINING_ARGS];
+pub(crate) const OPTIONAL_FILES: [&str; 6] =
+    [TOKENIZER_CONFIG, CHAT_TEMPLATE, TOOL_TEMPLATE, SPECIAL_TOKENS_MAP, ADDED_TOKENS, TRAINING_ARGS];
 
 pub(crate) const ADAPTER_CONFIG: &str = "adapter_config.json";
 pub(crate) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";

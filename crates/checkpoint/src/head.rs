@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 
-use crate::file_names::{CONFIG, INDEX, TOKENIZER_CONFIG, is_checkpoint_file};
+use crate::file_names::{CONFIG, INDEX, TOKENIZER_CONFIG, TOOL_TEMPLATE, is_checkpoint_file};
 use crate::weights::{METADATA_KEY, ParsedHeader, SafetensorsFile, Tensor};
 use crate::{Checkpoint, Error};
 
@@ -121,6 +121,12 @@ impl Checkpoint {
         for path in self.tokenization_files().filter(|path| *path != self.config) {
             let content = fs::read(path).map_err(Error::io(path))?;
             replace_file(&folder.join(self.relative_name(path)), &content)?;
+        }
+
+        if let Some(path) = self.tool_template() {
+            let copy = folder.join(TOOL_TEMPLATE);
+            fs::create_dir_all(copy.parent().unwrap_or(folder)).map_err(Error::io(&copy))?;
+            replace_file(&copy, &fs::read(&path).map_err(Error::io(&path))?)?;
         }
 
         if let Some(token) = padding.and_then(|padding| padding.new_token) {

@@ -77,6 +77,18 @@ impl Connector {
         &self.terms
     }
 
+    /// Sets the options that the caller has left to the gateway to the defaults of this one. Other gateways then
+    /// treat messages in the same way, whatever their settings are.
+    pub(crate) fn adopt_defaults(&mut self, model: &v1::Model) {
+        let options = &mut self.terms.options;
+        if options.system_message() == v1::SystemMessage::Unspecified {
+            options.set_system_message(model.system_message().max(v1::SystemMessage::Refuse));
+        }
+        if options.reasoning() == v1::Reasoning::Unspecified {
+            options.set_reasoning(model.reasoning().max(v1::Reasoning::Keep));
+        }
+    }
+
     /// Connects to the next gateway that serves the model.
     pub(crate) async fn connect(&mut self) -> Result<ConnectedGateway, Error> {
         loop {

@@ -141,6 +141,7 @@ impl Client {
         let terms = RequestParams { options: reading, tenant, timeout };
         let mut connector = Connector::new(Endpoints::new(endpoints)?, terms, patience);
         let gateway = connector.connect().await?;
+        connector.adopt_defaults(&gateway.model);
 
         Ok(Self { options, connector, gateway })
     }
@@ -150,12 +151,26 @@ impl Client {
         &self.gateway.model
     }
 
+    /// Returns the options of its requests, with the defaults of the first gateway.
+    pub fn request_options(&self) -> &proto::v1::Options {
+        &self.connector.terms().options
+    }
+
     /// Returns what the model reads of items: text, token ids, and what was done about BOS and length.
     ///
     /// # Errors
     /// If the gateway rejects the request.
     pub async fn tokenize(&self, items: Vec<proto::v1::Item>) -> Result<Vec<proto::v1::TokenizedItem>, Error> {
         let connection = &self.gateway.connection;
+        if !self.model().has_template_variables && items.iter().any(proto::v1::Item::has_template_variables) {
+            let option = "tools, documents or chat_template_kwargs";
+            return Err(Error::Unsupported {
+                endpoint: connection.name.clone(),
+                option,
+                reason: "the gateway is too old",
+            });
+        }
+
         match connection.tokenize(items, self.connector.terms()).await {
             Ok(response) => Ok(response.items),
             Err(status) => Err(Error::Refused { endpoint: connection.name.clone(), status: Box::new(status) }),

@@ -144,7 +144,7 @@ impl PairReader {
     }
 
     fn pairs(&self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
-        let Comparison { prompt, responses, chosen } = Comparison::from_row(row, &Columns::default())?;
+        let Comparison { prompt, responses, chosen, .. } = Comparison::from_row(row, &Columns::default())?;
         let ([chosen, rejected], 1) = (responses.as_slice(), chosen) else {
             return Err(row.error("expected one chosen and one rejected response"));
         };

@@ -27,6 +27,7 @@ pub(crate) fn template_files(checkpoint: &Checkpoint) -> Result<Sources> {
     Ok(Sources {
         tokenizer_config: read_optional(&checkpoint.tokenizer_config)?,
         chat_template: read_optional(&checkpoint.chat_template)?,
+        tool_template: read_optional(&checkpoint.tool_template())?,
         special_tokens_map: read_optional(&checkpoint.special_tokens_map)?,
         added_tokens: read_optional(&checkpoint.added_tokens)?,
         model_config: Some(read(&checkpoint.config)?),

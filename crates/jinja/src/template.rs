@@ -1,5 +1,6 @@
 //! Compiles a template once, and renders it with different variables.
 
+use std::collections::HashSet;
 use std::thread;
 
 use minijinja::machinery::{self, Token};
@@ -25,6 +26,7 @@ const STACK_PER_SOURCE_BYTE: usize = 2048;
 pub struct Template {
     env: Environment<'static>,
     literals: String,
+    variable_names: HashSet<String>,
 }
 
 /// The values and names that a template can read.
@@ -60,7 +62,7 @@ impl Template {
         let caller_variables: Vec<String> = options.globals.keys().chain(&options.variable_names).cloned().collect();
         run_on_large_stack(|| add_translated(&mut env, &source, &caller_variables))?;
 
-        Ok(Self { env, literals: collect_literals(&source) })
+        Ok(Self { env, literals: collect_literals(&source), variable_names: collect_variable_names(&source) })
     }
 
     /// Renders the template. `variables` must serialize to a map from names to values.
@@ -77,6 +79,11 @@ impl Template {
     /// tokens (`_get_template_literal_text`).
     pub fn literals(&self) -> &str {
         &self.literals
+    }
+
+    /// True if the template has a variable of this name. If not, passing one has no effect.
+    pub fn has_variable(&self, name: &str) -> bool {
+        self.variable_names.contains(name)
     }
 }
 
@@ -120,6 +127,21 @@ fn collect_literals(source: &str) -> String {
         _ => None,
     });
     literals.collect::<Vec<_>>().join("\0")
+}
+
+/// Returns the identifiers of a template, without those of attributes and filters.
+fn collect_variable_names(source: &str) -> HashSet<String> {
+    let tokens = machinery::tokenize(source, false, transformers_syntax().unwrap_or_default()).map_while(Result::ok);
+
+    let mut names = HashSet::new();
+    let mut is_variable = true;
+    for (token, _) in tokens {
+        if is_variable && let Token::Ident(name) = token {
+            names.insert(name.to_owned());
+        }
+        is_variable = !matches!(token, Token::Dot | Token::Pipe);
+    }
+    names
 }
 
 #[cfg(test)]

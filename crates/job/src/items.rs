@@ -3,7 +3,7 @@
 use std::{mem, vec};
 
 use client::ScoreFailure;
-use prompt::{Input, Message};
+use prompt::{Input, Message, TemplateVariables};
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use proto::{Message as _, v1};
@@ -32,15 +32,25 @@ enum InputItems {
 
 /// Converts an input to one item, or to several if it is a group that exceeds the limits of an item.
 pub fn to_items(input: Input) -> impl ExactSizeIterator<Item = v1::Item> {
+    let [tools, documents, chat_template_kwargs] =
+        input.variables().map(TemplateVariables::to_fields).unwrap_or_default();
+    let variables = v1::Item { tools, documents, chat_template_kwargs, ..v1::Item::default() };
+
+    split_input(input, variables.encoded_len()).map(move |item| v1::Item { input: item.input, ..variables.clone() })
+}
+
+/// Returns the items of an input, without its variables. These add `variables_bytes` to each item.
+fn split_input(input: Input, variables_bytes: usize) -> InputItems {
     match input {
         Input::Messages(messages) => InputItems::Single(Some(WireInput::Messages(to_wire_messages(messages)))),
         Input::Text(text) => InputItems::Single(Some(WireInput::Text(text))),
         Input::TokenIds(ids) => InputItems::Single(Some(WireInput::TokenIds(v1::TokenIds { ids }))),
         Input::Group { prompt, responses } => {
             let prompt = to_wire_messages(prompt);
-            let part_sizes = split_group(prompt.encoded_len(), &responses).into_iter();
+            let part_sizes = split_group(prompt.encoded_len() + variables_bytes, &responses).into_iter();
             InputItems::Group { prompt, responses: responses.into_iter(), part_sizes }
         }
+        Input::WithVariables { input, .. } => split_input(*input, variables_bytes),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Compares the header of a run with the stored header of an earlier one, to decide if it may continue that run.
 
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// A field in which two headers differ.
 #[derive(Debug)]
@@ -14,16 +14,22 @@ pub struct ChangedField {
     pub stored: Value,
 }
 
-/// Returns the first field of `stored` that has another value in `current`.
+/// Returns the first field that has different values in the two headers. A missing field is null.
 ///
 /// # Errors
 /// If a header cannot be converted to JSON.
 pub fn first_changed_field<T: Serialize>(current: &T, stored: &T) -> serde_json::Result<Option<ChangedField>> {
     let current = serde_json::to_value(current)?;
-    let Value::Object(stored_fields) = serde_json::to_value(stored)? else { return Ok(None) };
+    let stored = serde_json::to_value(stored)?;
 
-    let changed = stored_fields.into_iter().find(|(name, stored)| current[name] != *stored);
-    Ok(changed.map(|(name, stored)| ChangedField { current: current[&name].clone(), name, stored }))
+    // a field with its default may be left out of either header
+    let mut names = [&stored, &current].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
+    let changed = names.find(|name| current[name] != stored[name]);
+    Ok(changed.map(|name| ChangedField {
+        name: name.clone(),
+        current: current[name].clone(),
+        stored: stored[name].clone(),
+    }))
 }
 
 /// Replaces a stored fingerprint with the `current` one, if it is among those that `earlier` kernels gave to the same

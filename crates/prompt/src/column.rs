@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::{ItemError, ItemErrorKind, Message, Record, Role};
+use crate::{ItemError, ItemErrorKind, Message, Record, Role, TemplateVariables};
 
 /// Maximum number of a row's columns that an error lists.
 const MAX_LISTED_COLUMNS: usize = 20;
@@ -24,6 +24,24 @@ pub(crate) fn parse_prompt(column: &str, value: Value) -> Result<Vec<Message>, I
         Value::String(text) => Ok(vec![Message::new(Role::User, text)]),
         list => Message::list_from_json(column, list),
     }
+}
+
+/// Reads the variables of the template. `column_of` returns the column for each of their fields; empty for none.
+pub(crate) fn read_variables<'a>(
+    row: &impl Record,
+    column_of: impl Fn(&'static str) -> &'a str,
+) -> Result<TemplateVariables, ItemError> {
+    TemplateVariables::from_fields(|field| {
+        let column = column_of(field);
+        // a mistyped name must not pass for a row without tools
+        let exists = || row.columns().any(|name| name == column || column.split('.').next() == Some(name));
+
+        match present_json(row, column) {
+            Some(json) => parse_value(column, json),
+            None if column.is_empty() || column == field || exists() => Ok(Value::Null),
+            None => Err(missing_column(row, column)),
+        }
+    })
 }
 
 /// Returns the first columns of a row, for errors.

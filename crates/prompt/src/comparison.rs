@@ -5,8 +5,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use serde_json::Value;
 
-use crate::column::{missing_column, parse_prompt, parse_value, present_json, row_error};
-use crate::{Input, ItemError, Message, Record, Role};
+use crate::column::{missing_column, parse_prompt, parse_value, present_json, read_variables, row_error};
+use crate::{Input, ItemError, Message, Record, Role, TemplateVariables};
 
 /// A prompt and its responses, some of which are better than the others.
 #[derive(Debug, Clone, PartialEq)]
@@ -17,6 +17,8 @@ pub struct Comparison {
     pub responses: Vec<Vec<Message>>,
     /// Number of better responses.
     pub chosen: usize,
+    /// The tools, documents and other variables of all conversations.
+    pub variables: TemplateVariables,
 }
 
 /// Names of the columns of a comparison. A dot selects a field of an object, as in `chosen.answer`.
@@ -34,6 +36,12 @@ pub struct Columns {
 
 // === impl Columns ===
 
+impl Columns {
+    fn contains(&self, column: &str) -> bool {
+        [&self.prompt, &self.chosen, &self.rejected].into_iter().any(|name| name == column)
+    }
+}
+
 impl Default for Columns {
     /// The names that most data sets use.
     fn default() -> Self {
@@ -49,7 +57,9 @@ impl Comparison {
     /// # Errors
     /// If a column is missing or has another format, or if the responses belong to different prompts.
     pub fn from_row<R: Record>(row: &R, columns: &Columns) -> Result<Self, R::Error> {
-        Self::read(row, columns).map_err(|error| row.error(error.to_string()))
+        let column_of = |field| if columns.contains(field) { "" } else { field };
+        let read = || Ok(Self { variables: read_variables(row, column_of)?, ..Self::read(row, columns)? });
+        read().map_err(|error: ItemError| row.error(error.to_string()))
     }
 
     /// Reads a row with one better and one worse response.
@@ -65,6 +75,7 @@ impl Comparison {
         }
     }
 
+    /// Reads the conversations, without their variables.
     pub(crate) fn read(row: &impl Record, columns: &Columns) -> Result<Self, ItemError> {
         let prompt = match present_json(row, &columns.prompt) {
             Some(json) => Some(parse_prompt(&columns.prompt, parse_value(&columns.prompt, json)?)?),
@@ -86,7 +97,7 @@ impl Comparison {
     /// Creates a comparison of single-message responses. The first `chosen` of them are the better ones.
     pub fn from_texts(prompt: Vec<Message>, responses: Vec<String>, chosen: usize) -> Self {
         let responses = responses.into_iter().map(|text| vec![Message::new(Role::Assistant, text)]).collect();
-        Self { prompt, responses, chosen }
+        Self { prompt, responses, chosen, variables: TemplateVariables::default() }
     }
 
     /// Splits conversations, the better ones first, into their shared prompt and the responses; `None` if they share no
@@ -99,14 +110,14 @@ impl Comparison {
         }
 
         let responses = conversations.iter_mut().map(|conversation| conversation.split_off(prompt_len)).collect();
-        Some(Self { prompt: conversations.swap_remove(0), responses, chosen })
+        Some(Self { prompt: conversations.swap_remove(0), responses, chosen, variables: TemplateVariables::default() })
     }
 
-    /// Returns a hash of the prompt, to group comparisons by it. Another build may give another hash, so it must not be
-    /// stored.
+    /// Returns a hash of the prompt and its variables, to group comparisons by it. Another build may give another
+    /// hash, so it must not be stored.
     pub fn prompt_hash(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        for field in self.prompt.iter().flat_map(Message::fields) {
+        for field in self.prompt.iter().flat_map(Message::fields).chain(self.variables.values()) {
             field.hash(&mut hasher);
         }
         hasher.finish()
@@ -124,10 +135,11 @@ impl Comparison {
             [message] => plain_text(message),
             _ => None,
         });
-        match texts.collect() {
+        let inputs: Vec<_> = match texts.collect() {
             Some(responses) => vec![Input::Group { prompt: self.prompt.clone(), responses }],
             None => (0..self.responses.len()).map(|response| Input::Messages(self.conversation(response))).collect(),
-        }
+        };
+        inputs.into_iter().map(|input| input.with_variables(self.variables.clone())).collect()
     }
 
     /// Returns the reason why the comparison cannot be judged reliably, if there is one. It can still be scored.

@@ -36,6 +36,8 @@ pub struct Sources {
     pub tokenizer_config: Option<Vec<u8>>,
     /// chat_template.jinja, if it exists. It takes precedence over the template in tokenizer_config.json.
     pub chat_template: Option<Vec<u8>>,
+    /// `additional_chat_templates/tool_use.jinja`, if it exists. It is read only beside `chat_template`.
+    pub tool_template: Option<Vec<u8>>,
     /// special_tokens_map.json, if it exists. It is read only if tokenizer_config.json has no `added_tokens_decoder`.
     pub special_tokens_map: Option<Vec<u8>>,
     /// added_tokens.json, if it exists. It is read only if tokenizer_config.json has no `added_tokens_decoder`.
@@ -59,6 +61,8 @@ pub struct Sources {
 /// The settings of all files, merged.
 pub(crate) struct Config {
     pub(crate) template: Option<TemplateText>,
+    /// The template for conversations with tools, if that is another one.
+    pub(crate) tool_template: Option<Result<TemplateText, Error>>,
 
     pub(crate) special_tokens: SpecialTokens,
     pub(crate) added_tokens: ConfiguredTokens,
@@ -107,6 +111,11 @@ impl Config {
         };
         let (special_tokens, added_tokens) = take_tokens(&mut fields, sources)?;
 
+        let template_field = fields.take("chat_template");
+        let tool_template = TemplateText::for_tools(sources, template_field.as_ref());
+        let template = select_template(template_field, sources, &special_tokens)?;
+        let is_from_trainer = template.as_ref().is_some_and(|template| template.source.is_from_trainer());
+
         Ok(Self {
             control_tokens: fields.take_strings("chat_control_tokens")?,
             add_bos_token: fields.take_bool("add_bos_token")?,
@@ -117,7 +126,8 @@ impl Config {
                 add_prefix_space: fields.take_bool("add_prefix_space")?,
                 legacy: fields.take_bool("legacy")?,
             },
-            template: take_template(&mut fields, sources, &special_tokens)?,
+            template,
+            tool_template: tool_template.filter(|_| !is_from_trainer),
             special_tokens,
             added_tokens,
             class_names,
@@ -164,12 +174,12 @@ fn take_tokens(fields: &mut ConfigFields, sources: &Sources) -> Result<(SpecialT
 
 /// Returns the trainer's own template if the special tokens show which one it has used, and otherwise that of the
 /// files.
-fn take_template(
-    fields: &mut ConfigFields,
+fn select_template(
+    field: Option<Value>,
     sources: &Sources,
     special_tokens: &SpecialTokens,
 ) -> Result<Option<TemplateText>, Error> {
-    let from_files = TemplateText::from_files(sources.chat_template.as_deref(), fields.take("chat_template"))?;
+    let from_files = TemplateText::from_files(sources.chat_template.as_deref(), field)?;
 
     let was_used = |template: &&TrainerTemplate| {
         let is_extra_token = |word| special_tokens.extra.iter().any(|token| token.content == word);

@@ -3,10 +3,11 @@
 //! | columns of the row | conversations |
 //! |---|---|
 //! | `chosen` and `rejected` | those of the pair, the chosen one first; other columns are ignored |
-//! | `messages`, also beside a `prompt` without responses | one |
+//! | `messages`, also beside a `prompt` without responses | one; after the prompt if they start with the assistant |
 //! | `prompt` with `responses` or `response` | one for each response |
 //! | `text`, or `input_ids` | one |
 //!
+//! `tools`, `documents` and `chat_template_kwargs` are variables of the template for these conversations.
 //! `step_positions` has the numbers of tokens after which scores of these conversations are also read.
 //!
 //! A null column counts as missing. A row with two of the last three kinds is refused, because they may belong to
@@ -14,9 +15,9 @@
 
 use serde_json::Value;
 
-use crate::column::{first_columns, missing_column, parse_prompt, parse_value, present_json};
+use crate::column::{first_columns, missing_column, parse_prompt, parse_value, present_json, read_variables};
 use crate::input::{join_text_parts, numbers_from_json, shape_error};
-use crate::{Columns, Comparison, Input, ItemError, ItemErrorKind, Message, Record};
+use crate::{Columns, Comparison, Input, ItemError, ItemErrorKind, Message, Record, Role, VARIABLE_FIELDS};
 
 /// The conversations of a row.
 #[derive(Debug, PartialEq)]
@@ -29,7 +30,8 @@ pub struct Conversations {
     pub step_positions: Vec<u32>,
 }
 
-/// Pairs of a name in [`COLUMN_NAMES`] and the column that replaces it. If there are any, no other columns are read.
+/// Pairs of a name in [`COLUMN_NAMES`] and the column that replaces it. If there are any, no other columns are read,
+/// except those of [`VARIABLE_FIELDS`]. These may be named too; an empty column is not read.
 #[derive(Debug, Clone, Default)]
 pub struct ColumnNames(pub Vec<(String, String)>);
 
@@ -42,8 +44,6 @@ const KIND_COLUMNS: [&str; 4] = ["messages", "prompt", "text", "input_ids"];
 const PAIR_COLUMNS: [&str; 2] = ["chosen", "rejected"];
 const ATTENTION_MASK: &str = "attention_mask";
 const STEP_POSITIONS: &str = "step_positions";
-/// Columns that a template would render in addition to the messages.
-const TEMPLATE_COLUMNS: [&str; 3] = ["tools", "documents", "chat_template_kwargs"];
 
 /// A row and the names of its columns.
 struct RowReader<'a, R> {
@@ -59,12 +59,13 @@ impl Conversations {
     /// conversation.
     pub fn from_row(row: &impl Record, names: &ColumnNames) -> Self {
         let reader = RowReader { row, mapping: &names.0 };
-        let conversations = reader.read().unwrap_or_else(|error| Self::new(vec![Some(error)], Vec::new()));
+        let Self { failures, inputs, .. } =
+            reader.read().unwrap_or_else(|error| Self::new(vec![Some(error)], Vec::new()));
 
-        match reader.read_step_positions() {
-            Ok(step_positions) => Self { step_positions, ..conversations },
-            Err(error) => {
-                let failures = conversations.failures.into_iter().map(|failure| failure.or(Some(error.clone())));
+        match (reader.add_variables(inputs), reader.read_step_positions()) {
+            (Ok(inputs), Ok(step_positions)) => Self { failures, inputs, step_positions },
+            (Err(error), _) | (_, Err(error)) => {
+                let failures = failures.into_iter().map(|failure| failure.or(Some(error.clone())));
                 Self::new(failures.collect(), Vec::new())
             }
         }
@@ -94,7 +95,7 @@ impl<R: Record> RowReader<'_, R> {
 
     /// True if the caller has named the columns. Then no other columns are read.
     fn has_mapping(&self) -> bool {
-        !self.mapping.is_empty()
+        self.mapping.iter().any(|(name, _)| !VARIABLE_FIELDS.contains(&name.as_str()))
     }
 
     /// Returns the column for a name; empty if there is none.
@@ -183,22 +184,45 @@ impl<R: Record> RowReader<'_, R> {
         }))
     }
 
-    /// Refuses columns that a template would render, because the conversation would be a different one without them.
-    fn refuse_template_columns(&self) -> Result<(), ItemError> {
-        if self.has_mapping() {
-            return Ok(());
-        }
-
-        let has_content = |column: &&str| self.row.json_text(column).is_some_and(|json| !is_empty_column(json));
-        match TEMPLATE_COLUMNS.into_iter().find(has_content) {
-            Some(column) => Err(ItemErrorKind::Unsupported(column).into()),
-            None => Ok(()),
+    /// Returns the column for one of [`VARIABLE_FIELDS`]; empty if there is none. It is read even if the caller has named
+    /// only other columns, because the conversation would be a different one without it.
+    fn variable_column(&self, field: &'static str) -> &str {
+        match self.mapping.iter().find(|(name, _)| name == field) {
+            Some((_, column)) => column,
+            None if self.mapping.iter().any(|(_, column)| column.split('.').next() == Some(field)) => "",
+            None => field,
         }
     }
 
-    fn read_pair(&self) -> Result<Conversations, ItemError> {
-        self.refuse_template_columns()?;
+    /// Adds the variables of the template to the conversations. Rendered text and token ids already contain them.
+    fn add_variables(&self, inputs: Vec<Input>) -> Result<Vec<Input>, ItemError> {
+        if matches!(inputs[..], [] | [Input::Text(_) | Input::TokenIds(_)]) {
+            return Ok(inputs);
+        }
 
+        let variables = read_variables(self.row, |field| self.variable_column(field))?;
+        Ok(inputs.into_iter().map(|input| input.with_variables(variables.clone())).collect())
+    }
+
+    /// Reads `messages`. If they start with the assistant's turn, they continue the row's prompt.
+    fn read_messages(&self, list: Value) -> Result<Vec<Message>, ItemError> {
+        let mut messages = Message::list_from_json("messages", list)?;
+        let is_instruction = |message: &&Message| matches!(message.role(), Role::System | Role::Developer);
+        let first_turn = messages.iter().take_while(is_instruction).count();
+        if !self.has("prompt") || messages.get(first_turn).is_none_or(|turn| turn.role() != Role::Assistant) {
+            return Ok(messages);
+        }
+
+        let prompt = parse_prompt("prompt", self.value("prompt")?)?;
+        if !messages.windows(prompt.len()).any(|window| window == prompt) {
+            // both may start with the same system message
+            let start = if prompt.starts_with(&messages[..first_turn]) { 0 } else { first_turn };
+            messages.splice(start..first_turn, prompt);
+        }
+        Ok(messages)
+    }
+
+    fn read_pair(&self) -> Result<Conversations, ItemError> {
         let columns = Columns {
             prompt: self.column("prompt").to_owned(),
             chosen: self.column("chosen").to_owned(),
@@ -235,9 +259,7 @@ impl<R: Record> RowReader<'_, R> {
     }
 
     fn read_prompt(&self) -> Result<Vec<Message>, ItemError> {
-        let prompt = parse_prompt("prompt", self.value("prompt")?)?;
-        self.refuse_template_columns()?;
-        Ok(prompt)
+        parse_prompt("prompt", self.value("prompt")?)
     }
 
     /// Returns the elements of `responses`, or the value of `response`.
@@ -264,11 +286,7 @@ impl<R: Record> RowReader<'_, R> {
     /// Reads the conversation in `messages`, `text` or `input_ids`.
     fn read_single(&self, kind: &str) -> Result<Conversations, ItemError> {
         let input = match (kind, self.value(kind)?) {
-            ("messages", list) => {
-                let messages = Message::list_from_json(kind, list)?;
-                self.refuse_template_columns()?;
-                Input::Messages(messages)
-            }
+            ("messages", list) => Input::Messages(self.read_messages(list)?),
             ("text", Value::String(text)) => Input::Text(text),
             ("text", other) => return Err(shape_error(kind, "a string", &other)),
             (_, list) => {
@@ -299,26 +317,6 @@ impl<R: Record> RowReader<'_, R> {
 
         let expected = "ones for all of input_ids: masked ids would be scored too, so remove the padding";
         Err(ItemErrorKind::Shape { expected, found: "another mask".to_owned() }.at(ATTENTION_MASK))
-    }
-}
-
-/// True if a column that a template would render is empty. Exported chats have such columns in every row.
-fn is_empty_column(json: &str) -> bool {
-    let is_blank = |value: &Value| match value {
-        Value::Null => true,
-        Value::Array(list) => list.is_empty(),
-        // Parquet stores all fields in every row
-        Value::Object(fields) => fields.values().all(Value::is_null),
-        _ => false,
-    };
-
-    match serde_json::from_str(json) {
-        // some data sets store JSON as text
-        Ok(Value::String(text)) => {
-            text.trim().is_empty() || serde_json::from_str(&text).is_ok_and(|value| is_blank(&value))
-        }
-        Ok(value) => is_blank(&value),
-        Err(_) => json == "NaN",
     }
 }
 

@@ -6,17 +6,21 @@ mod render;
 mod spell;
 mod tokenize;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use aho_corasick::AhoCorasick;
 
+use self::render::RenderOptions;
 use crate::cache::PromptCache;
 use crate::files::ModelFiles;
+use crate::reasoning::drop_reasoning;
+use crate::rendered::leading_marker;
 use crate::template::ChatTemplate;
 use crate::tokenizer::{MAX_PART_BYTES, Tokenizer, TokenizerClass};
 use crate::{
     Batch, BosRule, Encoded, EndRule, Error, FinalToken, Input, ItemError, ItemErrorKind, Message, Normalization,
-    Options, Pooling, Role, Sources, Steps, TemplateSource, polar, strict,
+    Options, Pooling, Reasoning, Role, Sources, Steps, TemplateSource, polar, strict,
 };
 
 /// Bytes of memory that the tokenizer needs for each byte of text that it encodes in one call. The worst case is a text
@@ -33,6 +37,7 @@ pub struct Encoder {
 
     template: Option<Arc<ChatTemplate>>,
     template_source: Option<TemplateSource>,
+    tool_template: Option<Arc<ToolTemplate>>,
     /// True if the template is that of POLAR.
     is_polar: bool,
 
@@ -49,6 +54,13 @@ pub struct Encoder {
     vocab_size: Option<u32>,
 
     warnings: Vec<String>,
+}
+
+/// The template named `tool_use`, which renders the conversations that have tools.
+struct ToolTemplate {
+    /// An error does not keep the model from scoring other conversations.
+    template: Result<ChatTemplate, ItemErrorKind>,
+    control_tokens: Option<AhoCorasick>,
 }
 
 // === impl Encoder ===
@@ -69,7 +81,19 @@ impl Encoder {
 
         let tokenizer = Tokenizer::new(tokenizer_file, class, &config)?;
         let literals = template.as_ref().map(ChatTemplate::literals).unwrap_or_default();
-        let control_tokens = strict::control_token_search(&tokenizer, config.control_tokens.as_deref(), literals);
+        let search =
+            |literals: &str| strict::control_token_search(&tokenizer, config.control_tokens.as_deref(), literals);
+        let control_tokens = search(literals);
+
+        let tool_template = config.tool_template.as_ref().map(|text| {
+            let template =
+                text.as_ref().map_err(Clone::clone).and_then(|text| ChatTemplate::compile(text, &config, sources.date));
+            ToolTemplate {
+                control_tokens: template.as_ref().ok().and_then(|template| search(template.literals())),
+                template: template.map_err(|error| ItemErrorKind::TemplateFailed(error.to_string())),
+            }
+        });
+
         let final_token = FinalToken::new(&config, &tokenizer)?;
         let pooling = Pooling::new(&config, &tokenizer)?;
 
@@ -79,6 +103,7 @@ impl Encoder {
             cache: None,
             template: template.map(Arc::new),
             template_source,
+            tool_template: tool_template.map(Arc::new),
             is_polar: polar::is_polar_template(&config),
             control_tokens,
             is_always_strict: config.sanitize_control_tokens,
@@ -166,6 +191,13 @@ impl Encoder {
         self.template_source.as_ref()
     }
 
+    /// Returns the marker with which a text starts, if it is that of a chat template that the model does not know.
+    pub fn foreign_marker(&self, text: &str) -> Option<&'static str> {
+        let is_in_template =
+            |marker| self.template.as_ref().is_some_and(|template| template.literals().contains(marker));
+        leading_marker(text).filter(|marker| !is_in_template(*marker) && self.token_id(marker).is_none())
+    }
+
     /// Returns the id of the token with this text.
     pub fn token_id(&self, token: &str) -> Option<u32> {
         self.tokenizer.token_id(token)
@@ -185,8 +217,8 @@ impl Encoder {
     }
 
     /// Renders each conversation to text, as Hugging Face does. The result is empty for token ids.
-    pub fn render(&self, input: &Input) -> Vec<Result<String, ItemError>> {
-        self.render_while(input, &|| true)
+    pub fn render(&self, input: &Input, options: &Options) -> Vec<Result<String, ItemError>> {
+        self.render_while(input, options, &|| true)
     }
 
     /// Like [`render`](Self::render), but stops once `keep_going` returns false; the remaining items are
@@ -194,9 +226,16 @@ impl Encoder {
     pub fn render_while(
         &self,
         input: &Input,
+        options: &Options,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Vec<Result<String, ItemError>> {
-        let texts = self.render_texts(input, false, keep_going);
+        let input = match apply_reasoning_option(input, options) {
+            Ok(input) => input,
+            Err(error) => return vec![Err(error)],
+        };
+
+        let system_message = options.messages.system_message.unwrap_or_default();
+        let texts = self.render_texts(&input, RenderOptions { is_strict: false, system_message }, keep_going);
         texts.into_iter().map(|text| Ok(self.apply_ending(text?).into_owned())).collect()
     }
 
@@ -216,12 +255,17 @@ impl Encoder {
     /// Like [`encode`](Self::encode), but stops once `keep_going` returns false; the remaining items are
     /// [`ItemErrorKind::Cancelled`].
     pub fn encode_while(&self, input: &Input, options: &Options, keep_going: &(dyn Fn() -> bool + Sync)) -> Batch {
+        let input = match apply_reasoning_option(input, options) {
+            Ok(input) => input,
+            Err(error) => return Batch { items: vec![Err(error)], tokenized_bytes: 0, prompt_tokens: 0 },
+        };
+
         if self.is_polar
-            && let Some(batch) = self.encode_for_polar(input, options, keep_going)
+            && let Some(batch) = self.encode_for_polar(&input, options, keep_going)
         {
             return batch;
         }
-        self.run_stages(input, options, keep_going)
+        self.run_stages(&input, options, keep_going)
     }
 
     /// Renders, tokenizes and finishes the conversations of an input.
@@ -232,10 +276,11 @@ impl Encoder {
 
         let is_text = matches!(input, Input::Text(_));
         let is_strict = (options.strict_special_tokens || self.is_always_strict) && !is_text;
+        let system_message = options.messages.system_message.unwrap_or_default();
         let texts = match input {
             // the end tokens are appended to the ids, so that they are there exactly once
             Input::Text(text) if !text.is_empty() => vec![Ok(self.tokenizer.strip_end_tokens(text).into())],
-            _ => self.render_texts(input, is_strict, keep_going),
+            _ => self.render_texts(input, RenderOptions { is_strict, system_message }, keep_going),
         };
         let texts = texts.into_iter().map(|text| Ok(self.apply_ending(text?))).collect();
 
@@ -274,7 +319,8 @@ impl Encoder {
 
         let mut tokenized_bytes = 0;
         let mut encode = |messages: Vec<Message>, removed_tokens: usize| {
-            let batch = self.run_stages(&Input::Messages(messages), options, keep_going);
+            let variables = input.variables().cloned().unwrap_or_default();
+            let batch = self.run_stages(&Input::Messages(messages).with_variables(variables), options, keep_going);
             tokenized_bytes += batch.tokenized_bytes;
 
             let mut encoded = batch.items.into_iter().next().ok_or(ItemErrorKind::EmptyConversation)??;
@@ -297,6 +343,14 @@ impl Encoder {
     }
 }
 
+/// Returns the input without its reasoning, if the options say so.
+fn apply_reasoning_option<'a>(input: &'a Input, options: &Options) -> Result<Cow<'a, Input>, ItemError> {
+    match options.messages.reasoning.unwrap_or_default() {
+        Reasoning::Keep => Ok(Cow::Borrowed(input)),
+        Reasoning::Drop => drop_reasoning(input).map(Cow::Owned),
+    }
+}
+
 /// Returns the messages of each conversation; `None` if the input has no messages.
 fn list_conversations(input: &Input) -> Option<Vec<Vec<Message>>> {
     match input {
@@ -306,13 +360,14 @@ fn list_conversations(input: &Input) -> Option<Vec<Vec<Message>>> {
                 |response: &String| [&prompt[..], &[Message::new(Role::Assistant, response.as_str())]].concat();
             Some(responses.iter().map(with_prompt).collect())
         }
+        Input::WithVariables { input, .. } => list_conversations(input),
         Input::Text(_) | Input::TokenIds(_) => None,
     }
 }
 
 /// Names the response in the error of a conversation, if the input is a group.
 fn locate_in_group(error: ItemError, input: &Input, index: usize) -> ItemError {
-    match input {
+    match input.without_variables() {
         Input::Group { responses, .. } if !responses.is_empty() => error.kind.at(format!("responses[{index}]")),
         _ => error,
     }

@@ -102,9 +102,23 @@ pub enum ItemErrorKind {
     /// The columns of a row form no conversation. The message names them.
     #[error("{0}")]
     Row(String),
-    /// A key beside the messages that a template would render into the prompt, which is not supported.
-    #[error("{0} are not supported: give the rendered text or token ids")]
-    Unsupported(&'static str),
+    /// A variable that the template leaves out, so that the score would not depend on it.
+    #[error(
+        "the chat template does not read {0}: remove it from the input, or use a template that does (--chat-template)"
+    )]
+    UnreadVariable(String),
+    /// A name in `chat_template_kwargs` that is a parameter of `apply_chat_template`.
+    #[error("{0} is a parameter of apply_chat_template, not a variable of the template: remove it from this object")]
+    ReservedVariable(&'static str),
+    /// Variables beside a rendered text or token ids, to which no template is applied.
+    #[error("tools, documents and chat_template_kwargs need messages: text and token ids are not rendered")]
+    VariablesWithoutMessages,
+    /// A rendered text has reasoning that is to be dropped.
+    #[error(
+        "reasoning cannot be dropped from a rendered text: give messages, add template=own to the address, or set \
+         reasoning to keep"
+    )]
+    RenderedReasoning,
     /// A role that is none of [`Role::ALL`].
     #[error("unknown role {0:?}, expected one of {names}", names = Role::list_names())]
     UnknownRole(String),
@@ -120,6 +134,12 @@ pub enum ItemErrorKind {
     /// The template refused the conversation with `raise_exception`.
     #[error("the chat template refuses the conversation: {0}")]
     Refused(String),
+    /// The template refused the conversation, and accepts it without system messages.
+    #[error(
+        "the chat template refuses the conversation: {0}; set system_message (--system-message) to join, which puts \
+         the system text before the first user message, or to drop"
+    )]
+    SystemMessage(String),
     /// The template failed on this conversation, or exceeded its limits.
     #[error("the chat template failed: {0}")]
     TemplateFailed(String),

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::{ItemError, ItemErrorKind, Role};
+use crate::{ItemError, ItemErrorKind, Role, TemplateVariables};
 
 /// Maximum number of characters of an unknown role that an error repeats.
 const MAX_QUOTED_ROLE_CHARS: usize = 80;
@@ -38,6 +38,13 @@ pub enum Input {
     Text(String),
     /// A conversation that is already tokenized. The ids are used unchanged.
     TokenIds(Vec<u32>),
+    /// Messages or a group, with values that the template also reads. [`Input::with_variables`] creates it.
+    WithVariables {
+        /// The conversations. They have no variables of their own.
+        input: Box<Self>,
+        /// The variables of all conversations; never empty.
+        variables: TemplateVariables,
+    },
 }
 
 // === impl Role ===
@@ -69,9 +76,26 @@ impl Message {
         self.role
     }
 
+    /// Returns the content as one text; empty if there are only tool calls.
+    pub(crate) fn text(&self) -> &str {
+        self.fields.get("content").and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// Replaces the content.
+    pub(crate) fn with_text(mut self, text: String) -> Self {
+        self.fields.insert("content".to_owned(), Value::String(text));
+        Self { parts: None, ..self }
+    }
+
+    /// Removes the fields with these names.
+    pub(crate) fn without_fields(mut self, names: &[&str]) -> Self {
+        self.fields.retain(|name, _| !names.contains(&name.as_str()));
+        self
+    }
+
     /// Returns the size in bytes of the content and of the other fields that the template can read.
     pub fn bytes(&self) -> usize {
-        let content_bytes = self.fields.get("content").and_then(Value::as_str).map_or(0, str::len);
+        let content_bytes = self.text().len();
         let other_fields = self.fields.iter().filter(|(key, _)| !matches!(key.as_str(), "role" | "content"));
         other_fields.fold(content_bytes, |bytes, (key, value)| bytes + key.len() + value.to_string().len())
     }
@@ -172,7 +196,27 @@ pub(crate) fn join_text_parts(path: &str, content: &Value) -> Result<String, Ite
 impl Input {
     /// Returns the number of conversations.
     pub fn conversation_count(&self) -> usize {
-        if let Self::Group { responses, .. } = self { responses.len() } else { 1 }
+        if let Self::Group { responses, .. } = self.without_variables() { responses.len() } else { 1 }
+    }
+
+    /// Sets the variables of the template.
+    #[must_use]
+    pub fn with_variables(self, variables: TemplateVariables) -> Self {
+        match self {
+            Self::WithVariables { input, .. } => input.with_variables(variables),
+            input if variables.is_empty() => input,
+            input => Self::WithVariables { input: Box::new(input), variables },
+        }
+    }
+
+    /// Returns the variables of the template, if there are any.
+    pub fn variables(&self) -> Option<&TemplateVariables> {
+        if let Self::WithVariables { variables, .. } = self { Some(variables) } else { None }
+    }
+
+    /// Returns the conversations alone.
+    pub fn without_variables(&self) -> &Self {
+        if let Self::WithVariables { input, .. } = self { input } else { self }
     }
 }
 

@@ -14,6 +14,8 @@
 //!   `default` is used. It runs as in `apply_chat_template(..., add_generation_prompt=False)` of transformers 5, with
 //!   one difference: `strftime_now` returns a fixed date ([`Sources::date`]), so that scores do not change from day to
 //!   day.
+//! - **Variables.** [`TemplateVariables`] reach the template, and `tools` select the one named `tool_use` if there is
+//!   one. A variable that the template does not read is an error, where transformers ignores it.
 //! - **Special tokens.** Rendered messages are tokenized without the tokens of the post-processor, as in
 //!   `apply_chat_template`; only the BOS rule adds a token. An [`Input::Text`] ends with exactly one copy of the tokens
 //!   that the post-processor appends ([`EndRule`]), even if the text already ends with them or is truncated.
@@ -50,15 +52,18 @@ mod options;
 mod padding;
 mod polar;
 mod pooling;
+mod reasoning;
 mod rendered;
 mod role;
 mod row;
 mod sentencepiece;
 mod steps;
 mod strict;
+mod system;
 mod template;
 mod token_rules;
 mod tokenizer;
+mod variables;
 
 pub use comparison::{Columns, Comparison};
 pub use config::{Sources, TemplateSource, chat_template};
@@ -70,7 +75,7 @@ pub use error::{Error, ItemError, ItemErrorKind};
 pub use input::{Input, Message, NOT_UTF8};
 pub use jinja::Date;
 pub use normalization::Normalization;
-pub use options::{Options, Truncate};
+pub use options::{MessageOptions, Options, Reasoning, SystemMessage, Truncate};
 pub use padding::Padding;
 pub use pooling::Pooling;
 pub use rendered::{is_rendered, parse_rendered};
@@ -80,3 +85,4 @@ pub use sentencepiece::tokenizer_from_sentencepiece;
 pub use steps::Steps;
 pub use token_rules::{Baseline, LastToken, TokenRules};
 pub use tokenizer::{BosReason, BosRule, EndRule};
+pub use variables::{TemplateVariables, VARIABLE_FIELDS};

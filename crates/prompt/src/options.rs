@@ -1,5 +1,8 @@
 //! The options with which a caller encodes an input.
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
 /// Options of one call.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Options {
@@ -25,6 +28,46 @@ pub struct Options {
     /// [`Input::Group`]: crate::Input::Group
     /// [`Input::Text`]: crate::Input::Text
     pub strict_special_tokens: bool,
+    /// The changes to messages before they are rendered.
+    pub messages: MessageOptions,
+}
+
+/// The treatment of system messages and of reasoning. An option that is not set has its default.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct MessageOptions {
+    /// Treatment of a system message that the chat template refuses: refuse (the default), join or drop.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(example = SystemMessage::Join)]
+    pub system_message: Option<SystemMessage>,
+    /// Treatment of the assistant's reasoning: keep (the default) or drop.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(example = Reasoning::Drop)]
+    pub reasoning: Option<Reasoning>,
+}
+
+/// The treatment of a system message that the chat template refuses. One that it accepts is never changed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum SystemMessage {
+    /// The conversation is an error.
+    #[default]
+    Refuse,
+    /// Its text and an empty line go before the text of the first user message.
+    Join,
+    /// It is removed.
+    Drop,
+}
+
+/// The treatment of the assistant's reasoning, in `<think>` blocks and in `reasoning_content`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Reasoning {
+    /// The template gets it, and decides what the model reads.
+    #[default]
+    Keep,
+    /// It is removed from all messages of the assistant.
+    Drop,
 }
 
 /// The side of a conversation that is truncated if it is too long.
@@ -37,4 +80,17 @@ pub enum Truncate {
     Left,
     /// Removes the newest tokens.
     Right,
+}
+
+// === impl MessageOptions ===
+
+impl MessageOptions {
+    /// Takes the options that are not set from `defaults`.
+    #[must_use]
+    pub fn or(self, defaults: Self) -> Self {
+        Self {
+            system_message: self.system_message.or(defaults.system_message),
+            reasoning: self.reasoning.or(defaults.reasoning),
+        }
+    }
 }

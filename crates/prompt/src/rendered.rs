@@ -4,6 +4,7 @@
 //! The parser recognises the markers of a few known templates. Text that could mean two conversations is an error. Text
 //! that a template adds by itself (today's date, a default system prompt) is dropped.
 
+use crate::reasoning::EMPTY_REASONING;
 use crate::{ItemErrorKind, Message, Role};
 
 /// A template whose messages have the form `open role after_role content close`.
@@ -71,8 +72,6 @@ const DEFAULT_SYSTEM_PROMPTS: [&str; 2] =
     ["You are a helpful assistant.", "You are Qwen, created by Alibaba Cloud. You are a helpful assistant."];
 /// Start of the text that Llama's templates add before the system prompt. It ends with an empty line.
 const LLAMA_SYSTEM_PREFIX: &str = "Cutting Knowledge Date: ";
-/// Text that Qwen's templates add before an answer without reasoning.
-const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
 
 /// Parses rendered text. Returns the name of its template and the messages.
 ///
@@ -102,6 +101,12 @@ pub fn parse_rendered(text: &str) -> Result<(&'static str, Vec<Message>), ItemEr
 pub fn is_rendered(text: &str) -> bool {
     let text = strip_start_tokens(text);
     find_header_template(text).is_some() || is_mistral(text) || find_plain_template(text).is_some()
+}
+
+/// Returns the marker of a known template with which a text starts.
+pub(crate) fn leading_marker(text: &str) -> Option<&'static str> {
+    let text = strip_start_tokens(text);
+    find_header_template(text).map(|template| template.open).or_else(|| is_mistral(text).then_some(INST_OPEN))
 }
 
 fn find_header_template(text: &str) -> Option<&'static HeaderTemplate> {
@@ -161,10 +166,12 @@ impl HeaderTemplate {
             let (role, turn) = turn.split_once(after_role).ok_or_else(|| format!("a turn has no role after {open}"))?;
             // a response that was truncated is not closed
             let (content, after) = turn.split_once(close).unwrap_or_else(|| (strip_end_tokens(turn), ""));
-            if content.contains(open) {
+            let role = self.parse_role(role)?;
+            // a policy can write any token, and its response still needs a score
+            if role != Role::Assistant && content.contains(open) {
                 return Err(format!("a turn has {open} in its content"));
             }
-            turns.push((self.parse_role(role)?, content));
+            turns.push((role, content));
 
             rest = after.strip_prefix('\n').unwrap_or(after);
             if strip_end_tokens(rest).trim().is_empty() {

@@ -8,10 +8,9 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use crate::config::{Config, TemplateText};
+use crate::reasoning::REASONING_FIELDS;
 use crate::{Error, ItemErrorKind, Role};
 
-/// The fields that contain a message's reasoning, in order of precedence. Templates read the first.
-const REASONING_FIELDS: [&str; 3] = ["reasoning_content", "thinking", "reasoning"];
 /// Texts of the parts in the list with which a template is probed.
 const PROBE_PARTS: [&str; 2] = ["first-part", "second-part"];
 
@@ -28,6 +27,8 @@ pub(crate) struct ChatTemplate {
 #[derive(Serialize)]
 struct RenderVariables<'a> {
     messages: &'a [Value],
+    #[serde(flatten)]
+    others: &'a Map<String, Value>,
 }
 
 // === impl ChatTemplate ===
@@ -35,15 +36,19 @@ struct RenderVariables<'a> {
 impl ChatTemplate {
     /// Compiles the template of a model; `None` if it has none.
     pub(crate) fn new(config: &Config, date: Date) -> Result<Option<Self>, Error> {
-        let Some(TemplateText { text, source }) = &config.template else { return Ok(None) };
+        config.template.as_ref().map(|template| Self::compile(template, config, date)).transpose()
+    }
 
+    /// Compiles one of the templates of a model.
+    pub(crate) fn compile(template: &TemplateText, config: &Config, date: Date) -> Result<Self, Error> {
+        let TemplateText { text, source } = template;
         let options = CompileOptions { globals: globals(config), variable_names: vec!["messages".to_owned()], date };
         let template = Template::compile(text, &options)
             .map_err(|error| Error::Template { file: source.file, message: error.to_string() })?;
 
         let failure = probe_conversations(&template);
         let roles_with_parts = Role::ALL.into_iter().filter(|role| probe_parts(&template, *role)).collect();
-        Ok(Some(Self { template, failure, roles_with_parts }))
+        Ok(Self { template, failure, roles_with_parts })
     }
 
     /// Returns the error if the template failed for all probe conversations. It may still render others.
@@ -61,9 +66,19 @@ impl ChatTemplate {
         self.template.literals()
     }
 
+    /// True if the template has a variable of this name.
+    pub(crate) fn has_variable(&self, name: &str) -> bool {
+        self.template.has_variable(name)
+    }
+
     /// Renders a conversation to text.
     pub(crate) fn render(&self, messages: &[Value]) -> Result<String, ItemErrorKind> {
-        self.template.render(&RenderVariables { messages }).map_err(|error| match error {
+        self.render_with(messages, &Map::new())
+    }
+
+    /// Renders a conversation with further variables, which take precedence over the global ones.
+    pub(crate) fn render_with(&self, messages: &[Value], others: &Map<String, Value>) -> Result<String, ItemErrorKind> {
+        self.template.render(&RenderVariables { messages, others }).map_err(|error| match error {
             RenderError::Raised(message) => ItemErrorKind::Refused(message),
             RenderError::Failed(message) => ItemErrorKind::TemplateFailed(message),
         })
@@ -95,7 +110,7 @@ fn probe_conversations(template: &Template) -> Option<String> {
 
     let mut last_error = None;
     for messages in &conversations {
-        match template.render(&RenderVariables { messages }) {
+        match template.render(&RenderVariables { messages, others: &Map::new() }) {
             Ok(_) => return None,
             Err(error) => last_error = Some(error),
         }
@@ -116,7 +131,7 @@ fn probe_parts(template: &Template, role: Role) -> bool {
         Role::Tool => vec![user, probe, assistant],
     };
 
-    let Ok(text) = template.render(&RenderVariables { messages: &messages }) else { return false };
+    let Ok(text) = template.render(&RenderVariables { messages: &messages, others: &Map::new() }) else { return false };
     let prints_list = text.contains("'type'") || text.contains("\"type\"");
     PROBE_PARTS.iter().all(|part| text.contains(part)) && !prints_list
 }

@@ -91,7 +91,7 @@ impl Gateway {
         let models = starter.start_all(options.models)?;
 
         let observer = Observer::new(&name, models.values(), Arc::clone(&accounts));
-        let scoring = Arc::new(ScoringService::new(models, tokenizers, accounts, &limits));
+        let scoring = Arc::new(ScoringService::new(models, tokenizers, accounts, &limits, options.messages));
         follow_replicas(&scoring, registry.clone(), stop.clone());
 
         let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry));

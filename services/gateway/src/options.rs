@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use dispatch::Routing;
-use prompt::Encoder;
+use prompt::{Encoder, MessageOptions};
 pub use proto::TENANT_KEY;
 use protocol::Versions;
 use runtime::config::{BytesText, DurationText, Unusable, ensure};
@@ -33,6 +33,8 @@ pub struct ServiceOptions {
     pub hosts: Vec<String>,
     /// Settings of the HTTP dialects.
     pub dialects: Dialects,
+    /// The treatment of system messages and of reasoning, for requests that do not choose one.
+    pub messages: MessageOptions,
     /// Supported versions of the inner protocol.
     pub protocol: Versions,
 }
@@ -136,6 +138,7 @@ impl ServiceOptions {
             keys: KeyOptions::default(),
             hosts: Vec::new(),
             dialects: Dialects::default(),
+            messages: MessageOptions::default(),
             protocol: Versions::CURRENT,
         }
     }

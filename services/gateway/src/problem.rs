@@ -214,12 +214,18 @@ impl From<&ItemError> for Problem {
             | ItemErrorKind::NoResponse
             | ItemErrorKind::NoStep(_) => Code::Empty,
             ItemErrorKind::Shape { .. } | ItemErrorKind::Row(_) => Code::WrongType,
-            ItemErrorKind::Unsupported(_) => Code::Unsupported,
+            ItemErrorKind::UnreadVariable(_)
+            | ItemErrorKind::ReservedVariable(_)
+            | ItemErrorKind::VariablesWithoutMessages
+            | ItemErrorKind::RenderedReasoning => Code::Unsupported,
             ItemErrorKind::UnknownRole(_) => Code::UnknownRole,
             ItemErrorKind::NotText(_) => Code::NotText,
             ItemErrorKind::LastTurn(_) => Code::LastTurn,
             ItemErrorKind::NoTemplate => Code::NoTemplate,
-            ItemErrorKind::Refused(_) | ItemErrorKind::TemplateFailed(_) | ItemErrorKind::Rendered(_) => Code::Template,
+            ItemErrorKind::Refused(_)
+            | ItemErrorKind::SystemMessage(_)
+            | ItemErrorKind::TemplateFailed(_)
+            | ItemErrorKind::Rendered(_) => Code::Template,
             ItemErrorKind::Tokenizer(_) => Code::Tokenizer,
             ItemErrorKind::Position { .. } => Code::BadRequest,
             ItemErrorKind::TooLong { .. } => Code::TooLong,

@@ -102,7 +102,7 @@ fn data_sets_are_recognised_or_named() {
 fn an_invalid_row_has_no_inputs_and_names_its_problem() {
     for (row, columns, problem) in [
         (r#"{"chosen": [], "rejected": "b"}"#, &[][..], "chosen is an empty list"),
-        (r#"{"chosen": "a", "rejected": "b", "prompt": "c", "tools": [1]}"#, &[], "tools are not supported"),
+        (r#"{"chosen": "a", "rejected": "b", "prompt": "c", "tools": [1]}"#, &[], "tools[0]: expected an object"),
         (r#"{"text": "a"}"#, &[("text", "b")], "no column b, it has text"),
     ] {
         let parsed = parse_with_columns(row.as_bytes(), columns);

@@ -1,5 +1,6 @@
 //! The header of a score file: everything that determines its scores. Field names and their order are a file format.
 
+use prompt::MessageOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
@@ -35,6 +36,9 @@ pub struct ScoreSettings {
     /// The token after which scores are also read.
     #[serde(default)]
     pub step_token: Option<String>,
+    /// The treatment of system messages and of reasoning, without defaults.
+    #[serde(flatten)]
+    pub messages: MessageOptions,
 }
 
 // === impl ScoreHeader ===

@@ -5,11 +5,15 @@ use std::fmt;
 use architecture::TrainerTemplate;
 use serde_json::Value;
 
-use super::{CHAT_TEMPLATE_FILE, TOKENIZER_CONFIG_FILE, invalid_config, invalid_file};
+use super::{CHAT_TEMPLATE_FILE, Sources, TOKENIZER_CONFIG_FILE, invalid_config, invalid_file};
 use crate::Error;
 
 /// The origin of a template that is in no file.
 const TRAINER_ORIGIN: &str = "the trainer's own";
+
+/// The name of the template for conversations with tools, and its file.
+const TOOL_USE: &str = "tool_use";
+const TOOL_USE_FILE: &str = "additional_chat_templates/tool_use.jinja";
 
 /// The text of the chat template, and its origin.
 pub(crate) struct TemplateText {
@@ -46,6 +50,23 @@ impl TemplateText {
             Some(_) => return Err(invalid_config("chat_template is neither a string nor a list")),
         };
         Self::select_default(named_templates).map(Some)
+    }
+
+    /// Returns the template named `tool_use`, from the same origin as the default one. A damaged one is an error only for
+    /// conversations with tools.
+    pub(super) fn for_tools(sources: &Sources, field: Option<&Value>) -> Option<Result<Self, Error>> {
+        if sources.chat_template.is_some() {
+            let text = String::from_utf8(sources.tool_template.clone()?);
+            let text = text.map_err(|error| invalid_file(TOOL_USE_FILE, error.to_string()));
+            return Some(text.map(|text| Self::new(text, TOOL_USE_FILE, None)));
+        }
+
+        let template = match field? {
+            Value::Array(list) => &list.iter().rfind(|entry| entry["name"] == TOOL_USE)?["template"],
+            by_name => by_name.get(TOOL_USE)?,
+        };
+        let text = template.as_str().ok_or_else(|| invalid_config("the chat template named tool_use is not a string"));
+        Some(text.map(|text| Self::new(text.to_owned(), TOKENIZER_CONFIG_FILE, Some(TOOL_USE.to_owned()))))
     }
 
     pub(super) fn from_trainer(template: &TrainerTemplate) -> Self {

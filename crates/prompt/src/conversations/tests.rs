@@ -127,7 +127,7 @@ fn unsupported_template_columns_are_refused_unless_empty() {
         json!({"prompt": "q", "responses": ["a", "b"]}),
         json!({"prompt": "q", "chosen": "a", "rejected": "b"}),
     ];
-    for (row, column) in rows.iter().flat_map(|row| TEMPLATE_COLUMNS.map(|column| (row, column))) {
+    for (row, column) in rows.iter().flat_map(|row| VARIABLE_FIELDS.map(|column| (row, column))) {
         let read_with = |value: Value| {
             let mut row = row.clone();
             row[column] = value;
@@ -136,19 +136,58 @@ fn unsupported_template_columns_are_refused_unless_empty() {
         for empty in [json!([]), json!({}), json!(""), json!("[]"), json!({"enable_thinking": null}), Value::Null] {
             assert_eq!(read_with(empty.clone()), read(&row.to_string()), "{row} with {column} {empty}");
         }
-        for filled in [json!([{"type": "function"}]), json!({"enable_thinking": false}), json!("[1]"), json!(0)] {
-            let failures = read_with(filled).failures;
-            assert!(
-                failures.iter().flatten().any(|error| error.kind == ItemErrorKind::Unsupported(column)),
-                "{row} {column}"
-            );
+
+        let filled = if column == "chat_template_kwargs" { json!({"b": 1, "a": 2}) } else { json!([{"b": 1, "a": 2}]) };
+        let inputs = read_with(filled.clone()).inputs;
+        assert!(inputs[0].variables().unwrap().to_fields().contains(&filled.to_string()), "{row} {column}");
+        assert_eq!(read_with(filled.to_string().into()).inputs, inputs);
+
+        for invalid in [json!("[1]"), json!(0), json!("text")] {
+            let Conversations { failures, inputs, .. } = read_with(invalid);
+            assert!(inputs.is_empty() && failures.iter().all(|error| error.as_ref().unwrap().path.starts_with(column)));
         }
     }
 }
 
 #[test]
+fn variables_are_read_beside_mapped_columns() {
+    let row = r#"{"q": "2 + 2?", "a": "4", "documents": ["5"], "tools": [{"name": "f"}], "other": [{"name": "g"}]}"#;
+    let row = JsonRow::parse(row.as_bytes()).unwrap();
+    let read_tools = |names: &[(&str, &str)]| {
+        let names = [("prompt", "q"), ("responses", "documents")].iter().chain(names);
+        let names = names.map(|(name, column)| ((*name).to_owned(), (*column).to_owned())).collect();
+        let Conversations { mut failures, inputs, .. } = Conversations::from_row(&row, &ColumnNames(names));
+        match failures.remove(0) {
+            Some(error) => error.to_string(),
+            None => inputs[0].variables().cloned().unwrap_or_default().to_fields().concat(),
+        }
+    };
+
+    assert_eq!(read_tools(&[]), r#"[{"name":"f"}]"#);
+    assert_eq!(read_tools(&[("tools", "other")]), r#"[{"name":"g"}]"#);
+    assert_eq!(read_tools(&[("tools", "")]), "");
+    assert!(read_tools(&[("tools", "typo")]).starts_with("no column typo"));
+}
+
+#[test]
+fn messages_that_start_with_the_assistant_continue_the_prompt() {
+    let [system, user, assistant] = ["system", "user", "assistant"].map(|role| json!({"role": role, "content": role}));
+    for (prompt, messages, whole) in [
+        (json!("user"), json!([assistant]), json!([user, assistant])),
+        (json!([system, user]), json!([assistant]), json!([system, user, assistant])),
+        (json!("user"), json!([system, assistant]), json!([system, user, assistant])),
+        (json!([system, user]), json!([system, assistant]), json!([system, user, assistant])),
+        (json!("user"), json!([assistant, user, assistant]), json!([assistant, user, assistant])),
+        (json!("a summary"), json!([user, assistant]), json!([user, assistant])),
+    ] {
+        let row = json!({"prompt": prompt, "messages": messages}).to_string();
+        assert_eq!(read(&row), read(&json!({"messages": whole}).to_string()), "{row}");
+    }
+}
+
+#[test]
 fn only_mapped_columns_are_read_when_a_mapping_is_given() {
-    let row = r#"{"": 3, "q": "2 + 2?", "a": "4", "b": "5", "c": null, "messages": NaN, "tools": [1], "text": "t"}"#;
+    let row = r#"{"": 3, "q": "2 + 2?", "a": "4", "b": "5", "c": null, "messages": NaN, "tools": [], "text": "t"}"#;
     let row = JsonRow::parse(row.as_bytes()).unwrap();
     let read_mapped = |names: &[(&str, &str)]| {
         let names = names.iter().map(|(name, column)| ((*name).to_owned(), (*column).to_owned())).collect();

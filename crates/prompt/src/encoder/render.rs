@@ -2,30 +2,61 @@
 
 use std::borrow::Cow;
 
-use serde_json::Value;
+use aho_corasick::AhoCorasick;
+use serde_json::{Map, Value};
 
 use super::Encoder;
-use crate::template::message_value;
-use crate::{Input, ItemError, ItemErrorKind, Message, Role, strict};
+use crate::template::{ChatTemplate, message_value};
+use crate::variables::{TOOLS, is_list_name, unread_error};
+use crate::{Input, ItemError, ItemErrorKind, Message, Role, SystemMessage, TemplateVariables, strict, system};
 
 /// The text of one conversation, or the reason why it has none.
 pub(super) type RenderedText<'a> = Result<Cow<'a, str>, ItemError>;
 
+/// The options of a call that affect the text.
+#[derive(Clone, Copy)]
+pub(super) struct RenderOptions {
+    /// True to mark the control tokens inside of messages and variables.
+    pub(super) is_strict: bool,
+    pub(super) system_message: SystemMessage,
+}
+
+/// A template, with everything that the conversations of one input share.
+struct Renderer<'a> {
+    template: &'a ChatTemplate,
+    /// Finds the tokens to mark; `None` unless the mode is strict.
+    control_tokens: Option<&'a AhoCorasick>,
+    variables: Map<String, Value>,
+    system_message: SystemMessage,
+}
+
+// === impl Encoder ===
+
 impl Encoder {
-    /// Returns the text of each conversation, without the trainer's ending. In strict mode, the control tokens inside
-    /// of messages are marked.
+    /// Returns the text of each conversation, without the trainer's ending.
     pub(super) fn render_texts<'a>(
         &self,
         input: &'a Input,
-        is_strict: bool,
+        options: RenderOptions,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Vec<RenderedText<'a>> {
-        match input {
-            Input::TokenIds(_) => Vec::new(),
+        let renderer = || self.renderer(input.variables(), options);
+        match input.without_variables() {
+            Input::Messages(messages) => {
+                vec![check_last_turn(messages).and_then(|()| renderer()?.render_messages(messages))]
+            }
+            Input::Group { responses, .. } if responses.is_empty() => vec![Err(ItemErrorKind::NoResponses.into())],
+            Input::Group { prompt, responses } if prompt.is_empty() => {
+                vec![Err(ItemErrorKind::EmptyConversation.into()); responses.len()]
+            }
+            Input::Group { prompt, responses } => match renderer() {
+                Ok(renderer) => renderer.render_group(prompt, responses, keep_going),
+                Err(error) => vec![Err(error); responses.len()],
+            },
+            _ if input.variables().is_some() => vec![Err(ItemErrorKind::VariablesWithoutMessages.into())],
             Input::Text(text) if text.is_empty() => vec![Err(ItemErrorKind::Empty("text").into())],
             Input::Text(text) => vec![Ok(Cow::Borrowed(text))],
-            Input::Messages(messages) => vec![self.render_messages(messages, is_strict)],
-            Input::Group { prompt, responses } => self.render_group(prompt, responses, is_strict, keep_going),
+            Input::TokenIds(_) | Input::WithVariables { .. } => Vec::new(),
         }
     }
 
@@ -37,69 +68,126 @@ impl Encoder {
         }
     }
 
-    fn render_messages(&self, messages: &[Message], is_strict: bool) -> RenderedText<'static> {
-        match messages.last().map(Message::role) {
-            None => return Err(ItemErrorKind::EmptyConversation.into()),
-            Some(Role::Assistant) => {}
-            Some(role) => return Err(ItemErrorKind::LastTurn(role).into()),
+    /// Selects the template for these variables, and checks that it has their names.
+    fn renderer(
+        &self,
+        variables: Option<&TemplateVariables>,
+        options: RenderOptions,
+    ) -> Result<Renderer<'_>, ItemError> {
+        let mut variables = variables.map(TemplateVariables::values).cloned().unwrap_or_default();
+        let (template, control_tokens) = match self.tool_template.as_deref() {
+            Some(tool_use) if variables.contains_key(TOOLS) => {
+                (tool_use.template.as_ref().map_err(Clone::clone)?, &tool_use.control_tokens)
+            }
+            _ => (self.template.as_deref().ok_or(ItemErrorKind::NoTemplate)?, &self.control_tokens),
+        };
+        if let Some(name) = variables.keys().find(|name| !template.has_variable(name)) {
+            return Err(unread_error(name));
         }
 
-        let values: Vec<Value> = messages.iter().map(|message| self.template_value(message, is_strict)).collect();
-        self.run_template(&values)
+        let control_tokens = control_tokens.as_ref().filter(|_| options.is_strict);
+        mark_values(control_tokens, &mut variables);
+        Ok(Renderer { template, control_tokens, variables, system_message: options.system_message })
+    }
+}
+
+fn check_last_turn(messages: &[Message]) -> Result<(), ItemError> {
+    match messages.last().map(Message::role) {
+        None => Err(ItemErrorKind::EmptyConversation.into()),
+        Some(Role::Assistant) => Ok(()),
+        Some(role) => Err(ItemErrorKind::LastTurn(role).into()),
+    }
+}
+
+fn mark_values(control_tokens: Option<&AhoCorasick>, fields: &mut Map<String, Value>) {
+    let Some(control_tokens) = control_tokens else { return };
+    for value in fields.values_mut() {
+        *value = strict::mark(control_tokens, value);
+    }
+}
+
+// === impl Renderer ===
+
+impl Renderer<'_> {
+    fn render_messages(&self, messages: &[Message]) -> RenderedText<'static> {
+        self.run_template(&self.template_values(messages))
+            .or_else(|error| self.rewrite_system_messages(messages, error))
     }
 
     fn render_group(
         &self,
         prompt: &[Message],
         responses: &[String],
-        is_strict: bool,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Vec<RenderedText<'static>> {
-        if responses.is_empty() {
-            return vec![Err(ItemErrorKind::NoResponses.into())];
-        }
-        if prompt.is_empty() {
-            return vec![Err(ItemErrorKind::EmptyConversation.into()); responses.len()];
-        }
-
         // the prompt is converted once, and the responses take turns at its end
-        let mut values: Vec<Value> = prompt.iter().map(|message| self.template_value(message, is_strict)).collect();
+        let mut values = self.template_values(prompt);
         let mut texts = Vec::with_capacity(responses.len());
         for response in responses {
             if !keep_going() {
                 texts.push(Err(ItemErrorKind::Cancelled.into()));
                 continue;
             }
-            values.push(self.template_value(&Message::new(Role::Assistant, response.as_str()), is_strict));
-            texts.push(self.run_template(&values));
+
+            let response = Message::new(Role::Assistant, response.as_str());
+            values.push(self.template_value(&response));
+            let text = self.run_template(&values);
+            texts.push(text.or_else(|error| self.rewrite_system_messages(&[prompt, &[response]].concat(), error)));
             values.pop();
         }
         texts
     }
 
+    /// Handles a conversation for which the template has returned `error`, in case a system message is the cause.
+    fn rewrite_system_messages(&self, messages: &[Message], error: ItemError) -> RenderedText<'static> {
+        let (ItemErrorKind::Refused(reason) | ItemErrorKind::TemplateFailed(reason)) = &error.kind else {
+            return Err(error);
+        };
+
+        let mut result = Err(error.clone());
+        for alternative in system::alternatives(messages, self.system_message) {
+            result = self.run_template(&self.template_values(&alternative));
+            if result.is_ok() {
+                break;
+            }
+        }
+
+        match (self.system_message, result) {
+            (SystemMessage::Refuse, Ok(_)) => Err(ItemErrorKind::SystemMessage(reason.clone()).into()),
+            (SystemMessage::Refuse, Err(_)) => Err(error),
+            (SystemMessage::Join | SystemMessage::Drop, result) => result,
+        }
+    }
+
     fn run_template(&self, messages: &[Value]) -> RenderedText<'static> {
-        let template = self.template.as_ref().ok_or(ItemErrorKind::NoTemplate)?;
-        let text = template.render(messages)?;
+        let text = self.template.render_with(messages, &self.variables)?;
         if text.is_empty() {
             return Err(ItemErrorKind::Empty("the rendered conversation").into());
+        }
+
+        // a template may name tools or documents, and yet leave them out of this conversation
+        for name in self.variables.keys().filter(|name| is_list_name(name)) {
+            let others = self.variables.iter().filter(|(other, _)| *other != name);
+            let others = others.map(|(other, value)| (other.clone(), value.clone())).collect();
+            if self.template.render_with(messages, &others).is_ok_and(|without| without == text) {
+                return Err(unread_error(name));
+            }
         }
         Ok(Cow::Owned(text))
     }
 
-    /// Converts a message to the value that the template reads.
-    fn template_value(&self, message: &Message, is_strict: bool) -> Value {
-        let mut fields = message.fields().clone();
+    fn template_values(&self, messages: &[Message]) -> Vec<Value> {
+        messages.iter().map(|message| self.template_value(message)).collect()
+    }
 
-        let reads_parts = self.template.as_ref().is_some_and(|template| template.reads_parts(message.role()));
-        if reads_parts && let Some(parts) = message.parts() {
+    /// Converts a message to the value that the template reads.
+    fn template_value(&self, message: &Message) -> Value {
+        let mut fields = message.fields().clone();
+        if let Some(parts) = message.parts().filter(|_| self.template.reads_parts(message.role())) {
             fields.insert("content".to_owned(), Value::Array(parts.to_vec()));
         }
-        if is_strict && let Some(control_tokens) = &self.control_tokens {
-            for value in fields.values_mut() {
-                *value = strict::mark(control_tokens, value);
-            }
-        }
 
+        mark_values(self.control_tokens, &mut fields);
         message_value(fields)
     }
 }

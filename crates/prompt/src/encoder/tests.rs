@@ -107,7 +107,7 @@ fn rendered_texts_and_ids_match_transformers() {
         for case in expected["cases"].as_array().unwrap().iter().filter(|case| case["template"] == **name) {
             let turns = &expected["conversations"][case["conversation"].as_u64().unwrap() as usize];
             let input = Input::Messages(messages(turns));
-            let text = encoder.render(&input).remove(0);
+            let text = encoder.render(&input, &Options::default()).remove(0);
 
             if let Some(error) = case["error"].as_str() {
                 assert_eq!(text, Err(ItemErrorKind::Refused(error.to_owned()).into()), "{name}");
@@ -190,7 +190,8 @@ fn content_parts_are_joined_unless_the_template_iterates_over_them() {
     let template = "{% for m in messages %}<|im_start|>{{ m.role }}\n{% if m.content is string %}{{ m.content | trim }}{% else %}{% for p in m.content %}{{ p.text | trim }}{% endfor %}{% endif %}<|im_end|>\n{% endfor %}";
     let parts = json!([{"type": "text", "text": "Look: "}, {"type": "text", "text": "\n 1 + 1"}]);
     let turns = json!([{"role": "user", "content": parts}, {"role": "assistant", "content": "2"}]);
-    let rendered = |encoder: &Encoder| encoder.render(&Input::Messages(messages(&turns))).remove(0).unwrap();
+    let rendered =
+        |encoder: &Encoder| encoder.render(&Input::Messages(messages(&turns)), &Options::default()).remove(0).unwrap();
 
     let iterating = encoder_with("qwen3", &json!({ "chat_template": template }));
     assert!(rendered(&iterating).contains("<|im_start|>user\nLook:1 + 1<|im_end|>"));
@@ -558,7 +559,7 @@ proptest! {
                     prop_assert_eq!(item, &encode_one(encoder, &conversation(&prompt, response), &options));
                 }
                 // without the BOS rule, the ids equal those of the tokenizers library for the whole text
-                for (item, text) in batch.items.iter().zip(encoder.render(&group)) {
+                for (item, text) in batch.items.iter().zip(encoder.render(&group, &Options::default())) {
                     if !strict {
                         prop_assert_eq!(&item.as_ref().unwrap().ids, &with_bos(encoder, encoder.tokenizer.encode(&text.unwrap()).unwrap()));
                     }
@@ -636,8 +637,8 @@ fn the_encoder_exposes_template_source_bos_rule_and_tokens() {
     );
     assert_eq!(encoder.token(2).as_deref(), Some("<bos>"));
     assert_eq!(encoder.token(1 << 30), None);
-    assert_eq!(encoder.render(&Input::TokenIds(vec![1])), []);
-    assert_eq!(encoder.render(&Input::Text("a".to_owned())), [Ok("a".to_owned())]);
+    assert_eq!(encoder.render(&Input::TokenIds(vec![1]), &Options::default()), []);
+    assert_eq!(encoder.render(&Input::Text("a".to_owned()), &Options::default()), [Ok("a".to_owned())]);
 }
 
 #[test]

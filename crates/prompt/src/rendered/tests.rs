@@ -5,7 +5,7 @@ use proptest::test_runner::TestRunner;
 use serde_json::Value;
 
 use super::*;
-use crate::{Encoder, Input, Sources};
+use crate::{Encoder, Input, Options, Sources};
 
 /// A model in tests-data, and the name that the parser returns for its template.
 struct KnownTemplate {
@@ -68,7 +68,7 @@ fn rendered_conversations_round_trip_or_are_refused() {
                 [Message::new(Role::User, question.as_str()), Message::new(Role::Assistant, answer.as_str())]
             });
             let messages: Vec<_> = system.chain(turns).collect();
-            let text = encoder.render(&Input::Messages(messages.clone())).remove(0).unwrap();
+            let text = encoder.render(&Input::Messages(messages.clone()), &Options::default()).remove(0).unwrap();
 
             let has_markers =
                 messages.iter().any(|message| message.fields()["content"].as_str().unwrap().contains(['<', '[']));
@@ -109,6 +109,15 @@ fn texts_rendered_by_trainers_are_parsed() {
     assert_eq!(read("User: hi\nAssistant: yes</s>"), turns("hi", "yes"));
     assert_eq!(read("Human: hi\n\nAssistant: yes"), turns("hi", "yes"));
     assert_eq!(read("<s><s>[INST] hi[/INST] yes</s>"), turns("hi", "yes"));
+}
+
+#[test]
+fn a_start_token_that_the_policy_wrote_is_part_of_its_response() {
+    for end in ["", "<|im_end|>\n"] {
+        let text = format!("<|im_start|>user\nhi<|im_end|>\n<|im_start|>assistant\na<|im_start|>user\nb{end}");
+        assert_eq!(read(&text).unwrap()[1..], [(Role::Assistant, "a<|im_start|>user\nb".to_owned())]);
+    }
+    assert!(read("<|im_start|>user\nhi<|im_start|>assistant\na<|im_end|>").is_err());
 }
 
 #[test]

@@ -7,7 +7,9 @@ use clap::ValueEnum;
 use model::Config;
 use prompt::Truncate;
 
-/// Handling of long conversations and of special tokens.
+use super::messages::MessageArgs;
+
+/// Handling of long conversations, special tokens, system messages and reasoning.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct LimitArgs {
     /// Maximum number of tokens in a conversation [default: the model's limit, or --max-batch-tokens if that is less]
@@ -22,6 +24,9 @@ pub(crate) struct LimitArgs {
     /// Read special tokens in the content of messages (a user who writes <end_of_turn>) as plain text
     #[arg(long)]
     pub(crate) strict_special_tokens: bool,
+
+    #[command(flatten)]
+    pub(crate) messages: MessageArgs,
 }
 
 /// [`Truncate`] as a flag.
@@ -58,6 +63,7 @@ impl LimitArgs {
             max_length: Some(self.max_length_for(config, usize::MAX)?),
             truncate: self.truncate(),
             strict_special_tokens: self.strict_special_tokens,
+            messages: self.messages.options(),
         })
     }
 

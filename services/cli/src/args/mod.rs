@@ -5,6 +5,7 @@ mod compute;
 mod endpoints;
 mod hub;
 mod limits;
+mod messages;
 mod model;
 mod scorer;
 mod values;
@@ -15,6 +16,7 @@ pub(crate) use self::hub::HubArgs;
 #[cfg(feature = "research")]
 pub(crate) use self::limits::TruncateArg;
 pub(crate) use self::limits::{LimitArgs, check_fits_in_step};
+pub(crate) use self::messages::{MessageArgs, stored_message_options};
 pub(crate) use self::model::{ModelArgs, ReadoutArgs};
 pub(crate) use self::scorer::ScorerArgs;
 pub(crate) use self::values::{parse_column, parse_duration, parse_tenant};

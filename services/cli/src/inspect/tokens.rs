@@ -63,7 +63,7 @@ fn read_row(encoder: &Encoder, options: &Options, names: &ColumnNames, row: Unpa
 
     let mut encoded = Vec::new();
     for input in &inputs {
-        let texts = encoder.render(input).into_iter().map(Result::ok).chain(iter::repeat(None));
+        let texts = encoder.render(input, options).into_iter().map(Result::ok).chain(iter::repeat(None));
         let items = encoder.encode(input, options).items;
         encoded.extend(texts.zip(items).map(|(text, item)| ConversationTokens::new(encoder, text, item)));
     }

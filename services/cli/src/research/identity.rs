@@ -5,6 +5,8 @@
 
 use std::fmt::Display;
 
+use prompt::{MessageOptions, Reasoning, SystemMessage};
+
 use crate::args::{ComputeArgs, LimitArgs, TruncateArg};
 use crate::settings::{Devices, DtypeName};
 
@@ -21,13 +23,29 @@ pub(super) fn train_reading(limits: &LimitArgs, rules: &str) -> String {
 
 fn limits_text(limits: &LimitArgs) -> String {
     // without `..`, so that a new flag cannot be forgotten here
-    let LimitArgs { max_length, truncate, strict_special_tokens } = *limits;
+    let LimitArgs { max_length, truncate, strict_special_tokens, messages } = *limits;
     let max_length = option_text(max_length);
     let truncate = option_text(truncate.map(truncate_text));
+    let messages = messages_text(messages.options());
 
     format!(
-        "LimitArgs {{ max_length: {max_length}, truncate: {truncate}, strict_special_tokens: {strict_special_tokens} }}"
+        "LimitArgs {{ max_length: {max_length}, truncate: {truncate}, strict_special_tokens: \
+         {strict_special_tokens}{messages} }}"
     )
+}
+
+/// Returns the fields that differ from their defaults, so that runs without them keep their text.
+fn messages_text(options: MessageOptions) -> String {
+    let system_message = match options.system_message.unwrap_or_default() {
+        SystemMessage::Refuse => "",
+        SystemMessage::Join => ", system_message: Join",
+        SystemMessage::Drop => ", system_message: Drop",
+    };
+    let reasoning = match options.reasoning.unwrap_or_default() {
+        Reasoning::Keep => "",
+        Reasoning::Drop => ", reasoning: Drop",
+    };
+    format!("{system_message}{reasoning}")
 }
 
 fn compute_text(compute: &ComputeArgs) -> String {

@@ -16,6 +16,7 @@ use super::STANDARD_STREAM;
 use super::input::{JobInput, ReadProgress, text_bytes};
 use super::progress::Progress;
 use super::scorer::ScorerPlan;
+use crate::args::stored_message_options;
 
 /// The files that a job writes.
 #[derive(Clone, Copy)]
@@ -94,7 +95,8 @@ impl FileJob {
         stats_file.as_ref().map(clear_stats).transpose()?;
         if scores.is_resumable() {
             let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };
-            let header = header(&input, fingerprint, settings)?;
+            let header =
+                header(&input, fingerprint, ScoreSettings { messages: stored_message_options(&client), ..settings })?;
             scores.begin(header.as_ref(), &model.earlier_fingerprints)?;
         }
         let load_time = load_start.elapsed();

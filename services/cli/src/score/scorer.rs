@@ -48,6 +48,8 @@ impl ScorerPlan {
             strict_special_tokens: args.limits.strict_special_tokens,
             normalize: false,
             step_token: None,
+            // known once a gateway has named its defaults
+            messages: prompt::MessageOptions::default(),
         };
         let mut options = client::Options {
             request_options: request_options(&spec.source, &args.limits),
@@ -129,7 +131,7 @@ fn request_options(model: &str, limits: &LimitArgs) -> v1::Options {
         max_length: limits.max_length.map_or(0, |length| u32::try_from(length.get()).unwrap_or(u32::MAX)),
         truncation: truncation.into(),
         strict_special_tokens: limits.strict_special_tokens,
-        ..v1::Options::default()
+        ..limits.messages.request_options()
     }
 }
 

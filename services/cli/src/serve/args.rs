@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use clap::{Subcommand, ValueEnum};
 
-use crate::args::{ComputeArgs, HubArgs};
+use crate::args::{ComputeArgs, HubArgs, MessageArgs};
 use crate::settings::{
     DEFAULT_STEP_TOKENS, Flags, GatewaySettings, OutputKind, ServedSettings, ShardSettings, parse_threads,
 };
@@ -67,6 +67,9 @@ pub(crate) struct Up {
     #[arg(long, value_name = "FILE")]
     pub(crate) keys: Option<PathBuf>,
 
+    #[command(flatten)]
+    pub(crate) messages: MessageArgs,
+
     /// Settings of a gateway in a TOML file: limits, tenants, keys, tls, telemetry, a model and others. [registry] is
     /// ignored and [shards] is refused, because both work in memory here
     #[arg(long, value_name = "FILE")]
@@ -92,6 +95,9 @@ pub(crate) struct Gateway {
     /// needed]
     #[arg(long, value_name = "FILE")]
     pub(crate) keys: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) messages: MessageArgs,
 
     #[command(flatten)]
     pub(crate) settings: Flags<GatewaySettings>,

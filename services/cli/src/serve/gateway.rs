@@ -46,6 +46,7 @@ pub(crate) fn load_settings(args: &args::Gateway, log: Option<&str>) -> Result<G
     super::apply_flag(&mut settings.models, args.served.clone().map(|served| vec![served]));
     super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
     super::apply_keys_flag(&mut settings, args.keys.as_ref());
+    settings.messages = args.messages.options().or(settings.messages);
 
     settings.check()?;
     Ok(settings)

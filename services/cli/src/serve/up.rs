@@ -76,6 +76,7 @@ fn load_settings(args: &Up, log: Option<&str>) -> Result<GatewaySettings> {
     super::apply_flag(&mut settings.models, args.served.clone().map(|served| vec![served]));
     super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
     super::apply_keys_flag(&mut settings, args.keys.as_ref());
+    settings.messages = args.messages.options().or(settings.messages);
 
     settings.check()?;
     ensure!(!settings.keys.registry, "keys.registry: assay up keeps its registry in memory, use keys.file instead");

@@ -12,6 +12,7 @@ use engine::{ModelSpec, Purpose, ReadoutSpec, ServedSpec};
 use gateway::tenants::{KeyFile, KeyOptions};
 use gateway::{Dialects, ServedModel, ServiceLimits, ServiceOptions, Tenants};
 use model::Output;
+use prompt::MessageOptions;
 use runtime::net::Pings;
 use runtime::telemetry::Telemetry;
 use runtime::tls::{ClientTls, ServerTls};
@@ -69,6 +70,9 @@ pub(crate) struct GatewaySettings {
     /// Rules for choosing replicas and for dropping those that fail.
     #[arg(skip)]
     pub(crate) routing: Routing,
+    /// Treatment of system messages and of reasoning, for requests that do not choose one.
+    #[arg(skip)]
+    pub(crate) messages: MessageOptions,
     /// Settings of the HTTP dialects.
     #[arg(skip)]
     pub(crate) dialects: Dialects,
@@ -157,6 +161,7 @@ impl Default for GatewaySettings {
             telemetry: Telemetry::default(),
             limits: ServiceLimits::default(),
             routing: Routing::default(),
+            messages: MessageOptions::default(),
             dialects: Dialects::default(),
             tenants: Tenants::default(),
             keys: KeyOptions::default(),
@@ -238,6 +243,7 @@ impl GatewaySettings {
             tenants: self.tenants.clone(),
             keys: self.keys.clone(),
             hosts: self.hosts.clone(),
+            messages: self.messages,
             dialects: self.dialects.clone(),
             ..ServiceOptions::new(models)
         }

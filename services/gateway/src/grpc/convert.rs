@@ -1,6 +1,9 @@
 //! Converts items and options of the protocol to the gateway's types, and answers to results of the protocol.
 
-use prompt::{Bos, Input, ItemError, ItemErrorKind, Message, Role, Truncate};
+use prompt::{
+    Bos, Input, ItemError, ItemErrorKind, Message, MessageOptions, Reasoning, Role, SystemMessage, TemplateVariables,
+    Truncate,
+};
 use proto::v1;
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
@@ -17,6 +20,7 @@ use crate::scoring::{
 /// Converts an item.
 pub(super) fn score_input(item: v1::Item) -> ScoreInput {
     let conversations = item.conversations();
+    let variables = template_variables(&item);
     let input = match item.input {
         None => Err(ItemErrorKind::Empty("the item").into()),
         Some(WireInput::Text(text)) => Ok(Input::Text(text)),
@@ -24,7 +28,20 @@ pub(super) fn score_input(item: v1::Item) -> ScoreInput {
         Some(WireInput::Messages(messages)) => convert_messages("messages", messages).map(Input::Messages),
         Some(WireInput::Group(group)) => group_input(group),
     };
+
+    let input = input.and_then(|input| Ok(input.with_variables(variables?)));
     ScoreInput::new(conversations, input).with_step_positions(item.step_positions)
+}
+
+fn template_variables(item: &v1::Item) -> Result<TemplateVariables, ItemError> {
+    TemplateVariables::from_fields(|field| {
+        let json = match field {
+            "tools" => &item.tools,
+            "documents" => &item.documents,
+            _ => &item.chat_template_kwargs,
+        };
+        Ok(json.as_str().into())
+    })
 }
 
 fn group_input(group: v1::Group) -> Result<Input, ItemError> {
@@ -110,7 +127,27 @@ fn encoding_options(options: &v1::Options) -> Result<prompt::Options, Problem> {
     };
 
     let max_length = Some(options.max_length as usize).filter(|limit| *limit > 0);
-    Ok(prompt::Options { max_length, truncate, strict_special_tokens: options.strict_special_tokens })
+    let messages = message_options(options)?;
+    Ok(prompt::Options { max_length, truncate, strict_special_tokens: options.strict_special_tokens, messages })
+}
+
+fn message_options(options: &v1::Options) -> Result<MessageOptions, Problem> {
+    let unknown = |option, value: i32| Problem::bad_request(option, format!("unknown value {value}"));
+
+    let system_message = match v1::SystemMessage::try_from(options.system_message) {
+        Ok(v1::SystemMessage::Unspecified) => None,
+        Ok(v1::SystemMessage::Refuse) => Some(SystemMessage::Refuse),
+        Ok(v1::SystemMessage::Join) => Some(SystemMessage::Join),
+        Ok(v1::SystemMessage::Drop) => Some(SystemMessage::Drop),
+        Err(_) => return Err(unknown("system_message", options.system_message)),
+    };
+    let reasoning = match v1::Reasoning::try_from(options.reasoning) {
+        Ok(v1::Reasoning::Unspecified) => None,
+        Ok(v1::Reasoning::Keep) => Some(Reasoning::Keep),
+        Ok(v1::Reasoning::Drop) => Some(Reasoning::Drop),
+        Err(_) => return Err(unknown("reasoning", options.reasoning)),
+    };
+    Ok(MessageOptions { system_message, reasoning })
 }
 
 fn readout_kind(options: &v1::Options) -> Result<ReadoutKind, Problem> {
@@ -195,12 +232,21 @@ pub(super) fn tokenized_item(path: &str, texts: Vec<TokenizedText>) -> v1::Token
 }
 
 /// Describes a model as it is served now.
-pub(super) fn model(model: &Model) -> v1::Model {
+pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
     let ModelListing { name, generation, fingerprint, max_length, replicas_ready } = model.listing();
     let output = match model.offered_kinds().first() {
         None => v1::Output::Unspecified,
         Some(ReadoutKind::Score) => v1::Output::Score,
         Some(ReadoutKind::Features) => v1::Output::Features,
+    };
+    let system_message = match defaults.system_message.unwrap_or_default() {
+        SystemMessage::Refuse => v1::SystemMessage::Refuse,
+        SystemMessage::Join => v1::SystemMessage::Join,
+        SystemMessage::Drop => v1::SystemMessage::Drop,
+    };
+    let reasoning = match defaults.reasoning.unwrap_or_default() {
+        Reasoning::Keep => v1::Reasoning::Keep,
+        Reasoning::Drop => v1::Reasoning::Drop,
     };
 
     v1::Model {
@@ -214,6 +260,9 @@ pub(super) fn model(model: &Model) -> v1::Model {
         has_normalization: model.normalization.is_some(),
         base: if model.adapter.is_empty() { String::new() } else { model.base.clone() },
         has_steps: true,
+        has_template_variables: true,
+        system_message: system_message.into(),
+        reasoning: reasoning.into(),
     }
 }
 

@@ -54,7 +54,8 @@ impl RewardService for RewardHandler {
         &self,
         _request: Request<v1::ListModelsRequest>,
     ) -> Result<Response<v1::ListModelsResponse>, Status> {
-        let models = self.scoring.models.values().map(|model| convert::model(model)).collect();
+        let models =
+            self.scoring.models.values().map(|model| convert::model(model, self.scoring.default_messages)).collect();
         CallCounter::new("ListModels").finish(tonic::Code::Ok);
         Ok(Response::new(v1::ListModelsResponse { models, largest_message: self.scoring.max_message_bytes as u64 }))
     }

@@ -5,10 +5,10 @@
 
 use std::mem;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::{Duration, SystemTime};
 
-use prompt::{Input, ItemErrorKind, Message};
+use prompt::{Input, ItemErrorKind, Message, MessageOptions, Reasoning, SystemMessage};
 use proto::v1::ProblemCode;
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
@@ -69,6 +69,8 @@ struct PreparedCall {
     caller: Caller,
     options: CallOptions,
     template: Template,
+    /// Set if the texts were rendered for another model.
+    warning: Option<String>,
 }
 
 /// Query parameters of the address. They override the body, as people can set the address of a trainer, but not its
@@ -82,6 +84,8 @@ struct QueryParameters {
     /// Timeout in seconds.
     timeout: Option<f64>,
     template: Option<Template>,
+    system_message: Option<SystemMessage>,
+    reasoning: Option<Reasoning>,
 }
 
 /// The template for texts that a trainer has already rendered.
@@ -103,6 +107,8 @@ const TIMEOUT_HEADER: &str = "x-assay-timeout";
 const ACTIVATION_HEADER: HeaderName = HeaderName::from_static("x-assay-activation");
 /// Header with the template of the texts.
 const TEMPLATE_HEADER: HeaderName = HeaderName::from_static("x-assay-template");
+/// Header with a doubt about the scores.
+const WARNING_HEADER: HeaderName = HeaderName::from_static("x-assay-warning");
 
 /// Handles a request with a body of type `B`. It is the handler of most routes.
 pub(super) fn score<B: ScoreBody>(request: DialectRequest) -> DialectResponse {
@@ -146,7 +152,7 @@ impl DialectRequest {
 
     /// Returns the scores of all conversations.
     pub(crate) async fn score(&self, mut params: ScoreParams) -> Result<ScoringResult, Problem> {
-        let PreparedCall { caller, options, template } = self.prepare(&mut params).await?;
+        let PreparedCall { caller, options, template, warning } = self.prepare(&mut params).await?;
         let ScoreParams { activation, inputs, .. } = params;
         let scores_steps = options.scores_steps();
         if scores_steps && let Activation::Logits(field) = activation {
@@ -169,6 +175,7 @@ impl DialectRequest {
         }
         headers.insert(ACTIVATION_HEADER, HeaderValue::from_static(activation_name));
         headers.insert(TEMPLATE_HEADER, HeaderValue::from_static(template.name()));
+        headers.extend(warning.and_then(|warning| Some((WARNING_HEADER, warning.parse().ok()?))));
 
         let model = options.model();
         Ok(ScoringResult {
@@ -235,6 +242,7 @@ impl DialectRequest {
 
         let mut encoding = params.encoding;
         encoding.max_length = query.max_length.or(encoding.max_length);
+        encoding.messages = MessageOptions { system_message: query.system_message, reasoning: query.reasoning };
         if let Some(truncation) = query.truncation {
             encoding.truncate = truncation.into();
         } else if let Some(MissingSide { truncate_field, side_field }) = params.missing_side {
@@ -253,11 +261,14 @@ impl DialectRequest {
             }
         }
 
+        // an address with `template=given` has decided
+        let warning = if query.template.is_none() { warn_of_foreign_text(options.model(), list) } else { None };
+
         ScoreInput::check_memory(list.iter().map(Input::conversation_count).fold(0, usize::saturating_add))?;
         for input in list {
             self.truncate_parts(&caller, &options, params.part_limits, input).await?;
         }
-        Ok(PreparedCall { caller, options, template })
+        Ok(PreparedCall { caller, options, template, warning })
     }
 
     /// Returns the name of the model in the path, if there is one. Clients percent-encode it.
@@ -368,6 +379,23 @@ fn parse_into_messages(input: &mut Input) -> Result<(), ItemErrorKind> {
         *input = Input::Messages(prompt::parse_rendered(text)?.1);
     }
     Ok(())
+}
+
+/// Returns a warning if a text has the markers of a template that the model does not know. Only the first is logged,
+/// as a trainer sends such texts in every request.
+fn warn_of_foreign_text(model: &Model, inputs: &[Input]) -> Option<String> {
+    static LOGGED: Once = Once::new();
+
+    let marker = inputs.iter().find_map(|input| match input {
+        Input::Text(text) => model.encoder.foreign_marker(text),
+        _ => None,
+    })?;
+    let warning = format!(
+        "a text starts with {marker}, which the model does not know, so its score means little: add template=own to \
+         the address"
+    );
+    LOGGED.call_once(|| tracing::warn!(model = model.name, "{warning}"));
+    Some(warning)
 }
 
 /// Returns a score for each conversation, or the failure of one of them. Permanent failures come before temporary ones.

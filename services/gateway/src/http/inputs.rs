@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use prompt::{Input, Message, Role};
+use prompt::{Input, Message, Role, TemplateVariables};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -26,6 +26,16 @@ pub(super) enum TextInput {
     Id(u32),
     Text(String),
     List(Vec<Self>),
+}
+
+/// The fields of a body with messages that the chat template also reads. Add it with `#[serde(flatten)]`, before
+/// [`OtherFields`](super::OtherFields).
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct TemplateFields {
+    tools: Value,
+    documents: Value,
+    chat_template_kwargs: Value,
 }
 
 struct TextInputVisitor;
@@ -73,6 +83,21 @@ impl Inputs {
         let prompt = vec![Message::new(Role::User, question)];
         let list = if responses.is_empty() { Vec::new() } else { vec![Input::Group { prompt, responses }] };
         Self { list, field, is_list: true }
+    }
+
+    /// Moves the variables of the template from the body to each conversation.
+    pub(super) fn with_variables(self, fields: &mut TemplateFields) -> Result<Self, Problem> {
+        let variables = TemplateVariables::from_fields(|field| {
+            Ok(match field {
+                "tools" => fields.tools.take(),
+                "documents" => fields.documents.take(),
+                _ => fields.chat_template_kwargs.take(),
+            })
+        });
+        let variables = variables.map_err(|error| Problem::from(&error))?;
+
+        let list = self.list.into_iter().map(|input| input.with_variables(variables.clone())).collect();
+        Ok(Self { list, ..self })
     }
 
     /// Rejects an empty list.

@@ -45,7 +45,7 @@ use self::exchange::{score, unix_seconds};
 pub(crate) use self::fields::{Document, Documents, OtherFields, Strings, Truncation};
 use self::fields::{OpenAiList, TokenUsage, texts_to_rank};
 pub(crate) use self::hosts::Hosts;
-use self::inputs::{Inputs, TextInput};
+use self::inputs::{Inputs, TemplateFields, TextInput};
 use self::json::parse_json;
 pub(crate) use self::params::ScoreParams;
 use self::params::{Activation, MissingSide, PartLimits};

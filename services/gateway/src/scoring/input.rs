@@ -69,6 +69,9 @@ fn rendered_bytes(input: &Input) -> usize {
         Input::Messages(messages) => message_bytes(messages),
         Input::Text(text) => text.len(),
         Input::TokenIds(ids) => ids.len() * size_of::<u32>(),
+        Input::WithVariables { input, variables } => {
+            variables.bytes().saturating_mul(input.conversation_count()).saturating_add(rendered_bytes(input))
+        }
         Input::Group { prompt, responses } => {
             let responses_bytes: usize = responses.iter().map(String::len).sum();
             message_bytes(prompt).saturating_mul(responses.len()).saturating_add(responses_bytes)
@@ -82,6 +85,7 @@ fn longest_text_bytes(input: &Input) -> usize {
         Input::Messages(messages) => message_bytes(messages),
         Input::Text(text) => text.len(),
         Input::TokenIds(_) => 0,
+        Input::WithVariables { input, variables } => variables.bytes().saturating_add(longest_text_bytes(input)),
         Input::Group { prompt, responses } => {
             message_bytes(prompt).saturating_add(responses.iter().map(String::len).max().unwrap_or_default())
         }

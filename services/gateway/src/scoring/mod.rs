@@ -48,6 +48,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use prompt::MessageOptions;
 use proto::v1::ProblemCode;
 use tokio_util::sync::CancellationToken;
 
@@ -78,6 +79,8 @@ pub(crate) struct ScoringService {
     next_lane: AtomicU64,
     sequences: Mutex<Sequences>,
 
+    /// The treatment of system messages and of reasoning in calls that do not choose one.
+    pub(crate) default_messages: MessageOptions,
     /// Timeout of calls that do not set one.
     pub(crate) default_timeout: Duration,
     /// Maximum number of unanswered items in a stream.
@@ -102,6 +105,7 @@ impl ScoringService {
         tokenizers: Tokenizers,
         accounts: Arc<Accounts>,
         limits: &ServiceLimits,
+        default_messages: MessageOptions,
     ) -> Self {
         Self {
             models,
@@ -110,6 +114,7 @@ impl ScoringService {
             cache: Arc::new(ScoreCache::new(limits.score_cache)),
             next_lane: AtomicU64::new(0),
             sequences: Mutex::default(),
+            default_messages,
             default_timeout: limits.timeout,
             max_stream_items: limits.stream_items.get(),
             max_message_bytes: limits.message,

@@ -45,7 +45,11 @@ impl ScoringService {
         let steps = model.encoder.pooling().steps();
         Ok(CallOptions {
             model,
-            encoding: prompt::Options { max_length: Some(max_length), ..encoding },
+            encoding: prompt::Options {
+                max_length: Some(max_length),
+                messages: encoding.messages.or(self.default_messages),
+                ..encoding
+            },
             kind: ReadoutKind::Score,
             normalization: None,
             steps,

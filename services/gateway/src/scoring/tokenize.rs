@@ -63,7 +63,7 @@ fn tokenize_input(
         Err(error) => vec![Err(error.clone())],
     };
     let texts: Vec<Result<String, ItemError>> = match &input.content {
-        Ok(content) => encoder.render_while(content, is_wanted),
+        Ok(content) => encoder.render_while(content, &options.encoding, is_wanted),
         Err(_) => Vec::new(),
     };
 

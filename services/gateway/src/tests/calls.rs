@@ -184,6 +184,9 @@ async fn models_are_listed_with_what_serves_them() {
         has_normalization: false,
         base: String::new(),
         has_steps: true,
+        has_template_variables: true,
+        system_message: v1::SystemMessage::Refuse.into(),
+        reasoning: v1::Reasoning::Keep.into(),
         earlier_fingerprints: Vec::new(),
     };
     assert_eq!(models, [model("m", 3, "fingerprint", 2), model("n", 0, "", 0)]);

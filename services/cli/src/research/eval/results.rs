@@ -31,6 +31,9 @@ pub(super) struct Header {
     /// The side on which longer conversations are truncated.
     pub(super) truncate: String,
     pub(super) strict_special_tokens: bool,
+    /// The treatment of system messages and of reasoning, without defaults.
+    #[serde(flatten)]
+    pub(super) messages: prompt::MessageOptions,
 }
 
 /// The contents of a file of scores or results.

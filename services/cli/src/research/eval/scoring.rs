@@ -14,7 +14,7 @@ use super::args::Eval;
 use super::data::{BenchmarkData, Survey};
 use super::results::Header;
 use super::store::{ComparisonStore, OpenedStore};
-use crate::args::ScorerArgs;
+use crate::args::{ScorerArgs, stored_message_options};
 use crate::score::{Progress, ScorerPlan, explain_client_error};
 
 /// The scores of a benchmark.
@@ -59,6 +59,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         max_length: max_length.unwrap_or(model.max_length),
         truncate: limits.truncate_name(),
         strict_special_tokens: limits.strict_special_tokens,
+        messages: stored_message_options(&client),
     })?;
 
     let stored_numbers: BTreeSet<u64> = store.scored.keys().copied().collect();

@@ -3,8 +3,14 @@
 use std::num::NonZeroUsize;
 
 use super::*;
+use crate::args::MessageArgs;
 
-const DEFAULT_LIMITS: LimitArgs = LimitArgs { max_length: None, truncate: None, strict_special_tokens: false };
+const DEFAULT_LIMITS: LimitArgs = LimitArgs {
+    max_length: None,
+    truncate: None,
+    strict_special_tokens: false,
+    messages: MessageArgs { system_message: None, reasoning: None },
+};
 
 #[test]
 fn fit_stores_limits_then_devices_then_rules() {
@@ -30,7 +36,7 @@ fn train_stores_limits_then_rules() {
 fn every_limit_has_its_stored_text() {
     let text = |side| {
         let max_length = NonZeroUsize::new(512);
-        limits_text(&LimitArgs { max_length, truncate: Some(side), strict_special_tokens: true })
+        limits_text(&LimitArgs { max_length, truncate: Some(side), strict_special_tokens: true, ..DEFAULT_LIMITS })
     };
 
     assert_eq!(
@@ -50,4 +56,14 @@ fn every_device_and_dtype_has_its_stored_text() {
     assert_eq!(text("cpu", DtypeName::F32), "ComputeArgs { device: Some(Cpu), dtype: Some(F32) }");
     assert_eq!(text("cuda", DtypeName::Bf16), "ComputeArgs { device: Some(CudaFrom(0)), dtype: Some(Bf16) }");
     assert_eq!(text("cuda:3,1", DtypeName::F16), "ComputeArgs { device: Some(Cuda([3, 1])), dtype: Some(F16) }");
+}
+
+#[test]
+fn options_for_messages_change_the_text_only_if_they_are_not_the_defaults() {
+    let text = |system_message, reasoning| {
+        messages_text(MessageOptions { system_message: Some(system_message), reasoning: Some(reasoning) })
+    };
+    assert_eq!(text(SystemMessage::Refuse, Reasoning::Keep), "");
+    assert_eq!(text(SystemMessage::Join, Reasoning::Keep), ", system_message: Join");
+    assert_eq!(text(SystemMessage::Drop, Reasoning::Drop), ", system_message: Drop, reasoning: Drop");
 }

@@ -12,7 +12,9 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use prompt::{Bos, ColumnNames, Conversations, JsonRow, split_columns, split_elements};
+use prompt::{
+    Bos, ColumnNames, Conversations, JsonRow, MessageOptions, Reasoning, SystemMessage, split_columns, split_elements,
+};
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
 use runtime::axum::response::{IntoResponse as _, Response};
@@ -59,6 +61,11 @@ struct Options {
     truncation: Truncation,
     /// Reads the text of special tokens inside content as plain text.
     strict_special_tokens: bool,
+    /// Treatment of a system message that the chat template refuses; by default the gateway's, which is `refuse` unless
+    /// its settings say otherwise.
+    system_message: Option<SystemMessage>,
+    /// Treatment of the assistant's reasoning; by default the gateway's, which is `keep` unless its settings say otherwise.
+    reasoning: Option<Reasoning>,
     /// Normalizes scores with the mean and the standard deviation in the model's config.json.
     normalize: bool,
     /// Text of a token after which scores are also read, such as the one that ends a turn. They are returned as `steps`.
@@ -216,7 +223,11 @@ fn rows_schema(_: &mut SchemaGenerator) -> Schema {
         row(json!({ "text": text })),
         row(json!({ "input_ids": { "type": "array", "items": { "type": "integer", "minimum": 0 } } })),
     ];
-    json_schema!({ "type": "array", "items": { "anyOf": kinds } })
+    let objects = json!({ "anyOf": [{ "type": "array", "items": { "type": "object" } }, text] });
+    let variables = json!({
+        "tools": objects, "documents": objects, "chat_template_kwargs": { "anyOf": [{ "type": "object" }, text] }
+    });
+    json_schema!({ "type": "array", "items": { "anyOf": kinds, "properties": variables } })
 }
 
 async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
@@ -296,6 +307,7 @@ impl Options {
             max_length: self.max_length,
             truncate: self.truncation.into(),
             strict_special_tokens: self.strict_special_tokens,
+            messages: MessageOptions { system_message: self.system_message, reasoning: self.reasoning },
         };
 
         request

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::http::{
-    ClientProfile, Inputs, OtherFields, Route, ScoreBody, ScoreParams, ScoringResult, TokenUsage, openai_error, score,
+    ClientProfile, Inputs, OtherFields, Route, ScoreBody, ScoreParams, ScoringResult, TemplateFields, TokenUsage,
+    openai_error, score,
 };
 use crate::problem::Problem;
 
@@ -24,6 +25,8 @@ const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from
 struct Body {
     model: Option<String>,
     messages: Value,
+    #[serde(flatten)]
+    variables: TemplateFields,
     #[serde(flatten)]
     _others: OtherFields,
 }
@@ -79,7 +82,7 @@ struct ChatMessage<C> {
 
 impl Body {
     fn take_params(&mut self) -> Result<ScoreParams, Problem> {
-        let inputs = Inputs::from_messages("messages", self.messages.take())?;
+        let inputs = Inputs::from_messages("messages", self.messages.take())?.with_variables(&mut self.variables)?;
         Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::default() })
     }
 }

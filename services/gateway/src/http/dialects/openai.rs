@@ -8,7 +8,9 @@ use runtime::axum::response::{IntoResponse as _, Response};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::http::{ClientProfile, DialectRequest, Inputs, OtherFields, Route, openai_error, unix_seconds};
+use crate::http::{
+    ClientProfile, DialectRequest, Inputs, OtherFields, Route, TemplateFields, openai_error, unix_seconds,
+};
 use crate::problem::Problem;
 use crate::scoring::ScoreInput;
 
@@ -37,6 +39,8 @@ struct Tokenized {
     #[serde(rename = "add_generation_prompt")]
     _add_generation_prompt: Option<bool>,
     #[serde(flatten)]
+    variables: TemplateFields,
+    #[serde(flatten)]
     _others: OtherFields,
 }
 
@@ -57,7 +61,7 @@ fn models(request: &DialectRequest) -> Response {
 }
 
 async fn tokenize(request: DialectRequest) -> Result<Response, Problem> {
-    let Tokenized { model, prompt, messages, .. } = request.parse_body()?;
+    let Tokenized { model, prompt, messages, mut variables, .. } = request.parse_body()?;
     let inputs = match (prompt, messages) {
         (Some(text), None) => Inputs::single("prompt", Input::Text(text)),
         (None, Some(messages)) => Inputs::from_messages("messages", messages)?,
@@ -66,7 +70,7 @@ async fn tokenize(request: DialectRequest) -> Result<Response, Problem> {
 
     let scoring = &request.state.scoring;
     let options = scoring.call_options(&model.unwrap_or_default(), prompt::Options::default())?;
-    let inputs = inputs.list.into_iter().map(ScoreInput::valid).collect();
+    let inputs = inputs.with_variables(&mut variables)?.list.into_iter().map(ScoreInput::valid).collect();
     let texts = scoring.tokenize(&request.caller(None)?, &options, inputs).await?;
 
     let ids = texts.into_iter().flatten().next().ok_or_else(Problem::internal)?.encoded?.ids;

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::http::{
     Activation, ClientProfile, ConversationScore, Inputs, OpenAiList, OtherFields, Route, ScoreBody, ScoreParams,
-    ScoringResult, TextInput, Truncation, openai_error, score,
+    ScoringResult, TemplateFields, TextInput, Truncation, openai_error, score,
 };
 use crate::problem::Problem;
 
@@ -42,6 +42,8 @@ struct Body {
     truncation_side: Option<Truncation>,
     encoding_format: Option<Encoding>,
     task: Option<Task>,
+    #[serde(flatten)]
+    variables: TemplateFields,
     #[serde(flatten)]
     _others: OtherFields,
 }
@@ -135,7 +137,12 @@ impl Body {
 
         let model = self.model.take().unwrap_or_default();
         let activation = Activation::from_field("use_activation", self.use_activation);
-        let params = ScoreParams { model, activation, inputs: inputs?, ..ScoreParams::default() };
+        let params = ScoreParams {
+            model,
+            activation,
+            inputs: inputs?.with_variables(&mut self.variables)?,
+            ..ScoreParams::default()
+        };
         params.with_vllm_truncation(self.truncate_prompt_tokens, self.truncation_side)
     }
 

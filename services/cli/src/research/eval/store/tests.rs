@@ -23,6 +23,7 @@ fn header(fingerprint: &str) -> Header {
         max_length: 2048,
         truncate: "left".to_owned(),
         strict_special_tokens: false,
+        messages: prompt::MessageOptions::default(),
     }
 }
 

@@ -1,0 +1,75 @@
+//! Removes the reasoning from the assistant's messages, for [`Reasoning::Drop`](crate::Reasoning::Drop).
+
+use crate::{Input, ItemError, ItemErrorKind, Message, Role};
+
+/// The fields that contain a message's reasoning, in order of precedence. Templates read the first.
+pub(crate) const REASONING_FIELDS: [&str; 3] = ["reasoning_content", "thinking", "reasoning"];
+/// Text that Qwen's templates add before an answer without reasoning.
+pub(crate) const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
+
+const OPEN_TAG: &str = "<think>";
+const CLOSE_TAG: &str = "</think>";
+
+/// Returns the input without reasoning. Token ids stay as they are.
+///
+/// # Errors
+/// If a rendered text has reasoning: it is not known where its messages begin and end.
+pub(crate) fn drop_reasoning(input: &Input) -> Result<Input, ItemError> {
+    Ok(match input {
+        Input::Messages(messages) => Input::Messages(messages.iter().map(drop_from_message).collect()),
+        Input::Group { prompt, responses } => Input::Group {
+            prompt: prompt.iter().map(drop_from_message).collect(),
+            responses: responses.iter().map(|response| drop_from_text(response)).collect(),
+        },
+        Input::WithVariables { input, variables } => drop_reasoning(input)?.with_variables(variables.clone()),
+        Input::Text(text) if text.split(EMPTY_REASONING).any(has_tags) => {
+            return Err(ItemErrorKind::RenderedReasoning.into());
+        }
+        Input::Text(_) | Input::TokenIds(_) => input.clone(),
+    })
+}
+
+fn has_tags(text: &str) -> bool {
+    text.contains(OPEN_TAG) || text.contains(CLOSE_TAG)
+}
+
+/// Returns a message without reasoning. Other roles keep their tags: a prompt may ask for them.
+fn drop_from_message(message: &Message) -> Message {
+    if message.role() != Role::Assistant {
+        return message.clone();
+    }
+
+    let message = message.clone().without_fields(&REASONING_FIELDS);
+    if !has_tags(message.text()) {
+        return message;
+    }
+    let answer = drop_from_text(message.text());
+    message.with_text(answer)
+}
+
+/// Removes the blocks of reasoning, and the whitespace between them and the start of the answer.
+fn drop_from_text(text: &str) -> String {
+    let mut answer = String::new();
+    let mut rest = text;
+
+    while let Some((before, after)) = rest.split_once(CLOSE_TAG) {
+        match before.split_once(OPEN_TAG) {
+            Some((kept, _)) => answer.push_str(kept),
+            // the policy's template has opened the block as part of the prompt
+            None => answer.clear(),
+        }
+
+        rest = after;
+        if answer.trim_start().is_empty() {
+            answer.clear();
+            rest = rest.trim_start();
+        }
+    }
+
+    // a response that was truncated while it reasoned has no closing tag
+    answer.push_str(rest.split_once(OPEN_TAG).map_or(rest, |(kept, _)| kept));
+    answer
+}
+
+#[cfg(test)]
+mod tests;

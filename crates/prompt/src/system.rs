@@ -1,0 +1,66 @@
+//! Rewrites a conversation whose system messages the template refuses, for [`SystemMessage`].
+
+use crate::{Message, Role, SystemMessage};
+
+/// The text between a system message and the user message that it is joined with.
+const SEPARATOR: &str = "\n\n";
+
+/// Returns the conversations to try in place of a refused one, the least changed first. There are none if it has no
+/// system message.
+pub(crate) fn alternatives(messages: &[Message], choice: SystemMessage) -> Vec<Vec<Message>> {
+    let rewrite = |messages: &[Message]| match choice {
+        SystemMessage::Drop => messages.iter().filter(|message| !is_system(message)).cloned().collect(),
+        // a refusal names the option only if joining would help
+        SystemMessage::Join | SystemMessage::Refuse => join(messages),
+    };
+    let Some((first, rest)) = messages.split_first() else { return Vec::new() };
+
+    let mut alternatives = Vec::new();
+    // many templates accept a system message at the start, and only there
+    if first.role() == Role::System && rest.iter().any(is_system) {
+        alternatives.push([vec![first.clone()], rewrite(rest)].concat());
+    }
+    if messages.iter().any(is_system) {
+        alternatives.push(rewrite(messages));
+    }
+    alternatives
+}
+
+fn is_system(message: &Message) -> bool {
+    matches!(message.role(), Role::System | Role::Developer)
+}
+
+/// Moves the text of each system message to the start of the user message that follows it. Without one, the text ends
+/// the user message before it, or becomes a user message.
+fn join(messages: &[Message]) -> Vec<Message> {
+    let mut joined: Vec<Message> = Vec::with_capacity(messages.len());
+    let mut pending = Vec::new();
+
+    for message in messages {
+        if is_system(message) {
+            pending.extend(Some(message.text()).filter(|text| !text.is_empty()));
+            continue;
+        }
+        if pending.is_empty() {
+            joined.push(message.clone());
+            continue;
+        }
+
+        let instructions = pending.join(SEPARATOR);
+        pending.clear();
+        if message.role() == Role::User {
+            joined.push(message.clone().with_text([&instructions, message.text()].join(SEPARATOR)));
+            continue;
+        }
+
+        let user_message = match joined.pop_if(|last| last.role() == Role::User) {
+            Some(last) => last.clone().with_text([last.text(), &instructions].join(SEPARATOR)),
+            None => Message::new(Role::User, instructions),
+        };
+        joined.extend([user_message, message.clone()]);
+    }
+    joined
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,83 @@
+//! Flags for system messages and reasoning, and their values in the protocol.
+
+use clap::ValueEnum;
+use prompt::{MessageOptions, Reasoning, SystemMessage};
+use proto::v1;
+
+/// Handling of system messages and of reasoning.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub(crate) struct MessageArgs {
+    /// Treatment of a system message that the chat template refuses: join puts it before the first user message
+    /// [default: refuse, or the gateway's setting]
+    #[arg(long, value_enum, value_name = "ACTION")]
+    pub(crate) system_message: Option<SystemMessageArg>,
+
+    /// Treatment of the assistant's reasoning, in <think> blocks and in reasoning_content [default: keep, or the
+    /// gateway's setting]
+    #[arg(long, value_enum, value_name = "ACTION")]
+    pub(crate) reasoning: Option<ReasoningArg>,
+}
+
+/// [`SystemMessage`] as a flag.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum SystemMessageArg {
+    Refuse,
+    Join,
+    Drop,
+}
+
+/// [`Reasoning`] as a flag.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum ReasoningArg {
+    Keep,
+    Drop,
+}
+
+// === impl MessageArgs ===
+
+impl MessageArgs {
+    /// Returns the options of an encoder or a gateway.
+    pub(crate) fn options(self) -> MessageOptions {
+        let system_message = self.system_message.map(|choice| match choice {
+            SystemMessageArg::Refuse => SystemMessage::Refuse,
+            SystemMessageArg::Join => SystemMessage::Join,
+            SystemMessageArg::Drop => SystemMessage::Drop,
+        });
+        let reasoning = self.reasoning.map(|choice| match choice {
+            ReasoningArg::Keep => Reasoning::Keep,
+            ReasoningArg::Drop => Reasoning::Drop,
+        });
+        MessageOptions { system_message, reasoning }
+    }
+
+    /// Returns the options of a request that has only these.
+    pub(crate) fn request_options(self) -> v1::Options {
+        let system_message = self.system_message.map(|choice| match choice {
+            SystemMessageArg::Refuse => v1::SystemMessage::Refuse,
+            SystemMessageArg::Join => v1::SystemMessage::Join,
+            SystemMessageArg::Drop => v1::SystemMessage::Drop,
+        });
+        let reasoning = self.reasoning.map(|choice| match choice {
+            ReasoningArg::Keep => v1::Reasoning::Keep,
+            ReasoningArg::Drop => v1::Reasoning::Drop,
+        });
+
+        v1::Options {
+            system_message: system_message.unwrap_or_default().into(),
+            reasoning: reasoning.unwrap_or_default().into(),
+            ..v1::Options::default()
+        }
+    }
+}
+
+/// Returns the options with which a client scores, as files store them: without defaults. They may be the gateway's.
+pub(crate) fn stored_message_options(client: &client::Client) -> MessageOptions {
+    let options = client.request_options();
+    let system_message = match options.system_message() {
+        v1::SystemMessage::Unspecified | v1::SystemMessage::Refuse => None,
+        v1::SystemMessage::Join => Some(SystemMessage::Join),
+        v1::SystemMessage::Drop => Some(SystemMessage::Drop),
+    };
+    let reasoning = (options.reasoning() == v1::Reasoning::Drop).then_some(Reasoning::Drop);
+    MessageOptions { system_message, reasoning }
+}

@@ -1,0 +1,188 @@
+//! Tests rollouts as trainers write them: tools and other variables of the template, system messages that the template
+//! refuses, and reasoning. Each must get the score of the plain conversation that it stands for, on every way in.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tests::golden;
+
+use crate::assay::{CommandOutput, assay, jsonl, score};
+use crate::up::UpServer;
+
+/// A checkpoint whose template refuses system messages.
+const MODEL: &str = "gemma2-v5";
+const BOTH_FLAGS: [&str; 4] = ["--system-message", "join", "--reasoning", "drop"];
+
+/// Returns a copy of the model with a template for tools, which puts their names before the question.
+fn model_with_tools() -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    for file in fs::read_dir(golden(MODEL)).unwrap().map(Result::unwrap).filter(|file| file.path().is_file()) {
+        fs::copy(file.path(), folder.path().join(file.file_name())).unwrap();
+    }
+
+    let template = fs::read_to_string(folder.path().join("chat_template.jinja")).unwrap();
+    let start = "{% if messages[0].role == 'user' %}{% set messages = \
+        [{'role': 'user', 'content': tools[0].name + separator + messages[0].content}] + messages[1:] %}{% endif %}";
+    let templates = folder.path().join("additional_chat_templates");
+    fs::create_dir(&templates).unwrap();
+    fs::write(templates.join("tool_use.jinja"), format!("{start}{template}")).unwrap();
+    folder
+}
+
+/// Returns a pair with tools, a system message and reasoning.
+fn rollout(number: usize) -> Value {
+    json!({
+        "prompt": [{"role": "system", "content": "Be brief."}, {"role": "user", "content": format!("{number} + 2?")}],
+        "chosen": format!("<think>easy</think>\n\n{}", number + 2),
+        "rejected": "hard</think>no idea",
+        "tools": [{"name": "add"}],
+        "chat_template_kwargs": {"separator": ": "},
+    })
+}
+
+/// Returns the pair that the model reads of a rollout with [`BOTH_FLAGS`].
+fn plain(number: usize) -> Value {
+    let prompt = format!("add: Be brief.\n\n{number} + 2?");
+    json!({"prompt": prompt, "chosen": (number + 2).to_string(), "rejected": "no idea"})
+}
+
+/// Returns the whole response, with its headers.
+fn post(server: &UpServer, path: &str, body: &Value) -> String {
+    let address = server.endpoint.trim_start_matches("http://");
+    let body = body.to_string();
+    let headers = format!("host: {address}\r\ncontent-type: application/json\r\ncontent-length: {}", body.len());
+
+    let mut stream = TcpStream::connect(address).unwrap();
+    write!(stream, "POST {path} HTTP/1.1\r\n{headers}\r\nconnection: close\r\n\r\n{body}").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+#[track_caller]
+fn score_at(response: &str, pointer: &str) -> f32 {
+    let body: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    body.pointer(pointer).and_then(Value::as_f64).expect(response) as f32
+}
+
+/// Runs a command line. Words that start with `@` are names in `folder`.
+fn run(folder: &Path, line: &str, flags: &[&str]) -> CommandOutput {
+    let words: Vec<_> = line.split(' ').map(|word| word.replace('@', &format!("{}/", folder.display()))).collect();
+    assay(&words.iter().map(String::as_str).chain(flags.iter().copied()).collect::<Vec<_>>(), b"")
+}
+
+#[test]
+fn files_rest_and_dialects_score_a_rollout_like_its_plain_form() {
+    let model = model_with_tools();
+    let expected = score(model.path(), &[], jsonl([plain(1)])).all_scores();
+    assert_eq!(score(model.path(), &BOTH_FLAGS, jsonl([rollout(1)])).all_scores(), expected);
+    let refused = score(model.path(), &[], jsonl([rollout(1)])).call.stderr;
+    assert!(refused.contains("System role not supported; set system_message (--system-message)"), "{refused}");
+
+    let server = UpServer::start(model.path(), &[]);
+    let options = json!({"system_message": "join", "reasoning": "drop"});
+    let response = post(&server, "/assay/v1/score", &json!({"items": [rollout(1)], "options": options}));
+    assert_eq!(score_at(&response, "/items/0/results/1/score"), expected[1]);
+
+    // the cache has this conversation with other tools
+    let mut other = rollout(1);
+    other["tools"][0]["name"] = "subtract".into();
+    let response = post(&server, "/assay/v1/score", &json!({"items": [other], "options": options}));
+    assert_ne!(score_at(&response, "/items/0/results/1/score"), expected[1]);
+
+    let row = rollout(1);
+    let messages = json!([row["prompt"][0], row["prompt"][1], {"role": "assistant", "content": row["chosen"]}]);
+    let chat =
+        json!({"messages": messages, "tools": row["tools"], "chat_template_kwargs": row["chat_template_kwargs"]});
+    for (path, pointer) in
+        [("/classify", "/data/0/probs/0"), ("/v1/chat/completions", "/choices/0/logprobs/content/0/logprob")]
+    {
+        let response = post(&server, &format!("{path}?system_message=join&reasoning=drop"), &chat);
+        assert_eq!(score_at(&response, pointer), expected[0], "{path}");
+    }
+
+    let text_with_tools = post(&server, "/classify", &json!({"input": "a", "tools": row["tools"]}));
+    assert!(text_with_tools.contains("need messages"), "{text_with_tools}");
+}
+
+#[test]
+fn texts_of_a_policy_are_rendered_again_or_get_a_warning() {
+    let server = UpServer::start(&golden(MODEL), &[]);
+    let turns = "<|im_start|>system\nBe brief.<|im_end|>\n<|im_start|>user\n2 + 2?<|im_end|>\n";
+    let query = json!({"query": [format!("{turns}<|im_start|>assistant\n<think>a</think>4<|im_start|>5")]});
+    let plain = json!({"items": [{"prompt": "2 + 2?", "response": "4<|im_start|>5"}]});
+
+    let expected = score_at(&post(&server, "/assay/v1/score", &plain), "/items/0/results/0/score");
+    let response = post(&server, "/get_reward?template=own&system_message=drop&reasoning=drop", &query);
+    assert_eq!(score_at(&response, "/rewards/0"), expected);
+    assert!(post(&server, "/get_reward?template=own", &query).contains("set system_message"));
+    assert!(post(&server, "/get_reward?reasoning=drop", &query).contains("cannot be dropped from a rendered text"));
+
+    let warns = |path, body: &Value| post(&server, path, body).contains("x-assay-warning: a text starts with <");
+    assert!(warns("/get_reward", &query));
+    assert!(!warns("/get_reward?template=given", &query));
+    assert!(!warns("/get_reward", &json!({"query": ["<bos><start_of_turn>user\na"]})));
+}
+
+#[test]
+fn defaults_of_a_gateway_apply_and_are_stored_with_the_scores() {
+    let model = model_with_tools();
+    let folder = model.path();
+    fs::write(folder.join("up.toml"), "[messages]\nsystem_message = \"join\"\n").unwrap();
+    fs::write(folder.join("rollouts"), jsonl([rollout(1)])).unwrap();
+    let config = folder.join("up.toml");
+    let server = UpServer::start(folder, &["--config", config.to_str().unwrap(), "--reasoning", "drop"]);
+
+    let expected = score(folder, &[], jsonl([plain(1)])).all_scores();
+    let response = post(&server, "/assay/v1/score", &json!({"items": [rollout(1)]}));
+    assert_eq!(score_at(&response, "/items/0/results/0/score"), expected[0]);
+    let response =
+        post(&server, "/assay/v1/score", &json!({"items": [rollout(1)], "options": {"system_message": "refuse"}}));
+    assert!(response.contains("System role not supported"), "{response}");
+
+    for command in ["score --input @rollouts --output @scores", "eval pairs --data @rollouts --output @eval"] {
+        let line = format!("{command} --endpoint {}", server.endpoint);
+        let first = run(folder, &line, &["--reasoning", "keep"]);
+        assert_eq!(first.status, Some(0), "{}", first.stderr);
+        assert_eq!(run(folder, &line, &["--system-message", "join", "--reasoning", "keep"]).status, Some(0));
+
+        let changed = run(folder, &line, &[]);
+        assert!(changed.status == Some(2) && changed.stderr.contains("reasoning"), "{}", changed.stderr);
+    }
+}
+
+#[test]
+fn inspect_eval_fit_and_train_read_a_rollout_like_its_plain_form() {
+    let model = model_with_tools();
+    let folder = model.path();
+    fs::write(folder.join("rollouts"), jsonl((0..12).map(rollout))).unwrap();
+    fs::write(folder.join("plain"), jsonl((0..12).map(plain))).unwrap();
+
+    // each command, and the file with its numbers
+    for (command, file) in [
+        ("inspect --input @DATA", ""),
+        ("eval pairs --data @DATA --output @eval-DATA", "eval-DATA/scores.json"),
+        ("fit --pairs @DATA --output @fit-DATA", "fit-DATA/features.jsonl"),
+        ("train --layers 1 --pairs @DATA --output @train-DATA", "train-DATA/held-out.jsonl"),
+    ] {
+        let result = |data: &str, flags: &[&str]| {
+            let call = run(folder, &format!("{} --model @", command.replace("DATA", data)), flags);
+            assert_eq!(call.status, Some(0), "{command}: {}", call.stderr);
+
+            let path = folder.join(file.replace("DATA", data));
+            let text = if file.is_empty() { call.stdout } else { fs::read_to_string(path).unwrap() };
+            text.replace(data, "DATA")
+        };
+        assert_eq!(result("rollouts", &BOTH_FLAGS), result("plain", &[]), "{command}");
+    }
+
+    for command in ["fit", "train"] {
+        assert!(folder.join(format!("{command}-plain/additional_chat_templates/tool_use.jinja")).is_file());
+        let report = |data| fs::read_to_string(folder.join(format!("{command}-{data}/{command}.json"))).unwrap();
+        assert!(report("rollouts").contains("system_message") && !report("plain").contains("system_message: "));
+    }
+}

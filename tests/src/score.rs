@@ -29,7 +29,7 @@ pub(crate) const INVALID: &[(&str, &str)] = &[
     (r#"{"chosen": NaN, "rejected": "b"}"#, "chosen: expected value"),
     (r#"[{"text": "a"}]"#, "jq -c"),
     (r#"{"input_ids": [1, 2], "attention_mask": [0, 1]}"#, "remove the padding"),
-    (r#"{"responses": ["a"]}"#, "found none of them"),
+    (r#"{"responses": ["a"]}"#, "the prompt of responses is missing"),
     (r#"{"text": "a", "input_ids": [2]}"#, "found text and input_ids"),
     (r#"{"messages": [], "text": "a"}"#, "found messages and text"),
     (r#"{"messages": []}"#, "the conversation is empty"),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::{ItemError, ItemErrorKind, Message, Record, Role, TemplateVariables};
+use crate::{ItemError, ItemErrorKind, Record, TemplateVariables};
 
 /// Maximum number of a row's columns that an error lists.
 const MAX_LISTED_COLUMNS: usize = 20;
@@ -16,14 +16,6 @@ pub(crate) fn present_json<'a>(row: &'a impl Record, column: &str) -> Option<&'a
 /// Parses the JSON text of a column's value.
 pub(crate) fn parse_value(column: &str, json: &str) -> Result<Value, ItemError> {
     serde_json::from_str(json).map_err(|error| row_error(format!("not a JSON object: {column}: {error}")))
-}
-
-/// Parses a prompt: the text of one user message, or a list of messages.
-pub(crate) fn parse_prompt(column: &str, value: Value) -> Result<Vec<Message>, ItemError> {
-    match value {
-        Value::String(text) => Ok(vec![Message::new(Role::User, text)]),
-        list => Message::list_from_json(column, list),
-    }
 }
 
 /// Reads the variables of the template. `column_of` returns the column for each of their fields; empty for none.

@@ -5,8 +5,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use serde_json::Value;
 
-use crate::column::{missing_column, parse_prompt, parse_value, present_json, read_variables, row_error};
+use crate::column::{missing_column, parse_value, present_json, read_variables, row_error};
 use crate::{Input, ItemError, Message, Record, Role, TemplateVariables};
+use crate::row_prompt::{RowPrompt, parse_conversation};
 
 /// A prompt and its responses, some of which are better than the others.
 #[derive(Debug, Clone, PartialEq)]
@@ -78,12 +79,12 @@ impl Comparison {
     /// Reads the conversations, without their variables.
     pub(crate) fn read(row: &impl Record, columns: &Columns) -> Result<Self, ItemError> {
         let prompt = match present_json(row, &columns.prompt) {
-            Some(json) => Some(parse_prompt(&columns.prompt, parse_value(&columns.prompt, json)?)?),
+            Some(json) => Some(RowPrompt::parse(&columns.prompt, parse_value(&columns.prompt, json)?)?),
             None => None,
         };
         let read_conversations = |column: &str| {
             let json = row.json_text(column).ok_or_else(|| missing_column(row, column))?;
-            parse_conversations(column, parse_value(column, json)?, prompt.as_deref())
+            parse_conversations(column, parse_value(column, json)?, prompt.as_ref())
         };
 
         let mut conversations = read_conversations(&columns.chosen)?;
@@ -131,10 +132,7 @@ impl Comparison {
     /// Returns the inputs to score. If each response is a single message of plain text, this is one group, so that the
     /// prompt is computed once. Otherwise it is one conversation for each response.
     pub fn inputs(&self) -> Vec<Input> {
-        let texts = self.responses.iter().map(|messages| match messages.as_slice() {
-            [message] => plain_text(message),
-            _ => None,
-        });
+        let texts = self.responses.iter().map(|messages| plain_text(messages));
         let inputs: Vec<_> = match texts.collect() {
             Some(responses) => vec![Input::Group { prompt: self.prompt.clone(), responses }],
             None => (0..self.responses.len()).map(|response| Input::Messages(self.conversation(response))).collect(),
@@ -160,14 +158,15 @@ fn shared_prompt_len(first: &[Message], second: &[Message]) -> usize {
     first.iter().zip(second).take(max_len).take_while(|(left, right)| left == right).count()
 }
 
-/// Returns the text of an assistant message that has no other fields.
-fn plain_text(message: &Message) -> Option<String> {
+/// Returns the text of a response that is one assistant message without other fields.
+pub(crate) fn plain_text(response: &[Message]) -> Option<String> {
+    let [message] = response else { return None };
     let is_plain = message.role() == Role::Assistant && message.parts().is_none() && message.fields().len() == 2;
     message.fields().get("content").filter(|_| is_plain)?.as_str().map(str::to_owned)
 }
 
 /// Parses one response or a list of them, and returns the whole conversation of each.
-fn parse_conversations(path: &str, value: Value, prompt: Option<&[Message]>) -> Result<Vec<Vec<Message>>, ItemError> {
+fn parse_conversations(path: &str, value: Value, prompt: Option<&RowPrompt>) -> Result<Vec<Vec<Message>>, ItemError> {
     match value {
         Value::Array(list) if list.is_empty() => Err(row_error(format!("{path} is an empty list"))),
         // a list of objects is one response of several messages
@@ -177,27 +176,6 @@ fn parse_conversations(path: &str, value: Value, prompt: Option<&[Message]>) -> 
             .map(|(index, response)| parse_conversation(&format!("{path}[{index}]"), response, prompt))
             .collect(),
         response => Ok(vec![parse_conversation(path, response, prompt)?]),
-    }
-}
-
-/// Parses a response: a text, or messages that follow or include the prompt. Returns the whole conversation.
-fn parse_conversation(path: &str, response: Value, prompt: Option<&[Message]>) -> Result<Vec<Message>, ItemError> {
-    if let Value::String(text) = response {
-        let prompt = prompt.ok_or_else(|| row_error(format!("{path} is text, but the row has no prompt")))?;
-        return Ok([prompt, &[Message::new(Role::Assistant, text)]].concat());
-    }
-
-    let messages = Message::list_from_json(path, response)?;
-    if messages.last().is_none_or(|last| last.role() != Role::Assistant) {
-        return Err(row_error(format!("{path} does not end with the assistant's turn")));
-    }
-
-    match prompt {
-        Some(prompt) if messages[0].role() == Role::Assistant => Ok([prompt, &messages].concat()),
-        Some(prompt) if !messages.windows(prompt.len()).any(|window| window == prompt) => {
-            Err(row_error(format!("{path} is a conversation that does not contain the row's prompt")))
-        }
-        _ => Ok(messages),
     }
 }
 

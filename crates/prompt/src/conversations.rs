@@ -4,20 +4,24 @@
 //! |---|---|
 //! | `chosen` and `rejected` | those of the pair, the chosen one first; other columns are ignored |
 //! | `messages`, also beside a `prompt` without responses | one; after the prompt if they start with the assistant |
-//! | `prompt` with `responses` or `response` | one for each response |
+//! | `prompt` with `responses`, `response` or `completion` | one for each response |
+//! | `messages` that do not end with the assistant, with responses | the same |
+//! | `input` and `output` beside `score` and `step`, as verl dumps them | one |
 //! | `text`, or `input_ids` | one |
 //!
 //! `tools`, `documents` and `chat_template_kwargs` are variables of the template for these conversations.
 //! `step_positions` has the numbers of tokens after which scores of these conversations are also read.
 //!
-//! A null column counts as missing. A row with two of the last three kinds is refused, because they may belong to
-//! different conversations.
+//! A null column counts as missing. A row with several of `messages`, `prompt`, `text` and `input_ids` is refused,
+//! because they may belong to different conversations.
 
 use serde_json::Value;
 
-use crate::column::{first_columns, missing_column, parse_prompt, parse_value, present_json, read_variables};
+use crate::column::{first_columns, missing_column, parse_value, present_json, read_variables, row_error};
 use crate::input::{join_text_parts, numbers_from_json, shape_error};
 use crate::{Columns, Comparison, Input, ItemError, ItemErrorKind, Message, Record, Role, VARIABLE_FIELDS};
+use crate::group::{GroupResponse, group_inputs};
+use crate::row_prompt::RowPrompt;
 
 /// The conversations of a row.
 #[derive(Debug, PartialEq)]
@@ -36,12 +40,18 @@ pub struct Conversations {
 pub struct ColumnNames(pub Vec<(String, String)>);
 
 /// The names of the columns that are read.
-pub const COLUMN_NAMES: [&str; 9] =
-    ["messages", "prompt", "responses", "response", "chosen", "rejected", "text", "input_ids", STEP_POSITIONS];
+pub const COLUMN_NAMES: [&str; 10] = [
+    "messages", "prompt", "responses", "response", "completion", "chosen", "rejected", "text", "input_ids",
+    STEP_POSITIONS,
+];
 
 /// Columns that are a conversation, or the start of one.
 const KIND_COLUMNS: [&str; 4] = ["messages", "prompt", "text", "input_ids"];
 const PAIR_COLUMNS: [&str; 2] = ["chosen", "rejected"];
+/// Columns with the responses to a prompt. The first one with a value is read.
+const RESPONSE_COLUMNS: [&str; 3] = ["responses", "response", "completion"];
+/// Columns that identify a rollout that verl has dumped. In other data sets `input` is only a part of the prompt.
+const VERL_COLUMNS: [&str; 4] = ["input", "output", "score", "step"];
 const ATTENTION_MASK: &str = "attention_mask";
 const STEP_POSITIONS: &str = "step_positions";
 
@@ -58,6 +68,12 @@ impl Conversations {
     /// Reads the conversations of a row. A response that is not text fails alone; any other problem applies to every
     /// conversation.
     pub fn from_row(row: &impl Record, names: &ColumnNames) -> Self {
+        if !names_conversations(&names.0) && is_verl_dump(row) {
+            let mut verl_names = ColumnNames::from_iter([("prompt", "input"), ("response", "output")]);
+            verl_names.0.extend_from_slice(&names.0);
+            return Self::from_row(row, &verl_names);
+        }
+
         let reader = RowReader { row, mapping: &names.0 };
         let Self { failures, inputs, .. } =
             reader.read().unwrap_or_else(|error| Self::new(vec![Some(error)], Vec::new()));
@@ -82,20 +98,41 @@ impl From<Input> for Conversations {
     }
 }
 
+// === impl ColumnNames ===
+
+impl ColumnNames {
+    /// Returns the name that a column is read as; `None` if it is not read.
+    pub fn name_of<'a>(&'a self, column: &'a str) -> Option<&'a str> {
+        let mapped = self.0.iter().find(|(_, mapped_column)| !column.is_empty() && mapped_column == column);
+        let is_default = COLUMN_NAMES.contains(&column) && !names_conversations(&self.0)
+            || VARIABLE_FIELDS.contains(&column) && self.0.iter().all(|(name, _)| name != column);
+        mapped.map(|(name, _)| name.as_str()).or(is_default.then_some(column))
+    }
+}
+
+impl<'a> FromIterator<(&'a str, &'a str)> for ColumnNames {
+    fn from_iter<I: IntoIterator<Item = (&'a str, &'a str)>>(pairs: I) -> Self {
+        Self(pairs.into_iter().map(|(name, column)| (name.to_owned(), column.to_owned())).collect())
+    }
+}
+
 // === impl RowReader ===
 
 impl<R: Record> RowReader<'_, R> {
     fn read(&self) -> Result<Conversations, ItemError> {
         match self.kind()? {
             "chosen" => self.read_pair(),
-            "prompt" => self.read_group(),
+            "prompt" => self.read_group("prompt"),
+            "messages" if self.responses_column().is_some() && self.messages_await_response() => {
+                self.read_group("messages")
+            }
             kind => self.read_single(kind),
         }
     }
 
     /// True if the caller has named the columns. Then no other columns are read.
     fn has_mapping(&self) -> bool {
-        self.mapping.iter().any(|(name, _)| !VARIABLE_FIELDS.contains(&name.as_str()))
+        names_conversations(self.mapping)
     }
 
     /// Returns the column for a name; empty if there is none.
@@ -132,7 +169,8 @@ impl<R: Record> RowReader<'_, R> {
         }
 
         // beside messages, a prompt without responses only repeats their start
-        let is_redundant = |kind: &str| kind == "prompt" && self.has("messages") && self.responses_column().is_none();
+        let has_responses = self.has("responses") || self.has("response");
+        let is_redundant = |kind: &str| kind == "prompt" && self.has("messages") && !has_responses;
         let mut kinds = KIND_COLUMNS.into_iter().filter(|kind| self.has(kind) && !is_redundant(kind));
         match (kinds.next(), kinds.next()) {
             (Some("prompt"), None) if self.responses_column().is_none() => {
@@ -146,7 +184,13 @@ impl<R: Record> RowReader<'_, R> {
 
     /// Returns the name of the column with the responses to the prompt.
     fn responses_column(&self) -> Option<&'static str> {
-        ["responses", "response"].into_iter().find(|name| self.has(name))
+        RESPONSE_COLUMNS.into_iter().find(|name| self.has(name))
+    }
+
+    /// True if the last of `messages` is not the assistant's.
+    fn messages_await_response(&self) -> bool {
+        let Ok(Value::Array(messages)) = self.value("messages") else { return false };
+        messages.last().is_some_and(|last| last["role"] != "assistant")
     }
 
     /// Handles rows with only one column of a pair, or with values that are not responses. Returns an error for the
@@ -174,14 +218,36 @@ impl<R: Record> RowReader<'_, R> {
         if let Some(kind) = KIND_COLUMNS.into_iter().find(|kind| self.has_value(kind)) {
             return Ok(kind);
         }
+        if let Some(name) = self.responses_column() {
+            return Err(self.missing_prompt(self.column(name)));
+        }
         if let Some((_, column)) = self.mapping.first() {
             return Err(missing_column(self.row, column));
         }
 
         Err(unknown_kind_error(match self.row.json_text("conversations") {
-            Some(_) => "conversations in ShareGPT format: use {\"messages\": [{\"role\": ..., \"content\": ...}]}",
-            None => "none of them",
+            Some(_) => {
+                "conversations in ShareGPT format: use {\"messages\": [{\"role\": ..., \"content\": ...}]}".to_owned()
+            }
+            None if self.row.columns().next().is_none() => "none of them".to_owned(),
+            None => format!(
+                "none of them; the row has {}: rename its columns, or name them as in --column prompt=question",
+                first_columns(self.row).join(", ")
+            ),
         }))
+    }
+
+    /// Returns the error for responses without a prompt.
+    fn missing_prompt(&self, responses_column: &str) -> ItemError {
+        match self.column("prompt") {
+            "" => row_error(format!(
+                "the prompt of {responses_column} is not read: only named columns are, so add --column prompt=COLUMN"
+            )),
+            column => row_error(format!(
+                "the prompt of {responses_column} is missing or empty: {}",
+                missing_column(self.row, column)
+            )),
+        }
     }
 
     /// Returns the column for one of [`VARIABLE_FIELDS`]; empty if there is none. It is read even if the caller has named
@@ -213,7 +279,7 @@ impl<R: Record> RowReader<'_, R> {
             return Ok(messages);
         }
 
-        let prompt = parse_prompt("prompt", self.value("prompt")?)?;
+        let prompt = self.read_prompt("prompt")?.messages;
         if !messages.windows(prompt.len()).any(|window| window == prompt) {
             // both may start with the same system message
             let start = if prompt.starts_with(&messages[..first_turn]) { 0 } else { first_turn };
@@ -233,9 +299,9 @@ impl<R: Record> RowReader<'_, R> {
     }
 
     /// Reads a prompt with its responses. An invalid prompt is the failure of each response that is valid itself.
-    fn read_group(&self) -> Result<Conversations, ItemError> {
+    fn read_group(&self, prompt_name: &str) -> Result<Conversations, ItemError> {
         let values = self.response_values()?;
-        let prompt = self.read_prompt();
+        let prompt = self.read_prompt(prompt_name);
         if values.is_empty() {
             return Err(prompt.err().unwrap_or_else(|| ItemErrorKind::NoResponses.into()));
         }
@@ -243,29 +309,23 @@ impl<R: Record> RowReader<'_, R> {
         let mut responses = Vec::new();
         let mut failures = Vec::new();
         for (index, value) in values.into_iter().enumerate() {
-            let response = match value {
-                Value::String(text) => Ok(text),
-                parts => join_text_parts(&format!("responses[{index}]"), &parts),
-            };
-            failures.push(response.as_ref().err().or(prompt.as_ref().err()).cloned());
+            let response = GroupResponse::parse(&format!("responses[{index}]"), value, &prompt);
+            failures.push(response.as_ref().err().cloned());
             responses.extend(response.ok());
         }
 
-        let inputs = match prompt {
-            Ok(prompt) if !responses.is_empty() => vec![Input::Group { prompt, responses }],
-            _ => Vec::new(),
-        };
-        Ok(Conversations::new(failures, inputs))
+        let inputs = prompt.map(|prompt| group_inputs(&prompt.messages, responses));
+        Ok(Conversations::new(failures, inputs.unwrap_or_default()))
     }
 
-    fn read_prompt(&self) -> Result<Vec<Message>, ItemError> {
-        parse_prompt("prompt", self.value("prompt")?)
+    fn read_prompt(&self, name: &str) -> Result<RowPrompt, ItemError> {
+        RowPrompt::parse(name, self.value(name)?)
     }
 
-    /// Returns the elements of `responses`, or the value of `response`.
+    /// Returns the elements of `responses`, or the value of `response` or `completion`.
     fn response_values(&self) -> Result<Vec<Value>, ItemError> {
         match self.responses_column() {
-            Some("response") => Ok(vec![self.value("response")?]),
+            Some(name @ ("response" | "completion")) => Ok(vec![self.value(name)?]),
             Some(name) => match self.value(name)? {
                 Value::Array(list) => Ok(list),
                 other => Err(shape_error(name, "a list of strings", &other)),
@@ -276,7 +336,7 @@ impl<R: Record> RowReader<'_, R> {
 
     /// Returns the error for a prompt without responses.
     fn missing_responses(&self) -> ItemError {
-        if let Some((_, column)) = self.mapping.iter().find(|(name, _)| name.starts_with("response")) {
+        if let Some((_, column)) = self.mapping.iter().find(|(name, _)| RESPONSE_COLUMNS.contains(&name.as_str())) {
             return missing_column(self.row, column);
         }
         let found = format!("nothing; the row has {}", first_columns(self.row).join(", "));
@@ -318,6 +378,17 @@ impl<R: Record> RowReader<'_, R> {
         let expected = "ones for all of input_ids: masked ids would be scored too, so remove the padding";
         Err(ItemErrorKind::Shape { expected, found: "another mask".to_owned() }.at(ATTENTION_MASK))
     }
+}
+
+/// True if a mapping names other columns than the variables of the template.
+fn names_conversations(mapping: &[(String, String)]) -> bool {
+    mapping.iter().any(|(name, _)| !VARIABLE_FIELDS.contains(&name.as_str()))
+}
+
+/// True for a row of verl's `rollout_data_dir` or `validation_data_dir`.
+fn is_verl_dump(row: &impl Record) -> bool {
+    VERL_COLUMNS.iter().all(|name| row.columns().any(|column| column == *name))
+        && COLUMN_NAMES.iter().all(|name| present_json(row, name).is_none())
 }
 
 fn unknown_kind_error(found: impl Into<String>) -> ItemError {

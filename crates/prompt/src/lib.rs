@@ -46,6 +46,7 @@ mod error;
 mod files;
 #[cfg(test)]
 mod fuzz;
+mod group;
 mod input;
 mod normalization;
 mod options;
@@ -56,6 +57,7 @@ mod reasoning;
 mod rendered;
 mod role;
 mod row;
+mod row_prompt;
 mod sentencepiece;
 mod steps;
 mod strict;

@@ -4,6 +4,9 @@
 //! The parser recognises the markers of a few known templates. Text that could mean two conversations is an error. Text
 //! that a template adds by itself (today's date, a default system prompt) is dropped.
 
+mod prompt;
+
+pub(crate) use self::prompt::{parse_rendered_prompt, strip_turn_end};
 use crate::reasoning::EMPTY_REASONING;
 use crate::{ItemErrorKind, Message, Role};
 

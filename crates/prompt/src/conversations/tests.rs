@@ -35,7 +35,8 @@ fn messages_groups_text_and_token_ids_are_parsed() {
 #[test]
 fn malformed_rows_are_refused_with_the_field_path() {
     let one_of = "input: expected exactly one of messages, prompt with responses, text, input_ids, found";
-    assert_eq!(error(json!({"id": 3})), format!("{one_of} none of them"));
+    let advice = "rename its columns, or name them as in --column prompt=question";
+    assert_eq!(error(json!({"id": 3})), format!("{one_of} none of them; the row has id: {advice}"));
     assert_eq!(error(json!({"text": "a", "messages": []})), format!("{one_of} messages and text"));
     assert_eq!(error(json!({"messages": "x"})), "messages: expected a list of messages, found a string");
     assert_eq!(
@@ -107,7 +108,8 @@ fn null_columns_count_as_absent() {
     );
     let half_pair = error(json!({"prompt": "a", "chosen": "b", "rejected": null}));
     assert!(half_pair.ends_with("found chosen without rejected"), "{half_pair}");
-    assert!(error(json!({"responses": ["a"], "prompt": null})).ends_with("found none of them"));
+    let no_prompt = error(json!({"responses": ["a"], "prompt": null}));
+    assert_eq!(no_prompt, "the prompt of responses is missing or empty: prompt is null");
 }
 
 #[test]
@@ -202,7 +204,44 @@ fn only_mapped_columns_are_read_when_a_mapping_is_given() {
 
     let problem = |names| read_mapped(names).failures[0].as_ref().unwrap().to_string();
     assert_eq!(problem(&[("text", "c")]), "c is null");
+    assert!(problem(&[("response", "a")]).ends_with("add --column prompt=COLUMN"));
     assert!(problem(&[("prompt", "q"), ("responses", "x")]).starts_with("no column x, it has "));
+}
+
+#[test]
+fn logged_rollouts_are_a_prompt_with_a_response() {
+    let prompt = json!([{"role": "user", "content": "q"}]);
+    let completion = json!([{"role": "assistant", "content": "a"}]);
+    let whole = json!([prompt[0], completion[0]]);
+    let expected = read(r#"{"prompt": "q", "response": "a"}"#);
+
+    for row in [
+        json!({"prompt": "q", "completion": "a"}),
+        json!({"step": 5, "prompt": prompt, "completion": completion}),
+        json!({"prompt": prompt, "response": whole}),
+        json!({"prompt": "q", "responses": [completion]}),
+        json!({"messages": prompt, "response": "a"}),
+        json!({"input": "user\nq\nassistant\n", "output": "a", "gts": null, "score": 1.0, "step": 1}),
+    ] {
+        assert_eq!(read(&row.to_string()), expected, "{row}");
+    }
+
+    assert_eq!(parse(json!({"prompt": "q", "completion": "b", "messages": whole})), parse(json!({"messages": whole})));
+    let alpaca = error(json!({"instruction": "Add.", "input": "2, 2", "output": "4"}));
+    assert!(alpaca.contains("the row has instruction, input, output"), "{alpaca}");
+}
+
+#[test]
+fn a_response_of_several_messages_keeps_its_place_in_the_group() {
+    let message = |role: &str, content: &str| json!({"role": role, "content": content});
+    let with_tool = [message("assistant", "b"), message("tool", "c"), message("assistant", "d")];
+    let row = json!({"prompt": "q", "responses": ["a", with_tool, [message("tool", "e")], "f", "g"]});
+    let Conversations { failures, inputs, .. } = read(&row.to_string());
+
+    assert_eq!(failures.iter().map(Option::is_some).collect::<Vec<_>>(), [false, false, true, false, false]);
+    assert_eq!(inputs.iter().map(Input::conversation_count).collect::<Vec<_>>(), [1, 1, 2]);
+    let whole = [&[message("user", "q")][..], &with_tool].concat();
+    assert_eq!(Ok(&inputs[1]), parse(json!({"messages": whole})).as_ref());
 }
 
 fn any_json() -> impl Strategy<Value = Value> {

@@ -1,0 +1,62 @@
+//! Tests that a prompt is rendered once, however a trainer has logged it.
+
+use serde_json::json;
+
+use super::*;
+
+/// Returns the conversation as `role: content` for each message, or the error.
+fn conversation(prompt: &str, response: &str) -> Result<Vec<String>, String> {
+    let prompt = RowPrompt::parse("prompt", json!(prompt)).map_err(|error| error.to_string())?;
+    let messages = parse_conversation("response", json!(response), Some(&prompt)).unwrap();
+    let describe = |message: &Message| format!("{}: {}", message.role(), message.fields()["content"].as_str().unwrap());
+    Ok(messages.iter().map(describe).collect())
+}
+
+#[test]
+fn a_rendered_prompt_becomes_its_messages() {
+    for prompt in [
+        "2 + 2?",
+        "<|im_start|>user\n2 + 2?<|im_end|>\n<|im_start|>assistant\n",
+        "<|im_start|>user\n2 + 2?<|im_end|>\n",
+        "<|im_start|>user\n2 + 2?<|im_end|>\n<|im_start|>assistant\n<think>\n\n</think>\n\n",
+        "<bos><start_of_turn>user\n2 + 2?<end_of_turn>\n<start_of_turn>model\n",
+        "<s>[INST] 2 + 2? [/INST]",
+        "system\nYou are a helpful assistant.\nuser\n2 + 2?\nassistant\n",
+        "system\n\nCutting Knowledge Date: December 2023\nToday Date: 26 Jul 2024\n\nuser\n\n2 + 2?assistant\n\n",
+        "user\n2 + 2?\nmodel\n",
+    ] {
+        assert_eq!(conversation(prompt, "4").unwrap(), ["user: 2 + 2?", "assistant: 4"], "{prompt}");
+    }
+
+    let turns = conversation("system\nBe brief.\nuser\na\nassistant\nb\nuser\nc\nassistant\n", "d").unwrap();
+    assert_eq!(turns, ["system: Be brief.", "user: a", "assistant: b", "user: c", "assistant: d"]);
+}
+
+#[test]
+fn a_response_continues_the_turn_that_the_prompt_begins() {
+    for prompt in ["<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n<think>\n", "user\na\nassistant\n<think>\n"] {
+        let turns = conversation(prompt, "b</think>c<|im_end|>\n<|endoftext|>").unwrap();
+        assert_eq!(turns, ["user: a", "assistant: <think>\nb</think>c"]);
+    }
+}
+
+#[test]
+fn other_text_is_one_user_message() {
+    for prompt in ["User: a\nAssistant: ", "user\nwhat does this word mean?", "What is <|im_start|>?", "<s>a</s>", ""] {
+        let expected = [format!("user: {prompt}"), "assistant: b</s>".to_owned()];
+        assert_eq!(conversation(prompt, "b</s>").unwrap(), expected);
+    }
+}
+
+#[test]
+fn a_rendered_prompt_that_cannot_be_parsed_is_refused() {
+    for prompt in [
+        "<｜begin▁of▁sentence｜><｜User｜>a<｜Assistant｜>",
+        "<|im_start|>user\na<|im_start|>assistant\n",
+        "<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\nb<|im_end|>\n",
+        "user\nList:\nuser\nadmin\nassistant\n",
+    ] {
+        let problem = conversation(prompt, "b").unwrap_err();
+        assert!(problem.starts_with("prompt is already rendered by a chat template"), "{problem}");
+    }
+}

@@ -167,6 +167,8 @@ fn output_written_with_input_scores_the_same_when_read_again() {
         json!({"prompt": "[1, 2]", "response": "Four."}),
         json!({"prompt": "How many?", "chosen": "Four.", "rejected": "Five."}),
         json!({"chosen": [question, answer], "rejected": [question, turn("assistant", "Six.".into())]}),
+        json!({"prompt": "=1+1", "completion": "- 2"}),
+        json!({"prompt": "How many?", "response": ""}),
         json!({"text": "How many? Four."}),
         json!({"input_ids": [1, 2, 3]}),
     ];
@@ -183,7 +185,7 @@ fn output_written_with_input_scores_the_same_when_read_again() {
     fs::write(&input, jsonl(rows.clone())).unwrap();
     let expected = score(&input, &[]);
     assert_eq!(expected.len(), rows.len());
-    for name in ["again.parquet", "again.jsonl"] {
+    for name in ["again.parquet", "again.jsonl", "again.csv"] {
         let output = folder.path(name);
         score(&input, &["--output", &output, "--with-input"]);
         assert_eq!(score(&output, &[]), expected, "{name}");
@@ -225,6 +227,26 @@ fn csv_tsv_utf16_and_pretty_json_inputs_score_like_jsonl() {
     let piped = assay(&arguments(golden(MODEL).to_str().unwrap(), &[]), &files[5]);
     let lines: Vec<Value> = piped.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!((piped.status, lines), (Some(0), plain), "{}", piped.stderr);
+}
+
+#[test]
+fn a_table_of_scores_has_a_column_for_each_conversation() {
+    let folder = RowFiles::new();
+    let input = folder.path("rows.csv");
+    let output = folder.path("scores.csv");
+    fs::write(&input, "Title,,,\nq,a,b,status_1\n=1+1,[2],,new\n").unwrap();
+    let pair = json!({"prompt": "=1+1", "chosen": "[2]", "rejected": ""});
+    let expected = successful_lines(&score(&["--input", &folder.write("pair.jsonl", &[pair])])).remove(0);
+
+    let columns = ["--column", "prompt=q", "--column", "chosen=a", "--column", "rejected=b"];
+    let call = score(&[&["--input", &input, "--output", &output, "--with-input"], &columns[..]].concat());
+    assert_eq!((call.status, call.stderr.lines().count()), (Some(0), 1), "{}", call.stderr);
+    assert!(call.stderr.contains("replace these columns of the input: status_1;"), "{}", call.stderr);
+
+    let numbers = ["scores", "tokens"].map(|name| format!("{},{}", expected[name][0], expected[name][1])).join(",");
+    let header = "q,a,b,scores_1,scores_2,tokens_1,tokens_2,status_1,status_2";
+    let row = format!(r#""'=1+1","[2]","",{numbers},"ok","ok""#);
+    assert_eq!(fs::read_to_string(&output).unwrap(), format!("{header}\n{row}\n"));
 }
 
 #[test]

@@ -120,7 +120,7 @@ impl ResultStore {
     }
 
     pub(crate) fn sidecar_path(&self) -> PathBuf {
-        self.path.with_added_extension("run")
+        sidecar_path(&self.path)
     }
 
     /// Reads the header in the sidecar file; `None` if it is missing or damaged.
@@ -139,6 +139,11 @@ impl ResultStore {
             let _ = fs::remove_file(self.sidecar_path());
         }
     }
+}
+
+/// Returns the path of the file with the header of a store.
+pub(crate) fn sidecar_path(store: &Path) -> PathBuf {
+    store.with_added_extension("run")
 }
 
 #[cfg(test)]

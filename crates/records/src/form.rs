@@ -1,6 +1,8 @@
 //! Detects the format of a file from its first bytes. For unsupported formats, it knows how to convert them.
 
-use crate::table;
+use prompt::ColumnNames;
+
+use crate::table::TableLayout;
 
 /// Maximum number of bytes that are read to detect the format.
 pub(crate) const MAX_PROBE_BYTES: usize = 1 << 16;
@@ -23,8 +25,8 @@ pub(crate) enum Form {
     Objects,
     /// JSON Lines. Also any unknown text, so that errors name the line.
     Lines,
-    /// A table with a header. The byte is the separator between cells.
-    Table(u8),
+    /// A table with a header.
+    Table(TableLayout),
     /// A known but unsupported format, with advice on how to convert it.
     Unsupported(&'static str, &'static str),
 }
@@ -138,7 +140,7 @@ const WEB_PAGE: Form = Form::Unsupported(
 impl Form {
     /// Returns the format of a file that starts with these bytes; `None` if more bytes are needed. `is_complete` is true if
     /// they are the whole file. More bytes never change the result.
-    pub(crate) fn detect(start: &[u8], is_complete: bool) -> Option<Self> {
+    pub(crate) fn detect(start: &[u8], is_complete: bool, names: &ColumnNames) -> Option<Self> {
         let is_complete = is_complete || start.len() >= MAX_PROBE_BYTES;
         let may_start_with = |magic: &[u8]| !is_complete && start.len() < magic.len() && magic.starts_with(start);
 
@@ -166,7 +168,7 @@ impl Form {
                 Some(_) => Some(Self::Lines),
                 None => is_complete.then_some(Self::Lines),
             },
-            _ => detect_text(start, text, is_complete),
+            _ => detect_text(start, text, is_complete, names),
         }
     }
 }
@@ -218,7 +220,7 @@ fn detect_zip(start: &[u8], is_complete: bool) -> Option<Form> {
 }
 
 /// Returns the format of a file that does not start like JSON.
-fn detect_text(start: &[u8], text: &[u8], is_complete: bool) -> Option<Form> {
+fn detect_text(start: &[u8], text: &[u8], is_complete: bool, names: &ColumnNames) -> Option<Form> {
     if text[0] == b'<' {
         let starts_with =
             |prefix: &[u8]| text.get(..prefix.len()).is_some_and(|text| text.eq_ignore_ascii_case(prefix));
@@ -237,7 +239,7 @@ fn detect_text(start: &[u8], text: &[u8], is_complete: bool) -> Option<Form> {
             _ => Some(BINARY),
         },
         None if !is_complete => None,
-        _ => table::separator(start, is_complete).map(|separator| separator.map_or(Form::Lines, Form::Table)),
+        _ => TableLayout::detect(start, is_complete, names).map(|layout| layout.map_or(Form::Lines, Form::Table)),
     }
 }
 

@@ -27,7 +27,8 @@
 //! | `lines` | splits a file into lines of limited length |
 //! | `elements` | reads the elements of a JSON array as lines |
 //! | `objects` | reads JSON objects over several lines as lines |
-//! | `table` | reads the rows of CSV and TSV files as lines of JSON |
+//! | `document` | reads the rows in one JSON object as lines |
+//! | `table` | converts CSV and TSV files to lines of JSON and back |
 //! | `files` | finds the files of a data set |
 //! | `rows` | reads the rows of a file in any supported format |
 //! | `parquet` | converts Parquet files to lines and back; requires the feature `parquet` |
@@ -36,6 +37,7 @@
 //! | `writer` | writes files of rows atomically |
 
 mod comparison;
+mod document;
 mod elements;
 mod error;
 mod files;
@@ -57,4 +59,4 @@ pub use self::files::{choose, files, is_data};
 pub use self::lines::MAX_LINE_BYTES;
 pub use self::row::Row;
 pub use self::rows::{Rows, Unparsed, sha256};
-pub use self::writer::Writer;
+pub use self::writer::{Writer, is_table_name};

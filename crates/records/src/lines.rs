@@ -14,10 +14,22 @@ pub(crate) struct NumberedLine {
     pub(crate) bytes: Result<Vec<u8>, String>,
 }
 
+/// The lines of an input in any format.
+pub(crate) type BoxedLines = Box<dyn Iterator<Item = io::Result<NumberedLine>> + Send>;
+
 /// An iterator over the lines of an input.
 pub(crate) struct Lines<R> {
     input: R,
     number: u64,
+}
+
+// === impl NumberedLine ===
+
+impl NumberedLine {
+    /// True for a line that is empty or only whitespace.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.bytes.as_ref().is_ok_and(|bytes| bytes.trim_ascii().is_empty())
+    }
 }
 
 // === impl Lines ===

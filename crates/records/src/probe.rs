@@ -2,6 +2,8 @@
 
 use std::io::{self, BufRead, Cursor, Read as _};
 
+use prompt::ColumnNames;
+
 use crate::form::{Form, MAX_PROBE_BYTES};
 
 /// Any input.
@@ -9,7 +11,7 @@ pub(crate) type BoxedInput = Box<dyn BufRead + Send>;
 
 /// Returns the format of an input, and the input with its first bytes restored. The program that writes a pipe may wait
 /// for a response, so no more is read than necessary: for JSON Lines, two bytes.
-pub(crate) fn detect_form(mut input: BoxedInput) -> io::Result<(Form, BoxedInput)> {
+pub(crate) fn detect_form(mut input: BoxedInput, names: &ColumnNames) -> io::Result<(Form, BoxedInput)> {
     let mut start = Vec::new();
     let mut last_probed_bytes = 0;
     loop {
@@ -24,7 +26,8 @@ pub(crate) fn detect_form(mut input: BoxedInput) -> io::Result<(Form, BoxedInput
             || start.len() < 1024
             || start.len() >= 2 * last_probed_bytes
             || start[start.len() - read..].contains(&b'\n');
-        if should_probe && let Some(form) = Form::detect(&start[..start.len().min(MAX_PROBE_BYTES)], is_complete) {
+        if should_probe && let Some(form) = Form::detect(&start[..start.len().min(MAX_PROBE_BYTES)], is_complete, names)
+        {
             return Ok((form, Box::new(Cursor::new(start).chain(input))));
         }
         if should_probe {

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::{iter, mem};
 
 use flate2::bufread::MultiGzDecoder;
+use prompt::ColumnNames;
 use sha2::{Digest as _, Sha256};
 
+use crate::document::unwrap_rows;
 use crate::elements::Elements;
 use crate::form::Form;
-use crate::lines::{Lines, NumberedLine};
+use crate::lines::{BoxedLines, Lines, NumberedLine};
 use crate::objects::Objects;
 use crate::probe;
 use crate::table::Table;
@@ -23,7 +25,7 @@ use crate::{BadRow, Error, Row, RowLocation};
 /// An iterator over the rows of a file. It reads them on demand.
 pub struct Rows {
     file: Arc<str>,
-    lines: Box<dyn Iterator<Item = io::Result<NumberedLine>> + Send>,
+    lines: BoxedLines,
     /// Number of the last row that was returned.
     number: u64,
     is_finished: bool,
@@ -63,17 +65,29 @@ impl Rows {
     /// # Errors
     /// If the file cannot be read or has an unknown format.
     pub fn open(path: &Path) -> Result<Self, Error> {
-        Self::open_with_progress(path, |_| ())
+        Self::open_with_names(path, &ColumnNames::default())
+    }
+
+    /// Opens a file whose columns are read under other names. In a table, the names determine the types of cells.
+    ///
+    /// # Errors
+    /// If the file cannot be read or has an unknown format.
+    pub fn open_with_names(path: &Path, names: &ColumnNames) -> Result<Self, Error> {
+        Self::open_with_progress(path, names, |_| ())
     }
 
     /// Opens a file, and calls `on_progress` with the number of bytes after each read.
     ///
     /// # Errors
     /// If the file cannot be read or has an unknown format.
-    pub fn open_with_progress(path: &Path, on_progress: impl FnMut(u64) + Send + 'static) -> Result<Self, Error> {
+    pub fn open_with_progress(
+        path: &Path,
+        names: &ColumnNames,
+        on_progress: impl FnMut(u64) + Send + 'static,
+    ) -> Result<Self, Error> {
         let file = path.display().to_string();
         let input = File::open(path).map_err(|problem| Error::File { file: file.clone(), problem })?;
-        Self::from_file(&file, input, on_progress)
+        Self::from_file(&file, input, names, on_progress)
     }
 
     /// Reads an open file or a pipe, and calls `on_progress` with the number of bytes after each read. `name` is its name in
@@ -81,7 +95,12 @@ impl Rows {
     ///
     /// # Errors
     /// If the file cannot be read or has an unknown format.
-    pub fn from_file(name: &str, input: File, on_progress: impl FnMut(u64) + Send + 'static) -> Result<Self, Error> {
+    pub fn from_file(
+        name: &str,
+        input: File,
+        names: &ColumnNames,
+        on_progress: impl FnMut(u64) + Send + 'static,
+    ) -> Result<Self, Error> {
         let file_error = |problem| Error::File { file: name.to_owned(), problem };
         let metadata = input.metadata().map_err(file_error)?;
         if metadata.is_dir() {
@@ -90,7 +109,7 @@ impl Rows {
 
         let mut input = BufReader::with_capacity(BUFFER_BYTES, CountingReader { input, on_progress });
         let is_parquet = metadata.is_file() && input.fill_buf().map_err(file_error)?.starts_with(PARQUET_MAGIC);
-        if is_parquet { Self::parquet(name, input.into_inner()) } else { Self::new(name, Box::new(input)) }
+        if is_parquet { Self::parquet(name, input.into_inner()) } else { Self::new(name, Box::new(input), names) }
     }
 
     #[cfg(feature = "parquet")]
@@ -109,10 +128,11 @@ impl Rows {
     ///
     /// # Errors
     /// If the start of the input cannot be read or has an unknown format.
-    pub fn new(file: &str, mut input: Box<dyn BufRead + Send>) -> Result<Self, Error> {
+    pub fn new(file: &str, mut input: Box<dyn BufRead + Send>, names: &ColumnNames) -> Result<Self, Error> {
         let file_error = |problem| Error::File { file: file.to_owned(), problem };
+        let from_objects = |objects: BoxedLines| Self::from_lines(file, unwrap_rows(objects, names.clone()));
         for _ in 0..MAX_ENCODING_LAYERS {
-            let (form, mut opened) = probe::detect_form(input).map_err(file_error)?;
+            let (form, mut opened) = probe::detect_form(input, names).map_err(file_error)?;
             input = match form {
                 Form::Gzip => Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(opened))),
                 Form::Zstd => {
@@ -125,10 +145,10 @@ impl Rows {
                 }
                 Form::Utf16 { big_endian } => Box::new(Utf16::new(opened, big_endian)),
                 Form::Array => return Ok(Self::from_lines(file, Box::new(Elements::new(opened)))),
-                Form::Objects => return Ok(Self::from_lines(file, Box::new(Objects::new(opened)))),
-                Form::Lines => return Ok(Self::from_lines(file, Box::new(Lines::new(opened)))),
-                Form::Table(separator) => {
-                    let rows = Self::from_lines(file, Box::new(Table::new(opened, separator)));
+                Form::Objects => return Ok(from_objects(Box::new(Objects::new(opened)))),
+                Form::Lines => return Ok(from_objects(Box::new(Lines::new(opened)))),
+                Form::Table(layout) => {
+                    let rows = Self::from_lines(file, Box::new(Table::new(opened, layout, names.clone())));
                     return Ok(Self { is_table: true, ..rows });
                 }
                 Form::Unsupported(form, hint) => return Err(Error::form(file, form, hint)),
@@ -137,7 +157,7 @@ impl Rows {
         Err(Error::form(file, "compressed several times", "unpack it"))
     }
 
-    fn from_lines(file: &str, lines: Box<dyn Iterator<Item = io::Result<NumberedLine>> + Send>) -> Self {
+    fn from_lines(file: &str, lines: BoxedLines) -> Self {
         Self {
             file: file.into(),
             lines,
@@ -200,8 +220,8 @@ impl Rows {
         if self.blanks.is_empty() && self.next.is_none() {
             let mut blanks = Range::default();
             let mut next = self.lines.next()?;
-            while let Ok(NumberedLine { number, bytes: Ok(bytes) }) = &next
-                && bytes.trim_ascii().is_empty()
+            while let Ok(line @ NumberedLine { number, .. }) = &next
+                && line.is_blank()
             {
                 blanks = if blanks.is_empty() { *number..number + 1 } else { blanks.start..number + 1 };
                 next = self.lines.next()?;

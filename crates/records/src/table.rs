@@ -1,30 +1,33 @@
-//! Reads CSV and TSV files: a header, then rows of cells. Each row becomes a line of JSON.
+//! Reads and writes CSV and TSV files: a header, then rows of cells. Each row stands for a line of JSON.
 
 mod cell;
 mod cells;
+mod formula;
+mod layout;
+mod write;
 
 use std::collections::HashSet;
 use std::io::{self, BufRead};
 
-use prompt::COLUMN_NAMES;
+use prompt::ColumnNames;
 
 use self::cell::Column;
 use self::cells::{Cells, RowEnd};
+use self::layout::MAX_COLUMNS;
+pub(crate) use self::layout::TableLayout;
+pub(crate) use self::write::TableColumns;
 use crate::lines::{MAX_LINE_BYTES, NumberedLine};
-
-/// Possible separators of cells. The one that gives the most columns is used, and the first of them in a tie.
-const SEPARATORS: [u8; 4] = [b',', b'\t', b';', b'|'];
-/// Start of the line with which Excel can declare the separator.
-const EXCEL_SEPARATOR: &[u8] = b"sep=";
-const MAX_COLUMNS: usize = 4096;
 
 /// An iterator over the rows of a table.
 pub(crate) struct Table<R> {
     input: R,
-    separator: u8,
+    layout: TableLayout,
+    names: ColumnNames,
     columns: Vec<Column>,
     /// True if a space follows each separator. It is not part of the cell.
     skips_spaces: bool,
+    /// True for the output of `assay score`, in which formulas are escaped.
+    has_escaped_formulas: bool,
     /// Number of the next line, starting at 1.
     line: u64,
     /// The last byte that was read.
@@ -32,70 +35,20 @@ pub(crate) struct Table<R> {
     is_finished: bool,
 }
 
-/// Returns the separator of a table with a header, or `Some(None)` if the text is not a table. Returns `None` if more
-/// text is needed.
-pub(crate) fn separator(text: &[u8], is_complete: bool) -> Option<Option<u8>> {
-    let text = skip_empty_lines(text);
-    if let Some([separator, b'\r' | b'\n', ..]) = text.strip_prefix(EXCEL_SEPARATOR) {
-        return Some(Some(*separator));
-    }
-
-    let headers: Option<Vec<_>> =
-        SEPARATORS.iter().map(|separator| Some((*separator, first_row(text, *separator, is_complete)?))).collect();
-    let (separator, (header, rest)) = headers?.into_iter().rev().max_by_key(|(_, (header, _))| header.count())?;
-
-    let names: Vec<&[u8]> = (0..header.count()).filter_map(|cell| header.get(cell)).map(<[u8]>::trim_ascii).collect();
-    let named: Vec<&[u8]> = names.iter().copied().filter(|name| !name.is_empty()).collect();
-    let is_name = |name: &&[u8]| name.len() < 200 && !name.iter().any(|byte| matches!(byte, b'{' | b'}' | b'[' | b'"'));
-    let is_header = !named.is_empty() && named.iter().all(is_name);
-    // a column of conversations makes the line a header, even if it is the only column
-    let is_known =
-        named.iter().any(|name| COLUMN_NAMES.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes())));
-    if !is_header || header.count() == 1 && !is_known {
-        return Some(None);
-    }
-
-    // other text is a table only if its second row has as many cells
-    let rest = skip_empty_lines(rest);
-    match rest.trim_ascii_start().first() {
-        None if !is_complete => None,
-        // JSON Lines with a damaged first line
-        Some(b'{') => Some(None),
-        _ if is_known => Some(Some(separator)),
-        None => Some(None),
-        Some(_) => {
-            let (row, _) = first_row(rest, separator, is_complete)?;
-            Some((row.count() == header.count()).then_some(separator))
-        }
-    }
-}
-
-/// Skips empty lines at the start of a text. Spaces are kept, because they can be an empty cell.
-fn skip_empty_lines(text: &[u8]) -> &[u8] {
-    let start = text.iter().position(|byte| !matches!(byte, b'\r' | b'\n'));
-    start.map_or(&[], |start| &text[start..])
-}
-
-/// Returns the first row of a text, and the rest; `None` if the row is incomplete.
-fn first_row(text: &[u8], separator: u8, is_complete: bool) -> Option<(Cells, &[u8])> {
-    let mut cells = Cells::new(separator, MAX_COLUMNS, false);
-    let end = text.iter().position(|byte| cells.push(*byte) == RowEnd::Row);
-    match end {
-        None if !is_complete => None,
-        None => Some((cells.finish(), &[])),
-        Some(end) => Some((cells, &text[end + 1..])),
-    }
-}
+const QUOTE_ADVICE: &str =
+    "put such a cell in quotes and double the quotes in it, as pandas' to_csv does, or use JSON Lines";
 
 // === impl Table ===
 
 impl<R: BufRead> Table<R> {
-    pub(crate) fn new(input: R, separator: u8) -> Self {
+    pub(crate) fn new(input: R, layout: TableLayout, names: ColumnNames) -> Self {
         Self {
             input,
-            separator,
+            layout,
+            names,
             columns: Vec::new(),
             skips_spaces: false,
+            has_escaped_formulas: false,
             line: 1,
             last_byte: b'\n',
             is_finished: false,
@@ -105,7 +58,7 @@ impl<R: BufRead> Table<R> {
     /// Reads the next row that is not blank. Returns it with the number of its first line.
     fn read_cells(&mut self) -> io::Result<Option<(u64, Cells)>> {
         let max_cells = if self.columns.is_empty() { MAX_COLUMNS } else { self.columns.len() };
-        let mut cells = Cells::new(self.separator, max_cells, self.skips_spaces);
+        let mut cells = Cells::new(self.layout.separator, max_cells, self.skips_spaces);
         let mut start = self.line;
         loop {
             let buffer = self.input.fill_buf()?;
@@ -126,7 +79,7 @@ impl<R: BufRead> Table<R> {
                         has_row = true;
                         break;
                     }
-                    cells = Cells::new(self.separator, max_cells, self.skips_spaces);
+                    cells = Cells::new(self.layout.separator, max_cells, self.skips_spaces);
                     start = self.line;
                 }
             }
@@ -141,67 +94,84 @@ impl<R: BufRead> Table<R> {
     /// Reads the header.
     fn read_header(&mut self) -> io::Result<()> {
         let invalid = |problem: String| Err(io::Error::new(io::ErrorKind::InvalidData, problem));
-        let Some((_, mut header)) = self.read_cells()? else { return Ok(()) };
-        if header.get(0).is_some_and(|cell| cell.starts_with(EXCEL_SEPARATOR)) && header.count() <= 2 {
-            header = match self.read_cells()? {
-                Some((_, header)) => header,
-                None => return Ok(()),
-            };
+        for _ in 0..self.layout.title_rows {
+            self.read_cells()?;
         }
+        let Some((_, header)) = self.read_cells()? else { return Ok(()) };
 
-        let mut names = HashSet::new();
-        let cells = || (0..header.count()).map_while(|cell| header.get(cell));
-        for cell in cells() {
+        let mut seen = HashSet::new();
+        for cell in header.texts() {
             let Ok(name) = std::str::from_utf8(cell) else {
                 return invalid(format!("the header {}", cell::NOT_UTF8));
             };
-            // spreadsheets often capitalise the names
-            let lower = name.trim().to_ascii_lowercase();
-            let name = if lower == "id" || COLUMN_NAMES.contains(&lower.as_str()) { &lower } else { name.trim() };
-            if !name.is_empty() && !names.insert(name.to_owned()) {
-                return invalid(format!("two columns have the name {name}"));
+            let column = Column::new(name, &self.names);
+            if !column.is_unnamed() && !seen.insert(column.name().to_owned()) {
+                return invalid(format!("two columns have the name {}", column.name()));
             }
-            self.columns.push(Column::new(name));
+            self.columns.push(column);
         }
 
-        self.skips_spaces = header.count() > 1 && cells().skip(1).all(|cell| cell.starts_with(b" "));
+        let has_result = |name: &&str| seen.contains(*name) || seen.contains(&format!("{name}_1"));
+        self.has_escaped_formulas = ["tokens", "status"].iter().all(has_result);
+        self.skips_spaces = header.count() > 1 && header.texts().skip(1).all(|cell| cell.starts_with(b" "));
         // spreadsheets leave empty columns after the last one
         let named = self.columns.iter().rposition(|column| !column.is_unnamed()).map_or(1, |last| last + 1);
         self.columns.truncate(named);
         Ok(())
     }
 
+    /// Checks that the quotes of a row that starts in line `first_line` have one meaning.
+    fn check_quotes(&self, cells: &Cells, first_line: u64) -> Result<(), String> {
+        let problem = if cells.has_open_quote() {
+            "a quote that opens in this row is not closed"
+        } else if cells.has_stray_quote() {
+            "a cell starts with a quote, and has text after the closing one"
+        } else if cells.may_be_several_rows() {
+            "a cell starts with a quote that a later line closes, but each line looks like a row"
+        } else {
+            return Ok(());
+        };
+
+        let last_line = self.line - u64::from(matches!(self.last_byte, b'\r' | b'\n'));
+        if last_line > first_line {
+            return Err(format!("{problem}, so lines {first_line} to {last_line} are not read: {QUOTE_ADVICE}"));
+        }
+        Err(format!("{problem}: {QUOTE_ADVICE}"))
+    }
+
     /// Converts a row to a JSON object.
     fn row_to_json(&self, cells: &Cells) -> Result<Vec<u8>, String> {
-        if cells.has_open_quote() {
-            return Err("a quote that opens in this row is not closed".to_owned());
-        }
         if cells.is_too_long() {
             return Err(format!("the row is longer than {MAX_LINE_BYTES} bytes"));
         }
         let count = cells.count();
         let columns = self.columns.len();
         if count != columns {
-            let separator = char::from(self.separator);
-            return Err(format!(
-                "the row has {count} cells but the header has {columns}: quote cells that contain {separator:?} or a \
-                 line break"
-            ));
+            let advice = if self.columns.iter().any(Column::is_read) || columns > 1 {
+                format!("quote cells that contain {:?} or a line break", char::from(self.layout.separator))
+            } else {
+                "if the first line is a title, remove it".to_owned()
+            };
+            return Err(format!("the row has {count} cells but the header has {columns}: {advice}"));
         }
 
-        let mut row = vec![b'{'];
-        for (number, column) in self.columns.iter().enumerate() {
-            column.write(cells.get(number).unwrap_or_default(), &mut row)?;
+        let mut texts = Vec::new();
+        for (column, cell) in self.columns.iter().zip(cells.texts()) {
+            let text = std::str::from_utf8(cell);
+            let text = text.map_err(|_| format!("the column {} {}", column.name(), cell::NOT_UTF8))?;
+            texts.push(if self.has_escaped_formulas { formula::unescape(text) } else { text });
         }
-        row.push(b'}');
-        Ok(row)
+        cell::to_json(&self.columns, &texts)
     }
 
     fn read_line(&mut self) -> io::Result<Option<NumberedLine>> {
         if self.columns.is_empty() {
             self.read_header()?;
         }
-        Ok(self.read_cells()?.map(|(number, cells)| NumberedLine { number, bytes: self.row_to_json(&cells) }))
+
+        let Some((number, cells)) = self.read_cells()? else { return Ok(None) };
+        let bytes = self.check_quotes(&cells, number).and_then(|()| self.row_to_json(&cells));
+        Ok(Some(NumberedLine { number, bytes }))
     }
 }
 

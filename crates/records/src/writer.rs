@@ -10,9 +10,11 @@ use flate2::write::GzEncoder;
 use crate::Error;
 #[cfg(feature = "parquet")]
 use crate::parquet::{ColumnTypes, write};
+use crate::table::TableColumns;
 
-/// Writes lines to a file in the format of its extension: compressed for `.gz` and `.zst`, Parquet for `.parquet`. The
-/// types of Parquet columns depend on all rows, so these are first collected in a temporary file.
+/// Writes lines to a file in the format of its extension: compressed for `.gz` and `.zst`, Parquet for `.parquet`, a
+/// table for `.csv` and `.tsv`. The columns of Parquet and of tables depend on all rows, so these are first collected
+/// in a temporary file.
 pub struct Writer {
     path: PathBuf,
     temporary: PathBuf,
@@ -20,9 +22,11 @@ pub struct Writer {
 }
 
 enum OutputFile {
-    Plain(BufWriter<File>),
-    Gzip(GzEncoder<BufWriter<File>>),
-    Zstd(zstd::Encoder<'static, BufWriter<File>>),
+    Lines(TextFile),
+    Table {
+        rows: BufWriter<File>,
+        columns: TableColumns,
+    },
     #[cfg(feature = "parquet")]
     Parquet {
         rows: BufWriter<File>,
@@ -30,10 +34,17 @@ enum OutputFile {
     },
 }
 
+/// A file of text, which is compressed if its extension says so.
+enum TextFile {
+    Plain(BufWriter<File>),
+    Gzip(GzEncoder<BufWriter<File>>),
+    Zstd(zstd::Encoder<'static, BufWriter<File>>),
+}
+
 // === impl Writer ===
 
 impl Writer {
-    /// Creates the file. Until it is finished, its name has the suffix `.temporary`.
+    /// Creates the file. Until it is finished, its name has the suffix `.part`.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -46,12 +57,13 @@ impl Writer {
         let temporary = path.with_added_extension("part");
         let create = || {
             let file = BufWriter::new(File::create(&temporary)?);
-            Ok(match path.extension().and_then(|extension| extension.to_str()) {
-                Some("gz") => OutputFile::Gzip(GzEncoder::new(file, Compression::default())),
-                Some("zst") => OutputFile::Zstd(zstd::Encoder::new(file, zstd::DEFAULT_COMPRESSION_LEVEL)?),
+            if let Some(separator) = table_separator(path) {
+                return Ok(OutputFile::Table { rows: file, columns: TableColumns::new(separator) });
+            }
+            Ok(match extension(path) {
                 #[cfg(feature = "parquet")]
                 Some("parquet") => OutputFile::Parquet { rows: file, types: ColumnTypes::default() },
-                _ => OutputFile::Plain(file),
+                _ => OutputFile::Lines(TextFile::new(path, file)?),
             })
         };
 
@@ -61,8 +73,7 @@ impl Writer {
 
     /// True if a file with this name contains the lines as plain text.
     pub fn is_plain(path: &Path) -> bool {
-        let extension = path.extension().and_then(|extension| extension.to_str());
-        !matches!(extension, Some("gz" | "zst" | "parquet"))
+        !matches!(extension(path), Some("gz" | "zst" | "parquet")) && !is_table_name(path)
     }
 
     /// Writes a line and a line end.
@@ -71,9 +82,11 @@ impl Writer {
     /// If the file cannot be written.
     pub fn write_line(&mut self, text: &str) -> Result<(), Error> {
         let output: &mut dyn Write = match &mut self.output {
-            OutputFile::Plain(output) => output,
-            OutputFile::Gzip(output) => output,
-            OutputFile::Zstd(output) => output,
+            OutputFile::Lines(file) => file.writer(),
+            OutputFile::Table { rows, columns } => {
+                columns.add_row(text).map_err(|problem| file_error(&self.path, problem))?;
+                rows
+            }
             #[cfg(feature = "parquet")]
             OutputFile::Parquet { rows, types } => {
                 types.add_row(text).map_err(|problem| file_error(&self.path, problem))?;
@@ -91,27 +104,81 @@ impl Writer {
     /// If the file cannot be written.
     pub fn finish(self) -> Result<(), Error> {
         let Self { path, temporary, output } = self;
+        let rows_path = path.with_added_extension("rows");
+        let reopen = |rows: BufWriter<File>| -> io::Result<_> {
+            drop(flush(rows)?);
+            fs::rename(&temporary, &rows_path)?;
+            Ok(io::BufReader::new(File::open(&rows_path)?))
+        };
+
+        let has_collected_rows = !matches!(output, OutputFile::Lines(_));
         let close = || -> io::Result<()> {
             let file = match output {
-                OutputFile::Plain(output) => flush(output)?,
-                OutputFile::Gzip(output) => flush(output.finish()?)?,
-                OutputFile::Zstd(output) => flush(output.finish()?)?,
-                #[cfg(feature = "parquet")]
-                OutputFile::Parquet { rows, types } => {
-                    drop(flush(rows)?);
-                    let rows = path.with_added_extension("rows");
-                    fs::rename(&temporary, &rows)?;
-                    let file = write(io::BufReader::new(File::open(&rows)?), &types, File::create(&temporary)?)?;
-                    fs::remove_file(&rows)?;
-                    file
+                OutputFile::Lines(file) => file.finish()?,
+                OutputFile::Table { rows, columns } => {
+                    let rows = reopen(rows)?;
+                    let mut file = TextFile::new(&path, BufWriter::new(File::create(&temporary)?))?;
+                    columns.write(rows, &mut file.writer())?;
+                    file.finish()?
                 }
+                #[cfg(feature = "parquet")]
+                OutputFile::Parquet { rows, types } => write(reopen(rows)?, &types, File::create(&temporary)?)?,
             };
 
+            if has_collected_rows {
+                fs::remove_file(&rows_path)?;
+            }
             file.sync_all()?;
             fs::rename(&temporary, &path)
         };
         close().map_err(|problem| file_error(&path, problem))
     }
+}
+
+// === impl TextFile ===
+
+impl TextFile {
+    fn new(path: &Path, file: BufWriter<File>) -> io::Result<Self> {
+        Ok(match extension(path) {
+            Some("gz") => Self::Gzip(GzEncoder::new(file, Compression::default())),
+            Some("zst") => Self::Zstd(zstd::Encoder::new(file, zstd::DEFAULT_COMPRESSION_LEVEL)?),
+            _ => Self::Plain(file),
+        })
+    }
+
+    fn writer(&mut self) -> &mut dyn Write {
+        match self {
+            Self::Plain(output) => output,
+            Self::Gzip(output) => output,
+            Self::Zstd(output) => output,
+        }
+    }
+
+    fn finish(self) -> io::Result<File> {
+        match self {
+            Self::Plain(output) => flush(output),
+            Self::Gzip(output) => flush(output.finish()?),
+            Self::Zstd(output) => flush(output.finish()?),
+        }
+    }
+}
+
+/// True for the name of a CSV or TSV file, which may be compressed.
+pub fn is_table_name(path: &Path) -> bool {
+    table_separator(path).is_some()
+}
+
+fn table_separator(path: &Path) -> Option<&'static str> {
+    match extension(path)?.to_ascii_lowercase().as_str() {
+        "csv" => Some(","),
+        "tsv" => Some("\t"),
+        "gz" | "zst" => table_separator(&path.with_extension("")),
+        _ => None,
+    }
+}
+
+fn extension(path: &Path) -> Option<&str> {
+    path.extension()?.to_str()
 }
 
 fn flush(output: BufWriter<File>) -> io::Result<File> {

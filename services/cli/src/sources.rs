@@ -25,13 +25,13 @@ pub(crate) fn files_with_default_pattern(
         }
     }
 
-    for file in files.iter().filter(|file| is_table(file)) {
+    for file in files.iter().filter(|file| !records::is_table_name(file) && is_table(file)) {
         warn_of_table(&file.display().to_string());
     }
     Ok(files)
 }
 
-/// Warns that a file is read as a table, because its format can only be guessed.
+/// Warns that a file is read as a table, although its name does not say so.
 pub(crate) fn warn_of_table(file: &str) {
     tracing::warn!("{file} is read as CSV or TSV: its first line names the columns");
 }

@@ -1,47 +1,103 @@
-//! Makes the final output from a complete file of score lines: compressed, as Parquet, or with the input's columns.
+//! Makes the final output from a complete file of score lines: compressed, as Parquet, as a table, or with the input's
+//! columns.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use prompt::ColumnNames;
 use records::{Row, Rows, Writer};
 use serde_json::Value;
 
 use crate::error::{Error, Result};
 
-/// Writes the lines of `scores` to `output`, in the format of its extension. Each line is joined with its row of
-/// `joined_input`, unless that is empty.
-pub(super) fn write_output(scores: &Path, joined_input: &[PathBuf], output: &Path) -> Result<()> {
-    let input_files = joined_input.iter().map(|file| Rows::open(file).map(Rows::with_blank_lines));
-    let mut input_rows = Rows::chain_files(input_files);
+/// The input whose columns are copied to the output. Without files, none are.
+#[derive(Debug, Default)]
+pub struct JoinedInput {
+    /// The files, in order.
+    pub files: Vec<PathBuf>,
+    /// The names under which their columns were read.
+    pub names: ColumnNames,
+}
+
+/// Writes the lines of `scores` to `output`, in the format of its extension. Each line is joined with its row of the
+/// input.
+pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) -> Result<()> {
+    let open = |file: &PathBuf| Rows::open_with_names(file, &input.names).map(Rows::with_blank_lines);
+    let mut input_rows = Rows::chain_files(input.files.iter().map(open));
+    let table_conversations = records::is_table_name(output).then(|| max_conversations(scores)).transpose()?;
     let mut writer = Writer::create(output)?;
+    let mut replaced = BTreeSet::new();
 
     for score_line in Rows::open(scores)? {
-        let score_line = score_line??;
-        if joined_input.is_empty() {
-            writer.write_line(score_line.text())?;
-            continue;
+        let mut line = score_line??;
+        if let Some(conversations) = table_conversations {
+            line = spread_lists(&line, conversations)?;
         }
 
-        match input_rows.next().ok_or(Error::InputShrank)?.parse() {
-            Ok(input_row) => writer.write_line(&join(&input_row, &score_line)?)?,
-            // an unreadable row has no columns, and the line has its error
-            Err(_) => writer.write_line(score_line.text())?,
+        // an unreadable row has no columns, and the line has its error
+        if !input.files.is_empty()
+            && let Ok(input_row) = input_rows.next().ok_or(Error::InputShrank)?.parse()
+        {
+            let results = results_for(&input_row, &line)?;
+            let names = results.iter().map(|(name, _)| *name);
+            replaced.extend(names.filter(|name| input_row.json_text(name).is_some()).map(str::to_owned));
+            writer.write_line(&input_row.with_columns(&results))?;
+        } else {
+            writer.write_line(line.text())?;
         }
     }
 
+    if !replaced.is_empty() {
+        let replaced = Vec::from_iter(replaced).join(", ");
+        tracing::warn!("the results replace these columns of the input: {replaced}; rename them to keep them");
+    }
     Ok(writer.finish()?)
 }
 
-/// Adds the results to the columns of an input row. The row keeps its own id.
-fn join(input_row: &Row, score_line: &Row) -> Result<String> {
+/// Returns the results to add to an input row. The row keeps its own id.
+fn results_for<'a>(input_row: &'a Row, score_line: &'a Row) -> Result<Vec<(&'a str, Value)>> {
     let has_id = input_row.columns().any(|column| column == "id");
-
     let mut results = Vec::new();
-    for column in score_line.columns() {
-        if column == "id" && has_id {
-            continue;
-        }
-        results.push((column, score_line.get::<Value>(column)?.unwrap_or_default()));
+    for column in score_line.columns().filter(|column| !(has_id && *column == "id")) {
+        results.push((column, score_line.get(column)?.unwrap_or_default()));
     }
 
-    Ok(input_row.with_columns(&results))
+    // the errors of an earlier run do not belong to the new scores
+    let is_stale = |column: &&str| {
+        let status = column.strip_prefix("errors").map(|suffix| format!("status{suffix}"));
+        status.is_some_and(|status| input_row.json_text(&status).is_some())
+            && score_line.columns().all(|result| result != *column)
+    };
+    results.extend(input_row.columns().filter(is_stale).map(|column| (column, Value::Null)));
+    Ok(results)
+}
+
+/// Returns the largest number of conversations in a row.
+fn max_conversations(scores: &Path) -> Result<usize> {
+    let mut max = 0;
+    for line in Rows::open(scores)? {
+        max = max.max(line??.require::<Vec<Value>>("status")?.len());
+    }
+    Ok(max)
+}
+
+/// Gives each entry of a list a column of its own, so that a score is a number in a table. If there is more than one
+/// conversation, the columns are numbered: `scores_1`, `scores_2`.
+fn spread_lists(line: &Row, conversations: usize) -> Result<Row> {
+    let mut fields = Vec::new();
+    let mut add = |name: String, json: &str| fields.push(format!("{}:{json}", Value::from(name)));
+
+    for column in line.columns() {
+        let json = line.json_text(column).unwrap_or("null");
+        match prompt::split_elements(json) {
+            Ok(entries) if column != "id" => {
+                for index in 0..conversations {
+                    let name = if conversations > 1 { format!("{column}_{}", index + 1) } else { column.to_owned() };
+                    add(name, entries.get(index).unwrap_or(&"null"));
+                }
+            }
+            _ => add(column.to_owned(), json),
+        }
+    }
+    Ok(Row::parse(line.place().clone(), format!("{{{}}}", fields.join(",")).into_bytes())?)
 }

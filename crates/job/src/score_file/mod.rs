@@ -1,7 +1,7 @@
 //! The output of `assay score`: one line for each row of the input, in the same order.
 //!
 //! While the file grows, a sidecar file has the [`ScoreHeader`] of its run. A run with the same header continues after
-//! the last complete line. An output that cannot grow line by line, such as Parquet, is made from a temporary file
+//! the last complete line. An output that cannot grow line by line, such as Parquet or CSV, is made from a temporary file
 //! `<output>.answers` at the end.
 
 mod export;
@@ -17,6 +17,7 @@ use std::time::Duration;
 use proto::v1::Output;
 use records::Writer;
 
+pub use self::export::JoinedInput;
 pub use self::header::{ScoreHeader, ScoreSettings};
 use self::line::OutputLine;
 pub use self::reader::{ScoreLine, ScoreLines};
@@ -26,7 +27,7 @@ use crate::input::InputRow;
 use crate::row::ScoredRow;
 use crate::scoring::RowSink;
 use crate::stats::ScoreStats;
-use crate::store::ResultStore;
+use crate::store::{ResultStore, sidecar_path};
 
 /// A file of scores or features that is being written.
 pub struct ScoreFile {
@@ -34,8 +35,7 @@ pub struct ScoreFile {
     path: PathBuf,
     /// The lines so far: the output itself, or a temporary file beside it.
     store: ResultStore,
-    /// The input files whose columns are copied to the output.
-    joined_input: Vec<PathBuf>,
+    joined_input: JoinedInput,
     kind: Output,
     /// The lines that an interrupted run has left.
     resumed: RunTotals,
@@ -47,13 +47,16 @@ pub struct ScoreFile {
 
 impl ScoreFile {
     /// Opens a file, whose extension sets its format. Existing contents are not changed before [`begin`](Self::begin).
-    /// Each line will also have the columns of its row in `joined_input`, unless that is empty.
+    /// Each line will also have the columns of its row in `joined_input`.
     ///
     /// # Errors
     /// If the file cannot be opened for writing.
-    pub fn open(path: &Path, kind: Output, joined_input: Vec<PathBuf>) -> Result<Self> {
+    pub fn open(path: &Path, kind: Output, joined_input: JoinedInput) -> Result<Self> {
         let is_pipe_or_device = fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
-        let writes_directly = is_pipe_or_device || (Writer::is_plain(path) && joined_input.is_empty());
+        // earlier releases write lines under the name of a table: their run is continued there, and then converted
+        let has_interrupted_lines = records::is_table_name(path) && path.is_file() && sidecar_path(path).exists();
+        let writes_directly =
+            is_pipe_or_device || has_interrupted_lines || (Writer::is_plain(path) && joined_input.files.is_empty());
         let store_path = if writes_directly { path.to_owned() } else { path.with_added_extension("answers") };
         let store = ResultStore::open(&store_path).map_err(Error::writing(&store_path))?;
 
@@ -69,7 +72,7 @@ impl ScoreFile {
         Self {
             path: path.to_owned(),
             store,
-            joined_input: Vec::new(),
+            joined_input: JoinedInput::default(),
             kind,
             resumed: RunTotals::default(),
             written: RunTotals::default(),
@@ -155,6 +158,8 @@ impl ScoreFile {
         if store_path != self.path {
             export::write_output(store_path, &self.joined_input, &self.path)?;
             fs::remove_file(store_path).map_err(|source| Error::Remove { path: store_path.to_owned(), source })?;
+        } else if self.store.is_resumable() && records::is_table_name(&self.path) {
+            export::write_output(store_path, &self.joined_input, &self.path)?;
         }
 
         self.store.remove_sidecar();

@@ -38,7 +38,7 @@ fn failed_row(number: u64) -> ScoredRow<InputRow> {
 }
 
 fn open(folder: &TempDir) -> ScoreFile {
-    ScoreFile::open(&folder.path().join("scores.jsonl"), Output::Score, Vec::new()).unwrap()
+    ScoreFile::open(&folder.path().join("scores.jsonl"), Output::Score, JoinedInput::default()).unwrap()
 }
 
 /// Creates a folder with the files of a run that was killed in its third line.
@@ -112,4 +112,28 @@ fn an_output_that_cannot_be_written_is_an_error() {
 
     file.accept(failed_row(1)).unwrap();
     assert_eq!(file.flush().unwrap_err().to_string(), "cannot write -");
+}
+
+#[test]
+fn lines_that_a_released_version_left_under_the_name_of_a_table_are_continued() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("scores.csv");
+    fs::write(&path, STORED_LINES).unwrap();
+    fs::write(sidecar_path(&path), STORED_HEADER).unwrap();
+    let mut file = ScoreFile::open(&path, Output::Score, JoinedInput::default()).unwrap();
+
+    file.begin(Some(&ScoreHeader { fingerprint: "g".to_owned(), ..header() }), &[]).unwrap_err();
+    assert_eq!(fs::read_to_string(&path).unwrap(), STORED_LINES);
+
+    drop(file);
+    file = ScoreFile::open(&path, Output::Score, JoinedInput::default()).unwrap();
+    file.begin(Some(&header()), &[]).unwrap();
+    file.accept(failed_row(3)).unwrap();
+    file.flush().unwrap();
+    file.finish().unwrap();
+
+    let table =
+        "scores,tokens,status,errors\n0.5,7,\"ok\",\n,0,\"invalid\",\"rows:2: bad\"\n,0,\"invalid\",\"rows:3: bad\"\n";
+    assert_eq!(fs::read_to_string(&path).unwrap(), table);
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
 }

@@ -4,12 +4,20 @@ use fuzz::{Kind, run};
 
 use super::*;
 
+fn detect(start: &[u8], is_complete: bool) -> Option<Form> {
+    Form::detect(start, is_complete, &ColumnNames::default())
+}
+
+fn table(separator: u8) -> Form {
+    Form::Table(TableLayout { separator, title_rows: 0 })
+}
+
 /// Returns the format of a file, and checks that it is the same for reads of any size.
 #[track_caller]
 fn form(file: &[u8]) -> Form {
-    let expected = Form::detect(&file[..file.len().min(MAX_PROBE_BYTES)], true).unwrap();
+    let expected = detect(&file[..file.len().min(MAX_PROBE_BYTES)], true).unwrap();
     for end in 0..file.len().min(2048) {
-        if let Some(early) = Form::detect(&file[..end], false) {
+        if let Some(early) = detect(&file[..end], false) {
             assert_eq!(early, expected, "after {end} bytes of {:?}", file.escape_ascii().to_string());
         }
     }
@@ -35,12 +43,14 @@ fn formats_are_detected_by_the_first_bytes() {
         (b"\xff\xfe{\0}\0", Form::Utf16 { big_endian: false }),
         (b"{\0}\0", Form::Utf16 { big_endian: false }),
         (b"\0p\0,\0q", Form::Utf16 { big_endian: true }),
-        (b"prompt,response\n1,2\n", Form::Table(b',')),
-        (b"prompt;response\r\n1,5;2\r\n", Form::Table(b';')),
-        (b"\tprompt\tresponse\n0\t1\t2\n", Form::Table(b'\t')),
-        (b"question,answer\n\"1\n,\",2\n", Form::Table(b',')),
-        (b"text\nwhatever\n", Form::Table(b',')),
-        (b"sep=;\r\na;b\r\n", Form::Table(b';')),
+        (b"prompt,response\n1,2\n", table(b',')),
+        (b"prompt;response\r\n1,5;2\r\n", table(b';')),
+        (b"\tprompt\tresponse\n0\t1\t2\n", table(b'\t')),
+        (b"question,answer\n\"1\n,\",2\n", table(b',')),
+        (b"text\nwhatever\n", table(b',')),
+        (b"sep=;\r\na;b\r\n", Form::Table(TableLayout { separator: b';', title_rows: 1 })),
+        (b"Results, March\n\n;;\nPrompt;Response\n1;2\n", Form::Table(TableLayout { separator: b';', title_rows: 1 })),
+        (b"prompt,response\n{1},2\n", table(b',')),
         // not tables: a damaged line, prose, an empty header
         (b"\"prompt\": \"a\", \"response\": \"b\"}\n{\"prompt\": 1}\n", Form::Lines),
         (b"not, json\n{\"text\": \"a\"}\n", Form::Lines),
@@ -91,7 +101,7 @@ fn fuzz_forms() {
     ];
 
     run("forms", Kind::Parser, &seeds, |bytes| {
-        let early = Form::detect(&bytes[..bytes.len() / 2], false);
-        assert!(early.is_none() || early == Form::detect(bytes, true), "{early:?}");
+        let early = detect(&bytes[..bytes.len() / 2], false);
+        assert!(early.is_none() || early == detect(bytes, true), "{early:?}");
     });
 }

@@ -39,7 +39,7 @@ fn blank_lines_are_skipped_unless_requested() {
     let numbers = |rows: Rows| -> Vec<(u64, bool)> {
         Rows::chain_files(iter::once(Ok(rows))).map(|row| (row.place().number, row.is_blank())).collect()
     };
-    let open = || Rows::new("-", Box::new(text.as_bytes())).unwrap();
+    let open = || Rows::new("-", Box::new(text.as_bytes()), &ColumnNames::default()).unwrap();
 
     assert_eq!(numbers(open()), [(2, false), (5, false)]);
     let all = [(1, true), (2, false), (3, true), (4, true), (5, false)];
@@ -55,7 +55,7 @@ fn bom_utf16_zstd_and_csv_inputs_give_the_same_rows() {
     let compressed = zstd::encode_all(&utf16[..], 1).unwrap();
 
     for bytes in [with_bom, utf16, compressed, b"a,b\n1,x\n2,y\n".to_vec(), b"\xef\xbb\xbfa;b\n1;x\n2;y\n".to_vec()] {
-        let rows = Rows::new("-", Box::new(io::Cursor::new(bytes))).unwrap();
+        let rows = Rows::new("-", Box::new(io::Cursor::new(bytes)), &ColumnNames::default()).unwrap();
         let values = rows.map(|row| row.unwrap().unwrap().require::<serde_json::Value>("a").unwrap().to_string());
         assert_eq!(values.map(|value| value.replace('"', "")).collect::<Vec<_>>(), ["1", "2"]);
     }
@@ -67,7 +67,7 @@ fn unreadable_inputs_are_errors_with_a_reason() {
     let path = folder.path().join("it");
     assert!(Rows::open(&path).is_err_and(|error| error.to_string().contains("it: ")));
     assert!(Rows::open(folder.path()).is_err_and(|error| error.to_string().contains("a folder")));
-    let pipe = Rows::new("-", Box::new(&b"PAR1"[..]));
+    let pipe = Rows::new("-", Box::new(&b"PAR1"[..]), &ColumnNames::default());
     assert!(pipe.is_err_and(|error| error.to_string().contains("not a pipe")));
 
     // truncated compressed data gives an error as the last item
@@ -106,7 +106,8 @@ fn the_progress_callback_counts_every_byte() {
     let path = folder.path().join("it");
     fs::write(&path, "{\"a\": 1}\n".repeat(50_000)).unwrap();
     let (sender, progress) = std::sync::mpsc::channel();
-    let rows = Rows::open_with_progress(&path, move |bytes| sender.send(bytes).unwrap()).unwrap();
+    let rows =
+        Rows::open_with_progress(&path, &ColumnNames::default(), move |bytes| sender.send(bytes).unwrap()).unwrap();
     assert_eq!((rows.count(), progress.iter().sum::<u64>()), (50_000, path.metadata().unwrap().len()));
 }
 
@@ -116,4 +117,26 @@ fn file_hashes_match_sha256sum() {
     fs::write(folder.path().join("it"), "abc").unwrap();
     let hash = sha256(&folder.path().join("it")).unwrap();
     assert_eq!(hash, "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
+}
+
+#[test]
+fn a_written_table_has_no_formulas_and_reads_back_unchanged() {
+    let folder = tempfile::tempdir().unwrap();
+    let texts = ["=1+1", "'=1", " @a", "- é\n- \"b\"", "-5", "'a", "\t1", ""];
+    let rows = texts.map(|text| serde_json::json!({"prompt": "q", "response": text, "tokens": [1], "status": "ok"}));
+
+    for name in ["rows.csv", "rows.tsv", "rows.csv.gz"] {
+        let path = folder.path().join(name);
+        let mut writer = Writer::create(&path).unwrap();
+        rows.iter().for_each(|row| writer.write_line(&row.to_string()).unwrap());
+        writer.finish().unwrap();
+
+        let read = Rows::open(&path).unwrap().map(|row| row.unwrap().unwrap().text().to_owned());
+        assert_eq!(read.collect::<Vec<_>>(), rows.clone().map(|row| row.to_string()), "{name}");
+    }
+
+    let table = fs::read_to_string(folder.path().join("rows.csv")).unwrap();
+    assert!(table.starts_with("\u{feff}prompt,response,tokens,status\n\"q\",\"'=1+1\",\"[1]\",\"ok\"\n"), "{table}");
+    assert!(["\"''=1\"", "\"' @a\"", "\"'- é", "\"-5\"", "\"'a\""].iter().all(|cell| table.contains(cell)), "{table}");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
 }

@@ -1,5 +1,6 @@
 //! Converts cells to JSON values. Tables have no types, so the type follows from the column's name and the cell's text.
 
+use prompt::{COLUMN_NAMES, ColumnNames};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
@@ -7,6 +8,8 @@ use serde_json::Value;
 pub(super) struct Column {
     /// Name of the column, which is its key in the JSON object.
     name: String,
+    /// The name that the column is read as, if it is a part of the conversations.
+    read_as: Option<String>,
     kind: Kind,
 }
 
@@ -29,43 +32,87 @@ pub(super) const NOT_UTF8: &str = "is not UTF-8: save the file as \"CSV UTF-8\",
 const PYTHON_LIST: &str =
     "holds a Python list instead of JSON: write the column with json.dumps, or the file as JSON Lines";
 
+/// Other columns than those of conversations that commands read.
+const ANNOTATION_COLUMNS: [&str; 3] = ["id", "margin", "subset"];
+/// The columns that hold the responses to a prompt as one text each, for each form of row.
+const RESPONSE_FORMS: [&[&str]; 3] = [&["response"], &["completion"], &["chosen", "rejected"]];
+
+/// Converts the cells of a row to a JSON object.
+pub(super) fn to_json(columns: &[Column], cells: &[&str]) -> Result<Vec<u8>, String> {
+    let responses = response_columns(columns, cells);
+
+    let mut fields = Vec::new();
+    for (column, cell) in columns.iter().zip(cells) {
+        let is_response = column.read_as.as_deref().is_some_and(|name| responses.contains(&name));
+        if !column.is_unnamed() && (is_response || !cell.is_empty()) {
+            fields.push(format!("{}:{}", Value::from(column.name.as_str()), column.value(cell)?));
+        }
+    }
+    Ok(format!("{{{}}}", fields.join(",")).into_bytes())
+}
+
+/// Returns the columns in which an empty cell is an empty response. Other empty cells are absent, because a table can
+/// mix the forms of rows.
+fn response_columns(columns: &[Column], cells: &[&str]) -> &'static [&'static str] {
+    let cell = |name: &str| {
+        let mut cells = columns.iter().zip(cells);
+        cells.find_map(|(column, cell)| (column.read_as.as_deref() == Some(name)).then_some(*cell))
+    };
+    let is_filled = |name: &&str| cell(name).is_some_and(|cell| !cell.is_empty());
+    if !is_filled(&"prompt") || ["messages", "responses", "text", "input_ids"].iter().any(is_filled) {
+        return &[];
+    }
+
+    let mut forms = RESPONSE_FORMS.into_iter().filter(|form| form.iter().all(|name| cell(name).is_some()));
+    let filled_form = forms.clone().find(|form| form.iter().any(is_filled));
+    filled_form.or_else(|| forms.next()).unwrap_or_default()
+}
+
 // === impl Column ===
 
 impl Column {
-    pub(super) fn new(name: &str) -> Self {
-        let kind = match name {
+    /// Creates the column with this header. A column that `names` renames has the type of the one that it stands for.
+    pub(super) fn new(header: &str, names: &ColumnNames) -> Self {
+        // spreadsheets often capitalise the names
+        let header = header.trim();
+        let lower = header.to_ascii_lowercase();
+        let is_standard = COLUMN_NAMES.iter().chain(&ANNOTATION_COLUMNS).any(|name| *name == lower);
+        let name = if is_standard && names.name_of(header).is_none() { &lower } else { header };
+
+        let read_as = names.name_of(name);
+        let kind = match read_as.unwrap_or(name) {
             "" => Kind::Unnamed,
             "id" => Kind::Id,
             "margin" => Kind::Number,
-            "text" => Kind::Text,
-            "prompt" | "response" | "chosen" | "rejected" => Kind::Messages,
+            "text" | "subset" => Kind::Text,
+            "prompt" | "response" | "completion" | "chosen" | "rejected" => Kind::Messages,
             "messages" | "responses" | "conversations" | "tools" | "documents" | "chat_template_kwargs" => Kind::List,
             "input_ids" | "attention_mask" | "step_positions" => Kind::Numbers,
             _ => Kind::Custom,
         };
-        Self { name: name.to_owned(), kind }
+        Self { name: name.to_owned(), read_as: read_as.map(str::to_owned), kind }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
     }
 
     pub(super) fn is_unnamed(&self) -> bool {
         matches!(self.kind, Kind::Unnamed)
     }
 
-    /// Appends the column and its value to an object. Empty cells are skipped.
-    pub(super) fn write(&self, cell: &[u8], row: &mut Vec<u8>) -> Result<(), String> {
-        let invalid = |problem: &str| format!("the column {} {problem}", self.name);
-        let text = std::str::from_utf8(cell).map_err(|_| invalid(NOT_UTF8))?;
-        if text.is_empty() || self.is_unnamed() {
-            return Ok(());
-        }
+    /// True if the column is a part of the conversations.
+    pub(super) fn is_read(&self) -> bool {
+        self.read_as.is_some()
+    }
 
-        let value = self.kind.value(text).map_err(invalid)?.unwrap_or_else(|| Value::from(text).to_string());
-        if row.len() > 1 {
-            row.push(b',');
+    /// Returns the JSON text of a cell's value.
+    fn value(&self, cell: &str) -> Result<String, String> {
+        match self.kind.value(cell) {
+            Ok(Some(json)) => Ok(json),
+            Err(problem) if self.is_read() => Err(format!("the column {} {problem}", self.name)),
+            Ok(None) | Err(_) => Ok(Value::from(cell).to_string()),
         }
-        row.extend(Value::from(self.name.as_str()).to_string().bytes());
-        row.push(b':');
-        row.extend(value.bytes());
-        Ok(())
     }
 }
 
@@ -80,7 +127,7 @@ impl Kind {
             Self::Number => Ok(one_line_json(text).filter(|text| text.parse::<f64>().is_ok())),
             Self::Numbers => Ok(parse_numbers(text)),
             Self::Messages if is_list && is_messages(text) => Ok(one_line_json(text)),
-            Self::Messages if text.trim_start().starts_with("[{'") => Err(PYTHON_LIST),
+            Self::Messages if text.trim_start().starts_with("[{'") && text.contains("'role':") => Err(PYTHON_LIST),
             Self::List if is_list => one_line_json(text).map(Some).ok_or(PYTHON_LIST),
             Self::Custom if is_list => Ok(one_line_json(text)),
             Self::Text | Self::Messages | Self::List | Self::Custom | Self::Unnamed => Ok(None),

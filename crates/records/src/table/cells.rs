@@ -16,6 +16,8 @@ pub(super) struct Cells {
     count: usize,
     state: State,
     is_too_long: bool,
+    /// True if text follows the closing quote of a cell. The quotes were then part of the text, or are damaged.
+    has_stray_quote: bool,
 }
 
 /// The result of adding a byte.
@@ -33,6 +35,8 @@ enum State {
     Quoted,
     /// After a quote in a quoted cell. It ends the cell or is the first of two.
     Quote,
+    /// In the spaces after a quoted cell.
+    Closed,
 }
 
 // === impl Cells ===
@@ -49,6 +53,7 @@ impl Cells {
             count: 0,
             state: State::Start,
             is_too_long: false,
+            has_stray_quote: false,
         }
     }
 
@@ -70,7 +75,9 @@ impl Cells {
                 self.end_cell();
                 State::Start
             }
-            _ => {
+            (State::Quote | State::Closed, b' ') => State::Closed,
+            (state, _) => {
+                self.has_stray_quote |= matches!(state, State::Quote | State::Closed);
                 self.push_text(byte);
                 State::Plain
             }
@@ -112,6 +119,30 @@ impl Cells {
     pub(super) fn get(&self, cell: usize) -> Option<&[u8]> {
         let start = cell.checked_sub(1).map_or(0, |previous| self.ends.get(previous).copied().unwrap_or_default());
         self.text.get(start..*self.ends.get(cell)?)
+    }
+
+    /// Returns the text of each cell.
+    pub(super) fn texts(&self) -> impl Iterator<Item = &[u8]> {
+        (0..self.count).map_while(|cell| self.get(cell))
+    }
+
+    /// True if the row spans several lines of which each would be a row too, if its quotes were text. Files that are
+    /// written by joining cells with tabs have such rows. Other separators are too common in text to tell.
+    pub(super) fn may_be_several_rows(&self) -> bool {
+        if self.separator != b'\t' || self.count < 2 || !self.text.contains(&b'\t') {
+            return false;
+        }
+
+        // an indented line of code is not a row
+        let is_row = |line: &[u8]| {
+            !line.starts_with(b"\t") && line.iter().filter(|byte| **byte == b'\t').count() + 1 == self.count
+        };
+        let text = self.texts().collect::<Vec<_>>().join(&b'\t');
+        text.split(|byte| matches!(byte, b'\n' | b'\r')).filter(|line| !line.is_empty()).all(is_row)
+    }
+
+    pub(super) fn has_stray_quote(&self) -> bool {
+        self.has_stray_quote
     }
 
     /// True if all cells are empty or whitespace.

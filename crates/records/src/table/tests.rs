@@ -9,7 +9,18 @@ use super::*;
 
 /// Returns the rows of a table with their line numbers, or their errors.
 fn read(text: &[u8], separator: u8, chunk_size: usize) -> Vec<Result<(u64, Value), String>> {
-    let rows = Table::new(BufReader::with_capacity(chunk_size, text), separator).map(|row| {
+    read_with_names(text, separator, chunk_size, ColumnNames::default())
+}
+
+fn read_with_names(
+    text: &[u8],
+    separator: u8,
+    chunk_size: usize,
+    names: ColumnNames,
+) -> Vec<Result<(u64, Value), String>> {
+    let title_rows = TableLayout::detect(text, true, &names).flatten().map_or(0, |layout| layout.title_rows);
+    let layout = TableLayout { separator, title_rows };
+    let rows = Table::new(BufReader::with_capacity(chunk_size, text), layout, names).map(|row| {
         let row = row.map_err(|error| error.to_string())?;
         Ok((row.number, serde_json::from_slice(&row.bytes?).unwrap()))
     });
@@ -21,7 +32,7 @@ fn rows_are_objects() {
     let text = ",id,prompt,response,score\r\n0,7,\"2 + 2?\n\"\"Say, now.\"\"\",4,\r\n\r\n1,007,\"[1, 2]\",,0.5\r\n";
     let expected = [
         Ok((2, json!({"id": 7, "prompt": "2 + 2?\n\"Say, now.\"", "response": "4"}))),
-        Ok((5, json!({"id": "007", "prompt": "[1, 2]", "score": "0.5"}))),
+        Ok((5, json!({"id": "007", "prompt": "[1, 2]", "response": "", "score": "0.5"}))),
     ];
 
     for chunk_size in [1, 2, 5, 4096] {
@@ -81,6 +92,53 @@ fn a_malformed_row_does_not_affect_other_rows() {
 }
 
 #[test]
+fn a_title_above_the_header_is_skipped() {
+    let rows = read(b"Results,,\n\nMarch, 2026\nprompt,response,\n1,2,\n", b',', 3);
+    assert_eq!(rows, [Ok((5, json!({"prompt": "1", "response": "2"})))]);
+}
+
+#[test]
+fn an_empty_cell_is_an_empty_response_unless_the_row_has_another_form() {
+    let text = b"prompt,response,chosen,rejected,text\nq,,,,\nq,\"\",a,,\nq,a,\"\",\"\",\n,,,,t\n,a,,,\n";
+    let rows: Vec<Value> = read(text, b',', 9).into_iter().map(|row| row.unwrap().1).collect();
+    let expected = [
+        json!({"prompt": "q", "response": ""}),
+        json!({"prompt": "q", "chosen": "a", "rejected": ""}),
+        json!({"prompt": "q", "response": "a"}),
+        json!({"text": "t"}),
+        json!({"response": "a"}),
+    ];
+    assert_eq!(rows, expected);
+}
+
+#[test]
+fn a_renamed_column_is_read_as_the_one_that_it_stands_for() {
+    let names: ColumnNames = [("prompt", "q"), ("chosen", "Messages"), ("rejected", "b")].into_iter().collect();
+    let text = b"q\tMessages\tb\tresponses\n[{'a': 1}]\t[1, 2]\t\t['c']\n[{'role': 'user'}]\t1\t2\t3\n";
+    let rows = read_with_names(text, b'\t', 9, names);
+
+    assert_eq!(rows[0], Ok((2, json!({"q": "[{'a': 1}]", "Messages": "[1, 2]", "b": "", "responses": "['c']"}))));
+    assert!(rows[1].as_ref().unwrap_err().starts_with("the column q holds a Python list"), "{rows:?}");
+}
+
+#[test]
+fn quotes_that_may_be_text_are_refused() {
+    let read_body = |body: &str| read(format!("prompt\tresponse\n{body}\nz\tz\n").as_bytes(), b'\t', 5);
+    for (body, problem) in [
+        ("a\t\"To be\" is a quote.", "has text after the closing one: put"),
+        ("a\t\"b\nc\td \"e\" f", "so lines 2 to 3 are not read"),
+        ("a\t\"b\nc\td\ne\t5\"", "each line looks like a row, so lines 2 to 4 are not read"),
+    ] {
+        let rows = read_body(body);
+        assert!(rows[0].as_ref().unwrap_err().contains(problem) && rows[1].is_ok(), "{rows:?}");
+    }
+
+    for (body, response) in [("a\t\"if b:\n\tc\" ", "if b:\n\tc"), ("a\t\"b\tc\"", "b\tc"), ("a\tb \"c\"", "b \"c\"")] {
+        assert_eq!(read_body(body)[0], Ok((2, json!({"prompt": "a", "response": response}))));
+    }
+}
+
+#[test]
 fn fuzz_tables() {
     let seeds = [
         b"id,prompt,response\n1,\"a \"\"b\"\"\n,\",c\n2,,\"[1, 2]\"\n".to_vec(),
@@ -88,12 +146,13 @@ fn fuzz_tables() {
     ];
     run("tables", Kind::Parser, &seeds, |bytes| {
         for separator in [b',', b'\t'] {
+            let layout = TableLayout { separator, title_rows: 0 };
             let rows = |chunk_size| -> Vec<_> {
-                let rows = Table::new(BufReader::with_capacity(chunk_size, bytes), separator);
+                let rows = Table::new(BufReader::with_capacity(chunk_size, bytes), layout, ColumnNames::default());
                 rows.map(|row| row.map_err(|error| error.to_string())).collect()
             };
             assert_eq!(rows(3), rows(4096));
         }
-        let _ = super::separator(bytes, true);
+        let _ = TableLayout::detect(bytes, true, &ColumnNames::default());
     });
 }

@@ -40,8 +40,11 @@ pub(super) fn read_file<'a>(
     names: &'a ColumnNames,
     path: &Path,
 ) -> Result<impl Iterator<Item = ConversationTokens> + 'a> {
-    let rows =
-        if path == Path::new("-") { Rows::new("-", Box::new(BufReader::new(stdin())))? } else { Rows::open(path)? };
+    let rows = if path == Path::new("-") {
+        Rows::new("-", Box::new(BufReader::new(stdin())), names)?
+    } else {
+        Rows::open_with_names(path, names)?
+    };
 
     Ok(Rows::chain_files(iter::once(Ok(rows.with_blank_lines()))).flat_map(|row| {
         let place = row.place().clone();

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
+use prompt::ColumnNames;
 use rayon::iter::{IntoParallelIterator as _, ParallelIterator as _};
 use records::{Rows, Unparsed};
 
@@ -31,7 +32,7 @@ pub(super) fn map_rows_with_state<S, T: Send>(
 ) -> Result<()> {
     let bar = progress_bar(path);
     let reader_bar = bar.clone();
-    let file = Rows::open_with_progress(path, move |bytes| reader_bar.inc(bytes));
+    let file = Rows::open_with_progress(path, &ColumnNames::default(), move |bytes| reader_bar.inc(bytes));
     // chaining turns a read error into a bad row
     let mut rows = Rows::chain_files(iter::once(file));
 

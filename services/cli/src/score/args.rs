@@ -41,7 +41,7 @@ pub(crate) struct Score {
 
     /// File for the scores; - is standard output
     ///
-    /// The extension sets the format: .parquet, or JSON Lines, compressed for .gz and .zst. If a run was interrupted,
+    /// The extension sets the format: .parquet, .csv, .tsv, or JSON Lines; .gz and .zst compress it. If a run was interrupted,
     /// the same command continues it.
     #[arg(long, default_value = "-", value_name = "FILE")]
     pub(crate) output: PathBuf,

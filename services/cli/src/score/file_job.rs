@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use job::{InputRow, RowSink, ScoreFile, ScoreHeader, ScoreSettings, ScoreStats, ScoredRow};
+use job::{InputRow, JoinedInput, RowSink, ScoreFile, ScoreHeader, ScoreSettings, ScoreStats, ScoredRow};
+use prompt::ColumnNames;
 
 use super::STANDARD_STREAM;
 use super::input::{JobInput, ReadProgress, text_bytes};
@@ -60,12 +61,12 @@ impl FileJob {
     /// Opens the outputs. Refuses to overwrite the input, and to write scores and stats to the same file.
     pub(super) fn open(plan: ScorerPlan, input: JobInput, outputs: JobOutputs<'_>) -> Result<Self> {
         let is_stdout = outputs.scores == Path::new(STANDARD_STREAM);
-        let mut joined_input: Vec<PathBuf> = Vec::new();
+        let mut joined_input = JoinedInput::default();
         if outputs.with_input {
             let files = input.files().filter(|_| !is_stdout);
             let files =
                 files.context("--with-input reads the rows again at the end: --input and --output must be files")?;
-            joined_input = files.to_vec();
+            joined_input = JoinedInput { files: files.to_vec(), names: ColumnNames(input.columns.clone()) };
         }
 
         let scores = if is_stdout {

@@ -109,13 +109,13 @@ impl JobInput {
         skipped_rows: usize,
         progress: Arc<ReadProgress>,
     ) -> impl Iterator<Item = JobRow<InputRow>> + Send {
+        let columns = ColumnNames(self.columns);
         let file_bytes = Arc::new(AtomicU64::new(0));
         let rows: Box<dyn Iterator<Item = Unparsed> + Send> = match self.source {
-            RowSource::Pipe { pipe, name } => Box::new(read_pipe(pipe, name)),
-            RowSource::Files(files) => Box::new(read_files(files, Arc::clone(&file_bytes))),
+            RowSource::Pipe { pipe, name } => Box::new(read_pipe(pipe, name, columns.clone())),
+            RowSource::Files(files) => Box::new(read_files(files, columns.clone(), Arc::clone(&file_bytes))),
         };
 
-        let columns = ColumnNames(self.columns);
         rows.skip(skipped_rows).map(move |row| {
             progress.record_row(file_bytes.load(Ordering::Relaxed), row.bytes());
             job::parse_row(row, &columns)
@@ -123,10 +123,10 @@ impl JobInput {
     }
 }
 
-fn read_pipe(pipe: File, name: String) -> impl Iterator<Item = Unparsed> + Send {
+fn read_pipe(pipe: File, name: String, columns: ColumnNames) -> impl Iterator<Item = Unparsed> + Send {
     // detecting the format waits for the first bytes, so it is left to the thread that reads the rows
     let open = move || {
-        let rows = Rows::from_file(&name, pipe, |_| ())?.with_blank_lines();
+        let rows = Rows::from_file(&name, pipe, &columns, |_| ())?.with_blank_lines();
         if rows.is_table() {
             sources::warn_of_table(&name);
         }
@@ -137,13 +137,17 @@ fn read_pipe(pipe: File, name: String) -> impl Iterator<Item = Unparsed> + Send 
 }
 
 /// Returns the rows of files, and adds the bytes that it reads to `file_bytes`.
-fn read_files(files: Vec<PathBuf>, file_bytes: Arc<AtomicU64>) -> impl Iterator<Item = Unparsed> + Send {
+fn read_files(
+    files: Vec<PathBuf>,
+    columns: ColumnNames,
+    file_bytes: Arc<AtomicU64>,
+) -> impl Iterator<Item = Unparsed> + Send {
     let open = move |path: PathBuf| {
         let file_bytes = Arc::clone(&file_bytes);
         let count_bytes = move |bytes| {
             file_bytes.fetch_add(bytes, Ordering::Relaxed);
         };
-        Rows::open_with_progress(&path, count_bytes).map(Rows::with_blank_lines)
+        Rows::open_with_progress(&path, &columns, count_bytes).map(Rows::with_blank_lines)
     };
 
     Rows::chain_files(files.into_iter().map(open))

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
 use evaluate::{Benchmark, ComparisonItem, ComparisonReader};
+use prompt::ColumnNames;
 use records::{BadRow, BadRows, Columns, Row, Rows, Unparsed};
 
 use super::args::Eval;
@@ -54,7 +55,9 @@ impl BenchmarkData {
 
     /// Returns the comparisons in order.
     pub(super) fn items(&self) -> ComparisonReader<AllRows> {
-        let files = self.files.clone().into_iter().map(|file| Rows::open(&file));
+        let Columns { prompt, chosen, rejected } = &self.columns;
+        let names = ColumnNames::from_iter([("prompt", &**prompt), ("chosen", chosen), ("rejected", rejected)]);
+        let files = self.files.clone().into_iter().map(move |file| Rows::open_with_names(&file, &names));
         let rows = Rows::chain_files(files).map(Unparsed::parse);
         ComparisonReader::new(Box::new(rows), self.benchmark, self.columns.clone())
     }

@@ -103,7 +103,13 @@ fn trained_models_score_as_in_training() {
             "{flags:?}: no step was better than the first head: {report}"
         );
 
+        assert_eq!((&report["limits"]["truncate"], &report["base_model"]), (&"none".into(), &model.to_str().into()));
+        assert_eq!(report["pair_files"][0]["sha256"], records::sha256(&folder.path().join("pairs.jsonl")).unwrap());
+
         let out = folder.path().join("out");
+        let page = fs::read_to_string(out.join("report.html")).unwrap();
+        assert!(["Before: ", "After: the trained model", "<dt>Learning rate"].iter().all(|text| page.contains(text)));
+
         let scored = score(&out, &[], fs::read(folder.path().join("pairs.jsonl")).unwrap());
         assert_eq!(scored.call.stderr, "", "{flags:?}");
         let held_out = fs::read_to_string(out.join("held-out.jsonl")).unwrap();

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::strata::{Strata, interval};
+use crate::interval::paired_interval;
+use crate::strata::Strata;
 use crate::{Benchmark, ScoredComparison};
 
 /// The difference between two models.
@@ -30,7 +31,7 @@ pub struct Difference {
 pub struct Gap {
     /// From -1 to 1.
     pub value: f64,
-    /// The 95 % confidence interval, by bootstrap.
+    /// The 95 % confidence interval.
     pub interval: [f64; 2],
 }
 
@@ -86,12 +87,11 @@ fn sign_test(heads: usize, tails: usize) -> f64 {
 // === impl Gap ===
 
 impl Gap {
-    /// Compares two strata of the same rows. Their resampled rows are the same too.
+    /// Compares two strata of the same rows.
     fn between(first: &Strata, second: &Strata) -> Self {
         let score = |strata: &Strata| strata.values()[0][0];
-        let resampled =
-            first.resampled().iter().zip(&second.resampled()).map(|(first, second)| first[0] - second[0]).collect();
-        Self { value: score(first) - score(second), interval: interval(resampled) }
+        let value = score(first) - score(second);
+        Self { value, interval: paired_interval(value, first.mean_square_difference(second), first.samples()[0]) }
     }
 }
 

@@ -103,9 +103,12 @@ pub(crate) fn p_value(p: f64) -> String {
     if p < 0.0001 { "< 0.0001".to_owned() } else { format!("{p:.4}") }
 }
 
-/// Returns a name, or `(all)` for an empty one.
+/// Returns a name, or `(all)` for an empty one. Control characters, which a terminal would obey, are escaped.
 pub(crate) fn display_name(name: &str) -> String {
-    if name.is_empty() { "(all)".to_owned() } else { name.to_owned() }
+    if name.is_empty() {
+        return "(all)".to_owned();
+    }
+    name.chars().map(|char| if char.is_control() { char.escape_default().to_string() } else { char.into() }).collect()
 }
 
 // === impl Grid ===

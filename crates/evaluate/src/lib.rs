@@ -24,7 +24,8 @@
 //! | `items`, `reader` | comparisons to be scored, and how rows become them |
 //! | `scored`, `score_files` | comparisons with scores, and score files of several tools |
 //! | `process` | ProcessBench, whose rows are no comparisons: the first wrong step of a solution |
-//! | `strata` | a benchmark's score from its subsets, and from resampled rows (bootstrap) |
+//! | `strata` | a benchmark's score from its subsets |
+//! | `interval` | confidence intervals of scores and of their differences |
 //! | `table`, `line` | the results, with confidence intervals |
 //! | `compare` | two models on the same rows |
 //! | `standing` | the results of models, from this project and as published by others |
@@ -34,6 +35,7 @@
 mod benchmarks;
 mod compare;
 mod grid;
+mod interval;
 mod items;
 mod line;
 mod page;
@@ -48,9 +50,10 @@ mod table;
 pub use self::benchmarks::{BENCHMARKS, Benchmark, find_benchmark};
 pub use self::compare::{Difference, Gap, compare};
 pub use self::grid::{Grid, details, differences, leaderboard};
+pub use self::interval::wilson_interval;
 pub use self::items::ComparisonItem;
 pub use self::line::{Kind, TableLine};
-pub use self::page::{Board, EvaluationReport, Example, LossCurves};
+pub use self::page::{Board, EvaluationReport, Example, LossCurves, TrainingSummary};
 pub use self::process::{PROCESSBENCH, ProcessResults, Solution};
 pub use self::reader::ComparisonReader;
 pub use self::scored::ScoredComparison;

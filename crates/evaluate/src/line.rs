@@ -15,7 +15,7 @@ pub struct TableLine {
     pub ties: usize,
     /// The values from 0 to 1, one for each column.
     pub values: Vec<f64>,
-    /// The 95 % confidence interval of the first value, by bootstrap. `None` if no subset has more than one row.
+    /// The 95 % confidence interval of the first value. `None` if no subset has more than one row.
     pub interval: Option<[f64; 2]>,
 }
 

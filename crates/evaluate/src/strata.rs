@@ -1,11 +1,9 @@
-//! Computes a benchmark's score from its subsets: once from all rows, and a thousand times from rows that are resampled
-//! within each subset. This stratified bootstrap shows how much the score depends on the choice of rows.
+//! Computes a benchmark's score from its subsets, with the confidence interval of each line.
 
 use std::collections::BTreeMap;
 
-use fastrand::Rng;
-
 use crate::benchmarks::Mean;
+use crate::interval::{effective_samples, wilson_interval};
 use crate::{Benchmark, Kind, ScoredComparison, TableLine};
 
 /// The values of all lines of a table, by column.
@@ -23,10 +21,9 @@ struct Stratum {
     name: String,
     rows: usize,
     ties: usize,
-    /// Number of the units of resampling: rows, or prompts with several rows.
+    /// Number of independent units: rows, or prompts with several rows.
     units: usize,
-    /// The values of all units, one part after another: random units are read a thousand times, and fit into the cache.
-    /// NaN is left out of a mean.
+    /// The values of all units, one part after another. NaN is left out of a mean.
     parts: Vec<Vec<f64>>,
     /// The weights of the parts' means for each column. Without weights, the means are the columns.
     weights: Option<&'static [&'static [f64]]>,
@@ -40,7 +37,7 @@ struct SectionStrata {
     subsets: Vec<(usize, f64)>,
 }
 
-/// The part of a table's line that does not depend on the sample.
+/// The part of a table's line that does not depend on the scores.
 #[derive(Clone)]
 struct LineLabel {
     kind: Kind,
@@ -48,11 +45,6 @@ struct LineLabel {
     rows: usize,
     ties: usize,
 }
-
-/// Number of bootstrap samples.
-const BOOTSTRAP_SAMPLES: usize = 1000;
-/// The seed. It is fixed, so that results can be reproduced and two models are compared on the same samples.
-const SEED: u64 = 20_241_024;
 
 // === impl Strata ===
 
@@ -82,19 +74,25 @@ impl Strata {
         (strata.subsets.len() == LENGTHS.len()).then_some(strata)
     }
 
-    /// Groups rows by the names of their subsets.
+    /// Groups rows by the names of their subsets. Names that differ only in case or blanks are one, spelled as the first.
     fn group_by_subset<'a>(
         benchmark: Benchmark,
         scored: impl Iterator<Item = (&'a str, &'a ScoredComparison)>,
     ) -> Self {
-        let mut rows: BTreeMap<&str, Vec<&ScoredComparison>> = BTreeMap::new();
+        let mut rows: BTreeMap<String, Vec<&ScoredComparison>> = BTreeMap::new();
+        let mut names = BTreeMap::new();
         for (subset, row) in scored {
-            rows.entry(subset).or_default().push(row);
+            let name = subset.split_whitespace().collect::<Vec<_>>().join(" ");
+            let name = names.entry(name.to_lowercase()).or_insert(name);
+            rows.entry(name.clone()).or_default().push(row);
         }
 
         let known_names = benchmark.sections.iter().flat_map(|section| section.subsets).map(|(name, _)| *name);
-        let mut subsets: Vec<_> =
-            known_names.filter_map(|name| Some(Stratum::new(&benchmark, name, &rows.remove(name)?))).collect();
+        let known_subset = |name: &str| {
+            let rows = rows.remove(names.get(&name.to_lowercase())?)?;
+            Some(Stratum::new(&benchmark, name, &rows))
+        };
+        let mut subsets: Vec<_> = known_names.filter_map(known_subset).collect();
         subsets.extend(rows.iter().map(|(name, rows)| Stratum::new(&benchmark, name, rows)));
 
         let index_of = |name: &str| subsets.iter().position(|subset| subset.name == name);
@@ -109,14 +107,14 @@ impl Strata {
 
     /// Returns the lines of a table: the score, each section followed by its subsets, and subsets without a section.
     pub(crate) fn lines(&self) -> Vec<TableLine> {
-        let resampled = self.resampled();
+        let samples = self.samples();
         let values = self.values();
         let labels = self.labels();
-        let varies = self.varies();
+        let has_intervals = self.has_intervals();
 
         let line = |index: usize| {
             let LineLabel { kind, name, rows, ties } = labels[index].clone();
-            let interval = varies[index].then(|| interval(resampled.iter().map(|values| values[index]).collect()));
+            let interval = has_intervals[index].then(|| wilson_interval(values[index][0], samples[index]));
             TableLine { kind, name, rows, ties, values: values[index].clone(), interval }
         };
 
@@ -144,8 +142,8 @@ impl Strata {
         overall.chain(sections).chain(subsets).collect()
     }
 
-    /// Returns for each line if resampling can change it. A single row cannot vary.
-    fn varies(&self) -> Vec<bool> {
+    /// Returns for each line if it has an interval. Single rows have none.
+    fn has_intervals(&self) -> Vec<bool> {
         let subsets: Vec<bool> = self.subsets.iter().map(|subset| subset.units > 1).collect();
         let overall = self.benchmark.overall.iter().map(|_| subsets.contains(&true));
         let sections = self.sections.iter().map(|section| section.subsets.iter().any(|(index, _)| subsets[*index]));
@@ -154,66 +152,61 @@ impl Strata {
 
     /// Returns the values of all lines.
     pub(crate) fn values(&self) -> LineValues {
-        self.line_values(self.subsets.iter().map(|subset| subset.values(0..subset.units)).collect())
+        let subsets = self.subsets.iter().map(|subset| subset.values(0..subset.units));
+        self.for_all_lines(subsets.collect(), |parts| mean(self.benchmark.columns.len(), parts))
     }
 
-    /// Returns the first column of all lines for each bootstrap sample.
-    pub(crate) fn resampled(&self) -> Vec<Vec<f64>> {
-        let mut rng = Rng::with_seed(SEED);
-        let mut picked = Vec::new();
-        let mut draw = |subset: &Stratum| {
-            picked.clear();
-            picked.extend((0..subset.units).map(|_| rng.usize(..subset.units)));
-            vec![subset.value(0, picked.iter().copied())]
-        };
-
-        let mut lines = || self.line_values(self.subsets.iter().map(&mut draw).collect());
-        (0..BOOTSTRAP_SAMPLES).map(|_| lines().iter().map(|values| values[0]).collect()).collect()
+    /// Returns the effective number of independent samples of each line.
+    pub(crate) fn samples(&self) -> Vec<f64> {
+        self.for_all_lines(self.subsets.iter().map(|subset| subset.units as f64).collect(), effective_samples)
     }
 
     /// Returns the value of each unit in the first column.
     pub(crate) fn units(&self) -> impl Iterator<Item = f64> {
-        let units = self.subsets.iter().flat_map(|subset| (0..subset.units).map(move |unit| (subset, unit)));
-        units.map(|(subset, unit)| subset.value(0, unit..unit + 1))
+        self.subsets.iter().flat_map(Stratum::unit_values)
     }
 
-    /// Computes the values of all lines from those of the subsets.
-    fn line_values(&self, subsets: LineValues) -> LineValues {
-        let columns = self.benchmark.columns.len();
-        let sections = self.sections.iter().map(|section| {
-            let subsets = section.subsets.iter().map(|(index, weight)| (&subsets[*index], *weight));
-            mean(columns, subsets)
+    /// Returns the mean square of the differences from other strata of the same rows, weighted as the score is.
+    pub(crate) fn mean_square_difference(&self, other: &Self) -> f64 {
+        let subsets = self.subsets.iter().zip(&other.subsets).map(|(first, second)| {
+            let differences = first.unit_values().zip(second.unit_values()).map(|(first, second)| first - second);
+            vec![differences.map(|difference| difference * difference).sum::<f64>() / first.units.max(1) as f64]
         });
-        let sections: LineValues = sections.collect();
+        self.for_all_lines(subsets.collect(), |parts| mean(1, parts))[0][0]
+    }
 
-        let overall = self.benchmark.overall.iter().map(|(_, averaging)| match averaging {
-            Mean::Rows => mean(columns, subsets.iter().zip(self.subsets.iter().map(|subset| subset.rows as f64))),
-            Mean::Sections if self.benchmark.sections.is_empty() => {
-                mean(columns, subsets.iter().map(|values| (values, 1.0)))
-            }
-            Mean::Sections => mean(columns, sections.iter().zip(self.sections.iter().map(|section| section.weight))),
+    /// Computes a quantity for all lines from that of the subsets. `combine` gets the parts of a line with their weights.
+    fn for_all_lines<T>(&self, subsets: Vec<T>, combine: impl Fn(&[(&T, f64)]) -> T) -> Vec<T> {
+        let sections = self.sections.iter().map(|section| {
+            let parts: Vec<_> = section.subsets.iter().map(|(index, weight)| (&subsets[*index], *weight)).collect();
+            combine(&parts)
         });
-        let overall: LineValues = overall.collect();
+        let sections: Vec<T> = sections.collect();
+
+        let overall = self.benchmark.overall.iter().map(|(_, averaging)| {
+            let parts: Vec<_> = match averaging {
+                Mean::Rows => subsets.iter().zip(self.subsets.iter().map(|subset| subset.rows as f64)).collect(),
+                Mean::Sections if self.benchmark.sections.is_empty() => {
+                    subsets.iter().map(|part| (part, 1.0)).collect()
+                }
+                Mean::Sections => sections.iter().zip(self.sections.iter().map(|section| section.weight)).collect(),
+            };
+            combine(&parts)
+        });
+        let overall: Vec<T> = overall.collect();
         overall.into_iter().chain(sections).chain(subsets).collect()
     }
 }
 
 /// Returns the weighted mean of values, column by column.
-fn mean<'a>(columns: usize, parts: impl Iterator<Item = (&'a Vec<f64>, f64)>) -> Vec<f64> {
+fn mean(columns: usize, parts: &[(&Vec<f64>, f64)]) -> Vec<f64> {
     let mut sums = vec![0.0; columns];
     let mut total = 0.0;
     for (values, weight) in parts {
-        sums.iter_mut().zip(values).for_each(|(sum, value)| *sum += value * weight);
+        sums.iter_mut().zip(*values).for_each(|(sum, value)| *sum += value * weight);
         total += weight;
     }
     sums.into_iter().map(|sum| if total > 0.0 { sum / total } else { 0.0 }).collect()
-}
-
-/// Returns the range of the middle 95 % of values.
-pub(crate) fn interval(mut values: Vec<f64>) -> [f64; 2] {
-    values.sort_by(f64::total_cmp);
-    let at = |part: f64| values.get((part * values.len() as f64) as usize).copied().unwrap_or_default();
-    [at(0.025), at(0.975)]
 }
 
 // === impl LineLabel ===
@@ -247,6 +240,11 @@ impl Stratum {
             |part: usize| units.iter().map(|unit| unit.get(part).copied().flatten().unwrap_or(f64::NAN)).collect();
         let parts = (0..units.first().map_or(0, Vec::len)).map(values).collect();
         Self { name: name.to_owned(), rows: rows.len(), ties, units: units.len(), parts, weights }
+    }
+
+    /// Returns the value of each unit in the first column.
+    fn unit_values(&self) -> impl Iterator<Item = f64> {
+        (0..self.units).map(|unit| self.value(0, unit..unit + 1))
     }
 
     /// Computes the values of the columns from some of the units.

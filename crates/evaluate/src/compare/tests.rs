@@ -37,6 +37,8 @@ fn models_are_compared_on_rows_that_both_scored() {
     assert!(difference.p < 1e-9);
 
     let same = compare(benchmark, &good, &good);
-    let no_gap = Gap { value: 0.0, interval: [0.0, 0.0] };
-    assert_eq!((same.score, same.length_controlled, same.p), (no_gap, Some(no_gap), 1.0));
+    assert_eq!((same.score.value, same.length_controlled, same.p), (0.0, Some(same.score), 1.0));
+    // other rows might tell the models apart: 1.96 * sqrt(2) / 302
+    let [low, high] = same.score.interval;
+    assert!((high - 0.009_178).abs() < 1e-6 && (low + high).abs() < 1e-12, "{low} {high}");
 }

@@ -34,3 +34,8 @@ fn results_render_as_markdown_tables() {
     let intervals: Vec<_> = several.lines.iter().map(|line| line.interval.is_some()).collect();
     assert_eq!(intervals, [true, false, true]);
 }
+
+#[test]
+fn control_characters_in_names_are_escaped() {
+    assert_eq!(display_name("é\u{1b}[2J"), "é\\u{1b}[2J");
+}

@@ -32,8 +32,24 @@ pub struct EvaluationReport<'a> {
     pub examples: &'a [Example],
     /// Names and values of the settings that the results depend on.
     pub facts: &'a [(&'a str, String)],
-    /// The losses during training, if the comparisons were held out from it.
-    pub losses: Option<LossCurves<'a>>,
+    /// The training run, if the comparisons were held out from one. The report then leads with it.
+    pub training: Option<TrainingSummary<'a>>,
+}
+
+/// The results of a training run.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub struct TrainingSummary<'a> {
+    /// The accuracy on held-out pairs when the run started.
+    pub before: &'a TableLine,
+    /// The accuracy of the trained model.
+    pub after: &'a TableLine,
+    /// All accuracies, with those of baselines.
+    pub accuracies: &'a [TableLine],
+    /// Names and values of the run's settings.
+    pub settings: &'a [(&'a str, String)],
+    /// The losses.
+    #[serde(skip)]
+    pub losses: LossCurves<'a>,
 }
 
 /// The losses during training.
@@ -87,21 +103,22 @@ impl EvaluationReport<'_> {
     /// # Errors
     /// If its template fails.
     pub fn html(&self) -> Result<String, Error> {
-        let Self { model, benchmark, table, scored, examples, facts, losses } = *self;
+        let Self { model, benchmark, table, scored, examples, facts, training } = *self;
         let mut tiles: Vec<&TableLine> = table.headlines().collect();
         if tiles.len() > MAX_TILES {
             tiles.retain(|line| line.kind == Kind::Overall);
         }
 
         let lines: Vec<_> = table.lines.iter().filter(|line| line.kind != Kind::Overall).collect();
-        let plots: Vec<_> =
-            losses.and_then(plots::losses).into_iter().chain(plots::available_plots(benchmark, scored)).collect();
+        let loss_plot = training.and_then(|training| plots::losses(training.losses));
+        let plots: Vec<_> = loss_plot.into_iter().chain(plots::available_plots(benchmark, scored)).collect();
 
+        let heading = if training.is_some() { "Training" } else { benchmark.title };
         let body = json!({
-            "model": model, "table": table, "tiles": tiles, "lines": lines, "plots": plots, "examples": examples,
+            "heading": heading, "training": training, "model": model, "table": table, "tiles": tiles, "lines": lines, "plots": plots, "examples": examples,
             "facts": facts,
         });
-        render_page(&format!("{model}: {}", benchmark.title), REPORT, &body)
+        render_page(&format!("{model}: {heading}"), REPORT, &body)
     }
 }
 

@@ -47,8 +47,8 @@ const Y_PIXELS: [f64; 2] = [252.0, 10.0];
 const BINS: usize = 50;
 /// Maximum number of dots; more of them overlap.
 const MAX_DOTS: usize = 6000;
-/// Number of training steps up to which their dots are large.
-const MAX_STEPS_WITH_LARGE_DOTS: usize = 300;
+/// Number of dots in a plot up to which they are large.
+const MAX_LARGE_DOTS: usize = 300;
 /// Number of groups whose means are shown.
 const GROUPS: usize = 12;
 /// The share of values at each end that is drawn at the edge. Outliers would compress all other values.
@@ -73,7 +73,7 @@ pub(super) fn losses(curves: LossCurves<'_>) -> Option<Plot> {
 
     let x = Scale::new([0.0, steps.len() as f64], X_PIXELS);
     let y = Scale::new(span(points().chain(evaluations()).map(|point| point.1)), Y_PIXELS);
-    let dot = if steps.len() > MAX_STEPS_WITH_LARGE_DOTS { "good speck" } else { "good dot" };
+    let dot = if steps.len() > MAX_LARGE_DOTS { "good speck" } else { "good dot" };
     (!steps.is_empty()).then(|| Plot {
         title: "Loss",
         about: "Dots: the pairs of each training step. Line: held-out pairs.".to_owned(),
@@ -154,12 +154,14 @@ fn lengths(scored: &[ScoredComparison]) -> Option<Plot> {
         let points = points.iter().step_by(stride).filter(move |point| point.is_right == is_right);
         dots(x, y, points.map(|point| (point.tokens, point.score)))
     };
+    let [wrong_dot, right_dot] =
+        if points.len() > MAX_LARGE_DOTS { ["bad speck", "good speck"] } else { ["bad dot", "good dot"] };
     (!points.is_empty()).then(|| Plot {
         title: "Score and length",
         about: format!("Blue: right responses, red: wrong ones. The correlation is {:.2}.", correlation(&points)),
         x: x.axis("tokens"),
         y: y.axis("score"),
-        marks: vec![("bad speck", dots_of(false)), ("good speck", dots_of(true))],
+        marks: vec![(wrong_dot, dots_of(false)), (right_dot, dots_of(true))],
     })
 }
 

@@ -43,7 +43,7 @@ fn a_report_is_one_self_contained_html_file() {
         facts: &facts,
         scored: &scored,
         examples: &examples,
-        losses: Some(LossCurves { steps: &[0.7, 0.5], held_out: &[(0, 0.69), (2, 0.6)] }),
+        training: None,
     };
 
     let html = report.html().unwrap();
@@ -51,7 +51,21 @@ fn a_report_is_one_self_contained_html_file() {
         &html,
         &["&lt;script&gt;alert(1)", "right &amp; proper", "0.25", "m&amp;m", "&lt;f&gt;", "-1.75", "rows:3"],
     );
-    assert_eq!((html.matches("<svg").count(), html.matches("</svg>").count()), (5, 5));
+    assert_eq!((html.matches("<svg").count(), html.matches("</svg>").count()), (4, 4));
+    assert!(html.contains("bad dot") && !html.contains("bad speck"), "a few points are large");
+
+    let after = TableLine { name: "trained".to_owned(), values: vec![0.75], ..table.lines[0].clone() };
+    let training = TrainingSummary {
+        before: &table.lines[0],
+        after: &after,
+        accuracies: &table.lines,
+        settings: &[("Loss", "hinge".to_owned())],
+        losses: LossCurves { steps: &[0.7, 0.5], held_out: &[(0, 0.69), (2, 0.6)] },
+    };
+    let html = EvaluationReport { training: Some(training), ..report }.html().unwrap();
+    assert_page(&html, &["m&amp;m: Training</title>", "Before: Score", "+75.0", "<dt>Loss</dt><dd>hinge</dd>"]);
+    assert!(html.find("After: trained").unwrap() < html.find("<table").unwrap() && !html.contains("Pairs"));
+    assert_eq!(html.matches("<svg").count(), 5);
 }
 
 #[test]
@@ -62,7 +76,7 @@ fn a_report_without_scores_is_a_page() {
     let scored = &[];
     let examples = &[];
     let facts = &[];
-    let report = EvaluationReport { model: "m", benchmark, table, scored, examples, facts, losses: None };
+    let report = EvaluationReport { model: "m", benchmark, table, scored, examples, facts, training: None };
     assert_page(&report.html().unwrap(), &["RMB"]);
 }
 

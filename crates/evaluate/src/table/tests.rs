@@ -26,6 +26,26 @@ fn confidence_intervals_match_the_binomial_distribution() {
 }
 
 #[test]
+fn intervals_have_a_width_if_all_rows_of_a_subset_agree() {
+    let row = |subset: &str, right| ScoredComparison { subset: subset.to_owned(), ..scored(1, right, [1, 1]) };
+    let rows = [row("a", 1.0), row("a", 1.0), row("b", -1.0), row("b", -1.0)];
+    let table = Table::new(find_benchmark("pairs").unwrap(), &rows);
+
+    // Wilson's intervals for 2 of 4, 2 of 2 and 0 of 2
+    let intervals = table.lines.iter().map(|line| format!("{:.3?}", line.interval.unwrap()));
+    assert_eq!(intervals.collect::<Vec<_>>(), ["[0.150, 0.850]", "[0.342, 1.000]", "[0.000, 0.658]"]);
+}
+
+#[test]
+fn subsets_that_differ_in_case_or_blanks_are_one() {
+    let row = |subset: &str| ScoredComparison { subset: subset.to_owned(), ..scored(1, 1.0, [1, 1]) };
+    let table = Table::new(find_benchmark("pairs").unwrap(), &[" Chat  hard", "chat hard", "CHAT HARD\t"].map(row));
+
+    let lines: Vec<_> = table.lines.iter().map(|line| (&*line.name, line.rows)).collect();
+    assert_eq!(lines, [("Score", 3), ("Chat hard", 3)]);
+}
+
+#[test]
 fn length_control_cancels_a_bias_for_long_responses() {
     // the longer response always wins, and in three of four rows it is the right one
     let rows: Vec<_> =

@@ -13,6 +13,7 @@ mod recipe;
 mod train;
 mod training_args;
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -59,6 +60,12 @@ impl InputFile {
     fn hash_all(paths: &[PathBuf]) -> Result<Vec<Self>> {
         let hash = |path: &PathBuf| Ok(Self { file: path.display().to_string(), sha256: records::sha256(path)? });
         paths.iter().map(hash).collect()
+    }
+}
+
+impl fmt::Display for InputFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (SHA-256 {})", self.file, self.sha256)
     }
 }
 

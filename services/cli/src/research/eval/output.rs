@@ -84,7 +84,7 @@ impl Evaluation<'_> {
             scored: self.scored,
             examples: &data.map(|data| self.worst_examples(data)).unwrap_or_default(),
             facts: &self.facts(),
-            losses: None,
+            training: None,
         };
         write_text(&folder.join("report.html"), &report.html()?)?;
 
@@ -168,15 +168,19 @@ impl Evaluation<'_> {
         if let Some(header) = self.header {
             let Header { max_length, truncate, .. } = header;
             let truncated: usize = self.scored.iter().map(|scored| scored.truncated).sum();
+            let truncation = match truncate.as_str() {
+                "none" => "longer conversations have no score".to_owned(),
+                side => format!("{truncated} conversations were truncated on the {side}"),
+            };
             let dtype = header.dtype.as_deref().unwrap_or("set by the gateway's replicas");
             facts.extend([
                 ("Fingerprint", header.fingerprint.clone()),
-                ("dtype", dtype.to_owned()),
-                ("BOS token", header.bos.clone()),
-                ("Maximum length", format!("{max_length} tokens; {truncated} were truncated ({truncate})")),
+                ("Number format", dtype.to_owned()),
+                ("BOS token", describe_bos(&header.bos).to_owned()),
+                ("Maximum length", format!("{max_length} tokens; {truncation}")),
             ]);
             for input in &header.data {
-                facts.push(("Data", format!("{} (SHA-256 {})", input.file, input.sha256)));
+                facts.push(("Data", input.to_string()));
             }
         }
 
@@ -184,6 +188,18 @@ impl Evaluation<'_> {
         facts.push(("Rows with problems", self.bad_rows.count().to_string()));
         facts.push(("Rows without a score", self.unscored.count().to_string()));
         facts
+    }
+}
+
+/// Describes the handling of the BOS token, which the header stores as an identifier.
+fn describe_bos(identifier: &str) -> &str {
+    match identifier {
+        "kept" => "written by the template",
+        "added" => "added before the template's text",
+        "deduplicated" => "written several times, and reduced to one",
+        "not_used" => "the model uses none",
+        "as_given" => "as in the token ids",
+        other => other,
     }
 }
 

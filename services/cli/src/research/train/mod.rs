@@ -5,6 +5,7 @@ pub(super) mod args;
 mod page;
 mod progress;
 mod report;
+mod settings;
 mod threads;
 
 use std::path::PathBuf;
@@ -103,10 +104,10 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     };
     let history = run_steps(&run, &StoredWeights::open(config, &base.weights())?, saved)?;
 
-    let report = TrainReport::new(&origin, &examples, &history, &bad_rows);
+    let report = TrainReport::new(args, &origin, &examples, &history, &bad_rows);
     report::write_rewards(&args.output, &examples.held_out, &history.best_rewards)?;
     write_json(&args.output.join("train.json"), &report)?;
-    page::write(&args.output, &pair_files, &examples.held_out, &history, &report.facts())?;
+    page::write(&args.output, &pair_files, &examples.held_out, &report, &settings::describe(args, &settings, plan))?;
     screen::print(&report.text())?;
     warn_of_bad_rows(&bad_rows, "train.json");
     Ok(exit_code(bad_rows.count()))

@@ -1,13 +1,14 @@
-//! Writes report.html: the loss curves, the margins of the held-out pairs, and the pairs that the model still gets wrong.
+//! Writes report.html: the accuracy before and after, the loss curves, the margins of the held-out pairs, and the pairs that the model still gets wrong.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use evaluate::{EvaluationReport, Example, LossCurves, ScoredComparison, Table};
+use evaluate::{EvaluationReport, Example, LossCurves, ScoredComparison, Table, TrainingSummary};
 use records::{Comparison, Rows};
-use train::{RunHistory, TrainingExample};
+use train::TrainingExample;
 
+use super::report::{HeldOutAccuracy, TRAINED_MODEL, TrainReport};
 use crate::research::write_text;
 
 /// Maximum number of wrong pairs in the report.
@@ -18,23 +19,32 @@ pub(super) fn write(
     folder: &Path,
     pair_files: &[PathBuf],
     held_out: &[TrainingExample],
-    history: &RunHistory,
-    facts: &[(&str, String)],
+    train_report: &TrainReport<'_>,
+    settings: &[(&str, String)],
 ) -> Result<()> {
+    let history = train_report.history;
     let benchmark = evaluate::find_benchmark("pairs").context("there is no benchmark for pairs")?;
     let scored: Vec<_> =
         held_out.iter().zip(&history.best_rewards).map(|(example, rewards)| to_comparison(example, rewards)).collect();
     let held_out_losses: Vec<_> =
         history.evaluations.iter().map(|evaluation| (evaluation.step, evaluation.loss)).collect();
 
+    let accuracies: Vec<_> = train_report.accuracies.iter().map(HeldOutAccuracy::to_line).collect();
+    let training = TrainingSummary {
+        before: accuracies.first().context("there is no accuracy")?,
+        after: accuracies.iter().find(|line| line.name == TRAINED_MODEL).context("the model has no accuracy")?,
+        accuracies: &accuracies,
+        settings,
+        losses: LossCurves { steps: &history.losses, held_out: &held_out_losses },
+    };
     let report = EvaluationReport {
         model: &folder.display().to_string(),
         benchmark,
         table: &Table::new(benchmark, &scored),
         scored: &scored,
         examples: &worst_examples(pair_files, held_out, &scored),
-        facts,
-        losses: Some(LossCurves { steps: &history.losses, held_out: &held_out_losses }),
+        facts: &train_report.facts(),
+        training: Some(training),
     };
     write_text(&folder.join("report.html"), &report.html()?)
 }

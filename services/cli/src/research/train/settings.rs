@@ -1,0 +1,44 @@
+//! The settings of a run in words, for report.html.
+
+use train::{Decay, Method, Schedule, StepPlan, TrainerSettings};
+
+use super::args::Train as Args;
+use crate::research::percent;
+
+/// Returns the name and the value of each setting.
+pub(super) fn describe(args: &Args, settings: &TrainerSettings, plan: StepPlan) -> Vec<(&'static str, String)> {
+    let truncation = match args.limits.truncate_name().as_str() {
+        "none" => "longer pairs are left out".to_owned(),
+        side => format!("longer conversations are truncated on the {side}"),
+    };
+    let max_length = args.limits.max_length.map_or("the model's limit".to_owned(), |tokens| format!("{tokens} tokens"));
+
+    vec![
+        ("Base model", args.model.clone()),
+        ("Method", describe_method(&settings.method)),
+        ("Trained layers", format!("the top {}", settings.layers)),
+        ("Loss", settings.objective.loss.to_string()),
+        ("Centring penalty", settings.objective.centring.to_string()),
+        ("Steps", format!("{} of {} pairs each", plan.total_steps, plan.batch_size)),
+        ("Learning rate", describe_schedule(settings.schedule)),
+        ("Weight decay", settings.adam.weight_decay.to_string()),
+        ("Largest gradient norm", settings.largest_gradient.to_string()),
+        ("Held out", format!("{} of the prompts", percent(args.held_out))),
+        ("Maximum length", format!("{max_length}; {truncation}")),
+        ("Seed", settings.seed.to_string()),
+    ]
+}
+
+fn describe_method(method: &Method) -> String {
+    let Method::LowRank { rank, alpha, modules } = method else { return "all weights".to_owned() };
+    let modules = if modules.is_empty() { "all modules".to_owned() } else { modules.join(", ") };
+    format!("LoRA with rank {rank} and alpha {alpha} on {modules}")
+}
+
+fn describe_schedule(schedule: Schedule) -> String {
+    let decay = match schedule.decay {
+        Decay::Cosine => "cosine",
+        Decay::Linear => "linear",
+    };
+    format!("{}, with {} warm-up steps and {decay} decay", schedule.peak, schedule.warmup)
+}

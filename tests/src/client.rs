@@ -59,7 +59,8 @@ fn read_json(path: &Path) -> Value {
 #[test]
 fn an_older_gateway_gives_no_scores_for_tools_or_options_for_messages() {
     let fake = FakeGateway::start(Behaviour::default());
-    let rows = jsonl([json!([]), json!([{"name": "f"}])].map(|tools| json!({"prompt": "1", "response": "2", "tools": tools})));
+    let rows =
+        jsonl([json!([]), json!([{"name": "f"}])].map(|tools| json!({"prompt": "1", "response": "2", "tools": tools})));
 
     let call = score(&[&fake], &["--system-message", "refuse", "--reasoning", "keep"], &rows);
     let statuses: Vec<_> = lines(&call).iter().map(|line| line["status"][0].clone()).collect();

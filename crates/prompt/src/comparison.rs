@@ -6,8 +6,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use serde_json::Value;
 
 use crate::column::{missing_column, parse_value, present_json, read_variables, row_error};
-use crate::{Input, ItemError, Message, Record, Role, TemplateVariables};
 use crate::row_prompt::{RowPrompt, parse_conversation};
+use crate::{Input, ItemError, Message, Record, Role, TemplateVariables};
 
 /// A prompt and its responses, some of which are better than the others.
 #[derive(Debug, Clone, PartialEq)]

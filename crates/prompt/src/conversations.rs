@@ -18,10 +18,10 @@
 use serde_json::Value;
 
 use crate::column::{first_columns, missing_column, parse_value, present_json, read_variables, row_error};
-use crate::input::{join_text_parts, numbers_from_json, shape_error};
-use crate::{Columns, Comparison, Input, ItemError, ItemErrorKind, Message, Record, Role, VARIABLE_FIELDS};
 use crate::group::{GroupResponse, group_inputs};
+use crate::input::{numbers_from_json, shape_error};
 use crate::row_prompt::RowPrompt;
+use crate::{Columns, Comparison, Input, ItemError, ItemErrorKind, Message, Record, Role, VARIABLE_FIELDS};
 
 /// The conversations of a row.
 #[derive(Debug, PartialEq)]
@@ -319,7 +319,15 @@ impl<R: Record> RowReader<'_, R> {
     }
 
     fn read_prompt(&self, name: &str) -> Result<RowPrompt, ItemError> {
-        RowPrompt::parse(name, self.value(name)?)
+        let prompt = RowPrompt::parse(name, self.value(name)?)?;
+        if prompt.was_rendered() && !read_variables(self.row, |field| self.variable_column(field))?.is_empty() {
+            return Err(row_error(format!(
+                "{name} is already rendered, and {} would be rendered again: remove these columns, or give {name} as \
+                 a list of messages",
+                VARIABLE_FIELDS.join(", ")
+            )));
+        }
+        Ok(prompt)
     }
 
     /// Returns the elements of `responses`, or the value of `response` or `completion`.

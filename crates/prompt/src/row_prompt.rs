@@ -37,6 +37,10 @@ impl RowPrompt {
         Ok(Self { messages, prefill: Some(prefill.unwrap_or_default().to_owned()) })
     }
 
+    pub(crate) fn was_rendered(&self) -> bool {
+        self.prefill.is_some()
+    }
+
     /// Returns the content of the assistant's message for a response that is text.
     pub(crate) fn response_content(&self, response: String) -> String {
         match &self.prefill {

@@ -227,6 +227,9 @@ fn logged_rollouts_are_a_prompt_with_a_response() {
     }
 
     assert_eq!(parse(json!({"prompt": "q", "completion": "b", "messages": whole})), parse(json!({"messages": whole})));
+    let twice = error(json!({"prompt": "user\nq\nmodel\n", "response": "a", "tools": [{"name": "f"}]}));
+    assert!(twice.contains("would be rendered again"), "{twice}");
+
     let alpaca = error(json!({"instruction": "Add.", "input": "2, 2", "output": "4"}));
     assert!(alpaca.contains("the row has instruction, input, output"), "{alpaca}");
 }

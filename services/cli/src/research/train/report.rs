@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use evaluate::{Kind, TableLine, wilson_interval};
+use prompt::MessageOptions;
 use records::{BadRows, Writer};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -45,6 +46,8 @@ struct LengthLimits {
     max_length: Option<usize>,
     truncate: String,
     strict_special_tokens: bool,
+    #[serde(flatten)]
+    messages: MessageOptions,
 }
 
 #[derive(Debug, Serialize)]
@@ -103,6 +106,7 @@ impl<'a> TrainReport<'a> {
                 max_length: args.limits.max_length.map(usize::from),
                 truncate: args.limits.truncate_name(),
                 strict_special_tokens: args.limits.strict_special_tokens,
+                messages: args.limits.messages.options(),
             },
             pairs: PairCounts {
                 training: examples.training.len(),

@@ -1,5 +1,6 @@
 //! The settings of a run in words, for report.html.
 
+use prompt::{Reasoning, SystemMessage};
 use train::{Decay, Method, Schedule, StepPlan, TrainerSettings};
 
 use super::args::Train as Args;
@@ -13,6 +14,14 @@ pub(super) fn describe(args: &Args, settings: &TrainerSettings, plan: StepPlan) 
     };
     let max_length = args.limits.max_length.map_or("the model's limit".to_owned(), |tokens| format!("{tokens} tokens"));
 
+    let messages = args.limits.messages.options();
+    let system_messages = match messages.system_message.unwrap_or_default() {
+        SystemMessage::Refuse => "the pair is left out",
+        SystemMessage::Join => "joined with a user message",
+        SystemMessage::Drop => "dropped",
+    };
+    let reasoning = if messages.reasoning == Some(Reasoning::Drop) { "dropped" } else { "kept" };
+
     vec![
         ("Base model", args.model.clone()),
         ("Method", describe_method(&settings.method)),
@@ -25,6 +34,8 @@ pub(super) fn describe(args: &Args, settings: &TrainerSettings, plan: StepPlan) 
         ("Largest gradient norm", settings.largest_gradient.to_string()),
         ("Held out", format!("{} of the prompts", percent(args.held_out))),
         ("Maximum length", format!("{max_length}; {truncation}")),
+        ("Refused system messages", system_messages.to_owned()),
+        ("Reasoning", reasoning.to_owned()),
         ("Seed", settings.seed.to_string()),
     ]
 }

@@ -61,5 +61,6 @@ mod trainers;
 mod trial;
 mod tuples;
 mod up;
+mod up_start;
 mod worker;
 mod yarn;

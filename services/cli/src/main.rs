@@ -37,7 +37,7 @@ fn main() -> ExitCode {
 
     run(command, log.as_deref()).unwrap_or_else(|error| {
         // This does not use the log, which may itself have failed to start.
-        let _ = writeln!(std::io::stderr(), "error: {error:#}");
+        let _ = writeln!(std::io::stderr(), "error: {}", screen::visible_lines(&format!("{error:#}")));
         ExitCode::from(EXIT_ERROR)
     })
 }
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
 /// Runs a command. Services start their own log, because their settings configure it.
 fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
     match command {
-        Command::Up(up) => serve::up(&up, log),
+        Command::Up(up) => serve::up(up, log),
         Command::Gateway(gateway) => serve::gateway(&gateway, log),
         Command::Shard(shard) => serve::shard(&shard, log),
         Command::Score(score) => with_log(log, || score::run(&score)),

@@ -1,5 +1,6 @@
 //! Prints text and tables to standard output.
 
+use std::fmt::Write as _;
 use std::io::{self, Write as _};
 
 use comfy_table::{CellAlignment, Table, presets};
@@ -15,6 +16,27 @@ pub(crate) fn print(text: &str) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
         written => written.map(|()| true),
     }
+}
+
+/// Replaces each character that controls a terminal by its escape, such as `\u001b`. In a string of JSON, the escape
+/// stands for the same character.
+pub(crate) fn visible(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        // These reverse the order in which text is shown.
+        let is_bidirectional = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if character.is_control() || is_bidirectional {
+            let _ = write!(shown, "\\u{:04x}", u32::from(character));
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
+/// Like [`visible`], but keeps the ends of lines.
+pub(crate) fn visible_lines(text: &str) -> String {
+    text.split('\n').map(visible).collect::<Vec<_>>().join("\n")
 }
 
 /// Creates a table without borders. The columns in `numeric_columns` are right-aligned.

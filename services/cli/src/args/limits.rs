@@ -8,6 +8,7 @@ use model::Config;
 use prompt::Truncate;
 
 use super::messages::MessageArgs;
+use crate::settings::DEFAULT_STEP_TOKENS;
 
 /// Handling of long conversations, special tokens, system messages and reasoning.
 #[derive(Debug, Clone, clap::Args)]
@@ -76,6 +77,11 @@ impl LimitArgs {
         };
         side.to_owned()
     }
+}
+
+/// Returns the number of tokens in a step: `max_batch_tokens` if it is set, or else enough for `max_length`.
+pub(crate) fn step_tokens(max_batch_tokens: Option<NonZeroUsize>, max_length: Option<NonZeroUsize>) -> NonZeroUsize {
+    max_batch_tokens.unwrap_or_else(|| max_length.unwrap_or(DEFAULT_STEP_TOKENS).max(DEFAULT_STEP_TOKENS))
 }
 
 /// Checks that the longest conversation fits into a step.

@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ArgGroup;
+use clap::builder::ArgPredicate;
 use engine::ModelSpec;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use super::compute::ComputeArgs;
 use super::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
 use super::hub::HubArgs;
-use super::limits::LimitArgs;
+use super::limits::{LimitArgs, step_tokens};
 use super::model::ReadoutArgs;
 use super::values::{parse_duration, parse_tenant};
 use crate::settings::{adapter_specs, parse_threads};
@@ -50,9 +51,11 @@ pub(crate) struct ScorerArgs {
     #[arg(long, value_name = "N", value_parser = parse_threads)]
     pub(crate) threads: Option<NonZeroUsize>,
 
-    /// Maximum number of tokens in one forward pass; shared prefixes count once. Also the default of --max-length
+    /// Maximum number of tokens in one forward pass; shared prefixes count once. Also the default of --max-length. A
+    /// greater --max-length raises the default
     #[arg(long, default_value = "8192", value_name = "N")]
-    pub(crate) max_batch_tokens: NonZeroUsize,
+    #[arg(default_value_if("max_length", ArgPredicate::IsPresent, None))]
+    max_batch_tokens: Option<NonZeroUsize>,
 
     #[command(flatten)]
     pub(crate) limits: LimitArgs,
@@ -107,6 +110,11 @@ pub(crate) struct RemoteArgs {
 // === impl ScorerArgs ===
 
 impl ScorerArgs {
+    /// Returns the number of tokens in a step.
+    pub(crate) fn step_tokens(&self) -> NonZeroUsize {
+        step_tokens(self.max_batch_tokens, self.limits.max_length)
+    }
+
     /// Returns the model to load.
     pub(crate) fn spec(&self) -> ModelSpec {
         ModelSpec {

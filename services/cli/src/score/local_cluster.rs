@@ -14,11 +14,9 @@ use job::ScoreStats;
 use shard::{Patience, StepCounters, WorkerOptions};
 
 use crate::args::ScorerArgs;
+use crate::connection::TOO_LONG_HINT;
 use crate::settings::{GatewaySettings, ServedSettings, ShardSettings};
 
-/// The hint for a conversation that is too long.
-const TOO_LONG_HINT: &str =
-    "raise --max-length and --max-batch-tokens up to the model's limit, or truncate with --truncate";
 /// The hint for a conversation that exceeds the model's own limit.
 const MODEL_LIMIT_HINT: &str = "that is the model's limit; truncate with --truncate";
 
@@ -63,7 +61,7 @@ pub(crate) struct LocalCluster {
 impl ClusterPlan {
     /// Reads the model's small files and checks the flags.
     pub(super) fn new(args: &ScorerArgs, spec: ModelSpec) -> Result<Self> {
-        let step_tokens = args.max_batch_tokens.get();
+        let step_tokens = args.step_tokens().get();
         let replica = replica_spec(args)?;
         let hub = args.hub.options();
         let model = engine::open(&spec, &hub, Purpose::Compute)?;
@@ -117,7 +115,7 @@ fn replica_spec(args: &ScorerArgs) -> Result<ReplicaSpec> {
         device: args.compute.device.clone().unwrap_or_default(),
         dtype: args.compute.dtype,
         threads: args.threads,
-        max_batch_tokens: args.max_batch_tokens,
+        max_batch_tokens: args.step_tokens(),
         ..ShardSettings::default()
     };
 

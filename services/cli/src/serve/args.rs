@@ -5,28 +5,34 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
+use clap::builder::ArgPredicate;
 use clap::{Subcommand, ValueEnum};
 
 use crate::args::{ComputeArgs, HubArgs, MessageArgs};
-use crate::settings::{
-    DEFAULT_STEP_TOKENS, Flags, GatewaySettings, OutputKind, ServedSettings, ShardSettings, parse_threads,
-};
+use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, ShardSettings, parse_threads};
 
-/// Start a gateway and replicas of one model in a single process
+/// Serve models from a single process
 ///
 /// This needs neither etcd nor a settings file. The port opens when the first replica is ready.
 ///
-///     assay up --model Skywork/Skywork-Reward-Llama-3.1-8B-v0.2
+///     assay up Skywork/Skywork-Reward-V2-Qwen3-0.6B
 ///     assay score --endpoint http://127.0.0.1:7600 --input conversations.jsonl
 ///
-/// On four GPUs, two replicas with two ranks each, the first on GPUs 0 and 1, the second on 2 and 3:
+/// On four GPUs, two replicas with two ranks each, on GPUs 0 and 1, and 2 and 3:
 ///
-///     assay up --model Skywork/Skywork-Reward-Gemma-2-27B-v0.2 --device cuda --tensor-parallel 2 --replicas 2
+///     assay up Skywork/Skywork-Reward-Gemma-2-27B-v0.2 \
+///         --device cuda --tensor-parallel 2 --replicas 2
+///
+/// For several models, list them as [[models]] in the file of --config.
 #[derive(Debug, clap::Args)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, visible_alias = "serve")]
 pub(crate) struct Up {
+    /// Model to serve, the same as --model: a folder, or owner/name on the hub
+    #[arg(value_name = "MODEL", group = "source")]
+    positional_model: Option<String>,
+
     #[command(flatten)]
-    pub(crate) served: Option<ServedSettings>,
+    served: Option<ServedSettings>,
 
     #[command(flatten)]
     pub(crate) hub: HubArgs,
@@ -50,15 +56,23 @@ pub(crate) struct Up {
     #[arg(long, value_enum, default_value_t, hide_default_value = true, value_name = "KIND")]
     pub(crate) output_kind: OutputKind,
 
-    /// Maximum number of tokens in one forward pass; also the default of --max-length
-    #[arg(long, default_value_t = DEFAULT_STEP_TOKENS, value_name = "N")]
-    pub(crate) max_batch_tokens: NonZeroUsize,
+    /// Maximum number of tokens in one forward pass; also the default of --max-length. A greater --max-length raises
+    /// the default
+    #[arg(long, default_value = "8192", value_name = "N")]
+    #[arg(default_value_if("max_length", ArgPredicate::IsPresent, None))]
+    #[arg(default_value_if("config", ArgPredicate::IsPresent, None))]
+    pub(crate) max_batch_tokens: Option<NonZeroUsize>,
 
     /// Address for clients and for the status page [default: that of --config, or 127.0.0.1:7600]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
 
-    /// Address for metrics and health; none disables them [default: that of --config, or 127.0.0.1:7601]
+    /// Port for clients and for the status page; 0 selects a free one [default: that of --config, or 7600]
+    #[arg(long, value_name = "PORT", conflicts_with = "listen")]
+    pub(crate) port: Option<u16>,
+
+    /// Address for metrics and health; none disables them [default: that of --config, or 127.0.0.1:7601; a free port if
+    /// clients have another address than the default, and --port or --ready-file is set]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
 
@@ -74,6 +88,14 @@ pub(crate) struct Up {
     /// ignored and [shards] is refused, because both work in memory here
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
+
+    /// File that gets the server's URL as its only line when the model serves; it is removed at the end
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ready_file: Option<PathBuf>,
+
+    /// Shut down when standard input is closed, so that the server ends with the program that has started it
+    #[arg(long)]
+    pub(crate) exit_with_stdin: bool,
 }
 
 /// Start a gateway, which accepts conversations and sends them to the shards that etcd lists
@@ -167,4 +189,16 @@ pub(crate) enum ServiceKind {
     Gateway,
     /// assay shard
     Shard,
+}
+
+// === impl Up ===
+
+impl Up {
+    /// Returns the model that the command line names, with its flags.
+    pub(super) fn served(&self) -> Option<ServedSettings> {
+        match self.positional_model.clone() {
+            Some(model) => Some(ServedSettings { model, ..self.served.clone().unwrap_or_default() }),
+            None => self.served.clone(),
+        }
+    }
 }

@@ -35,6 +35,7 @@ pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
             http::redirect_to_status_page(settings.tls.is_some(), OnceLock::from(listener.address().to_owned()).into());
         process.open_admin_port(&settings.http, &health, redirects).await?;
 
+        announce(&gateway, &listener, &health).await;
         let server = client_network.server(settings.connections);
         serve(&gateway, server, listener, health, process.shutdown.clone()).await
     })
@@ -52,6 +53,15 @@ pub(crate) fn load_settings(args: &args::Gateway, log: Option<&str>) -> Result<G
     Ok(settings)
 }
 
+/// Reports the readiness, and logs the address and the routes.
+pub(super) async fn announce(gateway: &Gateway, listener: &Listener, health: &Health) {
+    set_readiness(health, gateway.observer().is_ready()).await;
+    tracing::info!(address = listener.address(), "the gateway serves");
+    for dialect in gateway.dialects() {
+        tracing::info!("{dialect}");
+    }
+}
+
 /// Serves clients until the shutdown, then finishes the accepted requests.
 pub(super) async fn serve(
     gateway: &Gateway,
@@ -60,14 +70,7 @@ pub(super) async fn serve(
     health: Health,
     shutdown: Shutdown,
 ) -> Result<Ended> {
-    let observer = gateway.observer();
-    set_readiness(&health, observer.is_ready()).await;
-    tracing::info!(address = listener.address(), "the gateway serves");
-    for dialect in gateway.dialects() {
-        tracing::info!("{dialect}");
-    }
-
-    let tracker = tokio::spawn(track_readiness(observer, health.clone(), shutdown.clone()));
+    let tracker = tokio::spawn(track_readiness(gateway.observer(), health.clone(), shutdown.clone()));
     let routes = Routes::new(health.service());
     let served = gateway.serve(server, routes, listener, shutdown.token()).await;
     tracker.abort();

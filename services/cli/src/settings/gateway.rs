@@ -102,19 +102,19 @@ pub(crate) struct ShardConnections {
 pub(crate) struct ServedSettings {
     /// Model to serve instead of those in the settings file: a folder, or owner/name on the hub. A gateway needs only
     /// its tokenizer and config.
-    #[arg(long, required = false, value_name = "DIR|OWNER/NAME")]
+    #[arg(long, group = "source", default_value = "", hide_default_value = true, value_name = "DIR|OWNER/NAME")]
     pub(crate) model: String,
     /// LoRA adapter for the model: a folder, or owner/name on the hub. The shards need the same one.
-    #[arg(long, value_name = "DIR|OWNER/NAME", requires = "model")]
+    #[arg(long, value_name = "DIR|OWNER/NAME", requires = "source")]
     #[schemars(example = "/models/helpful-v3")]
     pub(crate) adapter: Option<String>,
     /// LoRA adapters that the replicas compute beside the model, by name. Clients use such a name like that of a model.
     /// The shards need the same ones. A gateway reads their tokenizers; without the files it uses that of the model.
-    #[arg(long, value_name = "NAME=DIR,...", requires = "model")]
+    #[arg(long, value_name = "NAME=DIR,...", requires = "source")]
     #[schemars(example = json!({ "helpful-v3": "/models/helpful-v3" }))]
     pub(crate) adapters: Option<Adapters>,
     /// Name of the model for clients; by default the last part of its path.
-    #[arg(long, value_name = "NAME", requires = "model")]
+    #[arg(long, value_name = "NAME", requires = "source")]
     #[schemars(example = "27b")]
     pub(crate) name: Option<String>,
     /// Other names of the model for clients. Many trainers send the path of their own copy of the model.
@@ -122,24 +122,24 @@ pub(crate) struct ServedSettings {
     pub(crate) aliases: Vec<String>,
     /// Maximum tokens in a conversation; by default the model's limit, or 8192 (the default size of a step) if that is
     /// less.
-    #[arg(long, value_name = "N", requires = "model")]
+    #[arg(long, value_name = "N", requires = "source")]
     #[schemars(example = 4096)]
     pub(crate) max_length: Option<NonZeroUsize>,
     /// File with a chat template to use instead of the model's own. The shards need the same one: it is part of the
     /// fingerprint.
-    #[arg(long, value_name = "FILE", requires = "model")]
+    #[arg(long, value_name = "FILE", requires = "source")]
     #[schemars(example = "/models/27b.jinja")]
     pub(crate) chat_template: Option<PathBuf>,
     /// Reward head, with the rule of the trainer that made it; by default the files decide. The shards need the same one.
-    #[arg(long, value_name = "HEAD", value_parser = super::head_names(), requires = "model")]
+    #[arg(long, value_name = "HEAD", value_parser = super::head_names(), requires = "source")]
     #[schemars(example = &"lm_head")]
     pub(crate) reward_head: Option<String>,
     /// Label that is the score, for a reward head with several; by default score_label of config.json.
-    #[arg(long, value_name = "LABEL", requires = "model")]
+    #[arg(long, value_name = "LABEL", requires = "source")]
     #[schemars(example = &"helpful")]
     pub(crate) score_label: Option<String>,
     /// Rule for the BOS token: one, or as-written; by default the files decide. The shards need the same one.
-    #[arg(long, value_enum, value_name = "RULE", requires = "model")]
+    #[arg(long, value_enum, value_name = "RULE", requires = "source")]
     #[schemars(with = "Option<String>", example = &"as-written")]
     pub(crate) bos: Option<BosName>,
 }

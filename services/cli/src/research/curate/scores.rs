@@ -130,7 +130,7 @@ fn model_fingerprints(scorer: &ScorerArgs) -> Result<ModelFingerprints> {
     }
 
     let ranks = scorer.tensor_parallel;
-    let computes = scorer.compute.computes(ranks, scorer.max_batch_tokens.get())?;
+    let computes = scorer.compute.computes(ranks, scorer.step_tokens().get())?;
     let model = engine::open(&scorer.spec(), &scorer.hub.options(), Purpose::Compute)?;
     let identity = model.identity(&computes, ranks.get())?;
 

@@ -1,0 +1,89 @@
+//! The end of the start of `assay up`: the models, a URL to open, and a command to try.
+
+use std::io::{self, Write as _};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use crate::screen;
+use crate::settings::{GatewaySettings, OutputKind, ServedSettings};
+
+/// The input of the command to try.
+const EXAMPLE_ROW: &str = r#"{"prompt": "2 + 2?", "responses": ["4", "5"]}"#;
+
+/// The facts that a user needs once the server serves.
+pub(super) struct Greeting {
+    models: String,
+    pub(super) url: String,
+    /// The command that scores [`EXAMPLE_ROW`].
+    command: String,
+}
+
+// === impl Greeting ===
+
+impl Greeting {
+    /// Describes a server that listens on `address`.
+    pub(super) fn new(settings: &GatewaySettings, address: &str, output_kind: OutputKind) -> Self {
+        let names: Vec<_> = settings.models.iter().map(ServedSettings::name).collect();
+        let scheme = if settings.tls.is_some() { "https" } else { "http" };
+        let url = format!("{scheme}://{}", reachable_address(address));
+
+        let mut command = format!("assay score --endpoint {}", shell_word(&url));
+        if let [first, _, ..] = names.as_slice() {
+            command += &format!(" --model {}", shell_word(first));
+        }
+        if output_kind == OutputKind::Features {
+            command += " --output-kind features";
+        }
+        if settings.keys.requires_keys() {
+            command.insert_str(0, "ASSAY_API_KEY=YOUR_KEY ");
+        }
+
+        Self { models: names.join(", "), url, command }
+    }
+
+    /// Prints the greeting for a person at a terminal.
+    pub(super) fn print(&self) {
+        let Self { models, url, command } = self;
+        let text = format!(
+            "Serving {models}. Ctrl-C stops it.\n\n  Open  {url}\n  Try   echo '{EXAMPLE_ROW}' |\n          {command}\n"
+        );
+        let _ = writeln!(io::stderr(), "{}", screen::visible_lines(&text));
+    }
+
+    /// Writes the greeting to the log.
+    pub(super) fn log(&self) {
+        let Self { models, url, command } = self;
+        tracing::info!("serving {}: open {url}", screen::visible(models));
+        tracing::info!("try: echo '{EXAMPLE_ROW}' | {}", screen::visible(command));
+    }
+}
+
+/// Replaces the address of all interfaces, which a client cannot connect to, by that of this machine.
+fn reachable_address(address: &str) -> String {
+    match address.parse::<SocketAddr>() {
+        Ok(socket) if socket.ip() == Ipv4Addr::UNSPECIFIED => format!("{}:{}", Ipv4Addr::LOCALHOST, socket.port()),
+        Ok(socket) if socket.ip() == Ipv6Addr::UNSPECIFIED => format!("[{}]:{}", Ipv6Addr::LOCALHOST, socket.port()),
+        _ => address.to_owned(),
+    }
+}
+
+/// Quotes a word if a shell would not read it as it is.
+fn shell_word(word: &str) -> String {
+    let is_plain = word.chars().all(|character| character.is_ascii_alphanumeric() || "-_./:".contains(character));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_fits_the_server() {
+        let model = |name: &str| ServedSettings { name: Some(name.to_owned()), ..ServedSettings::default() };
+        let settings = GatewaySettings { models: vec![model("it's a"), model("b")], ..GatewaySettings::default() };
+
+        let greeting = Greeting::new(&settings, "0.0.0.0:80", OutputKind::Features);
+        let expected = r"assay score --endpoint http://127.0.0.1:80 --model 'it'\''s a' --output-kind features";
+        assert_eq!(greeting.command, expected);
+        assert_eq!(Greeting::new(&settings, "[::]:80", OutputKind::Score).url, "http://[::1]:80");
+    }
+}

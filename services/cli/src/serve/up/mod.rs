@@ -1,0 +1,223 @@
+//! `assay up`: runs a gateway and replicas in one process, and serves clients over the network.
+
+mod greeting;
+mod parent;
+
+use std::io::{self, IsTerminal as _};
+use std::num::NonZeroUsize;
+use std::process::ExitCode;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use engine::{HostedModel, InProcessCluster, Purpose, check_available, memory};
+use gateway::ServedModel;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use runtime::telemetry::{Format, Telemetry};
+use runtime::{Ended, Health, http};
+use tokio::task::spawn_blocking;
+
+use self::greeting::Greeting;
+use self::parent::ReadyFile;
+use super::ServiceProcess;
+use super::args::Up;
+use super::gateway::{announce, serve};
+use crate::args::{check_fits_in_step, step_tokens};
+use crate::settings::{
+    GatewaySettings, RegistrySettings, ServedSettings, Settings as _, ShardConnections, ShardSettings, threads_or_cores,
+};
+
+/// The address of the admin port for a server that may run beside others.
+const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
+/// Interval at which the time of loading is drawn.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The models of the cluster, opened but without their weights.
+struct ClusterModels {
+    /// The models of each worker. A worker has the devices of one replica, and hosts all models.
+    workers: Vec<Vec<HostedModel>>,
+    /// The models as the gateway serves them.
+    served: Vec<ServedModel>,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: Up, log: Option<&str>) -> Result<ExitCode> {
+    let mut settings = load_settings(&args, log)?;
+    // A program, or a person who has set up the log, gets all of it.
+    let is_quiet = io::stderr().is_terminal() && log.is_none() && settings.telemetry == Telemetry::default();
+    if is_quiet {
+        settings.telemetry = Telemetry { log: "warn".to_owned(), format: Format::Brief, otlp: None };
+    }
+
+    let process = ServiceProcess::start("assay-up", &settings.telemetry)?;
+    if settings.registry != RegistrySettings::default() {
+        tracing::warn!("[registry] in the settings is ignored: assay up keeps its registry in memory");
+    }
+    super::warn_of_exposures(settings.exposure());
+    if args.exit_with_stdin {
+        parent::shut_down_with_stdin(process.shutdown.clone())?;
+    }
+
+    process.run(async |process| load_and_serve(process, Arc::new(args), &settings, is_quiet).await)
+}
+
+/// Loads the models, and serves them until the shutdown.
+async fn load_and_serve(
+    process: &ServiceProcess,
+    args: Arc<Up>,
+    settings: &GatewaySettings,
+    is_quiet: bool,
+) -> Result<Ended> {
+    let ready_file = args.ready_file.as_deref().map(ReadyFile::prepare).transpose()?;
+
+    // A download blocks its thread, and must not delay a shutdown.
+    let opening = spawn_blocking({
+        let args = Arc::clone(&args);
+        let models = settings.models.clone();
+        move || open_models(&args, &models)
+    });
+    let ClusterModels { workers, served } = tokio::select! {
+        opened = opening => opened??,
+        () = process.shutdown.begun() => return Ok(Ended::Finished),
+    };
+
+    let listen = &settings.listen;
+    let network = settings.client_network()?;
+    // Find out if the port is in use before loading the weights.
+    drop(network.listen(listen).await.with_context(|| format!("cannot listen on {listen}"))?);
+    let (mut cluster, _) = InProcessCluster::start(workers, settings.options_for(served)).await?;
+
+    let health = Health::new().await;
+    let address = Arc::<OnceLock<String>>::default();
+    let redirects = http::redirect_to_status_page(settings.tls.is_some(), Arc::clone(&address));
+    process.open_admin_port(&settings.http, &health, redirects).await?;
+
+    // The port for clients opens only when a replica is ready.
+    let progress = is_quiet.then(show_loading).transpose()?;
+    tokio::select! {
+        ready = cluster.ready() => ready?,
+        () = process.shutdown.begun() => return Ok(Ended::Finished),
+    }
+    drop(progress);
+    let listener = network.listen(listen).await.with_context(|| format!("cannot listen on {listen}"))?;
+    address.get_or_init(|| listener.address().to_owned());
+
+    let gateway = cluster.gateway();
+    announce(&gateway, &listener, &health).await;
+    let greeting = Greeting::new(settings, listener.address(), args.output_kind);
+    greeting.log();
+    match &ready_file {
+        Some(file) => file.write(&greeting.url)?,
+        None if is_quiet => greeting.print(),
+        None => {}
+    }
+
+    let server = network.server(settings.connections);
+    let ended = tokio::select! {
+        served = serve(&gateway, server, listener, health, process.shutdown.clone()) => served?,
+        error = cluster.failed() => return Err(error.into()),
+    };
+
+    // The gateway has finished the accepted requests or given them up.
+    Ok(ended.and(cluster.leave().await?))
+}
+
+/// Shows that the weights are being loaded, until the result is dropped.
+fn show_loading() -> Result<ProgressBar> {
+    let style = ProgressStyle::with_template("loading the weights, {elapsed}")?;
+    let progress = ProgressBar::new_spinner().with_style(style).with_finish(ProgressFinish::AndClear);
+    progress.enable_steady_tick(REDRAW_INTERVAL);
+    Ok(progress)
+}
+
+/// Merges the settings file and the flags, which take precedence.
+fn load_settings(args: &Up, log: Option<&str>) -> Result<GatewaySettings> {
+    let mut settings: GatewaySettings =
+        args.config.as_deref().map(runtime::config::load).transpose()?.unwrap_or_default();
+    apply_addresses(&mut settings, args);
+    super::apply_flag(&mut settings.models, args.served().map(|served| vec![served]));
+    super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
+    super::apply_keys_flag(&mut settings, args.keys.as_ref());
+    settings.messages = args.messages.options().or(settings.messages);
+
+    settings.check()?;
+    ensure!(!settings.keys.registry, "keys.registry: assay up keeps its registry in memory, use keys.file instead");
+    ensure!(
+        settings.shards == ShardConnections::default(),
+        "shards: assay up connects to its shards in memory, remove this section"
+    );
+    Ok(settings)
+}
+
+/// Sets the addresses of both ports.
+fn apply_addresses(settings: &mut GatewaySettings, args: &Up) {
+    super::apply_flag(&mut settings.listen, args.listen.clone());
+    if let Some(port) = args.port {
+        let host = settings.listen.rsplit_once(':').map_or(settings.listen.as_str(), |(host, _)| host);
+        settings.listen = format!("{host}:{port}");
+    }
+
+    let defaults = GatewaySettings::default();
+    let may_have_neighbors = (args.port.is_some() || args.ready_file.is_some()) && settings.listen != defaults.listen;
+    if may_have_neighbors && settings.http == defaults.http {
+        ANY_LOCAL_PORT.clone_into(&mut settings.http);
+    }
+    super::apply_flag(&mut settings.http, args.http.clone());
+}
+
+/// Locates the models, and reads their small files.
+fn open_models(args: &Up, models: &[ServedSettings]) -> Result<ClusterModels> {
+    let longest = models.iter().filter_map(|model| model.max_length).max();
+    let step_tokens = step_tokens(args.max_batch_tokens, longest);
+    let worker_settings = worker_settings(args, models, step_tokens)?;
+    let hub = args.hub.options();
+    let open = |model: &ServedSettings| {
+        engine::open(&model.spec().with_output(args.output_kind.into()), &hub, Purpose::Compute)
+    };
+    let opened = models.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+
+    let mut served = Vec::new();
+    for (settings, model) in models.iter().zip(&opened) {
+        let model = model.serve(settings.served_spec(step_tokens.get()))?;
+        check_fits_in_step(model.max_length, step_tokens.get())?;
+        served.push(model);
+    }
+
+    let mut workers = Vec::new();
+    for worker in &worker_settings {
+        let mut hosted = Vec::new();
+        for (settings, model) in worker.per_model().iter().zip(&opened) {
+            hosted.push(model.host(&settings.replica_spec()?, &hub)?);
+        }
+        workers.push(hosted);
+    }
+    for hosted in &workers {
+        memory::check_models_fit(hosted.iter().map(|(options, _)| options))?;
+    }
+
+    Ok(ClusterModels { workers, served })
+}
+
+/// Divides the devices and threads among the workers, one for each replica. Each worker hosts all models.
+fn worker_settings(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsize) -> Result<Vec<ShardSettings>> {
+    let models: Vec<_> = models.iter().map(|model| model.to_shard_model(args.output_kind)).collect();
+    let threads = NonZeroUsize::new(threads_or_cores(args.threads) / args.replicas).unwrap_or(NonZeroUsize::MIN);
+    let ranks = args.tensor_parallel.get();
+    let devices = args.compute.device.clone().unwrap_or_default().per_replica(args.replicas.get(), ranks)?;
+
+    let mut workers = Vec::new();
+    for (number, device) in devices.into_iter().enumerate() {
+        check_available(&device.computes(args.compute.dtype, ranks, step_tokens.get())?)?;
+        workers.push(ShardSettings {
+            models: models.clone(),
+            replica: format!("replica-{number}"),
+            tensor_parallel: args.tensor_parallel,
+            device,
+            dtype: args.compute.dtype,
+            threads: Some(threads),
+            max_batch_tokens: step_tokens,
+            ..ShardSettings::default()
+        });
+    }
+    Ok(workers)
+}

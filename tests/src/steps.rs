@@ -75,8 +75,8 @@ fn any_model_can_be_read_after_a_token() {
     assert!(plain.iter().all(|line| line.get("steps").is_none()));
 
     let unknown = score(&golden(MODEL), &["--step-token", "<nope>"], messages(&rows[..1]));
-    let output = format!("{:?}{}", unknown.lines, unknown.call.stderr);
-    assert!(output.contains("the model has no token"), "{output}");
+    assert_eq!((unknown.call.status, unknown.lines.len()), (Some(2), 0));
+    assert!(unknown.call.stderr.contains("--step-token: the model has no token"), "{}", unknown.call.stderr);
 }
 
 #[test]

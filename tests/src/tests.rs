@@ -61,6 +61,7 @@ mod trainers;
 mod trial;
 mod tuples;
 mod up;
+mod up_commands;
 mod up_start;
 mod worker;
 mod yarn;

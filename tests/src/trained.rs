@@ -88,7 +88,7 @@ fn a_tied_embedding_may_be_stored_as_the_language_models_head() {
 fn a_language_model_without_a_head_is_told_from_a_reward_model() {
     let fields = json!({"architectures": ["Qwen3ForCausalLM"], "id2label": null});
     let headless = |name: &str| if name == "score.weight" { String::new() } else { name.to_owned() };
-    check_refused("qwen3", &fields, headless, &["score.weight", "model.norm.weight", "language model", "`assay fit`"]);
+    check_refused("qwen3", &fields, headless, &[": this is a language model", "`assay fit`"]);
 }
 
 #[test]

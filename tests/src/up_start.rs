@@ -17,14 +17,14 @@ use crate::folder::Fn;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server that ends when its standard input is closed, also by a test that fails.
-struct ChildServer {
+pub(crate) struct ChildServer {
     child: Child,
     ready_file: PathBuf,
     _folder: TempDir,
 }
 
 impl ChildServer {
-    fn start(arguments: &[&str]) -> Self {
+    pub(crate) fn start(arguments: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let ready_file = folder.path().join("url");
         let mut command = command(arguments);
@@ -32,7 +32,7 @@ impl ChildServer {
         Self { child: command.spawn().unwrap(), ready_file, _folder: folder }
     }
 
-    fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         wait_until("the ready file is there", WAIT_TIMEOUT, || self.ready_file.exists());
         fs::read_to_string(&self.ready_file).unwrap().strip_suffix('\n').unwrap().to_owned()
     }

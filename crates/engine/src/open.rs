@@ -121,12 +121,30 @@ impl OpenModel {
     fn check_before_download(&self) -> Result<()> {
         self.variants().try_for_each(|variant| variant.build_encoder().map(drop))?;
 
-        let has_no_adapter = self.variants().all(|variant| variant.adapter.is_none());
-        if self.main.config.output == Output::Score && self.lacks_head() && has_no_adapter {
+        if self.cannot_score() {
             let problem = format!("the index of the weights names no reward head{NO_HEAD_ADVICE}");
             return Err(Error::Files { place: self.base.source.to_string(), problem });
         }
         Ok(())
+    }
+
+    /// Refuses a language model whose weights are on disk. Other weights without a known head fail when they are loaded,
+    /// with a list of their tensors.
+    pub(crate) fn refuse_language_model(&self) -> Result<()> {
+        if self.cannot_score()
+            && let Err(error) = model::describe_head(&self.main.config, &self.main.checkpoint.weights, None)
+            && error.to_string().ends_with(NO_HEAD_ADVICE)
+        {
+            let problem = NO_HEAD_ADVICE.trim_start_matches("; ").to_owned();
+            return Err(Error::Files { place: self.base.source.to_string(), problem });
+        }
+        Ok(())
+    }
+
+    /// Returns true if scores are wanted, and neither the model nor an adapter can have a reward head.
+    fn cannot_score(&self) -> bool {
+        let has_no_adapter = self.variants().all(|variant| variant.adapter.is_none());
+        self.main.config.output == Output::Score && self.lacks_head() && has_no_adapter
     }
 
     /// Returns true if all weights are on disk.

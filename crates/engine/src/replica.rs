@@ -82,6 +82,7 @@ impl OpenModel {
     /// # Errors
     /// If the model does not fit the ranks or the devices, or its weights cannot be read.
     pub fn host(&self, replica: &ReplicaSpec, hub: &HubOptions) -> Result<HostedModel> {
+        self.refuse_language_model()?;
         let options = self.worker_options(replica)?;
 
         let opener = VersionOpener {

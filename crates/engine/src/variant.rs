@@ -172,11 +172,25 @@ impl Variant {
         for warning in self.config.warnings().iter().chain(encoder.warnings()).chain(&self.head.warnings) {
             tracing::warn!("{warning}");
         }
+        if let Some(warning) = encoder.pipeline_warning().filter(|_| self.may_have_foreign_head()) {
+            tracing::warn!("{warning}");
+        }
         if encoder.template_source().is_none() {
             tracing::warn!("the model has no chat template: only text and input_ids can be scored");
         }
         self.warn_about_uncertain_rule(&encoder);
         Ok(encoder)
+    }
+
+    /// Returns true unless this is a language model, or Assay has trained the head, with the tokens that it also scores.
+    fn may_have_foreign_head(&self) -> bool {
+        let is_language_model = self.selected_head.is_none()
+            && self.adapter.is_none()
+            && self.class().is_some_and(|class| class.ends_with("ForCausalLM"));
+        let config = self.checkpoint.adapter.as_ref().map_or(&self.checkpoint.config, |adapter| &adapter.config);
+        let is_own = ["train.json", "fit.json"].iter().any(|report| config.with_file_name(report).exists());
+
+        !is_language_model && !is_own
     }
 
     /// Builds the encoder without logging warnings.

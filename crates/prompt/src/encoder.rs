@@ -54,6 +54,7 @@ pub struct Encoder {
     vocab_size: Option<u32>,
 
     warnings: Vec<String>,
+    pipeline_warning: Option<String>,
 }
 
 /// The template named `tool_use`, which renders the conversations that have tools.
@@ -75,9 +76,8 @@ impl Encoder {
         if let (Some(failure), Some(source)) = (template.as_ref().and_then(ChatTemplate::failure), &template_source) {
             warnings.push(format!("{source}: {failure}; messages may be refused, but text and token ids still work"));
         }
-        if config.model.is_before_transformers_5 && class.replaces_pipeline(&tokenizer_file, config.class_settings) {
-            warnings.push(class.replaced_pipeline_warning());
-        }
+        let has_other_pipeline =
+            config.model.is_before_transformers_5 && class.replaces_pipeline(&tokenizer_file, config.class_settings);
 
         let tokenizer = Tokenizer::new(tokenizer_file, class, &config)?;
         let literals = template.as_ref().map(ChatTemplate::literals).unwrap_or_default();
@@ -113,6 +113,7 @@ impl Encoder {
             normalization: config.model.normalization,
             vocab_size: sources.vocab_size,
             warnings,
+            pipeline_warning: has_other_pipeline.then(|| class.replaced_pipeline_warning()),
         })
     }
 
@@ -184,6 +185,12 @@ impl Encoder {
     /// Returns warnings for the operator: unknown fields, a template that always fails.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    /// Returns a warning if texts are split differently than by transformers 4, which has saved the model. It matters
+    /// only for a reward head that was trained with that version.
+    pub fn pipeline_warning(&self) -> Option<&str> {
+        self.pipeline_warning.as_deref()
     }
 
     /// Returns the origin of the chat template; `None` if the model has none.

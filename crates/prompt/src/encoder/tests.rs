@@ -384,7 +384,7 @@ fn transformers_4_models_get_a_warning_if_their_tokenizer_is_read_differently() 
             ),
             ..Sources::default()
         };
-        Encoder::new(&sources).unwrap().warnings().concat()
+        Encoder::new(&sources).unwrap().pipeline_warning().unwrap_or_default().to_owned()
     };
 
     let warning = warnings(LLAMA, "GPT2Tokenizer", "llama", "4.57.3");

@@ -11,8 +11,9 @@ use runtime::tls::ClientTls;
 /// The gateways, and the access to them.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct EndpointArgs {
-    /// Gateways: http://host:port, https://host:port or host:port, such as http://localhost:7600
-    #[arg(long, value_name = "URL,...", value_delimiter = ',', required = true)]
+    /// Gateways: http://host:port, https://host:port or host:port
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', default_value = "http://127.0.0.1:7600")]
+    #[arg(env = "ASSAY_URL", hide_env_values = true)]
     pub(crate) endpoint: Vec<EndpointAddress>,
 
     #[command(flatten)]
@@ -110,6 +111,7 @@ impl FromStr for EndpointAddress {
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid = || "expected http://host:port, https://host:port or host:port".to_owned();
 
+        let text = text.trim();
         let (secure, rest) = match text.split_once("://") {
             None => (None, text),
             Some(("http", rest)) => (Some(false), rest),

@@ -39,7 +39,6 @@ fn local_and_remote_scoring_flags_are_mutually_exclusive() {
     }
     assert_eq!(error_kind("assay score"), missing);
     assert_eq!(error_kind("assay score --endpoint a:1 --key f"), missing);
-    assert_eq!(error_kind("assay status"), missing);
     let parsed = Args::try_parse_from("assay score --endpoint a:1,https://b:2 --max-length 9".split(' ')).unwrap();
     let Command::Score(score) = parsed.command else { panic!("it is score") };
     let ScorerArgs { remote, model, .. } = score.scorer;
@@ -56,4 +55,24 @@ fn watch_takes_an_optional_interval() {
     assert_eq!(watch("assay status --endpoint a:1"), None);
     assert_eq!(watch("assay status --endpoint a:1 --watch"), Some(Duration::from_secs(2)));
     assert_eq!(watch("assay status --endpoint a:1 --watch 0.5 --json"), Some(Duration::from_millis(500)));
+}
+
+/// Checks the lines that are laid out by hand: indented ones, and those of a paragraph with several.
+fn check_width(text: Option<&clap::builder::StyledStr>, max_width: usize, too_wide: &mut Vec<String>) {
+    let text = text.map(ToString::to_string).unwrap_or_default();
+    let laid_out = text.split("\n\n").filter(|paragraph| paragraph.starts_with(' ') || paragraph.contains('\n'));
+    too_wide.extend(laid_out.flat_map(str::lines).filter(|line| line.len() > max_width).map(str::to_owned));
+}
+
+#[test]
+fn examples_and_tables_of_the_help_fit_into_100_columns() {
+    let mut too_wide = Vec::new();
+    let mut commands = vec![<Args as clap::CommandFactory>::command()];
+    while let Some(command) = commands.pop() {
+        check_width(command.get_long_about(), 100, &mut too_wide);
+        // the help of a flag is indented by 10
+        command.get_arguments().for_each(|argument| check_width(argument.get_long_help(), 90, &mut too_wide));
+        commands.extend(command.get_subcommands().cloned());
+    }
+    assert!(too_wide.is_empty(), "{too_wide:#?}");
 }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use anyhow::Result;
 use engine::{OpenModel, Variant};
+use indicatif::DecimalBytes;
 use model::{AdapterRanks, Compute, Device};
 use prompt::Encoder;
 use protocol::Fingerprints;
@@ -183,8 +184,7 @@ impl Description {
 
     /// Formats the memory of the weights.
     fn memory(&self) -> String {
-        let weights =
-            format!("{} bytes of weights, computed in {}", format_count(self.bytes_of_rank as f64), self.dtype);
+        let weights = format!("{} of weights, computed in {}", DecimalBytes(self.bytes_of_rank as u64), self.dtype);
         if self.ranks == 1 { weights } else { format!("{weights} on each of {} ranks", self.ranks) }
     }
 
@@ -225,8 +225,7 @@ impl fmt::Display for Description {
         }
 
         for (name, AdapterDescription { bytes, fingerprint, readout }) in &self.adapters {
-            let bytes =
-                bytes.map(|bytes| format!("{} bytes of weights, ", format_count(bytes as f64))).unwrap_or_default();
+            let bytes = bytes.map(|bytes| format!("{} of weights, ", DecimalBytes(bytes as u64))).unwrap_or_default();
             writeln!(f, "beside it        {name}: {bytes}fingerprint {}", self.or_unknown(fingerprint.as_ref()))?;
 
             // An adapter shows its head, and only the rules that differ from the model's.

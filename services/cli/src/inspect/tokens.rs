@@ -89,7 +89,7 @@ fn describe_bos(bos: Bos) -> String {
         Bos::Kept => "one was there".to_owned(),
         Bos::Added => "added".to_owned(),
         Bos::Deduplicated { removed } => format!("{removed} too many were taken away"),
-        Bos::NotUsed => "the model takes none".to_owned(),
+        Bos::NotUsed => "as in the text: none is added or removed".to_owned(),
         Bos::Unchanged => "token ids are taken as they are".to_owned(),
     }
 }

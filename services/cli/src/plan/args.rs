@@ -20,7 +20,8 @@ use super::gpus::{self, Gpu};
 ///     assay bench --endpoint URL --concurrency 512 --tokens 1024 --json bench.json --gpu h200
 ///     assay plan ... --bench bench.json
 ///
-/// Nothing is loaded or downloaded, and no GPU is needed. The exit status is 1 if no layout is possible.
+/// Nothing is loaded or downloaded, and no GPU is needed. The exit status is 1 if no layout is
+/// possible.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Plan {

@@ -12,6 +12,10 @@ use crate::args::{EndpointArgs, parse_duration, parse_tenant};
 
 /// Show the state of a gateway, its models and their replicas
 ///
+/// READY replicas accept work, and those on STANDBY have weights that are not served. OPEN counts the conversations
+/// without an answer. Their tokens are WAITING in the gateway, or SENT to replicas. TOKENS/S is the current speed.
+/// RETRIED counts the work that was sent again after a fault.
+///
 /// The exit status is 0 if each model has a ready replica, 1 if one has none, and 2 if no gateway could be reached.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Status {

@@ -7,12 +7,13 @@ use std::path::PathBuf;
 use crate::args::{ScorerArgs, parse_column};
 use crate::settings::OutputKind;
 
-/// Score conversations from JSON Lines or Parquet
+/// Score conversations from JSON Lines, JSON, CSV or Parquet
 ///
-///     assay score --model Skywork/Skywork-Reward-V2-Qwen3-0.6B --input data.jsonl --output scores.jsonl
+///     assay score --model Skywork/Skywork-Reward-V2-Qwen3-0.6B \
+///         --input data.jsonl --output scores.jsonl
 ///
 /// Each row of the input has one of these forms:
-///     {"id"?, "messages": [{"role": "user", "content": "..."}, ..., {"role": "assistant", "content": "..."}]}
+///     {"id"?, "messages": [{"role": "user", "content": "..."}, ..., {"role": "assistant", ...}]}
 ///     {"id"?, "prompt": [messages] or "text", "responses": ["...", ...]}
 ///     {"id"?, "prompt"?, "chosen": "..." or [messages], "rejected": the same}
 ///     {"id"?, "text": "rendered conversation"}
@@ -48,10 +49,8 @@ pub(crate) struct Score {
 
     /// Values to write for each conversation [default: score]
     ///
-    /// - score: the output of the reward model's head
-    /// - features: the input of the head, which is the hidden state of the last token after the final norm. Works with
-    ///   any language model. The output has `features`, a list of numbers, instead of `scores`
-    #[arg(long, value_enum, default_value_t, hide_default_value = true, value_name = "KIND", verbatim_doc_comment)]
+    /// Any language model has features. The output then has `features`, a list of numbers, instead of `scores`.
+    #[arg(long, value_enum, default_value_t, hide_default_value = true, value_name = "KIND")]
     pub(crate) output_kind: OutputKind,
 
     /// Normalize scores: subtract the mean in the model's config.json, and divide by the standard deviation. OpenRLHF
@@ -60,7 +59,8 @@ pub(crate) struct Score {
     pub(crate) normalize: bool,
 
     /// Also read scores after each of these tokens, such as the one that ends a turn; the output has them as `steps`.
-    /// Process reward models have a default token
+    /// Tokens of the prompt count too: `assay inspect --step-token` shows the positions. Process reward models have a
+    /// default token
     #[arg(long, value_name = "TOKEN")]
     pub(crate) step_token: Option<String>,
 

@@ -188,6 +188,7 @@ fn report(stats: &ScoreStats, stats_file: Option<File>, first_failure: Option<&s
 
     if let Some(first) = first_failure {
         let ScoreStats { conversations, failed, .. } = stats;
+        let first = crate::screen::visible(first);
         tracing::warn!("{failed} of {} conversations have no score; the first: {first}", conversations + failed);
     }
     Ok(())

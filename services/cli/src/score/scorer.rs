@@ -1,9 +1,9 @@
 //! The source of scores that the flags select: remote gateways, or a gateway with one replica in this process.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use client::{Client, Endpoint};
+use anyhow::{Result, bail, ensure};
+use client::{Client, Endpoint, Endpoints, RequestParams};
 use engine::ModelSpec;
 use job::{JobRow, JobSummary, RowSink, ScoreSettings, ScoreStats, ScoringJob};
 use model::Output;
@@ -14,6 +14,9 @@ use super::hints::{explain_client_error, explain_job_error};
 use super::local_cluster::{ClusterPlan, LocalCluster};
 use crate::args::{LimitArgs, ReadoutArgs, ScorerArgs};
 use crate::connection;
+
+/// Timeout of the request that checks `--step-token`.
+const STEP_TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A checked choice of the source. Nothing has been loaded or connected yet.
 pub(crate) struct ScorerPlan {
@@ -113,9 +116,31 @@ impl ScorerPlan {
             }
         };
 
-        let client = Client::connect(endpoints, self.options).await.map_err(explain_client_error)?;
+        let options = self.options.request_options.clone();
+        let client = Client::connect(endpoints.clone(), self.options).await.map_err(explain_client_error)?;
+        if !options.step_token.is_empty() {
+            check_step_token(endpoints, options).await?;
+        }
         Ok((client, scorer))
     }
+}
+
+/// Asks a gateway if it accepts the step token, which would otherwise fail in each row. Other errors are left to the job.
+async fn check_step_token(endpoints: Vec<Endpoint>, options: v1::Options) -> Result<()> {
+    let mut endpoints = Endpoints::new(endpoints)?;
+    let params = RequestParams { options, timeout: Some(STEP_TOKEN_TIMEOUT), ..RequestParams::default() };
+
+    for _ in 0..endpoints.count() {
+        let Ok(gateway) = endpoints.dial().await else { continue };
+        let item = v1::Item::from(v1::item::Input::Text("a".to_owned()));
+        if let Err(status) = gateway.tokenize(vec![item], &params).await
+            && let Some((_, problem)) = status.message().split_once("step_token: ")
+        {
+            bail!("--step-token: {problem}");
+        }
+        break;
+    }
+    Ok(())
 }
 
 /// Returns the options of a request in the protocol.

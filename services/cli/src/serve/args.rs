@@ -102,7 +102,8 @@ pub(crate) struct Up {
 ///
 ///     assay gateway --model /models/reward --etcd http://10.0.0.1:2379,http://10.0.0.2:2379
 ///
-/// Flags take precedence over --config. `assay config show gateway` prints all settings and their defaults.
+/// Flags take precedence over --config. `assay config show gateway` prints all settings and their
+/// defaults.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Gateway {
@@ -136,14 +137,18 @@ pub(crate) struct Gateway {
 ///
 /// Or one rank in each of two processes, which find each other through etcd:
 ///
-///     assay shard --model /models/reward --replica a --tensor-parallel 2 --ranks 0..1 --listen 10.0.0.5:7610 ...
-///     assay shard --model /models/reward --replica a --tensor-parallel 2 --ranks 1..2 --listen 10.0.0.6:7610 ...
+///     assay shard --model /models/reward --replica a --tensor-parallel 2 \
+///         --ranks 0..1 --listen 10.0.0.5:7610 ...
+///     assay shard --model /models/reward --replica a --tensor-parallel 2 \
+///         --ranks 1..2 --listen 10.0.0.6:7610 ...
 ///
 /// On GPUs each rank has its own. To run the second of two ranks on GPU 1 of its machine:
 ///
-///     assay shard --model /models/reward --replica a --tensor-parallel 2 --ranks 1..2 --device cuda:1 ...
+///     assay shard --model /models/reward --replica a --tensor-parallel 2 \
+///         --ranks 1..2 --device cuda:1 ...
 ///
-/// Flags take precedence over --config. `assay config show shard` prints all settings and their defaults.
+/// Flags take precedence over --config. `assay config show shard` prints all settings and their
+/// defaults.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Shard {

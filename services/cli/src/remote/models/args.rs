@@ -11,13 +11,13 @@ use crate::args::{EndpointArgs, parse_column, parse_duration};
 
 /// Load, promote and roll back the weights of a model while it serves
 ///
-///     assay models load /models/step-2000 --endpoint http://localhost:7600
-///     assay models promote 2 --endpoint http://localhost:7600
-///     assay models rollback --endpoint http://localhost:7600
+///     assay models load /models/step-2000
+///     assay models promote 2
+///     assay models rollback
 ///
-/// Replicas load a version beside the one that is served. All gateways switch to a promoted version at the same point,
-/// and no call gets scores of both. With API keys, this needs a key created with --manages-models. Without them, the
-/// gateway must listen on a loopback address.
+/// Replicas load a version beside the one that is served. All gateways switch to a promoted version
+/// at the same point, and no call gets scores of both. With API keys, this needs a key created with
+/// --manages-models. Without them, the gateway must listen on a loopback address.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Models {
@@ -28,11 +28,11 @@ pub(crate) struct Models {
 /// The subcommands of `assay models`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ModelsCommand {
-    /// List the versions that replicas hold, and the latest changes
+    /// List the versions that replicas hold, and the latest changes; of all models without --model
     List {
         #[command(flatten)]
         target: ServedModel,
-        /// Print JSON
+        /// Print JSON: an object, or a list of them for several models
         #[arg(long)]
         json: bool,
     },
@@ -112,10 +112,10 @@ pub(crate) enum ModelsCommand {
         #[command(flatten)]
         target: ServedModel,
     },
-    /// Serve the weights that a file names: load, promote, and unload what is not needed any more
+    /// Serve the weights that a file names: load, promote, and unload the rest
     ///
-    /// The file has a table for each model, with the weights to serve. If they are served already, nothing happens, so
-    /// the command can run after each change of the file:
+    /// The file has a table for each model, with the weights to serve. If they are served already,
+    /// nothing happens, so the command can run after each change of the file:
     ///
     ///     [skywork]
     ///     source = "/models/step-2000"      # a folder, or owner/name on the hub

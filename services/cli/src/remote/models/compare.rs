@@ -38,7 +38,7 @@ pub(super) async fn run(
         let Some(comparison) = next.and_then(|response| response.comparison) else { break };
         last = comparison;
         if redraws {
-            screen::print(&clear_screen(&format_comparison(&last)))?;
+            screen::redraw(&format_comparison(&last))?;
         }
     }
 
@@ -48,13 +48,10 @@ pub(super) async fn run(
     if json {
         return Ok(serde_json::to_string_pretty(&last)? + "\n");
     }
-    let text = format_comparison(&last);
-    Ok(if redraws { clear_screen(&text) } else { text })
-}
-
-/// Replaces the content of the terminal.
-fn clear_screen(text: &str) -> String {
-    format!("\x1b[H\x1b[J{text}")
+    if redraws {
+        screen::redraw("")?;
+    }
+    Ok(format_comparison(&last))
 }
 
 /// Formats a comparison for people.
@@ -74,7 +71,8 @@ pub(super) fn format_comparison(comparison: &VersionComparison) -> String {
     rows.add_row(["standard deviation", &format!("{deviation:.4}")]);
     rows.add_row(["greatest difference", &format!("{greatest:.4}")]);
     if pairs > 0 {
-        rows.add_row(["same order", &format!("{:.1} % of {pairs} pairs", 100.0 * agreement)]);
+        let noun = if pairs == 1 { "pair" } else { "pairs" };
+        rows.add_row(["same order", &format!("{:.1} % of {pairs} {noun}", 100.0 * agreement)]);
     }
     text.push_str(render_table(&rows).trim_start());
 

@@ -44,10 +44,7 @@ pub(crate) fn run(args: &Models) -> Result<ExitCode> {
 
 async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
     let text = match command {
-        ModelsCommand::List { target, json } => {
-            let versions = ModelClient::connect(target).await?.versions().await?;
-            if *json { serde_json::to_string_pretty(&versions)? + "\n" } else { table::format_versions(&versions) }
-        }
+        ModelsCommand::List { target, json } => list(ModelClient::connect(target).await?, *json).await?,
         ModelsCommand::Load { target, weights, replace: true, .. } => {
             replace::run(&ModelClient::connect(target).await?, weights).await?
         }
@@ -94,6 +91,31 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Lists the versions of the client's model, or of all models if it names none.
+async fn list(mut client: ModelClient, json: bool) -> Result<String> {
+    let mut names = vec![client.model.clone()];
+    if client.model.is_empty() {
+        let models = client.gateway.models().await.map_err(|status| client.error(&status))?;
+        names = models.into_iter().map(|model| model.name).collect();
+    }
+
+    let mut listed: Vec<ModelVersions> = Vec::new();
+    for name in names {
+        client.model = name;
+        let versions = client.versions().await?;
+        // A named adapter has the versions of its base.
+        if listed.iter().all(|other| other.model != versions.model) {
+            listed.push(versions);
+        }
+    }
+
+    Ok(match listed.as_slice() {
+        [versions] if json => serde_json::to_string_pretty(versions)? + "\n",
+        _ if json => serde_json::to_string_pretty(&listed)? + "\n",
+        _ => listed.iter().map(table::format_versions).collect::<Vec<_>>().join("\n"),
+    })
+}
+
 // === impl ModelClient ===
 
 impl ModelClient {
@@ -121,11 +143,22 @@ impl ModelClient {
         anyhow!("{}: {}", self.gateway.name, status_text(status))
     }
 
-    /// Loads a version, and waits until all replicas have it.
+    /// Loads a version, and waits until all replicas have it. If one fails before any has it, it is unloaded again.
     async fn load(&self, weights: &WeightsArgs) -> Result<u64> {
         let generation = self.request(VersionAction::Load, weights.request()).await?;
-        self.wait_until_ready(generation).await?;
-        Ok(generation)
+        let Err(error) = self.wait_until_ready(generation).await else { return Ok(generation) };
+
+        let versions = self.versions().await?;
+        let has_failed = |version: &&ModelVersion| version.replicas_ready == 0 && !version.problems.is_empty();
+        match find_version(&versions, generation).filter(has_failed) {
+            Some(version) if self.unload(generation).await.is_ok() => {
+                bail!(
+                    "{}\ngeneration {generation} is unloaded again, and nothing has changed",
+                    version.problems.join("\n")
+                )
+            }
+            _ => Err(error),
+        }
     }
 
     /// Unloads a version, and waits until no replica has it.

@@ -72,7 +72,7 @@ async fn wait_until_promoted(client: &ModelClient, generation: u64) -> Result<()
 fn progress_message(progress: &ReplacementProgress) -> String {
     match progress.changing.as_slice() {
         [] => "replicas are switching to the new weights".to_owned(),
-        changing => format!("switching {} to the new weights", changing.join(", ")),
+        changing => format!("switching {} to the new weights", crate::screen::visible(&changing.join(", "))),
     }
 }
 

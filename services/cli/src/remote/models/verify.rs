@@ -67,13 +67,19 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
     screen::print(&text)?;
 
     if let Some(first) = failures.first() {
-        tracing::error!("{failed} conversations have no score to compare, the first is {first}");
+        tracing::error!("conversations without a score to compare: {failed}; the first is {}", screen::visible(first));
     }
     let is_close = comparison.greatest <= args.tolerance;
     if !is_close {
-        tracing::error!("a score differs by {}, which exceeds --tolerance {}", comparison.greatest, args.tolerance);
+        let difference = format_difference(comparison.greatest);
+        tracing::error!("a score differs by {difference}, which exceeds --tolerance {}", args.tolerance);
     }
     Ok(if is_close && failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(crate::EXIT_SOME_FAILED) })
+}
+
+/// Rounds a difference as the table does, unless that would hide it.
+fn format_difference(difference: f64) -> String {
+    if difference < 0.001 { format!("{difference:.2e}") } else { format!("{difference:.4}") }
 }
 
 fn read_rows(files: &[PathBuf]) -> impl Iterator<Item = Unparsed> + Send + use<> {

@@ -3,6 +3,7 @@
 mod scores;
 mod tables;
 
+use std::fmt::Write as _;
 use std::future::pending;
 use std::io::{self, IsTerminal as _};
 use std::pin::pin;
@@ -20,8 +21,16 @@ use super::args;
 use crate::connection;
 use crate::screen;
 
-/// Moves a terminal's cursor to the upper left, and clears the screen.
-const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+/// The status of a gateway, with the facts that need other calls.
+struct GatewayReport {
+    /// The URL of the gateway.
+    endpoint: String,
+    status: v1::GetStatusResponse,
+    /// The names of the models that `assay models sleep` has unloaded.
+    asleep: Vec<String>,
+    /// True if the rates are those since an earlier status, and not the gateway's own.
+    has_measured_rates: bool,
+}
 
 /// Runs the command.
 pub(crate) fn run(args: &args::Status) -> Result<ExitCode> {
@@ -42,7 +51,9 @@ async fn watch(mut poller: StatusPoller, args: &args::Status) -> Result<ExitCode
 
         // With `--watch` an error does not end the command: the gateway may come back.
         let (exit_code, text) = match result {
-            Ok(status) => (if is_ready(&status) { 0 } else { crate::EXIT_SOME_FAILED }, render_status(&status, args)?),
+            Ok(report) => {
+                (if is_ready(&report.status) { 0 } else { crate::EXIT_SOME_FAILED }, render_report(report, args)?)
+            }
             Err(error) if args.watch.is_none() => return Err(error),
             Err(error) if args.json => {
                 tracing::warn!("{error:#}");
@@ -50,7 +61,7 @@ async fn watch(mut poller: StatusPoller, args: &args::Status) -> Result<ExitCode
             }
             Err(error) => (crate::EXIT_ERROR, format!("{error:#}\n")),
         };
-        let is_pipe_open = screen::print(&if in_place { format!("{CLEAR_SCREEN}{text}") } else { text })?;
+        let is_pipe_open = if in_place { screen::redraw(&text)? } else { screen::print(&text)? };
 
         let Some(interval) = args.watch.filter(|_| is_pipe_open) else { return Ok(ExitCode::from(exit_code)) };
         tokio::select! {
@@ -72,20 +83,42 @@ fn is_ready(status: &v1::GetStatusResponse) -> bool {
     status.models.iter().all(|model| model.replicas_ready > 0)
 }
 
-fn render_status(status: &v1::GetStatusResponse, args: &args::Status) -> Result<String> {
-    let json = StatusJson { ready: is_ready(status), status };
+fn render_report(report: GatewayReport, args: &args::Status) -> Result<String> {
+    let json = StatusJson { ready: is_ready(&report.status), asleep: &report.asleep, status: &report.status };
     Ok(match (args.json, args.watch) {
-        (false, None) => tables::render(status),
-        (false, Some(_)) => tables::render(status) + "\n",
+        (false, None) => render_text(report),
+        (false, Some(_)) => render_text(report) + "\n",
         (true, None) => serde_json::to_string_pretty(&json)? + "\n",
         (true, Some(_)) => serde_json::to_string(&json)? + "\n",
     })
+}
+
+/// Formats a report for people.
+fn render_text(report: GatewayReport) -> String {
+    let GatewayReport { endpoint, mut status, asleep, has_measured_rates } = report;
+
+    // The gateway's own rate leaves out idle time, so it keeps its value after the last call.
+    for model in status.models.iter_mut().filter(|model| !has_measured_rates && model.conversations == 0) {
+        model.tokens_per_second = 0.0;
+    }
+    status.gateway = match status.gateway.as_str() {
+        "gateway" => format!("at {endpoint}"),
+        name => format!("{name} at {endpoint}"),
+    };
+
+    let mut text = tables::render(&status);
+    for model in asleep {
+        let _ = writeln!(text, "\n{model} is asleep: calls wait until `assay models wake`");
+    }
+    text
 }
 
 /// The status for scripts.
 #[derive(Serialize)]
 struct StatusJson<'a> {
     ready: bool,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    asleep: &'a [String],
     #[serde(flatten)]
     status: &'a v1::GetStatusResponse,
 }
@@ -107,6 +140,17 @@ fn measure_since(status: &mut v1::GetStatusResponse, previous: &v1::GetStatusRes
     }
 }
 
+/// Returns the names of the models that sleep. A gateway that does not show its versions has none.
+async fn sleeping_models(gateway: &GatewayConnection, status: &v1::GetStatusResponse) -> Vec<String> {
+    let mut asleep = Vec::new();
+    for model in status.models.iter().filter(|model| model.replicas_ready == 0) {
+        if gateway.versions(&model.name).await.is_ok_and(|versions| versions.asleep) {
+            asleep.push(model.name.clone());
+        }
+    }
+    asleep
+}
+
 /// A client that polls the gateways.
 struct StatusPoller {
     endpoints: Endpoints,
@@ -119,11 +163,11 @@ struct StatusPoller {
 
 impl StatusPoller {
     /// Reads the status of the same gateway as before, or of the first that responds.
-    async fn read(&mut self) -> Result<v1::GetStatusResponse> {
+    async fn read(&mut self) -> Result<GatewayReport> {
         if let Some(gateway) = self.gateway.take()
             && let Ok(status) = gateway.status().await
         {
-            return Ok(self.record(gateway, status));
+            return Ok(self.record(gateway, status).await);
         }
 
         let mut reasons = Vec::new();
@@ -131,7 +175,7 @@ impl StatusPoller {
         for _ in 0..self.endpoints.count() {
             let (name, error) = match self.endpoints.dial().await {
                 Ok(gateway) => match gateway.status().await {
-                    Ok(status) => return Ok(self.record(gateway, status)),
+                    Ok(status) => return Ok(self.record(gateway, status).await),
                     Err(error) => (gateway.name, error),
                 },
                 Err(failure) => failure,
@@ -147,16 +191,19 @@ impl StatusPoller {
     }
 
     /// Remembers a gateway and its status. Returns the status with the rates since the previous one.
-    fn record(&mut self, gateway: GatewayConnection, mut status: v1::GetStatusResponse) -> v1::GetStatusResponse {
+    async fn record(&mut self, gateway: GatewayConnection, mut status: v1::GetStatusResponse) -> GatewayReport {
         let now = Instant::now();
         let reported = status.clone();
         if let Some((last_time, last)) = &self.last {
             measure_since(&mut status, last, now - *last_time);
         }
 
+        let asleep = sleeping_models(&gateway, &status).await;
+        let report =
+            GatewayReport { endpoint: gateway.name.clone(), status, asleep, has_measured_rates: self.last.is_some() };
         self.last = Some((now, reported));
         self.gateway = Some(gateway);
-        status
+        report
     }
 }
 

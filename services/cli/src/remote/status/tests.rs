@@ -76,7 +76,8 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
 #[test]
 fn json_output_has_state_names_and_overall_readiness() {
     let json =
-        serde_json::to_value(StatusJson { ready: is_ready(&example_status()), status: &example_status() }).unwrap();
+        serde_json::to_value(StatusJson { ready: is_ready(&example_status()), asleep: &[], status: &example_status() })
+            .unwrap();
     assert_eq!((&json["ready"], &json["gateway"]), (&true.into(), &"gw-0".into()));
 
     let words = |number: usize| (&json["replicas"][number]["state"], &json["replicas"][number]["ranks"][1]["progress"]);

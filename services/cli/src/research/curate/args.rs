@@ -10,13 +10,14 @@ use crate::args::ScorerArgs;
 ///
 /// A recipe is a TOML file with sources and steps (docs/curate.md). The output folder has two files:
 ///     pairs.jsonl     one pair per line: chosen and rejected as lists of messages, and the source
-///     manifest.json   row counts before and after each step, and the SHA-256 of every file. The same
+///     manifest.json   row counts before and after each step, and each file's SHA-256. The same
 ///                     files give the same pairs, bit for bit
 ///
-/// A step may need scores of a reward model. Scores that its file lacks are computed as by `assay score`
-/// and added to the file, either by a gateway (--endpoint) or on this machine (--model).
+/// A step may need scores of a reward model. Scores that its file lacks are computed as by `assay
+/// score` and added to the file, either by a gateway (--endpoint) or on this machine (--model).
 ///
-/// The exit status is 0 on success, 1 if rows could not be read or scored, and 2 if nothing was written.
+/// The exit status is 0 on success, 1 if rows could not be read or scored, and 2 if nothing was
+/// written.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment, mut_arg("model", |model| model.required_unless_present("recipe")))]
 pub(crate) struct Curate {

@@ -11,15 +11,15 @@ use crate::args::HubArgs;
 ///
 ///     assay decontaminate train.jsonl --against rewardbench.jsonl --output clean
 ///
-/// A row is removed if its prompt and an evaluation prompt share seven consecutive words. The prompt is
-/// the first turn of the user. Words are lower-cased and have two or more letters, digits or underscores.
-/// Version 0.2 of the Skywork reward data was made from v0.1 with this rule.
+/// A row is removed if its prompt and an evaluation prompt share seven consecutive words. The
+/// prompt is the first turn of the user. Words are lower-cased and have two or more letters, digits
+/// or underscores. Version 0.2 of the Skywork reward data was made from v0.1 with this rule.
 ///
-/// Inputs are files (JSON Lines, a JSON array or Parquet), folders, patterns, or owner/name for a dataset
-/// on the Hugging Face hub. The output folder has four files:
+/// Inputs are files (JSON Lines, a JSON array or Parquet), folders, patterns, or owner/name for a
+/// dataset on the Hugging Face hub. The output folder has four files:
 ///     clean.jsonl     the remaining rows, unchanged
 ///     removed.jsonl   the removed rows, unchanged
-///     matches.jsonl   for each removed row the evaluation prompts and the shared words, best match first
+///     matches.jsonl   each removed row with its evaluation prompts and shared words, best first
 ///     report.json     counts, and the rows that cannot be read, which are in neither set
 ///
 /// The exit status is 0 if all rows could be read, 1 if some could not, and 2 if nothing was written.

@@ -18,7 +18,8 @@ use crate::args::ScorerArgs;
 ///     features.jsonl                    the features, which the next run with the same pairs reuses
 ///     fit.json                          settings and hashes of the fit, and its accuracy
 ///
-/// The accuracy is measured on held-out pairs, and compared with a choice by the length of the responses.
+/// The accuracy is measured on held-out pairs, and compared with a choice by the length of the
+/// responses.
 ///
 /// The exit status is 0 on success, 1 if rows could not be used, and 2 if no head was fitted.
 #[derive(Debug, clap::Args)]

@@ -24,11 +24,12 @@ pub(super) enum Command {
 
 /// Write preference pairs and settings for a trainer
 ///
-///     assay recipe export trl --pairs skywork-80k/pairs.jsonl --model google/gemma-2-27b-it --output train
+///     assay recipe export trl --pairs skywork-80k/pairs.jsonl \
+///         --model google/gemma-2-27b-it --output train
 ///     sh train/train.sh
 ///
-/// The default settings are those of the Skywork-Reward report. Flags for the loss and the optimiser are those of
-/// `assay train`. The output folder has:
+/// The default settings are those of the Skywork-Reward report. Flags for the loss and the
+/// optimiser are those of `assay train`. The output folder has:
 ///     data/train.jsonl   one pair per line: chosen and rejected as lists of messages
 ///     reward.yaml        the settings, for trl; openrlhf has them in train.sh
 ///     reward.py          the loss, unless it is the one that the trainer has

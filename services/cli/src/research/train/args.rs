@@ -19,16 +19,17 @@ const DEFAULT_EVALUATIONS: usize = 10;
 
 /// Train a reward model with preference pairs, on the CPU
 ///
-///     assay train --model HuggingFaceTB/SmolLM2-135M-Instruct --pairs pairs.jsonl --output my-reward --layers 4
+///     assay train --model HuggingFaceTB/SmolLM2-135M-Instruct --pairs pairs.jsonl \
+///         --output my-reward --layers 4
 ///     assay score --model my-reward --input conversations.jsonl
 ///
 /// The model is any supported language model or reward model. Training starts from the reward head of
 /// the model. If it has none, it starts from the head that `assay fit` finds. The output folder has:
-///     adapter_config.json, adapter_model.safetensors   a LoRA adapter with a reward head, for `assay` and PEFT
-///     train.json                                       settings, hashes, and the accuracy on held-out pairs
-///     report.html                                      loss curves, margins, and pairs that are still wrong
-///     held-out.jsonl                                   the rewards of the held-out pairs
-///     state.safetensors                                the state of the run
+///     adapter_*           a LoRA adapter with a reward head, for `assay` and PEFT
+///     train.json          settings, hashes, and the accuracy on held-out pairs
+///     report.html         loss curves, margins, and pairs that are still wrong
+///     held-out.jsonl      the rewards of the held-out pairs
+///     state.safetensors   the state of the run
 ///
 /// Some of the pairs are held out, and the model that did best on them is kept. If a run is
 /// interrupted, the same command continues it, and ends with the same bits.

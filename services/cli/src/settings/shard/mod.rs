@@ -88,7 +88,7 @@ pub(crate) struct ShardSettings {
     /// Devices of the ranks in this process; by default cpu.
     ///
     /// - cpu: the cores of this machine
-    /// - cuda: NVIDIA GPUs; the first rank of this process uses GPU 0, the next GPU 1, and so on
+    /// - cuda: NVIDIA GPUs; the ranks of this process use GPUs 0, 1, and so on
     /// - cuda:N: the same, starting at GPU N
     /// - cuda:N,M,...: one GPU for each rank of this process; a GPU may be named twice
     #[arg(long, value_name = "DEVICE", verbatim_doc_comment)]

@@ -53,6 +53,7 @@ mod stream;
 mod surface;
 mod tenants;
 mod tidy;
+mod token_scores;
 mod tools;
 mod train;
 mod trained;

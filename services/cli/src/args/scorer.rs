@@ -13,7 +13,7 @@ use super::compute::ComputeArgs;
 use super::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
 use super::hub::HubArgs;
 use super::limits::{LimitArgs, step_tokens};
-use super::model::ReadoutArgs;
+use super::model::{ModelArgs, ReadoutArgs};
 use super::values::{parse_duration, parse_tenant};
 use crate::settings::{adapter_specs, parse_threads};
 
@@ -65,7 +65,7 @@ pub(crate) struct ScorerArgs {
 }
 
 /// Flags of `assay score` for scores from a gateway.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 #[command(
     next_help_heading = "Scores from a gateway",
     group(ArgGroup::new("local").multiple(true).conflicts_with("endpoint")
@@ -110,6 +110,28 @@ pub(crate) struct RemoteArgs {
 // === impl ScorerArgs ===
 
 impl ScorerArgs {
+    /// Returns the flags that run a model in this process. Its files are selected by [`ModelArgs::spec`].
+    pub(crate) fn for_local_model(
+        model: &ModelArgs,
+        tensor_parallel: NonZeroUsize,
+        compute: &ComputeArgs,
+        limits: &LimitArgs,
+    ) -> Self {
+        Self {
+            model: Some(model.model.clone()),
+            adapter: None,
+            hub: model.hub.clone(),
+            chat_template: None,
+            readout: model.readout.clone(),
+            tensor_parallel,
+            compute: compute.clone(),
+            threads: None,
+            max_batch_tokens: None,
+            limits: limits.clone(),
+            remote: RemoteArgs::default(),
+        }
+    }
+
     /// Returns the number of tokens in a step.
     pub(crate) fn step_tokens(&self) -> NonZeroUsize {
         step_tokens(self.max_batch_tokens, self.limits.max_length)

@@ -3,13 +3,15 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
+use clap::ColorChoice;
+
 use crate::args::{ComputeArgs, LimitArgs, ModelArgs, parse_column};
 
-/// Show a model's properties, or the tokens that it reads
+/// Show a model's properties, the tokens that it reads, or the score after each token
 ///
 /// Without --input: architecture, parameters, limits, reward head, the rule of its trainer, chat template and
 /// fingerprint. With --input: the rendered text and the token ids of each conversation, whether a BOS was added or
-/// removed, and how many tokens were cut. No weights are downloaded.
+/// removed, and how many tokens were cut. No weights are downloaded, except for --token-scores.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Inspect {
     #[command(flatten)]
@@ -22,6 +24,21 @@ pub(crate) struct Inspect {
     /// Column to read instead of the default one, such as prompt=question
     #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = parse_column, requires = "input")]
     pub(crate) columns: Vec<(String, String)>,
+
+    /// Load the model, and show how the score changes after each token of the response
+    ///
+    /// This shows where the model changes its mind, not why. Most reward models are trained only on the last token, so
+    /// earlier scores can be noise, and removing a token need not undo its change.
+    #[arg(long, requires = "input")]
+    pub(crate) token_scores: bool,
+
+    /// Colour the response for --token-scores, instead of listing its tokens [default: at a terminal, without NO_COLOR]
+    #[arg(long, value_enum, value_name = "WHEN", requires = "token_scores")]
+    pub(crate) color: Option<ColorChoice>,
+
+    /// Show the positions at which `assay score --step-token` reads its steps
+    #[arg(long, value_name = "TOKEN", requires = "input", conflicts_with = "token_scores")]
+    pub(crate) step_token: Option<String>,
 
     /// Write JSON: one object for the model, or with --input one line for each conversation
     #[arg(long)]

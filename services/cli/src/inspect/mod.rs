@@ -1,20 +1,24 @@
-//! `assay inspect`: shows a model's properties, or the tokens that it reads, as text or JSON.
+//! `assay inspect`: shows a model's properties, the tokens that it reads, or the score after each, as text or JSON.
 
 pub(crate) mod args;
+mod changes;
 mod description;
 mod readout;
+mod token_scores;
 mod tokens;
 
 use std::fmt::Display;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use engine::Purpose;
-use prompt::ColumnNames;
+use prompt::{ColumnNames, Encoder, Steps};
 use serde::Serialize;
 
 use self::args::Inspect;
 use self::description::Description;
+use self::tokens::TokenReader;
+use crate::args::step_tokens;
 use crate::screen;
 
 /// Runs the command.
@@ -22,7 +26,11 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
     let model = engine::open(&args.model.spec(), &args.model.hub.options(), Purpose::Describe)?;
     let config = &model.main.config;
     let encoder = model.main.encoder()?;
-    let options = args.limits.options(config)?;
+    let mut options = args.limits.options(config)?;
+    if args.token_scores {
+        // Conversations are truncated here, and must then fit into a step.
+        options.max_length = Some(args.limits.max_length_for(config, step_tokens(None, args.limits.max_length).get())?);
+    }
 
     let Some(path) = &args.input else {
         let computes = args.compute.computes(args.tensor_parallel, usize::MAX)?;
@@ -32,15 +40,28 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     };
 
+    let steps = steps_after(args.step_token.as_deref(), &encoder)?;
+    let reader = TokenReader { encoder, options, names: ColumnNames(args.columns.clone()), steps };
+    if args.token_scores {
+        return token_scores::run(args, reader, path);
+    }
+
     let mut all_valid = true;
-    let names = ColumnNames(args.columns.clone());
-    for conversation in tokens::read_file(&encoder, &options, &names, path)? {
+    for conversation in reader.read_file(path)? {
         all_valid &= conversation.is_valid();
         if !screen::print(&render(&conversation, args.json)?)? {
             break;
         }
     }
     Ok(ExitCode::from(if all_valid { 0 } else { crate::EXIT_SOME_FAILED }))
+}
+
+/// Returns the rule that reads a step after each `token`.
+fn steps_after(token: Option<&str>, encoder: &Encoder) -> Result<Steps> {
+    let Some(token) = token else { return Ok(Steps::None) };
+
+    let problem = || format!("--step-token: the model has no token {token:?}; its tokens are in tokenizer.json");
+    Ok(Steps::After(encoder.token_id(token).with_context(problem)?))
 }
 
 fn render(value: &(impl Display + Serialize), as_json: bool) -> Result<String> {

@@ -6,9 +6,12 @@ use std::iter;
 use std::path::Path;
 
 use anyhow::Result;
-use prompt::{Bos, ColumnNames, Conversations, Encoded, Encoder, ItemError, Options};
+use prompt::{Bos, ColumnNames, Conversations, Encoded, Encoder, Input, ItemError, Options, Steps};
 use records::{Rows, Unparsed};
 use serde::Serialize;
+
+/// Responses that show where a prompt ends: there, a conversation differs from one of them, whatever its response is.
+const PROBE_RESPONSES: [&str; 2] = ["a", "0"];
 
 /// The tokens of one conversation, or the reason why a row or a conversation cannot be read.
 #[derive(Debug, Default, Serialize)]
@@ -20,68 +23,105 @@ pub(super) struct ConversationTokens {
     /// Number of the conversation in the row, from 1; None if the row cannot be read.
     conversation: Option<usize>,
     /// The rendered text; None for token ids.
-    text: Option<String>,
+    pub(super) text: Option<String>,
     /// The handling of the BOS token.
     bos: Option<String>,
     /// Number of tokens before truncation, if any were cut.
     truncated_from: Option<usize>,
     /// Position of the token at which the score is read, from 1: the last that is not padding.
-    scored_at: Option<usize>,
-    input_ids: Vec<u32>,
+    pub(super) scored_at: Option<usize>,
+    /// Number of tokens before the last response; None for text, token ids and truncated conversations.
+    pub(super) prompt_tokens: Option<usize>,
+    /// Positions of the tokens of `--step-token`, from 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    step_positions: Option<Vec<u32>>,
+    pub(super) input_ids: Vec<u32>,
     /// The text of each token.
-    tokens: Vec<String>,
-    error: Option<String>,
+    pub(super) tokens: Vec<String>,
+    pub(super) error: Option<String>,
 }
 
-/// Reads each conversation of a file; `-` is standard input.
-pub(super) fn read_file<'a>(
-    encoder: &'a Encoder,
-    options: &'a Options,
-    names: &'a ColumnNames,
-    path: &Path,
-) -> Result<impl Iterator<Item = ConversationTokens> + 'a> {
-    let rows = if path == Path::new("-") {
-        Rows::new("-", Box::new(BufReader::new(stdin())), names)?
-    } else {
-        Rows::open_with_names(path, names)?
-    };
-
-    Ok(Rows::chain_files(iter::once(Ok(rows.with_blank_lines()))).flat_map(|row| {
-        let place = row.place().clone();
-        let with_place =
-            move |tokens| ConversationTokens { file: place.file.to_string(), line: place.number, ..tokens };
-        read_row(encoder, options, names, row).into_iter().map(with_place)
-    }))
+/// Converts the rows of a file to tokens.
+pub(super) struct TokenReader {
+    pub(super) encoder: Encoder,
+    pub(super) options: Options,
+    pub(super) names: ColumnNames,
+    /// The rule for the positions to show.
+    pub(super) steps: Steps,
 }
 
-/// Returns the conversations of a row, or a single entry with an error if the row as a whole cannot be read.
-fn read_row(encoder: &Encoder, options: &Options, names: &ColumnNames, row: Unparsed) -> Vec<ConversationTokens> {
-    let Conversations { failures, inputs, .. } = match row.parse() {
-        Ok(row) => Conversations::from_row(&row, names),
-        Err(bad_row) => return vec![ConversationTokens::failed(bad_row.problem)],
-    };
-    if let ([Some(error)], []) = (&failures[..], &inputs[..]) {
-        return vec![ConversationTokens::failed(error.to_string())];
+// === impl TokenReader ===
+
+impl TokenReader {
+    /// Reads each conversation of a file; `-` is standard input.
+    pub(super) fn read_file(self, path: &Path) -> Result<impl Iterator<Item = ConversationTokens> + Send + use<>> {
+        let rows =
+            if path == Path::new("-") { Rows::new("-", Box::new(BufReader::new(stdin())), &self.names)? } else { Rows::open_with_names(path, &self.names)? };
+
+        Ok(Rows::chain_files(iter::once(Ok(rows.with_blank_lines()))).flat_map(move |row| {
+            let place = row.place().clone();
+            let with_place =
+                move |tokens| ConversationTokens { file: place.file.to_string(), line: place.number, ..tokens };
+            self.read_row(row).into_iter().map(with_place)
+        }))
     }
 
-    let mut encoded = Vec::new();
-    for input in &inputs {
-        let texts = encoder.render(input, options).into_iter().map(Result::ok).chain(iter::repeat(None));
-        let items = encoder.encode(input, options).items;
-        encoded.extend(texts.zip(items).map(|(text, item)| ConversationTokens::new(encoder, text, item)));
-    }
-
-    // `failures` has a slot for each conversation. Those without a failure were encoded, in the same order.
-    let mut encoded = encoded.into_iter();
-    let mut conversations = Vec::new();
-    for (failure, number) in failures.into_iter().zip(1..) {
-        let tokens = match failure {
-            Some(error) => Some(ConversationTokens::failed(error.to_string())),
-            None => encoded.next(),
+    /// Returns the conversations of a row, or a single entry with an error if the row as a whole cannot be read.
+    fn read_row(&self, row: Unparsed) -> Vec<ConversationTokens> {
+        let Conversations { failures, inputs, .. } = match row.parse() {
+            Ok(row) => Conversations::from_row(&row, &self.names),
+            Err(bad_row) => return vec![ConversationTokens::failed(bad_row.problem)],
         };
-        conversations.extend(tokens.map(|tokens| ConversationTokens { conversation: Some(number), ..tokens }));
+        if let ([Some(error)], []) = (&failures[..], &inputs[..]) {
+            return vec![ConversationTokens::failed(error.to_string())];
+        }
+
+        // `failures` has a slot for each conversation. Those without a failure are encoded, in the same order.
+        let mut encoded = inputs.iter().flat_map(|input| self.read_input(input));
+        let mut conversations = Vec::new();
+        for (failure, number) in failures.into_iter().zip(1..) {
+            let tokens = match failure {
+                Some(error) => Some(ConversationTokens::failed(error.to_string())),
+                None => encoded.next(),
+            };
+            conversations.extend(tokens.map(|tokens| ConversationTokens { conversation: Some(number), ..tokens }));
+        }
+        conversations
     }
-    conversations
+
+    fn read_input(&self, input: &Input) -> Vec<ConversationTokens> {
+        let texts = self.encoder.render(input, &self.options).into_iter().map(Result::ok).chain(iter::repeat(None));
+        let items = self.encoder.encode(input, &self.options).items;
+        let probes = self.encode_probes(input);
+
+        let mut conversations = Vec::new();
+        for (text, item) in texts.zip(items) {
+            let mut tokens = ConversationTokens::new(&self.encoder, text, item);
+            let ids = &tokens.input_ids;
+            if tokens.is_valid() && tokens.truncated_from.is_none() {
+                let common_start = |probe: &Vec<u32>| iter::zip(probe, ids).take_while(|(a, b)| a == b).count();
+                tokens.prompt_tokens = probes.iter().map(common_start).min();
+            }
+            if tokens.is_valid() && self.steps != Steps::None {
+                tokens.step_positions =
+                    self.encoder.positions(&self.steps, ids).ok().map(|positions| positions.to_vec());
+            }
+            conversations.push(tokens);
+        }
+        conversations
+    }
+
+    /// Encodes the prompt of an input with each of [`PROBE_RESPONSES`]. Text and token ids have no prompt.
+    fn encode_probes(&self, input: &Input) -> Vec<Vec<u32>> {
+        let prompt = match input {
+            Input::Messages(messages) => messages[..messages.len().saturating_sub(1)].to_vec(),
+            Input::Group { prompt, .. } => prompt.clone(),
+            Input::Text(_) | Input::TokenIds(_) => return Vec::new(),
+        };
+
+        let probes = Input::Group { prompt, responses: PROBE_RESPONSES.map(str::to_owned).to_vec() };
+        self.encoder.encode(&probes, &self.options).items.into_iter().flatten().map(|encoded| encoded.ids).collect()
+    }
 }
 
 fn describe_bos(bos: Bos) -> String {
@@ -121,16 +161,35 @@ impl ConversationTokens {
     pub(super) fn is_valid(&self) -> bool {
         self.error.is_none()
     }
+
+    /// Returns the place of a conversation in its file.
+    pub(super) fn heading(&self) -> String {
+        let place = format!("{}:{}", self.file, self.line);
+        self.conversation.map_or_else(|| place.clone(), |conversation| format!("{place}, conversation {conversation}"))
+    }
+
+    /// Lists the positions of steps, and marks those in the prompt.
+    fn describe_steps(&self, positions: &[u32]) -> String {
+        let describe = |position: &u32| match self.prompt_tokens {
+            Some(prompt_tokens) if *position as usize <= prompt_tokens => format!("{position} (in the prompt)"),
+            _ => position.to_string(),
+        };
+        if positions.is_empty() {
+            "none".to_owned()
+        } else {
+            positions.iter().map(describe).collect::<Vec<_>>().join(", ")
+        }
+    }
 }
 
 impl fmt::Display for ConversationTokens {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file, line, error, .. } = self;
-        let Some(conversation) = self.conversation else {
-            return writeln!(f, "{file}:{line}: {}", error.as_deref().unwrap_or_default());
-        };
+        let error = &self.error;
+        if self.conversation.is_none() {
+            return writeln!(f, "{}: {}", self.heading(), error.as_deref().unwrap_or_default());
+        }
 
-        writeln!(f, "{file}:{line}, conversation {conversation}")?;
+        writeln!(f, "{}", self.heading())?;
         if let Some(text) = &self.text {
             writeln!(f, "  text      {text:?}")?;
         }
@@ -143,6 +202,9 @@ impl fmt::Display for ConversationTokens {
         writeln!(f, "  bos       {}", self.bos.as_deref().unwrap_or_default())?;
         writeln!(f, "  length    {} tokens{truncation}", self.input_ids.len())?;
         writeln!(f, "  scored at token {}", self.scored_at.unwrap_or_default())?;
+        if let Some(positions) = &self.step_positions {
+            writeln!(f, "  steps at  {}", self.describe_steps(positions))?;
+        }
         writeln!(f, "  input_ids {}", json(serde_json::to_string(&self.input_ids))?)?;
         writeln!(f, "  tokens    {}", json(serde_json::to_string(&self.tokens))?)
     }

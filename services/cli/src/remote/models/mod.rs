@@ -96,17 +96,14 @@ async fn list(mut client: ModelClient, json: bool) -> Result<String> {
     let mut names = vec![client.model.clone()];
     if client.model.is_empty() {
         let models = client.gateway.models().await.map_err(|status| client.error(&status))?;
-        names = models.into_iter().map(|model| model.name).collect();
+        // A named adapter has the versions of its base.
+        names = models.into_iter().filter(|model| model.base.is_empty()).map(|model| model.name).collect();
     }
 
-    let mut listed: Vec<ModelVersions> = Vec::new();
+    let mut listed = Vec::new();
     for name in names {
         client.model = name;
-        let versions = client.versions().await?;
-        // A named adapter has the versions of its base.
-        if listed.iter().all(|other| other.model != versions.model) {
-            listed.push(versions);
-        }
+        listed.push(client.versions().await?);
     }
 
     Ok(match listed.as_slice() {

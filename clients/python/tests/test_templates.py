@@ -1,0 +1,80 @@
+"""Tests with the real `assay` that all of a rollout reaches the chat template, and only once."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from assay_reward import Client, MissingScoreError, serve
+from assay_reward.trl import RewardFunction
+from served import MODEL, Assay
+
+QUESTION = [{"role": "user", "content": "2 + 2?"}]
+ANSWER = [{"role": "assistant", "content": "4"}]
+TEMPLATE = (
+    "{% for tool in tools or [] %}tool {{ tool.function.name }};{% endfor %}"
+    "{% for document in documents or [] %}document {{ document.title }};{% endfor %}"
+    "{% if style is defined %}style {{ style }};{% endif %}"
+    "{% for turn in messages %}{{ turn.role }} {{ turn.content }};{% endfor %}"
+)
+
+
+def score(assay: Assay, prompt: str = "2 + 2?") -> float:
+    with Client(assay.url) as client:
+        return client.score(prompt=prompt, response="4").score
+
+
+@pytest.mark.usefixtures("command")
+def test_tools_documents_and_arguments_reach_the_template(tmp_path: Path) -> None:
+    template = tmp_path / "template.jinja"
+    template.write_text(TEMPLATE)
+    tools = [{"type": "function", "function": {"name": "add"}}]
+    fields: dict[str, Any] = {
+        "tools": tools,
+        "documents": [{"title": "sums"}],
+        "chat_template_kwargs": {"style": "dry"},
+    }
+
+    with serve(MODEL, chat_template=template) as client:
+        [tokenized] = client.tokenize(prompt="2 + 2?", response="4", **fields)
+        assert tokenized.text.endswith("tool add;document sums;style dry;user 2 + 2?;assistant 4;")
+        expected = client.score(input_ids=tokenized.ids).score
+        as_text: dict[str, Any] = {**fields, "tools": json.dumps(tools)}
+        assert client.score(messages=QUESTION + ANSWER, **as_text).score == expected
+
+        columns = {name: [value] * 2 for name, value in fields.items()}
+        assert RewardFunction(client.url)([QUESTION] * 2, [ANSWER] * 2, **columns) == [expected] * 2
+        assert RewardFunction(client.url, **fields)([QUESTION], [ANSWER]) == [expected]
+
+
+def test_a_refused_system_message_names_the_option_that_helps(assay: Assay) -> None:
+    prompts = [[{"role": "system", "content": "Be brief."}, *QUESTION]]
+    with pytest.raises(MissingScoreError, match="system_message"):
+        RewardFunction(assay.url)(prompts, [ANSWER])
+    assert RewardFunction(assay.url, system_message="drop")(prompts, [ANSWER]) == [score(assay)]
+    assert RewardFunction(assay.url, system_message="join")(prompts, [ANSWER]) == [score(assay, "Be brief.\n\n2 + 2?")]
+
+
+def test_reasoning_is_kept_or_dropped(assay: Assay) -> None:
+    completions = ["<think>Two and two.</think>4"]
+    assert RewardFunction(assay.url)(["2 + 2?"], completions) != [score(assay)]
+    assert RewardFunction(assay.url, reasoning="drop")(["2 + 2?"], completions) == [score(assay)]
+
+
+def test_a_rendered_prompt_is_parsed(assay: Assay, caplog: pytest.LogCaptureFixture) -> None:
+    prompt = "<|im_start|>user\n2 + 2?<|im_end|>\n<|im_start|>assistant\n"
+    function = RewardFunction(assay.url)
+    assert function([prompt], ["4"]) == function([prompt], [ANSWER]) == [score(assay)]
+    assert caplog.messages == []
+
+
+def test_logged_rollouts_can_be_scored_again(assay: Assay) -> None:
+    rows: list[dict[str, Any]] = [
+        {"prompt": QUESTION, "completion": ANSWER, "advantage": 0.5},
+        {"input": "user\n2 + 2?\nassistant\n", "output": "4", "score": 1.0, "step": 3},
+    ]
+    with Client(assay.url) as client:
+        assert [scored.scores for scored in client.score_many(rows)] == [[score(assay)]] * 2

@@ -55,8 +55,11 @@ pub(super) struct TokenReader {
 impl TokenReader {
     /// Reads each conversation of a file; `-` is standard input.
     pub(super) fn read_file(self, path: &Path) -> Result<impl Iterator<Item = ConversationTokens> + Send + use<>> {
-        let rows =
-            if path == Path::new("-") { Rows::new("-", Box::new(BufReader::new(stdin())), &self.names)? } else { Rows::open_with_names(path, &self.names)? };
+        let rows = if path == Path::new("-") {
+            Rows::new("-", Box::new(BufReader::new(stdin())), &self.names)?
+        } else {
+            Rows::open_with_names(path, &self.names)?
+        };
 
         Ok(Rows::chain_files(iter::once(Ok(rows.with_blank_lines()))).flat_map(move |row| {
             let place = row.place().clone();
@@ -113,15 +116,23 @@ impl TokenReader {
 
     /// Encodes the prompt of an input with each of [`PROBE_RESPONSES`]. Text and token ids have no prompt.
     fn encode_probes(&self, input: &Input) -> Vec<Vec<u32>> {
-        let prompt = match input {
-            Input::Messages(messages) => messages[..messages.len().saturating_sub(1)].to_vec(),
-            Input::Group { prompt, .. } => prompt.clone(),
-            Input::Text(_) | Input::TokenIds(_) => return Vec::new(),
-        };
-
-        let probes = Input::Group { prompt, responses: PROBE_RESPONSES.map(str::to_owned).to_vec() };
+        let Some(probes) = with_probe_responses(input) else { return Vec::new() };
         self.encoder.encode(&probes, &self.options).items.into_iter().flatten().map(|encoded| encoded.ids).collect()
     }
+}
+
+/// Returns the prompt of an input as a group with [`PROBE_RESPONSES`].
+fn with_probe_responses(input: &Input) -> Option<Input> {
+    let prompt = match input {
+        Input::Messages(messages) => messages[..messages.len().saturating_sub(1)].to_vec(),
+        Input::Group { prompt, .. } => prompt.clone(),
+        Input::Text(_) | Input::TokenIds(_) => return None,
+        Input::WithVariables { input, variables } => {
+            let input = Box::new(with_probe_responses(input)?);
+            return Some(Input::WithVariables { input, variables: variables.clone() });
+        }
+    };
+    Some(Input::Group { prompt, responses: PROBE_RESPONSES.map(str::to_owned).to_vec() })
 }
 
 fn describe_bos(bos: Bos) -> String {

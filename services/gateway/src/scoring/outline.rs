@@ -24,6 +24,18 @@ pub(super) fn outlines(input: &Input) -> Vec<Outline> {
             vec![outline.unwrap_or_else(|| Outline { conversation_hash: hash(text), split: None })]
         }
         Input::TokenIds(ids) => vec![Outline { conversation_hash: hash(ids), split: None }],
+        Input::WithVariables { input, variables } => {
+            let variables_hash = hash(&variables.to_fields());
+            outlines(input).into_iter().map(|outline| mix_into_prompt(outline, variables_hash)).collect()
+        }
+    }
+}
+
+/// Makes a hash part of the prompt, so that the same messages with other tools are another prompt.
+fn mix_into_prompt(outline: Outline, part: u64) -> Outline {
+    Outline {
+        conversation_hash: hash(&(outline.conversation_hash, part)),
+        split: outline.split.map(|split| PromptSplit { prompt_hash: hash(&(split.prompt_hash, part)), ..split }),
     }
 }
 

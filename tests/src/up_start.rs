@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use tests::golden;
 
 use crate::assay::{assay, binary, command, jsonl, score, wait_until};
-use crate::folder::Fn;
+use crate::folder::ModelFolder;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -94,7 +94,7 @@ fn wrong_calls_are_refused_before_the_model_is_opened() {
 
 #[test]
 fn max_length_alone_raises_the_step() {
-    let folder = Fn::copy_golden("qwen3").set("config.json", &json!({ "max_position_embeddings": 10_000 }));
+    let folder = ModelFolder::copy_golden("qwen3").set("config.json", &json!({ "max_position_embeddings": 10_000 }));
     let row = jsonl([json!({ "input_ids": vec![7; 8200] })]);
 
     assert_eq!(score(folder.path(), &[], &row).lines[0]["status"], json!(["too_long"]));

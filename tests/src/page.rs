@@ -128,7 +128,7 @@ fn the_page_draws_the_run_and_colours_tokens() {
 
     let model = golden("gemma2-v4");
     let response = format!("Größe 🙂 {HOSTILE}");
-    let scores = score(&model, &[], &jsonl([json!({ "prompt": "Is it so?", "responses": [response] })])).all_scores();
+    let scores = score(&model, &[], jsonl([json!({ "prompt": "Is it so?", "responses": [response] })])).all_scores();
 
     let up = UpServer::start(&model, &[]);
     let fields = [("prompt", "Is it so?"), ("response", &response), ("response", &response), ("colour", "1")];

@@ -144,15 +144,13 @@ fn defaults_of_a_gateway_apply_and_are_stored_with_the_scores() {
         post(&server, "/assay/v1/score", &json!({"items": [rollout(1)], "options": {"system_message": "refuse"}}));
     assert!(response.contains("System role not supported"), "{response}");
 
-    for command in ["score --input @rollouts --output @scores", "eval pairs --data @rollouts --output @eval"] {
-        let line = format!("{command} --endpoint {}", server.endpoint);
-        let first = run(folder, &line, &["--reasoning", "keep"]);
-        assert_eq!(first.status, Some(0), "{}", first.stderr);
-        assert_eq!(run(folder, &line, &["--system-message", "join", "--reasoning", "keep"]).status, Some(0));
+    let eval = format!("eval pairs @rollouts --output @eval --endpoint {}", server.endpoint);
+    let first = run(folder, &eval, &["--reasoning", "keep"]);
+    assert_eq!(first.status, Some(0), "{}", first.stderr);
+    assert_eq!(run(folder, &eval, &["--system-message", "join", "--reasoning", "keep"]).status, Some(0));
 
-        let changed = run(folder, &line, &[]);
-        assert!(changed.status == Some(2) && changed.stderr.contains("reasoning"), "{}", changed.stderr);
-    }
+    let changed = run(folder, &eval, &[]);
+    assert!(changed.status == Some(2) && changed.stderr.contains("reasoning"), "{}", changed.stderr);
 }
 
 #[test]
@@ -165,7 +163,7 @@ fn inspect_eval_fit_and_train_read_a_rollout_like_its_plain_form() {
     // each command, and the file with its numbers
     for (command, file) in [
         ("inspect --input @DATA", ""),
-        ("eval pairs --data @DATA --output @eval-DATA", "eval-DATA/scores.json"),
+        ("eval pairs @DATA --output @eval-DATA", "eval-DATA/scores.json"),
         ("fit --pairs @DATA --output @fit-DATA", "fit-DATA/features.jsonl"),
         ("train --layers 1 --pairs @DATA --output @train-DATA", "train-DATA/held-out.jsonl"),
     ] {

@@ -18,7 +18,7 @@ fn start(flags: &[&str]) -> ChildServer {
 }
 
 #[test]
-fn the_status_names_the_address_an_idle_rate_and_sleep() {
+fn the_status_names_the_address_an_idle_rate_and_a_sleeping_model() {
     let server = start(&[]);
     let url = server.url();
     assert_eq!(assay(&["score", "--endpoint", &url], question().as_bytes()).status, Some(0));

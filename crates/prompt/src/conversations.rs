@@ -19,8 +19,9 @@ use serde_json::Value;
 
 use crate::column::{first_columns, missing_column, parse_value, present_json, read_variables, row_error};
 use crate::group::{GroupResponse, group_inputs};
-use crate::input::{numbers_from_json, shape_error};
+use crate::input::numbers_from_json;
 use crate::row_prompt::RowPrompt;
+use crate::shape::shape_error;
 use crate::{Columns, Comparison, Input, ItemError, ItemErrorKind, Message, Record, Role, VARIABLE_FIELDS};
 
 /// The conversations of a row.

@@ -3,6 +3,7 @@
 
 use serde_json::{Map, Value};
 
+use crate::shape::shape_error;
 use crate::{ItemError, ItemErrorKind, Role, TemplateVariables};
 
 /// Maximum number of characters of an unknown role that an error repeats.
@@ -18,9 +19,6 @@ pub struct Message {
     /// The content as a list of text parts, if the client sent a list.
     parts: Option<Vec<Value>>,
 }
-
-/// The only key of an object that represents bytes that are not valid UTF-8. Its value is their base64 encoding.
-pub const NOT_UTF8: &str = "not UTF-8";
 
 /// One input: a conversation, or a group of conversations that share a prompt.
 #[derive(Debug, Clone, PartialEq)]
@@ -235,24 +233,6 @@ pub(crate) fn numbers_from_json(
         numbers.push(number.ok_or_else(|| shape_error(&format!("{path}[{index}]"), expected_element, element))?);
     }
     Ok(numbers)
-}
-
-/// Returns the error for a value of the wrong type.
-pub(crate) fn shape_error(path: &str, expected: &'static str, found: &Value) -> ItemError {
-    ItemErrorKind::Shape { expected, found: describe(found) }.at(path)
-}
-
-/// Describes a value by its type: error messages do not repeat client data.
-fn describe(value: &Value) -> String {
-    match value {
-        Value::Null => "nothing".to_owned(),
-        Value::Bool(value) => format!("{value}"),
-        Value::Number(number) => format!("the number {number}"),
-        Value::String(_) => "a string".to_owned(),
-        Value::Array(_) => "a list".to_owned(),
-        Value::Object(fields) if fields.contains_key(NOT_UTF8) => "bytes that are not UTF-8".to_owned(),
-        Value::Object(_) => "an object".to_owned(),
-    }
 }
 
 #[cfg(test)]

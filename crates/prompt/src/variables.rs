@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::input::shape_error;
+use crate::shape::shape_error;
 use crate::{ItemError, ItemErrorKind};
 
 /// The variables of a conversation. Empty lists and null values are absent, as in TRL's `RewardTrainer`.

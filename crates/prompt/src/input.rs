@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::shape::shape_error;
+use crate::shape::{describe, shape_error};
 use crate::{ItemError, ItemErrorKind, Role, TemplateVariables};
 
 /// Maximum number of characters of an unknown role that an error repeats.

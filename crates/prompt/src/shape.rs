@@ -13,7 +13,7 @@ pub(crate) fn shape_error(path: &str, expected: &'static str, found: &Value) -> 
 }
 
 /// Describes a value by its type: error messages do not repeat client data.
-fn describe(value: &Value) -> String {
+pub(crate) fn describe(value: &Value) -> String {
     match value {
         Value::Null => "nothing".to_owned(),
         Value::Bool(value) => format!("{value}"),

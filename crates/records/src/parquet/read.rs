@@ -136,7 +136,9 @@ impl Builder<'_> {
     ) -> Result<Option<Kind>> {
         let mut nodes = Vec::new();
         for field in fields {
-            if let Some(node) = self.node(field, levels, fields_in_message)? {
+            // templates render the tools of a row as they render its messages
+            let is_variable = levels.definition == 0 && prompt::VARIABLE_FIELDS.contains(&field.name());
+            if let Some(node) = self.node(field, levels, fields_in_message || is_variable)? {
                 nodes.push((format!("{}:", serde_json::Value::from(field.name())), node));
             }
         }

@@ -76,10 +76,12 @@ impl ColumnTypes {
 
     /// Returns the columns as they are written. It is called after all rows were added.
     pub(crate) fn written_type(&self) -> Self {
-        let written_type = |column_type: &ColumnType| {
-            if *column_type == ColumnType::Texts { ColumnType::Text } else { column_type.written_type(false) }
+        let written_type = |name: &str, column_type: &ColumnType| match column_type {
+            ColumnType::Texts => ColumnType::Text,
+            // templates render tools as they render messages
+            _ => column_type.written_type(prompt::VARIABLE_FIELDS.contains(&name)),
         };
-        let fields = self.fields.iter().map(|(name, column_type)| (name.clone(), written_type(column_type)));
+        let fields = self.fields.iter().map(|(name, column_type)| (name.clone(), written_type(name, column_type)));
         Self { fields: fields.collect(), is_varied: self.is_varied }
     }
 }

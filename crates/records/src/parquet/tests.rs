@@ -188,6 +188,34 @@ fn values_of_several_types_come_back() {
 }
 
 #[test]
+fn tools_with_different_parameters_come_back_unchanged() {
+    let folder = tempfile::tempdir().unwrap();
+    let row = |properties: Value, kwargs: Value| json!({"tools": [{"name": "f", "properties": properties}], "chat_template_kwargs": kwargs});
+    let rows = [
+        row(json!({"city": {"type": "string", "default": null}}), json!({"effort": 2})),
+        row(json!({"n": {"type": "number", "default": 3}}), json!({"scale": 0.5})),
+    ];
+
+    assert_eq!(read(&write(folder.path(), &rows)), (rows.to_vec(), true));
+}
+
+#[test]
+fn null_fields_of_tools_that_another_program_wrote_are_left_out() {
+    let schema = "message rows { required group tools { required int64 a; optional int64 b; } }";
+    let mut file =
+        SerializedFileWriter::new(Vec::new(), Arc::new(parse_message_type(schema).unwrap()), Arc::default()).unwrap();
+    let mut group = file.next_row_group().unwrap();
+    for (values, definitions) in [(&[1][..], None), (&[], Some(&[0][..]))] {
+        let mut column = group.next_column().unwrap().unwrap();
+        column.typed::<Int64Type>().write_batch(values, definitions, None).unwrap();
+        column.close().unwrap();
+    }
+    group.close().unwrap();
+
+    assert_eq!(values(file.into_inner().unwrap().into()), [json!({"tools": {"a": 1}})]);
+}
+
+#[test]
 fn two_columns_of_one_name_are_refused() {
     let file = numbers("message rows { required int64 x; required int64 x; }", &[&[1], &[2]]);
     let error = lines(file, |_| ()).err().unwrap().to_string();

@@ -248,7 +248,12 @@ proptest! {
 
         // with several kinds of input, the row is refused as a whole
         let has = |key: &&str| object.get(*key).is_some_and(|value| !value.is_null());
-        let is_group = ["messages", "prompt", "text", "input_ids"].into_iter().filter(has).eq(["prompt"]);
+        let kinds: Vec<&str> = ["messages", "prompt", "text", "input_ids"].into_iter().filter(has).collect();
+
+        // messages that do not end with the assistant are a prompt
+        let last_message = object.get("messages").and_then(Value::as_array).and_then(|messages| messages.last());
+        let awaits_response = last_message.is_some_and(|message| message["role"] != "assistant");
+        let is_group = kinds == ["prompt"] || kinds == ["messages"] && awaits_response;
         let responses = object.get("responses").and_then(Value::as_array).filter(|_| is_group);
         prop_assert_eq!(rows[0].conversations.len(), responses.map_or(1, |list| list.len().max(1)), "{}", line);
 

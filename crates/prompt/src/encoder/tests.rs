@@ -110,7 +110,11 @@ fn rendered_texts_and_ids_match_transformers() {
             let text = encoder.render(&input, &Options::default()).remove(0);
 
             if let Some(error) = case["error"].as_str() {
-                assert_eq!(text, Err(ItemErrorKind::Refused(error.to_owned()).into()), "{name}");
+                let (ItemErrorKind::Refused(reason) | ItemErrorKind::SystemMessage(reason)) = text.unwrap_err().kind
+                else {
+                    panic!("{name}: the template did not refuse {turns}");
+                };
+                assert_eq!(reason, error, "{name}");
                 continue;
             }
 

@@ -94,6 +94,7 @@ fn qwen3_5_as_published_has_a_new_fingerprint_and_no_warning() {
         ["tokenizer class of the model type"]
     );
     assert_eq!(Encoder::new(&sources).unwrap().warnings(), [""; 0]);
+    assert_eq!(Encoder::new(&sources).unwrap().pipeline_warning(), None);
 }
 
 #[test]
@@ -113,13 +114,14 @@ fn words_of_qwen3_5_include_combining_marks() {
 #[test]
 fn gemma_has_a_warning_only_if_its_class_changes_ids() {
     let mut tokenizer: Value = serde_json::from_str(include_str!("../../../tests-data/gemma.json")).unwrap();
-    let warnings = |tokenizer: &Value| {
-        Encoder::new(&transformers_4_sources(tokenizer, "GemmaTokenizer", "gemma2")).unwrap().warnings().to_vec()
+    let warning = |tokenizer: &Value| {
+        let encoder = Encoder::new(&transformers_4_sources(tokenizer, "GemmaTokenizer", "gemma2")).unwrap();
+        encoder.pipeline_warning().map(str::to_owned)
     };
 
     tokenizer["pre_tokenizer"] = Value::Null;
-    assert_eq!(warnings(&tokenizer), [""; 0]);
+    assert_eq!(warning(&tokenizer), None);
 
     tokenizer["pre_tokenizer"] = json!({"type": "Whitespace"});
-    assert_eq!(warnings(&tokenizer), [TokenizerClass::Gemma.replaced_pipeline_warning()]);
+    assert_eq!(warning(&tokenizer), Some(TokenizerClass::Gemma.replaced_pipeline_warning()));
 }

@@ -358,7 +358,9 @@ fn the_status_is_a_table_or_json() {
     let fake = FakeGateway::start(Behaviour::default());
     let call = assay(&["status", "--endpoint", &fake.address], b"");
     assert_eq!(call.status, Some(0), "{}", call.stderr);
-    assert!(call.stdout.starts_with("gateway fake-0\n\nMODEL  GENERATION"), "{}", call.stdout);
+    let heading =
+        format!("gateway fake-0 at http://{}\n\nMODEL  GENERATION", fake.address.trim_start_matches("http://"));
+    assert!(call.stdout.starts_with(&heading), "{}", call.stdout);
     let row = call.stdout.lines().find(|line| line.starts_with("replica-0")).unwrap();
     assert_eq!(row.split_whitespace().collect::<Vec<_>>(), ["replica-0", "fake", "ready", "0", "1/1", "serving"]);
 

@@ -1,6 +1,11 @@
 //! The `assay` binary: scores conversations with reward models.
 //!
 //! Only this crate reads flags and the environment. The crates below it take structs.
+#![allow(
+    rustdoc::invalid_html_tags,
+    rustdoc::invalid_rust_codeblocks,
+    reason = "the comments of flags are the text of --help, not Markdown"
+)]
 
 mod args;
 mod check;

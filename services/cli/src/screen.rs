@@ -19,12 +19,12 @@ pub(crate) fn print(text: &str) -> io::Result<bool> {
     print_styled(&visible_lines(text))
 }
 
-/// Like [`print`], but replaces the content of the terminal.
+/// Like [`print()`], but replaces the content of the terminal.
 pub(crate) fn redraw(text: &str) -> io::Result<bool> {
     print_styled(&format!("{CLEAR_SCREEN}{}", visible_lines(text)))
 }
 
-/// Like [`print`], but passes escape sequences on. The caller applies [`visible`] to all text that is not its own.
+/// Like [`print()`], but passes escape sequences on. The caller applies [`visible`] to all text that is not its own.
 pub(crate) fn print_styled(text: &str) -> io::Result<bool> {
     let mut output = io::stdout().lock();
     match output.write_all(text.as_bytes()).and_then(|()| output.flush()) {

@@ -37,19 +37,19 @@ pub(super) async fn follow(context: &Context, local_ranks: &mut LocalRanks<'_>) 
     };
     let EpochInfo { number: epoch, leader_address: address } = tokio::select! {
         Some(opened) = opened => opened,
-        () = context.stop.cancelled() => return EpochOutcome::Left,
+        () = context.stop.cancelled() => return EpochOutcome::Drained,
     };
 
     let joined = tokio::select! {
         joined = JoinedEpoch::join(context, &mut *local_ranks, epoch, &address) => joined,
-        () = context.stop.cancelled() => return EpochOutcome::Left,
+        () = context.stop.cancelled() => return EpochOutcome::Drained,
     };
 
     match joined {
         Ok(mut joined) => {
             context.set_state(wire::RankState::Serving, epoch);
             let reason = joined.serve(context, local_ranks).await;
-            if context.stop.is_cancelled() { EpochOutcome::Left } else { EpochOutcome::Broken(reason) }
+            if context.stop.is_cancelled() { EpochOutcome::Drained } else { EpochOutcome::Broken(reason) }
         }
         Err(reason) => EpochOutcome::Broken(format!("epoch {epoch} of {address}: {reason}")),
     }

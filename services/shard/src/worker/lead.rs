@@ -45,11 +45,11 @@ pub(super) async fn lead(context: &Context, local_ranks: &mut LocalRanks<'_>) ->
             Ok(number) => number,
             Err(reason) => return EpochOutcome::Broken(reason),
         },
-        () = context.stop.cancelled() => return EpochOutcome::Left,
+        () = context.stop.cancelled() => return EpochOutcome::Drained,
     };
 
     let outcome = match Epoch::new(context, local_ranks, number).run().await {
-        Ok(()) => EpochOutcome::Left,
+        Ok(()) => EpochOutcome::Drained,
         Err(reason) if context.stop.is_cancelled() => EpochOutcome::GaveUp(reason),
         Err(reason) => EpochOutcome::Broken(reason),
     };
@@ -371,7 +371,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
                     let options = &self.epoch.context.options;
                     let sequences = step.batch.ends.len();
                     let tokens = step.batch.tokens.len();
-                    self.epoch.context.computed.add(tokens);
+                    self.epoch.context.counters.add(tokens);
                     metrics::record_step(&options.replica, sequences, tokens, options.step_tokens);
                     metrics::record_queue_length(&options.replica, self.leader.stats().waiting);
                     self.epoch.compute(&step)?;

@@ -1,6 +1,8 @@
 //! The process that owns consecutive ranks of a replica. It claims and loads them, and takes part in one epoch after
 //! another. It is the leader if it owns rank 0.
 //!
+//! An epoch is a period in which the same workers are connected. It ends when one of them leaves or fails.
+//!
 //! | module | job |
 //! |---|---|
 //! | `options` | the options and timeouts of a worker |
@@ -61,7 +63,7 @@ pub struct StepCounters {
 /// A worker that has not been started.
 pub struct Worker {
     options: WorkerOptions,
-    computed: Arc<StepCounters>,
+    counters: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
     registry: Registry,
     network: Network,
@@ -71,7 +73,7 @@ pub struct Worker {
 /// State that the modules of a worker share.
 struct Context {
     options: WorkerOptions,
-    computed: Arc<StepCounters>,
+    counters: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
     registry: Registry,
     network: Network,
@@ -92,13 +94,15 @@ type Reason = String;
 /// The outcome of an epoch for this worker.
 enum EpochOutcome {
     /// The worker was told to stop, and all accepted work is done.
-    Left,
+    Drained,
     /// The worker was told to stop, and the epoch ended before all accepted work was done.
     GaveUp(Reason),
     /// The epoch ended unexpectedly. The next one follows.
     Broken(Reason),
 }
 
+/// The epoch in the record of a worker that takes part in none.
+const NO_EPOCH: u64 = 0;
 /// Pause between the end of an epoch and the next attempt.
 const EPOCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Time limit for releasing the claims in the registry.
@@ -129,7 +133,7 @@ impl Worker {
             state: RankState::Loading.into(),
             address: options.advertise.clone().unwrap_or_default(),
             world_size: options.ranks.world_size as u32,
-            epoch: 0,
+            epoch: NO_EPOCH,
             generation: options.generation,
             fingerprint: options.fingerprint.clone(),
             problem: String::new(),
@@ -137,7 +141,7 @@ impl Worker {
         };
         Self {
             options,
-            computed: Arc::default(),
+            counters: Arc::default(),
             devices: Arc::default(),
             registry,
             network,
@@ -147,7 +151,7 @@ impl Worker {
 
     /// Returns the counters of computed steps and tokens.
     pub fn counters(&self) -> Arc<StepCounters> {
-        Arc::clone(&self.computed)
+        Arc::clone(&self.counters)
     }
 
     /// Sets the name of the replica in the settings, which differs from the worker's for a version that was loaded later.
@@ -157,8 +161,8 @@ impl Worker {
     }
 
     /// Counts steps and tokens in these counters.
-    pub(crate) fn with_counters(self, computed: Arc<StepCounters>) -> Self {
-        Self { computed, ..self }
+    pub(crate) fn with_counters(self, counters: Arc<StepCounters>) -> Self {
+        Self { counters, ..self }
     }
 
     /// Computes on these devices, which other workers use too.
@@ -190,7 +194,7 @@ impl Worker {
 
     /// Serves the worker behind a port that is open.
     pub(crate) async fn run_at(self, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
-        let Self { options, computed, devices, registry, network, record } = self;
+        let Self { options, counters, devices, registry, network, record } = self;
         let folder = Key::new(protocol::registry::replica(&options.replica))?;
         let address = options.advertise.clone().unwrap_or_else(|| port.address().to_owned());
         record.send_modify(|record| record.address.clone_from(&address));
@@ -207,7 +211,7 @@ impl Worker {
         let epoch_key = Key::new(protocol::registry::epoch(&options.replica))?;
         let context = Context {
             options,
-            computed,
+            counters,
             devices,
             registry,
             network,
@@ -243,7 +247,7 @@ impl Context {
         for warning in ranks.warnings() {
             tracing::warn!("{warning}");
         }
-        self.set_state(RankState::Ready, 0);
+        self.set_state(RankState::Ready, NO_EPOCH);
 
         let mut last_reason = None;
         while !self.stop.is_cancelled() {
@@ -254,20 +258,20 @@ impl Context {
             };
 
             if !self.stop.is_cancelled() {
-                self.set_state(RankState::Ready, 0);
+                self.set_state(RankState::Ready, NO_EPOCH);
             }
             // a lost device would fail every epoch: end the process, so that its supervisor restarts it
             let quiesced = local_ranks.quiesce(self.options.patience.quiesce).await;
             ranks.check().and(quiesced)?;
 
             match outcome {
-                EpochOutcome::Left => {}
+                EpochOutcome::Drained => {}
                 EpochOutcome::GaveUp(reason) => {
                     tracing::warn!(replica = self.options.replica, reason, "abandoning accepted work");
                     return Ok(Ended::GaveUp);
                 }
                 EpochOutcome::Broken(reason) => {
-                    // log a repeated reason only once
+                    // attempts that fail for the same reason are logged and counted once
                     if last_reason.as_ref() != Some(&reason) {
                         tracing::warn!(replica = self.options.replica, reason, "the epoch is over");
                         metrics::record_broken_epoch(&self.options.replica);

@@ -47,20 +47,24 @@ impl PackedRows {
     }
 }
 
-/// Packs the first columns of a strip of rows `[rows, width]`. The length of `to` determines their number.
+/// Packs the first columns of a strip of rows `[rows, width]`. The length of `packed` determines their number.
 #[inline(always)]
-pub(super) fn pack_strip(rows: &[f32], width: usize, to: &mut [f32]) {
-    let count = rows.len() / width;
-    let depth = to.len() / count;
+pub(super) fn pack_strip(rows: &[f32], width: usize, packed: &mut [f32]) {
+    let row_count = rows.len() / width;
+    let depth = packed.len() / row_count;
+    let unrolled_columns = depth / UNROLL * UNROLL;
+    let (chunks, remainder) = packed.split_at_mut(unrolled_columns * row_count);
 
-    let (chunks, rest) = to.split_at_mut(depth / UNROLL * UNROLL * count);
-    for (chunk, to) in chunks.as_chunks_mut::<UNROLL>().0.chunks_exact_mut(count).enumerate() {
-        for (to, row) in to.iter_mut().zip(rows.chunks_exact(width)) {
-            to.copy_from_slice(&row[chunk * UNROLL..][..UNROLL]);
+    let (chunks, _) = chunks.as_chunks_mut::<UNROLL>();
+    for (index, chunk) in chunks.chunks_exact_mut(row_count).enumerate() {
+        for (chunk_row, row) in chunk.iter_mut().zip(rows.chunks_exact(width)) {
+            chunk_row.copy_from_slice(&row[index * UNROLL..][..UNROLL]);
         }
     }
 
-    for (column, to) in rest.chunks_exact_mut(count).enumerate() {
-        to.iter_mut().zip(rows.chunks_exact(width)).for_each(|(to, row)| *to = row[depth / UNROLL * UNROLL + column]);
+    for (index, column) in remainder.chunks_exact_mut(row_count).enumerate() {
+        for (value, row) in column.iter_mut().zip(rows.chunks_exact(width)) {
+            *value = row[unrolled_columns + index];
+        }
     }
 }

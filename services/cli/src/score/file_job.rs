@@ -5,7 +5,9 @@ use std::fs::{File, Metadata};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+#[cfg(feature = "research")]
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 

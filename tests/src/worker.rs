@@ -276,7 +276,7 @@ async fn an_adapter_is_offered_only_to_gateways_that_have_its_rules() {
 }
 
 /// Runs rank 0 and rank 1 in separate workers and returns their scores.
-#[cfg(feature = "cuda")]
+#[cfg(all(feature = "cuda", target_os = "linux"))]
 pub(crate) async fn score_of_two(leader: WorkerOptions, follower: WorkerOptions) -> Vec<f32> {
     let registry = Registry::memory();
     let workers = [start(&registry, leader).await, start(&registry, follower).await];

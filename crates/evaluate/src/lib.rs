@@ -8,9 +8,9 @@
 //! ```
 //!
 //! ```
-//! use evaluate::{ScoredComparison, Table, named};
+//! use evaluate::{ScoredComparison, Table, find_benchmark};
 //!
-//! let benchmark = named("pairs").unwrap();
+//! let benchmark = find_benchmark("pairs").unwrap();
 //! let of = |number, scores: [f64; 2]| {
 //!     ScoredComparison { number, chosen: 1, scores: scores.into(), ..ScoredComparison::default() }
 //! };

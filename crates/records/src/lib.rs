@@ -10,7 +10,7 @@
 //! # fn example() -> Result<(), records::Error> {
 //! let mut bad = BadRows::default();
 //! for row in Rows::open("pairs.jsonl.gz".as_ref())? {
-//!     match row?.and_then(|row| Comparison::of(&row, &Columns::default())) {
+//!     match row?.and_then(|row| Comparison::from_row(&row, &Columns::default())) {
 //!         Ok(comparison) => println!("{} messages, {} responses", comparison.prompt.len(), comparison.responses.len()),
 //!         Err(row) => bad.add(row),
 //!     }

@@ -102,16 +102,16 @@ fn a_settings_file_names_device_and_dtype_and_flags_go_over_it() {
 #[test]
 fn the_memory_of_a_rank_is_shown_for_any_device() {
     let on_cpu = call("inspect", "qwen3", &[]);
-    assert!(row(&on_cpu, "memory").ends_with(" bytes of weights, computed in f32"), "{}", on_cpu.stdout);
+    assert!(row(&on_cpu, "memory").ends_with("B of weights, computed in f32"), "{}", on_cpu.stdout);
     let bytes = |call: &CommandOutput| {
         let mut words = row(call, "memory").split(' ');
         let number: f64 = words.next().unwrap().parse().unwrap();
-        number * if words.next() == Some("million") { 1e6 } else { 1e3 }
+        number * if words.next() == Some("MB") { 1e6 } else { 1e3 }
     };
 
     let on_gpu = call("inspect", "qwen3", &["--device", "cuda"]);
     assert_eq!(on_gpu.status, Some(0), "{}", on_gpu.stderr);
-    assert!(row(&on_gpu, "memory").ends_with(" bytes of weights, computed in bf16"), "{}", on_gpu.stdout);
+    assert!(row(&on_gpu, "memory").ends_with("B of weights, computed in bf16"), "{}", on_gpu.stdout);
     assert!((bytes(&on_cpu) / bytes(&on_gpu) - 2.0).abs() < 0.02, "{} {}", bytes(&on_cpu), bytes(&on_gpu));
     for name in ["numerics", "fingerprint"] {
         let value = row(&on_gpu, name);

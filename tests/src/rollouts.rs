@@ -163,7 +163,7 @@ fn inspect_eval_fit_and_train_read_a_rollout_like_its_plain_form() {
     // each command, and the file with its numbers
     for (command, file) in [
         ("inspect --input @DATA", ""),
-        ("eval pairs @DATA --output @eval-DATA", "eval-DATA/scores.json"),
+        ("eval pairs @DATA --output @eval-DATA", "eval-DATA/scores.jsonl"),
         ("fit --pairs @DATA --output @fit-DATA", "fit-DATA/features.jsonl"),
         ("train --layers 1 --pairs @DATA --output @train-DATA", "train-DATA/held-out.jsonl"),
     ] {
@@ -173,7 +173,9 @@ fn inspect_eval_fit_and_train_read_a_rollout_like_its_plain_form() {
 
             let path = folder.join(file.replace("DATA", data));
             let text = if file.is_empty() { call.stdout } else { fs::read_to_string(path).unwrap() };
-            text.replace(data, "DATA")
+            // the line that describes an evaluation has the digest of its data, which differs
+            let lines = text.lines().filter(|line| !line.starts_with(r#"{"benchmark":"#));
+            lines.map(|line| line.replace(data, "DATA")).collect::<Vec<_>>()
         };
         assert_eq!(result("rollouts", &BOTH_FLAGS), result("plain", &[]), "{command}");
     }

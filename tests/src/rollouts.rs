@@ -154,7 +154,6 @@ fn defaults_of_a_gateway_apply_and_are_stored_with_the_scores() {
 }
 
 #[test]
-#[ignore = "its expectations of eval, fit and train are not confirmed; run it with --ignored"]
 fn inspect_eval_fit_and_train_read_a_rollout_like_its_plain_form() {
     let model = model_with_tools();
     let folder = model.path();
@@ -166,7 +165,7 @@ fn inspect_eval_fit_and_train_read_a_rollout_like_its_plain_form() {
         ("inspect --input @DATA", ""),
         ("eval pairs @DATA --output @eval-DATA", "eval-DATA/scores.jsonl"),
         ("fit --pairs @DATA --output @fit-DATA", "fit-DATA/features.jsonl"),
-        ("train --layers 1 --pairs @DATA --output @train-DATA", "train-DATA/held-out.jsonl"),
+        ("train --full --layers 1 --pairs @DATA --output @train-DATA", "train-DATA/held-out.jsonl"),
     ] {
         let result = |data: &str, flags: &[&str]| {
             let call = run(folder, &format!("{} --model @", command.replace("DATA", data)), flags);

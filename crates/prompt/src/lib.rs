@@ -83,7 +83,7 @@ pub use padding::Padding;
 pub use pooling::Pooling;
 pub use rendered::{is_rendered, parse_rendered};
 pub use role::Role;
-pub use row::{JsonRow, Record, split_columns, split_elements};
+pub use row::{JsonRow, Record, join_columns, split_columns, split_elements};
 pub use sentencepiece::tokenizer_from_sentencepiece;
 pub use shape::NOT_UTF8;
 pub use steps::Steps;

@@ -5,6 +5,7 @@
 //! unreadable, so a value is only checked when it is read.
 
 use memchr::memchr2;
+use serde_json::Value;
 
 /// A row of a data set. Its columns are read by name.
 pub trait Record {
@@ -83,6 +84,16 @@ pub fn split_columns(bytes: &[u8]) -> Result<Vec<(String, &str)>, String> {
         Some(other) => Err(format!("not a JSON object: it begins with {other:?}")),
         None => Err("the line is empty".to_owned()),
     }
+}
+
+/// Returns the JSON text of a row with these keys, each with the JSON text of its value. It undoes [`split_columns`].
+pub fn join_columns(columns: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>) -> String {
+    let mut text = String::from("{");
+    for (name, json) in columns {
+        let separator = if text.len() > 1 { "," } else { "" };
+        text.extend([separator, &Value::from(name.as_ref()).to_string(), ":", json.as_ref()]);
+    }
+    text + "}"
 }
 
 /// Returns the JSON text of each element of an array. The elements are not checked.

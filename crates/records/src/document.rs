@@ -14,8 +14,7 @@
 use std::collections::HashMap;
 use std::iter;
 
-use prompt::{ColumnNames, Conversations, JsonRow, split_columns, split_elements};
-use serde_json::Value;
+use prompt::{ColumnNames, Conversations, JsonRow, join_columns, split_columns, split_elements};
 
 use crate::lines::{BoxedLines, NumberedLine};
 
@@ -76,7 +75,7 @@ fn from_split(fields: &Fields<'_>) -> Option<Vec<String>> {
 
     let to_row = |list: &str| {
         let values = split_elements(list).ok().filter(|values| values.len() == names.len())?;
-        Some(to_object(names.iter().zip(values)))
+        Some(join_columns(names.iter().zip(values)))
     };
     split_elements(field("data")?).ok()?.into_iter().map(to_row).collect()
 }
@@ -93,7 +92,7 @@ fn from_column_lists(fields: &Fields<'_>) -> Option<Vec<String>> {
     let columns: Vec<Vec<&str>> = fields.iter().map(|(_, list)| split_elements(list).ok()).collect::<Option<_>>()?;
     let rows = columns.first()?.len();
 
-    let to_row = |row| to_object(fields.iter().zip(&columns).map(|((name, _), column)| (name, column[row])));
+    let to_row = |row| join_columns(fields.iter().zip(&columns).map(|((name, _), column)| (name, column[row])));
     columns.iter().all(|column| column.len() == rows).then(|| (0..rows).map(to_row).collect())
 }
 
@@ -111,17 +110,12 @@ fn from_column_objects(fields: &Fields<'_>) -> Option<Vec<String>> {
         columns.push((name, values));
     }
 
-    let to_row = |key: &String| to_object(columns.iter().map(|(name, values)| (*name, values[key])));
+    let to_row = |key: &String| join_columns(columns.iter().map(|(name, values)| (*name, values[key])));
     Some(keys.iter().map(|(key, _)| to_row(key)).collect())
 }
 
 fn has_numbers_as_keys(fields: &Fields<'_>) -> bool {
     fields.iter().all(|(key, _)| key.parse::<i64>().is_ok())
-}
-
-fn to_object<'a>(fields: impl Iterator<Item = (&'a String, &'a str)>) -> String {
-    let fields: Vec<String> = fields.map(|(name, value)| format!("{}:{value}", Value::from(name.as_str()))).collect();
-    format!("{{{}}}", fields.join(","))
 }
 
 #[cfg(test)]

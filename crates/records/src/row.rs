@@ -1,5 +1,6 @@
 //! One row of a data set: a JSON object. Its columns are parsed on demand, and its text is kept unchanged.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use serde::de::DeserializeOwned;
@@ -102,22 +103,10 @@ impl Row {
 
     /// Returns the row as a line, with columns added or replaced.
     pub fn with_columns(&self, added: &[(&str, Value)]) -> String {
-        let mut text = String::with_capacity(self.text.len() + 64);
-        text.push('{');
-        let mut add = |name: &str, value: &str| {
-            text.extend([if text.len() > 1 { "," } else { "" }, &Value::from(name).to_string(), ":", value]);
-        };
-
         let kept = self.columns.iter().filter(|(name, _)| added.iter().all(|(other, _)| name != other));
-        for (name, range) in kept {
-            add(name, &self.text[range.clone()]);
-        }
-        for (name, value) in added {
-            add(name, &value.to_string());
-        }
-
-        text.push('}');
-        text
+        let kept = kept.map(|(name, range)| (&**name, Cow::from(&self.text[range.clone()])));
+        let added = added.iter().map(|(name, value)| (*name, Cow::from(value.to_string())));
+        prompt::join_columns(kept.chain(added))
     }
 
     /// Creates an error for this row.

@@ -85,19 +85,17 @@ fn max_conversations(scores: &Path) -> Result<usize> {
 /// conversation, the columns are numbered: `scores_1`, `scores_2`.
 fn spread_lists(line: &Row, conversations: usize) -> Result<Row> {
     let mut fields = Vec::new();
-    let mut add = |name: String, json: &str| fields.push(format!("{}:{json}", Value::from(name)));
-
     for column in line.columns() {
         let json = line.json_text(column).unwrap_or("null");
         match prompt::split_elements(json) {
             Ok(entries) if column != "id" => {
                 for index in 0..conversations {
                     let name = if conversations > 1 { format!("{column}_{}", index + 1) } else { column.to_owned() };
-                    add(name, entries.get(index).unwrap_or(&"null"));
+                    fields.push((name, entries.get(index).copied().unwrap_or("null")));
                 }
             }
-            _ => add(column.to_owned(), json),
+            _ => fields.push((column.to_owned(), json)),
         }
     }
-    Ok(Row::parse(line.place().clone(), format!("{{{}}}", fields.join(",")).into_bytes())?)
+    Ok(Row::parse(line.place().clone(), prompt::join_columns(fields).into_bytes())?)
 }

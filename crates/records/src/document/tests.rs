@@ -1,6 +1,6 @@
 //! Tests the objects that pandas and `datasets` write for a whole table.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::lines::Lines;

@@ -1,6 +1,6 @@
 //! Converts cells to JSON values. Tables have no types, so the type follows from the column's name and the cell's text.
 
-use prompt::{COLUMN_NAMES, ColumnNames};
+use prompt::{COLUMN_NAMES, ColumnNames, join_columns};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
@@ -45,10 +45,10 @@ pub(super) fn to_json(columns: &[Column], cells: &[&str]) -> Result<Vec<u8>, Str
     for (column, cell) in columns.iter().zip(cells) {
         let is_response = column.read_as.as_deref().is_some_and(|name| responses.contains(&name));
         if !column.is_unnamed() && (is_response || !cell.is_empty()) {
-            fields.push(format!("{}:{}", Value::from(column.name.as_str()), column.value(cell)?));
+            fields.push((&column.name, column.value(cell)?));
         }
     }
-    Ok(format!("{{{}}}", fields.join(",")).into_bytes())
+    Ok(join_columns(fields).into_bytes())
 }
 
 /// Returns the columns in which an empty cell is an empty response. Other empty cells are absent, because a table can

@@ -65,7 +65,7 @@ fn content_text(column: &str, content: Option<&RawValue>) -> Result<String, Stri
 
     let message = Message::from_json(column, json!({ "role": "user", "content": content }));
     let message = message.map_err(|error| error.to_string())?;
-    Ok(message.fields().get("content").and_then(Value::as_str).unwrap_or_default().to_owned())
+    Ok(message.text().to_owned())
 }
 
 #[cfg(test)]

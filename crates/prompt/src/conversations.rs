@@ -22,6 +22,7 @@ use crate::group::{GroupResponse, group_inputs};
 use crate::input::numbers_from_json;
 use crate::row_prompt::RowPrompt;
 use crate::shape::shape_error;
+use crate::system::is_system;
 use crate::{Columns, Comparison, Input, ItemError, ItemErrorKind, Message, Record, Role, VARIABLE_FIELDS};
 
 /// The conversations of a row.
@@ -274,8 +275,7 @@ impl<R: Record> RowReader<'_, R> {
     /// Reads `messages`. If they start with the assistant's turn, they continue the row's prompt.
     fn read_messages(&self, list: Value) -> Result<Vec<Message>, ItemError> {
         let mut messages = Message::list_from_json("messages", list)?;
-        let is_instruction = |message: &&Message| matches!(message.role(), Role::System | Role::Developer);
-        let first_turn = messages.iter().take_while(is_instruction).count();
+        let first_turn = messages.iter().take_while(|message| is_system(message)).count();
         if !self.has("prompt") || messages.get(first_turn).is_none_or(|turn| turn.role() != Role::Assistant) {
             return Ok(messages);
         }

@@ -75,7 +75,7 @@ impl Message {
     }
 
     /// Returns the content as one text; empty if there are only tool calls.
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         self.fields.get("content").and_then(Value::as_str).unwrap_or_default()
     }
 

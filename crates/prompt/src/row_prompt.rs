@@ -33,7 +33,7 @@ impl RowPrompt {
         };
 
         let open_turn = messages.pop_if(|last| last.role() == Role::Assistant);
-        let prefill = open_turn.as_ref().and_then(|turn| turn.fields().get("content")?.as_str());
+        let prefill = open_turn.as_ref().map(Message::text);
         Ok(Self { messages, prefill: Some(prefill.unwrap_or_default().to_owned()) })
     }
 

@@ -26,7 +26,7 @@ pub(crate) fn alternatives(messages: &[Message], choice: SystemMessage) -> Vec<V
     alternatives
 }
 
-fn is_system(message: &Message) -> bool {
+pub(crate) fn is_system(message: &Message) -> bool {
     matches!(message.role(), Role::System | Role::Developer)
 }
 

@@ -128,8 +128,7 @@ fn with_probe_responses(input: &Input) -> Option<Input> {
         Input::Group { prompt, .. } => prompt.clone(),
         Input::Text(_) | Input::TokenIds(_) => return None,
         Input::WithVariables { input, variables } => {
-            let input = Box::new(with_probe_responses(input)?);
-            return Some(Input::WithVariables { input, variables: variables.clone() });
+            return Some(with_probe_responses(input)?.with_variables(variables.clone()));
         }
     };
     Some(Input::Group { prompt, responses: PROBE_RESPONSES.map(str::to_owned).to_vec() })

@@ -19,7 +19,6 @@ use runtime::axum::response::{IntoResponse as _, Response};
 use runtime::server::REQUEST_ID;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
 use super::HttpState;
@@ -306,7 +305,7 @@ impl DialectRequest {
         if limits.question > 0
             && let [question] = &mut prompt[..]
         {
-            let text = question.fields().get("content").and_then(Value::as_str).unwrap_or_default().to_owned();
+            let text = question.text().to_owned();
             let text = scoring.truncate(caller, options, vec![text], limits.question).await?.concat();
             *question = Message::new(question.role(), text);
         }

@@ -43,7 +43,7 @@ fn mix_into_prompt(outline: Outline, part: u64) -> Outline {
 fn outline_messages(messages: &[Message]) -> Option<Outline> {
     let (last, prompt) = messages.split_last().filter(|(last, _)| last.role() == Role::Assistant)?;
 
-    let mut response = last.fields().get("content").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let mut response = last.text().to_owned();
     for value in OTHER_RESPONSE_FIELDS.iter().filter_map(|name| last.fields().get(*name)) {
         match value {
             Value::String(text) => response.push_str(text),

@@ -1,6 +1,7 @@
 //! Computes a benchmark's score from its subsets, with the confidence interval of each line.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::benchmarks::Mean;
 use crate::interval::{effective_samples, wilson_interval};
@@ -152,7 +153,7 @@ impl Strata {
 
     /// Returns the values of all lines.
     pub(crate) fn values(&self) -> LineValues {
-        let subsets = self.subsets.iter().map(|subset| subset.values(0..subset.units));
+        let subsets = self.subsets.iter().map(Stratum::values);
         self.for_all_lines(subsets.collect(), |parts| mean(self.benchmark.columns.len(), parts))
     }
 
@@ -247,16 +248,16 @@ impl Stratum {
         (0..self.units).map(|unit| self.value(0, unit..unit + 1))
     }
 
-    /// Computes the values of the columns from some of the units.
-    fn values(&self, picked: impl Iterator<Item = usize> + Clone) -> Vec<f64> {
+    /// Computes the values of the columns from all units.
+    fn values(&self) -> Vec<f64> {
         let columns = self.weights.map_or(self.parts.len(), <[_]>::len);
-        (0..columns).map(|column| self.value(column, picked.clone())).collect()
+        (0..columns).map(|column| self.value(column, 0..self.units)).collect()
     }
 
-    /// Computes the value of a column from some of the units.
-    fn value(&self, column: usize, picked: impl Iterator<Item = usize> + Clone) -> f64 {
+    /// Computes the value of a column from a range of units.
+    fn value(&self, column: usize, units: Range<usize>) -> f64 {
         let mean = |values: &Vec<f64>| {
-            let known = picked.clone().map(|unit| values[unit]).filter(|value| !value.is_nan());
+            let known = values[units.clone()].iter().filter(|value| !value.is_nan());
             let (sum, count) = known.fold((0.0, 0.0), |(sum, count), value| (sum + value, count + 1.0));
             if count > 0.0 { sum / count } else { 0.0 }
         };

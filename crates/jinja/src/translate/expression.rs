@@ -36,36 +36,13 @@ impl Translator {
 
     fn write_without_parentheses(&mut self, expr: &Expr<'_>) -> Result {
         match expr {
-            Expr::Var(var) if self.macro_depth > 0 && matches!(var.id, "varargs" | "kwargs") => {
-                unsupported(var.span(), var.id)
-            }
-            Expr::Var(var) => {
-                self.push(var.id);
-                let in_scope = self.macro_depth + self.scope_depth > 0;
-                let names = if in_scope { &mut self.scoped_reads } else { &mut self.top_level_names };
-                names.insert(var.id.to_owned());
-
-                if self.macro_depth > 0 {
-                    self.macro_reads.insert(var.id.to_owned());
-                }
-                Ok(())
-            }
+            Expr::Var(var) => self.write_variable(var.id, var.span()),
             Expr::Const(value) => self.write_constant(value),
             Expr::List(list) => self.write_sequence("[", &list.items, "]"),
             Expr::Tuple(tuple) => {
                 self.write_sequence("(", &tuple.items, if tuple.items.len() == 1 { ",)" } else { ")" })
             }
-            Expr::Map(map) => {
-                self.push("{");
-                for (index, (key, value)) in map.keys.iter().zip(&map.values).enumerate() {
-                    self.push_comma_before(index);
-                    self.write_expr(key, Precedence::If)?;
-                    self.push(": ");
-                    self.write_expr(value, Precedence::If)?;
-                }
-                self.push("}");
-                Ok(())
-            }
+            Expr::Map(map) => self.write_map(&map.keys, &map.values),
             Expr::IfExpr(cond) => {
                 self.write_expr(&cond.true_expr, Precedence::Or)?;
                 self.push(" if ");
@@ -106,6 +83,35 @@ impl Translator {
                 self.write_arguments(&test.args)
             }
         }
+    }
+
+    /// Writes the name of a variable, and records where it is read.
+    fn write_variable(&mut self, name: &str, span: Span) -> Result {
+        let is_in_macro = self.macro_depth > 0;
+        if is_in_macro && matches!(name, "varargs" | "kwargs") {
+            return unsupported(span, name);
+        }
+        self.push(name);
+
+        let is_in_scope = is_in_macro || self.scope_depth > 0;
+        let names = if is_in_scope { &mut self.scoped_reads } else { &mut self.top_level_names };
+        names.insert(name.to_owned());
+        if is_in_macro {
+            self.macro_reads.insert(name.to_owned());
+        }
+        Ok(())
+    }
+
+    fn write_map(&mut self, keys: &[Expr<'_>], values: &[Expr<'_>]) -> Result {
+        self.push("{");
+        for (index, (key, value)) in keys.iter().zip(values).enumerate() {
+            self.push_comma_before(index);
+            self.write_expr(key, Precedence::If)?;
+            self.push(": ");
+            self.write_expr(value, Precedence::If)?;
+        }
+        self.push("}");
+        Ok(())
     }
 
     /// Writes the sequence of a loop, with a check that Python can iterate over it.

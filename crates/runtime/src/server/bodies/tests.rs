@@ -99,6 +99,36 @@ impl BodyServer {
         sender.send_data(body.into(), true).unwrap();
         read_response(response).await
     }
+
+    /// Sends a body with a content encoding, and returns the response.
+    async fn send_encoded(&self, client: &SendRequest<Bytes>, encoding: &str, body: Vec<u8>) -> String {
+        let request = axum::http::Request::post(format!("http://{}/count", self.address));
+        let request = request.header(CONTENT_ENCODING, encoding).body(()).unwrap();
+        let (response, mut sender) = client.clone().ready().await.unwrap().send_request(request, false).unwrap();
+        sender.send_data(body.into(), true).unwrap();
+        read_response(response).await
+    }
+}
+
+fn gzip(length: usize) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    encoder.write_all(&vec![7; length]).unwrap();
+    encoder.finish().unwrap()
+}
+
+fn text(length: usize) -> Vec<u8> {
+    let mut random = fastrand::Rng::with_seed(1);
+    (0..length).map(|_| random.alphanumeric() as u8).collect()
+}
+
+/// Compresses a text with zstd, with the decompressed size in the header.
+fn frame(length: usize) -> Vec<u8> {
+    zstd::bulk::compress(&text(length), 1).unwrap()
+}
+
+/// Compresses a text with zstd, without its size, as when that is unknown at the start of the body.
+fn stream(length: usize) -> Vec<u8> {
+    zstd::encode_all(&*text(length), 1).unwrap()
 }
 
 const GRPC: &str = "application/grpc";
@@ -260,26 +290,7 @@ async fn a_burst_of_cancels_does_not_end_other_calls_of_the_connection() {
 async fn compressed_bodies_are_accepted_up_to_the_size_limit() {
     let server = BodyServer::open().await;
     let client = server.connect().await;
-    let gzip = |length: usize| {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
-        encoder.write_all(&vec![7; length]).unwrap();
-        encoder.finish().unwrap()
-    };
-    let text = |length: usize| {
-        let mut random = fastrand::Rng::with_seed(1);
-        (0..length).map(|_| random.alphanumeric() as u8).collect::<Vec<_>>()
-    };
-    // with the decompressed size in the header, and without it, as when it is unknown at the start of the body
-    let frame = |length: usize| zstd::bulk::compress(&text(length), 1).unwrap();
-    let stream = |length: usize| zstd::encode_all(&*text(length), 1).unwrap();
-
-    let send = async |encoding: &str, body: Vec<u8>| {
-        let request = axum::http::Request::post(format!("http://{}/count", server.address));
-        let request = request.header(CONTENT_ENCODING, encoding).body(()).unwrap();
-        let (response, mut sender) = client.clone().ready().await.unwrap().send_request(request, false).unwrap();
-        sender.send_data(body.into(), true).unwrap();
-        read_response(response).await
-    };
+    let send = async |encoding, body| server.send_encoded(&client, encoding, body).await;
 
     for length in [0, 1, 100_000, MAX_MESSAGE_BYTES] {
         for (encoding, body) in [("gzip", gzip(length)), ("zstd", frame(length)), ("ZSTD", stream(length))] {
@@ -300,6 +311,13 @@ async fn compressed_bodies_are_accepted_up_to_the_size_limit() {
         let large = send(encoding, body).await;
         assert!(large.contains("1048577 bytes") && large.contains("(a.setting)"), "{encoding}: {large}");
     }
+}
+
+#[tokio::test]
+async fn bodies_that_cannot_be_decompressed_are_refused() {
+    let server = BodyServer::open().await;
+    let client = server.connect().await;
+    let send = async |encoding, body| server.send_encoded(&client, encoding, body).await;
 
     let whole = gzip(1000);
     let mut damaged = gzip(1000);

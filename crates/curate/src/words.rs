@@ -29,7 +29,7 @@ pub(crate) struct HashedWord {
 /// Number of bytes that are processed together.
 const CHUNK_BYTES: usize = 8;
 const BLANK: u8 = b' ';
-const BLANKS: u64 = u64::from_le_bytes([BLANK; CHUNK_BYTES]);
+const BLANK_CHUNK: u64 = u64::from_le_bytes([BLANK; CHUNK_BYTES]);
 const LOW_BITS: u64 = u64::from_le_bytes([0x01; CHUNK_BYTES]);
 const HIGH_BITS: u64 = u64::from_le_bytes([0x80; CHUNK_BYTES]);
 
@@ -87,7 +87,7 @@ impl Words {
         let mut hash = 0;
         loop {
             let chunk = u64::from_le_bytes(*self.text.get(position..)?.first_chunk()?);
-            let blanks = zero_bytes(chunk ^ BLANKS);
+            let blanks = zero_bytes(chunk ^ BLANK_CHUNK);
             if blanks != 0 {
                 let length = blanks.trailing_zeros() / 8;
                 let rest = chunk & !(u64::MAX << (8 * length));

@@ -27,7 +27,7 @@ const STREAMS: usize = 10;
 const OPEN_PER_STREAM: u64 = 1_000;
 /// Time between two requests of the rare tenant, and their number.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
-const SAMPLES: usize = 100;
+const LATENCY_SAMPLES: usize = 100;
 /// Maximum number of attempts, and the maximum 99th percentile of the latency, in steps.
 const MAX_ATTEMPTS: usize = 3;
 const MAX_P99_STEPS: f64 = 6.0;
@@ -91,7 +91,7 @@ async fn measure_latencies(cluster: &ProcessCluster, tenant: &'static str, score
     let client = dial(cluster.endpoint(0)).await.unwrap();
     let mut calls = JoinSet::new();
     let start = Instant::now();
-    for number in 0..SAMPLES as u32 {
+    for number in 0..LATENCY_SAMPLES as u32 {
         tokio::time::sleep((REQUEST_INTERVAL * number).saturating_sub(start.elapsed())).await;
         let mut client = client.clone();
         let scored = Arc::clone(scored);
@@ -125,8 +125,8 @@ async fn a_flood_lets_others_through_within_six_steps_and_floods_share_by_weight
     let mut p99 = f64::INFINITY;
     for _ in 0..MAX_ATTEMPTS {
         let latencies = measure_latencies(&cluster, "rare", &scored).await;
-        p99 = latencies[SAMPLES * 99 / 100 - 1];
-        println!("beside a flood p50 {:.2} and p99 {p99:.2} steps", latencies[SAMPLES / 2]);
+        p99 = latencies[LATENCY_SAMPLES * 99 / 100 - 1];
+        println!("beside a flood p50 {:.2} and p99 {p99:.2} steps", latencies[LATENCY_SAMPLES / 2]);
         if p99 <= MAX_P99_STEPS {
             break;
         }
@@ -183,15 +183,19 @@ async fn a_small_tenant_does_not_wait_for_large_groups() {
 
     let mut client = connect().await;
     let mut latencies = Vec::new();
-    for _ in 0..SAMPLES {
+    for _ in 0..LATENCY_SAMPLES {
         let start = Instant::now();
         client.tokenize(tenant_request("small", tokenize_request(Input::Text(words.repeat(13))))).await.unwrap();
         latencies.push(start.elapsed());
     }
 
     latencies.sort_unstable();
-    println!("beside large groups: p50 {:.1?}, p99 {:.1?}", latencies[SAMPLES / 2], latencies[SAMPLES - 2]);
+    println!(
+        "beside large groups: p50 {:.1?}, p99 {:.1?}",
+        latencies[LATENCY_SAMPLES / 2],
+        latencies[LATENCY_SAMPLES - 2]
+    );
     assert!(floods.try_join_next().is_none(), "a flood has ended");
     // a whole group takes longer than that; on an idle machine it is under 300 ms
-    assert!(latencies[SAMPLES - 2] < Duration::from_millis(1500), "{:.1?}", latencies[SAMPLES - 2]);
+    assert!(latencies[LATENCY_SAMPLES - 2] < Duration::from_millis(1500), "{:.1?}", latencies[LATENCY_SAMPLES - 2]);
 }

@@ -15,7 +15,7 @@ use collective::{
 use super::fake::{Machine, inject_fault, machine_variable};
 use crate::assay::wait_until;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The variable with the path of the file that the fake writes: tests/gpu/fake/nccl.cpp.
 const LOG_VARIABLE: &str = "FAKE_NCCL_LOG";
 /// A row of one number.
@@ -114,7 +114,7 @@ fn in_parallel<I: Send, T: Send>(items: impl IntoIterator<Item = I>, work: impl 
 const OVER_THREADS: Connection = |world_size, work| in_parallel(threads(world_size), |control| work(&control));
 
 const OVER_TCP: Connection = |world_size, work| {
-    let group = TcpGroup { id: 3, world_size, connect_timeout: TIMEOUT, read_timeout: TIMEOUT };
+    let group = TcpGroup { id: 3, world_size, connect_timeout: TEST_TIMEOUT, read_timeout: TEST_TIMEOUT };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     in_parallel(0..world_size, |rank| match rank {
         0 => work(&Tcp::lead(&listener, group).unwrap()),
@@ -128,7 +128,7 @@ const OVER_TCP: Connection = |world_size, work| {
 fn ranks_form_over_threads_and_over_tcp_and_shut_down_regularly() {
     with_gpus(|| {
         let describe_rank = |control: &dyn Collective| {
-            let nccl = form(control, TIMEOUT).unwrap();
+            let nccl = form(control, TEST_TIMEOUT).unwrap();
             nccl.check().unwrap();
             format!("{} of {}", nccl.rank(), nccl.world_size())
         };
@@ -145,7 +145,7 @@ fn ranks_form_over_threads_and_over_tcp_and_shut_down_regularly() {
 fn an_error_of_one_rank_ends_forming_for_all() {
     with_gpus(|| {
         let forming_error = |control: &dyn Collective| {
-            let error = form(control, TIMEOUT).err().unwrap();
+            let error = form(control, TEST_TIMEOUT).err().unwrap();
             assert!(control.broadcast(None, 2).is_err(), "the collective goes on");
             error.to_string()
         };
@@ -163,7 +163,7 @@ fn an_error_of_one_rank_ends_forming_for_all() {
                 let [first, last] = [1, seen_by_last].map(|rank| format!("rank {rank} has left the collective"));
                 assert_eq!(connection(3, &forming_error), [&first, expected, &last], "{injected}");
             }
-            assert!(start.elapsed() < TIMEOUT, "{injected}");
+            assert!(start.elapsed() < TEST_TIMEOUT, "{injected}");
             assert_eq!(NcclCounts::alive(), 0, "{injected}");
             if injected.starts_with("ncclGetVersion") {
                 assert_eq!(NcclCounts::read().ids, 0, "a thread of NCCL would wait for the ranks of an id forever");
@@ -180,7 +180,7 @@ fn forming_times_out_if_a_rank_does_not_join() {
         let timeout = Duration::from_millis(150);
         let errors = OVER_THREADS(2, &|control| form(control, timeout).err().unwrap().to_string());
 
-        assert!((timeout..TIMEOUT).contains(&start.elapsed()));
+        assert!((timeout..TEST_TIMEOUT).contains(&start.elapsed()));
         let timeout_error = "nccl: form a communicator: timeout: the other ranks did not join within 150ms";
         let (timeouts, others): (Vec<_>, Vec<_>) = errors.iter().partition(|error| *error == timeout_error);
         assert!(
@@ -215,7 +215,7 @@ fn exchange_sum_and_gather_are_an_all_reduce_in_rank_order() {
                 let split = RowSplit::new(rows, ranks);
                 let gpu = RankGpu::open(rank);
                 let own_len = split.range(rank).len() * WIDTH;
-                let nccl = Nccl::form(&control, &gpu.stream, TIMEOUT).unwrap();
+                let nccl = Nccl::form(&control, &gpu.stream, TEST_TIMEOUT).unwrap();
 
                 let part = gpu.upload(&parts[rank]);
                 let received = gpu.upload(&vec![0.0; ranks * own_len]);
@@ -238,7 +238,7 @@ fn exchange_sum_and_gather_are_an_all_reduce_in_rank_order() {
 #[test]
 fn rows_for_another_number_of_ranks_are_refused() {
     with_gpus(|| {
-        let nccl = form(&Solo, TIMEOUT).unwrap();
+        let nccl = form(&Solo, TEST_TIMEOUT).unwrap();
         let split = RowSplit::new(4, 2);
         // SAFETY: nothing is read or written
         let errors = unsafe { [nccl.exchange(0, 0, split, ONE_NUMBER), nccl.all_gather(0, 0, split, ONE_NUMBER)] };
@@ -270,7 +270,7 @@ fn with_idle_peer(timeout: Duration, work: impl Fn(&RankGpu, &Nccl) + Sync) {
 #[test]
 fn an_abort_frees_a_rank_that_waits_for_another() {
     with_gpus(|| {
-        with_idle_peer(TIMEOUT, |gpu, nccl| {
+        with_idle_peer(TEST_TIMEOUT, |gpu, nccl| {
             thread::scope(|scope| {
                 let waiting = scope.spawn(|| gpu.exchange(nccl));
                 thread::sleep(Duration::from_millis(50));
@@ -295,7 +295,7 @@ fn an_operation_times_out_if_a_rank_does_not_join() {
 fn a_communicator_is_aborted_if_its_shutdown_fails() {
     with_gpus(|| {
         inject_fault("ncclCommFinalize 1 3");
-        drop(form(&Solo, TIMEOUT).unwrap());
+        drop(form(&Solo, TEST_TIMEOUT).unwrap());
         assert_eq!(NcclCounts::read(), NcclCounts { ids: 1, formed: 1, destroyed: 0, aborted: 1 });
     });
 }
@@ -353,7 +353,7 @@ fn leaving_a_seat_cancels_forming() {
                 let forming = scope.spawn(|| in_parallel(&seats[..joining_ranks], communicator));
                 match joining_ranks {
                     1 => thread::sleep(Duration::from_millis(100)),
-                    _ => wait_until("both ranks have begun to form", TIMEOUT, || NcclCounts::alive() == 2),
+                    _ => wait_until("both ranks have begun to form", TEST_TIMEOUT, || NcclCounts::alive() == 2),
                 }
 
                 let start = Instant::now();
@@ -363,7 +363,7 @@ fn leaving_a_seat_cancels_forming() {
                     seats.iter().for_each(Seat::leave);
                 }
                 assert!(forming.join().unwrap().iter().all(|formed| matches!(formed, Err(Error::RankLeft { .. }))));
-                assert!(start.elapsed() < TIMEOUT / 2, "{:?}", start.elapsed());
+                assert!(start.elapsed() < TEST_TIMEOUT / 2, "{:?}", start.elapsed());
             });
             assert_eq!(NcclCounts::alive(), 0);
             if by_next_epoch {
@@ -450,7 +450,8 @@ fn seats_that_are_taken_and_left_at_any_time_leak_nothing() {
             scope.spawn(|| in_parallel(&seats, compute));
             let start = Instant::now();
             // a slow machine completes fewer rounds
-            let is_enough = |round| start.elapsed() > TIMEOUT / 2 || (round >= 200 && NcclCounts::read().formed >= 20);
+            let is_enough =
+                |round| start.elapsed() > TEST_TIMEOUT / 2 || (round >= 200 && NcclCounts::read().formed >= 20);
             for round in (0..).take_while(|&round| !is_enough(round)) {
                 thread::sleep(Duration::from_micros(round * 37 % 6000));
                 match round % 3 {

@@ -115,8 +115,8 @@ impl EvaluationReport<'_> {
 
         let heading = if training.is_some() { "Training" } else { benchmark.title };
         let body = json!({
-            "heading": heading, "training": training, "model": model, "table": table, "tiles": tiles, "lines": lines, "plots": plots, "examples": examples,
-            "facts": facts,
+            "heading": heading, "training": training, "model": model, "table": table, "tiles": tiles, "lines": lines,
+            "plots": plots, "examples": examples, "facts": facts,
         });
         render_page(&format!("{model}: {heading}"), REPORT, &body)
     }

@@ -10,7 +10,7 @@ use dispatch::{LaneId, TenantId};
 
 use super::*;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn cost(tenant: &str, bytes: usize) -> JobCost {
     let queue_key = QueueKey { tenant: TenantId::new(tenant), weight: NonZeroU32::MIN, lane: LaneId(0) };
@@ -18,7 +18,7 @@ fn cost(tenant: &str, bytes: usize) -> JobCost {
 }
 
 fn deadline() -> Instant {
-    Instant::now() + TIMEOUT
+    Instant::now() + TEST_TIMEOUT
 }
 
 /// Queues jobs in this order while the only thread is busy. Returns the order in which they ran.

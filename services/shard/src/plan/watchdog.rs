@@ -35,7 +35,7 @@ struct RunningStep {
 }
 
 /// The factor by which earlier measurements decay with each new one.
-const DECAY: f64 = 0.9;
+const MEASUREMENT_DECAY: f64 = 0.9;
 
 /// The next step is sent to the ranks when the current one is done to this fraction, minus [`PLAN_AHEAD_MARGIN`].
 const PLAN_AHEAD_FRACTION: f64 = 0.75;
@@ -65,8 +65,8 @@ impl Watchdog {
         let duration = now.saturating_sub(self.oldest_started_at);
         self.oldest_started_at = now;
 
-        self.tokens = self.tokens * DECAY + tokens as f64;
-        self.seconds = self.seconds * DECAY + duration.as_secs_f64();
+        self.tokens = self.tokens * MEASUREMENT_DECAY + tokens as f64;
+        self.seconds = self.seconds * MEASUREMENT_DECAY + duration.as_secs_f64();
         Some(duration)
     }
 

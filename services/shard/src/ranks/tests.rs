@@ -11,7 +11,7 @@ use model::{Packer, Segment};
 
 use super::*;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result with which the device ends a step.
 type StepOutcome = Result<f32, &'static str>;
@@ -75,13 +75,13 @@ impl RankBench {
 
     /// Returns the sender for the result of the next submitted step.
     fn submitted(&self, tokens: usize) -> Sender<StepOutcome> {
-        let (actual_tokens, outcome_sender) = self.submitted.recv_timeout(TIMEOUT).unwrap();
+        let (actual_tokens, outcome_sender) = self.submitted.recv_timeout(TEST_TIMEOUT).unwrap();
         assert_eq!(actual_tokens, tokens);
         outcome_sender
     }
 
     fn answer(&self) -> Result<f32, String> {
-        self.answers.recv_timeout(TIMEOUT).unwrap()
+        self.answers.recv_timeout(TEST_TIMEOUT).unwrap()
     }
 
     fn is_seated(&self) -> bool {
@@ -145,7 +145,7 @@ fn a_panic_while_waiting_for_a_step_ends_the_rank() {
     bench.compute(1);
     // the device fails without a result
     drop(bench.submitted(1));
-    let deadline = std::time::Instant::now() + TIMEOUT;
+    let deadline = std::time::Instant::now() + TEST_TIMEOUT;
     while bench.is_seated() {
         assert!(std::time::Instant::now() < deadline);
         std::thread::sleep(Duration::from_millis(1));
@@ -155,5 +155,5 @@ fn a_panic_while_waiting_for_a_step_ends_the_rank() {
     let RankBench { answers, rank, callback, .. } = bench;
     rank.join().unwrap();
     drop(callback);
-    assert!(answers.recv_timeout(TIMEOUT).is_err(), "nothing was computed");
+    assert!(answers.recv_timeout(TEST_TIMEOUT).is_err(), "nothing was computed");
 }

@@ -430,18 +430,18 @@ impl Simulation {
 
     /// Returns the latencies of a few new requests that are sent one after another.
     pub(crate) fn probe_latencies(&mut self) -> Vec<Micros> {
-        const PROBES: usize = 6;
+        const PROBE_COUNT: usize = 6;
         let tenant = ClientTenant::new("late");
 
         self.clients.reset_statistics();
-        for _ in 0..PROBES {
+        for _ in 0..PROBE_COUNT {
             self.send_conversation(tenant, SECOND, 100);
             self.run_for(SECOND / 20);
         }
         self.run_for(SECOND);
 
         let latencies = self.clients.latencies.remove(tenant.name).unwrap_or_default();
-        assert_eq!(latencies.len(), PROBES, "not all probes are answered");
+        assert_eq!(latencies.len(), PROBE_COUNT, "not all probes are answered");
         latencies
     }
 }

@@ -12,8 +12,8 @@ use crate::device::{Device, DeviceAddress, Memory};
 use crate::error::{Error, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-const ROWS: usize = 37;
-const WIDTH: usize = 24;
+const PROBE_ROWS: usize = 37;
+const PROBE_WIDTH: usize = 24;
 
 /// Runs every operation and returns their names.
 ///
@@ -24,9 +24,9 @@ pub(crate) fn check_operations(ordinal: usize) -> Result<Vec<&'static str>> {
     let device = CudaDevice::open(ordinal, &compute, Arc::new(Solo))?;
     let nccl = Nccl::form(&Solo, &device.gpu().stream, CONNECT_TIMEOUT)?;
 
-    let input: Vec<u8> = (0..ROWS * WIDTH).flat_map(|i| (i as f32).to_ne_bytes()).collect();
-    let split = RowSplit::new(ROWS, 1);
-    let format = RowFormat { width: WIDTH, dtype: collective::Dtype::F32 };
+    let input: Vec<u8> = (0..PROBE_ROWS * PROBE_WIDTH).flat_map(|i| (i as f32).to_ne_bytes()).collect();
+    let split = RowSplit::new(PROBE_ROWS, 1);
+    let format = RowFormat { width: PROBE_WIDTH, dtype: collective::Dtype::F32 };
     let allocate_buffers = || -> Result<(Memory, Memory)> {
         let from = device.allocate(input.len())?;
         let to = device.allocate(input.len())?;

@@ -12,7 +12,7 @@ const LONG_ROWS: usize = 8192;
 /// Head size of the largest model.
 const LONG_HEAD_DIM: usize = 128;
 /// Number of query heads that share a key/value head.
-const GROUP: usize = 2;
+const HEADS_PER_GROUP: usize = 2;
 
 /// The parameters of a check of attention.
 #[derive(Clone, Copy)]
@@ -115,8 +115,8 @@ impl TestDevice<'_> {
     ) -> Result<AttentionInputs> {
         let query_len = batch.tokens.len() * heads * case.head_dim;
         let queries = self.random(seed, query_len, 4.0)?;
-        let keys = self.random(seed + 1, query_len / GROUP, 4.0)?;
-        let values = self.random(seed + 2, query_len / GROUP, 2.0)?;
+        let keys = self.random(seed + 1, query_len / HEADS_PER_GROUP, 4.0)?;
+        let values = self.random(seed + 2, query_len / HEADS_PER_GROUP, 2.0)?;
         Ok(AttentionInputs { case, batch, heads, queries, keys, values })
     }
 }
@@ -129,7 +129,7 @@ impl AttentionInputs {
     }
 
     fn key_width(&self) -> usize {
-        self.query_width() / GROUP
+        self.query_width() / HEADS_PER_GROUP
     }
 
     fn scale(&self) -> f64 {
@@ -150,7 +150,7 @@ impl AttentionInputs {
             tiles,
             segments,
             head_dim: self.case.head_dim,
-            group: GROUP,
+            group: HEADS_PER_GROUP,
             scale: self.scale(),
             soft_cap: self.case.soft_cap,
             window: self.case.window,
@@ -182,7 +182,7 @@ impl AttentionInputs {
         let AttentionCase { head_dim, window, soft_cap, .. } = self.case;
         let visible = if window == 0 { path } else { &path[path.len().saturating_sub(window)..] };
         let query = &self.queries.values[path[path.len() - 1] * self.query_width() + head * head_dim..][..head_dim];
-        let key_start = |row: usize| row * self.key_width() + head / GROUP * head_dim;
+        let key_start = |row: usize| row * self.key_width() + head / HEADS_PER_GROUP * head_dim;
 
         let score = |&row: &usize| {
             let key = &self.keys.values[key_start(row)..][..head_dim];

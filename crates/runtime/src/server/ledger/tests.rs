@@ -4,7 +4,7 @@ use futures_util::FutureExt as _;
 
 use super::*;
 
-const BUDGET: usize = 800;
+const BUDGET_BYTES: usize = 800;
 
 fn owner(tenant: &str) -> Arc<Owner> {
     Owner::new(tenant.into(), &HeldBytes::default())
@@ -16,7 +16,7 @@ fn try_reserve(ledger: &Ledger, owner: &Arc<Owner>, bytes: usize) -> Option<Perm
 
 #[test]
 fn streams_and_connections_are_capped_but_may_always_hold_one_message() {
-    let ledger = Ledger::new(BUDGET);
+    let ledger = Ledger::new(BUDGET_BYTES);
     let connection = HeldBytes::default();
     let streams = [(); 3].map(|()| Owner::new("a".into(), &connection));
 
@@ -32,26 +32,26 @@ fn streams_and_connections_are_capped_but_may_always_hold_one_message() {
     drop(large);
 
     // a request beyond the limit gets the maximum of a message
-    assert_eq!(try_reserve(&ledger, &owner("b"), 10 * BUDGET).unwrap().bytes(), ledger.max_message_bytes());
+    assert_eq!(try_reserve(&ledger, &owner("b"), 10 * BUDGET_BYTES).unwrap().bytes(), ledger.max_message_bytes());
     assert_eq!(ledger.lock().held, 0);
     assert!(ledger.lock().tenants.is_empty());
 }
 
 #[test]
 fn a_flooding_tenant_leaves_memory_for_other_tenants() {
-    let ledger = Ledger::new(BUDGET);
+    let ledger = Ledger::new(BUDGET_BYTES);
     let flood = |tenant: &str| std::iter::from_fn(|| try_reserve(&ledger, &owner(tenant), 20)).collect::<Vec<_>>();
     let first = flood("a");
     let second = flood("b");
-    assert_eq!((first.len() * 20, second.len() * 20), (BUDGET / 2, BUDGET / 4));
+    assert_eq!((first.len() * 20, second.len() * 20), (BUDGET_BYTES / 2, BUDGET_BYTES / 4));
     assert!(try_reserve(&ledger, &owner("c"), 20).is_some());
     drop(first);
-    assert_eq!(flood("b").len() * 20 + BUDGET / 4, BUDGET / 2);
+    assert_eq!(flood("b").len() * 20 + BUDGET_BYTES / 4, BUDGET_BYTES / 2);
 }
 
 #[test]
 fn waiters_are_served_in_order_without_needlessly_blocking_other_tenants() {
-    let ledger = Ledger::new(BUDGET);
+    let ledger = Ledger::new(BUDGET_BYTES);
     let held = [(); 4].map(|()| try_reserve(&ledger, &owner("a"), 90).unwrap());
     let mut large = ledger.reserve(&owner("a"), 90);
     assert!((&mut large).now_or_never().is_none() && ledger.is_contended());
@@ -62,7 +62,7 @@ fn waiters_are_served_in_order_without_needlessly_blocking_other_tenants() {
     assert!(try_reserve(&ledger, &owner("b"), 50).is_some());
 
     // a request of a tenant that holds nothing takes precedence
-    let mut huge = ledger.reserve(&owner("c"), BUDGET / 2);
+    let mut huge = ledger.reserve(&owner("c"), BUDGET_BYTES / 2);
     assert!((&mut huge).now_or_never().is_none());
     assert!(try_reserve(&ledger, &owner("d"), 10).is_none());
     drop(huge);
@@ -76,7 +76,7 @@ fn waiters_are_served_in_order_without_needlessly_blocking_other_tenants() {
 
 #[test]
 fn permits_can_shrink_and_split() {
-    let ledger = Ledger::new(BUDGET);
+    let ledger = Ledger::new(BUDGET_BYTES);
     let owner = owner("a");
     let mut permit = try_reserve(&ledger, &owner, 80).unwrap();
     permit.shrink(40);
@@ -94,7 +94,7 @@ fn permits_can_shrink_and_split() {
 
 #[test]
 fn a_message_grows_at_once_if_alone_and_otherwise_waits_for_earlier_ones() {
-    let ledger = Ledger::new(BUDGET);
+    let ledger = Ledger::new(BUDGET_BYTES);
     let stream = owner("a");
     let other = owner("b");
     let mut first = try_reserve(&ledger, &stream, 90).unwrap();

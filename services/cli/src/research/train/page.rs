@@ -1,4 +1,5 @@
-//! Writes report.html: the accuracy before and after, the loss curves, the margins of the held-out pairs, and the pairs that the model still gets wrong.
+//! Writes report.html: the accuracy before and after, the loss curves, the margins of the held-out pairs, and the
+//! pairs that the model still gets wrong.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

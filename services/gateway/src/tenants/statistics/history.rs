@@ -49,7 +49,7 @@ struct GenerationScores {
 }
 
 /// Length of a period. The recent figures cover the current one and the previous one.
-pub(super) const PERIOD: Duration = Duration::from_secs(600);
+pub(super) const RECENT_PERIOD: Duration = Duration::from_secs(600);
 /// Time without scores after which the next ones start a new curve.
 pub(super) const MAX_RUN_PAUSE: Duration = Duration::from_secs(6 * 3600);
 pub(super) const MAX_GENERATIONS: usize = 8;
@@ -116,11 +116,11 @@ impl ScoreHistory {
     /// Starts a new period if the current one is over.
     fn advance(&mut self, now: Instant) {
         let elapsed = now - self.period_started_at;
-        if elapsed >= 2 * PERIOD {
+        if elapsed >= 2 * RECENT_PERIOD {
             self.clear_periods(now);
-        } else if elapsed >= PERIOD {
+        } else if elapsed >= RECENT_PERIOD {
             self.previous = mem::take(&mut self.current);
-            self.period_started_at += PERIOD;
+            self.period_started_at += RECENT_PERIOD;
         }
     }
 

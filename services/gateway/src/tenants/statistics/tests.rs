@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::advance;
 
 use super::curve::MAX_POINTS;
-use super::history::{MAX_GENERATIONS, MAX_RUN_PAUSE, PERIOD};
+use super::history::{MAX_GENERATIONS, MAX_RUN_PAUSE, RECENT_PERIOD};
 use super::moments::BIN_COUNT;
 use super::repeats::MAX_HASHES;
 use super::*;
@@ -111,9 +111,9 @@ async fn recent_figures_expire_and_a_long_pause_starts_a_new_curve() {
     assert_eq!((recent().mean, recent().deviation, recent().length_correlation), (2.0, 1.0, 1.0));
     assert_eq!((recent().histogram, recent().histogram_from), (vec![1, 0, 1], 1));
 
-    advance(PERIOD).await;
+    advance(RECENT_PERIOD).await;
     assert_eq!(recent().scores, 2);
-    advance(PERIOD).await;
+    advance(RECENT_PERIOD).await;
     assert_eq!((recent().scores, curve(&statistics).len()), (0, 1));
 
     // extreme scores fall into the outermost bins

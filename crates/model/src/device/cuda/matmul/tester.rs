@@ -15,7 +15,7 @@ const TRIED_ROWS: [usize; 15] = [1, 5, 17, 65, 130, 129, 200, 1, 256, 333, 1000,
 /// Number of rows that are compared at the start, in the middle and at the end of a product.
 const COMPARED_ROWS: usize = 64;
 /// Number of measurements, of which the median is used.
-const MEASUREMENTS: usize = 5;
+const TIMED_RUNS: usize = 5;
 
 /// Random weights and rows, and buffers for two products.
 pub(super) struct AlgorithmTester<'a> {
@@ -117,12 +117,12 @@ impl<'a> AlgorithmTester<'a> {
     /// Returns the median time for a number of rows.
     pub(super) fn milliseconds(&self, algorithm: &Algorithm, rows: usize) -> Result<f32> {
         let multiply = || self.try_multiply(algorithm, 0..rows, &self.partial_step).map(drop);
-        let mut times = [0.0; MEASUREMENTS];
+        let mut times = [0.0; TIMED_RUNS];
         for time in &mut times {
             *time = self.device.gpu().milliseconds(multiply)?;
         }
         times.sort_by(f32::total_cmp);
-        Ok(times[MEASUREMENTS / 2])
+        Ok(times[TIMED_RUNS / 2])
     }
 
     fn read_rows(&self, memory: &Memory, first: usize, rows: usize) -> Result<Vec<u8>> {

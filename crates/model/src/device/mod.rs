@@ -10,9 +10,9 @@ mod adapters;
 #[cfg(feature = "trial")]
 pub(crate) mod algorithm_trial;
 mod buffers;
+pub(crate) mod checks;
 #[cfg(feature = "cuda")]
 pub(crate) mod cuda;
-#[cfg(feature = "trial")]
 pub(crate) mod hash;
 #[cfg(feature = "host-kernels")]
 pub(crate) mod host;

@@ -8,10 +8,9 @@ use collective::Solo;
 use serde_json::Value;
 
 use super::host::HostDevice;
-use super::{Device, DeviceModel};
+use super::{Device, DeviceModel, checks};
 use crate::batch::Packer;
 use crate::forward::Forward;
-use crate::trial::checks;
 use crate::weights::Weights;
 
 /// Number of tokens in a full step, as on servers.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use architecture::{Config, ModelShard};
 use collective::Solo;
 
-use super::checks::{self, Check};
 use super::timed_device::TimedDevice;
 use super::{AlgorithmTrial, Trial, open};
 use crate::compute::Compute;
 #[cfg(feature = "cuda")]
 use crate::compute::Device as DeviceKind;
+use crate::device::checks::{self, Check};
 #[cfg(feature = "cuda")]
 use crate::device::cuda::CudaDevice;
 use crate::device::kernels::{Fill, Kernels};

@@ -7,7 +7,6 @@
 //!
 //! This is the only public interface to the code for devices. Servers use [`Model`](crate::Model).
 
-pub(crate) mod checks;
 mod matmuls;
 mod roofline;
 mod timed_device;
@@ -20,13 +19,14 @@ use architecture::{Config, Dtype, Layer, LayerKind, ModelShard};
 use collective::{Collective, Solo};
 use protocol::Partials;
 
-pub use self::checks::Check;
 pub use self::matmuls::{MatmulRate, RowTrial, check_products, check_row_counts, try_algorithms};
 pub use self::roofline::OperationCost;
 use self::timed_device::{HostTimestamps, OperationKind, Span, TimedDevice, TimedOperation};
 use crate::batch::PackedBatch;
 use crate::compute::{Compute, Device};
 pub use crate::device::algorithm_trial::AlgorithmTrial;
+use crate::device::checks;
+pub use crate::device::checks::Check;
 #[cfg(feature = "cuda")]
 use crate::device::cuda::{CudaDevice, Gpu, nccl_check, timestamps::CudaTimestamps};
 pub use crate::device::hash::random_bits;

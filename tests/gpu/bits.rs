@@ -28,7 +28,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
     for dtype in DTYPES {
         // a sweep covers matmuls only, and may have fewer rows
-        let compute = Compute { device, dtype, step_tokens: step_tokens.min(args.number("sweep")?) };
+        let compute =
+            Compute { device, dtype, step_tokens: step_tokens.min(args.number("sweep")?), ..Compute::default() };
         for shape in trial::check_row_counts(compute, &config, &STEP_SIZES)? {
             report::line(
                 &json!({ "rows_of": format!("{dtype} [{}, {}]", shape.output, shape.input), "tried": shape.tried,
@@ -41,7 +42,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let sequences: Vec<_> =
             checkpoint.rows(args.number("rows")?.min(6))?.into_iter().map(|row| row.input_ids.into()).collect();
         for dtype in DTYPES {
-            let compute = Compute { device, dtype, step_tokens };
+            let compute = Compute { device, dtype, step_tokens, ..Compute::default() };
             let trial = Trial::prepare(compute, &checkpoint.config, Arc::new(Solo))?.load(&checkpoint.files)?;
             compare(&format!("{name} {dtype}"), &trial, &with_shared_prefixes(&sequences), step_tokens)?;
         }
@@ -50,7 +51,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let lengths = [512, 1, 64, 65, 300, 512, 127, 700, 2048, 1500].map(|len: usize| len.min(step_tokens / 4));
     let runs = lengths.iter().zip(1u64..).map(|(&len, seed)| [(seed, len)]);
     let sequences: Vec<_> = runs.map(|run| work::sequence(&run, config.vocab)).collect();
-    let trial = Trial::random(Compute { device, dtype: Dtype::Bf16, step_tokens }, &config, 0)?;
+    let trial = Trial::random(Compute { device, dtype: Dtype::Bf16, step_tokens, ..Compute::default() }, &config, 0)?;
     compare("random weights bf16", &trial, &with_shared_prefixes(&sequences), step_tokens)
 }
 

@@ -46,7 +46,7 @@ pub(crate) fn two_ranks(args: &Args) -> Result<()> {
 }
 
 fn compute(device: Device, dtype: Dtype) -> Compute {
-    Compute { device, dtype, step_tokens: STEP_TOKENS }
+    Compute { device, dtype, step_tokens: STEP_TOKENS, ..Compute::default() }
 }
 
 /// Computes the partial results of the rows with one rank on each device.

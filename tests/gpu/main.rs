@@ -69,7 +69,12 @@ fn kernels(args: &Args) -> Result<()> {
     if let Ok(config) = args.path("config") {
         let config = checkpoint::config(&config)?;
         for dtype in [Dtype::Bf16, Dtype::F32] {
-            let compute = Compute { device: args.device()?, dtype, step_tokens: args.number("step-tokens")? };
+            let compute = Compute {
+                device: args.device()?,
+                dtype,
+                step_tokens: args.number("step-tokens")?,
+                ..Compute::default()
+            };
             report_checks(trial::check_products(compute, &config)?)?;
         }
     }
@@ -83,7 +88,8 @@ fn algorithms(args: &Args) -> Result<()> {
     let step_sizes =
         [(Dtype::Bf16, &[8192, 1, 16, 64, 128, 256, 512, 1024, 2048, 4096][..]), (Dtype::F32, &[8192, 1024, 128])];
     for (dtype, rows) in step_sizes {
-        let compute = Compute { device: args.device()?, dtype, step_tokens: args.number("step-tokens")? };
+        let compute =
+            Compute { device: args.device()?, dtype, step_tokens: args.number("step-tokens")?, ..Compute::default() };
         let report_algorithm = &mut |algorithm: trial::AlgorithmTrial| {
             let line = report::line(&json!({ "dtype": dtype.to_string(), "algorithm": algorithm }));
             line.map_err(|error| model::Error::Device(format!("standard output: {error}")))
@@ -116,7 +122,7 @@ fn hash(args: &Args) -> Result<()> {
 fn load(args: &Args) -> Result<()> {
     let checkpoint = Checkpoint::open(&args.path("model")?)?;
     let bytes = checkpoint.bytes()?;
-    let compute = Compute { device: args.device()?, dtype: Dtype::Bf16, step_tokens: 512 };
+    let compute = Compute { device: args.device()?, dtype: Dtype::Bf16, step_tokens: 512, ..Compute::default() };
 
     let start = Instant::now();
     let prepared_device = Trial::prepare(compute, &checkpoint.config, Arc::new(Solo))?;

@@ -72,7 +72,11 @@ fn measure_model(work: &Workloads, model_work: &ModelWork, device: Device) -> Re
     let config = checkpoint::config(&work.config)?;
 
     let start = Instant::now();
-    let trial = Trial::random(Compute { device, dtype: Dtype::Bf16, step_tokens }, &config, model_work.adapters)?;
+    let trial = Trial::random(
+        Compute { device, dtype: Dtype::Bf16, step_tokens, ..Compute::default() },
+        &config,
+        model_work.adapters,
+    )?;
     report::line(&json!({ "step_tokens": step_tokens, "opened_in": start.elapsed().as_secs_f64() }))?;
 
     for measure in &model_work.measures {

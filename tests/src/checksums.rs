@@ -78,7 +78,7 @@ fn has_scores(partials: &[Partials]) -> Vec<bool> {
 }
 
 fn devices() -> [Compute; 3] {
-    let host = |dtype| Compute { device: Device::HostKernels, dtype, step_tokens: 1024 };
+    let host = |dtype| Compute { device: Device::HostKernels, dtype, step_tokens: 1024, ..Compute::default() };
     [Compute::default(), host(Dtype::F32), host(Dtype::Bf16)]
 }
 

@@ -62,7 +62,7 @@ pub(crate) fn check_on_ranks(
 }
 
 fn compute(device: Device, dtype: Dtype) -> Compute {
-    Compute { device, dtype, step_tokens: STEP_TOKENS }
+    Compute { device, dtype, step_tokens: STEP_TOKENS, ..Compute::default() }
 }
 
 /// Scores a checkpoint's conversations in one step, and checks that each has the same bits alone.

@@ -48,7 +48,7 @@ const ALL_ALGORITHMS: u32 = 9;
 type RankResult = Result<Partials, model::Error>;
 
 fn compute(device: Device, dtype: Dtype) -> Compute {
-    Compute { device, dtype, step_tokens: STEP_TOKENS }
+    Compute { device, dtype, step_tokens: STEP_TOKENS, ..Compute::default() }
 }
 
 /// Returns the first sequences of a golden checkpoint.

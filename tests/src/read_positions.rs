@@ -73,7 +73,8 @@ fn many_positions_have_the_bits_of_conversations_that_end_there() {
         ("gemma2-v5", Device::HostKernels, Dtype::Bf16),
         ("qwen3_5", Device::HostKernels, Dtype::F32),
     ] {
-        let replica = replica::load_with(model, 1, vec![Compute { device, dtype, step_tokens: 256 }]);
+        let replica =
+            replica::load_with(model, 1, vec![Compute { device, dtype, step_tokens: 256, ..Compute::default() }]);
         let scores = replica.run(replica::step(&sequences).with_reads(&reads)).unwrap();
 
         for (&(sequence, tokens), score) in reads.iter().zip(&scores[sequences.len()..]).rev().step_by(9) {

@@ -144,6 +144,7 @@ const UNSAFE_IS_FOR: &[&str] = &[
     "crates/model/src/device/host.rs",
     "crates/model/src/ops/f16.rs",
     "crates/model/src/ops/prefetch.rs",
+    "services/cli/src/main.rs",
     "tests/src/gpu/nccl.rs",
 ];
 

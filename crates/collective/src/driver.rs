@@ -23,6 +23,7 @@ type Address = u64;
 // cuda.h
 const SUCCESS: Code = 0;
 const COMPUTE_CAPABILITY_ATTRIBUTES: [c_int; 2] = [75, 76];
+const MULTIPROCESSOR_COUNT_ATTRIBUTE: c_int = 16;
 const STREAM_NON_BLOCKING: c_uint = 1;
 const MAX_DYNAMIC_SHARED_SIZE_BYTES: c_int = 8;
 
@@ -244,6 +245,14 @@ impl CudaContext {
             self.call(|functions| unsafe { (functions.device_attribute)(value, attribute, self.device) })?;
         }
         Ok((major, minor))
+    }
+
+    /// Returns the number of multiprocessors.
+    pub fn multiprocessors(&self) -> Result<usize, DriverError> {
+        let mut count = 0;
+        let attribute = MULTIPROCESSOR_COUNT_ATTRIBUTE;
+        self.call(|functions| unsafe { (functions.device_attribute)(&mut count, attribute, self.device) })?;
+        Ok(count.unsigned_abs() as usize)
     }
 
     /// Returns the free and the total memory in bytes.

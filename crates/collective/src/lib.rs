@@ -27,6 +27,8 @@ mod ticket;
 #[cfg(feature = "cuda")]
 use std::sync::Arc;
 #[cfg(feature = "cuda")]
+use std::sync::atomic::AtomicBool;
+#[cfg(feature = "cuda")]
 use std::time::Duration;
 
 pub use activations::{Activations, LINE_BYTES};
@@ -136,11 +138,15 @@ pub trait Collective: Send + Sync {
     /// Forms an NCCL communicator of the same ranks. All ranks must call this. Each call forms a new communicator,
     /// except on a [`Seat`]: there, each collective has a single communicator, on the stream of the first call.
     ///
+    /// `max_blocks` limits the blocks of NCCL's kernels, each of which takes a multiprocessor. All ranks must pass the
+    /// same number.
+    ///
     /// # Errors
     /// Those of [`Nccl::form`]. The collective has ended after an error.
     #[cfg(feature = "cuda")]
-    fn nccl(&self, stream: &Arc<CudaStream>) -> Result<Arc<Nccl>, Error> {
-        Nccl::form(self, stream, nccl::CONNECT_TIMEOUT).map(Arc::new)
+    fn nccl(&self, stream: &Arc<CudaStream>, max_blocks: Option<usize>) -> Result<Arc<Nccl>, Error> {
+        let limits = nccl::Limits { timeout: nccl::CONNECT_TIMEOUT, max_blocks };
+        Nccl::form_cancellable(self, stream, limits, &AtomicBool::new(false)).map(Arc::new)
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 #[cfg(feature = "cuda")]
 use crate::driver::CudaStream;
 #[cfg(feature = "cuda")]
-use crate::nccl::{CONNECT_TIMEOUT, CommunicatorSlot, Nccl};
+use crate::nccl::{CONNECT_TIMEOUT, CommunicatorSlot, Limits, Nccl};
 use crate::{Activations, Collective, Error};
 
 /// A place that is taken in one collective after another. It starts without a collective: operations then return
@@ -109,10 +109,9 @@ impl Collective for Seat {
     }
 
     #[cfg(feature = "cuda")]
-    fn nccl(&self, stream: &Arc<CudaStream>) -> Result<Arc<Nccl>, Error> {
+    fn nccl(&self, stream: &Arc<CudaStream>, max_blocks: Option<usize>) -> Result<Arc<Nccl>, Error> {
         let SeatedCollective { collective, nccl } = &*self.current()?;
-        nccl.get_or_form(self.rank, |cancelled| {
-            Nccl::form_cancellable(&**collective, stream, CONNECT_TIMEOUT, cancelled)
-        })
+        let limits = Limits { timeout: CONNECT_TIMEOUT, max_blocks };
+        nccl.get_or_form(self.rank, |cancelled| Nccl::form_cancellable(&**collective, stream, limits, cancelled))
     }
 }

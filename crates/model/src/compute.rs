@@ -7,7 +7,7 @@ use architecture::{Config, Dtype};
 use crate::error::{Error, Result};
 
 /// The device, the dtype and the step size of a rank's computation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Compute {
     /// Device of the rank.
     pub device: Device,
@@ -15,6 +15,29 @@ pub struct Compute {
     pub dtype: Dtype,
     /// Maximum number of tokens of a step. Memory is allocated for it.
     pub step_tokens: usize,
+    /// Options for a GPU. A CPU accepts only the defaults.
+    pub gpu: GpuOptions,
+}
+
+/// The options that only GPUs have.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct GpuOptions {
+    /// Kernel that computes attention. The bits of a score depend on it.
+    pub attention: AttentionKernel,
+    /// Number of multiprocessors that matmuls leave to NCCL while ranks communicate, and that NCCL is limited to. 0
+    /// reserves none. The bits of a score do not depend on it.
+    pub nccl_multiprocessors: usize,
+    /// Largest relative difference between the GPU and the CPU that a replica accepts at load.
+    pub max_load_error: f64,
+}
+
+/// A kernel for attention on a GPU.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AttentionKernel {
+    /// The kernel on tensor cores, if there is one for the dtype and the size of heads.
+    Fast,
+    /// The slow kernel without tensor cores and asynchronous copies.
+    Plain,
 }
 
 /// The device that runs the forward pass.
@@ -42,9 +65,18 @@ impl Compute {
             _ => Dtype::Bf16,
         };
 
-        let compute = Self { device, dtype: dtype.unwrap_or(default_dtype), step_tokens };
+        let compute = Self { device, dtype: dtype.unwrap_or(default_dtype), step_tokens, gpu: GpuOptions::DEFAULT };
         compute.check_dtype()?;
         Ok(compute)
+    }
+
+    /// Replaces the options for GPUs.
+    ///
+    /// # Errors
+    /// [`Error::Device`] if an option is invalid, or has no effect on the device.
+    pub fn with_gpu(self, gpu: GpuOptions) -> Result<Self> {
+        gpu.check(self.device)?;
+        Ok(Self { gpu, ..self })
     }
 
     /// Checks that the device and the model support the dtype. The result does not depend on this machine.
@@ -53,6 +85,7 @@ impl Compute {
     /// [`Error::Device`], which names the supported dtypes.
     pub fn check(&self, config: &Config) -> Result<()> {
         self.check_dtype()?;
+        self.gpu.check(self.device)?;
 
         let refused = config.blueprint.unsupported_dtypes;
         let Some((_, reason)) = refused.iter().find(|(dtype, _)| *dtype == self.dtype) else { return Ok(()) };
@@ -76,7 +109,41 @@ impl Compute {
 impl Default for Compute {
     /// Returns the CPU in f32, without a limit on the size of steps.
     fn default() -> Self {
-        Self { device: Device::Cpu, dtype: Dtype::F32, step_tokens: usize::MAX }
+        Self { device: Device::Cpu, dtype: Dtype::F32, step_tokens: usize::MAX, gpu: GpuOptions::DEFAULT }
+    }
+}
+
+// === impl GpuOptions ===
+
+impl GpuOptions {
+    /// The defaults, for constants.
+    pub const DEFAULT: Self = Self { attention: AttentionKernel::Fast, nccl_multiprocessors: 0, max_load_error: 0.03 };
+
+    fn check(&self, device: Device) -> Result<()> {
+        let Self { attention, nccl_multiprocessors, max_load_error } = *self;
+        if !(max_load_error.is_finite() && max_load_error > 0.0) {
+            return Err(Error::Device(format!(
+                "max_load_error is {max_load_error}: expected a finite number above 0, such as 0.05"
+            )));
+        }
+
+        let changes = [
+            ("attention", attention != Self::DEFAULT.attention),
+            ("nccl_multiprocessors", nccl_multiprocessors != Self::DEFAULT.nccl_multiprocessors),
+            ("max_load_error", max_load_error.to_bits() != Self::DEFAULT.max_load_error.to_bits()),
+        ];
+        match changes.into_iter().find(|&(_, is_changed)| is_changed) {
+            Some((name, _)) if device == Device::Cpu => {
+                Err(Error::Device(format!("{name} has no effect on a CPU: leave it out, or choose device cuda")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Default for GpuOptions {
+    fn default() -> Self {
+        Self::DEFAULT
     }
 }
 

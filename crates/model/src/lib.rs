@@ -41,7 +41,7 @@ use collective::Collective;
 use protocol::Partials;
 
 pub use self::batch::{ADAPTER_ID_BASE, PackedBatch, Packer, Segment, tokens, tokens_after};
-pub use self::compute::{Compute, Device};
+pub use self::compute::{AttentionKernel, Compute, Device, GpuOptions};
 use self::cpu::CpuModel;
 pub use self::error::{Error, Result};
 pub use self::footprint::Footprint;

@@ -4,7 +4,7 @@
 use architecture::ModelShard;
 use architecture::{Config, Output};
 
-use crate::compute::{Compute, Device};
+use crate::compute::{AttentionKernel, Compute, Device};
 #[cfg(any(feature = "cuda", feature = "host-kernels"))]
 use crate::device;
 #[cfg(not(feature = "cuda"))]
@@ -17,7 +17,8 @@ const KERNEL_VERSION: u32 = 3;
 const EARLIER_LANES: [usize; 3] = [4, 8, 16];
 
 /// Returns one line with the device kind, dtype and version of the kernels, and with the number of ranks if the bits
-/// depend on it. It ends with "features" if the output is features and not scores.
+/// depend on it. It names the plain kernel for attention if that is selected. It ends with "features" if the output is
+/// features and not scores.
 ///
 /// No model needs to be loaded. The function may open the device.
 ///
@@ -48,7 +49,11 @@ pub fn numerics(config: &Config, compute: &Compute, world_size: usize) -> Result
             format!("host-kernels {dtype} libm={probe:08x} matmul={matmul} tp={world_size} kernels={version}")
         }
     };
-    Ok(line + output_suffix(config))
+    let attention = match compute.gpu.attention {
+        AttentionKernel::Fast => "",
+        AttentionKernel::Plain => " attention=plain",
+    };
+    Ok(line + attention + output_suffix(config))
 }
 
 /// Returns the numerics that the previous version of the kernels had for the same weights, with any vector width and

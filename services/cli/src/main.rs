@@ -38,6 +38,14 @@ const EXIT_SOME_FAILED: u8 = 1;
 const EXIT_ERROR: u8 = 2;
 
 fn main() -> ExitCode {
+    for (name, value) in settings::nccl_defaults() {
+        #[expect(unsafe_code, reason = "NCCL takes these settings only from the environment")]
+        // SAFETY: no other thread has been started yet
+        unsafe {
+            std::env::set_var(name, value);
+        }
+    }
+
     let Args { log, command } = Args::try_parse().unwrap_or_else(|error| commands::add_suggestion(error).exit());
 
     run(command, log.as_deref()).unwrap_or_else(|error| {

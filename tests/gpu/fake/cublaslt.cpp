@@ -4,6 +4,7 @@
 // Environment variables for tests:
 //   FAKE_CUBLASLT_ALGORITHMS  number of algorithms, from the first (by default only the suitable ones)
 //   FAKE_CUBLASLT_VERSION     the reported version (130000)
+//   FAKE_CUBLASLT_TARGET_FLIPS  if set, the last bit of the results flips with a target number of multiprocessors
 #include "fake.h"
 
 #include <algorithm>
@@ -27,7 +28,7 @@ struct Handle {};
 
 struct Operation {
     int sums, scale;
-    int32_t transpose_a = 0;
+    int32_t transpose_a = 0, multiprocessors = 0;
 };
 
 struct Layout {
@@ -153,10 +154,11 @@ int cublasLtMatmulDescCreate(void** handle, int sums, int scale) {
 }
 
 int cublasLtMatmulDescSetAttribute(void* handle, int attribute, const void* value, size_t bytes) {
-    constexpr int TRANSA = 3;
+    constexpr int TRANSA = 3, SM_COUNT_TARGET = 15;
     const auto operation = operations().find(handle);
-    if (!operation || attribute != TRANSA || bytes != sizeof operation->transpose_a) REFUSE(INVALID_VALUE, "an attribute");
-    memcpy(&operation->transpose_a, value, bytes);
+    const bool known = attribute == TRANSA || attribute == SM_COUNT_TARGET;
+    if (!operation || !known || bytes != sizeof(int32_t)) REFUSE(INVALID_VALUE, "an attribute");
+    memcpy(attribute == TRANSA ? &operation->transpose_a : &operation->multiprocessors, value, bytes);
     return SUCCESS;
 }
 
@@ -263,6 +265,8 @@ int cublasLtMatmul(void* handle, void* operation, const float* alpha, const void
     // the program under test promises this, not cuBLASLt
     if (kind.split > 1 || kind.reduction != 0) fake::complain("a matmul is split along the depth");
     const bool flips = kind.flips_from != 0 && n >= kind.flips_from && n < kind.flips_below;
+    const int target = operations().find(operation)->multiprocessors;
+    const bool target_flips = target != 0 && getenv("FAKE_CUBLASLT_TARGET_FLIPS");
     const size_t first = kind.kept, end = n - std::min<size_t>(n, kind.kept);
     const auto work = [=, m = m, n = n, k = k] {
         if (kind.large && n < FEW) std::this_thread::sleep_for(SLOW);
@@ -270,9 +274,11 @@ int cublasLtMatmul(void* handle, void* operation, const float* alpha, const void
         const size_t shape[3] = {n, m, k};
         assay_host_matmul(dtype, a, b, d, shape);
         if (flips) flip_last_bits(d, m * first, m * end, size);
+        if (target_flips) flip_last_bits(d, 0, m * n, size);
         return 0;
     };
-    return fake::enqueue(stream, "matmul", work) == 0 ? SUCCESS : EXECUTION_FAILED;
+    const std::string name = target == 0 ? "matmul" : "matmul-on-" + std::to_string(target);
+    return fake::enqueue(stream, name, work) == 0 ? SUCCESS : EXECUTION_FAILED;
 }
 
 }  // extern "C"

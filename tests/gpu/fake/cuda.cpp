@@ -352,7 +352,8 @@ int cuDeviceGetName(char* name, int length, int) {
 
 int cuDeviceGetAttribute(int* value, int attribute, int device) {
     if (device < 0 || device >= static_cast<int>(driver().contexts.size())) REFUSE(INVALID_DEVICE, "no such GPU");
-    constexpr int MAJOR = 75, MINOR = 76;
+    constexpr int MULTIPROCESSORS = 16, MAJOR = 75, MINOR = 76;
+    if (attribute == MULTIPROCESSORS) return *value = 132, SUCCESS;
     if (attribute != MAJOR && attribute != MINOR) REFUSE(INVALID_VALUE, "an attribute unknown here");
     *value = attribute == MAJOR ? static_cast<int>(variable("FAKE_CUDA_CAPABILITY", 9)) : 0;
     return SUCCESS;

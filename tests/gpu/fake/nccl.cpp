@@ -3,9 +3,19 @@
 // one too; using it then is an error. As with NCCL, the operation is enqueued in the stream only at the end of that
 // time. A program that continues earlier gets the wrong order.
 //
+// Communicators of different replicas that have unfinished operations on one GPU can deadlock in NCCL. That is added to
+// the report: "two communicators have unfinished work on GPU N".
+//
 // Environment variables for tests:
-//   FAKE_NCCL_FORMING  milliseconds to form a communicator after all ranks have joined (0)
-//   FAKE_NCCL_LOG      a file with a line for each id and communicator: "id", "init", "destroy" or "abort"
+//   FAKE_NCCL_FORMING      milliseconds to form a communicator after all ranks have joined (0)
+//   FAKE_NCCL_HANG         if 1, every operation is enqueued without an error and then hangs on the GPU until its
+//                          communicator is aborted, from the first transfer on
+//   FAKE_NCCL_INIT_ERROR   an error code, such as 2, with which forming every communicator fails, for ever.
+//                          ncclGetLastError then says "the fake cannot connect its ranks"
+//   FAKE_NCCL_BROKEN_NVLS  if 1, forming fails with error 1 unless NCCL_NVLS_ENABLE is 0. ncclGetLastError then says
+//                          "the fake cannot bind NVLS memory"
+//   FAKE_NCCL_LOG          a file with a line for each id and communicator: "id", "init", "destroy" or "abort", and
+//                          "blocks N" for each communicator with a limit of blocks. Each rank has its own communicator
 //
 // Besides functions, a fault can name "version", whose code is reported as the version, and "join", which keeps a rank
 // from reaching the others.
@@ -14,6 +24,7 @@
 #include <algorithm>
 #include <atomic>
 #include <chrono>
+#include <climits>
 #include <condition_variable>
 #include <cstdint>
 #include <cstdlib>
@@ -30,7 +41,10 @@ extern "C" int cuCtxSetCurrent(void* context);
 namespace {
 
 // nccl.h: ncclResult_t, ncclDataType_t, ncclUniqueId, and the first fields of ncclConfig_t
-enum Result { SUCCESS = 0, INTERNAL_ERROR = 3, INVALID_ARGUMENT = 4, INVALID_USAGE = 5, REMOTE_ERROR = 6, IN_PROGRESS = 7 };
+enum Result {
+    SUCCESS = 0, UNHANDLED_CUDA_ERROR = 1, INTERNAL_ERROR = 3, INVALID_ARGUMENT = 4, INVALID_USAGE = 5, REMOTE_ERROR = 6,
+    IN_PROGRESS = 7
+};
 enum Type { FLOAT16 = 6, FLOAT32 = 7, BFLOAT16 = 9 };
 struct Id {
     char bytes[128];
@@ -38,7 +52,7 @@ struct Id {
 struct Config {
     size_t size;
     unsigned magic, version;
-    int blocking;
+    int blocking, cluster_size, min_blocks, max_blocks;
 };
 
 constexpr auto CONNECTING = std::chrono::milliseconds(2);
@@ -66,7 +80,7 @@ struct Comm {
     std::shared_ptr<World> world;
     int rank, device;
     std::atomic<int> state{IN_PROGRESS}, waiting{0};  // waiting: number of operations in the stream
-    std::atomic<bool> aborted{false}, connected{false}, finalized{false};
+    std::atomic<bool> aborted{false}, connected{false}, finalized{false}, reported{false};
 };
 
 // A part of an operation, or a whole one.
@@ -83,6 +97,7 @@ struct Part {
 auto& comms() { static auto& live = *new fake::Handles<Comm>("communicators"); return live; }
 std::mutex worlds_lock;
 std::map<std::string, std::shared_ptr<World>> worlds;
+std::atomic<const char*> last_error{""};
 thread_local int groups = 0;
 thread_local std::vector<Part> queued;
 
@@ -92,14 +107,27 @@ int refuse(const char* function, int code, const std::string& why) {
 }
 #define REFUSE(code, why) return refuse(__func__, code, why)
 
-std::chrono::milliseconds forming() {
-    const char* text = getenv("FAKE_NCCL_FORMING");
-    return std::chrono::milliseconds(text ? atoi(text) : 0);
+int variable(const char* name, int unset = 0) {
+    const char* text = getenv(name);
+    return text ? atoi(text) : unset;
 }
 
-void log(const char* event) {
+std::chrono::milliseconds forming() { return std::chrono::milliseconds(variable("FAKE_NCCL_FORMING")); }
+
+// Returns the error with which forming fails on this machine, or 0.
+int lasting_error() {
+    if (variable("FAKE_NCCL_BROKEN_NVLS") && variable("NCCL_NVLS_ENABLE", 2)) {
+        last_error = "the fake cannot bind\nNVLS memory";  // NCCL's texts can have several lines
+        return UNHANDLED_CUDA_ERROR;
+    }
+    const int code = variable("FAKE_NCCL_INIT_ERROR");
+    if (code) last_error = "the fake cannot connect its ranks";
+    return code;
+}
+
+void log(const std::string& event) {
     static const char* path = getenv("FAKE_NCCL_LOG");
-    if (path) std::ofstream(path, std::ios::app) << std::string(event) + "\n";
+    if (path) std::ofstream(path, std::ios::app) << event + "\n";
 }
 
 size_t size_of(int type) { return type == FLOAT32 ? 4 : 2; }
@@ -157,6 +185,10 @@ void run(Comm& comm, const Part& part) {
 int run(const std::vector<Part>& parts) {
     Comm& comm = *parts.front().comm;
     std::this_thread::sleep_for(LINK);
+    if (variable("FAKE_NCCL_HANG")) {
+        std::unique_lock guard(comm.world->lock);
+        comm.world->changed.wait(guard, [&] { return comm.aborted.load(); });
+    }
     for (const Part& part : parts) {
         const size_t bytes = part.count * size_of(part.type);
         if (part.what == Part::SEND) send(comm, part.peer, {"send", {part.from, part.from + bytes}});
@@ -175,11 +207,23 @@ bool peers_are_connecting(const World& world, const std::vector<Part>& parts) {
     });
 }
 
+// Complains, once for a communicator, if one of other ranks has unfinished operations on its GPU.
+void check_alone(Comm& comm) {
+    bool beside = false;
+    comms().each([&](auto& other) {
+        beside |= other->world != comm.world && other->device == comm.device && other->waiting > 0;
+    });
+    if (beside && !comm.reported.exchange(true)) {
+        fake::complain("two communicators have unfinished work on GPU " + std::to_string(comm.device));
+    }
+}
+
 // Enqueues an operation in the stream. For the first one, another thread establishes the connections before that.
 int issue(std::vector<Part> parts) {
     const auto comm = parts.front().comm;
     void* stream = parts.front().stream;
     comm->waiting++;
+    check_alone(*comm);
     auto work = [parts] { return run(parts); };
     if (comm->connected) return fake::enqueue(stream, "ranks", work) == 0 ? SUCCESS : INTERNAL_ERROR;
     comm->connected = true;
@@ -239,6 +283,8 @@ int ncclGetVersion(int* version) {
 
 const char* ncclGetErrorString(int code) { return code == IN_PROGRESS ? "in progress" : "an error of the fake NCCL"; }
 
+const char* ncclGetLastError(void*) { return last_error; }
+
 int ncclGetUniqueId(Id* id) {
     static std::atomic<uint64_t> next{1};
     log("id");
@@ -252,6 +298,7 @@ int ncclCommInitRankConfig(void** handle, int size, Id id, int rank, const Confi
     if (const int code = fake::strike(__func__)) return code;
     if (fake::device() < 0) REFUSE(INVALID_USAGE, "the thread has no context");
     if (config->magic != 0xcafebeef || config->blocking != 0) REFUSE(INVALID_ARGUMENT, "a configuration unknown here");
+    if (config->max_blocks != INT_MIN && config->max_blocks <= 0) REFUSE(INVALID_ARGUMENT, "a limit of blocks");
     if (rank < 0 || rank >= size || id.bytes[127] != static_cast<char>(0xfe)) REFUSE(INVALID_ARGUMENT, "a rank or an id");
     std::unique_lock guard(worlds_lock);
     auto& world = worlds[id.bytes];
@@ -261,6 +308,8 @@ int ncclCommInitRankConfig(void** handle, int size, Id id, int rank, const Confi
     comm->world = world, comm->rank = rank, comm->device = fake::device();
     *handle = comms().add(comm);
     log("init");
+    if (config->max_blocks != INT_MIN) log("blocks " + std::to_string(config->max_blocks));
+    if (const int code = lasting_error()) return comm->state = code, IN_PROGRESS;
     if (fake::strike("join")) return IN_PROGRESS;
     std::lock_guard meeting(world->lock);
     world->here.insert(rank);

@@ -315,7 +315,7 @@ fn start_epoch(seats: &[Seat]) {
 }
 
 fn communicator(seat: &Seat) -> Result<Arc<Nccl>, Error> {
-    seat.nccl(&RankGpu::open(seat.rank()).stream)
+    seat.nccl(&RankGpu::open(seat.rank()).stream, None)
 }
 
 fn communicators(seats: &[Seat]) -> Vec<Arc<Nccl>> {
@@ -441,7 +441,7 @@ fn seats_that_are_taken_and_left_at_any_time_leak_nothing() {
         let compute = |seat: &Seat| {
             let gpu = RankGpu::open(seat.rank());
             while !is_stopped.load(Ordering::SeqCst) {
-                let _ = seat.nccl(&gpu.stream).and_then(|nccl| gpu.exchange(&nccl));
+                let _ = seat.nccl(&gpu.stream, None).and_then(|nccl| gpu.exchange(&nccl));
                 thread::yield_now();
             }
         };

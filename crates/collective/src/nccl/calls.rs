@@ -41,12 +41,18 @@ impl RankCalls {
     }
 
     /// Starts forming a communicator. [`Self::state`] reports when it is complete.
-    pub(super) fn init(&self, id: &Id, rank: usize, world_size: usize) -> Result<Comm, Error> {
+    pub(super) fn init(
+        &self,
+        id: &Id,
+        rank: usize,
+        world_size: usize,
+        max_blocks: Option<usize>,
+    ) -> Result<Comm, Error> {
         self.bind()?;
 
         let id = ncclUniqueId { internal: id.map(|byte| byte as c_char) };
         let mut comm: ncclComm_t = null_mut();
-        let mut config = config();
+        let mut config = config(max_blocks);
         // SAFETY: NCCL copies the configuration, and the pointer is valid for writing the communicator
         let code = unsafe { (self.library.init)(&mut comm, world_size as c_int, id, rank as c_int, &mut config) };
 
@@ -199,8 +205,8 @@ fn nccl_dtype(dtype: Dtype) -> ncclDataType_t {
     }
 }
 
-/// Returns a configuration with non-blocking calls and otherwise NCCL's defaults.
-pub(super) fn config() -> ncclConfig_t {
+/// Returns a configuration with non-blocking calls, a limit of blocks if there is one, and otherwise NCCL's defaults.
+pub(super) fn config(max_blocks: Option<usize>) -> ncclConfig_t {
     ncclConfig_t {
         size: size_of::<ncclConfig_t>(),
         magic: CONFIG_MAGIC,
@@ -208,7 +214,7 @@ pub(super) fn config() -> ncclConfig_t {
         blocking: 0,
         cgaClusterSize: UNDEFINED,
         minCTAs: UNDEFINED,
-        maxCTAs: UNDEFINED,
+        maxCTAs: max_blocks.map_or(UNDEFINED, |blocks| blocks as c_int),
         netName: null(),
         splitShare: UNDEFINED,
         trafficClass: UNDEFINED,

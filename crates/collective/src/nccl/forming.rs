@@ -4,11 +4,10 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use super::Nccl;
 use super::calls::RankCalls;
 use super::library::{ID_BYTES, Id, Library};
+use super::{Limits, Nccl};
 use crate::driver::CudaStream;
 use crate::{Collective, Error};
 
@@ -16,9 +15,10 @@ use crate::{Collective, Error};
 pub(super) fn form<C: Collective + ?Sized>(
     control: &C,
     stream: &Arc<CudaStream>,
-    timeout: Duration,
+    limits: Limits,
     cancelled: &AtomicBool,
 ) -> Result<Nccl, Error> {
+    let Limits { timeout, max_blocks } = limits;
     let rank = control.rank();
     let world_size = control.world_size();
     let library = Library::get()?;
@@ -31,7 +31,7 @@ pub(super) fn form<C: Collective + ?Sized>(
     };
 
     let calls = RankCalls::new(library, stream);
-    let comm = Mutex::new(Some(calls.init(&id, rank, world_size)?));
+    let comm = Mutex::new(Some(calls.init(&id, rank, world_size, max_blocks)?));
     let nccl = Nccl { rank, world_size, timeout, calls, comm };
     let departed_rank = || cancelled.load(Ordering::SeqCst).then_some(rank).or_else(|| control.departed_rank());
     nccl.wait_until_done("form a communicator", timeout, &departed_rank)?;

@@ -1,6 +1,7 @@
 //! The functions of libnccl.so.2, which is loaded at run time.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ptr::null_mut;
 use std::sync::OnceLock;
 
 use cudarc::nccl::sys::{cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, ncclUniqueId};
@@ -33,6 +34,7 @@ functions! {
     pub(super) struct Library {
         get_version: b"ncclGetVersion\0" (*mut c_int) -> c_int;
         get_error_string: b"ncclGetErrorString\0" (c_int) -> *const c_char;
+        get_last_error: b"ncclGetLastError\0" (ncclComm_t) -> *const c_char;
         get_unique_id: b"ncclGetUniqueId\0" (*mut ncclUniqueId) -> c_int;
         init: b"ncclCommInitRankConfig\0" (*mut ncclComm_t, c_int, ncclUniqueId, c_int, *mut ncclConfig_t) -> c_int;
         get_async_error: b"ncclCommGetAsyncError\0" (ncclComm_t, *mut c_int) -> c_int;
@@ -88,14 +90,26 @@ impl Library {
         self.status(operation, code).map(drop)
     }
 
+    /// Returns the code with its general text, and NCCL's last warning in this process, which usually names the cause.
     fn describe_error(&self, code: c_int) -> String {
         // SAFETY: the function accepts any number and returns a constant string
-        let text = unsafe { (self.get_error_string)(code) };
-        if text.is_null() {
-            return format!("error {code}");
-        }
-        // SAFETY: NCCL's constant strings end with a zero byte
-        let text = unsafe { CStr::from_ptr(text) }.to_string_lossy();
-        format!("error {code}: {text}")
+        let general = unsafe { read_text((self.get_error_string)(code)) };
+        // SAFETY: the function does not use the communicator. It returns a static buffer that always has a zero byte.
+        let cause = unsafe { read_text((self.get_last_error)(null_mut())) };
+
+        let general = general.map(|text| format!(": {text}")).unwrap_or_default();
+        let cause = cause.map(|text| format!("; last error of NCCL: {text}")).unwrap_or_default();
+        format!("error {code}{general}{cause}")
     }
+}
+
+/// Copies a text of NCCL into one line. Returns None if there is none.
+///
+/// # Safety
+/// The pointer is null, or points to a string that ends with a zero byte.
+unsafe fn read_text(text: *const c_char) -> Option<String> {
+    // SAFETY: guaranteed by the caller
+    let text = (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) })?.to_string_lossy();
+    let words: Vec<&str> = text.split_whitespace().collect();
+    (!words.is_empty()).then(|| words.join(" "))
 }

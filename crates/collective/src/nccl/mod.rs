@@ -53,6 +53,15 @@ pub struct RowFormat {
     pub dtype: Dtype,
 }
 
+/// The limits of a communicator.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Limits {
+    /// Timeout for forming it, and for operations that connect ranks for the first time.
+    pub(crate) timeout: Duration,
+    /// Maximum number of blocks of its kernels. None leaves it to NCCL.
+    pub(crate) max_blocks: Option<usize>,
+}
+
 /// One rank's end of an NCCL communicator, on one stream.
 ///
 /// A CUDA graph that contains an operation of a communicator must be destroyed before the communicator ends, or
@@ -126,7 +135,7 @@ impl Nccl {
     where
         C: Collective + ?Sized,
     {
-        Self::form_cancellable(control, stream, timeout, &AtomicBool::new(false))
+        Self::form_cancellable(control, stream, Limits { timeout, max_blocks: None }, &AtomicBool::new(false))
     }
 
     /// Forms a communicator like [`Self::form`]. Returns [`Error::RankLeft`] soon after another thread sets
@@ -134,13 +143,13 @@ impl Nccl {
     pub(crate) fn form_cancellable<C>(
         control: &C,
         stream: &Arc<CudaStream>,
-        timeout: Duration,
+        limits: Limits,
         cancelled: &AtomicBool,
     ) -> Result<Self, Error>
     where
         C: Collective + ?Sized,
     {
-        forming::form(control, stream, timeout, cancelled).inspect_err(|_| control.abort())
+        forming::form(control, stream, limits, cancelled).inspect_err(|_| control.abort())
     }
 
     /// Returns the number of this rank, starting at 0.

@@ -30,7 +30,7 @@ fn without_cuda_there_is_an_error_and_no_panic() {
 
 #[test]
 fn the_configuration_is_that_of_nccl_2_28() {
-    let config = calls::config();
+    let config = calls::config(None);
     // size_t, two unsigned, four int, a pointer, two int, a pointer, six int
     assert_eq!((config.size, config.magic, config.version, config.blocking), (80, 0xcafe_beef, 22_800, 0));
     assert_eq!((config.maxCTAs, config.nvlinkCentricSched), (i32::MIN, i32::MIN));

@@ -64,7 +64,7 @@ pub(crate) fn load(loader: &Loader<'_>, compute: &Compute) -> Result<Box<dyn For
     };
 
     let source = WeightSource::Files { weights: loader.weights, adapted: loader.adapted };
-    let model = DeviceModel::load(&loader.shard.config, source, device, compute.step_tokens)?;
+    let model = DeviceModel::load(&loader.shard.config, source, device, compute)?;
     Ok(Box::new(Arc::new(model)))
 }
 

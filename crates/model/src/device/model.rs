@@ -16,7 +16,7 @@ use protocol::Partials;
 use super::adapters;
 use super::buffers;
 use super::in_flight::StepsInFlight;
-use super::kernels::{self, AdapterTiles, Embed, Gated, Kernels, Norm, RopeTable};
+use super::kernels::{self, AdapterTiles, Embed, Gated, Kernels, Norm, RopeTable, SHORT_TILE_ROWS};
 use super::layers::{DeviceLayer, DeviceMixer, DeviceWeights};
 use super::loader::DeviceLoader;
 use super::plan::{DevicePlan, DeviceStep, MAX_PARTS, SplitLimits};
@@ -24,6 +24,7 @@ use super::reduce::{Reducer, Reduction};
 use super::source::WeightSource;
 use super::{Device, DeviceAddress, MatrixView, Memory, Slot, WeightShape};
 use crate::batch::PackedBatch;
+use crate::compute::{AttentionKernel, Compute};
 use crate::error::Result;
 use crate::footprint::{StepBuffers, rope_table_bytes};
 use crate::forward::{Forward, Pending};
@@ -35,6 +36,7 @@ pub(crate) struct DeviceModel {
     buffers: StepBuffers<DeviceAddress>,
     /// Maximum number of tokens in a step.
     step_tokens: usize,
+    attention_kernel: AttentionKernel,
     in_flight: StepsInFlight,
     split_limits: SplitLimits,
     /// Keeps the memory of the weights and buffers allocated.
@@ -53,7 +55,7 @@ struct ResidualStream {
 // === impl DeviceModel ===
 
 impl DeviceModel {
-    /// Loads this rank's shard of a checkpoint and allocates the buffers for steps of `step_tokens` tokens.
+    /// Loads this rank's shard of a checkpoint and allocates the buffers for the steps of `compute`.
     ///
     /// # Errors
     /// If the kernels do not support the model, a tensor is missing or invalid, or the device's memory is too small.
@@ -61,9 +63,10 @@ impl DeviceModel {
         config: &Config,
         source: impl Into<WeightSource<'a>>,
         device: Box<dyn Device>,
-        step_tokens: usize,
+        compute: &Compute,
     ) -> Result<Self> {
         let source = source.into();
+        let step_tokens = compute.step_tokens;
         let shard = ModelShard::new(config, device.rank(), device.world_size());
         kernels::check_model(&shard)?;
         device.prepare_matmuls(&WeightShape::all(&shard))?;
@@ -77,12 +80,26 @@ impl DeviceModel {
         allocations.push(buffer_memory);
         let in_flight = StepsInFlight::new(&*device, step_tokens, config.hidden, heads)?;
 
+        let attention_kernel = compute.gpu.attention;
         let split_limits = SplitLimits {
             // a single rank has no communication that could overlap with computation
             parts: if shard.world_size > 1 { MAX_PARTS } else { 1 },
-            tile_rows: Kernels { device: &*device }.max_tile_rows(config.head_dim),
+            tile_rows: match attention_kernel {
+                AttentionKernel::Fast => Kernels { device: &*device }.max_tile_rows(config.head_dim),
+                AttentionKernel::Plain => SHORT_TILE_ROWS,
+            },
         };
-        Ok(Self { shard, weights, buffers, step_tokens, in_flight, split_limits, _allocations: allocations, device })
+        Ok(Self {
+            shard,
+            weights,
+            buffers,
+            step_tokens,
+            attention_kernel,
+            in_flight,
+            split_limits,
+            _allocations: allocations,
+            device,
+        })
     }
 
     #[cfg(feature = "trial")]

@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::host::HostDevice;
 use super::{Device, DeviceModel, checks};
 use crate::batch::Packer;
+use crate::compute::{Compute, Device as DeviceKind};
 use crate::forward::Forward;
 use crate::weights::Weights;
 
@@ -57,10 +58,14 @@ impl Golden {
     fn load(&self, dtype: Dtype) -> Arc<DeviceModel> {
         let device: Box<dyn Device> = Box::new(HostDevice::new(dtype, Arc::new(Solo)));
         let weights = Weights::open(&self.files).unwrap();
-        let model = DeviceModel::load(&self.config, &weights, device, FULL_STEP_TOKENS).unwrap();
+        let model = DeviceModel::load(&self.config, &weights, device, &full_steps(dtype)).unwrap();
         assert_eq!(weights.unused(), Vec::<String>::new());
         Arc::new(model)
     }
+}
+
+fn full_steps(dtype: Dtype) -> Compute {
+    Compute::new(DeviceKind::HostKernels, Some(dtype), FULL_STEP_TOKENS).unwrap()
 }
 
 fn pack(sequences: &[Arc<[u32]>]) -> crate::PackedBatch {
@@ -118,7 +123,7 @@ fn features_times_head_weights_equal_the_score() {
         golden.config.output = Output::Features;
         let device: Box<dyn Device> = Box::new(HostDevice::new(dtype, Arc::new(Solo)));
         let weights = Weights::open(&golden.files).unwrap();
-        let model = Arc::new(DeviceModel::load(&golden.config, &weights, device, FULL_STEP_TOKENS).unwrap());
+        let model = Arc::new(DeviceModel::load(&golden.config, &weights, device, &full_steps(dtype)).unwrap());
         let features = model.submit(&pack(&rows)).unwrap().wait().unwrap();
         assert_eq!((features.len(), features.outputs()), (3, golden.config.hidden));
 

@@ -51,7 +51,7 @@ pub struct Trial {
 pub struct PreparedDevice {
     device: Arc<TimedDevice>,
     config: Config,
-    step_tokens: usize,
+    compute: Compute,
 }
 
 /// The time of one step, by operation.
@@ -115,7 +115,7 @@ fn open(compute: &Compute, collective: Arc<dyn Collective>) -> Result<TimedDevic
 
 /// Opens a device that does not run steps.
 fn open_without_steps(device: Device, dtype: Dtype) -> Result<Arc<TimedDevice>> {
-    Ok(Arc::new(open(&Compute { device, dtype, step_tokens: 0 }, Arc::new(Solo))?))
+    Ok(Arc::new(open(&Compute { device, dtype, step_tokens: 0, ..Compute::default() }, Arc::new(Solo))?))
 }
 
 fn unsupported(device: Device) -> Error {
@@ -222,7 +222,7 @@ impl Trial {
 
         let device = Arc::new(open(&compute, collective)?);
         device.prepare_matmuls(&WeightShape::all(&ModelShard::new(config, 0, world_size)))?;
-        Ok(PreparedDevice { device, config: config.clone(), step_tokens: compute.step_tokens })
+        Ok(PreparedDevice { device, config: config.clone(), compute })
     }
 
     /// Creates a model with random weights, without reading files. The weights are a hash of the tensor's name and the
@@ -311,10 +311,10 @@ impl PreparedDevice {
     }
 
     fn load_source(self, source: WeightSource<'_>) -> Result<Trial> {
-        let Self { device, config, step_tokens } = self;
-        let model = DeviceModel::load(&config, source, Box::new(Arc::clone(&device)), step_tokens)?;
+        let Self { device, config, compute } = self;
+        let model = DeviceModel::load(&config, source, Box::new(Arc::clone(&device)), &compute)?;
         device.synchronize()?;
-        Ok(Trial { model: Arc::new(model), device, config, step_tokens })
+        Ok(Trial { model: Arc::new(model), device, config, step_tokens: compute.step_tokens })
     }
 }
 

@@ -5,10 +5,10 @@ use std::num::NonZeroUsize;
 use anyhow::Result;
 use model::Compute;
 
-use crate::settings::{Devices, DtypeName};
+use crate::settings::{Devices, DtypeName, GpuSettings};
 
 /// Device and number format of the ranks.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct ComputeArgs {
     /// Device to compute on [default: cpu]
     ///
@@ -24,6 +24,9 @@ pub(crate) struct ComputeArgs {
     /// The CPU computes in f32 only. f16 is refused for Gemma-2, whose activations exceed its range.
     #[arg(long, value_enum, value_name = "DTYPE")]
     pub(crate) dtype: Option<DtypeName>,
+
+    #[command(flatten)]
+    pub(crate) gpu: GpuSettings,
 }
 
 // === impl ComputeArgs ===
@@ -31,6 +34,6 @@ pub(crate) struct ComputeArgs {
 impl ComputeArgs {
     /// Returns the device and dtype of each of `ranks` ranks of this process.
     pub(crate) fn computes(&self, ranks: NonZeroUsize, step_tokens: usize) -> Result<Vec<Compute>> {
-        self.device.clone().unwrap_or_default().computes(self.dtype, ranks.get(), step_tokens)
+        self.device.clone().unwrap_or_default().computes(self.dtype, self.gpu.options(), ranks.get(), step_tokens)
     }
 }

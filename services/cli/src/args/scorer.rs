@@ -69,7 +69,8 @@ pub(crate) struct ScorerArgs {
 #[command(
     next_help_heading = "Scores from a gateway",
     group(ArgGroup::new("local").multiple(true).conflicts_with("endpoint")
-        .args(["tensor_parallel", "device", "dtype", "threads", "max_batch_tokens", "revision"]))
+        .args(["tensor_parallel", "device", "dtype", "threads", "max_batch_tokens", "revision"])
+        .args(["attention", "nccl_multiprocessors", "max_load_error"]))
 )]
 pub(crate) struct RemoteArgs {
     /// Gateways that compute the scores: http://host:port, https://host:port or host:port

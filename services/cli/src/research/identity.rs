@@ -5,6 +5,7 @@
 
 use std::fmt::Display;
 
+use model::AttentionKernel;
 use prompt::{MessageOptions, Reasoning, SystemMessage};
 
 use crate::args::{ComputeArgs, LimitArgs, TruncateArg};
@@ -49,11 +50,16 @@ fn messages_text(options: MessageOptions) -> String {
 }
 
 fn compute_text(compute: &ComputeArgs) -> String {
-    let ComputeArgs { device, dtype } = compute;
+    let ComputeArgs { device, dtype, gpu } = compute;
     let device = option_text(device.as_ref().map(devices_text));
     let dtype = option_text(dtype.map(dtype_text));
+    // the other options of GPUs change no bits
+    let attention = match gpu.options().attention {
+        AttentionKernel::Fast => "",
+        AttentionKernel::Plain => ", attention: Plain",
+    };
 
-    format!("ComputeArgs {{ device: {device}, dtype: {dtype} }}")
+    format!("ComputeArgs {{ device: {device}, dtype: {dtype}{attention} }}")
 }
 
 fn option_text(value: Option<impl Display>) -> String {

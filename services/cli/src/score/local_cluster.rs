@@ -114,6 +114,7 @@ fn replica_spec(args: &ScorerArgs) -> Result<ReplicaSpec> {
         tensor_parallel: args.tensor_parallel,
         device: args.compute.device.clone().unwrap_or_default(),
         dtype: args.compute.dtype,
+        gpu: args.compute.gpu,
         threads: args.threads,
         max_batch_tokens: args.step_tokens(),
         ..ShardSettings::default()

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
-use model::{Compute, Device, Dtype};
+use model::{Compute, Device, Dtype, GpuOptions};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Maximum numbers of GPUs and of ranks. Larger numbers are typing errors.
@@ -68,9 +68,15 @@ impl Devices {
         Ok((0..replicas).map(replica_devices).collect())
     }
 
-    /// Returns the device and number format of each rank.
-    pub(crate) fn computes(&self, dtype: Option<DtypeName>, ranks: usize, step_tokens: usize) -> Result<Vec<Compute>> {
-        let compute = |device| Ok(Compute::new(device, dtype.map(Dtype::from), step_tokens)?);
+    /// Returns the device, number format and options of each rank.
+    pub(crate) fn computes(
+        &self,
+        dtype: Option<DtypeName>,
+        gpu: GpuOptions,
+        ranks: usize,
+        step_tokens: usize,
+    ) -> Result<Vec<Compute>> {
+        let compute = |device| Ok(Compute::new(device, dtype.map(Dtype::from), step_tokens)?.with_gpu(gpu)?);
         self.per_rank(ranks)?.into_iter().map(compute).collect()
     }
 }

@@ -1,4 +1,5 @@
-//! Checks NCCL's own settings, in the environment and in its files, for one that would block replicas.
+//! NCCL's own settings, in the environment and in its files: Assay's defaults for them, and a check for one that would
+//! block replicas.
 //!
 //! When a rank fails, the other ranks on GPUs abort their NCCL calls from another thread. With NCCL_COMM_BLOCKING=1
 //! these calls wait for ranks that may never respond. NCCL gives this setting precedence over the program's
@@ -11,6 +12,24 @@ use anyhow::{Result, bail};
 use model::{Compute, Device};
 
 const BLOCKING_VARIABLE: &str = "NCCL_COMM_BLOCKING";
+const NVLS_VARIABLE: &str = "NCCL_NVLS_ENABLE";
+const SYSTEM_FILE: &str = "/etc/nccl.conf";
+
+/// The variables that Assay sets unless the user has. NVLS adds in the switches between GPUs. Ranks add by themselves,
+/// so they gain little from it, and NCCL fails on machines where it is set up wrongly.
+const DEFAULTS: [(&str, &str); 1] = [(NVLS_VARIABLE, "0")];
+
+/// A setting of NCCL that the user has made.
+struct UserSetting {
+    value: String,
+    /// The environment, or the path of a file.
+    source: String,
+}
+
+/// Returns the variables, with their values, that this process must set for NCCL.
+pub(crate) fn nccl_defaults() -> Vec<(&'static str, &'static str)> {
+    missing_defaults(&environment(), Path::new(SYSTEM_FILE))
+}
 
 /// Refuses blocking NCCL calls if the replica has several ranks on GPUs.
 pub(crate) fn check_nccl(computes: &[Compute], world_size: usize) -> Result<()> {
@@ -19,13 +38,22 @@ pub(crate) fn check_nccl(computes: &[Compute], world_size: usize) -> Result<()> 
         return Ok(());
     }
 
-    let variables =
-        std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    check_not_blocking(&variables.collect(), Path::new("/etc/nccl.conf"))
+    check_not_blocking(&environment(), Path::new(SYSTEM_FILE))
+}
+
+fn environment() -> HashMap<String, String> {
+    let variables = std::env::vars_os();
+    variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))).collect()
+}
+
+fn missing_defaults(variables: &HashMap<String, String>, system_file: &Path) -> Vec<(&'static str, &'static str)> {
+    DEFAULTS.into_iter().filter(|(name, _)| find_setting(name, variables, system_file).is_none()).collect()
 }
 
 fn check_not_blocking(variables: &HashMap<String, String>, system_file: &Path) -> Result<()> {
-    if let Some(source) = find_blocking_source(variables, system_file) {
+    if let Some(UserSetting { value, source }) = find_setting(BLOCKING_VARIABLE, variables, system_file)
+        && value.trim().parse() == Ok(1)
+    {
         bail!(
             "{BLOCKING_VARIABLE} is 1 in {source}: ranks on GPUs would wait forever for a failed rank; remove it, or \
              set it to 0"
@@ -34,11 +62,11 @@ fn check_not_blocking(variables: &HashMap<String, String>, system_file: &Path) -
     Ok(())
 }
 
-/// Returns the place that sets blocking calls. As in NCCL, the environment takes precedence over the user's file, and
-/// that over the system's.
-fn find_blocking_source(variables: &HashMap<String, String>, system_file: &Path) -> Option<String> {
-    if let Some(value) = variables.get(BLOCKING_VARIABLE) {
-        return is_one(value).then(|| "the environment".to_owned());
+/// Returns the setting with this name. As in NCCL, the environment takes precedence over the user's file, and that over
+/// the system's.
+fn find_setting(name: &str, variables: &HashMap<String, String>, system_file: &Path) -> Option<UserSetting> {
+    if let Some(value) = variables.get(name) {
+        return Some(UserSetting { value: value.clone(), source: "the environment".to_owned() });
     }
 
     let variable = |name: &str| variables.get(name).filter(|value| !value.is_empty());
@@ -49,15 +77,11 @@ fn find_blocking_source(variables: &HashMap<String, String>, system_file: &Path)
 
     for file in user_file.as_deref().into_iter().chain([system_file]) {
         let Ok(text) = std::fs::read_to_string(file) else { continue };
-        if let Some(value) = text.lines().find_map(|line| line.strip_prefix(BLOCKING_VARIABLE)?.strip_prefix('=')) {
-            return is_one(value).then(|| file.display().to_string());
+        if let Some(value) = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')) {
+            return Some(UserSetting { value: value.to_owned(), source: file.display().to_string() });
         }
     }
     None
-}
-
-fn is_one(value: &str) -> bool {
-    value.trim().parse() == Ok(1)
 }
 
 #[cfg(test)]

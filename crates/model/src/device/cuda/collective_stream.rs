@@ -22,6 +22,8 @@ pub(super) struct CollectiveStream {
     computed: CudaEvent,
     /// Event after the last communication for each part of a step.
     done: [CudaEvent; MAX_PARTS],
+    /// True for each part whose last communication the computation does not wait for yet.
+    is_running: [AtomicBool; MAX_PARTS],
 }
 
 // === impl CollectiveStream ===
@@ -40,6 +42,7 @@ impl CollectiveStream {
             is_enqueuing: AtomicBool::new(false),
             computed: event()?,
             done: [event()?, event()?],
+            is_running: Default::default(),
         })
     }
 
@@ -53,11 +56,17 @@ impl CollectiveStream {
         if self.is_enqueuing.load(Ordering::Relaxed) { &self.stream } else { &self.compute_stream }
     }
 
+    /// Returns true if communication may run at the same time as the computation that is enqueued next.
+    pub(super) fn overlaps_computation(&self) -> bool {
+        self.is_running.iter().any(|is_running| is_running.load(Ordering::Relaxed))
+    }
+
     /// Enqueues the operations of `work` on this stream, after everything that has been enqueued on both streams.
     pub(super) fn enqueue(&self, part: usize, work: Enqueue<'_>) -> Result<()> {
         self.computed.record(&self.compute_stream).map_err(failed("cannot record an event"))?;
         self.stream.wait(&self.computed).map_err(failed("cannot wait for an event"))?;
 
+        self.is_running[part].store(true, Ordering::Relaxed);
         self.is_enqueuing.store(true, Ordering::Relaxed);
         let result = work();
         self.is_enqueuing.store(false, Ordering::Relaxed);
@@ -69,6 +78,7 @@ impl CollectiveStream {
 
     /// Makes the computation wait for the last communication for a part.
     pub(super) fn wait_for(&self, part: usize) -> Result<()> {
+        self.is_running[part].store(false, Ordering::Relaxed);
         self.compute_stream.wait(&self.done[part]).map_err(failed("cannot wait for an event"))
     }
 }

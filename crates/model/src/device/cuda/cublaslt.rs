@@ -30,6 +30,7 @@ const R_32F: c_int = 0;
 const R_16F: c_int = 2;
 const R_16BF: c_int = 14;
 const DESC_TRANSA: c_int = 3;
+const DESC_SM_COUNT_TARGET: c_int = 15;
 const PREF_MAX_WORKSPACE_BYTES: c_int = 1;
 const PREF_REDUCTION_SCHEME_MASK: c_int = 3;
 /// For the matrices A, B, C and D.
@@ -109,6 +110,8 @@ pub(super) struct MatmulShape {
     pub(super) output: usize,
     pub(super) input: usize,
     pub(super) rows: usize,
+    /// Number of multiprocessors that the matmul should use. None for all.
+    pub(super) multiprocessors: Option<usize>,
 }
 
 /// Addresses of the matrices of a [`MatmulShape`], and of the workspace of `WORKSPACE_BYTES` bytes.
@@ -300,7 +303,7 @@ struct MatmulDescriptors {
 
 impl MatmulDescriptors {
     fn new(library: &'static CublasLtLibrary, shape: &MatmulShape) -> Result<Self> {
-        let MatmulShape { dtype, output, input, rows } = *shape;
+        let MatmulShape { dtype, output, input, rows, multiprocessors } = *shape;
         let data_type = match dtype {
             Dtype::F32 => R_32F,
             Dtype::F16 => R_16F,
@@ -314,12 +317,16 @@ impl MatmulDescriptors {
             (library.desc_create)(&raw mut descriptors.operation, COMPUTE_32F, R_32F)
         })?;
 
-        let transposed = from_ref(&TRANSPOSED).cast();
-        let bytes = size_of_val(&TRANSPOSED);
-        // SAFETY: the attribute is a cublasOperation_t of 32 bits.
-        check_status("cannot describe a matmul", unsafe {
-            (library.desc_set)(descriptors.operation, DESC_TRANSA, transposed, bytes)
-        })?;
+        let set = |attribute, value: i32| {
+            // SAFETY: both attributes are numbers of 32 bits.
+            check_status("cannot describe a matmul", unsafe {
+                (library.desc_set)(descriptors.operation, attribute, from_ref(&value).cast(), size_of_val(&value))
+            })
+        };
+        set(DESC_TRANSA, TRANSPOSED)?;
+        if let Some(multiprocessors) = multiprocessors {
+            set(DESC_SM_COUNT_TARGET, multiprocessors as i32)?;
+        }
 
         let layouts = [
             (&mut descriptors.weight, input, output),

@@ -7,6 +7,8 @@
 //!   of random numbers the same bits in steps of many sizes.
 //! - Small steps would leave most of the GPU idle with the tiles of the reference. For them, the fastest suggested
 //!   algorithm with the same bits as the reference is used.
+//! - Matmuls that leave multiprocessors to NCCL may add in another order, even with the same algorithm. For them, the
+//!   first suggested algorithm that still has the bits of the reference is used.
 //!
 //! The number of rows is padded to whole tiles, so there are few sizes to try.
 
@@ -22,7 +24,7 @@ use architecture::Dtype;
 
 use self::tester::AlgorithmTester;
 use super::cublaslt::{Algorithm, CublasLt, MatmulAddresses, MatmulShape, Suggestion, WORKSPACE_BYTES};
-use super::{CudaDevice, Gpu};
+use super::{CudaDevice, Gpu, failed};
 use crate::device::{DeviceAddress, Matrix, Memory, WeightShape};
 use crate::error::{Error, Result};
 use crate::footprint::MATMUL_ROWS;
@@ -34,6 +36,8 @@ pub(super) struct Matmuls {
     dtype: Dtype,
     /// Maximum number of rows in the trial of algorithms.
     max_rows: usize,
+    /// Number of multiprocessors for matmuls while ranks communicate. None if NCCL has no reserved ones.
+    multiprocessors_beside_nccl: Option<usize>,
     choices: Arc<ChoiceCache>,
 }
 
@@ -47,6 +51,7 @@ struct ChoiceKey {
     dtype: Dtype,
     shape: WeightShape,
     max_rows: usize,
+    multiprocessors_beside_nccl: Option<usize>,
 }
 
 /// The operands of a matmul: `out` [rows, output] = `x` [rows, input] times the transposed weights [output, input].
@@ -56,6 +61,8 @@ pub(super) struct Operands {
     pub(super) x: DeviceAddress,
     pub(super) rows: usize,
     pub(super) out: DeviceAddress,
+    /// True if communication between ranks may run at the same time.
+    pub(super) is_beside_nccl: bool,
 }
 
 /// The selected algorithms for a shape of weights.
@@ -65,6 +72,8 @@ struct Choice {
     reference: Algorithm,
     /// Algorithms for small steps, with the same bits as the reference.
     small: [Algorithm; SMALL_STEPS.len()],
+    /// Algorithm for any number of rows on the multiprocessors that NCCL leaves, with the same bits as the reference.
+    beside_nccl: Option<Algorithm>,
     /// Hash of results, which identifies the order of additions.
     bits: u32,
 }
@@ -72,6 +81,8 @@ struct Choice {
 /// Numbers of rows for which algorithms are requested: a full step first, smaller ones if none of its algorithms
 /// passes. They do not depend on the budget of steps, because a change of the budget must not change the bits.
 const CHOICE_ROWS: [usize; 3] = [8192, 1024, 128];
+/// Number of rows for which algorithms beside NCCL are requested: one of the two parts of a full step.
+const PART_ROWS: usize = 4096;
 /// Minimum number of rows of the step with which other numbers of rows are compared.
 const MIN_TRIAL_ROWS: usize = 8192;
 
@@ -83,9 +94,15 @@ const SMALL_STEP_CANDIDATES: usize = 4;
 // === impl Choice ===
 
 impl Choice {
-    /// Returns the algorithm for a number of rows.
-    fn algorithm(&self, rows: usize) -> &Algorithm {
-        let small = self.small.iter().zip(SMALL_STEPS).find(|&(_, max_rows)| rows <= max_rows);
+    /// Returns the algorithm for a matmul.
+    fn algorithm(&self, operands: &Operands) -> &Algorithm {
+        if let Some(algorithm) = &self.beside_nccl
+            && operands.is_beside_nccl
+        {
+            return algorithm;
+        }
+
+        let small = self.small.iter().zip(SMALL_STEPS).find(|&(_, max_rows)| operands.rows <= max_rows);
         small.map_or(&self.reference, |(algorithm, _)| algorithm)
     }
 }
@@ -93,13 +110,22 @@ impl Choice {
 // === impl Matmuls ===
 
 impl Matmuls {
-    pub(super) fn new(gpu: &Gpu, dtype: Dtype, step_tokens: usize) -> Result<Self> {
+    /// Creates the matmuls of a rank. They leave `nccl_multiprocessors` multiprocessors free while ranks communicate.
+    pub(super) fn new(
+        gpu: &Gpu,
+        dtype: Dtype,
+        step_tokens: usize,
+        nccl_multiprocessors: Option<usize>,
+    ) -> Result<Self> {
         gpu.bind()?;
         Ok(Self {
             library: CublasLt::new()?,
             workspace: gpu.allocate(WORKSPACE_BYTES)?,
             dtype,
             max_rows: step_tokens.max(MIN_TRIAL_ROWS).next_multiple_of(MATMUL_ROWS),
+            multiprocessors_beside_nccl: nccl_multiprocessors
+                .map(|count| other_multiprocessors(gpu, count))
+                .transpose()?,
             choices: gpu.choices(),
         })
     }
@@ -118,7 +144,7 @@ impl Matmuls {
         }
 
         let choice = self.choice(device, WeightShape { output, input })?;
-        self.run(device, operands, choice.algorithm(rows))
+        self.run(device, operands, choice.algorithm(&operands))
     }
 
     /// Returns a hash of the results for these shapes of weights. Machines with the same hash use the same order of
@@ -135,7 +161,12 @@ impl Matmuls {
     /// trial needs memory.
     fn choice(&self, device: &CudaDevice, shape: WeightShape) -> Result<Choice> {
         let mut choices = self.choices.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = ChoiceKey { dtype: self.dtype, shape, max_rows: self.max_rows };
+        let key = ChoiceKey {
+            dtype: self.dtype,
+            shape,
+            max_rows: self.max_rows,
+            multiprocessors_beside_nccl: self.multiprocessors_beside_nccl,
+        };
         if let Some(choice) = choices.get(&key) {
             return Ok(*choice);
         }
@@ -157,7 +188,39 @@ impl Matmuls {
             min_rows = max_rows + 1;
         }
 
-        Ok(Choice { reference, small, bits })
+        let tester = tester.beside_nccl();
+        let find_beside_nccl = |multiprocessors| self.find_beside_nccl(&tester, shape, reference, multiprocessors);
+        let beside_nccl = self.multiprocessors_beside_nccl.map(find_beside_nccl).transpose()?;
+
+        Ok(Choice { reference, small, beside_nccl, bits })
+    }
+
+    /// Returns the first algorithm that has the bits of the reference on fewer multiprocessors, in steps of any size.
+    fn find_beside_nccl(
+        &self,
+        tester: &AlgorithmTester<'_>,
+        shape: WeightShape,
+        reference: Algorithm,
+        multiprocessors: usize,
+    ) -> Result<Algorithm> {
+        let part = MatmulShape { multiprocessors: Some(multiprocessors), ..self.matmul_shape(shape, PART_ROWS) };
+        let suggestions = match self.library.suggestions(&part) {
+            Err(Error::Device(_)) => Vec::new(),
+            suggestions => suggestions?,
+        };
+
+        for algorithm in suggestions.iter().map(|suggestion| suggestion.algorithm).chain([reference]) {
+            if tester.has_same_bits(&algorithm)? {
+                return Ok(algorithm);
+            }
+        }
+
+        let WeightShape { output, input } = shape;
+        Err(Error::Device(format!(
+            "none of cuBLASLt's algorithms for weights [{output}, {input}] in {} gives the same bits on \
+             {multiprocessors} multiprocessors as on all: set nccl_multiprocessors to 0",
+            self.dtype
+        )))
     }
 
     /// Returns the first suggested algorithm that gives a row the same bits in steps of any size. The tester keeps its
@@ -232,17 +295,23 @@ impl Matmuls {
 
     /// Returns the suggested algorithms for a number of rows.
     fn suggestions(&self, shape: WeightShape, rows: usize) -> Result<Vec<Suggestion>> {
+        self.library.suggestions(&self.matmul_shape(shape, rows))
+    }
+
+    /// Describes a matmul on all multiprocessors, with the rows padded to whole tiles.
+    fn matmul_shape(&self, shape: WeightShape, rows: usize) -> MatmulShape {
         let WeightShape { output, input } = shape;
         let rows = rows.next_multiple_of(MATMUL_ROWS);
-        self.library.suggestions(&MatmulShape { dtype: self.dtype, output, input, rows })
+        MatmulShape { dtype: self.dtype, output, input, rows, multiprocessors: None }
     }
 
     /// Enqueues a matmul with this algorithm.
     fn run(&self, device: &CudaDevice, operands: Operands, algorithm: &Algorithm) -> Result<()> {
         device.gpu().bind()?;
 
-        let Operands { matrix: Matrix { weight, output, input }, x, rows, out } = operands;
-        let shape = MatmulShape { dtype: self.dtype, output, input, rows: rows.next_multiple_of(MATMUL_ROWS) };
+        let Operands { matrix: Matrix { weight, output, input }, x, rows, out, is_beside_nccl } = operands;
+        let multiprocessors = self.multiprocessors_beside_nccl.filter(|_| is_beside_nccl);
+        let shape = MatmulShape { multiprocessors, ..self.matmul_shape(WeightShape { output, input }, rows) };
         let addresses = MatmulAddresses { weight, x, out, workspace: self.workspace.address() };
         // SAFETY: the three matrices are in this device's memory and have these shapes. Only this stream uses the
         // workspace.
@@ -251,6 +320,18 @@ impl Matmuls {
         // the library's status does not distinguish a lost GPU from an unsuitable algorithm
         result.or_else(|error| device.gpu().check_alive().and(Err(error)))
     }
+}
+
+/// Returns the number of multiprocessors that remain if `reserved` ones are left to NCCL.
+fn other_multiprocessors(gpu: &Gpu, reserved: usize) -> Result<usize> {
+    let count = gpu.context.multiprocessors().map_err(failed("cannot query the GPU's multiprocessors"))?;
+    if reserved >= count {
+        return Err(Error::Device(format!(
+            "nccl_multiprocessors is {reserved}, but GPU {} has {count} multiprocessors: choose fewer, such as 16",
+            gpu.context.ordinal()
+        )));
+    }
+    Ok(count - reserved)
 }
 
 /// Returns the FNV-1a hash with 32 bits.

@@ -59,6 +59,8 @@ pub(crate) struct CudaDevice {
     /// None for a single rank.
     collective_stream: Option<CollectiveStream>,
     current_nccl: CurrentNccl,
+    /// Number of multiprocessors that are reserved for NCCL, if any.
+    nccl_multiprocessors: Option<usize>,
     matmuls: Matmuls,
     staging: Mutex<Option<Staging>>,
     module: Module,
@@ -249,12 +251,15 @@ impl CudaDevice {
         };
 
         let module = Module::load(&gpu, dtype)?;
-        let matmuls = Matmuls::new(&gpu, dtype, compute.step_tokens)?;
+        let reserved = compute.gpu.nccl_multiprocessors;
+        let nccl_multiprocessors = (reserved > 0 && collective_stream.is_some()).then_some(reserved);
+        let matmuls = Matmuls::new(&gpu, dtype, compute.step_tokens, nccl_multiprocessors)?;
         Ok(Self {
             dtype,
             collective,
             collective_stream,
             current_nccl: CurrentNccl::default(),
+            nccl_multiprocessors,
             matmuls,
             staging: Mutex::new(None),
             module,
@@ -294,7 +299,7 @@ impl CudaDevice {
     /// Returns the communicator, and remembers it so that the slot of the step can check it.
     fn nccl(&self) -> Result<Arc<Nccl>> {
         let stream = self.collective_stream.as_ref().map_or(&self.gpu.stream, CollectiveStream::stream);
-        let nccl = self.collective.nccl(stream)?;
+        let nccl = self.collective.nccl(stream, self.nccl_multiprocessors)?;
         *self.current_nccl.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&nccl));
         Ok(nccl)
     }
@@ -365,7 +370,8 @@ impl Device for CudaDevice {
     }
 
     fn matmul(&self, matrix: &Matrix, x: DeviceAddress, rows: usize, out: DeviceAddress) -> Result<()> {
-        self.matmuls.multiply(self, Operands { matrix: *matrix, x, rows, out })
+        let is_beside_nccl = self.collective_stream.as_ref().is_some_and(CollectiveStream::overlaps_computation);
+        self.matmuls.multiply(self, Operands { matrix: *matrix, x, rows, out, is_beside_nccl })
     }
 
     fn prepare_matmuls(&self, shapes: &[WeightShape]) -> Result<()> {

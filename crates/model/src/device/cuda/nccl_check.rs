@@ -20,7 +20,8 @@ const PROBE_WIDTH: usize = 24;
 /// # Errors
 /// If an operation fails, or its output differs from its input.
 pub(crate) fn check_operations(ordinal: usize) -> Result<Vec<&'static str>> {
-    let compute = Compute { device: DeviceKind::Cuda(ordinal), dtype: Dtype::F32, step_tokens: 0 };
+    let compute =
+        Compute { device: DeviceKind::Cuda(ordinal), dtype: Dtype::F32, step_tokens: 0, ..Compute::default() };
     let device = CudaDevice::open(ordinal, &compute, Arc::new(Solo))?;
     let nccl = Nccl::form(&Solo, &device.gpu().stream, CONNECT_TIMEOUT)?;
 

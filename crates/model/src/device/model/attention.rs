@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use super::DeviceModel;
+use crate::compute::AttentionKernel;
 use crate::device::kernels::{Attention, GateHeads, QueryTiles, Rope};
 use crate::device::layers::{AttentionParameters, DeviceLayer, HeadParameters};
 use crate::device::plan::{DeviceStep, Part};
@@ -130,7 +131,10 @@ impl DeviceModel {
             soft_cap: shard.config.soft_cap.unwrap_or(0.0),
             window: attention.window,
         };
-        self.kernels().attention(&arguments, tiles.count, tiles.max_rows, shard.heads)
+        match self.attention_kernel {
+            AttentionKernel::Fast => self.kernels().attention(&arguments, tiles.count, tiles.max_rows, shard.heads),
+            AttentionKernel::Plain => self.kernels().attention_plain(&arguments, tiles.count, shard.heads),
+        }
     }
 
     /// Returns the gates of the output, which are the columns after the keys and values.

@@ -14,7 +14,7 @@ const DEFAULT_LIMITS: LimitArgs = LimitArgs {
 
 #[test]
 fn fit_stores_limits_then_devices_then_rules() {
-    let compute = ComputeArgs { device: None, dtype: None };
+    let compute = ComputeArgs::default();
 
     assert_eq!(
         fit_reading(&DEFAULT_LIMITS, &compute, " rules"),
@@ -51,11 +51,23 @@ fn every_limit_has_its_stored_text() {
 
 #[test]
 fn every_device_and_dtype_has_its_stored_text() {
-    let text = |device: &str, dtype| compute_text(&ComputeArgs { device: device.parse().ok(), dtype: Some(dtype) });
+    let text = |device: &str, dtype| {
+        compute_text(&ComputeArgs { device: device.parse().ok(), dtype: Some(dtype), ..ComputeArgs::default() })
+    };
 
     assert_eq!(text("cpu", DtypeName::F32), "ComputeArgs { device: Some(Cpu), dtype: Some(F32) }");
     assert_eq!(text("cuda", DtypeName::Bf16), "ComputeArgs { device: Some(CudaFrom(0)), dtype: Some(Bf16) }");
     assert_eq!(text("cuda:3,1", DtypeName::F16), "ComputeArgs { device: Some(Cuda([3, 1])), dtype: Some(F16) }");
+}
+
+#[test]
+fn only_plain_attention_changes_the_text_among_the_options_of_gpus() {
+    let text =
+        |settings| compute_text(&ComputeArgs { gpu: toml::from_str(settings).unwrap(), ..ComputeArgs::default() });
+
+    let same_bits = "attention = 'fast'\nnccl_multiprocessors = 8\nmax_load_error = 0.1";
+    assert_eq!(text(same_bits), "ComputeArgs { device: None, dtype: None }");
+    assert_eq!(text("attention = 'plain'"), "ComputeArgs { device: None, dtype: None, attention: Plain }");
 }
 
 #[test]

@@ -207,13 +207,14 @@ fn worker_settings(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsi
 
     let mut workers = Vec::new();
     for (number, device) in devices.into_iter().enumerate() {
-        check_available(&device.computes(args.compute.dtype, ranks, step_tokens.get())?)?;
+        check_available(&device.computes(args.compute.dtype, args.compute.gpu.options(), ranks, step_tokens.get())?)?;
         workers.push(ShardSettings {
             models: models.clone(),
             replica: format!("replica-{number}"),
             tensor_parallel: args.tensor_parallel,
             device,
             dtype: args.compute.dtype,
+            gpu: args.compute.gpu,
             threads: Some(threads),
             max_batch_tokens: step_tokens,
             ..ShardSettings::default()

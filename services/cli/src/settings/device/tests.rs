@@ -67,7 +67,9 @@ fn a_replica_takes_the_gpus_after_those_of_the_one_before() {
 
 #[test]
 fn the_dtype_defaults_to_that_of_the_device() {
-    let dtype = |text: &str, name| parse(text).unwrap().computes(name, 1, 8).map(|computes| computes[0].dtype);
+    let dtype = |text: &str, name| {
+        parse(text).unwrap().computes(name, GpuOptions::default(), 1, 8).map(|computes| computes[0].dtype)
+    };
     assert_eq!(dtype("cpu", None).unwrap(), Dtype::F32);
     assert_eq!(dtype("cuda", None).unwrap(), Dtype::Bf16);
     assert_eq!(dtype("cuda", Some(DtypeName::F32)).unwrap(), Dtype::F32);

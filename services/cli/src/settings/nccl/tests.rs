@@ -29,6 +29,21 @@ fn calls_of_nccl_that_would_wait_are_refused() {
 }
 
 #[test]
+fn nvls_is_off_unless_the_user_has_set_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let system_file = folder.path().join("nccl.conf");
+    let defaults_with = |name: &str| missing_defaults(&[(name.to_owned(), "1".to_owned())].into(), &system_file);
+
+    assert_eq!(defaults_with("NCCL_DEBUG"), [("NCCL_NVLS_ENABLE", "0")]);
+    assert_eq!(defaults_with("NCCL_NVLS_ENABLE"), []);
+
+    fs::write(&system_file, "#NCCL_NVLS_ENABLE=1\n").unwrap();
+    assert_eq!(defaults_with("NCCL_DEBUG"), [("NCCL_NVLS_ENABLE", "0")]);
+    fs::write(&system_file, "NCCL_NVLS_ENABLE=2\n").unwrap();
+    assert_eq!(defaults_with("NCCL_DEBUG"), []);
+}
+
+#[test]
 fn the_nccl_check_skips_cpus_and_single_ranks() {
     let compute = |device| vec![Compute::new(device, None, 8).unwrap()];
     check_nccl(&compute(Device::Cpu), 2).unwrap();

@@ -27,7 +27,8 @@ use self::tls::InnerTls;
 use super::model_name::default_name;
 use super::threads::{MAX_THREADS, parse_threads, threads_or_cores};
 use super::{
-    Adapters, BosName, Devices, DtypeName, OutputKind, RegistrySettings, Settings, adapter_specs, check_nccl, ports,
+    Adapters, BosName, Devices, DtypeName, GpuSettings, OutputKind, RegistrySettings, Settings, adapter_specs,
+    check_nccl, ports,
 };
 
 /// The settings of a shard worker.
@@ -99,6 +100,9 @@ pub(crate) struct ShardSettings {
     #[arg(long, value_enum, value_name = "DTYPE")]
     #[schemars(with = "Option<String>", example = &"f32")]
     pub(crate) dtype: Option<DtypeName>,
+    /// Settings that only GPUs have.
+    #[command(flatten)]
+    pub(crate) gpu: GpuSettings,
     /// Output of the model: score, from the reward head, or features, the input of the head, which any language model
     /// has; by default score.
     #[arg(long, value_enum, value_name = "KIND")]
@@ -170,6 +174,7 @@ impl Default for ShardSettings {
             tensor_parallel: NonZeroUsize::MIN,
             device: Devices::default(),
             dtype: None,
+            gpu: GpuSettings::default(),
             output_kind: OutputKind::Score,
             listen: ports::SHARD.to_owned(),
             advertise: None,
@@ -235,7 +240,7 @@ impl ShardSettings {
 
     /// Returns the device and number format of each rank of this process.
     pub(crate) fn computes(&self) -> Result<Vec<Compute>> {
-        self.device.computes(self.dtype, self.ranks().len(), self.max_batch_tokens.get())
+        self.device.computes(self.dtype, self.gpu.options(), self.ranks().len(), self.max_batch_tokens.get())
     }
 
     /// Opens the model for a worker, without reading the weights.

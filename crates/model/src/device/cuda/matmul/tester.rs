@@ -28,6 +28,8 @@ pub(super) struct AlgorithmTester<'a> {
     full_step: Memory,
     /// The product of some rows of the full step.
     partial_step: Memory,
+    /// True if products leave multiprocessors to NCCL.
+    is_beside_nccl: bool,
 }
 
 impl<'a> AlgorithmTester<'a> {
@@ -57,7 +59,19 @@ impl<'a> AlgorithmTester<'a> {
             x,
             full_step: allocate_product()?,
             partial_step: allocate_product()?,
+            is_beside_nccl: false,
         })
+    }
+
+    /// Makes all further products leave multiprocessors to NCCL. Keeps the product of the last full step.
+    pub(super) fn beside_nccl(self) -> Self {
+        Self { is_beside_nccl: true, ..self }
+    }
+
+    /// Returns true if an algorithm gives the bits of the last full step, in a full step and in smaller ones.
+    pub(super) fn has_same_bits(&self, algorithm: &Algorithm) -> Result<bool> {
+        let step_sizes = [&TRIED_ROWS[..], &[self.matmuls.max_rows]].concat();
+        Ok(self.find_difference(algorithm, &step_sizes)?.is_none())
     }
 
     /// Returns the reason why an algorithm cannot be used, or None. It must accept all numbers of rows and give a row
@@ -101,7 +115,13 @@ impl<'a> AlgorithmTester<'a> {
     /// Multiplies a range of rows. Returns the error of the library, or None.
     fn try_multiply(&self, algorithm: &Algorithm, rows: Range<usize>, product: &Memory) -> Result<Option<String>> {
         let x = self.x.address() + rows.start * self.matrix.input * self.matmuls.dtype.size();
-        let operands = Operands { matrix: self.matrix, x, rows: rows.len(), out: product.address() };
+        let operands = Operands {
+            matrix: self.matrix,
+            x,
+            rows: rows.len(),
+            out: product.address(),
+            is_beside_nccl: self.is_beside_nccl,
+        };
         match self.matmuls.run(self.device, operands, algorithm) {
             Ok(()) => Ok(None),
             Err(Error::Device(problem)) => Ok(Some(problem)),

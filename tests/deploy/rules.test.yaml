@@ -12,6 +12,7 @@ tests:
       - {series: 'assay_gateway_requests_total{namespace="lab",rpc="Score",code="ok"}', values: "0+60x60"}
       - {series: 'assay_gateway_waiting_oldest_seconds{namespace="lab",model="m",tenant="a"}', values: "3x60"}
       - {series: 'assay_shard_epochs_ended_total{namespace="lab",replica="r"}', values: "1x60"}
+      - {series: 'assay_shard_faulty{namespace="lab",replica="r"}', values: "0x60"}
       - {series: 'assay_shard_state{namespace="lab",replica="r",state="serving"}', values: "1x60"}
       # a worker that starts waits for the others, but not for long
       - {series: 'assay_shard_state{namespace="lab",replica="r",state="waiting"}', values: "0x50 1x8 0"}
@@ -27,6 +28,7 @@ tests:
       - {eval_time: 1h, alertname: AssayHasNoReplica}
       - {eval_time: 1h, alertname: AssayConversationsFail}
       - {eval_time: 1h, alertname: AssayRanksDisagree}
+      - {eval_time: 1h, alertname: AssayReplicaIsFaulty}
       - {eval_time: 1h, alertname: AssayTenantWaits}
       - {eval_time: 1h, alertname: AssayRefusesCalls}
       - {eval_time: 1h, alertname: AssayEpochsEnd}
@@ -91,6 +93,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, namespace: lab, model: m}
             exp_annotations: {summary: 100% of the conversations for m have no score, runbook: docs/runbook.md#assayconversationsfail}
+  - name: a canary has other bits
+    interval: 1m
+    input_series:
+      - {series: 'assay_shard_faulty{namespace="lab",replica="r"}', values: "0x5 1x5"}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: AssayReplicaIsFaulty
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: lab, replica: r}
+            exp_annotations: {summary: Replica r has failed a check of its numbers and is out of service, runbook: docs/runbook.md#assayreplicaisfaulty}
   - name: ranks that disagree, calls that are refused, epochs that end
     interval: 1m
     input_series:

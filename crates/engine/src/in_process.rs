@@ -40,6 +40,7 @@ impl InProcessCluster {
         let network = Network::memory();
         let shutdown = CancellationToken::new();
 
+        let is_only_replica = workers.len() == 1;
         let mut replicas = JoinSet::new();
         let mut counters = Vec::new();
         for (number, mut models) in workers.into_iter().enumerate() {
@@ -49,7 +50,8 @@ impl InProcessCluster {
                 worker_options.advertise = Some(address.clone());
             }
 
-            let hosts = Host::for_models(models, &registry, &network);
+            let hosts = Host::for_models(models, &registry, &network).into_iter();
+            let hosts: Vec<_> = hosts.map(|host| host.with_only_replica(is_only_replica)).collect();
             counters.extend(hosts.iter().map(Host::counters));
             replicas.spawn(Host::run(hosts, listener, Routes::default(), shutdown.clone()));
         }

@@ -12,6 +12,7 @@
 mod error;
 mod identity;
 mod in_process;
+mod known_answers;
 mod locate;
 pub mod memory;
 mod open;
@@ -27,7 +28,7 @@ pub use self::error::{Error, Result};
 pub use self::identity::{ReplicaIdentity, numerics};
 pub use self::in_process::InProcessCluster;
 pub use self::open::{OpenModel, Purpose, open};
-pub use self::replica::{HostedModel, ReplicaSpec, check_available};
+pub use self::replica::{HostedModel, ReplicaSpec, check_devices, open_for_replicas};
 pub use self::served::{ServedSpec, resolve_max_length};
 pub use self::spec::{AdapterSpec, ModelSpec, ReadoutSpec};
 pub use self::text::text_files;

@@ -35,16 +35,16 @@ const TILE_ROWS: usize = 64;
 // === impl CpuModel ===
 
 impl CpuModel {
-    /// Loads the shard of the loader's rank.
+    /// Loads the layers with these indices, of the shard of the loader's rank.
     ///
     /// # Errors
     /// If a tensor is missing or invalid.
-    pub(crate) fn load(loader: &Loader<'_>) -> Result<Self> {
+    pub(crate) fn load(loader: &Loader<'_>, layers: &[usize]) -> Result<Self> {
         let shard = &loader.shard;
         let config = &loader.shard.config;
         Ok(Self {
             embedding: loader.embedding()?,
-            layers: (0..config.layers.len()).map(|index| Block::load(loader, index)).collect::<Result<_>>()?,
+            layers: layers.iter().map(|&index| Block::load(loader, index)).collect::<Result<_>>()?,
             final_norm: loader.norm(&shard.final_norm())?,
             heads: loader.heads()?,
             ropes: config.ropes.clone(),
@@ -55,7 +55,8 @@ impl CpuModel {
         })
     }
 
-    fn forward(&self, batch: &PackedBatch) -> Result<Partials> {
+    /// Computes a step.
+    pub(crate) fn forward(&self, batch: &PackedBatch) -> Result<Partials> {
         let plan = StepPlan::new(batch, self.block_rows, TILE_ROWS);
         let mut step = StepBuffers {
             ropes: self.ropes.iter().map(|rope| RopeTable::new(rope, plan.positions, self.head_dim)).collect(),

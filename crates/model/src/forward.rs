@@ -3,12 +3,11 @@
 use protocol::Partials;
 
 use crate::batch::PackedBatch;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 /// A forward pass of one rank. Each kind of device implements it.
 pub(crate) trait Forward: Send + Sync {
-    /// Submits a step, which runs after those submitted before. `checksum` selects the data that the checksums cover.
-    /// The batch must have been checked.
+    /// Submits a step, which runs after those submitted before. The batch must have been checked.
     ///
     /// At most two steps are in flight. If there are two already, this blocks until the older one is computed, even if
     /// nobody waits for its result.
@@ -16,6 +15,14 @@ pub(crate) trait Forward: Send + Sync {
     /// # Errors
     /// If the device fails, or another rank has left.
     fn submit(&self, batch: &PackedBatch) -> Result<Pending>;
+
+    /// Submits a step of [`Pass::LoadCheck`](crate::Pass::LoadCheck) in the same way.
+    ///
+    /// # Errors
+    /// Those of [`submit`](Self::submit). The CPU is the reference of the check, and refuses it.
+    fn submit_load_check(&self, _batch: &PackedBatch) -> Result<Pending> {
+        Err(Error::Device("only GPUs have a check at load".to_owned()))
+    }
 }
 
 /// The pending partial results of a submitted step.

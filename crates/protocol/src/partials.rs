@@ -105,6 +105,15 @@ impl Partials {
         selected
     }
 
+    /// Collects the entry at `index` from the results of all ranks, in rank order.
+    pub fn gather(ranks: &[Self], index: usize) -> Self {
+        let mut gathered = Self::empty(ranks.first().map_or(1, Self::outputs));
+        for partial in ranks.iter().filter_map(|partials| partials.get(index)) {
+            gathered.push(partial);
+        }
+        gathered
+    }
+
     /// Returns the values and the checksums.
     pub fn into_parts(self) -> (Vec<f32>, Vec<u64>) {
         (self.values, self.checksums)

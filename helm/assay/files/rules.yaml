@@ -56,6 +56,12 @@ groups:
         annotations:
           summary: Conversations for {{ $labels.model }} have no score on which all ranks agree
           runbook: docs/runbook.md#assayranksdisagree
+      - alert: AssayReplicaIsFaulty
+        expr: max by (namespace, replica) (assay_shard_faulty) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: Replica {{ $labels.replica }} has failed a check of its numbers and is out of service
+          runbook: docs/runbook.md#assayreplicaisfaulty
       - alert: AssayTenantWaits
         expr: max by (namespace, model, tenant) (assay_gateway_waiting_oldest_seconds) > 60
         for: 5m

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use collective::Ticket;
-use model::{PackedBatch, Segment};
+use model::{PackedBatch, Pass, Segment};
 use proto::shard::v1 as wire;
 use protocol::{Partials, RankStep, ReplicaAnswer, Reply, Stamp};
 use wire::attach_response::Message as ToGateway;
@@ -79,6 +79,7 @@ pub(crate) fn encode_step(step: &ComputeStep) -> wire::Step {
         segments: step.batch.segments.iter().map(encode_segment).collect(),
         ends: step.batch.ends.iter().map(|&end| end as u32).collect(),
         traceparent: step.trace.as_deref().unwrap_or_default().to_owned(),
+        is_load_check: step.pass == Pass::LoadCheck,
     }
 }
 
@@ -116,7 +117,8 @@ pub(crate) fn decode_step(step: wire::Step) -> Result<ComputeStep, String> {
     }
 
     let batch = Arc::new(PackedBatch { tokens: step.tokens, segments, ends });
-    Ok(ComputeStep { stamp, batch, trace: (!step.traceparent.is_empty()).then(|| step.traceparent.into()) })
+    let pass = if step.is_load_check { Pass::LoadCheck } else { Pass::Model };
+    Ok(ComputeStep { stamp, batch, pass, trace: (!step.traceparent.is_empty()).then(|| step.traceparent.into()) })
 }
 
 pub(crate) fn decode_ticket(nccl: wire::Nccl) -> Ticket {

@@ -1,5 +1,7 @@
 //! Errors of workers and ranks.
 
+use crate::fault::Fault;
+
 /// An error that keeps a replica or some of its ranks from starting or from going on.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -28,6 +30,14 @@ pub enum Error {
         /// The device's error message.
         problem: String,
     },
+    /// The replica computes wrong scores, or none.
+    #[error("{fault}")]
+    Fault {
+        /// The finding.
+        fault: Fault,
+        /// True if a rank has not returned from its step.
+        is_stuck: bool,
+    },
     /// The registry refused the worker.
     #[error(transparent)]
     Registry(#[from] discovery::Error),
@@ -41,7 +51,12 @@ pub enum Error {
 impl Error {
     /// Returns true if only a new process can go on.
     pub(crate) fn is_fatal(&self) -> bool {
-        matches!(self, Self::DeviceLost { .. } | Self::Stuck(_))
+        matches!(self, Self::DeviceLost { .. }) || self.is_stuck()
+    }
+
+    /// Returns true if a rank has not returned from its step.
+    pub(crate) fn is_stuck(&self) -> bool {
+        matches!(self, Self::Stuck(_) | Self::Fault { is_stuck: true, .. })
     }
 }
 

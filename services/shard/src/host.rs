@@ -20,9 +20,10 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::Error;
+use crate::fault::Fault;
 use crate::worker::membership::Membership;
 use crate::worker::{Port, SharedDevices, StepCounters, Worker, WorkerOptions, max_message_bytes};
+use crate::{Error, metrics};
 
 /// Finds the files of a version and returns the options of its worker. It may download them, so it blocks.
 pub type OpenVersion = Arc<dyn Fn(&WeightsSource) -> Result<WorkerOptions, String> + Send + Sync>;
@@ -41,6 +42,8 @@ pub struct Host {
     computed: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
     states: watch::Sender<VersionStates>,
+    /// True if no other replica can serve in place of this one.
+    is_only_replica: bool,
 }
 
 /// A watch of the changes of a model's record.
@@ -84,6 +87,7 @@ impl Host {
             computed: Arc::default(),
             devices: Arc::default(),
             states: watch::Sender::default(),
+            is_only_replica: false,
         }
     }
 
@@ -96,6 +100,12 @@ impl Host {
             Self { devices: Arc::clone(&devices), states: states.clone(), ..host }
         };
         models.into_iter().map(create_host).collect()
+    }
+
+    /// Says whether this is the only replica. Such a one ends when its canary changes, so that clients do not wait.
+    #[must_use]
+    pub fn with_only_replica(self, is_only_replica: bool) -> Self {
+        Self { is_only_replica, ..self }
     }
 
     /// Returns the counters of computed steps and tokens.
@@ -178,7 +188,10 @@ impl Host {
 
     /// Runs the worker of a version until it is told to stop. Keeps its state up to date.
     async fn run_worker(&self, options: WorkerOptions, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
-        let version = (options.model.clone(), options.generation);
+        let generation = options.generation;
+        let version = (options.model.clone(), generation);
+        let replica = options.replica.clone();
+        metrics::record_faulty(&replica, false);
         let worker = self.worker(options);
         let mut record = worker.record();
         let publish_state = async {
@@ -194,13 +207,42 @@ impl Host {
         };
 
         let ended = tokio::select! {
-            ended = worker.run_at(port, stop) => ended,
+            ended = worker.run_at(port, stop.clone()) => ended,
             () = publish_state => Ok(Ended::Finished),
         };
         self.states.send_modify(|states| {
             states.remove(&version);
         });
-        ended
+
+        match ended {
+            Err(Error::Fault { fault, is_stuck: false }) if self.outlives(&fault, &replica) => {
+                self.stay_out_of_service(&replica, generation, &fault, &stop).await;
+                Ok(Ended::Finished)
+            }
+            ended => ended,
+        }
+    }
+
+    /// Returns true if the process goes on after a fault of a version.
+    ///
+    /// A supervisor would restart it after a changed canary, and it would serve with the same bad hardware.
+    fn outlives(&self, fault: &Fault, replica: &str) -> bool {
+        match fault {
+            Fault::Canary => !self.is_only_replica,
+            // the versions that were there before still work
+            _ => replica != self.options.replica,
+        }
+    }
+
+    /// Reports a fault until the version is unloaded. It is not tried again, because a fault may show only sometimes.
+    async fn stay_out_of_service(&self, replica: &str, generation: u64, fault: &Fault, stop: &CancellationToken) {
+        tracing::error!(replica, generation, "{fault}");
+        metrics::record_faulty(replica, true);
+        let membership = self.announce(replica, generation, fault.to_string());
+
+        stop.cancelled().await;
+        membership.release(RELEASE_TIMEOUT).await;
+        metrics::record_faulty(replica, false);
     }
 
     /// Loads a version and runs its worker until it is told to stop. After an error it tries again.
@@ -210,13 +252,15 @@ impl Host {
                 None => return Ok(Ended::Finished),
                 Some(Err(problem)) => problem,
                 Some(Ok(options)) => match self.run_worker(options, port, stop.clone()).await {
-                    Err(error) if !error.is_fatal() => error_with_causes(&error),
+                    Err(error) if !error.is_fatal() && !matches!(error, Error::Fault { .. }) => {
+                        error_with_causes(&error)
+                    }
                     ended => return ended,
                 },
             };
 
             tracing::error!(generation = source.generation, problem, "cannot load the version, trying again later");
-            let membership = self.announce(source, problem);
+            let membership = self.announce(&self.replica_name(source.generation), source.generation, problem);
             let stopped = timeout(LOAD_RETRY_DELAY, stop.cancelled()).await;
             membership.release(RELEASE_TIMEOUT).await;
             if stopped.is_ok() {
@@ -231,7 +275,7 @@ impl Host {
         source: &WeightsSource,
         stop: &CancellationToken,
     ) -> Option<Result<WorkerOptions, String>> {
-        let membership = self.announce(source, String::new());
+        let membership = self.announce(&self.replica_name(source.generation), source.generation, String::new());
         let open = Arc::clone(&self.open);
         let source_to_open = source.clone();
         let opening = tokio::task::spawn_blocking(move || open(&source_to_open));
@@ -264,22 +308,21 @@ impl Host {
         protocol::registry::replica_of_version(&self.options.replica, generation)
     }
 
-    /// Writes records for the ranks of a version that has no worker yet.
-    fn announce(&self, source: &WeightsSource, problem: String) -> Membership {
+    /// Writes records for the ranks of a version that has no worker.
+    fn announce(&self, replica: &str, generation: u64, problem: String) -> Membership {
         let options = &self.options;
-        let replica = self.replica_name(source.generation);
         let record = RankRecord {
             model: options.model.clone(),
             state: RankState::Loading.into(),
             address: options.advertise.clone().unwrap_or_default(),
             world_size: options.ranks.world_size as u32,
-            generation: source.generation,
+            generation,
             problem,
             configured_replica: options.replica.clone(),
             ..RankRecord::default()
         };
 
-        let keys = options.ranks.ranks.clone().map(|rank| Key::new(protocol::registry::rank(&replica, rank as u32)));
+        let keys = options.ranks.ranks.clone().map(|rank| Key::new(protocol::registry::rank(replica, rank as u32)));
         // the name was checked with that of the settings' replica
         let keys = keys.filter_map(Result::ok).collect();
         Membership::hold(self.registry.clone(), keys, Incarnation::random(), watch::Sender::new(record).subscribe())

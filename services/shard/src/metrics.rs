@@ -31,6 +31,13 @@ pub const METRICS: &[Metric] = &[
         &[0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 1.0],
     ),
     Metric::gauge("assay_shard_waiting_sequences", "Conversations that wait for a step"),
+    Metric::gauge(
+        "assay_shard_load_check_error",
+        "Relative difference between the first layers on GPUs and on the CPU",
+    ),
+    Metric::gauge("assay_shard_known_answer_error", "Largest difference between a known score and the replica's"),
+    Metric::counter("assay_shard_canaries_total", "Canaries that had the same bits as at the start"),
+    Metric::gauge("assay_shard_faulty", "1 while a failed check keeps the replica out of service"),
 ];
 
 const STATE_LABELS: [(RankState, &str); 4] = [
@@ -66,6 +73,26 @@ pub(crate) fn record_step(replica: &str, sequences: usize, tokens: usize, budget
 /// Records the duration of a computed step.
 pub(crate) fn record_step_duration(replica: &str, duration: Duration) {
     histogram!("assay_shard_step_seconds", "replica" => replica.to_owned()).record(duration.as_secs_f64());
+}
+
+/// Records the result of the check at load.
+pub(crate) fn record_load_error(replica: &str, error: f64) {
+    gauge!("assay_shard_load_check_error", "replica" => replica.to_owned()).set(error);
+}
+
+/// Records the largest error of the known answers.
+pub(crate) fn record_known_answer_error(replica: &str, error: f32) {
+    gauge!("assay_shard_known_answer_error", "replica" => replica.to_owned()).set(error);
+}
+
+/// Counts a canary that had its bits.
+pub(crate) fn record_canary(replica: &str) {
+    counter!("assay_shard_canaries_total", "replica" => replica.to_owned()).increment(1);
+}
+
+/// Records whether a fault keeps the replica out of service.
+pub(crate) fn record_faulty(replica: &str, is_faulty: bool) {
+    gauge!("assay_shard_faulty", "replica" => replica.to_owned()).set(u8::from(is_faulty));
 }
 
 /// Records the number of sequences in the queue.

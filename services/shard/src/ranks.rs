@@ -13,7 +13,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Instant;
 
 use collective::{Collective, Seat};
-use model::{Compute, Config, Model, PackedBatch, Pending, WeightFiles};
+use model::{Compute, Config, Device, LoadCheck, Model, PackedBatch, Pass, Pending, WeightFiles};
 use protocol::Partials;
 use rayon::ThreadPoolBuilder;
 
@@ -59,6 +59,7 @@ pub type StepCallback = Arc<dyn Fn(usize, Result<Partials, model::Error>) + Send
 /// A step for one rank.
 struct Job {
     batch: Arc<PackedBatch>,
+    pass: Pass,
     callback: StepCallback,
 }
 
@@ -81,6 +82,30 @@ type SubmittedStep = (Result<Pending, model::Error>, StepCallback);
 
 /// Receives the result of loading a rank: its warnings, or an error.
 type LoadSender = Sender<Result<Vec<String>, model::Error>>;
+
+// === impl RanksOptions ===
+
+impl RanksOptions {
+    /// Returns true if no rank is on a GPU.
+    pub(crate) fn is_on_cpus(&self) -> bool {
+        self.computes.iter().all(|compute| compute.device == Device::Cpu)
+    }
+
+    /// Computes the CPU's side of the check at load, on all threads of these ranks. Only a leader on GPUs has one.
+    pub(crate) fn load_check(&self, step_tokens: usize) -> Result<Option<LoadCheck>, Error> {
+        if self.is_on_cpus() || self.ranks.start > 0 {
+            return Ok(None);
+        }
+
+        let pool = ThreadPoolBuilder::new().num_threads(self.threads.max(1)).build();
+        let pool = pool.map_err(|error| Error::Threads { rank: 0, problem: error.to_string() })?;
+        let started = Instant::now();
+        let check = pool.install(|| LoadCheck::new(&self.config, &self.weights, step_tokens))?;
+
+        tracing::info!("the CPU has computed its side of the check at load in {:.1?}", started.elapsed());
+        Ok(Some(check))
+    }
+}
 
 // === impl Ranks ===
 
@@ -157,10 +182,10 @@ impl Ranks {
     ///
     /// # Errors
     /// [`Error::RankStopped`] if the thread of a rank has ended.
-    pub fn compute(&self, batch: &Arc<PackedBatch>, callback: &StepCallback) -> Result<(), Error> {
+    pub fn compute(&self, batch: &Arc<PackedBatch>, pass: Pass, callback: &StepCallback) -> Result<(), Error> {
         for (number, rank) in self.numbers().zip(&self.ranks) {
             let jobs = rank.inbox.as_ref().ok_or(Error::RankStopped(number))?;
-            let job = Job { batch: Arc::clone(batch), callback: Arc::clone(callback) };
+            let job = Job { batch: Arc::clone(batch), pass, callback: Arc::clone(callback) };
             jobs.send(job).map_err(|_| Error::RankStopped(number))?;
         }
         Ok(())
@@ -198,7 +223,7 @@ impl Submitter {
             let load = || Model::load(&options.config, &options.weights, collective, &compute);
             let Some(model) = report_load(pool.install(load), load_sender) else { return };
             log_load_rate(&model, rank, &compute, started);
-            waiter.serve(inbox, |batch| pool.install(|| model.submit(batch)));
+            waiter.serve(inbox, |batch, pass| pool.install(|| model.submit_pass(batch, pass)));
         };
         let thread = Builder::new().name(format!("rank-{rank}")).spawn(work);
 
@@ -257,10 +282,10 @@ impl Waiter {
 
     /// Submits the jobs of the inbox and passes them to the waiting thread, until the inbox is closed or that thread
     /// has ended.
-    fn serve(self, inbox: Receiver<Job>, submit: impl Fn(&PackedBatch) -> Result<Pending, model::Error>) {
+    fn serve(self, inbox: Receiver<Job>, submit: impl Fn(&PackedBatch, Pass) -> Result<Pending, model::Error>) {
         let Some(steps) = &self.inbox else { return };
-        for Job { batch, callback } in inbox {
-            if steps.send((submit(&batch), callback)).is_err() {
+        for Job { batch, pass, callback } in inbox {
+            if steps.send((submit(&batch, pass), callback)).is_err() {
                 return;
             }
         }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use architecture::Dtype;
+use architecture::{Dtype, ModelShard};
 use collective::Activations;
 use protocol::Partials;
 
@@ -13,14 +13,17 @@ use super::{Device, Slot, SlotSizes};
 use crate::batch::path_checksums;
 use crate::error::{Error, Result};
 use crate::footprint::MAX_STEPS_IN_FLIGHT;
-use crate::layers::ScoreHeads;
+use crate::layers::{ScoreHead, ScoreHeads};
 use crate::numbers::from_bytes;
+use crate::pass::Pass;
 
 /// The slots of a device and its steps in flight.
 pub(super) struct StepsInFlight {
     queue: Mutex<StepQueue>,
     /// The heads, which compute the scores from the pooled rows.
     heads: ScoreHeads,
+    /// Takes their place in the check at load.
+    features: ScoreHead,
     /// Width of a pooled row.
     hidden: usize,
     dtype: Dtype,
@@ -46,11 +49,15 @@ enum State {
 
 impl StepsInFlight {
     /// Allocates the slots.
-    pub(super) fn new(device: &dyn Device, step_tokens: usize, hidden: usize, heads: ScoreHeads) -> Result<Self> {
+    pub(super) fn new(device: &dyn Device, step_tokens: usize, shard: &ModelShard, heads: ScoreHeads) -> Result<Self> {
+        let hidden = shard.config.hidden;
+        let features = ScoreHead::features(hidden, shard.rank_range(hidden));
+
         let dtype = device.dtype();
         let sizes = SlotSizes::new(step_tokens, hidden * dtype.size());
         let free_slots = (0..MAX_STEPS_IN_FLIGHT).map(|_| device.allocate_slot(sizes)).collect::<Result<_>>()?;
-        Ok(Self { queue: Mutex::new(StepQueue { free_slots, running: VecDeque::new() }), heads, hidden, dtype })
+        let queue = Mutex::new(StepQueue { free_slots, running: VecDeque::new() });
+        Ok(Self { queue, heads, features, hidden, dtype })
     }
 
     fn queue(&self) -> MutexGuard<'_, StepQueue> {
@@ -108,12 +115,22 @@ impl StepsInFlight {
         let (pooled, checksums) = results.split_at(plan.pooled_bytes(self.hidden * self.dtype.size()));
         let pooled = Activations::new(from_bytes(self.dtype, pooled), self.hidden);
 
-        let mut partials = self.heads.empty_partials();
-        self.heads.forward(&pooled, &plan.pooled_adapters, &mut partials)?;
-        let partials = partials.select(&plan.pooled_index);
+        let partials = self.compute_heads(&pooled, plan)?.select(&plan.pooled_index);
 
         let checksums: Vec<u64> = checksums.as_chunks().0.iter().map(|bytes| u64::from_ne_bytes(*bytes)).collect();
         Ok(partials.with_path_checksums(&path_checksums(&plan.segments, &plan.ends, &checksums)))
+    }
+
+    fn compute_heads(&self, pooled: &Activations, plan: &DevicePlan) -> Result<Partials> {
+        if plan.pass == Pass::LoadCheck {
+            let mut features = Partials::empty(self.hidden);
+            self.features.forward(pooled, &mut features)?;
+            return Ok(features);
+        }
+
+        let mut partials = self.heads.empty_partials();
+        self.heads.forward(pooled, &plan.pooled_adapters, &mut partials)?;
+        Ok(partials)
     }
 
     /// Returns a free slot. Waits for the oldest step if there is none.

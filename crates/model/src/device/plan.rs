@@ -8,6 +8,7 @@ use super::kernels::{AdapterTiles, LORA_ROWS, QueryTiles, SHORT_TILE_ROWS};
 use super::walks::Walks;
 use crate::batch::{PackedBatch, Segment};
 use crate::footprint::{CHECKSUM_BYTES, MATMUL_ROWS, RECORD_WORDS};
+use crate::pass::Pass;
 use crate::plan::{self, AdapterRows, QueryTile, RowBlock};
 
 /// Limits for splitting a step into parts and tiles. They do not affect the bits of scores, because each row is
@@ -42,6 +43,8 @@ const RECORD_BYTES: usize = RECORD_WORDS * WORD_BYTES;
 /// The plan of a step for a device.
 #[derive(Debug)]
 pub(crate) struct DevicePlan {
+    /// The part of the model to compute.
+    pub(crate) pass: Pass,
     words: Vec<u32>,
     /// Offsets of the lists in words.
     starts: PlanLists<usize>,
@@ -175,6 +178,7 @@ impl DevicePlan {
         };
 
         Self {
+            pass: Pass::Model,
             words,
             starts,
             rows,

@@ -88,6 +88,10 @@ fn judge_replica(name: &str, ranks: &[&Rank]) -> Finding {
         );
     }
 
+    if let Some(rank) = ranks.iter().find(|rank| !rank.record.problem.is_empty()) {
+        return Finding::error(format!("{name}: {}", rank.record.problem), "docs/runbook.md#assayweightsfail");
+    }
+
     let serves = |rank: &&Rank| rank.record.state() == RankState::Serving && rank.record.epoch == first.epoch;
     if ranks.iter().all(serves) {
         let RankRecord { model, epoch, .. } = first;

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use clap::builder::ArgPredicate;
 use clap::{Subcommand, ValueEnum};
 
-use crate::args::{ComputeArgs, HubArgs, MessageArgs};
+use crate::args::{ComputeArgs, DEFAULT_STEP_TOKENS_TEXT, HubArgs, MessageArgs};
 use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, ShardSettings, parse_threads};
 
 /// Serve models from a single process
@@ -37,6 +37,11 @@ pub(crate) struct Up {
     #[command(flatten)]
     pub(crate) hub: HubArgs,
 
+    /// File with conversations and their expected scores, in JSON Lines; the server does not start with other scores
+    /// [default: known_answers.jsonl in the model's folder, if there is one]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) known_answers: Option<PathBuf>,
+
     /// Number of replicas (copies of the model) that compute in parallel
     #[arg(long, default_value = "1", value_name = "N")]
     pub(crate) replicas: NonZeroUsize,
@@ -58,7 +63,7 @@ pub(crate) struct Up {
 
     /// Maximum number of tokens in one forward pass; also the default of --max-length. A greater --max-length raises
     /// the default
-    #[arg(long, default_value = "8192", value_name = "N")]
+    #[arg(long, default_value = DEFAULT_STEP_TOKENS_TEXT.as_str(), value_name = "N")]
     #[arg(default_value_if("max_length", ArgPredicate::IsPresent, None))]
     #[arg(default_value_if("config", ArgPredicate::IsPresent, None))]
     pub(crate) max_batch_tokens: Option<NonZeroUsize>,

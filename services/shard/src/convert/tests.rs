@@ -16,7 +16,7 @@ fn example_step() -> ComputeStep {
     }
     packer.push((500..509).collect());
     let stamp = Stamp { generation: 3, epoch: 8, step: 21 };
-    ComputeStep { stamp, batch: Arc::new(packer.pack()), trace: Some("00-1-2-01".into()) }
+    ComputeStep { stamp, batch: Arc::new(packer.pack()), pass: Pass::LoadCheck, trace: Some("00-1-2-01".into()) }
 }
 
 #[test]

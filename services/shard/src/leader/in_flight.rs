@@ -1,6 +1,6 @@
 //! A step that was sent to the ranks. It collects their results, and turns them into an answer for each conversation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -71,8 +71,8 @@ impl InFlightStep {
         self.results.iter().all(Option::is_some)
     }
 
-    /// Returns the answers for the conversations of these gateways.
-    pub(super) fn into_answers(self, gateways: &BTreeSet<GatewayId>) -> BTreeMap<GatewayId, Vec<ReplicaAnswer>> {
+    /// Returns the answers for the conversations, by gateway.
+    pub(super) fn into_answers(self) -> BTreeMap<GatewayId, Vec<ReplicaAnswer>> {
         let (ranks, results): (Vec<RankStep>, Vec<Partials>) = self.results.into_iter().flatten().unzip();
         let ranks = Arc::from(ranks);
         let conversations =
@@ -80,14 +80,11 @@ impl InFlightStep {
 
         let mut answers: BTreeMap<GatewayId, Vec<ReplicaAnswer>> = BTreeMap::new();
         for (index, ((piece, sequence), layout)) in conversations.zip(self.layouts).enumerate() {
-            if !gateways.contains(&piece.gateway) {
-                continue;
-            }
             let reply = Reply::Computed {
                 ranks: Arc::clone(&ranks),
-                partials: gather(&results, index),
+                partials: Partials::gather(&results, index),
                 tokens: layout.unshared_tokens as u32,
-                reads: layout.reads.map(|read| gather(&results, read)).collect(),
+                reads: layout.reads.map(|read| Partials::gather(&results, read)).collect(),
             };
             let answer = ReplicaAnswer { tag: piece.tag, conversation: sequence.conversation as usize, reply };
             answers.entry(piece.gateway).or_default().push(answer);
@@ -99,13 +96,4 @@ impl InFlightStep {
 /// Returns the sequences of a step, in the order of its batch.
 fn sequences(pieces: &[AcceptedPiece]) -> impl Iterator<Item = &TokenSequence> {
     pieces.iter().flat_map(|piece| &piece.sequences)
-}
-
-/// Collects the entry at `index` from the results of all ranks, in rank order.
-fn gather(results: &[Partials], index: usize) -> Partials {
-    let mut gathered = Partials::empty(results.first().map_or(1, Partials::outputs));
-    for partial in results.iter().filter_map(|partials| partials.get(index)) {
-        gathered.push(partial);
-    }
-    gathered
 }

@@ -6,15 +6,18 @@
 //! step that is planned early is only smaller than necessary. It is planned shortly before the ranks need it, so that
 //! late arrivals can be part of it.
 
+mod canary;
 mod in_flight;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{ADAPTER_ID_BASE, PackedBatch};
+use model::{ADAPTER_ID_BASE, PackedBatch, Pass};
 use protocol::{Demand, Partials, Piece, RankStep, ReplicaAnswer, Reply, Stamp, Tag, Tail};
 
+pub use self::canary::Canary;
+use self::canary::{CANARY_GATEWAY, CanarySchedule};
 use self::in_flight::InFlightStep;
 use crate::plan::{
     self, AcceptedPiece, CreditGrant, CreditMode, Credits, DeviceDemand, GatewayId, Planner, StepTimeLimit,
@@ -81,6 +84,8 @@ pub struct ComputeStep {
     pub stamp: Stamp,
     /// The packed token sequences.
     pub batch: Arc<PackedBatch>,
+    /// The part of the model to compute.
+    pub pass: Pass,
     /// The `traceparent` of one of the traces in the step.
     pub trace: Option<Arc<str>>,
 }
@@ -94,6 +99,9 @@ pub enum EpochEnd {
     /// The ranks did not finish a step in time.
     #[error("step {0} is overdue")]
     Overdue(u64),
+    /// The canary has other bits. No result of its step was sent.
+    #[error("the canary has other bits")]
+    CanaryChanged,
     /// A rank returned results for the wrong number of sequences.
     #[error("rank {rank} returned results for {found} sequences, expected {expected}")]
     Rows {
@@ -127,6 +135,8 @@ pub struct LeaderStats {
     pub computed_tokens: u64,
     /// Number of tokens of all computed sequences, with shared prefixes counted for each.
     pub input_tokens: u64,
+    /// Number of canaries that had their bits.
+    pub canaries: u64,
     /// Number of sequences in the queue.
     pub waiting: usize,
     /// Tokens computed per second, idle time excluded.
@@ -146,6 +156,7 @@ pub struct Leader {
     planner: Planner,
     credits: Credits,
     watchdog: Watchdog,
+    canary: Option<CanarySchedule>,
     gateways: BTreeSet<GatewayId>,
     /// Steps that were sent to the ranks, oldest first.
     in_flight: VecDeque<InFlightStep>,
@@ -190,6 +201,7 @@ impl Leader {
             planner: Planner::new(settings.plan),
             credits: Credits::new(settings.plan.budget as u64),
             watchdog,
+            canary: None,
             gateways: BTreeSet::new(),
             in_flight: VecDeque::new(),
             permitted_steps: MAX_STEPS_IN_FLIGHT,
@@ -210,6 +222,12 @@ impl Leader {
     #[must_use]
     pub fn with_only_a_base(self, is_only_a_base: bool) -> Self {
         Self { is_only_a_base, ..self }
+    }
+
+    /// Computes a canary once in each `interval`, from `now` on.
+    #[must_use]
+    pub fn with_canary(self, canary: Canary, interval: Duration, now: Duration) -> Self {
+        Self { canary: Some(CanarySchedule::new(canary, interval, now)), ..self }
     }
 
     /// Handles an event. `now` must never decrease. Call [`advance`](Self::advance) after the last event that has
@@ -235,6 +253,13 @@ impl Leader {
                 }
                 self.is_draining = true;
             }
+        }
+    }
+
+    /// Queues the canary if it is due. Call this before [`demand`](Self::demand), so that it gets a turn.
+    pub fn queue_canary(&mut self, now: Duration) {
+        if let Some(piece) = self.canary.as_mut().and_then(|canary| canary.take_due(now)) {
+            self.planner.push(piece);
         }
     }
 
@@ -288,6 +313,7 @@ impl Leader {
         let can_plan_ahead = self.is_full() && (1..self.permitted_steps).contains(&self.in_flight.len());
         let times = [
             self.watchdog.overdue_at(),
+            self.canary.as_ref().and_then(CanarySchedule::due),
             is_lingering.then(|| self.lingers_until()),
             (self.credits.granted() > 0).then_some(self.round_ends_at),
             can_plan_ahead.then(|| self.watchdog.next_due()),
@@ -431,7 +457,7 @@ impl Leader {
         self.watchdog.start_step(now, stamp.step, batch.tokens.len());
         self.stats.input_tokens += step.input_tokens();
         self.in_flight.push_back(step);
-        ComputeStep { stamp, batch, trace }
+        ComputeStep { stamp, batch, pass: Pass::Model, trace }
     }
 
     /// Stores the results of a rank, and finishes the steps that all ranks have computed.
@@ -473,7 +499,18 @@ impl Leader {
         self.stats.last_step_duration = duration;
         self.stats.computed_tokens += step.batch.tokens.len() as u64;
 
-        for (gateway, answers) in step.into_answers(&self.gateways) {
+        let answers = step.into_answers();
+        if let Some(answer) = answers.get(&CANARY_GATEWAY).and_then(|answers| answers.first())
+            && let Some(canary) = &mut self.canary
+        {
+            if !canary.check(answer, now, self.watchdog.expected_duration(canary.tokens())) {
+                actions.push(LeaderAction::End(EpochEnd::CanaryChanged));
+                return;
+            }
+            self.stats.canaries += 1;
+        }
+
+        for (gateway, answers) in answers.into_iter().filter(|(gateway, _)| self.gateways.contains(gateway)) {
             actions.push(LeaderAction::Answer(gateway, answers, duration));
         }
     }

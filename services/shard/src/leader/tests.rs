@@ -8,6 +8,7 @@ use protocol::PieceId;
 use super::*;
 
 mod bench;
+mod canary;
 
 use self::bench::{A, B, BUDGET, LeaderBench, RANKS, STAMP, VOCAB, millis, piece, tag, tokens};
 

@@ -42,6 +42,16 @@ const PLAN_AHEAD_FRACTION: f64 = 0.75;
 /// A margin for planning the next step and sending it.
 const PLAN_AHEAD_MARGIN: Duration = Duration::from_millis(20);
 
+// === impl StepTimeLimit ===
+
+impl StepTimeLimit {
+    /// Returns the limit for a step with this many tokens, at a measured rate in tokens per second.
+    pub fn for_step(&self, tokens: usize, rate: Option<f64>) -> Duration {
+        let rate = rate.unwrap_or(self.min_rate).max(self.min_rate);
+        self.min.saturating_add(duration_at_rate(self.factor * tokens as f64, rate))
+    }
+}
+
 // === impl Watchdog ===
 
 impl Watchdog {
@@ -97,9 +107,7 @@ impl Watchdog {
     /// Returns the time at which the oldest step is overdue; None if the ranks are idle.
     pub fn overdue_at(&self) -> Option<Duration> {
         let oldest = self.steps.front()?;
-        let StepTimeLimit { min: least, factor, min_rate: slowest } = self.time_limit;
-        let rate = self.rate().unwrap_or(slowest).max(slowest);
-        let limit = least.saturating_add(duration_at_rate(factor * oldest.tokens as f64, rate));
+        let limit = self.time_limit.for_step(oldest.tokens, self.rate());
         Some(self.oldest_started_at.saturating_add(limit))
     }
 

@@ -38,7 +38,7 @@ impl RankBench {
         let (jobs, inbox) = channel();
         let (submit_sender, submitted) = channel();
         let (answer, answers) = channel();
-        let submit = move |batch: &PackedBatch| {
+        let submit = move |batch: &PackedBatch, _| {
             if batch.tokens.is_empty() {
                 return Err(model::Error::Device("refused".to_owned()));
             }
@@ -70,7 +70,7 @@ impl RankBench {
                 packer.pack()
             }
         };
-        let _ = self.jobs.send(Job { batch: Arc::new(batch), callback: Arc::clone(&self.callback) });
+        let _ = self.jobs.send(Job { batch: Arc::new(batch), pass: Pass::Model, callback: Arc::clone(&self.callback) });
     }
 
     /// Returns the sender for the result of the next submitted step.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use crate::leader::{Leader, LeaderAction};
-use crate::plan::DeviceTime;
+use crate::plan::{DeviceDemand, DeviceTime};
 
 /// The devices that several replicas of this process share.
 pub(crate) struct SharedDevices {
@@ -16,7 +16,7 @@ pub(crate) struct SharedDevices {
     turn_changed: watch::Sender<()>,
 }
 
-/// The registration of a replica at its devices. It lasts for one epoch.
+/// The registration of a replica at its devices. It lasts while an epoch serves, or for one step before that.
 pub(super) struct DeviceSlot {
     devices: Arc<SharedDevices>,
     replica: u64,
@@ -51,14 +51,30 @@ impl DeviceSlot {
         let _ = self.turn_changed.changed().await;
     }
 
+    /// Returns true if the replica may compute one step. Its turn ends when the slot is dropped.
+    pub(super) fn try_take_turn(&self) -> bool {
+        let mut has_turn = false;
+        self.plan(DeviceDemand { max_steps: 1, is_waiting: true, ..DeviceDemand::default() }, |steps| {
+            has_turn = steps > 0;
+            steps
+        });
+        has_turn
+    }
+
     /// Lets the leader of the replica plan as many steps as it may have on the devices. `now` is the leader's time.
     pub(super) fn advance(&self, leader: &mut Leader, now: Duration, actions: &mut Vec<LeaderAction>) {
-        let device_now = self.devices.started.elapsed();
-        let is_turn_of_other = self.devices.lock().plan(self.replica, device_now, leader.demand(now), |steps| {
+        leader.queue_canary(now);
+        self.plan(leader.demand(now), |steps| {
             leader.permit(steps);
             leader.advance(now, actions);
             leader.steps_in_flight()
         });
+    }
+
+    /// Calls [`DeviceTime::plan`], and wakes the other replicas if it becomes the turn of one.
+    fn plan(&self, demand: DeviceDemand, plan: impl FnOnce(usize) -> usize) {
+        let device_now = self.devices.started.elapsed();
+        let is_turn_of_other = self.devices.lock().plan(self.replica, device_now, demand, plan);
         if is_turn_of_other {
             self.devices.turn_changed.send_replace(());
         }

@@ -49,9 +49,9 @@ pub(super) async fn follow(context: &Context, local_ranks: &mut LocalRanks<'_>) 
         Ok(mut joined) => {
             context.set_state(wire::RankState::Serving, epoch);
             let reason = joined.serve(context, local_ranks).await;
-            if context.stop.is_cancelled() { EpochOutcome::Drained } else { EpochOutcome::Broken(reason) }
+            if context.stop.is_cancelled() { EpochOutcome::Drained } else { EpochOutcome::Failed(reason.into()) }
         }
-        Err(reason) => EpochOutcome::Broken(format!("epoch {epoch} of {address}: {reason}")),
+        Err(reason) => EpochOutcome::Failed(format!("epoch {epoch} of {address}: {reason}").into()),
     }
 }
 
@@ -89,6 +89,7 @@ impl JoinedEpoch {
             fingerprint: options.fingerprint.clone(),
             incarnation: context.incarnation.number().to_be_bytes().to_vec(),
             nccl,
+            can_check_at_load: true,
         };
         send(&outbox, ToLeader::Hello(hello))?;
 

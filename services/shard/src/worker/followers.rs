@@ -24,7 +24,7 @@ pub(super) struct Followers {
     world_size: usize,
     /// The ranks of the leader's own process.
     leader_ranks: Range<usize>,
-    /// Number of outputs of the model's head.
+    /// Number of values for each sequence in the results of a step.
     outputs: usize,
     workers: Vec<JoinedWorker>,
     /// The messages of all workers, each with the index of its worker.
@@ -41,6 +41,7 @@ struct JoinedWorker {
     version: u32,
     /// The version of its NCCL library, if its ranks are on GPUs.
     nccl_version: Option<u32>,
+    can_check_at_load: bool,
     last_heard: Instant,
     /// True if its ranks have joined the collective.
     is_seated: bool,
@@ -89,6 +90,16 @@ impl Followers {
         self.workers.iter().all(|worker| worker.is_seated)
     }
 
+    /// Returns true if all workers know the check at load. An older one would compute the whole model instead.
+    pub(super) fn can_check_at_load(&self) -> bool {
+        self.workers.iter().all(|worker| worker.can_check_at_load)
+    }
+
+    /// Sets the number of values for each sequence in the results of the next steps.
+    pub(super) fn expect_outputs(&mut self, outputs: usize) {
+        self.outputs = outputs;
+    }
+
     /// Adds a worker, or refuses it if its ranks are not free.
     pub(super) fn join(&mut self, stream: WorkerStream) {
         let AcceptedStream { hello, version, requests, outbox } = stream;
@@ -114,6 +125,7 @@ impl Followers {
             outbox,
             version,
             nccl_version,
+            can_check_at_load: hello.can_check_at_load,
             last_heard: Instant::now(),
             is_seated: false,
         });

@@ -1,16 +1,14 @@
-//! Runs one epoch as its leader. It opens the epoch, waits for the workers, connects the ranks and tests them with one
-//! step. Then it serves gateways until an error occurs or a drain is finished.
+//! Runs one epoch as its leader. It opens the epoch, waits for the workers, connects the ranks and lets them prove
+//! themselves. Then it serves gateways until an error occurs or a drain is finished.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use collective::TcpGroup;
 use discovery::Claim;
-use model::{Device, PackedBatch, Packer};
 use proto::Message as _;
 use proto::shard::v1::{EpochRecord, RankState};
-use protocol::{Partials, Stamp};
+use protocol::Stamp;
 use runtime::net::host;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
@@ -20,8 +18,10 @@ use super::followers::{FollowerEvent, Followers};
 use super::gateways::Gateways;
 use super::lobby::{Arrival, OpenEpoch};
 use super::local_ranks::LocalRanks;
-use super::{Context, EpochOutcome, Reason, WorkerOptions};
-use crate::leader::{ComputeStep, EpochEnd, Leader, LeaderAction, LeaderEvent, Settings};
+use super::proof::{Probe, Proof, References};
+use super::{Context, EpochError, EpochOutcome, Reason};
+use crate::fault::Fault;
+use crate::leader::{Canary, ComputeStep, EpochEnd, Leader, LeaderAction, LeaderEvent, Settings};
 use crate::plan;
 use crate::{RanksOptions, metrics};
 
@@ -31,7 +31,11 @@ const INBOX_CAPACITY: usize = 1024;
 const MAX_EVENTS_PER_PLAN: usize = 4096;
 
 /// Runs one epoch as its leader.
-pub(super) async fn lead(context: &Context, local_ranks: &mut LocalRanks<'_>) -> EpochOutcome {
+pub(super) async fn lead(
+    context: &Context,
+    local_ranks: &mut LocalRanks<'_>,
+    references: &mut References,
+) -> EpochOutcome {
     let opened = async {
         let claim = context.membership.claim().await;
         let world_size = context.options.ranks.world_size;
@@ -43,15 +47,15 @@ pub(super) async fn lead(context: &Context, local_ranks: &mut LocalRanks<'_>) ->
     let number = tokio::select! {
         number = opened => match number {
             Ok(number) => number,
-            Err(reason) => return EpochOutcome::Broken(reason),
+            Err(reason) => return EpochOutcome::Failed(reason.into()),
         },
         () = context.stop.cancelled() => return EpochOutcome::Drained,
     };
 
-    let outcome = match Epoch::new(context, local_ranks, number).run().await {
+    let outcome = match Epoch::new(context, local_ranks, number).run(references).await {
         Ok(()) => EpochOutcome::Drained,
-        Err(reason) if context.stop.is_cancelled() => EpochOutcome::GaveUp(reason),
-        Err(reason) => EpochOutcome::Broken(reason),
+        Err(EpochError::Broken(reason)) if context.stop.is_cancelled() => EpochOutcome::GaveUp(reason),
+        Err(error) => EpochOutcome::Failed(error),
     };
 
     let closing = context.registry.close_epoch(&context.epoch_key, number);
@@ -103,7 +107,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
     }
 
     /// Forms the epoch, and serves gateways until it ends.
-    async fn run(mut self) -> Result<(), Reason> {
+    async fn run(mut self, references: &mut References) -> Result<(), EpochError> {
         let timeouts = self.context.options.patience;
         let stop = self.context.stop.clone();
         let formed = async {
@@ -111,9 +115,12 @@ impl<'a, 'b> Epoch<'a, 'b> {
                 .await
                 .map_err(|_| "not all workers joined in time".to_owned())??;
             self.connect_ranks().await?;
-            self.probe().await
+
+            let stamp = self.first_stamp();
+            let followers = &mut self.followers;
+            Proof { context: self.context, local_ranks: self.local_ranks, followers, stamp }.run(references).await
         };
-        let (probe_tokens, probe_time) = tokio::select! {
+        let probe = tokio::select! {
             probe = formed => probe?,
             () = stop.cancelled() => return Ok(()),
         };
@@ -121,7 +128,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
         tracing::info!(epoch = self.number, replica = self.context.options.replica, "the replica serves");
         self.context.set_state(RankState::Serving, self.number);
         self.open_epoch.accept_gateways();
-        ServingEpoch::new(self, probe_tokens, probe_time).run().await
+        ServingEpoch::new(self, &probe, references.canary.clone()).run().await
     }
 
     /// Waits until all ranks of the replica have joined.
@@ -161,55 +168,6 @@ impl<'a, 'b> Epoch<'a, 'b> {
             .map_err(|_| "not all workers connected to each other in time".to_owned())?
     }
 
-    /// Lets all ranks compute one step, before gateways rely on them. Returns its number of tokens and its duration.
-    async fn probe(&mut self) -> Result<(usize, Duration), Reason> {
-        let batch = probe_batch(&self.context.options);
-        let tokens = batch.tokens.len();
-        let stamp = Stamp { step: 0, ..self.first_stamp() };
-        let start = Instant::now();
-        self.compute(&ComputeStep { stamp, batch: Arc::new(batch), trace: None })?;
-
-        let limit = self.context.options.patience.step_time_limit();
-        let max_seconds = limit.min.as_secs_f64() + limit.factor * tokens as f64 / limit.min_rate;
-        let max_duration = Duration::try_from_secs_f64(max_seconds).unwrap_or(Duration::MAX);
-        let results = timeout(max_duration, self.collect_results(stamp)).await;
-        let results = results.map_err(|_| "the first step is overdue".to_owned())??;
-
-        let mut checksums = results.values().map(|partials| partials.get(0).map(|partial| partial.checksum));
-        let first = checksums.next().flatten().ok_or("a rank returned no result")?;
-        if let Some(rank) = checksums.position(|checksum| checksum != Some(first)) {
-            return Err(format!("ranks 0 and {} computed different rows in the first step", rank + 1));
-        }
-        Ok((tokens, start.elapsed()))
-    }
-
-    /// Waits for the results of all ranks for a step, and sends heartbeats meanwhile. Returns them by rank.
-    async fn collect_results(&mut self, stamp: Stamp) -> Result<BTreeMap<usize, Partials>, Reason> {
-        let options = &self.context.options;
-        let mut heartbeat = interval(options.patience.heartbeat);
-        let mut results = BTreeMap::new();
-
-        while results.len() < options.ranks.world_size {
-            let computed = tokio::select! {
-                Some((step, partials)) = self.local_ranks.results.recv() => vec![(step, partials?)],
-                event = self.followers.next() => match event? {
-                    FollowerEvent::Computed(computed) => computed,
-                    _ => Vec::new(),
-                },
-                _ = heartbeat.tick() => {
-                    self.followers.send_heartbeats(options.patience.silence)?;
-                    Vec::new()
-                }
-            };
-            for (step, partials) in computed {
-                if step.stamp == stamp {
-                    results.insert(step.rank, partials);
-                }
-            }
-        }
-        Ok(results)
-    }
-
     fn first_stamp(&self) -> Stamp {
         Stamp { generation: self.context.options.generation, epoch: self.number, step: 0 }
     }
@@ -221,21 +179,6 @@ impl<'a, 'b> Epoch<'a, 'b> {
     }
 }
 
-/// Creates the first step of an epoch. It is small on CPUs. On GPUs it has the maximum size, to prove that it fits into
-/// their memory.
-fn probe_batch(options: &WorkerOptions) -> PackedBatch {
-    let RanksOptions { config, computes, .. } = &options.ranks;
-    let is_on_cpus = computes.iter().all(|compute| compute.device == Device::Cpu);
-    let tokens = if is_on_cpus { options.probe_tokens.min(options.step_tokens) } else { options.step_tokens };
-
-    let mut packer = Packer::default();
-    for start in (0..tokens).step_by(config.max_positions) {
-        let end = tokens.min(start + config.max_positions);
-        packer.push((start..end).map(|token| (token % config.vocab) as u32).collect());
-    }
-    packer.pack()
-}
-
 /// Returns the host at which rank 0 listens for the others. An address without a port is in this process.
 fn collective_host(address: &str) -> String {
     if address.contains(':') { host(address).to_owned() } else { "127.0.0.1".to_owned() }
@@ -244,7 +187,7 @@ fn collective_host(address: &str) -> String {
 // === impl ServingEpoch ===
 
 impl<'a, 'b> ServingEpoch<'a, 'b> {
-    fn new(epoch: Epoch<'a, 'b>, probe_tokens: usize, probe_time: Duration) -> Self {
+    fn new(epoch: Epoch<'a, 'b>, probe: &Probe, canary: Option<Canary>) -> Self {
         let options = &epoch.context.options;
         let settings = Settings {
             plan: plan::Settings { linger: options.linger, ..plan::Settings::new(options.step_tokens) },
@@ -257,13 +200,17 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         let (event_sender, events) = mpsc::channel(INBOX_CAPACITY);
         let gateways = Gateways::new(epoch.started, epoch.context.lobby.readout_kind);
         let adapters = options.fingerprints.adapters.keys().cloned().collect();
-        let leader = Leader::new(settings, Some((probe_tokens, probe_time))).with_adapters(adapters);
-        let leader = leader.with_only_a_base(options.fingerprints.is_only_a_base);
+        let leader = Leader::new(settings, Some((probe.tokens, probe.duration))).with_adapters(adapters);
+        let mut leader = leader.with_only_a_base(options.fingerprints.is_only_a_base);
+        if let Some(canary) = canary {
+            leader = leader.with_canary(canary, options.patience.canary, epoch.started.elapsed());
+        }
+
         let devices = DeviceSlot::new(&epoch.context.devices);
         Self { epoch, leader, devices, gateways, events, event_sender, drain_deadline: None }
     }
 
-    async fn run(mut self) -> Result<(), Reason> {
+    async fn run(mut self) -> Result<(), EpochError> {
         let timeouts = self.epoch.context.options.patience;
         let mut heartbeat = interval(timeouts.heartbeat);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -292,12 +239,13 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
             if let Some(end) = self.carry_out(actions)? {
                 return match end {
                     EpochEnd::Drained if stop.is_cancelled() => Ok(()),
-                    end => Err(end.to_string()),
+                    EpochEnd::CanaryChanged => Err(Fault::Canary.into()),
+                    end => Err(end.to_string().into()),
                 };
             }
 
             if self.drain_deadline.is_some_and(|deadline| Instant::now() > deadline) {
-                return Err(format!("accepted work was not finished within {:?}", timeouts.drain));
+                return Err(format!("accepted work was not finished within {:?}", timeouts.drain).into());
             }
         }
     }
@@ -308,12 +256,16 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         }
 
         let now = self.epoch.started.elapsed();
-        let steps_before = self.leader.stats().steps;
+        let before = self.leader.stats();
         self.leader.handle(now, event, actions);
 
         let stats = self.leader.stats();
-        if stats.steps > steps_before {
-            metrics::record_step_duration(&self.epoch.context.options.replica, stats.last_step_duration);
+        let replica = &self.epoch.context.options.replica;
+        if stats.steps > before.steps {
+            metrics::record_step_duration(replica, stats.last_step_duration);
+        }
+        if stats.canaries > before.canaries {
+            metrics::record_canary(replica);
         }
     }
 

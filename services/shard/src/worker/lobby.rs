@@ -24,6 +24,7 @@ pub(super) struct Lobby {
     fingerprint: String,
     fingerprints: Fingerprints,
     text_digest: String,
+    tool_template_digest: String,
     adapter_rules: BTreeMap<String, String>,
     ranks: u32,
     step_tokens: u64,
@@ -89,6 +90,7 @@ impl Lobby {
             fingerprint: options.fingerprint.clone(),
             fingerprints: options.fingerprints.clone(),
             text_digest: options.text_digest.clone(),
+            tool_template_digest: options.tool_template_digest.clone(),
             adapter_rules: options.adapter_rules.clone(),
             ranks: options.ranks.world_size as u32,
             step_tokens: options.step_tokens as u64,
@@ -223,7 +225,9 @@ impl Lobby {
         requests: Streaming<wire::AttachRequest>,
     ) -> AttachResult {
         let version = self.check_gateway(&hello)?;
-        if hello.text_digest != self.text_digest {
+        let has_other_tool_template =
+            hello.tool_template_digest.as_ref().is_some_and(|digest| *digest != self.tool_template_digest);
+        if hello.text_digest != self.text_digest || has_other_tool_template {
             return Err(Status::failed_precondition(format!(
                 "gateway {} tokenizes with a different config, tokenizer or template than this replica",
                 hello.gateway

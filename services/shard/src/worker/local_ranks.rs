@@ -56,7 +56,7 @@ impl<'a> LocalRanks<'a> {
             // the receiver is gone if the epoch has ended
             let _ = sender.send((RankStep { rank, stamp }, partials));
         });
-        self.ranks.compute(&step.batch, &callback)
+        self.ranks.compute(&step.batch, step.pass, &callback)
     }
 
     /// Leaves the collective and waits until no rank computes any more.

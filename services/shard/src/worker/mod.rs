@@ -11,6 +11,7 @@
 //! | `port` | the gRPC server that the workers of a process share |
 //! | `lobby` | checks gateways and workers, and admits them to the open epoch |
 //! | `lead`, `follow` | run one epoch, as the leader or as another worker |
+//! | `proof` | the steps that the ranks must pass before an epoch serves |
 //! | `local_ranks` | passes steps to the ranks of this process |
 //! | `devices` | lets replicas that share devices take turns |
 //! | `followers` | the leader's connections to the other workers |
@@ -27,6 +28,7 @@ mod local_ranks;
 pub(crate) mod membership;
 mod options;
 mod port;
+mod proof;
 mod rendezvous;
 mod roster;
 
@@ -41,6 +43,7 @@ use proto::shard::v1::{RankRecord, RankState};
 use runtime::net::Listener;
 use runtime::{Ended, Network};
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
@@ -50,7 +53,9 @@ use self::local_ranks::LocalRanks;
 use self::membership::Membership;
 pub use self::options::{DEFAULT_PROBE_TOKENS, Patience, WorkerOptions};
 pub(crate) use self::port::{Port, max_message_bytes};
+use self::proof::References;
 use self::roster::Roster;
+use crate::fault::Fault;
 use crate::{Error, Ranks, metrics};
 
 /// Counters of the steps and tokens that were computed under this worker's lead since it was started.
@@ -97,16 +102,52 @@ enum EpochOutcome {
     Drained,
     /// The worker was told to stop, and the epoch ended before all accepted work was done.
     GaveUp(Reason),
-    /// The epoch ended unexpectedly. The next one follows.
+    /// The epoch ended unexpectedly, or could not be formed.
+    Failed(EpochError),
+}
+
+/// The cause of an epoch's unexpected end.
+enum EpochError {
+    /// A worker, a connection or a step has failed. The next epoch follows.
     Broken(Reason),
+    /// A step before serving has failed. The next epoch follows, unless this happens every time.
+    Unproven(Reason),
+    /// The replica must not serve.
+    Fault(Fault),
+}
+
+/// The failures of a worker's epochs so far.
+#[derive(Default)]
+struct Failures {
+    last_reason: Option<Reason>,
+    /// Number of epochs that failed in a step before serving.
+    unproven: usize,
 }
 
 /// The epoch in the record of a worker that takes part in none.
 const NO_EPOCH: u64 = 0;
 /// Pause between the end of an epoch and the next attempt.
 const EPOCH_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Number of failed first steps after which a replica in one process gives up, if it has never served.
+const MAX_UNPROVEN_EPOCHS: usize = 3;
+/// Time limit for ranks to return from their steps after a fault.
+const FAULT_QUIESCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for releasing the claims in the registry.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+
+// === impl EpochError ===
+
+impl From<Reason> for EpochError {
+    fn from(reason: Reason) -> Self {
+        Self::Broken(reason)
+    }
+}
+
+impl From<Fault> for EpochError {
+    fn from(fault: Fault) -> Self {
+        Self::Fault(fault)
+    }
+}
 
 // === impl StepCounters ===
 
@@ -237,10 +278,8 @@ impl Worker {
 impl Context {
     /// Loads the ranks, and takes part in one epoch after another until the worker is told to stop.
     async fn run_epochs(&self) -> Result<Ended, Error> {
-        let options = self.options.ranks.clone();
-        let loading = tokio::task::spawn_blocking(move || Ranks::load(&options));
-        let ranks = tokio::select! {
-            ranks = loading => ranks.map_err(|_| Error::RankStopped(self.options.ranks.ranks.start))??,
+        let (ranks, references) = tokio::select! {
+            loaded = self.load() => loaded?,
             () = self.stop.cancelled() => return Ok(Ended::Finished),
             error = self.membership.refused() => return Err(error.into()),
         };
@@ -249,45 +288,97 @@ impl Context {
         }
         self.set_state(RankState::Ready, NO_EPOCH);
 
-        let mut last_reason = None;
+        let ended = self.run_epochs_with(&ranks, references).await;
+        if ended.as_ref().is_err_and(Error::is_stuck) {
+            // dropping them would wait for the stuck thread for ever
+            std::mem::forget(ranks);
+        }
+        ended
+    }
+
+    /// Loads the ranks. Meanwhile the CPU computes its side of the check at load.
+    async fn load(&self) -> Result<(Ranks, References), Error> {
+        let options = self.options.ranks.clone();
+        let loading = spawn_blocking(move || Ranks::load(&options));
+        let options = self.options.ranks.clone();
+        let step_tokens = self.options.step_tokens;
+        let checking = spawn_blocking(move || options.load_check(step_tokens));
+
+        let stopped = |_| Error::RankStopped(self.options.ranks.ranks.start);
+        let ranks = loading.await.map_err(stopped)??;
+        let load_check = checking.await.map_err(stopped)??;
+        Ok((ranks, References { load_check, canary: None }))
+    }
+
+    async fn run_epochs_with(&self, ranks: &Ranks, mut references: References) -> Result<Ended, Error> {
+        let mut failures = Failures::default();
         while !self.stop.is_cancelled() {
-            let mut local_ranks = LocalRanks::new(&ranks);
+            let mut local_ranks = LocalRanks::new(ranks);
             let outcome = tokio::select! {
-                outcome = self.run_epoch(&mut local_ranks) => outcome,
+                outcome = self.run_epoch(&mut local_ranks, &mut references) => outcome,
                 error = self.membership.refused() => return Err(error.into()),
             };
-
             if !self.stop.is_cancelled() {
                 self.set_state(RankState::Ready, NO_EPOCH);
             }
+
+            let ended = match outcome {
+                EpochOutcome::Drained => Some(Ended::Finished),
+                EpochOutcome::GaveUp(reason) => {
+                    tracing::warn!(replica = self.options.replica, reason, "abandoning accepted work");
+                    Some(Ended::GaveUp)
+                }
+                EpochOutcome::Failed(error) => {
+                    if let Err(fault) = self.handle_failure(error, &mut failures, &references) {
+                        let is_stuck = local_ranks.quiesce(FAULT_QUIESCE_TIMEOUT).await.is_err();
+                        return Err(Error::Fault { fault, is_stuck });
+                    }
+                    None
+                }
+            };
+
             // a lost device would fail every epoch: end the process, so that its supervisor restarts it
             let quiesced = local_ranks.quiesce(self.options.patience.quiesce).await;
             ranks.check().and(quiesced)?;
-
-            match outcome {
-                EpochOutcome::Drained => {}
-                EpochOutcome::GaveUp(reason) => {
-                    tracing::warn!(replica = self.options.replica, reason, "abandoning accepted work");
-                    return Ok(Ended::GaveUp);
-                }
-                EpochOutcome::Broken(reason) => {
-                    // attempts that fail for the same reason are logged and counted once
-                    if last_reason.as_ref() != Some(&reason) {
-                        tracing::warn!(replica = self.options.replica, reason, "the epoch is over");
-                        metrics::record_broken_epoch(&self.options.replica);
-                    }
-                    last_reason = Some(reason);
-                    tokio::time::sleep(EPOCH_RETRY_DELAY).await;
-                }
+            match ended {
+                Some(ended) => return Ok(ended),
+                None => tokio::time::sleep(EPOCH_RETRY_DELAY).await,
             }
         }
         Ok(Ended::Finished)
     }
 
     /// Runs one epoch.
-    async fn run_epoch(&self, local_ranks: &mut LocalRanks<'_>) -> EpochOutcome {
-        let is_leader = self.options.ranks.ranks.start == 0;
-        if is_leader { lead::lead(self, local_ranks).await } else { follow::follow(self, local_ranks).await }
+    async fn run_epoch(&self, local_ranks: &mut LocalRanks<'_>, references: &mut References) -> EpochOutcome {
+        match self.options.ranks.ranks.start {
+            0 => lead::lead(self, local_ranks, references).await,
+            _ => follow::follow(self, local_ranks).await,
+        }
+    }
+
+    /// Logs and counts the failure of an epoch. Returns a fault if no further one is to be tried.
+    fn handle_failure(&self, error: EpochError, failures: &mut Failures, references: &References) -> Result<(), Fault> {
+        let reason = match error {
+            EpochError::Fault(fault) => return Err(fault),
+            EpochError::Broken(reason) => reason,
+            EpochError::Unproven(reason) => {
+                failures.unproven += 1;
+                // with other processes, the cause may be one that is restarting
+                let is_alone = self.options.ranks.ranks.len() == self.options.ranks.world_size;
+                if is_alone && references.canary.is_none() && failures.unproven == MAX_UNPROVEN_EPOCHS {
+                    return Err(Fault::FirstStepFails { attempts: failures.unproven, reason });
+                }
+                reason
+            }
+        };
+
+        // attempts that fail for the same reason are logged and counted once
+        if failures.last_reason.as_ref() != Some(&reason) {
+            tracing::warn!(replica = self.options.replica, reason, "the epoch is over");
+            metrics::record_broken_epoch(&self.options.replica);
+        }
+        failures.last_reason = Some(reason);
+        Ok(())
     }
 
     /// Returns the version of the NCCL library if all ranks of this worker are on GPUs; otherwise None.

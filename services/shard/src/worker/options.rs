@@ -9,6 +9,7 @@ use runtime::server::ConnectionLimits;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::known_answers::KnownAnswer;
 use crate::plan::StepTimeLimit;
 use crate::ranks::RanksOptions;
 
@@ -30,6 +31,8 @@ pub struct WorkerOptions {
     pub fingerprints: Fingerprints,
     /// A digest of config, tokenizer and chat template. Gateways must have the same one.
     pub text_digest: String,
+    /// A digest of the template for tools; empty if there is none. Gateways that render tools must have the same one.
+    pub tool_template_digest: String,
     /// For each adapter that is not encoded like the model, a digest of its rules. Gateways must have the same one to
     /// use it.
     pub adapter_rules: BTreeMap<String, String>,
@@ -37,8 +40,10 @@ pub struct WorkerOptions {
     pub step_tokens: usize,
     /// Time that a partial step waits for more pieces after the last arrival.
     pub linger: Duration,
-    /// Number of tokens in the first step of an epoch, on CPUs.
+    /// Number of tokens of the canary. On CPUs, the first step of an epoch has no others.
     pub probe_tokens: usize,
+    /// The scores that the replica must reproduce before it serves.
+    pub known_answers: Vec<KnownAnswer>,
     /// The address under which others reach this worker; None for the address it listens on.
     pub advertise: Option<String>,
     /// Timeouts.
@@ -63,6 +68,9 @@ pub struct Patience {
     /// Time limit for ranks that wait for another rank within a step, if nothing else shows that it is gone.
     #[serde(with = "DurationText")]
     pub meeting: Duration,
+    /// Time limit of each step on GPUs before an epoch serves, for every 8,192 tokens. It includes the start of NCCL.
+    #[serde(with = "DurationText")]
+    pub first_step: Duration,
     /// Minimum time limit of a step. Ten times the expected duration at the measured rate is added to it.
     #[serde(with = "DurationText")]
     pub step: Duration,
@@ -72,9 +80,12 @@ pub struct Patience {
     /// Time limit for ranks to return from a step after its epoch has ended.
     #[serde(with = "DurationText")]
     pub quiesce: Duration,
+    /// Interval at which a short conversation is computed again. Other bits take the replica out of service.
+    #[serde(with = "DurationText")]
+    pub canary: Duration,
 }
 
-/// Default number of tokens in the first step of an epoch, on CPUs.
+/// Default number of tokens of the canary.
 pub const DEFAULT_PROBE_TOKENS: usize = 32;
 
 // === impl Patience ===
@@ -86,9 +97,12 @@ impl Default for Patience {
             silence: Duration::from_secs(2),
             forming: Duration::from_secs(5),
             meeting: Duration::from_secs(60),
+            // NCCL's own limit for connecting, and a minute to compute
+            first_step: Duration::from_secs(180),
             step: Duration::from_secs(10),
             drain: Duration::from_secs(60),
             quiesce: Duration::from_secs(60),
+            canary: Duration::from_secs(60),
         }
     }
 }
@@ -99,11 +113,13 @@ impl Patience {
     /// # Errors
     /// [`Unusable`], with the name of the setting.
     pub fn check(&self) -> Result<(), Unusable> {
-        let Self { heartbeat, silence, forming, meeting, quiesce, .. } = *self;
+        let Self { heartbeat, silence, forming, meeting, first_step, quiesce, canary, .. } = *self;
         ensure(!heartbeat.is_zero(), "patience.heartbeat", "more than 0s")?;
         ensure(silence > heartbeat, "patience.silence", "more than patience.heartbeat")?;
         ensure(!forming.is_zero(), "patience.forming", "more than 0s")?;
         ensure(!meeting.is_zero(), "patience.meeting", "more than 0s")?;
+        ensure(!first_step.is_zero(), "patience.first_step", "more than 0s")?;
+        ensure(!canary.is_zero(), "patience.canary", "more than 0s")?;
         ensure(!quiesce.is_zero(), "patience.quiesce", "more than 0s")
     }
 

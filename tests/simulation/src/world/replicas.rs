@@ -380,6 +380,7 @@ impl Simulation {
             EpochEnd::Drained => "drained",
             EpochEnd::Overdue(_) => "overdue",
             EpochEnd::OutOfStep { .. } | EpochEnd::Rows { .. } => "out of step",
+            EpochEnd::CanaryChanged => "canary changed",
         });
         self.end_epoch(replica, CrashKind::Orderly);
     }

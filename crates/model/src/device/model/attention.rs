@@ -10,6 +10,7 @@ use crate::device::layers::{AttentionParameters, DeviceLayer, HeadParameters};
 use crate::device::plan::{DeviceStep, Part};
 use crate::device::{DeviceAddress, MatrixView};
 use crate::error::Result;
+use crate::pass::Pass;
 
 /// Rows of the table of a rotary embedding.
 struct RopeRows {
@@ -18,6 +19,12 @@ struct RopeRows {
     /// Index of the rotary embedding.
     rope: usize,
     rows: Range<usize>,
+}
+
+/// The inputs of attention. The values are the columns after the keys.
+struct Projections {
+    queries: MatrixView,
+    keys: MatrixView,
 }
 
 impl DeviceModel {
@@ -36,7 +43,7 @@ impl DeviceModel {
         let rope_rows = RopeRows { tables: self.buffers.rope_tables, rope: attention.rope, rows: rows.clone() };
         self.apply_rope(&attention.queries, queries, &rope_rows)?;
         self.apply_rope(&attention.keys, keys, &rope_rows)?;
-        self.launch_attention(attention, queries, keys, step.query_tiles(part))?;
+        self.launch_attention(attention, Projections { queries, keys }, step.query_tiles(part), step.plan.pass)?;
 
         if attention.is_gated {
             self.gate_context(self.gates_after(keys), rows)?;
@@ -73,7 +80,7 @@ impl DeviceModel {
         let pooled = RopeRows { tables: buffers.pooled_rope_tables, rope: attention.rope, rows: 0..plan.pooled_rows };
         self.apply_rope(&attention.queries, queries, &pooled)?;
 
-        self.launch_attention(attention, queries, keys, step.pooled_query_tiles())?;
+        self.launch_attention(attention, Projections { queries, keys }, step.pooled_query_tiles(), plan.pass)?;
 
         if attention.is_gated {
             // the queries are not needed any more
@@ -105,13 +112,13 @@ impl DeviceModel {
         self.kernels().rope(&arguments, rows.len())
     }
 
-    /// Computes attention into the buffer `context`. The values are the columns after the keys.
+    /// Computes attention into the buffer `context`.
     fn launch_attention(
         &self,
         attention: &AttentionParameters,
-        queries: MatrixView,
-        keys: MatrixView,
+        Projections { queries, keys }: Projections,
         tiles: QueryTiles,
+        pass: Pass,
     ) -> Result<()> {
         let shard = &self.shard;
         let arguments = Attention {
@@ -128,8 +135,8 @@ impl DeviceModel {
             head_dim: shard.config.head_dim,
             group: shard.heads / shard.kv_heads,
             scale: attention.scale,
-            soft_cap: shard.config.soft_cap.unwrap_or(0.0),
-            window: attention.window,
+            soft_cap: pass.soft_cap(shard.config.soft_cap.unwrap_or(0.0)),
+            window: pass.window(attention.window),
         };
         match self.attention_kernel {
             AttentionKernel::Fast => self.kernels().attention(&arguments, tiles.count, tiles.max_rows, shard.heads),

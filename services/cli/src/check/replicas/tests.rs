@@ -52,6 +52,8 @@ fn missing_mismatched_and_loading_ranks_are_reported() {
 
     let loading = changed_rank(1, |record| record.state = RankState::Loading.into());
     check_finding(judge_replicas(&[rank("a", 0), loading]), Severity::Warning, "rank 0 serving, rank 1 loading");
+    let faulty = changed_rank(1, |record| record.problem = "other bits".to_owned());
+    check_finding(judge_replicas(&[rank("a", 0), faulty]), Severity::Error, "other bits");
     let behind = changed_rank(1, |record| record.epoch = 6);
     check_finding(judge_replicas(&[rank("a", 0), behind]), Severity::Warning, "is not serving yet");
 }

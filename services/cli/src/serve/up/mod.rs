@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use engine::{HostedModel, InProcessCluster, Purpose, check_available, memory};
+use anyhow::{Context as _, Result, bail, ensure};
+use engine::{HostedModel, InProcessCluster, ReplicaSpec, memory};
 use gateway::ServedModel;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use runtime::telemetry::{Format, Telemetry};
@@ -169,12 +169,13 @@ fn apply_addresses(settings: &mut GatewaySettings, args: &Up) {
 fn open_models(args: &Up, models: &[ServedSettings]) -> Result<ClusterModels> {
     let longest = models.iter().filter_map(|model| model.max_length).max();
     let step_tokens = step_tokens(args.max_batch_tokens, longest);
-    let worker_settings = worker_settings(args, models, step_tokens)?;
+    let replicas = replica_specs(args, models, step_tokens)?;
     let hub = args.hub.options();
-    let open = |model: &ServedSettings| {
-        engine::open(&model.spec().with_output(args.output_kind.into()), &hub, Purpose::Compute)
+    let open = |(index, model): (usize, &ServedSettings)| {
+        let spec = model.spec().with_output(args.output_kind.into());
+        engine::open_for_replicas(&spec, &hub, replicas.iter().map(|worker| &worker[index]))
     };
-    let opened = models.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+    let opened = models.iter().enumerate().map(open).collect::<Result<Vec<_>, _>>()?;
 
     let mut served = Vec::new();
     for (settings, model) in models.iter().zip(&opened) {
@@ -184,12 +185,9 @@ fn open_models(args: &Up, models: &[ServedSettings]) -> Result<ClusterModels> {
     }
 
     let mut workers = Vec::new();
-    for worker in &worker_settings {
-        let mut hosted = Vec::new();
-        for (settings, model) in worker.per_model().iter().zip(&opened) {
-            hosted.push(model.host(&settings.replica_spec()?, &hub)?);
-        }
-        workers.push(hosted);
+    for worker in &replicas {
+        let hosted = opened.iter().zip(worker).map(|(model, replica)| model.host(replica, &hub));
+        workers.push(hosted.collect::<Result<Vec<_>, _>>()?);
     }
     for hosted in &workers {
         memory::check_models_fit(hosted.iter().map(|(options, _)| options))?;
@@ -198,17 +196,24 @@ fn open_models(args: &Up, models: &[ServedSettings]) -> Result<ClusterModels> {
     Ok(ClusterModels { workers, served })
 }
 
-/// Divides the devices and threads among the workers, one for each replica. Each worker hosts all models.
-fn worker_settings(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsize) -> Result<Vec<ShardSettings>> {
-    let models: Vec<_> = models.iter().map(|model| model.to_shard_model(args.output_kind)).collect();
+/// Divides the devices and threads among the workers, one for each replica. Returns each worker's replica of each model,
+/// after a check of its devices.
+fn replica_specs(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsize) -> Result<Vec<Vec<ReplicaSpec>>> {
+    let mut models: Vec<_> = models.iter().map(|model| model.to_shard_model(args.output_kind)).collect();
+    if let Some(file) = &args.known_answers {
+        let [model] = &mut models[..] else {
+            bail!("--known-answers is for one model: put a known_answers.jsonl into the folder of each instead");
+        };
+        model.known_answers = Some(file.clone());
+    }
+
     let threads = NonZeroUsize::new(threads_or_cores(args.threads) / args.replicas).unwrap_or(NonZeroUsize::MIN);
     let ranks = args.tensor_parallel.get();
     let devices = args.compute.device.clone().unwrap_or_default().per_replica(args.replicas.get(), ranks)?;
 
     let mut workers = Vec::new();
     for (number, device) in devices.into_iter().enumerate() {
-        check_available(&device.computes(args.compute.dtype, args.compute.gpu.options(), ranks, step_tokens.get())?)?;
-        workers.push(ShardSettings {
+        let worker = ShardSettings {
             models: models.clone(),
             replica: format!("replica-{number}"),
             tensor_parallel: args.tensor_parallel,
@@ -218,7 +223,8 @@ fn worker_settings(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsi
             threads: Some(threads),
             max_batch_tokens: step_tokens,
             ..ShardSettings::default()
-        });
+        };
+        workers.push(worker.per_model().iter().map(ShardSettings::replica_spec).collect::<Result<_>>()?);
     }
     Ok(workers)
 }

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use checkpoint::HubOptions;
-use engine::{HostedModel, ModelSpec, Purpose, ReadoutSpec, ReplicaSpec, check_available};
+use engine::{HostedModel, ModelSpec, ReadoutSpec, ReplicaSpec, check_devices};
 use model::Compute;
 use runtime::server::ConnectionLimits;
 use runtime::telemetry::Telemetry;
@@ -68,6 +68,11 @@ pub(crate) struct ShardSettings {
     #[arg(long, value_enum, value_name = "RULE")]
     #[schemars(with = "Option<String>", example = &"as-written")]
     pub(crate) bos: Option<BosName>,
+    /// File with conversations and their expected scores, in JSON Lines. A replica with other scores does not serve. By
+    /// default known_answers.jsonl in the model's folder, if there is one.
+    #[arg(long, value_name = "FILE")]
+    #[schemars(example = "/models/27b-answers.jsonl")]
+    pub(crate) known_answers: Option<PathBuf>,
     /// Name of the replica, unique in the cluster; by default replica-0.
     #[arg(long, value_name = "NAME")]
     pub(crate) replica: String,
@@ -167,6 +172,7 @@ impl Default for ShardSettings {
             reward_head: None,
             score_label: None,
             bos: None,
+            known_answers: None,
             replica: "replica-0".to_owned(),
             identity: Identity::Settings,
             workers: NonZeroUsize::MIN,
@@ -246,7 +252,7 @@ impl ShardSettings {
     /// Opens the model for a worker, without reading the weights.
     pub(crate) fn open(&self, hub: &HubOptions) -> Result<HostedModel> {
         let replica = self.replica_spec()?;
-        Ok(engine::open(&self.spec(), hub, Purpose::Compute)?.host(&replica, hub)?)
+        Ok(engine::open_for_replicas(&self.spec(), hub, [&replica])?.host(&replica, hub)?)
     }
 
     /// Returns the model.
@@ -273,8 +279,8 @@ impl ShardSettings {
     pub(crate) fn replica_spec(&self) -> Result<ReplicaSpec> {
         let world_size = self.tensor_parallel.get();
         let computes = self.computes()?;
-        check_available(&computes)?;
         check_nccl(&computes, world_size)?;
+        check_devices(&computes, world_size)?;
 
         Ok(ReplicaSpec {
             model: self.name(),
@@ -285,6 +291,7 @@ impl ShardSettings {
             computes,
             threads: threads_or_cores(self.threads),
             step_tokens: self.max_batch_tokens.get(),
+            known_answers: self.known_answers.clone(),
             advertise: self.advertise.clone(),
             connections: self.connections,
             timeouts: self.patience,

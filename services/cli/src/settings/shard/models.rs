@@ -43,6 +43,10 @@ pub(crate) struct ShardModel {
     /// Rule for the BOS token: one, or as-written; by default the files decide. Gateways need the same one.
     #[schemars(with = "Option<String>", example = &"as-written")]
     pub(crate) bos: Option<BosName>,
+    /// File with conversations and their expected scores, in JSON Lines. A replica with other scores does not serve. By
+    /// default known_answers.jsonl in the model's folder, if there is one.
+    #[schemars(example = "/models/8b-answers.jsonl")]
+    pub(crate) known_answers: Option<PathBuf>,
     /// Output of the model: score or features; by default score.
     #[schemars(with = "String", example = &"score")]
     pub(crate) output_kind: OutputKind,
@@ -64,6 +68,7 @@ impl Default for ShardModel {
             reward_head: None,
             score_label: None,
             bos: None,
+            known_answers: None,
             output_kind: OutputKind::Score,
             generation: 1,
         }
@@ -101,6 +106,7 @@ impl ShardSettings {
                 reward_head: model.reward_head.clone(),
                 score_label: model.score_label.clone(),
                 bos: model.bos,
+                known_answers: model.known_answers.clone(),
                 output_kind: model.output_kind,
                 generation: model.generation,
                 replica,
@@ -114,11 +120,13 @@ impl ShardSettings {
     pub(super) fn check_models(&self) -> Result<()> {
         let model = &self.model;
         let without_options = ModelSpec { source: model.clone(), ..ModelSpec::default() };
-        let has_options = self.name.is_some() || self.spec().with_output(Output::default()) != without_options;
+        let has_options = self.name.is_some()
+            || self.known_answers.is_some()
+            || self.spec().with_output(Output::default()) != without_options;
         ensure!(
             !model.is_empty() || self.models.is_empty() || !has_options,
-            "adapter, adapters, name, chat_template, reward_head, score_label and bos belong to `model`, which is \
-             missing: for [[models]], set them in each entry"
+            "adapter, adapters, name, chat_template, reward_head, score_label, bos and known_answers belong to \
+             `model`, which is missing: for [[models]], set them in each entry"
         );
 
         let mut names: BTreeSet<_> = (!model.is_empty()).then(|| self.name()).into_iter().collect();

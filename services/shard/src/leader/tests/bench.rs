@@ -109,6 +109,7 @@ impl LeaderBench {
     /// Advances the leader. Credits are left out of the actions.
     pub(super) fn advance(&mut self) -> Vec<LeaderAction> {
         let mut actions = Vec::new();
+        self.leader.queue_canary(self.now);
         self.leader.advance(self.now, &mut actions);
         actions.retain(|action| !matches!(action, LeaderAction::Credit(_)));
 

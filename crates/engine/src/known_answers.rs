@@ -1,0 +1,173 @@
+//! Finds the conversations whose scores a replica must reproduce at its start, and turns them into token ids.
+//!
+//! They come from the first of:
+//! 1. the file of the settings
+//! 2. `known_answers.jsonl` beside the weights
+//! 3. the model card, for the models that are known by name. These cause only a warning.
+
+use std::path::{Path, PathBuf};
+
+use architecture::Output;
+use checkpoint::CheckpointSource;
+use prompt::{ColumnNames, Conversations, Encoder, JsonRow, Options, Record as _};
+use serde_json::Value;
+use shard::KnownAnswer;
+
+use crate::error::{Error, Result};
+use crate::open::OpenModel;
+use crate::spec::ReadoutSpec;
+use crate::text;
+
+/// Reads rows with known answers for one model.
+struct AnswerReader {
+    encoder: Encoder,
+    /// Maximum number of tokens of a conversation.
+    max_length: usize,
+}
+
+/// The file in the folder of a model or an adapter.
+const ANSWERS_FILE: &str = "known_answers.jsonl";
+/// Default of the largest difference from a known score. It leaves room for bf16, on both sides.
+const DEFAULT_TOLERANCE: f32 = 0.5;
+
+/// The prompt and the two responses of Skywork's model cards.
+const MODEL_CARD_ROW: &str = include_str!("known_answers/model-card.jsonl");
+/// The names of models, and the scores of the two responses on their cards.
+const MODEL_CARD_SCORES: [(&str, [f32; 2]); 2] =
+    [("Skywork-Reward-Gemma-2-27B-v0.2", [0.5625, -8.5]), ("Skywork-Reward-Llama-3.1-8B-v0.2", [13.6875, -9.1875])];
+
+// === impl OpenModel ===
+
+impl OpenModel {
+    /// Returns the known answers for steps of `step_tokens` tokens. `file` is that of the settings.
+    ///
+    /// # Errors
+    /// If a row is invalid, with its file and line.
+    pub(crate) fn known_answers(&self, file: Option<&Path>, step_tokens: usize) -> Result<Vec<KnownAnswer>> {
+        let variant = self.default_variant();
+        let has_scores = variant.config.output == Output::Score && !self.lacks_head();
+        let reader = || {
+            let max_length = step_tokens.min(variant.config.max_positions);
+            Ok::<_, Error>(AnswerReader { encoder: variant.build_encoder()?, max_length })
+        };
+
+        if let Some(file) = file {
+            if !has_scores {
+                return Err(Error::in_file(file, "known answers are scores, and the model is served without a head"));
+            }
+            return reader()?.read_file(file);
+        }
+
+        // answers that come with a model hold for its own template and head
+        if !has_scores || self.spec.chat_template.is_some() || self.spec.readout != ReadoutSpec::default() {
+            return Ok(Vec::new());
+        }
+        match (self.own_answers_file(), self.model_card_scores()) {
+            (Some(file), _) => reader()?.read_file(&file),
+            (None, Some(scores)) => Ok(reader()?.read_model_card(scores)),
+            (None, None) => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns the file beside the weights. With an adapter, that of the base does not count.
+    fn own_answers_file(&self) -> Option<PathBuf> {
+        let checkpoint = &self.default_variant().checkpoint;
+        let config = checkpoint.adapter.as_ref().map_or(&checkpoint.config, |adapter| &adapter.config);
+        Some(config.with_file_name(ANSWERS_FILE)).filter(|file| file.exists())
+    }
+
+    /// Returns the scores on the model card, if the repository or the folder has the name of a known model.
+    fn model_card_scores(&self) -> Option<[f32; 2]> {
+        let path = match &self.base.source {
+            CheckpointSource::Directory(folder) => folder.as_path(),
+            CheckpointSource::Hub { repo, .. } => Path::new(repo),
+        };
+        // the hub's cache has the folders models--OWNER--NAME/snapshots/COMMIT
+        let is_snapshot = path.parent().is_some_and(|parent| parent.ends_with("snapshots"));
+        let folder = path.ancestors().nth(if is_snapshot { 2 } else { 0 })?.file_name()?.to_str()?;
+        let name = folder.rsplit("--").next()?;
+
+        let (_, scores) = MODEL_CARD_SCORES.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
+        self.default_variant().adapter.is_none().then_some(scores)
+    }
+}
+
+// === impl AnswerReader ===
+
+impl AnswerReader {
+    fn read_file(&self, file: &Path) -> Result<Vec<KnownAnswer>> {
+        let bytes = text::read(file)?;
+        let lines = (1..).zip(bytes.split(|byte| *byte == b'\n'));
+
+        let mut answers = Vec::new();
+        for (number, line) in lines.filter(|(_, line)| !line.trim_ascii().is_empty()) {
+            let place = format!("{}:{number}", file.display());
+            let read = JsonRow::parse(line).and_then(|row| self.read_row(&row, &expected_scores(&row)?, &place));
+            answers.extend(read.map_err(|problem| Error::Files { place, problem })?);
+        }
+
+        if answers.is_empty() {
+            return Err(Error::in_file(file, "the file has no known answers: add a row, or remove it"));
+        }
+        Ok(answers)
+    }
+
+    fn read_model_card(&self, scores: [f32; 2]) -> Vec<KnownAnswer> {
+        let row = JsonRow::parse(MODEL_CARD_ROW.as_bytes());
+        match row.and_then(|row| self.read_row(&row, &scores, "the example of the model card")) {
+            Ok(answers) => answers.into_iter().map(|answer| KnownAnswer { is_required: false, ..answer }).collect(),
+            Err(problem) => {
+                tracing::warn!("the example of the model card is not checked: {problem}");
+                Vec::new()
+            }
+        }
+    }
+
+    fn read_row(&self, row: &JsonRow<'_>, scores: &[f32], place: &str) -> Result<Vec<KnownAnswer>, String> {
+        let Conversations { failures, inputs, .. } = Conversations::from_row(row, &ColumnNames::default());
+        if let Some(failure) = failures.iter().flatten().next() {
+            return Err(failure.to_string());
+        }
+        if failures.len() != scores.len() {
+            return Err(format!("expected: has {} scores for {} conversations", scores.len(), failures.len()));
+        }
+
+        let tolerance = tolerance(row)?;
+        let options = Options { max_length: Some(self.max_length), ..Options::default() };
+        let conversations = inputs.iter().flat_map(|input| self.encoder.encode(input, &options).items);
+
+        let mut answers = Vec::new();
+        for (number, (conversation, &score)) in (1..).zip(conversations.zip(scores)) {
+            let ids = conversation.map_err(|error| error.to_string())?.ids;
+            let ids = self.encoder.pooling().ids_to_read(&ids).into();
+            let place = if scores.len() > 1 { format!("{place}, response {number}") } else { place.to_owned() };
+            answers.push(KnownAnswer { place, ids, score, tolerance, is_required: true });
+        }
+        Ok(answers)
+    }
+}
+
+/// Reads the column `expected`: a score, or a list with one for each conversation.
+fn expected_scores(row: &JsonRow<'_>) -> Result<Vec<f32>, String> {
+    let scores = match column(row, "expected") {
+        Some(Value::Array(scores)) => scores.iter().map(finite_number).collect(),
+        Some(score) => finite_number(&score).map(|score| vec![score]),
+        None => None,
+    };
+    scores.ok_or_else(|| "expected: must be the known score, or a list with one for each response".to_owned())
+}
+
+fn tolerance(row: &JsonRow<'_>) -> Result<f32, String> {
+    let Some(value) = column(row, "tolerance") else { return Ok(DEFAULT_TOLERANCE) };
+    let tolerance = finite_number(&value).filter(|tolerance| *tolerance >= 0.0);
+    tolerance.ok_or_else(|| "tolerance: must be a number from 0, such as 0.1".to_owned())
+}
+
+/// Returns the value of a column; null if it is no valid JSON, such as NaN.
+fn column(row: &JsonRow<'_>, name: &str) -> Option<Value> {
+    row.json_text(name).map(|json| serde_json::from_str(json).unwrap_or_default())
+}
+
+fn finite_number(value: &Value) -> Option<f32> {
+    value.as_f64().map(|number| number as f32).filter(|number| number.is_finite())
+}

@@ -1,0 +1,158 @@
+//! The check at load: steps that show whether the GPUs of a replica compute what the CPU does.
+//!
+//! The ranks compute them as [`Pass::LoadCheck`], with the weights, buffers and communicator that they serve with.
+//! - A few conversations with a shared prompt must be close to the CPU's results in f32.
+//! - In a full step, they and the sequences around them must keep their bits. This covers large matmuls, long tiles and
+//!   the overlap of communication and computation.
+
+use std::sync::Arc;
+
+use architecture::{Config, ModelShard};
+use collective::Solo;
+use protocol::{Outputs, Partials};
+
+use crate::batch::{ADAPTER_ID_BASE, PackedBatch, Packer};
+use crate::cpu::CpuModel;
+use crate::error::Result;
+use crate::layers::Loader;
+use crate::pass::Pass;
+use crate::weight_files::WeightFiles;
+use crate::weights::Weights;
+
+/// The steps of the check, and the CPU's results.
+#[derive(Debug)]
+pub struct LoadCheck {
+    /// The conversations, then the sequences that fill the full step around them.
+    parts: Vec<Arc<PackedBatch>>,
+    full_step: Arc<PackedBatch>,
+    /// The features of the conversations on the CPU.
+    expected: Partials,
+}
+
+type Sequences = Vec<Arc<[u32]>>;
+
+/// Number of tokens that the conversations share: more than two blocks of keys.
+const PROMPT_TOKENS: usize = 150;
+/// Numbers of tokens after the prompt. They end before, at and after the edges of tiles.
+const RESPONSE_TOKENS: [usize; 8] = [1, 2, 9, 17, 31, 40, 64, 70];
+/// Number of tokens of the conversation with a named adapter.
+const ADAPTER_TOKENS: usize = 24;
+
+// === impl LoadCheck ===
+
+impl LoadCheck {
+    /// Creates the check for steps of at most `step_tokens` tokens. Reads the first layers, and computes them on the
+    /// threads of the calling rayon pool.
+    ///
+    /// # Errors
+    /// If a tensor is missing or invalid.
+    pub fn new(config: &Config, files: &WeightFiles, step_tokens: usize) -> Result<Self> {
+        let named_adapters = files.unmerged().count() - usize::from(files.has_default());
+        let conversations = conversations(config, named_adapters, step_tokens);
+        let batch = pack(&conversations);
+        let expected = compute_on_cpu(config, files, &batch)?;
+
+        // a step is sorted by tokens, so these first tokens put the conversations in its middle
+        let room = step_tokens - batch.tokens.len();
+        let before = filling(config, 0, room / 2);
+        let after = filling(config, config.vocab - 1, room - room / 2);
+
+        let parts = [conversations, before, after];
+        Ok(Self {
+            full_step: Arc::new(pack(&parts.concat())),
+            parts: parts.iter().filter(|part| !part.is_empty()).map(|part| Arc::new(pack(part))).collect(),
+            expected,
+        })
+    }
+
+    /// Returns the steps whose sequences, one after another, are those of the full step. The CPU has computed the first.
+    pub fn parts(&self) -> &[Arc<PackedBatch>] {
+        &self.parts
+    }
+
+    /// Returns the step of the maximum size.
+    pub fn full_step(&self) -> &Arc<PackedBatch> {
+        &self.full_step
+    }
+
+    /// Returns the largest distance between these features of the first part and the CPU's, relative to the length of
+    /// the CPU's. It is infinite if a number is not finite.
+    pub fn error(&self, features: &[Outputs]) -> f64 {
+        let rows = self.expected.iter().zip(features);
+        rows.map(|(expected, found)| relative_distance(found.iter(), expected.values)).fold(0.0, f64::max)
+    }
+}
+
+fn relative_distance(found: impl Iterator<Item = f32>, expected: &[f32]) -> f64 {
+    let square = |value: f32| f64::from(value).powi(2);
+    let distance: f64 = found.zip(expected).map(|(found, expected)| square(found - expected)).sum();
+    let length: f64 = expected.iter().copied().map(square).sum();
+
+    let relative = if distance == 0.0 { 0.0 } else { (distance / length).sqrt() };
+    // `f64::max` would ignore NaN
+    if relative.is_nan() { f64::INFINITY } else { relative }
+}
+
+fn compute_on_cpu(model_config: &Config, files: &WeightFiles, batch: &PackedBatch) -> Result<Partials> {
+    let config = Pass::LoadCheck.config(model_config);
+    let shard = ModelShard::new(&config, 0, 1);
+    let (weights, adapted) = Weights::open_variants(&shard, files)?;
+
+    let loader = Loader { shard, weights: &weights, adapted: &adapted, collective: Arc::new(Solo) };
+    let model = CpuModel::load(&loader, &Pass::LoadCheck.layers(&config))?;
+    if files.has_default() { model.forward(&batch.with_default_adapter()) } else { model.forward(batch) }
+}
+
+/// Returns the conversations that the CPU computes too: as many as fit into a step.
+fn conversations(config: &Config, named_adapters: usize, step_tokens: usize) -> Sequences {
+    let max_length = step_tokens.min(config.max_positions);
+    let middle = config.vocab / 2;
+    let prompt: Vec<_> = tokens(config, middle, 0).take(PROMPT_TOKENS.min(max_length * 2 / 3)).collect();
+
+    let mut candidates = Vec::new();
+    for (seed, length) in (1..).zip(RESPONSE_TOKENS) {
+        let response = tokens(config, (middle + seed) % config.vocab, seed).take(length);
+        candidates.push(prompt.iter().copied().chain(response).collect());
+    }
+    if named_adapters > 0 {
+        let adapter_id = ADAPTER_ID_BASE + named_adapters as u32;
+        let ids = std::iter::once(adapter_id).chain(tokens(config, middle, 0).take(ADAPTER_TOKENS));
+        candidates.insert(1, ids.collect::<Arc<[u32]>>());
+    }
+
+    let mut packer = Packer::default();
+    candidates.retain(|ids| {
+        let fits = ids.len() <= max_length && packer.fits(ids, step_tokens);
+        if fits {
+            packer.push(Arc::clone(ids));
+        }
+        fits
+    });
+    candidates
+}
+
+/// Returns sequences of `count` tokens in all that begin with the token `first`.
+fn filling(config: &Config, first: usize, count: usize) -> Sequences {
+    let starts = (0..count).step_by(config.max_positions);
+    let length = |start: usize| config.max_positions.min(count - start);
+    starts.enumerate().map(|(seed, start)| tokens(config, first, seed).take(length(start)).collect()).collect()
+}
+
+/// Returns the token `first`, and then tokens from all over the vocabulary. Each seed gives others.
+fn tokens(config: &Config, first: usize, seed: usize) -> impl Iterator<Item = u32> {
+    // Knuth's multiplicative hash, with the golden ratio
+    let hash = move |position: u64| (position + ((seed as u64) << 20)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+    let vocab = config.vocab as u64;
+    std::iter::once(first as u32).chain((1..).map(move |position| (hash(position) % vocab) as u32))
+}
+
+fn pack(sequences: &[Arc<[u32]>]) -> PackedBatch {
+    let mut packer = Packer::default();
+    for sequence in sequences {
+        packer.push(Arc::clone(sequence));
+    }
+    packer.pack()
+}
+
+#[cfg(test)]
+mod tests;

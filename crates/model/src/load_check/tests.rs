@@ -1,0 +1,63 @@
+use std::path::Path;
+
+use super::*;
+
+fn golden(name: &str) -> (Config, WeightFiles) {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden").join(name);
+    let file = folder.join("config.json");
+    let config = Config::parse(&file, &std::fs::read_to_string(&file).unwrap()).unwrap();
+    (config, vec![folder.join("model.safetensors")].into())
+}
+
+#[test]
+fn the_parts_fill_a_step_of_any_size() {
+    let (config, files) = golden("gemma2-v4");
+    for step_tokens in [1, 2, 3, 17, 128, 384, 385, 700, 20_000] {
+        let check = LoadCheck::new(&config, &files, step_tokens).unwrap();
+        let sequences: usize = check.parts().iter().map(|part| part.ends.len()).sum();
+
+        assert_eq!(check.full_step().tokens.len(), step_tokens);
+        assert_eq!(check.full_step().ends.len(), sequences);
+        assert_eq!(check.expected.len(), check.parts()[0].ends.len());
+        for segment in &check.full_step().segments {
+            assert!(segment.position + segment.rows.len() <= config.max_positions);
+        }
+    }
+}
+
+#[test]
+fn the_conversations_are_in_the_middle_of_the_full_step() {
+    let (config, files) = golden("gemma2-v4");
+    let check = LoadCheck::new(&config, &files, 8192).unwrap();
+    let step = check.full_step();
+
+    assert_eq!(check.parts()[0].tokens.len(), 384);
+    for end in &step.ends[..RESPONSE_TOKENS.len()] {
+        let rows = &step.segments[*end].rows;
+        assert!(3904 <= rows.start && rows.end <= 4288, "{rows:?}");
+    }
+}
+
+#[test]
+fn each_kind_of_layer_is_checked_and_the_last_one_again() {
+    let (gemma, _) = golden("gemma2-v4");
+    assert_eq!(Pass::LoadCheck.layers(&gemma), [0, 1]);
+
+    let (mut qwen, _) = golden("qwen3_5");
+    let rule = qwen.layers[0];
+    let attention = *qwen.layers.iter().find(|layer| layer.kind != rule.kind).unwrap();
+    qwen.layers = [rule, rule, rule, attention].repeat(2);
+    assert_eq!(Pass::LoadCheck.layers(&qwen), [0, 3, 7]);
+
+    qwen.layers = vec![attention];
+    assert_eq!(Pass::LoadCheck.layers(&qwen), [0, 0]);
+}
+
+#[test]
+fn the_error_is_relative_and_never_hides_a_nan() {
+    let distance = |found: [f32; 2], expected: [f32; 2]| relative_distance(found.into_iter(), &expected);
+    assert!((distance([3.0, 4.5], [3.0, 4.0]) - 0.1).abs() < 1e-12);
+    assert!(distance([0.0, 0.0], [0.0, 0.0]) < 1e-12);
+    assert!(distance([f32::NAN, 4.0], [3.0, 4.0]).is_infinite());
+    assert!(distance([3.0, 4.0], [f32::NAN, 4.0]).is_infinite());
+}

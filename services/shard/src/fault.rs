@@ -1,0 +1,73 @@
+//! The findings that keep a replica from serving. Each message says what to try.
+
+use std::time::Duration;
+
+use protocol::Disagreement;
+
+/// Evidence that a replica computes wrong scores, or none.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+pub enum Fault {
+    /// The first layers on the GPUs are too far from those on the CPU.
+    #[error(
+        "the GPUs failed the check at load: their first layers differ from the CPU's by {error:.4}, and {limit} is \
+         allowed; {GPU_ADVICE}; if both are right and the model is sensitive to rounding, raise --max-load-error"
+    )]
+    LoadError {
+        /// The largest relative difference.
+        error: f64,
+        /// The largest one that is accepted.
+        limit: f64,
+    },
+    /// Sequences have other results in a full step than alone.
+    #[error(
+        "the GPUs failed the check at load: {changed} of {sequences} sequences have other bits in a full step than in \
+         smaller ones; {GPU_ADVICE}"
+    )]
+    BitsDependOnStep {
+        /// Number of sequences with other bits.
+        changed: usize,
+        /// Number of sequences in the full step.
+        sequences: usize,
+    },
+    /// The ranks' results of the check at load cannot be added up.
+    #[error("the GPUs failed the check at load: {0}; {GPU_ADVICE}")]
+    NoResult(Disagreement),
+    /// One of the first steps of an epoch did not end.
+    #[error(
+        "a first step on the GPUs did not end within {0:?} (patience.first_step); with several ranks, a transfer \
+         probably hangs because of the machine's ACS or IOMMU settings: {NCCL_ADVICE}"
+    )]
+    FirstStepHangs(Duration),
+    /// The first steps of all epochs so far have failed.
+    #[error("the first step has failed {attempts} times, last with: {reason}; for an error of NCCL, {NCCL_ADVICE}")]
+    FirstStepFails {
+        /// Number of epochs.
+        attempts: usize,
+        /// The error of the last one.
+        reason: String,
+    },
+    /// A conversation does not have its known score.
+    #[error(
+        "{place}: the score is {found}, and {expected} ± {tolerance} is known to be right: check the weights, the chat \
+         template and the device, or correct the file if the model has changed"
+    )]
+    KnownAnswer {
+        /// The origin of the conversation.
+        place: String,
+        /// The replica's score.
+        found: f32,
+        /// The known score.
+        expected: f32,
+        /// The largest difference that is accepted.
+        tolerance: f32,
+    },
+    /// The canary does not have the bits that it had at the start.
+    #[error(
+        "a conversation has other bits than at the start, so the replica is out of service: test the memory and the \
+         devices of its machines, and then restart it (docs/runbook.md#assayreplicaisfaulty)"
+    )]
+    Canary,
+}
+
+const GPU_ADVICE: &str = "run `assay check --device cuda`, and try --attention plain, --dtype f32 or another GPU";
+const NCCL_ADVICE: &str = "try NCCL_P2P_DISABLE=1, and set NCCL_DEBUG=INFO for details";

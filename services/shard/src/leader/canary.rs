@@ -1,0 +1,83 @@
+//! The canary: a short conversation whose bits are known from the start of a replica, and which is computed again
+//! among the work of clients. Other bits show hardware that has gone bad, and faults that need a neighbor in the step.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::{Partials, PieceId, Readout, ReplicaAnswer, Reply, Tag};
+
+use crate::plan::{AcceptedPiece, GatewayId, TokenSequence};
+
+/// A conversation and its results.
+#[derive(Debug, Clone)]
+pub struct Canary {
+    /// The token ids.
+    pub ids: Arc<[u32]>,
+    /// The result of each rank, in rank order.
+    pub partials: Partials,
+}
+
+/// The times at which a canary is computed.
+#[derive(Debug)]
+pub(super) struct CanarySchedule {
+    canary: Canary,
+    interval: Duration,
+    /// Time of the next one; None while it waits or is computed.
+    due: Option<Duration>,
+}
+
+/// The sender of a canary's piece. No connection has this id.
+pub(super) const CANARY_GATEWAY: GatewayId = GatewayId(u64::MAX);
+/// The pause after a canary is at least this many times its duration, so that it takes 2 % of a slow CPU at most.
+const MIN_PAUSE_FACTOR: u32 = 50;
+
+// === impl Canary ===
+
+impl Canary {
+    /// Returns true if these results of all ranks have the same bits. Unlike `==`, this also holds for NaN.
+    pub fn has_bits_of(&self, partials: &Partials) -> bool {
+        let bits = |partials: &Partials| {
+            let (values, checksums) = partials.clone().into_parts();
+            (values.into_iter().map(f32::to_bits).collect::<Vec<_>>(), checksums)
+        };
+        bits(&self.partials) == bits(partials)
+    }
+}
+
+// === impl CanarySchedule ===
+
+impl CanarySchedule {
+    pub(super) fn new(canary: Canary, interval: Duration, now: Duration) -> Self {
+        Self { canary, interval, due: Some(now.saturating_add(interval)) }
+    }
+
+    pub(super) fn tokens(&self) -> usize {
+        self.canary.ids.len()
+    }
+
+    pub(super) fn due(&self) -> Option<Duration> {
+        self.due
+    }
+
+    /// Returns the canary's piece if it is due. It is urgent, so it also gets into the steps of a saturated replica.
+    pub(super) fn take_due(&mut self, now: Duration) -> Option<AcceptedPiece> {
+        self.due.take_if(|due| *due <= now)?;
+
+        let ids = Arc::clone(&self.canary.ids);
+        Some(AcceptedPiece {
+            gateway: CANARY_GATEWAY,
+            tag: Tag { piece: PieceId(0), attempt: 0 },
+            sequences: vec![TokenSequence { conversation: 0, ids, readout: Readout::default() }],
+            urgent: true,
+            deadline: Duration::MAX,
+            traceparent: Arc::default(),
+        })
+    }
+
+    /// Returns true if the answer has the canary's bits, and schedules the next one. `cost` is the time of its tokens.
+    pub(super) fn check(&mut self, answer: &ReplicaAnswer, now: Duration, cost: Duration) -> bool {
+        let pause = self.interval.max(cost.saturating_mul(MIN_PAUSE_FACTOR));
+        self.due = Some(now.saturating_add(pause));
+        matches!(&answer.reply, Reply::Computed { partials, .. } if self.canary.has_bits_of(partials))
+    }
+}

@@ -1,0 +1,266 @@
+//! The steps with which the ranks of a new epoch prove themselves, before gateways rely on them:
+//! 1. On GPUs, the check at load compares their first layers with the CPU's.
+//! 2. The probe passes through the whole model. It measures the speed, and its first conversation is the canary.
+//! 3. Until the replica has served, the known answers are scored.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use model::{LoadCheck, PackedBatch, Packer, Pass};
+use protocol::{Disagreement, Expected, Outputs, Partials, RankStep, Stamp, add_up};
+use tokio::time::{Interval, interval, timeout};
+
+use super::devices::DeviceSlot;
+use super::followers::{FollowerEvent, Followers};
+use super::local_ranks::LocalRanks;
+use super::{Context, EpochError, Reason, WorkerOptions};
+use crate::fault::Fault;
+use crate::leader::{Canary, ComputeStep};
+use crate::metrics;
+
+/// The results that a leader compares its ranks with. They outlive epochs.
+#[derive(Default)]
+pub(super) struct References {
+    /// None on CPUs.
+    pub(super) load_check: Option<LoadCheck>,
+    /// The canary's bits in the first epoch that has served; None before.
+    pub(super) canary: Option<Canary>,
+}
+
+/// The measurement of the probe.
+pub(super) struct Probe {
+    pub(super) tokens: usize,
+    pub(super) duration: Duration,
+}
+
+/// The ranks of an epoch that does not serve yet.
+pub(super) struct Proof<'a, 'b> {
+    pub(super) context: &'a Context,
+    pub(super) local_ranks: &'a mut LocalRanks<'b>,
+    pub(super) followers: &'a mut Followers,
+    /// The id of all steps of the proof. They are computed one at a time.
+    pub(super) stamp: Stamp,
+}
+
+/// The results of a step.
+struct StepResults {
+    stamp: Stamp,
+    /// The results of each rank, in rank order.
+    ranks: Vec<Partials>,
+    /// The time on the devices, without the wait for a turn.
+    duration: Duration,
+}
+
+/// Number of tokens for which a first step on GPUs has the time `patience.first_step`.
+const FIRST_STEP_TOKENS: usize = 8192;
+
+// === impl Proof ===
+
+impl Proof<'_, '_> {
+    /// Runs all steps. The first proof that succeeds stores the canary.
+    pub(super) async fn run(mut self, references: &mut References) -> Result<Probe, EpochError> {
+        if let Some(check) = &references.load_check {
+            self.check_at_load(check).await?;
+        }
+
+        let (probe, canary) = self.probe().await?;
+        match &references.canary {
+            Some(first) if !first.has_bits_of(&canary.partials) => return Err(Fault::Canary.into()),
+            Some(_) => {}
+            None => {
+                self.check_known_answers().await?;
+                references.canary = Some(canary);
+            }
+        }
+        Ok(probe)
+    }
+
+    async fn check_at_load(&mut self, check: &LoadCheck) -> Result<(), EpochError> {
+        let options = &self.context.options;
+        if !self.followers.can_check_at_load() {
+            tracing::warn!(replica = options.replica, "the check at load is left out until all workers are upgraded");
+            return Ok(());
+        }
+
+        let mut in_parts = Vec::new();
+        for (index, part) in check.parts().iter().enumerate() {
+            in_parts.extend(self.compute_features(part).await?);
+            if index == 0 {
+                check_error(options, check.error(&in_parts))?;
+            }
+        }
+
+        let in_full_step = self.compute_features(check.full_step()).await?;
+        match in_parts.iter().zip(&in_full_step).filter(|(alone, together)| alone != together).count() {
+            0 => Ok(()),
+            changed => Err(Fault::BitsDependOnStep { changed, sequences: in_parts.len() }.into()),
+        }
+    }
+
+    /// Computes a step of the check at load, and returns the features of its sequences.
+    async fn compute_features(&mut self, batch: &Arc<PackedBatch>) -> Result<Vec<Outputs>, EpochError> {
+        let results = self.compute(Arc::clone(batch), Pass::LoadCheck).await?;
+        let features = (0..batch.ends.len()).map(|index| results.add_up(index));
+        Ok(features.collect::<Result<_, _>>().map_err(Fault::NoResult)?)
+    }
+
+    /// Lets the whole model compute one step, and checks that all ranks agree.
+    async fn probe(&mut self) -> Result<(Probe, Canary), EpochError> {
+        let (batch, ids) = probe_batch(&self.context.options);
+        let tokens = batch.tokens.len();
+        let results = self.compute(Arc::new(batch), Pass::Model).await?;
+
+        match results.add_up(0) {
+            // the tokens are no text, so they need no finite score
+            Ok(_) | Err(Disagreement::NotFinite) => {}
+            Err(disagreement) => return Err(EpochError::Unproven(format!("{disagreement} in the first step"))),
+        }
+        let canary = Canary { ids, partials: Partials::gather(&results.ranks, 0) };
+        Ok((Probe { tokens, duration: results.duration }, canary))
+    }
+
+    async fn check_known_answers(&mut self) -> Result<(), EpochError> {
+        let options = &self.context.options;
+        let mut remaining = &options.known_answers[..];
+        let mut max_error: f32 = 0.0;
+
+        while !remaining.is_empty() {
+            let mut packer = Packer::default();
+            while let Some(answer) = remaining.get(packer.len())
+                && packer.fits(&answer.ids, options.step_tokens)
+            {
+                packer.push(Arc::clone(&answer.ids));
+            }
+            let (answers, rest) = remaining.split_at(packer.len());
+            remaining = rest;
+
+            let results = self.compute(Arc::new(packer.pack()), Pass::Model).await?;
+            for (index, answer) in answers.iter().enumerate() {
+                let score = results.add_up(index).map_or(f32::INFINITY, |outputs| outputs.score);
+                max_error = max_error.max((score - answer.score).abs());
+                metrics::record_known_answer_error(&options.replica, max_error);
+                answer.check(score)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Computes one step on all ranks, when it is the replica's turn.
+    ///
+    /// Without a turn, the communicators of two replicas could start in another order on each GPU, and deadlock.
+    async fn compute(&mut self, batch: Arc<PackedBatch>, pass: Pass) -> Result<StepResults, EpochError> {
+        let options = &self.context.options;
+        let mut heartbeat = interval(options.patience.heartbeat);
+        let mut devices = DeviceSlot::new(&self.context.devices);
+        while !devices.try_take_turn() {
+            tokio::select! {
+                () = devices.wait_for_turn() => {}
+                event = self.followers.next() => drop(computed_steps(event?)?),
+                _ = heartbeat.tick() => self.followers.send_heartbeats(options.patience.silence)?,
+            }
+        }
+
+        let time_limit = time_limit(options, batch.tokens.len());
+        let started = Instant::now();
+        let step = ComputeStep { stamp: self.stamp, batch, pass, trace: None };
+        self.followers.expect_outputs(pass.outputs(&options.ranks.config));
+        self.followers.send_step(&step)?;
+        self.local_ranks.compute(&step).map_err(|error| error.to_string())?;
+
+        match timeout(time_limit, self.collect_results(&mut heartbeat)).await {
+            Ok(Ok(ranks)) => Ok(StepResults { stamp: self.stamp, ranks, duration: started.elapsed() }),
+            Ok(Err(reason)) => Err(EpochError::Unproven(reason)),
+            Err(_) if options.ranks.is_on_cpus() => Err(EpochError::Unproven("the first step is overdue".to_owned())),
+            Err(_) => Err(Fault::FirstStepHangs(time_limit).into()),
+        }
+    }
+
+    /// Waits for the results of all ranks for a step, and sends heartbeats meanwhile. Returns them in rank order.
+    async fn collect_results(&mut self, heartbeat: &mut Interval) -> Result<Vec<Partials>, Reason> {
+        let options = &self.context.options;
+        let mut results = BTreeMap::new();
+
+        while results.len() < options.ranks.world_size {
+            let computed = tokio::select! {
+                Some((step, partials)) = self.local_ranks.results.recv() => vec![(step, partials?)],
+                event = self.followers.next() => computed_steps(event?)?,
+                _ = heartbeat.tick() => {
+                    self.followers.send_heartbeats(options.patience.silence)?;
+                    Vec::new()
+                }
+            };
+            for (step, partials) in computed {
+                if step.stamp == self.stamp {
+                    results.insert(step.rank, partials);
+                }
+            }
+        }
+        Ok(results.into_values().collect())
+    }
+}
+
+// === impl StepResults ===
+
+impl StepResults {
+    /// Adds up the ranks' results for the sequence at `index`, as a gateway does.
+    fn add_up(&self, index: usize) -> Result<Outputs, Disagreement> {
+        let Stamp { generation, epoch, .. } = self.stamp;
+        let outputs = self.ranks.first().map_or(0, Partials::outputs);
+        let expected = Expected { ranks: self.ranks.len(), outputs, generation, epoch };
+
+        let rank_step = |rank| RankStep { rank, stamp: self.stamp };
+        let ranks = self.ranks.iter().enumerate();
+        let partials = ranks.filter_map(|(rank, partials)| Some((rank_step(rank), partials.get(index)?)));
+        add_up(expected, partials).map(|(outputs, _)| outputs)
+    }
+}
+
+/// Returns the results in an event of a worker. One that leaves ends the epoch, which has no work to finish.
+fn computed_steps(event: FollowerEvent) -> Result<Vec<(RankStep, Partials)>, Reason> {
+    match event {
+        FollowerEvent::Computed(computed) => Ok(computed),
+        FollowerEvent::Leaving(_) => Err("a worker is leaving".to_owned()),
+        FollowerEvent::None => Ok(Vec::new()),
+    }
+}
+
+/// Reports the difference between the GPUs and the CPU, and compares it with the limit.
+fn check_error(options: &WorkerOptions, error: f64) -> Result<(), Fault> {
+    let limit = options.ranks.computes.first().map_or(0.0, |compute| compute.gpu.max_load_error);
+    metrics::record_load_error(&options.replica, error);
+    if error > limit {
+        return Err(Fault::LoadError { error, limit });
+    }
+
+    tracing::info!(replica = options.replica, "the first layers differ from the CPU's by {error:.1e}, within {limit}");
+    Ok(())
+}
+
+/// Returns the time limit of a step before the speed of the ranks is known.
+fn time_limit(options: &WorkerOptions, tokens: usize) -> Duration {
+    if options.ranks.is_on_cpus() {
+        return options.patience.step_time_limit().for_step(tokens, None);
+    }
+    options.patience.first_step.saturating_mul(tokens.div_ceil(FIRST_STEP_TOKENS) as u32)
+}
+
+/// Creates the probe, and returns it with the ids of its first conversation. On CPUs it has no other. On GPUs it has
+/// the maximum size, to prove that it fits into their memory.
+fn probe_batch(options: &WorkerOptions) -> (PackedBatch, Arc<[u32]>) {
+    let config = &options.ranks.config;
+    let max_length = config.max_positions.min(options.step_tokens);
+    let ids =
+        |start: usize, length: usize| (start..start + length).map(|token| (token % config.vocab) as u32).collect();
+
+    let canary: Arc<[u32]> = ids(0, options.probe_tokens.min(max_length));
+    let mut packer = Packer::default();
+    packer.push(Arc::clone(&canary));
+
+    if !options.ranks.is_on_cpus() {
+        for start in (canary.len()..options.step_tokens).step_by(max_length) {
+            packer.push(ids(start, max_length.min(options.step_tokens - start)));
+        }
+    }
+    (packer.pack(), canary)
+}

@@ -1,0 +1,89 @@
+//! Tests that a replica on CPUs leaves service when a conversation has other bits than at its start.
+
+use std::sync::Arc;
+
+use discovery::{Key, Registry};
+use proto::Message as _;
+use proto::shard::v1::{RankRecord, RankState};
+use runtime::{Ended, Network};
+use shard::Host;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+
+use crate::folder::{ModelFolder, WEIGHTS};
+use crate::worker::{self, RunningWorker};
+
+/// A replica of two ranks that has served, and whose second rank now has a flipped bit in its weights.
+struct DamagedReplica {
+    registry: Registry,
+    leader: JoinHandle<Result<Ended, shard::Error>>,
+    stop: CancellationToken,
+    follower: RunningWorker,
+    _folder: ModelFolder,
+}
+
+impl DamagedReplica {
+    async fn start(is_only_replica: bool) -> Self {
+        let registry = Registry::memory();
+        let network = Network::tcp(None, None);
+        let listener = network.listen("127.0.0.1:0").await.unwrap();
+        let no_versions = Arc::new(|_: &_| Err("there are no other versions".to_owned()));
+        let host = Host::new(worker::options(0..1, 2), no_versions, registry.clone(), network);
+
+        let stop = CancellationToken::new();
+        let hosts = vec![host.with_only_replica(is_only_replica)];
+        let leader = tokio::spawn(Host::run(hosts, listener, Routes::default(), stop.clone()));
+        let healthy = worker::start(&registry, worker::options(1..2, 2)).await;
+        worker::wait_for_serving(&registry, 0).await;
+        healthy.abort();
+
+        // the ranks add up the results of this matrix, so their checksums still agree
+        let folder = ModelFolder::copy_golden("gemma2-v4").edit_tensors(WEIGHTS, |tensors| {
+            let matrix = &mut tensors.get_mut("model.layers.0.mlp.down_proj.weight").unwrap().data;
+            let last_fraction = matrix.len() - 2;
+            matrix[last_fraction] ^= 0x40;
+        });
+        let mut options = worker::options(1..2, 2);
+        options.ranks.weights = vec![folder.path().join(WEIGHTS)].into();
+
+        let follower = worker::start(&registry, options).await;
+        Self { registry, leader, stop, follower, _folder: folder }
+    }
+
+    /// Waits until the leader's record has a problem, and returns it.
+    async fn wait_for_problem(&self) -> RankRecord {
+        let key = Key::new(protocol::registry::rank("a", 0)).unwrap();
+        let mut changes = self.registry.watch(&key.folder());
+        loop {
+            changes.next().await;
+            let members = self.registry.list(&key.folder()).await.unwrap();
+            let mut records = members.iter().map(|member| RankRecord::decode(&*member.value).unwrap());
+            if let Some(record) = records.find(|record| !record.problem.is_empty()) {
+                return record;
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_with_other_bits_stays_out_of_service_and_says_why() {
+    let replica = DamagedReplica::start(false).await;
+    let record = tokio::time::timeout(worker::FAILURE_TIMEOUT, replica.wait_for_problem()).await.unwrap();
+    assert!(record.problem.contains("other bits than at the start"), "{record:?}");
+    assert_ne!(record.state(), RankState::Serving);
+    assert!(!replica.leader.is_finished());
+
+    replica.stop.cancel();
+    assert_eq!(replica.leader.await.unwrap().unwrap(), Ended::Finished);
+    replica.follower.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_replica_of_a_process_ends_it() {
+    let replica = DamagedReplica::start(true).await;
+    let ended = tokio::time::timeout(worker::FAILURE_TIMEOUT, replica.leader).await.unwrap();
+    let error = ended.unwrap().unwrap_err().to_string();
+    assert!(error.contains("other bits than at the start"), "{error}");
+    replica.follower.abort();
+}

@@ -1,0 +1,178 @@
+//! Tests that GPUs must prove themselves: the check at load, first steps that hang or fail, and the canary.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use discovery::Registry;
+use model::{Compute, Device, Dtype};
+use shard::{Fault, Patience, WorkerOptions};
+use tests::{GOLDEN, golden};
+use tokio::runtime::Runtime;
+
+use super::fake::{Machine, inject_fault};
+use crate::adapters::adapter;
+use crate::assay::{self, assay};
+use crate::up::UpServer;
+use crate::worker;
+
+/// Enough for the conversations of the check, and for some sequences around them.
+const STEP_TOKENS: usize = 448;
+const FLAGS: [&str; 4] = ["--device", "cuda", "--max-batch-tokens", "448"];
+const TWO_RANKS: [&str; 2] = ["--tensor-parallel", "2"];
+
+/// Returns the error of `assay up` on two GPUs, which must end without having served.
+#[track_caller]
+fn start_error(machine: &Machine, flags: &[&str]) -> String {
+    let mut command = Command::new("timeout");
+    command.arg("120").arg(assay::binary()).args(["up", "--port", "0", "--log", "info"]).arg(golden("gemma2-v5"));
+    command.args(FLAGS).args(TWO_RANKS).args(flags);
+
+    let (status, stderr) = machine.expect_failure(command);
+    assert_eq!(status, Some(2), "{stderr}");
+    assert!(!stderr.contains("the replica serves"), "{stderr}");
+    stderr
+}
+
+/// Returns the values of a metric.
+fn metric(server: &UpServer, name: &str) -> Vec<f64> {
+    let (_, metrics) = server.get("/metrics");
+    let lines = metrics.lines().filter(|line| line.starts_with(&format!("{name}{{")));
+    lines.map(|line| line.rsplit(' ').next().unwrap().parse().unwrap()).collect()
+}
+
+/// Starts a server, and returns its difference from the CPU.
+fn load_error(model: &Path, flags: &[&str]) -> f64 {
+    let mut errors = Vec::new();
+    Machine::with_gpus(2).serve(model, &[&FLAGS, flags].concat(), |server| {
+        errors = metric(server, "assay_shard_load_check_error");
+    });
+    errors[0]
+}
+
+/// Returns the options of a worker with both ranks of a replica.
+fn worker_on_gpus(patience: Patience) -> WorkerOptions {
+    let mut options = WorkerOptions { step_tokens: STEP_TOKENS, patience, ..worker::options(0..2, 2) };
+    let compute = |gpu| Compute::new(Device::Cuda(gpu), Some(Dtype::Bf16), STEP_TOKENS).unwrap();
+    options.ranks.computes = vec![compute(0), compute(1)];
+    options
+}
+
+#[test]
+fn every_architecture_passes_the_check_at_load() {
+    for name in GOLDEN {
+        let in_bf16 = load_error(&golden(name), &TWO_RANKS);
+        let in_f32 = load_error(&golden(name), &["--dtype", "f32"]);
+        println!("{name}: {in_bf16:.4} in bf16, {in_f32:.1e} in f32");
+        assert!(in_bf16 > 1e-4, "{name}: the CPU computes in f32, and {in_bf16} is too close to it");
+        assert!(in_f32 < 1e-4, "{name}: {in_f32}");
+    }
+}
+
+#[test]
+fn the_check_at_load_covers_the_kernels_of_adapters() {
+    let named = format!("helpful={}", adapter("gemma2-lora").display());
+    assert!(load_error(&golden("gemma2-v5"), &["--adapters", &named, "--dtype", "f32"]) < 1e-4);
+
+    let machine = Machine::with_gpus(2).with_fault("lora_expand_bf16 1 1");
+    assert!(start_error(&machine, &["--adapters", &named]).contains("failed the check at load"));
+}
+
+#[test]
+fn wrong_numbers_on_which_the_ranks_agree_stop_the_start() {
+    let machine = Machine::with_gpus(2).with_fault("rope_bf16 1 1 gpu1");
+    let error = start_error(&machine, &[]);
+    for words in ["failed the check at load: their first layers differ from the CPU's by 0.", "0.03 is allowed"] {
+        assert!(error.contains(words), "{error}");
+    }
+    assert!(error.contains("--attention plain") && error.contains("--max-load-error"), "{error}");
+}
+
+#[test]
+fn the_limit_is_a_setting() {
+    let error = start_error(&Machine::with_gpus(2), &["--max-load-error", "0.00001"]);
+    assert!(error.contains("0.00001 is allowed"), "{error}");
+}
+
+/// Three steps with four launches each come before the full one.
+#[test]
+fn other_bits_in_a_full_step_stop_the_start() {
+    let error = start_error(&Machine::with_gpus(2).with_fault("rope_bf16 13 1 gpu0"), &[]);
+    assert!(error.contains("sequences have other bits in a full step"), "{error}");
+}
+
+#[test]
+fn new_versions_and_waking_are_checked_too() {
+    let machine = Machine::with_gpus(1);
+    // each check launches this kernel 16 times, and the probe twice for each layer
+    let launches_until_serving = 16 + 2 * crate::replica::config("gemma2-v5").layers.len();
+    let machine = machine.with_fault(&format!("rope_bf16 {} 1", launches_until_serving + 1));
+
+    machine.serve(&golden("gemma2-v5"), &FLAGS, |server| {
+        let models =
+            |arguments: &[&str]| assay(&[&["models"], arguments, &["--endpoint", &server.endpoint]].concat(), b"");
+        let refused = models(&["load", "--adapter", adapter("gemma2-lora").to_str().unwrap()]);
+        assert_ne!(refused.status, Some(0));
+        assert!(refused.stderr.contains("failed the check at load"), "{}", refused.stderr);
+        assert_eq!(server.get("/readyz").0, 200);
+    });
+
+    machine.serve(&golden("gemma2-v5"), &FLAGS, |server| {
+        let models = |command| assay(&["models", command, "--endpoint", &server.endpoint], b"").status;
+        assert_eq!(models("sleep"), Some(0));
+        assert_ne!(models("wake"), Some(0));
+    });
+}
+
+#[test]
+fn a_transfer_that_hangs_ends_the_worker_with_the_remedy() {
+    Machine::with_gpus(2).set("FAKE_NCCL_HANG", 1).run(|| {
+        let options = worker_on_gpus(Patience { first_step: Duration::from_secs(2), ..Patience::default() });
+        let registry = Registry::memory();
+        let error = Runtime::new().unwrap().block_on(async { worker::start(&registry, options).await.error().await });
+
+        let message = error.to_string();
+        assert!(message.contains("within 2s") && message.contains("NCCL_P2P_DISABLE=1"), "{message}");
+    });
+}
+
+#[test]
+fn a_lasting_error_of_nccl_ends_the_start_after_three_attempts() {
+    let error = start_error(&Machine::with_gpus(2).set("FAKE_NCCL_INIT_ERROR", 2), &[]);
+    for words in ["has failed 3 times", "the fake cannot connect its ranks", "NCCL_DEBUG=INFO"] {
+        assert!(error.contains(words), "{error}");
+    }
+}
+
+/// The fake of NCCL reports communicators that work on one GPU at the same time.
+#[test]
+fn the_first_steps_of_several_models_take_turns() {
+    let folder = tempfile::tempdir().unwrap();
+    let settings = folder.path().join("assay.toml");
+    let entry = |name| format!("[[models]]\nmodel = {:?}\n", golden(name));
+    std::fs::write(&settings, ["qwen2", "qwen3", "mistral"].map(entry).concat()).unwrap();
+
+    let ports = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "info"];
+    let up = ["up", "--config", settings.to_str().unwrap()];
+    Machine::with_gpus(2).serve_command(assay::command(&[&up[..], &ports, &FLAGS, &TWO_RANKS].concat()), |server| {
+        let are_checked = || metric(server, "assay_shard_epoch").iter().filter(|epoch| **epoch > 0.0).count() == 3;
+        assay::wait_until("all models serve", worker::FAILURE_TIMEOUT, are_checked);
+    });
+}
+
+#[test]
+fn a_gpu_that_goes_bad_while_it_serves_is_found_by_the_canary() {
+    Machine::with_gpus(2).run(|| {
+        let options = worker_on_gpus(Patience { canary: Duration::from_millis(50), ..Patience::default() });
+        let error = Runtime::new().unwrap().block_on(async {
+            let registry = Registry::memory();
+            let worker = worker::start(&registry, options).await;
+            worker::wait_for_serving(&registry, 0).await;
+
+            // the first canaries pass
+            inject_fault("rope_bf16 20 1 gpu1");
+            worker.error().await
+        });
+        assert!(matches!(error, shard::Error::Fault { fault: Fault::Canary, .. }), "{error}");
+    });
+}

@@ -73,7 +73,6 @@ const LINKS: &[(&str, &[&str])] = &[
     ("etcd-client", &["discovery"]),
     ("candle-core", &["train"]),
     ("candle-nn", &["train"]),
-    ("cudarc", &["collective"]),
     ("libloading", &["collective"]),
     ("cc", &["model"]),
     ("tokenizers", &["prompt"]),
@@ -480,7 +479,7 @@ fn a_forbidden_dependency_is_detected() {
     assert_eq!(offences("model", "crates/model", "shard", true).len(), 1);
     assert_eq!(offences("model", "crates/model", "tests", false).len(), 1);
     assert_eq!(offences("gateway", "services/gateway", "shard", false).len(), 1);
-    assert_eq!(offences("gateway", "services/gateway", "cudarc", false).len(), 1);
+    assert_eq!(offences("gateway", "services/gateway", "libloading", false).len(), 1);
     assert_eq!(offences("model", "crates/model", "tokio", false).len(), 1);
     assert_eq!(offences("model", "crates/model", "rayon", false), [""; 0]);
     assert_eq!(offences("model", "crates/models", "rayon", false).len(), 1);

@@ -1,9 +1,4 @@
 //! Loads C libraries at run time and declares tables of their functions, without panics.
-//!
-//! cudarc has the types, but its own loader is not suitable:
-//! - It first looks for `libNAME.so`, which belongs to a development package and may be another version.
-//! - It panics if a function is missing.
-//! - It returns results as an enum, which a later library may extend.
 
 #![allow(unsafe_code, reason = "loading a C library runs its code, and the types of its functions cannot be checked")]
 

@@ -4,10 +4,9 @@ use std::ffi::{c_char, c_int, c_uint, c_void};
 use std::ptr::{NonNull, null, null_mut};
 use std::sync::Arc;
 
-use cudarc::nccl::sys::{cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, ncclUniqueId};
-
 use super::library::{Id, Library, Status};
 use super::transfers::{LocalCopy, Transfer};
+use super::types::{cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, ncclUniqueId};
 use super::{Dtype, RowFormat};
 use crate::Error;
 use crate::driver::{CudaStream, DriverError};
@@ -57,7 +56,7 @@ impl RankCalls {
         let code = unsafe { (self.library.init)(&mut comm, world_size as c_int, id, rank as c_int, &mut config) };
 
         let status = self.library.status("ncclCommInitRankConfig", code);
-        match (status, NonNull::new(comm.cast::<c_void>())) {
+        match (status, NonNull::new(comm)) {
             (Ok(_), Some(comm)) => Ok(Comm(comm)),
             (Ok(_), None) => {
                 Err(Error::Nccl { operation: "ncclCommInitRankConfig", problem: "no communicator returned".to_owned() })
@@ -194,7 +193,7 @@ impl From<DriverError> for Error {
 }
 
 fn raw(comm: &Comm) -> ncclComm_t {
-    comm.0.as_ptr().cast()
+    comm.0.as_ptr()
 }
 
 fn nccl_dtype(dtype: Dtype) -> ncclDataType_t {

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::calls::RankCalls;
-use super::library::{ID_BYTES, Id, Library};
+use super::library::{Id, Library};
+use super::types::ID_BYTES;
 use super::{Limits, Nccl};
 use crate::driver::CudaStream;
 use crate::{Collective, Error};

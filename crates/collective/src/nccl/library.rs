@@ -4,8 +4,7 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::null_mut;
 use std::sync::OnceLock;
 
-use cudarc::nccl::sys::{cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, ncclUniqueId};
-
+use super::types::{ID_BYTES, cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, ncclUniqueId};
 use crate::{Error, functions};
 
 /// Names of the library: first the one that programs link to, then that of development packages.
@@ -13,9 +12,6 @@ const LIBRARY_NAMES: [&str; 2] = ["libnccl.so.2", "libnccl.so"];
 /// Values of ncclSuccess and ncclInProgress.
 const SUCCESS: c_int = 0;
 const IN_PROGRESS: c_int = 7;
-
-/// Size of a unique id in bytes.
-pub(super) const ID_BYTES: usize = 128;
 
 /// The unique id of a communicator. Rank 0 generates it, and all ranks must know it.
 pub(super) type Id = [u8; ID_BYTES];

@@ -15,6 +15,7 @@ mod forming;
 mod library;
 mod slot;
 mod transfers;
+mod types;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -5,6 +5,9 @@
 #[path = "build/nvcc.rs"]
 mod nvcc;
 #[cfg(feature = "cuda")]
+#[path = "build/portable/mod.rs"]
+mod portable;
+#[cfg(feature = "cuda")]
 #[path = "build/ptxas/mod.rs"]
 mod ptxas;
 
@@ -20,7 +23,7 @@ fn main() {
 
 fn compile_kernels() -> Result<(), String> {
     #[cfg(feature = "cuda")]
-    nvcc::compile("kernels/device.cu", "kernels.fatbin")?;
+    nvcc::compile("kernels/device.cu")?;
     #[cfg(feature = "host-kernels")]
     compile_for_host("kernels/host.cpp")?;
     Ok(())

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Print the path of nvcc of CUDA 13: the system's if there is one, otherwise one that is downloaded to DIR from PyPI
+# Print the path of nvcc: the system's if it is 12.8, 12.9 or 13, otherwise one that is downloaded to DIR from PyPI
 # wheels (270 MB on disk). A complete download is reused without the network.
 #
 #     deploy/cuda/tree.sh DIR
@@ -8,7 +8,7 @@ set -euo pipefail
 read -ra WHEELS <<<"$(grep -v '^#' "$(dirname "$0")/nvcc.txt" | xargs)"
 
 for nvcc in "${NVCC:-}" "${CUDA_HOME:-}/bin/nvcc" "${CUDA_PATH:-}/bin/nvcc" "$(command -v nvcc)" /usr/local/cuda/bin/nvcc; do
-    if [ -x "$nvcc" ] && [[ $("$nvcc" --version) == *"release 13."* ]]; then
+    if [ -x "$nvcc" ] && [[ $("$nvcc" --version) =~ release\ (12\.[89],|13\.) ]]; then
         realpath "$nvcc"
         exit
     fi
@@ -20,7 +20,7 @@ is_complete() { [ "$(cat "$tree/wheels" 2>/dev/null)" = "${WHEELS[*]}" ]; }
 
 if ! is_complete; then
     python3 -m pip --version >/dev/null 2>&1 || {
-        echo "nvcc: this machine has neither CUDA 13 nor python3 with pip to fetch it (apt: python3-pip)" >&2
+        echo "nvcc: this machine has neither CUDA 12.8 or newer nor python3 with pip to fetch it (apt: python3-pip)" >&2
         exit 1
     }
     # another build may be fetching it; macOS has no flock(1)

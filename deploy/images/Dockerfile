@@ -4,6 +4,8 @@
 ARG BUILD_IMAGE=docker.io/library/rust:1-bookworm
 ARG RUNTIME_IMAGE=docker.io/library/debian:bookworm-slim
 ARG BINARY=built
+# the major version of CUDA whose libraries the image has: 13 needs driver 580, and 12 needs driver 570
+ARG CUDA=13
 
 FROM ${BUILD_IMAGE} AS tools
 RUN apt-get update && apt-get install --yes --no-install-recommends protobuf-compiler libprotobuf-dev python3-pip
@@ -32,11 +34,16 @@ FROM cpu-${BINARY} AS cpu-program
 FROM cuda-${BINARY} AS cuda-program
 
 # the libraries that the program loads for GPUs, with their licenses; the driver comes from the host
-FROM tools AS cuda-libraries
-RUN python3 -m pip install --quiet --break-system-packages --no-deps --no-compile --target /wheels \
-        nvidia-cublas==13.1.0.3 nvidia-nccl-cu13==2.30.3 \
+FROM tools AS cuda13-wheels
+ENV WHEELS="nvidia-cublas==13.1.1.3 nvidia-nccl-cu13==2.30.3"
+
+FROM tools AS cuda12-wheels
+ENV WHEELS="nvidia-cublas-cu12==12.8.5.5 nvidia-nccl-cu12==2.30.3"
+
+FROM cuda${CUDA}-wheels AS cuda-libraries
+RUN python3 -m pip install --quiet --break-system-packages --no-deps --no-compile --target /wheels $WHEELS \
     && mkdir --parents /libraries/licenses \
-    && cp /wheels/nvidia/*/lib/libcublasLt.so.13 /wheels/nvidia/nccl/lib/libnccl.so.2 /libraries/ \
+    && cp /wheels/nvidia/*/lib/libcublasLt.so.* /wheels/nvidia/nccl/lib/libnccl.so.2 /libraries/ \
     && for wheel in /wheels/nvidia_*.dist-info; do \
         find "$wheel" -iname 'license*' -type f -exec cp {} "/libraries/licenses/$(basename "$wheel" .dist-info).txt" \; ; done
 

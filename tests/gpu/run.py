@@ -2,7 +2,7 @@
 """Test assay on this machine's GPU: correctness, speed, and the promises of README.md beside this file.
 
     ./run.py A                     kernels, algorithms, speed of full steps, races, profiles: under 4 minutes
-    ./run.py B                     golden, bits, speeds, Hugging Face, loading, two ranks: under 7 minutes
+    ./run.py B                     golden, bits, speeds, Hugging Face, loading, several ranks: under 8 minutes
     ./run.py --only bits,load      some parts, of either run
     ./run.py --table               prints the table of the results so far
     ./run.py A B --small           tests this script: tiny shapes on the CPU
@@ -31,10 +31,11 @@ import work
 HERE = os.path.dirname(os.path.abspath(__file__))
 START = time.monotonic()
 RUNS = {"A": (240, ["kernels", "algorithms", "speed-main", "racecheck", "memcheck", "ncu"]),
-        "B": (420, ["golden", "bits", "speed", "hugging-face", "load", "tp2"])}
+        "B": (480, ["golden", "bits", "speed", "hugging-face", "load", "tp2", "full-step"])}
 PARTS = [part for _, parts in RUNS.values() for part in parts]
 TP2_SINCE = (2, 30)  # the first NCCL that supports two ranks on one GPU
-TP2_SETTINGS = {"NCCL_MULTI_RANK_GPU_ENABLE": "1", "NCCL_MAX_CTAS": "4", "NCCL_NVLS_ENABLE": "0"}
+SHARED_GPU_SETTINGS = {"NCCL_MULTI_RANK_GPU_ENABLE": "1", "NCCL_MAX_CTAS": "4", "NCCL_NVLS_ENABLE": "0"}
+NCCL_MULTIPROCESSORS = 16  # reserved in the second half of the part full-step
 WRITE_EVERY = 1.0  # seconds
 
 FULL = dict(
@@ -42,11 +43,12 @@ FULL = dict(
     groups=[(8, 512), (8, 1024), (16, 512)], unsorted=(64, 64, 2048), compared=32, batches=[8, 16, 32],
     latency=[256, 1024], seconds=2.5, bits=dict(num_hidden_layers=3, vocab_size=4096), bits_tokens=8192, golden_rows=[],
     bits_options=[], load=dict(work.GEMMA_27B, num_hidden_layers=6, vocab_size=131072), shards=4,
-    profiled=dict(num_hidden_layers=2, vocab_size=4096))
+    profiled=dict(num_hidden_layers=2, vocab_size=4096), full_step_rounds=20)
 SMALL = dict(
     shape=work.SMALL, main=96, others=[48], length=24, lengths=[40], groups=[(4, 20)], unsorted=(6, 4, 40), compared=4,
     batches=[2, 4], latency=[16], seconds=0.01, bits={}, bits_tokens=320, golden_rows=["--rows", 5],
-    bits_options=["--rows", 1, "--checkpoints", "gemma2-v5", "--sweep", 80], load=work.SMALL, shards=3, profiled={})
+    bits_options=["--rows", 1, "--checkpoints", "gemma2-v5", "--sweep", 80], load=work.SMALL, shards=3, profiled={},
+    full_step_rounds=2)
 
 
 class Cut(Exception):
@@ -193,7 +195,8 @@ def tail(path):
 
 
 def read_library(folders):
-    for path in (os.path.join(folder, "libcublasLt.so.13") for folder in folders.split(":")):
+    names = ("libcublasLt.so.13", "libcublasLt.so.12")
+    for path in (os.path.join(folder, name) for name in names for folder in folders.split(":")):
         if os.path.exists(path):
             with open(path, "rb", buffering=0) as file:
                 while file.read(1 << 24):
@@ -345,9 +348,28 @@ def tp2(run):
         return [run.skip(name, nccl) for name in ("nccl", "tp2")]
     run.gpu("nccl", "nccl", 60)
     ordinals = run.args.device if "," in run.args.device else run.args.device + "," + run.args.device.split(":")[-1]
-    if len(set(ordinals.split(":")[-1].split(","))) == 1 and version < TP2_SINCE:
+    shares_gpu = len(set(ordinals.split(":")[-1].split(","))) == 1
+    if shares_gpu and version < TP2_SINCE:
         return run.skip("tp2", f"NCCL {nccl} takes no two ranks on one GPU, 2.30 does: give its folder with --libraries")
-    run.gpu("tp2", "tp2", 80, *options, device=ordinals, environment=TP2_SETTINGS)
+    run.gpu("tp2", "tp2", 80, *options, device=ordinals, environment=SHARED_GPU_SETTINGS if shares_gpu else None)
+
+
+def full_step(run):
+    """Run a full step on the GPUs of --device if it names several, otherwise on all that the model can be split over."""
+    gpus = next(iter(run.lines("device")), {}).get("gpus", 0)
+    ranks = work.math.gcd(run.sizes["shape"]["num_key_value_heads"], 1 << max(gpus.bit_length() - 1, 0))
+    named = run.args.device.split(":")[-1].split(",")
+    if run.host:
+        devices = "host,host"
+    elif len(set(named)) == len(named) > 1:
+        devices = run.args.device
+    elif ranks > 1:
+        devices = "cuda:" + ",".join(map(str, range(ranks)))
+    else:
+        return run.skip("full-step", "it needs two GPUs")
+    shape = run.shape("full-step.json", **run.sizes["bits"])
+    options = ["--config", shape, "--step-tokens", run.sizes["main"], "--rounds", run.sizes["full_step_rounds"]]
+    run.gpu("full-step", "full-step", 90, *options, "--nccl-multiprocessors", NCCL_MULTIPROCESSORS, device=devices)
 
 
 # === all ===
@@ -356,7 +378,7 @@ def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("runs", nargs="*", metavar="A|B", help="one run, or both")
     parser.add_argument("--small", action="store_true", help="tiny shapes, the CPU as the device")
-    parser.add_argument("--device", help="cuda:0; cuda:0,1 for two ranks on two GPUs")
+    parser.add_argument("--device", help="cuda:0; cuda:0,1 names the GPUs for several ranks")
     parser.add_argument("--only", help=f"parts, with commas between: {' '.join(PARTS)}")
     parser.add_argument("--table", action="store_true", help="run nothing, print the table of --out")
     parser.add_argument("--binary", default=os.path.join(HERE, "gpu"))
@@ -364,7 +386,7 @@ def arguments():
     parser.add_argument("--libraries", help="a folder with libraries of CUDA, before those of this Python")
     parser.add_argument("--scratch", help="where a checkpoint of 8 GB may lie for a moment")
     parser.add_argument("--out", default=os.path.join(HERE, "gpu-trial.json"), help="where findings are kept")
-    parser.add_argument("--time", type=float, help="seconds for all of it: 240 for A, 420 for B, 1800 each with --small")
+    parser.add_argument("--time", type=float, help="seconds for all of it: 240 for A, 480 for B, 1800 each with --small")
     parser.add_argument("--patience", type=float, help="how many times a part's usual limit it may take: 1, or 20 with --small")
     args = parser.parse_args()
     args.device = args.device or ("host" if args.small else "cuda:0")

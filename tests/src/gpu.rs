@@ -5,7 +5,11 @@
 
 mod fake;
 mod nccl;
+mod options;
+mod proof;
+mod start;
 mod timeline;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -587,7 +591,7 @@ fn the_trials_program_runs() {
 
     let described = run(&["device", "--device", "cuda:1"]);
     assert!(described.contains("\"Fake, sm_90\"") && described.contains("\"2.28.0\""), "{described}");
-    assert!(described.contains("/libcublasLt.so.13\""), "{described}");
+    assert!(described.contains("/libcublasLt.so.13\"") && described.contains("\"gpus\":2"), "{described}");
 
     let config = golden("qwen3").join("config.json");
     let shapes = ["--config", config.to_str().unwrap(), "--step-tokens", "300"];
@@ -608,6 +612,23 @@ fn the_trials_program_runs() {
 
     let found = run(&["tp2", "--device", "cuda:0,1", "--rows", "3"]);
     assert_eq!(found.lines().filter(|line| line.contains("\"dtype\":\"f32\"")).count(), GOLDEN.len(), "{found}");
+}
+
+/// Ranks with random weights compute the same model as one rank, in a step that is split in two.
+#[test]
+fn the_trial_compares_a_full_step_of_several_ranks_with_one() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_gpu"));
+    command.args(["full-step", "--device", "cuda:0,1", "--step-tokens", "4352", "--rounds", "1"]);
+    command.args(["--nccl-multiprocessors", "16", "--config"]).arg(golden("qwen2").join("config.json"));
+    let output = Machine::with_gpus(2).expect_success(command);
+
+    let lines: Vec<serde_json::Value> = output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(lines.iter().map(|line| &line["nccl_multiprocessors"]).collect::<Vec<_>>(), [0, 16]);
+    for line in lines {
+        let error = line["error"].as_f64().unwrap();
+        assert!(error > 0.0 && error < 0.02 && line["same_bits"] == true, "{line}");
+        assert!(line["tokens"].as_u64() >= Some(4096) && line["seconds"].as_f64() > Some(0.0), "{line}");
+    }
 }
 
 /// Checks the algorithms that are chosen for small steps. The reference is slow for few rows. Some of the others

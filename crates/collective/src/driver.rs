@@ -1,8 +1,7 @@
 //! The CUDA driver, which is loaded at run time: its functions, and owners of its objects.
 //!
-//! A result is read as a number, because a newer driver may return codes that are unknown here. cudarc reads it as an
-//! enum, for which an unknown code is undefined behaviour. No function of cudarc is used, not even for rare set-up and
-//! clean-up, because every call may return the error of an earlier kernel.
+//! A result is read as a number and not as an enum, because a newer driver may return codes that are unknown here.
+//! Every call may return one, as the error of an earlier kernel.
 
 #![allow(unsafe_code, reason = "the driver is a C library that works on raw addresses")]
 
@@ -32,6 +31,7 @@ functions! {
     struct Functions {
         error_name: b"cuGetErrorName\0" (Code, *mut *const c_char) -> Code;
         error_string: b"cuGetErrorString\0" (Code, *mut *const c_char) -> Code;
+        version: b"cuDriverGetVersion\0" (*mut c_int) -> Code;
         init: b"cuInit\0" (c_uint) -> Code;
         device_count: b"cuDeviceGetCount\0" (*mut c_int) -> Code;
         device: b"cuDeviceGet\0" (*mut c_int, c_int) -> Code;
@@ -71,6 +71,15 @@ functions! {
 /// An error of the driver: a CUresult that may be unknown here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DriverError(pub u32);
+
+/// A version of CUDA.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CudaVersion {
+    /// The number before the dot.
+    pub major: u32,
+    /// The number after the dot.
+    pub minor: u32,
+}
 
 /// The loaded driver.
 #[derive(Clone, Copy)]
@@ -163,6 +172,12 @@ impl fmt::Display for DriverError {
     }
 }
 
+impl fmt::Display for CudaVersion {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}.{}", self.major, self.minor)
+    }
+}
+
 // === impl CudaDriver ===
 
 impl CudaDriver {
@@ -173,6 +188,16 @@ impl CudaDriver {
     pub fn get() -> Result<Self, &'static str> {
         static FUNCTIONS: OnceLock<Result<Functions, String>> = OnceLock::new();
         FUNCTIONS.get_or_init(|| Functions::load(&["libcuda.so.1"])).as_ref().map(Self).map_err(String::as_str)
+    }
+
+    /// Returns the latest version of CUDA that the driver supports. The driver need not have been started.
+    pub fn version(self) -> Result<CudaVersion, DriverError> {
+        let mut version = 0;
+        check(unsafe { (self.0.version)(&raw mut version) })?;
+
+        // 12080 is 12.8
+        let version = version.unsigned_abs();
+        Ok(CudaVersion { major: version / 1000, minor: version % 1000 / 10 })
     }
 
     /// Starts the driver and returns the number of GPUs.

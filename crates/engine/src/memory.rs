@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::read_to_string;
 use std::path::Path;
 
-use model::{AdapterRanks, Compute, Device, Footprint};
+use model::{AdapterRanks, Compute, Config, Device, Footprint};
 use shard::{RanksOptions, WorkerOptions};
 
 use crate::error::{Error, Result};
@@ -108,6 +108,26 @@ pub(crate) fn check(ranks: &RanksOptions) -> Result<()> {
         ))),
         None => Ok(()),
     }
+}
+
+/// Checks that a rank without adapters fits into the free memory of its GPU, if it has one.
+///
+/// # Errors
+/// If there is too little, with both numbers.
+pub(crate) fn check_gpu(config: &Config, compute: &Compute, world_size: usize) -> Result<()> {
+    let Some(free) = compute.free_memory()? else { return Ok(()) };
+    let needed = Footprint::new(config, world_size, compute.dtype, compute.step_tokens, &[]).total();
+    if needed <= free {
+        return Ok(());
+    }
+
+    Err(Error::Settings(format!(
+        "the model needs {:.1} GB of the memory of {}, but {:.1} GB are free: use more ranks (--tensor-parallel) or \
+         smaller steps (--max-batch-tokens), or stop other programs on the GPU",
+        gigabytes(needed as u64),
+        compute.device,
+        gigabytes(free as u64)
+    )))
 }
 
 /// Returns the free memory in bytes; None where the system does not tell.

@@ -2,7 +2,7 @@
 //! downloaded.
 
 use architecture::Output;
-use checkpoint::{Checkpoint, HubOptions};
+use checkpoint::{Checkpoint, Digest, HubOptions};
 use model::{AdapterMode, NO_HEAD_ADVICE, WeightFiles};
 use prompt::Baseline;
 
@@ -34,6 +34,8 @@ pub struct OpenModel {
     pub(crate) base: Checkpoint,
     /// The rules that fingerprints do not name.
     pub(crate) baseline: Baseline,
+    /// The digest of the template for tools with which gateways render the conversations that name no adapter.
+    pub(crate) tool_template: Option<Digest>,
     /// True if the names of the base's tensors are known.
     knows_tensors: bool,
 }
@@ -43,12 +45,23 @@ pub struct OpenModel {
 /// # Errors
 /// Returns an [`Error`] whose message names the file and says what to do.
 pub fn open(spec: &ModelSpec, hub: &HubOptions, purpose: Purpose) -> Result<OpenModel> {
+    open_checked(spec, hub, purpose, |_| Ok(()))
+}
+
+/// Opens a model like [`open`]. If weights must be downloaded, `check` may refuse the model before that.
+pub(crate) fn open_checked(
+    spec: &ModelSpec,
+    hub: &HubOptions,
+    purpose: Purpose,
+    check: impl FnOnce(&OpenModel) -> Result<()>,
+) -> Result<OpenModel> {
     let model = OpenModel::read(spec, &HubOptions { fetch_weights: false, ..hub.clone() }, purpose)?;
     if purpose == Purpose::Describe || model.is_downloaded() {
         return Ok(model);
     }
 
     model.check_before_download()?;
+    check(&model)?;
     OpenModel::read(spec, hub, purpose)
 }
 
@@ -64,6 +77,7 @@ impl OpenModel {
 
         let mut model = Self {
             baseline: Baseline::read(text_files(&main.checkpoint)?).unwrap_or_default(),
+            tool_template: main.tool_template,
             main,
             unmerged: Vec::new(),
             spec: spec.clone(),
@@ -132,8 +146,8 @@ impl OpenModel {
     /// with a list of their tensors.
     pub(crate) fn refuse_language_model(&self) -> Result<()> {
         if self.cannot_score()
-            && let Err(error) = model::describe_head(&self.main.config, &self.main.checkpoint.weights, None)
-            && error.to_string().ends_with(NO_HEAD_ADVICE)
+            && let Err(model::Error::MissingTensor { is_language_model: true, .. }) =
+                model::describe_head(&self.main.config, &self.main.checkpoint.weights, None)
         {
             let problem = NO_HEAD_ADVICE.trim_start_matches("; ").to_owned();
             return Err(Error::Files { place: self.base.source.to_string(), problem });

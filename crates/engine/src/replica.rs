@@ -1,7 +1,8 @@
 //! Prepares a model for a shard: the options of its worker, and a function that opens the versions that are loaded later.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use checkpoint::{Digest, HubOptions};
@@ -13,7 +14,7 @@ use shard::{OpenVersion, Patience, RanksOptions, WorkerOptions};
 
 use crate::error::{Error, Result};
 use crate::memory;
-use crate::open::{OpenModel, Purpose, open};
+use crate::open::{OpenModel, Purpose, open, open_checked};
 use crate::spec::ModelSpec;
 use crate::variant::{StoredNormalization, Variant};
 
@@ -40,6 +41,8 @@ pub struct ReplicaSpec {
     pub threads: usize,
     /// Maximum number of tokens in a step.
     pub step_tokens: usize,
+    /// A file with the scores that the weights of the settings must reproduce.
+    pub known_answers: Option<PathBuf>,
     /// The address under which others reach the worker; None for the address it listens on.
     pub advertise: Option<String>,
     /// The limits of incoming connections.
@@ -64,14 +67,45 @@ struct VersionOpener {
     base_digest: Digest,
     /// The digest that gateways have.
     text_digest: String,
+    /// The digest of the template for tools that gateways have.
+    tool_template: Option<Digest>,
 }
 
-/// Checks that this build and this machine support the devices, before anything is downloaded or loaded.
+/// Checks the devices of ranks with their driver, kernels and libraries, before anything is downloaded or loaded. Logs
+/// a known fault of the libraries once.
 ///
 /// # Errors
-/// If one is not available.
-pub fn check_available(computes: &[Compute]) -> Result<()> {
-    Ok(computes.iter().try_for_each(Compute::check_available)?)
+/// If something is missing, with the remedy.
+pub fn check_devices(computes: &[Compute], world_size: usize) -> Result<()> {
+    static WARNING: Once = Once::new();
+    for compute in computes {
+        if let Some(warning) = compute.check_start(world_size)? {
+            WARNING.call_once(|| tracing::warn!("{warning}"));
+        }
+    }
+    Ok(())
+}
+
+/// Opens a model that these replicas will load. Downloads its weights only if it fits their ranks and GPUs.
+///
+/// # Errors
+/// Those of [`open`]. Also if the model does not fit.
+pub fn open_for_replicas<'a>(
+    spec: &ModelSpec,
+    hub: &HubOptions,
+    replicas: impl IntoIterator<Item = &'a ReplicaSpec>,
+) -> Result<OpenModel> {
+    open_checked(spec, hub, Purpose::Compute, |model| {
+        let config = &model.main.config;
+        for ReplicaSpec { computes, world_size, .. } in replicas {
+            config.check_world_size(*world_size)?;
+            for compute in computes {
+                compute.check(config)?;
+                memory::check_gpu(config, compute, *world_size)?;
+            }
+        }
+        Ok(())
+    })
 }
 
 // === impl OpenModel ===
@@ -88,11 +122,13 @@ impl OpenModel {
         let opener = VersionOpener {
             spec: self.spec.clone(),
             hub: hub.clone(),
-            replica: replica.clone(),
+            // later versions have other scores
+            replica: ReplicaSpec { known_answers: None, ..replica.clone() },
             rules: self.default_variant().rules.clone(),
             normalization: self.default_variant().normalization(),
             base_digest: self.base.text_digest()?,
             text_digest: options.text_digest.clone(),
+            tool_template: self.tool_template,
         };
         Ok((options, Arc::new(move |weights| opener.open(weights).map_err(|error| error.to_string()))))
     }
@@ -116,6 +152,7 @@ impl OpenModel {
             fingerprint: identity.replica,
             fingerprints: identity.fingerprints,
             text_digest: self.text_digest()?,
+            tool_template_digest: self.tool_template_digest(),
             adapter_rules: self.adapter_rules(),
             step_tokens: replica.step_tokens,
             linger: Duration::ZERO,
@@ -124,6 +161,7 @@ impl OpenModel {
             } else {
                 shard::DEFAULT_PROBE_TOKENS
             },
+            known_answers: self.known_answers(replica.known_answers.as_deref(), replica.step_tokens)?,
             advertise: replica.advertise.clone(),
             connections: replica.connections,
             patience: replica.timeouts,
@@ -136,11 +174,10 @@ impl OpenModel {
 impl VersionOpener {
     /// Finds the weights of a version. Checks that gateways can use it, and that there is memory for it.
     fn open(&self, weights: &WeightsSource) -> Result<WorkerOptions> {
-        check_available(&self.replica.computes)?;
+        self.replica.computes.iter().try_for_each(Compute::check_available)?;
 
-        // On GPUs each version has its own weights, and merged ones are faster.
-        let prefers_merged = self.replica.computes.iter().any(|compute| compute.device != Device::Cpu);
-        let version = open(&self.spec.for_version(weights, prefers_merged), &self.hub, Purpose::Compute)?;
+        let mut version = self.open_model(weights)?;
+        self.apply_tool_template(&mut version)?;
         let mut options = version.worker_options(&self.replica)?;
 
         // Trainers save the tokenizer again beside an adapter, so its rules count and not its bytes.
@@ -151,6 +188,35 @@ impl VersionOpener {
 
         memory::check(&options.ranks)?;
         Ok(options)
+    }
+
+    /// Opens a version with its adapter beside the base, so that versions share the base's memory. GPUs merge an adapter
+    /// that cannot be computed there, such as one with its own embedding.
+    fn open_model(&self, weights: &WeightsSource) -> Result<OpenModel> {
+        let open_spec = |spec| open(spec, &self.hub, Purpose::Compute);
+        let unmerged = self.spec.for_version(weights, false);
+        let merged = self.spec.for_version(weights, true);
+        if merged == unmerged || self.replica.computes.iter().all(|compute| compute.device == Device::Cpu) {
+            return open_spec(&unmerged);
+        }
+
+        // first, so that a failed download is an error, and does not decide how this replica computes the version
+        let merged = open_spec(&merged)?;
+        let shares_base = |version: &OpenModel| model::check_unmerged(&version.main.config, &version.weights()).is_ok();
+        Ok(open_spec(&unmerged).ok().filter(shares_base).unwrap_or(merged))
+    }
+
+    /// Gives a version the template for tools of the served model, which gateways use. It must not have another one.
+    fn apply_tool_template(&self, version: &mut OpenModel) -> Result<()> {
+        if version.default_variant().tool_template.is_some_and(|digest| Some(digest) != self.tool_template) {
+            return Err(Error::Settings(
+                "its additional_chat_templates/tool_use.jinja is not that of the served model, so gateways cannot use \
+                 it: serve it under another name"
+                    .to_owned(),
+            ));
+        }
+        version.tool_template = self.tool_template;
+        Ok(())
     }
 
     /// Checks that gateways can encode conversations and normalize scores for a version as for the served model.

@@ -1,44 +1,82 @@
-//! Finds nvcc and compiles the kernels to one fat binary: machine code for sm_80 and sm_90, PTX for newer GPUs.
+//! Finds nvcc and compiles the kernels to two files, which src/device/cuda/image.rs includes:
+//! - kernels.fatbin has machine code, and PTX for later GPUs.
+//! - portable.ptx is for drivers that are too old for the machine code of this nvcc.
 
 #![expect(clippy::disallowed_methods, reason = "cargo passes tool and output paths in environment variables")]
 
-use std::env;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{env, fs};
 
-use crate::ptxas;
+use crate::{portable, ptxas};
 
-const FLAGS: &[&str] = &[
-    "-fatbin",
-    "-gencode=arch=compute_80,code=sm_80",
-    "-gencode=arch=compute_90,code=[sm_90,compute_90]",
-    "-O3",
-    "-std=c++17",
-    "--threads=2",
-    "-Xptxas=-v",
-];
+/// The machine code that is compiled from the PTX for Ampere, and from that for Hopper.
+const AMPERE_CODE: &str = "sm_80";
+const HOPPER_CODE: &str = "sm_90,sm_100,sm_120";
+const FLAGS: &[&str] = &["-fatbin", "-Xfatbin=-compress-all", "-O3", "-std=c++17", "--threads=2", "-Xptxas=-v"];
 
-/// Compiles `source` to `output` in OUT_DIR.
-pub(crate) fn compile(source: &str, output: &str) -> Result<(), String> {
+/// Compiles `source` to OUT_DIR.
+pub(crate) fn compile(source: &str) -> Result<(), String> {
     let nvcc = find_nvcc()?;
     println!("cargo::rerun-if-changed={}", nvcc.display());
+    println!("cargo::rustc-env=KERNEL_ARCHITECTURES={AMPERE_CODE}, {}", HOPPER_CODE.replace(',', ", "));
 
-    let output = Path::new(&env::var_os("OUT_DIR").unwrap_or_default()).join(output);
-    let result = Command::new(&nvcc).args(FLAGS).arg("-o").arg(output).arg(source).output();
-    let result = result.map_err(|error| format!("cannot start {}: {error}", nvcc.display()))?;
-    let log = String::from_utf8_lossy(&result.stdout) + String::from_utf8_lossy(&result.stderr);
+    let folder = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
+    let intermediates = folder.join("nvcc");
+    fs::create_dir_all(&intermediates).map_err(|error| format!("{}: {error}", intermediates.display()))?;
 
-    if !result.status.success() {
-        return Err(format!("{log}\n{} does not compile {source}: {}", nvcc.display(), result.status));
-    }
+    let mut command = Command::new(&nvcc);
+    command.args(FLAGS).arg(format!("-gencode=arch=compute_80,code={AMPERE_CODE}"));
+    command.arg(format!("-gencode=arch=compute_90,code=[{HOPPER_CODE},compute_90]"));
+    command.arg("--keep").arg("--keep-dir").arg(&intermediates);
+    command.arg("-o").arg(folder.join("kernels.fatbin")).arg(source);
+    let log = run(command).map_err(|problem| format!("{problem}\n{source} needs nvcc 12.8 or newer"))?;
     for warning in log.lines().filter(|line| line.contains("warning")) {
         println!("cargo::warning={warning}");
     }
 
     // spilled registers are an error, because the kernels are limited by memory
     let spills: Vec<_> = ptxas::spills(&log).iter().map(ToString::to_string).collect();
-    if spills.is_empty() { Ok(()) } else { Err(spills.join("\n")) }
+    if !spills.is_empty() {
+        return Err(spills.join("\n"));
+    }
+
+    let ampere_ptx = Path::new(source).with_extension("compute_80.ptx");
+    write_portable_ptx(&nvcc, &intermediates.join(ampere_ptx.file_name().unwrap_or_default()), &folder)?;
+    fs::remove_dir_all(&intermediates).map_err(|error| format!("{}: {error}", intermediates.display()))
+}
+
+/// Writes portable.ptx and the version of nvcc to `folder`.
+fn write_portable_ptx(nvcc: &Path, source: &Path, folder: &Path) -> Result<(), String> {
+    let ptx = fs::read_to_string(source).map_err(|error| format!("{}: {error}", source.display()))?;
+    let no_version = || format!("{} does not state its version", source.display());
+    let write = |name: &str, text: String| {
+        let path = folder.join(name);
+        fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display())).map(|()| path)
+    };
+
+    let (major, minor) = portable::nvcc_version(&ptx).ok_or_else(no_version)?;
+    write("nvcc_version.rs", format!("CudaVersion {{ major: {major}, minor: {minor} }}"))?;
+    let portable = write("portable.ptx", portable::relabel(&ptx).ok_or_else(no_version)?)?;
+
+    // the assembler checks the instructions against the label
+    let mut command = Command::new(nvcc);
+    command.args(["-cubin", "-arch=sm_80", "-Xptxas=-O0", "-o"]).arg(source.with_extension("cubin")).arg(portable);
+    let advice = "drivers for CUDA 12.8 could not compile the kernels: use the nvcc of deploy/cuda/nvcc.txt";
+    run(command).map(drop).map_err(|problem| format!("{problem}\n{advice}"))
+}
+
+/// Runs nvcc and returns its log.
+fn run(mut command: Command) -> Result<String, String> {
+    let nvcc = PathBuf::from(command.get_program());
+    let result = command.output().map_err(|error| format!("cannot start {}: {error}", nvcc.display()))?;
+    let log = String::from_utf8_lossy(&result.stdout) + String::from_utf8_lossy(&result.stderr);
+
+    if !result.status.success() {
+        return Err(format!("{log}\n{} has failed: {}", nvcc.display(), result.status));
+    }
+    Ok(log.into_owned())
 }
 
 fn find_nvcc() -> Result<PathBuf, String> {
@@ -54,8 +92,8 @@ fn find_nvcc() -> Result<PathBuf, String> {
 
     let mut candidates = folders.into_iter().map(|folder| folder.join("nvcc"));
     candidates.find(|nvcc| nvcc.is_file()).ok_or_else(|| {
-        "the feature `cuda` needs nvcc of CUDA 13, which is not in $NVCC, $CUDA_HOME/bin, $CUDA_PATH/bin, the PATH or \
-         /usr/local/cuda/bin: `make cuda` installs it and builds with it, `make check-cuda` lints without it"
+        "the feature `cuda` needs nvcc 12.8 or newer, which is not in $NVCC, $CUDA_HOME/bin, $CUDA_PATH/bin, the PATH \
+         or /usr/local/cuda/bin: `make cuda` installs it and builds with it, `make check-cuda` lints without it"
             .to_owned()
     })
 }

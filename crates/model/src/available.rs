@@ -1,13 +1,43 @@
 //! Checks that this build and this machine have the device of a computation.
 
+use std::sync::Arc;
+
 use crate::compute::{Compute, Device};
+use crate::cuda_machine::CudaMachine;
 #[cfg(feature = "cuda")]
-use crate::device::cuda::Gpu;
+use crate::device::cuda::{Gpu, machine};
 #[cfg(not(feature = "cuda"))]
 use crate::error::Error;
 use crate::error::Result;
 
+/// Starts NVIDIA's driver, for checks without a model.
+///
+/// # Errors
+/// If this build has no CUDA, or the driver is missing, too old or does not start. The error names the remedy.
+pub fn open_cuda() -> Result<Arc<dyn CudaMachine>> {
+    #[cfg(feature = "cuda")]
+    return Ok(Arc::new(machine::LocalMachine::open()?));
+    #[cfg(not(feature = "cuda"))]
+    Err(Error::without_cuda())
+}
+
 impl Compute {
+    /// Checks everything that a rank of `world_size` needs before its weights. On a GPU, these are the driver, the
+    /// kernels and the libraries. Returns a warning if they have a known fault.
+    ///
+    /// Loading and unloading kernels waits for the GPU, so a process calls this before it serves.
+    ///
+    /// # Errors
+    /// [`Error::Device`](crate::Error::Device), which names the remedy.
+    #[cfg_attr(not(feature = "cuda"), expect(unused_variables, reason = "only GPUs need a library for several ranks"))]
+    pub fn check_start(&self, world_size: usize) -> Result<Option<String>> {
+        match self.device {
+            #[cfg(feature = "cuda")]
+            Device::Cuda(ordinal) => machine::check_start(ordinal, self, world_size),
+            _ => self.check_available().map(|()| None),
+        }
+    }
+
     /// Checks that this build and this machine have the device.
     ///
     /// # Errors

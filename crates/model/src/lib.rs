@@ -5,6 +5,7 @@
 //! - [`Packer`] merges token sequences into the prefix tree of a [`PackedBatch`].
 //! - [`Model::forward`] computes each token of the batch once.
 //! - [`Model::submit`] does the same without blocking, so that the caller can prepare the next batch.
+//! - [`LoadCheck`] has the steps that compare GPUs with the CPU.
 //!
 //! With the same [`numerics()`], the partial scores of a sequence have the same bits in every batch.
 
@@ -12,17 +13,23 @@ mod available;
 mod batch;
 mod compute;
 mod cpu;
+mod cuda_machine;
 #[cfg(any(feature = "cuda", feature = "host-kernels"))]
 mod device;
 mod error;
 mod footprint;
 mod forward;
 mod layers;
+mod load_check;
 #[cfg(any(feature = "cuda", feature = "host-kernels"))]
 mod numbers;
 mod numerics;
 mod ops;
+mod pass;
 mod plan;
+#[cfg(test)]
+#[path = "../build/portable/mod.rs"]
+mod portable;
 #[cfg(test)]
 #[path = "../build/ptxas/mod.rs"]
 mod ptxas;
@@ -40,20 +47,26 @@ pub use architecture::{Blueprint, Config, Dtype, Llama3Scaling, Output, Rope, Ro
 use collective::Collective;
 use protocol::Partials;
 
+pub use self::available::open_cuda;
 pub use self::batch::{ADAPTER_ID_BASE, PackedBatch, Packer, Segment, tokens, tokens_after};
 pub use self::compute::{AttentionKernel, Compute, Device, GpuOptions};
 use self::cpu::CpuModel;
+pub use self::cuda_machine::{CudaMachine, DriverDescription, GpuReport, loaded_libraries};
 pub use self::error::{Error, Result};
 pub use self::footprint::Footprint;
 use self::forward::Forward;
 pub use self::forward::Pending;
 use self::layers::{Gates, Loader};
+pub use self::load_check::LoadCheck;
 pub use self::numerics::{earlier_numerics, numerics};
+pub use self::pass::Pass;
 pub use self::stored_head::describe_head;
 pub use self::stored_weights::StoredWeights;
 pub use self::weight_files::{AdapterFiles, AdapterMode, WeightFiles};
 use self::weights::Weights;
-pub use self::weights::{AdapterRanks, NO_HEAD_ADVICE, TensorShapes, adapter_bytes, bytes_to_load, weight_bytes};
+pub use self::weights::{
+    AdapterRanks, NO_HEAD_ADVICE, TensorShapes, adapter_bytes, bytes_to_load, check_unmerged, weight_bytes,
+};
 
 /// One rank of a reward model.
 pub struct Model {
@@ -92,9 +105,7 @@ impl Model {
         compute.check_available()?;
 
         let shard = ModelShard::new(config, collective.rank(), collective.world_size());
-        let mut weights = Weights::open_model(&shard, &files.base, files.merged())?;
-        let adapted = files.unmerged().map(|adapter| Weights::open_model(&shard, &files.base, Some(adapter)));
-        let adapted = adapted.collect::<Result<Vec<_>>>()?;
+        let (mut weights, adapted) = Weights::open_variants(&shard, files)?;
 
         // the heads come first, so that a checkpoint without one fails before the other weights are read
         weights.is_headless_base = !adapted.is_empty() && weights.head().is_none();
@@ -105,7 +116,7 @@ impl Model {
 
         let loader = Loader { weights: &weights, adapted: &adapted, collective, shard };
         let forward: Box<dyn Forward> = match compute.device {
-            Device::Cpu => Box::new(CpuModel::load(&loader)?),
+            Device::Cpu => Box::new(CpuModel::load(&loader, &Pass::Model.layers(config))?),
             #[cfg(any(feature = "cuda", feature = "host-kernels"))]
             _ => device::load(&loader, compute)?,
             #[cfg(not(any(feature = "cuda", feature = "host-kernels")))]
@@ -143,9 +154,20 @@ impl Model {
     /// # Errors
     /// If the batch exceeds the maximum size of a step, a token is outside the vocabulary, or another rank has left.
     pub fn submit(&self, batch: &PackedBatch) -> Result<Pending> {
+        self.submit_pass(batch, Pass::Model)
+    }
+
+    /// Submits a step like [`submit`](Self::submit), for a part of the model.
+    ///
+    /// # Errors
+    /// Those of [`submit`](Self::submit). A CPU has no [`Pass::LoadCheck`].
+    pub fn submit_pass(&self, batch: &PackedBatch, pass: Pass) -> Result<Pending> {
         let batch = if self.has_default_adapter { &batch.with_default_adapter() } else { batch };
         self.check(batch)?;
 
+        if pass == Pass::LoadCheck {
+            return self.forward.submit_load_check(batch);
+        }
         let Some(gate) = &self.config.gate else { return self.forward.submit(batch) };
         // a gated head also needs the row at which each prompt ends
         let (gates, batch) = Gates::new(batch, &gate.response_start, self.config.outputs() - 1);

@@ -5,6 +5,8 @@
 //   FAKE_CUBLASLT_ALGORITHMS  number of algorithms, from the first (by default only the suitable ones)
 //   FAKE_CUBLASLT_VERSION     the reported version (130000)
 //   FAKE_CUBLASLT_TARGET_FLIPS  if set, the last bit of the results flips with a target number of multiprocessors
+//
+// The first matmul of each size counts as a call of "cublasLtLoadKernel", for which tests can inject a fault.
 #include "fake.h"
 
 #include <algorithm>
@@ -12,7 +14,9 @@
 #include <cstdint>
 #include <cstdlib>
 #include <cstring>
+#include <set>
 #include <thread>
+#include <vector>
 
 extern "C" void assay_host_matmul(int dtype, const void* weight, const void* x, void* out, const size_t* shape);
 
@@ -124,6 +128,21 @@ bool understand(const void* of, const void* a_layout, const void* b_layout, cons
 
 bool aligned(const void* address, size_t to) { return reinterpret_cast<uintptr_t>(address) % to == 0; }
 
+// Returns true if this is the first matmul with these properties on the current GPU.
+bool is_new(std::vector<uint64_t> properties) {
+    static auto& lock = *new std::mutex;
+    static auto& seen = *new std::set<std::vector<uint64_t>>;
+    properties.push_back(fake::device());
+    std::lock_guard guard(lock);
+    return seen.insert(properties).second;
+}
+
+// Returns true if memory has never been written. The fake driver fills it with bytes that are NaN in every type.
+bool is_unset(const void* address, size_t bytes) {
+    const auto* start = static_cast<const unsigned char*>(address);
+    return std::all_of(start, start + bytes, [](unsigned char byte) { return byte == 0xff; });
+}
+
 void flip_last_bits(void* out, size_t first, size_t end, size_t size) {
     for (size_t i = first; i < end; i++) static_cast<unsigned char*>(out)[i * size] ^= 1;
 }
@@ -138,6 +157,7 @@ size_t cublasLtGetVersion() {
 }
 
 int cublasLtCreate(void** handle) {
+    if (const int status = fake::strike(__func__)) return status;
     if (fake::device() < 0) REFUSE(NOT_INITIALIZED, "the thread has no context");
     *handle = handles().add(std::make_shared<Handle>());
     return SUCCESS;
@@ -267,8 +287,13 @@ int cublasLtMatmul(void* handle, void* operation, const float* alpha, const void
     const bool flips = kind.flips_from != 0 && n >= kind.flips_from && n < kind.flips_below;
     const int target = operations().find(operation)->multiprocessors;
     const bool target_flips = target != 0 && getenv("FAKE_CUBLASLT_TARGET_FLIPS");
+    if (is_new({m, n, k, algorithm->type, algorithm->number, static_cast<uint64_t>(target)})) {
+        if (const int status = fake::strike("cublasLtLoadKernel")) return status;
+    }
     const size_t first = kind.kept, end = n - std::min<size_t>(n, kind.kept);
     const auto work = [=, m = m, n = n, k = k] {
+        // a product with NaN needs no computation
+        if (is_unset(a, m * k * size)) return memset(d, 0xff, m * n * size), 0;
         if (kind.large && n < FEW) std::this_thread::sleep_for(SLOW);
         memset(workspace, 0xff, kind.workspace);
         const size_t shape[3] = {n, m, k};

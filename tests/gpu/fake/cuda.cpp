@@ -5,6 +5,8 @@
 // Environment variables for tests:
 //   FAKE_CUDA_DEVICES  number of GPUs (1)
 //   FAKE_CUDA_MEMORY   memory of each GPU in bytes (4 GiB)
+//   FAKE_CUDA_VERSION  the version of CUDA that the driver supports (13000)
+//   FAKE_CUDA_IDLE     the start of the names of kernels that do nothing on the last GPU
 //   FAKE_CUDA_FAULT    a file that injects a fault when it is created: see `Faults`
 //   FAKE_CUDA_REPORT   the file for incorrect use of the driver, and for objects that are left at the end
 //   FAKE_CUDA_TIMELINE the file for the operations of each stream: "GPU STREAM FROM TO WHAT", in microseconds
@@ -34,7 +36,7 @@ namespace {
 enum Result {
     SUCCESS = 0, INVALID_VALUE = 1, OUT_OF_MEMORY = 2, NOT_INITIALIZED = 3, INVALID_DEVICE = 101, INVALID_CONTEXT = 201,
     INVALID_HANDLE = 400, NOT_FOUND = 500, NOT_READY = 600, ILLEGAL_ADDRESS = 700, LAUNCH_OUT_OF_RESOURCES = 701,
-    LAUNCH_FAILED = 719,
+    LAUNCH_FAILED = 719, UNSUPPORTED_PTX_VERSION = 222,
 };
 
 constexpr size_t ALIGNMENT = 256, PLAIN_SHARED = 48 << 10, MOST_SHARED = 227 << 10;
@@ -167,7 +169,8 @@ struct Memory {
 
 // An injected fault. The file contains "FUNCTION N CODE": the Nth call from now on returns the code. With "late" behind
 // it, a kernel launch succeeds and the GPU fails with the code. With "gpu1" behind it, only the calls of threads that
-// use GPU 1 count. A new file replaces the last fault.
+// use GPU 1 count. If FUNCTION is the name of a kernel, that launch succeeds and computes nothing. A new file replaces
+// the last fault.
 struct Faults {
     std::mutex lock;
     std::string function, when;
@@ -310,7 +313,13 @@ extern "C" {
 
 // === the driver, GPUs and contexts ===
 
+int cuDriverGetVersion(int* version) {
+    *version = static_cast<int>(variable("FAKE_CUDA_VERSION", 13000));
+    return SUCCESS;
+}
+
 int cuInit(unsigned flags) {
+    if (const int code = fake::strike(__func__)) return code;
     driver().initialised = true;
     return flags == 0 ? SUCCESS : INVALID_VALUE;
 }
@@ -360,6 +369,7 @@ int cuDeviceGetAttribute(int* value, int attribute, int device) {
 }
 
 int cuDevicePrimaryCtxRetain(void** context, int device) {
+    if (const int code = fake::strike(__func__)) return code;
     if (device < 0 || device >= static_cast<int>(driver().contexts.size())) REFUSE(INVALID_DEVICE, "no such GPU");
     *context = driver().contexts[device].get();
     return SUCCESS;
@@ -587,6 +597,10 @@ int cuMemcpyDtoDAsync_v2(void* to, const void* from, size_t bytes, void* of) {
 int cuModuleLoadData(void** handle, const void* image) {
     ENTER();
     if (!image) REFUSE(INVALID_VALUE, "no image");
+    // PTX begins with a comment. The drivers of CUDA 12 read versions below 9.
+    const auto* text = static_cast<const char*>(image);
+    const bool too_new = text[0] == '/' && variable("FAKE_CUDA_VERSION", 13000) < 13000 && !strstr(text, "\n.version 8.");
+    if (too_new) REFUSE(UNSUPPORTED_PTX_VERSION, "PTX of a later CUDA");
     *handle = driver().modules.add(std::make_shared<Module>(Module{context}));
     return SUCCESS;
 }
@@ -646,6 +660,9 @@ int cuLaunchKernel(void* handle, unsigned grid_x, unsigned grid_y, unsigned grid
     if (shared > function->most_shared) REFUSE(INVALID_VALUE, function->name + ": more shared memory than it may have");
     std::vector<uint64_t> arguments(function->bytes / sizeof(uint64_t));
     memcpy(arguments.data(), parameters[0], function->bytes);
+    if (driver().faults.strike(function->name.c_str(), false)) return SUCCESS;
+    static const char* idle = getenv("FAKE_CUDA_IDLE");
+    if (idle && context == driver().contexts.back().get() && function->name.rfind(idle, 0) == 0) return SUCCESS;
     const int fault = driver().faults.strike(__func__, true);
     stream->add(function->name, [=, arguments = std::move(arguments)] {
         const unsigned shape[5] = {grid_x, grid_y, block_x, shared, static_cast<unsigned>(arguments.size())};

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 use tests::repo_root;
 
 use crate::tools::locked_folder;
+use crate::up::UpServer;
 
 /// A library: its source, and the names under which programs load it.
 struct FakeLibrary {
@@ -39,6 +40,7 @@ pub(crate) struct Machine {
     variables: Vec<(&'static str, String)>,
     missing: Option<&'static str>,
     junk: Option<&'static str>,
+    has_cublaslt_12: bool,
     fault: Option<String>,
     excused: Vec<&'static str>,
 }
@@ -47,7 +49,15 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) fn with_gpus(gpus: usize) -> Self {
-        Self { gpus, variables: Vec::new(), missing: None, junk: None, fault: None, excused: Vec::new() }
+        Self {
+            gpus,
+            variables: Vec::new(),
+            missing: None,
+            junk: None,
+            has_cublaslt_12: false,
+            fault: None,
+            excused: Vec::new(),
+        }
     }
 
     /// Sets a variable for the fakes. tests/gpu/fake lists them.
@@ -65,6 +75,12 @@ impl Machine {
     /// Adds an invalid file under a name that a program might use for another version of a library.
     pub(crate) fn with_junk(mut self, library: &'static str) -> Self {
         self.junk = Some(library);
+        self
+    }
+
+    /// Adds the fake of cuBLASLt under its name in CUDA 12.
+    pub(crate) fn with_cublaslt_12(mut self) -> Self {
+        self.has_cublaslt_12 = true;
         self
     }
 
@@ -91,7 +107,8 @@ impl Machine {
         let thread = std::thread::current();
         let test = thread.name().expect("the thread of a test has its name");
         let mut command = Command::new("timeout");
-        command.arg(TEST_TIMEOUT).arg(std::env::current_exe().unwrap()).args(["--exact", test]);
+        // not the path of the program, which a build may replace while the tests run
+        command.arg(TEST_TIMEOUT).arg(format!("/proc/{}/exe", std::process::id())).args(["--exact", test]);
         let stdout = self.expect_success(command);
         assert!(stdout.contains("1 passed"), "there is no test {test}: {stdout}");
     }
@@ -114,8 +131,31 @@ impl Machine {
         (output.status.code(), text(&output.stderr))
     }
 
+    /// Runs `assay up` on the machine during `body`, and checks that the report is empty.
     #[track_caller]
-    fn output(&self, mut command: Command) -> Output {
+    pub(crate) fn serve(&self, model: &Path, flags: &[&str], body: impl FnOnce(&UpServer)) {
+        self.serve_command(UpServer::command(model, flags), body);
+    }
+
+    /// Does the same for any command of `assay up` that logs its addresses.
+    #[track_caller]
+    pub(crate) fn serve_command(&self, mut command: Command, body: impl FnOnce(&UpServer)) {
+        let folder = self.prepare(&mut command);
+        body(&UpServer::from_command(command));
+        self.check_report(&folder, "");
+    }
+
+    /// Runs a program on the machine, and checks that the report is empty.
+    #[track_caller]
+    pub(crate) fn output(&self, mut command: Command) -> Output {
+        let folder = self.prepare(&mut command);
+        let output = command.output().unwrap();
+        self.check_report(&folder, &format!("{}\n{}", text(&output.stdout), text(&output.stderr)));
+        output
+    }
+
+    /// Makes a command run on the machine. Returns the folder with its files.
+    fn prepare(&self, command: &mut Command) -> TempDir {
         let folder = tempfile::tempdir().unwrap();
         let report = folder.path().join("report");
         command.env("LD_LIBRARY_PATH", self.libraries(&folder)).env("FAKE_CUDA_DEVICES", self.gpus.to_string());
@@ -124,22 +164,26 @@ impl Machine {
         if let Some(fault) = &self.fault {
             std::fs::write(folder.path().join("fault"), fault).unwrap();
         }
+        folder
+    }
 
-        let output = command.output().unwrap();
-        let report = std::fs::read_to_string(report).unwrap_or_default();
+    /// Checks that the report has only permitted lines. `printed` is the output of the program.
+    #[track_caller]
+    fn check_report(&self, folder: &TempDir, printed: &str) {
+        let report = std::fs::read_to_string(folder.path().join("report")).unwrap_or_default();
         let is_excused = |line: &&str| self.excused.iter().any(|excuse| line.contains(excuse));
         let lines: Vec<&str> = report.lines().filter(|line| !is_excused(line)).collect();
-        let stdout = text(&output.stdout);
-        let stderr = text(&output.stderr);
-        assert!(lines.is_empty(), "the driver complains:\n{}\n{stdout}\n{stderr}", lines.join("\n"));
-        output
+        assert!(lines.is_empty(), "the driver complains:\n{}\n{printed}", lines.join("\n"));
     }
 
     /// Returns the folder with the libraries. A missing library is replaced by an invalid file, so that the system's
     /// own is not found either.
     fn libraries(&self, folder: &TempDir) -> PathBuf {
-        if self.missing.is_none() && self.junk.is_none() {
-            return compiled_libraries().to_owned();
+        let cublaslt_12 = folder.path().join("libcublasLt.so.12");
+        if self.has_cublaslt_12 {
+            std::os::unix::fs::symlink(compiled_libraries().join("libcublasLt.so.13"), cublaslt_12).unwrap();
+        } else {
+            std::fs::write(cublaslt_12, "").unwrap();
         }
 
         for FakeLibrary { names, .. } in LIBRARIES {

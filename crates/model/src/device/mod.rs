@@ -10,9 +10,11 @@ mod adapters;
 #[cfg(feature = "trial")]
 pub(crate) mod algorithm_trial;
 mod buffers;
+#[cfg(any(feature = "cuda", feature = "trial"))]
 pub(crate) mod checks;
 #[cfg(feature = "cuda")]
 pub(crate) mod cuda;
+#[cfg(any(feature = "cuda", feature = "trial"))]
 pub(crate) mod hash;
 #[cfg(feature = "host-kernels")]
 pub(crate) mod host;
@@ -24,6 +26,7 @@ mod memory;
 mod model;
 pub(crate) mod plan;
 mod reduce;
+mod shared;
 pub(crate) mod source;
 mod walks;
 
@@ -117,6 +120,11 @@ pub(crate) trait Device: Send + Sync {
     /// Copies `len` bytes to the device. `read` writes them to a buffer of the device's choice. Used for weights from
     /// files.
     fn upload_read(&self, to: DeviceAddress, len: usize, read: FillBuffer<'_>) -> Result<()>;
+
+    /// Waits until the copies of [`Self::upload_read`] are complete.
+    fn wait_for_uploads(&self) -> Result<()> {
+        Ok(())
+    }
 
     /// Waits for all enqueued operations, then copies from the device.
     fn download(&self, from: DeviceAddress, bytes: &mut [u8]) -> Result<()>;

@@ -85,6 +85,8 @@ pub struct OperationTotal {
 pub struct DeviceDescription {
     /// Name and architecture, such as "NVIDIA H200, sm_90".
     pub name: String,
+    /// Number of GPUs of the machine.
+    pub gpus: usize,
     /// Free memory in bytes.
     pub free: usize,
     /// Total memory in bytes.
@@ -138,10 +140,19 @@ pub fn describe(device: Device) -> Result<DeviceDescription> {
             let (free, total) =
                 memory.map_err(|error| Error::Device(format!("cannot query the GPU's memory: {error}")))?;
             let nccl = collective::Nccl::available().unwrap_or_else(|error| error.to_string());
-            Ok(DeviceDescription { name: gpu.name()?, free, total, nccl, libraries: loaded_libraries() })
+            let gpus = collective::driver::CudaDriver::get().map_or(0, |driver| driver.start().unwrap_or(0));
+            Ok(DeviceDescription {
+                name: gpu.name()?,
+                gpus,
+                free,
+                total,
+                nccl,
+                libraries: crate::cuda_machine::loaded_libraries(),
+            })
         }
         Device::HostKernels => Ok(DeviceDescription {
             name: "the CPU as a device".to_owned(),
+            gpus: 0,
             free: 0,
             total: 0,
             nccl: "the CPU has none".to_owned(),
@@ -149,16 +160,6 @@ pub fn describe(device: Device) -> Result<DeviceDescription> {
         }),
         _ => Err(unsupported(device)),
     }
-}
-
-/// Returns the paths of NVIDIA's libraries that this process has loaded, from /proc. Empty if that cannot be read.
-#[cfg(feature = "cuda")]
-fn loaded_libraries() -> Vec<String> {
-    let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
-    let files = maps.lines().filter_map(|line| line.find('/').map(|start| &line[start..]));
-    let libraries = ["libcuda.so", "libcublasLt.so", "libnccl.so"];
-    let nvidia_files = files.filter(|file| libraries.iter().any(|library| file.contains(library)));
-    nvidia_files.map(str::to_owned).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Compares every kernel with float64 on random numbers, in f32, bf16 and f16. `only` limits this to the kernels whose
@@ -203,7 +204,7 @@ pub fn random_weights(device: Device, dtype: Dtype, name: &str, count: usize) ->
 pub fn check_nccl(device: Device) -> Result<Vec<&'static str>> {
     match device {
         #[cfg(feature = "cuda")]
-        Device::Cuda(ordinal) => nccl_check::check_operations(ordinal),
+        Device::Cuda(ordinal) => nccl_check::check_operations(&[ordinal]),
         _ => Err(unsupported(device)),
     }
 }
@@ -234,7 +235,7 @@ impl Trial {
     /// # Errors
     /// Those of [`PreparedDevice::load`].
     pub fn random(compute: Compute, config: &Config, adapters: usize) -> Result<Self> {
-        Self::prepare(compute, config, Arc::new(Solo))?.load_source(WeightSource::Random { adapters })
+        Self::prepare(compute, config, Arc::new(Solo))?.load_random(adapters)
     }
 
     /// Returns the settings of the model.
@@ -308,6 +309,14 @@ impl PreparedDevice {
     pub fn load(self, files: &[PathBuf]) -> Result<Trial> {
         let weights = Weights::open(files)?;
         self.load_source((&weights).into())
+    }
+
+    /// Generates the rank's shard of the weights of [`Trial::random`].
+    ///
+    /// # Errors
+    /// Those of [`load`](Self::load).
+    pub fn load_random(self, adapters: usize) -> Result<Trial> {
+        self.load_source(WeightSource::Random { adapters })
     }
 
     fn load_source(self, source: WeightSource<'_>) -> Result<Trial> {

@@ -8,16 +8,19 @@ use clap::{FromArgMatches as _, Subcommand};
 
 use crate::args::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
 use crate::serve;
+use crate::settings::Devices;
 
 /// Check a deployment: list what works, what does not, and how to fix it
 ///
 /// Put `assay check` in front of the flags that start a gateway or a shard, on its machine or in its
-/// pod. With --endpoint it checks gateways from outside, as clients see them:
+/// pod. With --endpoint it checks gateways from outside, as clients see them. With --device it checks GPUs,
+/// and prints a report for an issue:
 ///
 ///     assay check gateway --config gateway.toml
 ///     assay check shard --config shard.toml --replica a
 ///     kubectl exec POD -- assay check --pid 1
 ///     assay check --endpoint https://reward.lab:7600
+///     assay check --device cuda
 ///
 /// It starts and downloads nothing. It writes to etcd to measure the latency, and removes that again.
 /// The exit status is 0 if nothing is wrong, 1 if something is, and 2 for a wrong call.
@@ -37,6 +40,10 @@ pub(crate) struct Check {
     /// Check the running gateway or shard with this process id, using its own flags; in a container it is 1
     #[arg(long, value_name = "PID", conflicts_with = "endpoint")]
     pub(super) pid: Option<u32>,
+
+    /// Check the driver, libraries and kernels without a model: cuda for all GPUs, cuda:N from GPU N on, or cuda:N,M,...
+    #[arg(long, value_name = "DEVICE", conflicts_with_all = ["endpoint", "pid"])]
+    pub(super) device: Option<Devices>,
 
     /// Print one JSON object
     #[arg(long, global = true)]

@@ -69,6 +69,13 @@ impl fmt::Display for Severity {
 
 // === impl Section ===
 
+impl Section {
+    /// Returns true if something is wrong.
+    pub(super) fn has_errors(&self) -> bool {
+        self.findings.iter().any(|finding| finding.severity == Severity::Error)
+    }
+}
+
 impl fmt::Display for Section {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.title)?;

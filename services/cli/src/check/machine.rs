@@ -17,8 +17,6 @@ use crate::settings::{ShardSettings, check_nccl};
 
 /// File in which Linux shows the version of the loaded NVIDIA driver.
 const DRIVER_VERSION_FILE: &str = "/sys/module/nvidia/version";
-/// The oldest major version of the driver that supports CUDA 13.
-const MIN_DRIVER_VERSION: u32 = 580;
 /// File descriptors for files, etcd, workers and logs, in addition to those for connections.
 const RESERVED_DESCRIPTORS: u64 = 256;
 
@@ -45,9 +43,11 @@ fn check_gpus(settings: &ShardSettings) -> Vec<Finding> {
         return Vec::new();
     }
 
-    let mut findings = vec![judge_driver(std::fs::read_to_string(DRIVER_VERSION_FILE).ok().as_deref())];
-    findings.extend(gpus.iter().map(check_device));
-    if let Err(error) = check_nccl(&gpus, settings.tensor_parallel.get()) {
+    let world_size = settings.tensor_parallel.get();
+    let driver = kernel_module_version().map(|version| Finding::ok(format!("NVIDIA driver {version}")));
+    let mut findings = Vec::from_iter(driver);
+    findings.extend(gpus.iter().map(|compute| check_device(compute, world_size)));
+    if let Err(error) = check_nccl(&gpus, world_size) {
         findings.push(Finding::error(error.to_string(), "docs/gpu.md#errors"));
     }
     findings
@@ -106,26 +106,15 @@ fn judge_descriptor_limit(limit: Option<u64>, connections: u64) -> Finding {
     }
 }
 
-/// Returns the finding for a version of the NVIDIA driver; None if no driver is loaded.
-fn judge_driver(version: Option<&str>) -> Finding {
-    let hint = format!(
-        "install driver {MIN_DRIVER_VERSION} or newer on the machine itself (docs/kubernetes.md#what-has-to-be-there)"
-    );
-    let Some(version) = version.map(str::trim) else {
-        return Finding::error("no NVIDIA driver is loaded", hint);
-    };
-
-    match version.split('.').next().and_then(|major| major.parse::<u32>().ok()) {
-        Some(major) if major < MIN_DRIVER_VERSION => {
-            Finding::error(format!("NVIDIA driver {version} is too old"), hint)
-        }
-        _ => Finding::ok(format!("NVIDIA driver {version}")),
-    }
+/// Returns the version of the loaded NVIDIA driver. It does not tell the version of CUDA, which cuda-compat can raise.
+pub(super) fn kernel_module_version() -> Option<String> {
+    Some(std::fs::read_to_string(DRIVER_VERSION_FILE).ok()?.trim().to_owned())
 }
 
-fn check_device(compute: &Compute) -> Finding {
-    match compute.check_available() {
-        Ok(()) => Finding::ok(format!("{} can be used", compute.device)),
+fn check_device(compute: &Compute, world_size: usize) -> Finding {
+    match compute.check_start(world_size) {
+        Ok(None) => Finding::ok(format!("{} can be used", compute.device)),
+        Ok(Some(warning)) => Finding::warning(format!("{}: {warning}", compute.device), "docs/gpu.md#errors"),
         Err(error) => Finding::error(format!("{}: {error}", compute.device), "docs/gpu.md#errors"),
     }
 }

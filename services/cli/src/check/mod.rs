@@ -2,6 +2,8 @@
 //!
 //! Each check has a file and a line in [`CHECKS`]. Its function `inspect` gathers facts about the [`Deployment`]. Pure
 //! functions named `judge_...` turn these facts into findings, so that tests can call them.
+//!
+//! With `--device`, only [`gpus`] runs, which needs no deployment.
 
 pub(crate) mod args;
 mod certificates;
@@ -11,6 +13,7 @@ mod etcd;
 mod expiry;
 mod finding;
 mod gateways;
+mod gpus;
 mod leaders;
 mod machine;
 mod model;
@@ -60,20 +63,25 @@ struct CheckReport {
     /// True if nothing is wrong.
     ok: bool,
     sections: Vec<Section>,
+    /// True if sections are not printed as they are added.
+    #[serde(skip)]
+    is_silent: bool,
 }
 
 /// Runs the command. `parser` is the tree of all commands: it reads the flags of the process of `--pid`.
 pub(crate) fn run(args: &Check, parser: clap::Command) -> Result<ExitCode> {
     ensure!(args.pid.is_none() || args.service.is_none(), "--pid cannot be combined with `gateway` or `shard`");
-
-    let running = args.pid.map(|pid| Check::from_process(pid, parser)).transpose()?;
-    let deployment = Deployment::new(running.as_ref().unwrap_or(args))?;
     ensure!(
-        deployment.service.is_some() || !deployment.gateways.is_empty(),
-        "nothing to check: give `gateway` or `shard` with their flags, --pid, or --endpoint"
+        args.device.is_none() || args.service.is_none(),
+        "--device checks GPUs alone: leave out `gateway` or `shard`, or put --device after `shard`"
     );
 
-    let report = runtime()?.block_on(run_checks(&deployment, args.json))?;
+    let mut report = CheckReport { ok: true, sections: Vec::new(), is_silent: args.json };
+    match &args.device {
+        Some(devices) => gpus::inspect(devices, &mut |section| report.add(section))?,
+        None => check_deployment(args, parser, &mut report)?,
+    }
+
     if args.json {
         screen::print(&(serde_json::to_string_pretty(&report)? + "\n"))?;
     } else {
@@ -82,30 +90,40 @@ pub(crate) fn run(args: &Check, parser: clap::Command) -> Result<ExitCode> {
     Ok(ExitCode::from(if report.ok { 0 } else { crate::EXIT_SOME_FAILED }))
 }
 
-/// Runs the checks in order. Prints each section as soon as it is known, unless `is_silent`.
-async fn run_checks(deployment: &Deployment, is_silent: bool) -> Result<CheckReport> {
-    let mut sections = Vec::new();
-    for (title, inspect) in CHECKS {
-        let findings = inspect(deployment).await;
-        if findings.is_empty() {
-            continue;
-        }
+/// Runs [`CHECKS`] in order.
+fn check_deployment(args: &Check, parser: clap::Command, report: &mut CheckReport) -> Result<()> {
+    let running = args.pid.map(|pid| Check::from_process(pid, parser)).transpose()?;
+    let deployment = Deployment::new(running.as_ref().unwrap_or(args))?;
+    ensure!(
+        deployment.service.is_some() || !deployment.gateways.is_empty(),
+        "nothing to check: give `gateway` or `shard` with their flags, --pid, --endpoint, or --device"
+    );
 
-        let section = Section { title, findings };
-        if !is_silent {
-            screen::print(&section.to_string())?;
+    runtime()?.block_on(async {
+        for (title, inspect) in CHECKS {
+            report.add(Section { title, findings: inspect(&deployment).await })?;
         }
-        sections.push(section);
-    }
-
-    let has_errors =
-        sections.iter().flat_map(|section| &section.findings).any(|finding| finding.severity == Severity::Error);
-    Ok(CheckReport { ok: !has_errors, sections })
+        Ok(())
+    })
 }
 
 // === impl CheckReport ===
 
 impl CheckReport {
+    /// Adds a section if it has findings, and prints it at once.
+    fn add(&mut self, section: Section) -> Result<()> {
+        if section.findings.is_empty() {
+            return Ok(());
+        }
+        if !self.is_silent {
+            screen::print(&section.to_string())?;
+        }
+
+        self.ok &= !section.has_errors();
+        self.sections.push(section);
+        Ok(())
+    }
+
     fn count(&self, severity: Severity) -> usize {
         self.sections
             .iter()

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use client::Endpoint;
 use dispatch::Routing;
-use engine::{HostedModel, InProcessCluster, ModelSpec, Purpose, ReplicaSpec};
+use engine::{HostedModel, InProcessCluster, ModelSpec, ReplicaSpec};
 use gateway::{ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use shard::{Patience, StepCounters, WorkerOptions};
@@ -64,7 +64,7 @@ impl ClusterPlan {
         let step_tokens = args.step_tokens().get();
         let replica = replica_spec(args)?;
         let hub = args.hub.options();
-        let model = engine::open(&spec, &hub, Purpose::Compute)?;
+        let model = engine::open_for_replicas(&spec, &hub, [&replica])?;
 
         let max_length = args.limits.max_length_for(&model.main.config, step_tokens)?;
         let too_long_hint = if max_length < model.main.config.max_positions { TOO_LONG_HINT } else { MODEL_LIMIT_HINT };

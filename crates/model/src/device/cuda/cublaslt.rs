@@ -1,20 +1,20 @@
 //! Bindings for cuBLASLt, which is loaded at run time. Computes rows times transposed weights, both contiguous, with
 //! sums in f32.
 
+mod version;
+
 use std::ffi::{c_int, c_void};
 use std::ptr::{from_ref, null_mut};
 use std::sync::OnceLock;
 
 use architecture::Dtype;
+use collective::driver::CudaVersion;
 
+use self::version::{CublasVersion, MIN_VERSION, usable_majors};
+use super::start::{driver_version, installation_advice};
 use crate::device::DeviceAddress;
 use crate::error::{Error, Result};
 
-/// Names of the library. Only the versioned name, because the plain one may point to another version of a development
-/// package.
-const LIBRARY_NAMES: [&str; 1] = ["libcublasLt.so.13"];
-/// Major version that the declarations are written for. cublasLtGetVersion returns 130100 for 13.1.0.
-const MAJOR_VERSION: usize = 13;
 /// Number of algorithms that are requested at a time.
 const MAX_SUGGESTIONS: usize = 16;
 /// Size of the workspace in bytes, as NVIDIA recommends for Hopper (cuBLAS, cublasSetWorkspace).
@@ -39,7 +39,7 @@ const PREF_MIN_ALIGNMENT_BYTES: [c_int; 4] = [5, 6, 7, 8];
 type Handle = *mut c_void;
 
 collective::functions! {
-    /// The functions of cuBLASLt that are used, as declared in cublasLt.h of CUDA 13.
+    /// The functions of cuBLASLt that are used, as declared in cublasLt.h of CUDA 12 and 13.
     struct CublasLtLibrary {
         get_version: b"cublasLtGetVersion\0" () -> usize;
         create: b"cublasLtCreate\0" (*mut Handle) -> c_int;
@@ -123,31 +123,60 @@ pub(super) struct MatmulAddresses {
     pub(super) workspace: DeviceAddress,
 }
 
-/// Checks that the library is installed in the supported version.
-pub(super) fn check_installed() -> Result<()> {
-    library().map(drop)
+/// Loads the library and returns its version.
+///
+/// # Errors
+/// If no supported version that the driver can run is installed.
+pub(super) fn installed_version() -> Result<CublasVersion> {
+    library().map(version_of)
+}
+
+fn version_of(library: &CublasLtLibrary) -> CublasVersion {
+    // SAFETY: the function takes no arguments.
+    CublasVersion(unsafe { (library.get_version)() })
 }
 
 fn library() -> Result<&'static CublasLtLibrary> {
     static LIBRARY: OnceLock<Result<CublasLtLibrary, String>> = OnceLock::new();
-    let library = LIBRARY.get_or_init(|| {
-        let library = CublasLtLibrary::load(&LIBRARY_NAMES).map_err(|problem| {
-            format!(
-                "libcublasLt.so.13 is not found: install CUDA 13's cuBLAS, such as with the extra [cuda] of the wheel, \
-                 or add its folder to LD_LIBRARY_PATH ({problem})"
-            )
-        })?;
+    let driver = driver_version()?;
+    LIBRARY.get_or_init(|| load_library(driver)).as_ref().map_err(|problem| Error::Device(problem.clone()))
+}
 
-        // SAFETY: the function takes no arguments.
-        let version = unsafe { (library.get_version)() };
-        if version / 10_000 != MAJOR_VERSION {
-            return Err(format!(
-                "libcublasLt.so.13 reports version {version} instead of {MAJOR_VERSION}: reinstall cuBLAS 13"
-            ));
+/// Loads the latest major version that the driver can run. Only names with a version are tried, because the plain one
+/// may point to any version of a development package.
+fn load_library(driver: CudaVersion) -> Result<CublasLtLibrary, String> {
+    let mut problems = Vec::new();
+    for major in usable_majors(driver) {
+        match CublasLtLibrary::load(&[&library_name(major)]) {
+            Ok(library) => return check_version(version_of(&library), major).map(|()| library),
+            Err(problem) => problems.push(problem),
         }
-        Ok(library)
-    });
-    library.as_ref().map_err(|problem| Error::Device(problem.clone()))
+    }
+
+    let major = usable_majors(driver).next().unwrap_or(driver.major);
+    Err(format!(
+        "{} is not found: install CUDA {major}'s cuBLAS, {}; the driver supports CUDA {driver} ({})",
+        library_name(major),
+        installation_advice(driver),
+        problems.join("; ")
+    ))
+}
+
+fn library_name(major: u32) -> String {
+    format!("libcublasLt.so.{major}")
+}
+
+/// Checks the version that the library with the name of `major` reports.
+fn check_version(version: CublasVersion, major: u32) -> Result<(), String> {
+    let name = library_name(major);
+    if version.major() != major {
+        let number = version.number();
+        return Err(format!("{name} reports version {number} instead of {major}: reinstall cuBLAS {major}"));
+    }
+    if version < MIN_VERSION {
+        return Err(format!("{name} is cuBLAS {version}, which is too old: install {MIN_VERSION} or newer"));
+    }
+    Ok(())
 }
 
 /// Converts a status of the library. `operation` begins the message of the error.
@@ -166,14 +195,11 @@ impl CublasLt {
         let library = library()?;
         let mut handle = null_mut();
         // SAFETY: the pointer is valid for writing the handle.
-        check_status("cannot initialize cuBLASLt", unsafe { (library.create)(&raw mut handle) })?;
+        let status = unsafe { (library.create)(&raw mut handle) };
+        check_status("cannot initialize cuBLASLt", status).map_err(|error| {
+            Error::Device(format!("{error}; check that the GPU has free memory, and that cuBLAS fits the driver"))
+        })?;
         Ok(Self { library, handle })
-    }
-
-    /// Returns the library's version as a single number.
-    pub(super) fn version(&self) -> usize {
-        // SAFETY: the function takes no arguments.
-        unsafe { (self.library.get_version)() }
     }
 
     /// Returns the algorithms that the library suggests for a matmul, fastest first. Leaves out those that split the

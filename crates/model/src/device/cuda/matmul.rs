@@ -14,6 +14,7 @@
 
 #[cfg(feature = "trial")]
 mod algorithms;
+mod preload;
 mod tester;
 
 use std::collections::HashMap;
@@ -34,6 +35,8 @@ pub(super) struct Matmuls {
     library: CublasLt,
     workspace: Memory,
     dtype: Dtype,
+    /// Maximum number of rows of a step, padded to whole tiles.
+    step_rows: usize,
     /// Maximum number of rows in the trial of algorithms.
     max_rows: usize,
     /// Number of multiprocessors for matmuls while ranks communicate. None if NCCL has no reserved ones.
@@ -76,6 +79,8 @@ struct Choice {
     beside_nccl: Option<Algorithm>,
     /// Hash of results, which identifies the order of additions.
     bits: u32,
+    /// Number of rows up to which each size has run once.
+    preloaded_rows: usize,
 }
 
 /// Numbers of rows for which algorithms are requested: a full step first, smaller ones if none of its algorithms
@@ -122,17 +127,13 @@ impl Matmuls {
             library: CublasLt::new()?,
             workspace: gpu.allocate(WORKSPACE_BYTES)?,
             dtype,
+            step_rows: step_tokens.next_multiple_of(MATMUL_ROWS),
             max_rows: step_tokens.max(MIN_TRIAL_ROWS).next_multiple_of(MATMUL_ROWS),
             multiprocessors_beside_nccl: nccl_multiprocessors
                 .map(|count| other_multiprocessors(gpu, count))
                 .transpose()?,
             choices: gpu.choices(),
         })
-    }
-
-    /// Returns the library's version as a single number.
-    pub(super) fn version(&self) -> usize {
-        self.library.version()
     }
 
     /// Enqueues a matmul. `x` and `out` must be padded to whole tiles of rows. The content of the padding does not
@@ -161,12 +162,7 @@ impl Matmuls {
     /// trial needs memory.
     fn choice(&self, device: &CudaDevice, shape: WeightShape) -> Result<Choice> {
         let mut choices = self.choices.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = ChoiceKey {
-            dtype: self.dtype,
-            shape,
-            max_rows: self.max_rows,
-            multiprocessors_beside_nccl: self.multiprocessors_beside_nccl,
-        };
+        let key = self.choice_key(shape);
         if let Some(choice) = choices.get(&key) {
             return Ok(*choice);
         }
@@ -174,6 +170,15 @@ impl Matmuls {
         let choice = self.choose(device, shape)?;
         choices.insert(key, choice);
         Ok(choice)
+    }
+
+    fn choice_key(&self, shape: WeightShape) -> ChoiceKey {
+        ChoiceKey {
+            dtype: self.dtype,
+            shape,
+            max_rows: self.max_rows,
+            multiprocessors_beside_nccl: self.multiprocessors_beside_nccl,
+        }
     }
 
     fn choose(&self, device: &CudaDevice, shape: WeightShape) -> Result<Choice> {
@@ -192,7 +197,7 @@ impl Matmuls {
         let find_beside_nccl = |multiprocessors| self.find_beside_nccl(&tester, shape, reference, multiprocessors);
         let beside_nccl = self.multiprocessors_beside_nccl.map(find_beside_nccl).transpose()?;
 
-        Ok(Choice { reference, small, beside_nccl, bits })
+        Ok(Choice { reference, small, beside_nccl, bits, preloaded_rows: 0 })
     }
 
     /// Returns the first algorithm that has the bits of the reference on fewer multiprocessors, in steps of any size.

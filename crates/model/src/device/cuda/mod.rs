@@ -1,6 +1,6 @@
 //! The device implementation for NVIDIA GPUs. It consists of:
 //! - one stream for computation and one for the communication between ranks
-//! - kernels from the fat binary that the build script creates
+//! - kernels that the build script compiles
 //! - matmuls by cuBLASLt
 //! - NCCL between ranks
 //!
@@ -9,11 +9,13 @@
 
 mod collective_stream;
 mod cublaslt;
+mod image;
+pub(crate) mod machine;
 mod matmul;
-#[cfg(feature = "trial")]
 pub(crate) mod nccl_check;
 mod slot;
 mod staging;
+mod start;
 #[cfg(feature = "trial")]
 pub(crate) mod timestamps;
 
@@ -23,14 +25,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use architecture::Dtype;
 use collective::driver::{
-    CudaContext, CudaDriver, CudaFunction, CudaModule, CudaStream, DriverError, EventKind, LaunchConfig, PinnedMemory,
+    CudaContext, CudaFunction, CudaModule, CudaStream, DriverError, EventKind, LaunchConfig, PinnedMemory,
 };
 use collective::{Collective, Nccl, RowFormat, RowSplit};
 
 use self::collective_stream::CollectiveStream;
+use self::image::KernelImage;
 use self::matmul::{ChoiceCache, Matmuls, Operands};
 use self::slot::CudaSlot;
 use self::staging::Staging;
+use self::start::{FREE_MEMORY_ADVICE, start_failed};
 use super::{
     Device, DeviceAddress, Enqueue, FillBuffer, Launch, Matrix, Memory, Slot, SlotSizes, WeightShape, kernel_version,
     kernels,
@@ -40,8 +44,6 @@ use crate::compute::Compute;
 use crate::device::algorithm_trial::AlgorithmTrial;
 use crate::error::{Error, Result};
 
-/// The compiled kernels: machine code for sm_80 and sm_90, PTX for newer GPUs.
-static KERNEL_IMAGE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kernels.fatbin"));
 /// Minimum compute capability: Ampere, for bf16 on tensor cores and cp.async.
 const MIN_COMPUTE_CAPABILITY: (i32, i32) = (8, 0);
 /// Size of the shared memory that a kernel may use without setting an attribute.
@@ -49,8 +51,8 @@ const DEFAULT_SHARED_BYTES: usize = 48 << 10;
 
 /// Errors of the driver after which the GPU cannot be used again in this process (cuda.h, CUresult). A failed kernel
 /// invalidates the context. Failed hardware needs an administrator.
-const FATAL_ERROR_CODES: [u32; 17] =
-    [46, 214, 220, 226, 700, 702, 709, 710, 714, 715, 716, 717, 718, 719, 721, 810, 999];
+const FATAL_ERROR_CODES: [u32; 18] =
+    [46, 214, 220, 226, 700, 702, 709, 710, 714, 715, 716, 717, 718, 719, 721, 810, 911, 999];
 
 /// One rank's GPU.
 pub(crate) struct CudaDevice {
@@ -109,6 +111,16 @@ pub(super) fn failed(operation: &str) -> impl Fn(DriverError) -> Error + '_ {
     }
 }
 
+/// Loads NCCL and returns its version.
+fn nccl_version() -> Result<String> {
+    let advice = start::installation_advice(start::driver_version()?);
+    Nccl::available().map_err(|error| {
+        Error::Device(format!(
+            "{error}; ranks on GPUs need it: install NCCL, {advice}, or use --replicas instead of --tensor-parallel"
+        ))
+    })
+}
+
 // === impl Gpu ===
 
 impl Gpu {
@@ -117,21 +129,17 @@ impl Gpu {
     /// # Errors
     /// If a library, the driver or the GPU is missing, or the GPU is too old. The error names the cause.
     pub(crate) fn open(ordinal: usize) -> Result<Self> {
-        let driver = CudaDriver::get().map_err(|problem| {
-            Error::Device(format!(
-                "no NVIDIA driver: libcuda.so.1 is not found (check that the machine has a GPU and that the container \
-                 can access it): {problem}"
-            ))
-        })?;
-        cublaslt::check_installed()?;
-
-        let count = driver.start().map_err(failed("cannot initialize the NVIDIA driver"))?;
+        let count = start::count_gpus()?;
+        cublaslt::installed_version()?;
         if ordinal >= count {
             return Err(Error::Device(format!("there is no GPU {ordinal}: this machine has {count}")));
         }
 
-        let OpenGpu { context, choices } = OpenGpu::get(driver, ordinal)?;
-        let capability = context.compute_capability().map_err(failed("cannot query the GPU's compute capability"))?;
+        let OpenGpu { context, choices } = OpenGpu::get(ordinal)?;
+        let stream = context.new_stream(0).map_err(failed("cannot create a stream"))?;
+        let gpu = Self { context, stream: Arc::new(stream), choices };
+
+        let capability = gpu.compute_capability()?;
         if capability < MIN_COMPUTE_CAPABILITY {
             let (major, minor) = capability;
             let (oldest, _) = MIN_COMPUTE_CAPABILITY;
@@ -139,9 +147,11 @@ impl Gpu {
                 "GPU {ordinal} has compute capability {major}.{minor}: {oldest}.0 (Ampere) or newer is needed"
             )));
         }
+        Ok(gpu)
+    }
 
-        let stream = context.new_stream(0).map_err(failed("cannot create a stream"))?;
-        Ok(Self { context, stream: Arc::new(stream), choices })
+    fn compute_capability(&self) -> Result<(i32, i32)> {
+        self.context.compute_capability().map_err(failed("cannot query the GPU's compute capability"))
     }
 
     fn choices(&self) -> Arc<ChoiceCache> {
@@ -179,8 +189,7 @@ impl Gpu {
     /// Returns the name and architecture, such as "NVIDIA H200, sm_90".
     pub(crate) fn name(&self) -> Result<String> {
         let name = self.context.name().map_err(failed("cannot query the GPU's name"))?;
-        let (major, minor) =
-            self.context.compute_capability().map_err(failed("cannot query the GPU's compute capability"))?;
+        let (major, minor) = self.compute_capability()?;
         Ok(format!("{name}, sm_{major}{minor}"))
     }
 
@@ -203,7 +212,7 @@ impl Gpu {
         let gib = |bytes: usize| bytes as f64 / f64::from(1 << 30);
         match self.context.memory() {
             Ok((free, total)) => Error::Device(format!(
-                "GPU {ordinal} has {:.2} of {:.2} GiB free, {:.2} GiB more are needed ({error})",
+                "GPU {ordinal} has {:.2} of {:.2} GiB free, {:.2} GiB more are needed ({error}); {FREE_MEMORY_ADVICE}",
                 gib(free),
                 gib(total),
                 gib(bytes)
@@ -217,13 +226,14 @@ impl Gpu {
 
 impl OpenGpu {
     /// Returns the state of a GPU. The first call for the GPU opens it.
-    fn get(driver: CudaDriver, ordinal: usize) -> Result<Self> {
+    fn get(ordinal: usize) -> Result<Self> {
         let mut open_gpus = OPEN_GPUS.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(gpu) = open_gpus.get(&ordinal) {
             return Ok(gpu.clone());
         }
 
-        let context = driver.open(ordinal).map_err(failed(&format!("GPU {ordinal} cannot be opened")))?;
+        let context =
+            start::load_driver()?.open(ordinal).map_err(start_failed(&format!("GPU {ordinal} cannot be opened")))?;
         let gpu = Self { context: Arc::new(context), choices: Arc::default() };
         open_gpus.insert(ordinal, gpu.clone());
         Ok(gpu)
@@ -245,7 +255,7 @@ impl CudaDevice {
             1 => None,
             _ => {
                 // checked before the weights are read, not at the first step
-                Nccl::available()?;
+                nccl_version()?;
                 Some(CollectiveStream::new(&gpu)?)
             }
         };
@@ -276,9 +286,12 @@ impl CudaDevice {
         let algorithms = self.matmuls.fingerprint(self, shapes)?;
         let name = self.gpu.name()?;
         let dtype = self.dtype;
-        let library = self.matmuls.version();
+        let library = cublaslt::installed_version()?.number();
         let kernels = kernel_version(world_size);
-        Ok(format!("cuda {name} {dtype} cublaslt={library} matmul={algorithms:08x} kernels={kernels} tp={world_size}"))
+        let compiler = KernelImage::for_driver()?.numerics_suffix();
+        Ok(format!(
+            "cuda {name} {dtype} cublaslt={library} matmul={algorithms:08x} kernels={kernels} tp={world_size}{compiler}"
+        ))
     }
 
     /// Runs [`Matmuls::trials`].
@@ -342,6 +355,10 @@ impl Device for CudaDevice {
         staging.upload(to, len, read)
     }
 
+    fn wait_for_uploads(&self) -> Result<()> {
+        self.gpu.check_alive()
+    }
+
     fn download(&self, from: DeviceAddress, bytes: &mut [u8]) -> Result<()> {
         // SAFETY: `from` is memory of this device. `bytes` is not used before the stream has been waited for.
         unsafe { self.gpu.stream.copy_to_host(bytes, from.0) }.map_err(failed("cannot copy from the GPU"))?;
@@ -375,7 +392,11 @@ impl Device for CudaDevice {
     }
 
     fn prepare_matmuls(&self, shapes: &[WeightShape]) -> Result<()> {
-        self.matmuls.fingerprint(self, shapes).map(drop)
+        self.matmuls.fingerprint(self, shapes)?;
+        if self.world_size() > 1 {
+            shapes.iter().try_for_each(|&shape| self.matmuls.preload(self, shape))?;
+        }
+        Ok(())
     }
 
     fn free_memory(&self) -> Result<Option<usize>> {
@@ -424,12 +445,7 @@ impl Module {
     /// Loads all kernels for `dtype` at once. Loading a kernel later would wait for all running kernels, which may be
     /// waiting for another rank.
     fn load(gpu: &Gpu, dtype: Dtype) -> Result<Self> {
-        // an allocation is aligned, unlike the static slice
-        let image = KERNEL_IMAGE.to_vec();
-        // SAFETY: the build script creates a complete image
-        let module = unsafe { gpu.context.load_module(&image) };
-        let module = module.map_err(failed("cannot load the kernels (driver 580 or newer is required)"))?;
-
+        let module = KernelImage::for_driver()?.load(&gpu.context)?;
         let loaded = Self { module: Arc::new(module), functions: Mutex::default() };
         kernels::names(dtype).iter().try_for_each(|name| loaded.find(name).map(drop))?;
         Ok(loaded)

@@ -1,17 +1,13 @@
-//! Tests the findings for limits, drivers and addresses.
+//! Tests the findings for limits and addresses.
 
 use super::*;
 use crate::check::finding::Severity;
 
 #[test]
-fn low_file_limits_and_old_or_missing_drivers_are_reported() {
+fn low_file_limits_are_reported() {
     assert_eq!(judge_descriptor_limit(None, 4096).severity, Severity::Ok);
     assert_eq!(judge_descriptor_limit(Some(65_536), 4096).severity, Severity::Ok);
     assert_eq!(judge_descriptor_limit(Some(4096), 4096).severity, Severity::Warning);
-
-    assert_eq!(judge_driver(Some("580.65.06\n")), Finding::ok("NVIDIA driver 580.65.06"));
-    assert_eq!(judge_driver(Some("535.183.01")).severity, Severity::Error);
-    assert_eq!(judge_driver(None).severity, Severity::Error);
 }
 
 #[tokio::test]

@@ -1,0 +1,121 @@
+//! Checks of this machine that need no model: a quick one before a download, and those of [`CudaMachine`].
+
+use std::sync::{Arc, OnceLock};
+
+use architecture::Dtype;
+use collective::Solo;
+
+use super::image::KernelImage;
+use super::start::{count_gpus, driver_version};
+use super::{CudaDevice, Gpu, cublaslt, nccl_check, nccl_version};
+use crate::compute::{Compute, Device};
+use crate::cuda_machine::{CudaMachine, DriverDescription, GpuReport};
+use crate::device::checks::{self, Check};
+use crate::error::{Error, Result};
+
+/// The major version of CUDA for which NVIDIA builds NCCL by default.
+const NCCL_CUDA_MAJOR: u32 = 13;
+
+/// This machine, with a started driver.
+pub(crate) struct LocalMachine {
+    driver: DriverDescription,
+}
+
+/// Loads everything that a rank needs before its weights. Returns a warning about a known fault, if there is one.
+///
+/// # Errors
+/// If something is missing or does not fit, with the remedy.
+pub(crate) fn check_start(ordinal: usize, compute: &Compute, world_size: usize) -> Result<Option<String>> {
+    let device = CudaDevice::open(ordinal, compute, Arc::new(Solo))?;
+    if world_size > 1 {
+        nccl_version()?;
+        check_nccl_fits_driver(ordinal)?;
+    }
+    known_fault(device.gpu())
+}
+
+/// Checks once that an older driver runs the installed NCCL. Its builds for CUDA 12 and 13 have the same name and
+/// version, so only a communicator tells them apart.
+fn check_nccl_fits_driver(ordinal: usize) -> Result<()> {
+    static PROBLEM: OnceLock<Option<String>> = OnceLock::new();
+    let driver = driver_version()?;
+    if driver.major >= NCCL_CUDA_MAJOR {
+        return Ok(());
+    }
+
+    let problem = PROBLEM.get_or_init(|| nccl_check::check_operations(&[ordinal]).err().map(|error| error.to_string()));
+    let Some(problem) = problem else { return Ok(()) };
+    Err(Error::Device(format!(
+        "{problem}; the driver supports CUDA {driver}, so NCCL must be a build for CUDA {0}, such as \
+         nvidia-nccl-cu{0}; NCCL_DEBUG=WARN shows other causes",
+        driver.major
+    )))
+}
+
+fn known_fault(gpu: &Gpu) -> Result<Option<String>> {
+    let (major, _) = gpu.compute_capability()?;
+    Ok(cublaslt::installed_version()?.known_fault(major))
+}
+
+// === impl LocalMachine ===
+
+impl LocalMachine {
+    /// Starts the driver.
+    pub(crate) fn open() -> Result<Self> {
+        let driver = DriverDescription {
+            gpus: count_gpus()?,
+            cuda_version: driver_version()?.to_string(),
+            kernels: KernelImage::for_driver()?.describe(),
+        };
+        Ok(Self { driver })
+    }
+}
+
+impl CudaMachine for LocalMachine {
+    fn driver(&self) -> &DriverDescription {
+        &self.driver
+    }
+
+    fn cublaslt_version(&self) -> Result<String> {
+        Ok(cublaslt::installed_version()?.to_string())
+    }
+
+    fn nccl_version(&self) -> Result<String> {
+        nccl_version()
+    }
+
+    fn check_gpu(&self, ordinal: usize) -> Result<GpuReport> {
+        let gpu = Gpu::open(ordinal)?;
+        let free_bytes = gpu.free_memory()?;
+
+        let mut results = Vec::new();
+        for dtype in Dtype::ALL {
+            let compute = Compute::new(Device::Cuda(ordinal), Some(dtype), 0)?;
+            results.extend(checks::run(&CudaDevice::open(ordinal, &compute, Arc::new(Solo))?, &[])?);
+        }
+
+        let (held, failed): (Vec<_>, Vec<_>) = results.iter().partition(|check| check.holds());
+        let fraction_of_limit = |check: &&Check| check.worst / (check.tolerance * check.largest);
+        Ok(GpuReport {
+            name: gpu.name()?,
+            free_bytes,
+            warning: known_fault(&gpu)?,
+            checks: results.len(),
+            largest_error: held.iter().map(fraction_of_limit).fold(0.0, f64::max),
+            failures: failed.into_iter().map(describe_failure).collect(),
+        })
+    }
+
+    fn check_transfers(&self, ordinals: &[usize]) -> Result<()> {
+        nccl_check::check_operations(ordinals).map(drop)
+    }
+}
+
+fn describe_failure(check: &Check) -> String {
+    format!(
+        "{}: the error is {:.2e}, at most {:.2e} is allowed",
+        check.name,
+        check.worst,
+        check.tolerance * check.largest
+    )
+}

@@ -1,0 +1,47 @@
+//! Runs each size of matmul once at load. cuBLASLt loads a kernel at its first use, and that waits for the GPU. In a
+//! step, NCCL's kernel on this GPU may at the same time wait for a rank of this process.
+
+use std::sync::PoisonError;
+
+use super::{Choice, Matmuls, Operands};
+use crate::device::cuda::CudaDevice;
+use crate::device::{Device, Matrix, WeightShape};
+use crate::error::Result;
+use crate::footprint::MATMUL_ROWS;
+
+impl Matmuls {
+    /// Multiplies weights of this shape with each number of rows that a step can have. Leaves out the sizes that an
+    /// earlier rank on this GPU has run.
+    pub(in crate::device::cuda) fn preload(&self, device: &CudaDevice, shape: WeightShape) -> Result<()> {
+        self.choice(device, shape)?;
+
+        // other ranks on the GPU wait, because this needs memory
+        let mut choices = self.choices.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(choice) = choices.get_mut(&self.choice_key(shape))
+            && choice.preloaded_rows < self.step_rows
+        {
+            self.run_new_sizes(device, shape, choice)?;
+            choice.preloaded_rows = self.step_rows;
+        }
+        Ok(())
+    }
+
+    fn run_new_sizes(&self, device: &CudaDevice, shape: WeightShape, choice: &Choice) -> Result<()> {
+        // the results are not used, so the inputs need no values
+        let WeightShape { output, input } = shape;
+        let allocate = |count: usize| device.allocate(count * self.dtype.size());
+        let weight = allocate(output * input)?;
+        let x = allocate(self.step_rows * input)?;
+        let out = allocate(self.step_rows * output)?;
+        let matrix = Matrix { weight: weight.address(), output, input };
+
+        let modes: &[bool] = if choice.beside_nccl.is_some() { &[false, true] } else { &[false] };
+        for rows in (choice.preloaded_rows + MATMUL_ROWS..=self.step_rows).step_by(MATMUL_ROWS) {
+            for &is_beside_nccl in modes {
+                let operands = Operands { matrix, x: x.address(), rows, out: out.address(), is_beside_nccl };
+                self.run(device, operands, choice.algorithm(&operands))?;
+            }
+        }
+        device.gpu().check_alive()
+    }
+}

@@ -34,6 +34,8 @@ use crate::replica;
 const MODEL: &str = "gemma2-v4";
 const STEP_TOKENS: usize = 2048;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time in which a worker finds a fault, on a busy machine.
+pub(crate) const FAILURE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time in which a leader learns of a new claim, on a busy machine.
 const CLAIM_NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -46,6 +48,12 @@ pub(crate) struct RunningWorker {
 impl RunningWorker {
     pub(crate) fn abort(&self) {
         self.task.abort();
+    }
+
+    /// Waits until the worker has failed, and returns its error.
+    #[cfg(all(feature = "cuda", target_os = "linux"))]
+    pub(crate) async fn error(self) -> shard::Error {
+        tokio::time::timeout(FAILURE_TIMEOUT, self.task).await.expect("the worker fails").unwrap().unwrap_err()
     }
 }
 
@@ -67,10 +75,12 @@ pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> Worke
         fingerprint: "f".to_owned(),
         fingerprints: Fingerprints::default(),
         text_digest: "t".to_owned(),
+        tool_template_digest: String::new(),
         adapter_rules: BTreeMap::new(),
         step_tokens: STEP_TOKENS,
         linger: Duration::ZERO,
         probe_tokens: shard::DEFAULT_PROBE_TOKENS,
+        known_answers: Vec::new(),
         advertise: None,
         patience: Patience { silence: Duration::from_secs(1), ..Patience::default() },
     }
@@ -254,6 +264,20 @@ async fn ranks_in_one_process_and_in_several_compute_the_same_bits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_renders_tools_needs_the_same_template_for_them() {
+    let registry = Registry::memory();
+    let _worker = start(&registry, WorkerOptions { tool_template_digest: "a".to_owned(), ..options(0..1, 1) }).await;
+    let leading = wait_for_serving(&registry, 0).await;
+
+    // released gateways refuse tools, and send no digest
+    for (digest, is_accepted) in [(None, true), (Some("a"), true), (Some("b"), false), (Some(""), false)] {
+        let tool_template_digest = digest.map(str::to_owned);
+        let hello = wire::GatewayHello { tool_template_digest, ..gateway_hello(&leading, Versions::CURRENT, "t") };
+        assert_eq!(attach_with_hello(&leading, hello).await.is_ok(), is_accepted, "{digest:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_adapter_is_offered_only_to_gateways_that_have_its_rules() {
     let mut options = options(0..1, 1);
     options.fingerprints.adapters = [("padded".into(), "g".into()), ("plain".into(), "h".into())].into();
@@ -306,6 +330,7 @@ pub(crate) async fn join(record: &RankRecord, hello: wire::WorkerHello) -> Resul
 /// Returns the hello of a worker with rank 1 of this leader's replica, which claimed it with this incarnation.
 pub(crate) fn worker_hello(record: &RankRecord, epoch: u64, incarnation: Incarnation) -> wire::WorkerHello {
     wire::WorkerHello {
+        can_check_at_load: true,
         protocol: Some(Versions::CURRENT.into()),
         epoch,
         first_rank: 1,

@@ -159,13 +159,22 @@ impl Checkpoint {
     }
 
     /// Returns the template for conversations with tools, if one is stored beside the model's or the adapter's own chat
-    /// template. No digest covers it, because models that have one must keep their fingerprints.
+    /// template. Only [`Self::tool_template_digest`] covers it, because released versions have the other digests without it.
     pub fn tool_template(&self) -> Option<PathBuf> {
         let template = self.chat_template.as_ref()?;
         let mut configs = [&self.config].into_iter().chain(self.adapter.iter().map(|adapter| &adapter.config));
         let is_own = configs.any(|config| config.with_file_name(CHAT_TEMPLATE) == *template);
 
         Some(template.with_file_name(TOOL_TEMPLATE)).filter(|path| is_own && path.is_file())
+    }
+
+    /// Returns the SHA-256 of the [template for tools](Self::tool_template), if there is one.
+    pub fn tool_template_digest(&self) -> Result<Option<Digest>, Error> {
+        let Some(path) = self.tool_template() else { return Ok(None) };
+
+        let mut hasher = Hasher::new("assay tool template 1");
+        hasher.add_part(TOOL_TEMPLATE, &std::fs::read(&path).map_err(Error::io(&path))?);
+        Ok(Some(Digest(hasher.finish())))
     }
 
     /// Returns all files of the checkpoint.

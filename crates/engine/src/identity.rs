@@ -50,6 +50,11 @@ pub fn numerics(config: &Config, computes: &[Compute], world_size: usize) -> Res
     Ok(first.clone())
 }
 
+/// Returns the text that stands for a template for tools in a hash; empty if there is none.
+fn describe_tool_template(digest: Option<Digest>) -> String {
+    digest.map(|digest| format!(" tool template={digest}")).unwrap_or_default()
+}
+
 // === impl OpenModel ===
 
 impl OpenModel {
@@ -97,11 +102,18 @@ impl OpenModel {
         Ok(self.main.checkpoint.text_digest()?.with_text(&rules).to_string())
     }
 
+    /// Returns the digest of the template for tools; empty if that is no file of its own.
+    pub fn tool_template_digest(&self) -> String {
+        self.tool_template.map(|digest| digest.to_string()).unwrap_or_default()
+    }
+
     /// Returns a digest of the rules of each named adapter whose conversations become other tokens than those of the base.
     pub fn adapter_rules(&self) -> BTreeMap<String, String> {
         let mut digests = BTreeMap::new();
         for (name, variant) in self.named_variants() {
-            let changed_rules = variant.rules.describe_differences(&self.main.rules);
+            let own_tool_template = variant.tool_template.filter(|digest| Some(*digest) != self.tool_template);
+            let changed_rules =
+                variant.rules.describe_differences(&self.main.rules) + &describe_tool_template(own_tool_template);
             if !changed_rules.is_empty() {
                 digests.insert(name.to_owned(), Digest::default().with_text(&changed_rules).to_string());
             }
@@ -115,6 +127,25 @@ impl OpenModel {
 impl Fingerprinter<'_> {
     /// Computes the fingerprint of a variant. `suffix` is further text that it covers.
     fn current(&self, variant: &Variant, suffix: &str) -> Result<String> {
+        let tool_template = describe_tool_template(self.tool_template(variant));
+        self.without_tool_template(variant, &format!("{suffix}{tool_template}"))
+    }
+
+    /// Computes the fingerprints that earlier versions gave to the same scores.
+    fn earlier(&self, variant: &Variant) -> Result<Vec<String>> {
+        let mut fingerprints = self.of_earlier_kernels(variant)?;
+        // Versions that refused tools did not read their template.
+        if self.tool_template(variant).is_some() {
+            fingerprints.push(self.without_tool_template(variant, "")?);
+        }
+        Ok(fingerprints)
+    }
+
+    fn tool_template(&self, variant: &Variant) -> Option<Digest> {
+        variant.tool_template.or(self.model.tool_template)
+    }
+
+    fn without_tool_template(&self, variant: &Variant, suffix: &str) -> Result<String> {
         // The bits of an adapter beside its base differ from those of a merged one.
         let adapter = if variant.is_unmerged() {
             format!(" beside it: {}", variant.checkpoint.adapter_digest()?)
@@ -128,7 +159,7 @@ impl Fingerprinter<'_> {
     }
 
     /// Computes the fingerprints that the previous kernels gave to the same scores.
-    fn earlier(&self, variant: &Variant) -> Result<Vec<String>> {
+    fn of_earlier_kernels(&self, variant: &Variant) -> Result<Vec<String>> {
         if self.earlier_numerics.is_empty() || !self.changes(variant).is_empty() {
             return Ok(Vec::new());
         }

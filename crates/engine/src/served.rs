@@ -66,6 +66,7 @@ impl OpenModel {
             max_length,
             vocab: u32::try_from(config.vocab).unwrap_or(u32::MAX),
             text_digest: self.text_digest()?,
+            tool_template_digest: self.tool_template_digest(),
         })
     }
 
@@ -85,7 +86,9 @@ impl OpenModel {
             let encoder = match variant {
                 Some(variant) if variant.normalization().is_some() => Some(variant.encoder()?),
                 Some(variant) if rules.is_some() => {
-                    let encoder = match shared_encoders.iter().find(|(other, _)| other.rules == variant.rules) {
+                    let is_alike =
+                        |other: &Variant| other.rules == variant.rules && other.tool_template == variant.tool_template;
+                    let encoder = match shared_encoders.iter().find(|(other, _)| is_alike(other)) {
                         Some((_, encoder)) => encoder.clone(),
                         None => variant.encoder()?,
                     };

@@ -2,7 +2,7 @@
 //! own rules for turning conversations into tokens.
 
 use architecture::{Config, Head, HeadFormula, Output, ReadRule, SelectedHead};
-use checkpoint::Checkpoint;
+use checkpoint::{Checkpoint, Digest};
 use model::{AdapterFiles, AdapterMode};
 use prompt::{Encoder, Sources, TokenRules};
 use serde_json::Value;
@@ -25,6 +25,8 @@ pub struct Variant {
     pub adapter: Option<AdapterFiles>,
     /// The rules for tokens. Empty if the tokenizer cannot be read: that is an error only when an encoder is built.
     pub(crate) rules: TokenRules,
+    /// The digest of the template for tools, if it is a file of its own.
+    pub(crate) tool_template: Option<Digest>,
     /// Changes of the formula that the digest of the files does not cover.
     pub(crate) formula_choices: String,
     read_rule: ReadRule,
@@ -99,6 +101,7 @@ impl Variant {
         }
 
         Ok(Self {
+            tool_template: checkpoint.tool_template_digest()?,
             checkpoint,
             selected_head: selected,
             adapter: None,

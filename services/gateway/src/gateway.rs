@@ -274,6 +274,7 @@ impl ModelStarter<'_> {
             protocol,
             adapter_rules: served.adapter_rules(),
             text_digest: served.text_digest,
+            tool_template_digest: served.tool_template_digest,
             network: self.network.clone(),
         };
         let (runner, handle) = Runner::new(name, core, Arc::clone(self.accounts), dialer);

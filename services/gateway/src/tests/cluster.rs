@@ -62,6 +62,7 @@ pub(super) fn model(name: &str) -> ServedModel {
         max_length: MAX_LENGTH,
         vocab: VOCAB,
         text_digest: DIGEST.to_owned(),
+        tool_template_digest: String::new(),
     }
 }
 

@@ -140,6 +140,20 @@ fn strip_end_tokens(mut text: &str) -> &str {
     text
 }
 
+/// Returns the response in the rest of a text, for a policy that went on writing after the token `close`.
+fn response_beyond_close<'t>(rest: &'t str, close: &str) -> Result<&'t str, String> {
+    let rest = if END_TOKENS.contains(&close) { rest } else { strip_end_tokens(rest) };
+    let response = rest.trim_end().strip_suffix(close).unwrap_or(rest);
+
+    let last_token = response.trim_end().rsplit_once('<').and_then(|(_, name)| name.strip_suffix('>'));
+    let is_padded =
+        response.trim_end().ends_with(close) || last_token.is_some_and(|name| name.contains("pad") || name == "unk");
+    if is_padded {
+        return Err(format!("there is padding after {close}: remove it"));
+    }
+    Ok(response)
+}
+
 /// Creates a message; `None` if its content comes from the template.
 fn to_message(role: Role, mut content: &str) -> Option<Message> {
     if role == Role::System {
@@ -174,14 +188,26 @@ impl HeaderTemplate {
             if role != Role::Assistant && content.contains(open) {
                 return Err(format!("a turn has {open} in its content"));
             }
-            turns.push((role, content));
 
             rest = after.strip_prefix('\n').unwrap_or(after);
             if strip_end_tokens(rest).trim().is_empty() {
+                turns.push((role, content));
                 break;
             }
+            if role == Role::Assistant && !self.continues_conversation(rest) {
+                turns.push((role, response_beyond_close(turn, close)?));
+                break;
+            }
+            turns.push((role, content));
         }
         Ok(turns)
+    }
+
+    /// True if the text after a turn starts with another turn, or has one of the assistant.
+    fn continues_conversation(&self, text: &str) -> bool {
+        let header = text.trim_start().strip_prefix(self.open).and_then(|turn| turn.split_once(self.after_role));
+        header.is_some_and(|(role, _)| self.parse_role(role).is_ok())
+            || text.contains(&[self.open, self.assistant, self.after_role].concat())
     }
 
     fn parse_role(&self, name: &str) -> Result<Role, String> {
@@ -231,7 +257,12 @@ fn parse_mistral(text: &str) -> Turns<'_> {
             return Err(format!("there is text between </s> and {INST_OPEN}"));
         };
         let (question, after) = turn.split_once(INST_CLOSE).ok_or_else(|| format!("there is no {INST_CLOSE}"))?;
-        let (answer, after) = after.split_once("</s>").unwrap_or((after, ""));
+        let (answer, after) = match after.split_once("</s>") {
+            Some((_, more)) if !more.trim().is_empty() && !more.contains(INST_OPEN) => {
+                (response_beyond_close(after, "</s>")?, "")
+            }
+            split => split.unwrap_or((after, "")),
+        };
         if [question, answer].iter().any(|content| content.contains(INST_OPEN) || content.contains(INST_CLOSE)) {
             return Err(format!("a turn has {INST_OPEN} or {INST_CLOSE} in its content"));
         }

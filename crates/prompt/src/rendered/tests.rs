@@ -121,6 +121,25 @@ fn a_start_token_that_the_policy_wrote_is_part_of_its_response() {
 }
 
 #[test]
+fn text_after_the_end_of_the_last_turn_is_part_of_the_response() {
+    let prompt = "<|im_start|>user\nhi<|im_end|>\n<|im_start|>assistant\n";
+    for response in ["a<|im_end|> and b", "a<|im_end|>\nb<|im_end|>c", "a<|im_end|>\n<|im_start|>b\nc"] {
+        for end in ["", "<|im_end|>", "<|im_end|>\n<|endoftext|>"] {
+            let turns = read(&format!("{prompt}{response}{end}")).unwrap();
+            assert_eq!(turns[1..], [(Role::Assistant, response.to_owned())], "{end}");
+        }
+    }
+    assert_eq!(read("[INST] hi[/INST] a</s>b</s>").unwrap()[1..], [(Role::Assistant, "a</s>b".to_owned())]);
+
+    for padding in ["<|im_end|><|im_end|>", "\n<pad><pad>", "<|finetune_right_pad_id|>"] {
+        let error = read(&format!("{prompt}a<|im_end|>{padding}")).unwrap_err();
+        assert!(error.contains("there is padding after <|im_end|>"), "{error}");
+    }
+    assert!(read("[INST] hi[/INST] a</s></s></s>").is_err());
+    assert!(read(&format!("{prompt}a<|im_end|>b{prompt}c")).is_err(), "only the last response can go on");
+}
+
+#[test]
 fn ambiguous_texts_are_refused() {
     for text in [
         "",

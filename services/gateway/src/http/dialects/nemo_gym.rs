@@ -1,15 +1,17 @@
 //! NeMo Gym's resources servers, which verifiers supports as well. `/verify` returns its request with a reward. At the
 //! end, an agent gets a summary of all rollouts from `/aggregate_metrics`.
 
+mod conversation;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use prompt::{Input, Message};
 use runtime::axum::Json;
 use runtime::axum::response::IntoResponse as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use self::conversation::conversation;
 use crate::http::{ClientProfile, ConversationScore, Inputs, Route, ScoreBody, ScoreParams, ScoringResult, score};
 use crate::problem::Problem;
 
@@ -63,25 +65,7 @@ impl ScoreBody for Rollout {
     type Response = VerifiedRollout;
 
     fn take_params(&mut self) -> Result<ScoreParams, Problem> {
-        let params = &self.responses_create_params;
-        let is_empty = |tools: &Value| tools.is_null() || tools.as_array().is_some_and(Vec::is_empty);
-        if !params.get("tools").is_none_or(is_empty) {
-            return Err(Problem::bad_request("responses_create_params.tools", "tools are not supported"));
-        }
-
-        let mut messages = Vec::new();
-        if let Some(Value::String(instructions)) = params.get("instructions") {
-            messages.push(json!({ "role": "system", "content": instructions }));
-        }
-        match params.get("input") {
-            Some(Value::String(text)) => messages.push(json!({ "role": "user", "content": text })),
-            input => append_messages("responses_create_params.input", input, &mut messages)?,
-        }
-        append_messages("response.output", self.response.get("output"), &mut messages)?;
-
-        let parse = |(index, message)| Message::from_json(&format!("messages[{index}]"), message);
-        let messages: Result<_, _> = messages.into_iter().enumerate().map(parse).collect();
-        let input = Input::Messages(messages.map_err(|error| Problem::from(&error))?);
+        let input = conversation(&self.responses_create_params, &self.response)?;
         Ok(ScoreParams { inputs: Inputs::single("response", input), ..ScoreParams::default() })
     }
 
@@ -90,40 +74,6 @@ impl ScoreBody for Rollout {
             rollout: self,
             reward: scores.conversations.first().map_or(f32::NAN, ConversationScore::score),
         }
-    }
-}
-
-/// Converts the items of a list to messages. Reasoning is added to the message that follows it.
-fn append_messages(path: &str, items: Option<&Value>, messages: &mut Vec<Value>) -> Result<(), Problem> {
-    let items =
-        items.and_then(Value::as_array).ok_or_else(|| Problem::bad_request(path, "expected a list of items"))?;
-
-    let mut reasoning = None;
-    for (index, item) in items.iter().enumerate() {
-        let invalid = |message: &str| Problem::bad_request(&format!("{path}[{index}]"), message);
-        match item.get("type").and_then(Value::as_str) {
-            None | Some("message") => {
-                let content =
-                    item.get("content").and_then(content_text).ok_or_else(|| invalid("expected text content"))?;
-                let mut message = json!({ "role": item.get("role"), "content": content });
-                if let Some(reasoning) = reasoning.take() {
-                    message["reasoning_content"] = Value::String(reasoning);
-                }
-                messages.push(message);
-            }
-            Some("reasoning") => reasoning = item.get("summary").and_then(content_text),
-            Some(kind) => return Err(invalid(&format!("items of type {kind:?} are not supported"))),
-        }
-    }
-    Ok(())
-}
-
-/// Returns a text, or the texts of its parts.
-fn content_text(content: &Value) -> Option<String> {
-    match content {
-        Value::String(text) => Some(text.clone()),
-        Value::Array(parts) => parts.iter().map(|part| part.get("text")?.as_str()).collect(),
-        _ => None,
     }
 }
 

@@ -15,6 +15,7 @@ use crate::up::UpServer;
 
 /// A checkpoint whose template refuses system messages.
 const MODEL: &str = "gemma2-v5";
+const TOOL_TEMPLATE: &str = "additional_chat_templates/tool_use.jinja";
 const BOTH_FLAGS: [&str; 4] = ["--system-message", "join", "--reasoning", "drop"];
 
 /// Returns a copy of the model with a template for tools, which puts their names before the question.
@@ -26,10 +27,10 @@ fn model_with_tools() -> TempDir {
 
     let template = fs::read_to_string(folder.path().join("chat_template.jinja")).unwrap();
     let start = "{% if messages[0].role == 'user' %}{% set messages = \
-        [{'role': 'user', 'content': tools[0].name + separator + messages[0].content}] + messages[1:] %}{% endif %}";
-    let templates = folder.path().join("additional_chat_templates");
-    fs::create_dir(&templates).unwrap();
-    fs::write(templates.join("tool_use.jinja"), format!("{start}{template}")).unwrap();
+        [{'role': 'user', 'content': (tools[0].name or tools[0].function.name) + separator | default(': ') \
+        + messages[0].content}] + messages[1:] %}{% endif %}";
+    fs::create_dir(folder.path().join("additional_chat_templates")).unwrap();
+    fs::write(folder.path().join(TOOL_TEMPLATE), format!("{start}{template}")).unwrap();
     folder
 }
 
@@ -104,6 +105,13 @@ fn files_rest_and_dialects_score_a_rollout_like_its_plain_form() {
         let response = post(&server, &format!("{path}?system_message=join&reasoning=drop"), &chat);
         assert_eq!(score_at(&response, pointer), expected[0], "{path}");
     }
+
+    let params = json!({"input": "1 + 2?", "tools": [{"type": "function", "name": "add"}]});
+    let verify =
+        json!({"responses_create_params": params, "response": {"output": [{"role": "assistant", "content": "3"}]}});
+    let like_it = json!({"items": [{"prompt": "add: 1 + 2?", "response": "3"}]});
+    let expected = score_at(&post(&server, "/assay/v1/score", &like_it), "/items/0/results/0/score");
+    assert_eq!(score_at(&post(&server, "/nemo-gym/verify", &verify), "/reward"), expected);
 
     let text_with_tools = post(&server, "/classify", &json!({"input": "a", "tools": row["tools"]}));
     assert!(text_with_tools.contains("need messages"), "{text_with_tools}");
@@ -181,8 +189,71 @@ fn inspect_eval_fit_and_train_read_a_rollout_like_its_plain_form() {
     }
 
     for command in ["fit", "train"] {
-        assert!(folder.join(format!("{command}-plain/additional_chat_templates/tool_use.jinja")).is_file());
+        assert!(folder.join(format!("{command}-plain/{TOOL_TEMPLATE}")).is_file());
         let report = |data| fs::read_to_string(folder.join(format!("{command}-{data}/{command}.json"))).unwrap();
         assert!(report("rollouts").contains("system_message") && !report("plain").contains("system_message: "));
     }
+}
+
+#[test]
+fn curate_scores_and_writes_pairs_with_their_tools() {
+    let model = model_with_tools();
+    let folder = model.path();
+    let with_tool = |name: &str, chosen: &str, rejected: &str| json!({"prompt": "1 + 2?", "chosen": chosen, "rejected": rejected, "tools": [{"name": name}]});
+    // the model prefers one order of the responses for each tool
+    let rows = ["add", "subtract"].map(|name| [with_tool(name, "3", "4"), with_tool(name, "4", "3")]).concat();
+    fs::write(folder.join("rows.jsonl"), jsonl(rows.clone())).unwrap();
+    let recipe = "sources = [{name = 'a', form = 'pairs', files = ['rows.jsonl']}]\n\
+        steps = [{deduplicate = 'pair'}, {prefer.scores = 'scores.jsonl'}]";
+    fs::write(folder.join("recipe.toml"), recipe).unwrap();
+
+    let call = run(folder, "curate @recipe.toml --data @ --output @curated --model @", &[]);
+    assert_eq!(call.status, Some(0), "{}", call.stderr);
+
+    let column = |file: &str, name: &str| -> Vec<Value> {
+        let text = fs::read_to_string(folder.join(file)).unwrap();
+        text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()[name].take()).collect()
+    };
+    let expected = score(folder, &[], jsonl(rows.clone())).lines;
+    assert_eq!(
+        column("scores.jsonl", "scores"),
+        expected.iter().map(|line| line["scores"].clone()).collect::<Vec<_>>()
+    );
+    assert_eq!(column("curated/pairs.jsonl", "tools"), [rows[0]["tools"].clone(), rows[2]["tools"].clone()]);
+
+    let export =
+        |trainer| run(folder, "recipe export --model @ --pairs @curated/pairs.jsonl --output @export", &[trainer]);
+    assert_eq!(export("trl").status, Some(0));
+    assert_eq!(column("export/data/train.jsonl", "tools"), [r#"[{"name":"add"}]"#, r#"[{"name":"subtract"}]"#]);
+    let refused = export("openrlhf");
+    assert!(refused.status == Some(2) && refused.stderr.contains("tools cannot be passed"), "{}", refused.stderr);
+}
+
+#[test]
+fn the_fingerprint_covers_the_template_for_tools_and_names_the_one_without_it_as_earlier() {
+    let model = model_with_tools();
+    let changed = model_with_tools();
+    fs::write(changed.path().join(TOOL_TEMPLATE), "{{ tools }}{{ messages }}").unwrap();
+    let fingerprints = |folder: &Path| {
+        let spec = engine::ModelSpec { source: folder.display().to_string(), ..engine::ModelSpec::default() };
+        let model = engine::open(&spec, &checkpoint::HubOptions::default(), engine::Purpose::Compute).unwrap();
+        model.identity(&[model::Compute::default()], 1).unwrap().fingerprints
+    };
+
+    let without = fingerprints(&golden(MODEL)).model;
+    let with = fingerprints(model.path());
+    assert!(with.model != without && with.model != fingerprints(changed.path()).model);
+    assert!(with.same_weights(&with.model).any(|earlier| *earlier == *without));
+
+    // gateways render tools with the template of the served model
+    let server = UpServer::start(model.path(), &[]);
+    let load =
+        |version: &Path| assay(&["models", "load", version.to_str().unwrap(), "--endpoint", &server.endpoint], b"");
+    let refused = load(changed.path());
+    assert!(refused.stderr.contains("tool_use.jinja is not that of the served model"), "{}", refused.stderr);
+
+    let loaded = load(&golden(MODEL));
+    assert_eq!(loaded.status, Some(0), "{}", loaded.stderr);
+    let list = assay(&["models", "list", "--json", "--endpoint", &server.endpoint], b"").stdout;
+    assert!(list.contains(&*with.model) && !list.contains(&*without), "{list}");
 }

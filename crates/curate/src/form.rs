@@ -4,12 +4,12 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use prompt::Message;
+use prompt::Role;
 use records::{BadRow, Columns, Comparison, Row};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::Map;
 
-use crate::{PairMessage, PairRewards, PreferencePair};
+use crate::{PairMessage, PairResponse, PairRewards, PreferencePair};
 
 /// The format of a data set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -26,7 +26,8 @@ pub enum Form {
     MagpieUltra,
     /// Magpie Pro and Air, the DPO sets: several responses with rewards. The best and the worst form the pair.
     Magpie,
-    /// Any format with chosen and rejected responses, such as the Skywork sets. A column `source` is kept.
+    /// Any format with chosen and rejected responses, such as the Skywork sets. A column `source` is kept, and so are
+    /// those that the chat template reads.
     Pairs,
 }
 
@@ -144,27 +145,22 @@ impl PairReader {
     }
 
     fn pairs(&self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
-        let Comparison { prompt, responses, chosen, .. } = Comparison::from_row(row, &Columns::default())?;
+        let Comparison { prompt, responses, chosen, variables } = Comparison::from_row(row, &Columns::default())?;
         let ([chosen, rejected], 1) = (responses.as_slice(), chosen) else {
             return Err(row.error("expected one chosen and one rejected response"));
         };
-        let ([chosen], [rejected]) = (chosen.as_slice(), rejected.as_slice()) else {
-            return Err(row.error("chosen and rejected differ in more than their last turn"));
-        };
+        if [chosen, rejected].into_iter().filter_map(|turns| turns.first()).any(|turn| turn.role() != Role::Assistant) {
+            return Err(row.error("chosen and rejected have different prompts: they must first differ in a response"));
+        }
 
-        let convert = |message: &Message| match (message.fields().len(), message.fields().get("content")) {
-            (2, Some(Value::String(content))) => {
-                Ok(PairMessage { content: content.clone(), role: message.role().as_str() })
-            }
-            _ => Err(row.error("a turn has fields other than a role and text")),
-        };
         Ok(Some(PreferencePair {
             source: row.get::<String>("source")?.map_or_else(|| Arc::clone(&self.source), Arc::from),
             category: None,
             rewards: None,
-            prompt: prompt.iter().map(convert).collect::<Result<_, _>>()?,
-            chosen: convert(chosen)?.content,
-            rejected: convert(rejected)?.content,
+            prompt: prompt.iter().map(PairMessage::from).collect(),
+            chosen: PairResponse::from_messages(chosen),
+            rejected: PairResponse::from_messages(rejected),
+            variables: variables.to_columns(),
         }))
     }
 
@@ -173,9 +169,10 @@ impl PairReader {
             source: Arc::clone(&self.source),
             category: None,
             rewards: None,
-            prompt: vec![PairMessage::user(prompt)],
-            chosen,
-            rejected,
+            prompt: vec![PairMessage::new(Role::User, prompt)],
+            chosen: PairResponse::Text(chosen),
+            rejected: PairResponse::Text(rejected),
+            variables: Map::new(),
         }
     }
 

@@ -33,7 +33,7 @@ mod words;
 
 pub use self::decontaminate::{Contamination, ContaminationRule, Match, Prompts, Searcher};
 pub use self::form::{Form, PairReader};
-pub use self::pair::{PairMessage, PairRewards, PairSummary, PreferencePair};
+pub use self::pair::{PairMessage, PairResponse, PairRewards, PairSummary, PreferencePair};
 pub use self::recipe::{Decontaminate, PairSource, Prefer, Recipe, RecipeStep, StepAction};
 pub use self::select::{Balance, Competition, Domain, Duplicates, RewardKind, Select};
 pub use self::turn::first_turn;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use prompt::{Message, Role};
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
 /// A preference pair.
@@ -18,18 +19,34 @@ pub struct PreferencePair {
     /// The messages before the response.
     pub prompt: Vec<PairMessage>,
     /// The better response.
-    pub chosen: String,
+    pub chosen: PairResponse,
     /// The worse one.
-    pub rejected: String,
+    pub rejected: PairResponse,
+    /// The columns that the chat template reads: `tools`, `documents` and `chat_template_kwargs`, if the row has them.
+    pub variables: Map<String, Value>,
+}
+
+/// A response of a pair.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub enum PairResponse {
+    /// The text of one message.
+    Text(String),
+    /// Several messages, or one with other fields than its text.
+    Messages(Vec<PairMessage>),
 }
 
 /// A message. The fields are in the order of the published data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PairMessage {
-    /// Text of the message.
-    pub content: String,
+    /// Text of the message. It may be absent beside tool calls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub content: Option<String>,
     /// Role of the author.
     pub role: &'static str,
+    /// All other fields, such as `tool_calls`.
+    #[serde(flatten)]
+    pub other_fields: Map<String, Value>,
 }
 
 /// The rewards in a data set.
@@ -52,18 +69,48 @@ pub struct PairSummary {
     pub category: Option<String>,
     /// The rewards of the row, if the data set has them.
     pub rewards: Option<PairRewards>,
-    /// A hash of the prompt.
+    /// A hash of the prompt and its variables.
     pub prompt: u128,
-    /// A hash of the prompt and both responses, which identifies the pair.
+    /// A hash of the prompt, its variables and both responses, which identifies the pair.
     pub id: u128,
 }
 
 // === impl PairMessage ===
 
 impl PairMessage {
-    /// Creates a message of the user.
-    pub fn user(content: String) -> Self {
-        Self { content, role: "user" }
+    /// Creates a message that has only a text.
+    pub fn new(role: Role, content: String) -> Self {
+        Self { content: Some(content), role: role.as_str(), other_fields: Map::new() }
+    }
+}
+
+impl From<&Message> for PairMessage {
+    fn from(message: &Message) -> Self {
+        let mut other_fields = message.fields().clone();
+        other_fields.shift_remove("role");
+        let content = other_fields.shift_remove("content").map(|_| message.text().to_owned());
+        Self { content, role: message.role().as_str(), other_fields }
+    }
+}
+
+// === impl PairResponse ===
+
+impl PairResponse {
+    /// Creates a response from messages that end with the assistant's.
+    pub(crate) fn from_messages(messages: &[Message]) -> Self {
+        match messages {
+            [message] if message.fields().keys().all(|name| name == "role" || name == "content") => {
+                Self::Text(message.text().to_owned())
+            }
+            _ => Self::Messages(messages.iter().map(PairMessage::from).collect()),
+        }
+    }
+
+    fn to_messages(&self) -> Vec<PairMessage> {
+        match self {
+            Self::Text(text) => vec![PairMessage::new(Role::Assistant, text.clone())],
+            Self::Messages(messages) => messages.clone(),
+        }
     }
 }
 
@@ -72,23 +119,23 @@ impl PairMessage {
 impl PreferencePair {
     /// Returns the first message of the user.
     pub fn first_turn(&self) -> &str {
-        self.prompt.iter().find(|message| message.role == "user").map_or("", |message| &message.content)
+        let message = self.prompt.iter().find(|message| message.role == "user");
+        message.and_then(|message| message.content.as_deref()).unwrap_or_default()
     }
 
-    /// Returns the pair as a line of the published format: two conversations and the source.
+    /// Returns the pair as a line of the published format: two conversations and the source, then its variables.
     pub fn line(&self) -> String {
-        let conversation = |response: &str| -> Vec<PairMessage> {
-            let answer = PairMessage { content: response.to_owned(), role: "assistant" };
-            self.prompt.iter().cloned().chain([answer]).collect()
-        };
-        json!({ "chosen": conversation(&self.chosen), "rejected": conversation(&self.rejected), "source": &*self.source }).to_string()
+        let conversation = |response: &PairResponse| [self.prompt.clone(), response.to_messages()].concat();
+        let chosen = conversation(&self.chosen);
+        let rejected = conversation(&self.rejected);
+        self.line_with_variables(json!({ "chosen": chosen, "rejected": rejected, "source": &*self.source }))
     }
 
     /// Returns the pair as an input line for `assay score`. The output has the same id, and the score of the chosen
     /// response first.
     pub fn group(&self) -> String {
         let id = format!("{:032x}", self.id());
-        json!({ "id": id, "prompt": self.prompt, "responses": [self.chosen, self.rejected] }).to_string()
+        self.line_with_variables(json!({ "id": id, "prompt": self.prompt, "responses": [self.chosen, self.rejected] }))
     }
 
     /// Returns the pair without its texts.
@@ -96,11 +143,23 @@ impl PreferencePair {
         let Self { source, category, rewards, prompt, .. } = self;
         let source = Arc::clone(source);
         let category = category.clone();
-        PairSummary { source, category, rewards: *rewards, prompt: hash(prompt), id: self.id() }
+        PairSummary { source, category, rewards: *rewards, prompt: self.hash_with_variables(prompt), id: self.id() }
     }
 
     fn id(&self) -> u128 {
-        hash(&(&self.prompt, &self.chosen, &self.rejected))
+        self.hash_with_variables(&(&self.prompt, &self.chosen, &self.rejected))
+    }
+
+    fn line_with_variables(&self, mut row: Value) -> String {
+        for (column, value) in &self.variables {
+            row[column] = value.clone();
+        }
+        row.to_string()
+    }
+
+    fn hash_with_variables(&self, value: &impl Serialize) -> u128 {
+        // stored scores have the ids of pairs without variables, so these must not change
+        if self.variables.is_empty() { hash(value) } else { hash(&(value, &self.variables)) }
     }
 }
 

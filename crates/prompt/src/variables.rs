@@ -90,15 +90,20 @@ impl TemplateVariables {
         self.values.is_empty()
     }
 
+    /// Returns those of [`VARIABLE_FIELDS`] that have a value, as the columns of a row.
+    pub fn to_columns(&self) -> Map<String, Value> {
+        let (mut columns, kwargs): (Map<_, _>, Map<_, _>) =
+            self.values.clone().into_iter().partition(|(name, _)| is_list_name(name));
+        if !kwargs.is_empty() {
+            columns.insert(KWARGS.to_owned(), Value::Object(kwargs));
+        }
+        columns
+    }
+
     /// Returns the JSON text of each of [`VARIABLE_FIELDS`]; empty for one without a value.
     pub fn to_fields(&self) -> [String; 3] {
-        let list_text = |name| self.values.get(name).map(Value::to_string).unwrap_or_default();
-
-        let mut kwargs = self.values.clone();
-        kwargs.retain(|name, _| !is_list_name(name));
-        let kwargs_text = if kwargs.is_empty() { String::new() } else { Value::Object(kwargs).to_string() };
-
-        [list_text(TOOLS), list_text(DOCUMENTS), kwargs_text]
+        let columns = self.to_columns();
+        VARIABLE_FIELDS.map(|field| columns.get(field).map(Value::to_string).unwrap_or_default())
     }
 
     /// Returns the size in bytes of the variables as JSON.

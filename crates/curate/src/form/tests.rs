@@ -12,9 +12,19 @@ fn read(form: Form, rows: &[Value]) -> Result<Vec<[String; 3]>, String> {
     for (number, row) in (1..).zip(rows) {
         let row = Row::parse(RowLocation { file: "rows".into(), number }, row.to_string().into_bytes()).unwrap();
         let pair = reader.read(&row).map_err(|bad| bad.to_string())?;
-        pairs.extend(pair.map(|pair| [pair.first_turn().to_owned(), pair.chosen, pair.rejected]));
+        pairs.extend(pair.map(|pair| [pair.first_turn().to_owned(), text(pair.chosen), text(pair.rejected)]));
     }
     Ok(pairs)
+}
+
+fn text(response: PairResponse) -> String {
+    let PairResponse::Text(text) = response else { panic!("{response:?}") };
+    text
+}
+
+fn read_pair(row: &Value) -> PreferencePair {
+    let row = Row::parse(RowLocation { file: "rows".into(), number: 1 }, row.to_string().into_bytes()).unwrap();
+    PairReader::new(Form::Pairs, "source").read(&row).unwrap().unwrap()
 }
 
 #[track_caller]
@@ -83,16 +93,43 @@ fn pairs_keep_their_source_and_their_form() {
     let chosen = [turn("user", "a"), turn("assistant", "1")];
     let rejected = [turn("user", "a"), turn("assistant", "2")];
     let published = json!({"chosen": chosen, "rejected": rejected, "source": "magpie"});
-    let row = Row::parse(RowLocation { file: "rows".into(), number: 1 }, published.to_string().into_bytes()).unwrap();
-    let pair = PairReader::new(Form::Pairs, "source").read(&row).unwrap().unwrap();
+    let pair = read_pair(&published);
 
     assert_eq!(pair.line(), published.to_string());
-    let id = format!("{:032x}", pair.summary().id);
+    // files of scores that released versions wrote have this id
+    let id = "2b14c2494bdc08acc936b16477e13a03";
     let group = json!({"id": id, "prompt": [turn("user", "a")], "responses": ["1", "2"]});
     assert_eq!(pair.group(), group.to_string());
 
     let many = json!({"prompt": "a", "chosen": ["1"], "rejected": ["2", "3"]});
     assert_eq!(read(Form::Pairs, &[many]), Err("rows:1: expected one chosen and one rejected response".to_owned()));
-    let call = json!({"prompt": [{"role": "user", "content": "a", "name": "b"}], "chosen": "1", "rejected": "2"});
-    assert_eq!(read(Form::Pairs, &[call]), Err("rows:1: a turn has fields other than a role and text".to_owned()));
+
+    let asked = |question| json!([turn("system", "s"), turn("user", question), turn("assistant", "1")]);
+    let error = read(Form::Pairs, &[json!({"chosen": asked("a"), "rejected": asked("b")})]).unwrap_err();
+    assert!(error.starts_with("rows:1: chosen and rejected have different prompts"), "{error}");
+}
+
+#[test]
+fn pairs_keep_their_variables_and_tool_calls() {
+    let question = json!({"content": "a", "role": "user", "name": "b"});
+    let call = json!({"role": "assistant", "tool_calls": [{"function": {"name": "f", "arguments": {"x": null}}}]});
+    let result = json!({"content": "4", "role": "tool"});
+    let answer = json!({"content": "4", "role": "assistant"});
+    let row = json!({
+        "chosen": [question, call, result, answer], "rejected": [question, answer], "source": "mine",
+        "tools": [{"name": "f", "default": null}], "documents": [{"text": "d"}], "chat_template_kwargs": {"z": 1, "a": 2},
+    });
+    let pair = read_pair(&row);
+    assert_eq!(pair.line(), row.to_string());
+
+    let group: Value = serde_json::from_str(&pair.group()).unwrap();
+    assert_eq!(group["responses"], json!([[call, result, answer], "4"]));
+    for column in prompt::VARIABLE_FIELDS {
+        assert_eq!(group[column], row[column]);
+
+        let mut without = row.clone();
+        without[column] = Value::Null;
+        let other = read_pair(&without).summary();
+        assert!(other.id != pair.summary().id && other.prompt != pair.summary().prompt, "{column}");
+    }
 }

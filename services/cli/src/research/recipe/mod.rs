@@ -81,11 +81,20 @@ fn write_pairs(args: &Export, pair_files: &[PathBuf], path: &Path) -> Result<(us
     Ok((pair_count, bad_rows))
 }
 
-/// Returns the pair of a row as trainers read it: two whole conversations, and a margin if pairs have one.
+/// Returns the pair of a row as trainers read it: two whole conversations, its tools, and a margin if pairs have one.
 fn pair_json(args: &Export, row: &Row) -> Result<Value, BadRow> {
     let pair = Comparison::pair_from_row(row)?;
     let messages = |response| pair.conversation(response).iter().map(Message::fields).cloned().collect::<Vec<_>>();
     let mut json = json!({"chosen": messages(0), "rejected": messages(1)});
+
+    for (column, value) in pair.variables.to_columns() {
+        if column != "tools" || !matches!(args.trainer, Trainer::Trl) {
+            let advice = "remove the column, or train with `assay train`";
+            return Err(row.error(format!("{column} cannot be passed to this trainer's chat template: {advice}")));
+        }
+        // as text, because a table of `datasets` gives each tool the parameters of all others
+        json[column] = value.to_string().into();
+    }
 
     let default_margin = args.objective.margin();
     if default_margin != 0.0 {

@@ -110,6 +110,14 @@ impl ColumnNames {
             || VARIABLE_FIELDS.contains(&column) && self.0.iter().all(|(name, _)| name != column);
         mapped.map(|(name, _)| name.as_str()).or(is_default.then_some(column))
     }
+
+    /// True if a column of the row, or a field in it, may be read as one of [`VARIABLE_FIELDS`].
+    pub fn holds_variables(&self, column: &str) -> bool {
+        let is_in_column =
+            |path: &str| path.strip_prefix(column).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
+        VARIABLE_FIELDS.contains(&column)
+            || self.0.iter().any(|(name, path)| VARIABLE_FIELDS.contains(&name.as_str()) && is_in_column(path))
+    }
 }
 
 impl<'a> FromIterator<(&'a str, &'a str)> for ColumnNames {

@@ -15,6 +15,7 @@ use parquet::errors::ParquetError;
 use parquet::file::metadata::ParquetMetaData;
 use parquet::file::reader::{ChunkReader, FileReader as _, SerializedFileReader};
 use parquet::schema::types::Type;
+use prompt::ColumnNames;
 
 use self::read::ValueReader;
 pub(crate) use self::shape::ColumnTypes;
@@ -24,6 +25,7 @@ use crate::lines::{MAX_LINE_BYTES, NumberedLine};
 /// An iterator over the rows of a file.
 struct Lines<R: ChunkReader, W> {
     file: SerializedFileReader<R>,
+    names: ColumnNames,
     /// Index of the next row group.
     next_group: usize,
     /// Reader of the current row group.
@@ -41,6 +43,7 @@ struct Lines<R: ChunkReader, W> {
 /// If the file is incomplete, or uses an unsupported compression.
 pub(crate) fn lines(
     file: impl ChunkReader + 'static,
+    names: ColumnNames,
     on_progress: impl FnMut(u64) + Send + 'static,
 ) -> io::Result<impl Iterator<Item = io::Result<NumberedLine>> + Send> {
     let length = file.len();
@@ -58,7 +61,7 @@ pub(crate) fn lines(
 
     let rows = u64::try_from(metadata.num_rows()).unwrap_or_default();
     let average_row_bytes = length.checked_div(rows).unwrap_or_default();
-    Ok(Lines { file, next_group: 0, rows: None, rows_left: 0, number: 0, average_row_bytes, on_progress })
+    Ok(Lines { file, names, next_group: 0, rows: None, rows_left: 0, number: 0, average_row_bytes, on_progress })
 }
 
 /// Calls the library, and converts a panic to an error. Damaged files can make it panic.
@@ -99,7 +102,7 @@ impl<R: ChunkReader + 'static, W> Lines<R, W> {
             }
             let group = self.file.get_row_group(self.next_group)?;
             self.rows_left = group.metadata().num_rows();
-            self.rows = Some(ValueReader::rows(self.file.metadata().file_metadata().schema(), &*group)?);
+            self.rows = Some(ValueReader::rows(self.file.metadata().file_metadata().schema(), &*group, &self.names)?);
             self.next_group += 1;
         }
 

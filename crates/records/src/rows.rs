@@ -68,7 +68,8 @@ impl Rows {
         Self::open_with_names(path, &ColumnNames::default())
     }
 
-    /// Opens a file whose columns are read under other names. In a table, the names determine the types of cells.
+    /// Opens a file whose columns are read under other names. The names determine the types of a table's cells, and the
+    /// columns of Parquet whose null fields are left out.
     ///
     /// # Errors
     /// If the file cannot be read or has an unknown format.
@@ -109,18 +110,26 @@ impl Rows {
 
         let mut input = BufReader::with_capacity(BUFFER_BYTES, CountingReader { input, on_progress });
         let is_parquet = metadata.is_file() && input.fill_buf().map_err(file_error)?.starts_with(PARQUET_MAGIC);
-        if is_parquet { Self::parquet(name, input.into_inner()) } else { Self::new(name, Box::new(input), names) }
+        if is_parquet {
+            Self::parquet(name, input.into_inner(), names)
+        } else {
+            Self::new(name, Box::new(input), names)
+        }
     }
 
     #[cfg(feature = "parquet")]
-    fn parquet(file: &str, input: CountingReader<File, impl FnMut(u64) + Send + 'static>) -> Result<Self, Error> {
-        let lines = crate::parquet::lines(input.input, input.on_progress);
+    fn parquet(
+        file: &str,
+        input: CountingReader<File, impl FnMut(u64) + Send + 'static>,
+        names: &ColumnNames,
+    ) -> Result<Self, Error> {
+        let lines = crate::parquet::lines(input.input, names.clone(), input.on_progress);
         let lines = lines.map_err(|problem| Error::File { file: file.to_owned(), problem })?;
         Ok(Self::from_lines(file, Box::new(lines)))
     }
 
     #[cfg(not(feature = "parquet"))]
-    fn parquet<W>(file: &str, _: CountingReader<File, W>) -> Result<Self, Error> {
+    fn parquet<W>(file: &str, _: CountingReader<File, W>, _: &ColumnNames) -> Result<Self, Error> {
         Err(Error::no_parquet(file))
     }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use prompt::ColumnNames;
 
 use crate::Error;
 #[cfg(feature = "parquet")]
@@ -31,6 +32,7 @@ enum OutputFile {
     Parquet {
         rows: BufWriter<File>,
         types: ColumnTypes,
+        names: ColumnNames,
     },
 }
 
@@ -49,6 +51,15 @@ impl Writer {
     /// # Errors
     /// If the file cannot be written.
     pub fn create(path: &Path) -> Result<Self, Error> {
+        Self::create_with_names(path, &ColumnNames::default())
+    }
+
+    /// Creates a file whose columns will be read under other names. Parquet keeps those for the template exact.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    #[cfg_attr(not(feature = "parquet"), expect(unused_variables, reason = "other formats change no values"))]
+    pub fn create_with_names(path: &Path, names: &ColumnNames) -> Result<Self, Error> {
         #[cfg(not(feature = "parquet"))]
         if path.extension().is_some_and(|extension| extension == "parquet") {
             return Err(Error::no_parquet(&path.display().to_string()));
@@ -62,7 +73,9 @@ impl Writer {
             }
             Ok(match extension(path) {
                 #[cfg(feature = "parquet")]
-                Some("parquet") => OutputFile::Parquet { rows: file, types: ColumnTypes::default() },
+                Some("parquet") => {
+                    OutputFile::Parquet { rows: file, types: ColumnTypes::default(), names: names.clone() }
+                }
                 _ => OutputFile::Lines(TextFile::new(path, file)?),
             })
         };
@@ -88,7 +101,7 @@ impl Writer {
                 rows
             }
             #[cfg(feature = "parquet")]
-            OutputFile::Parquet { rows, types } => {
+            OutputFile::Parquet { rows, types, .. } => {
                 types.add_row(text).map_err(|problem| file_error(&self.path, problem))?;
                 rows
             }
@@ -122,7 +135,9 @@ impl Writer {
                     file.finish()?
                 }
                 #[cfg(feature = "parquet")]
-                OutputFile::Parquet { rows, types } => write(reopen(rows)?, &types, File::create(&temporary)?)?,
+                OutputFile::Parquet { rows, types, names } => {
+                    write(reopen(rows)?, &types, &names, File::create(&temporary)?)?
+                }
             };
 
             if has_collected_rows {

@@ -25,7 +25,7 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
     let open = |file: &PathBuf| Rows::open_with_names(file, &input.names).map(Rows::with_blank_lines);
     let mut input_rows = Rows::chain_files(input.files.iter().map(open));
     let table_conversations = records::is_table_name(output).then(|| max_conversations(scores)).transpose()?;
-    let mut writer = Writer::create(output)?;
+    let mut writer = Writer::create_with_names(output, &input.names)?;
     let mut replaced = BTreeSet::new();
 
     for score_line in Rows::open(scores)? {

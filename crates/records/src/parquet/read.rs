@@ -4,6 +4,7 @@ use parquet::basic::{ConvertedType, LogicalType, Repetition};
 use parquet::errors::{ParquetError, Result};
 use parquet::file::reader::RowGroupReader;
 use parquet::schema::types::{Type, TypePtr};
+use prompt::ColumnNames;
 
 use super::leaf::Leaf;
 use crate::lines::MAX_LINE_BYTES;
@@ -46,6 +47,7 @@ struct Levels {
 /// Builds the nodes of a row group, leaf by leaf.
 struct Builder<'a> {
     group: &'a dyn RowGroupReader,
+    names: &'a ColumnNames,
     leaf: usize,
 }
 
@@ -137,7 +139,7 @@ impl Builder<'_> {
         let mut nodes = Vec::new();
         for field in fields {
             // templates render the tools of a row as they render its messages
-            let is_variable = levels.definition == 0 && prompt::VARIABLE_FIELDS.contains(&field.name());
+            let is_variable = levels.definition == 0 && self.names.holds_variables(field.name());
             if let Some(node) = self.node(field, levels, fields_in_message || is_variable)? {
                 nodes.push((format!("{}:", serde_json::Value::from(field.name())), node));
             }
@@ -175,8 +177,8 @@ fn is_element(list: &str, repeated: &str) -> bool {
 
 impl ValueReader {
     /// Creates the node for the rows of a row group. Each row is an object.
-    pub(super) fn rows(schema: &Type, group: &dyn RowGroupReader) -> Result<Self> {
-        let mut builder = Builder { group, leaf: 0 };
+    pub(super) fn rows(schema: &Type, group: &dyn RowGroupReader, names: &ColumnNames) -> Result<Self> {
+        let mut builder = Builder { group, names, leaf: 0 };
         let root = Levels { definition: 0, repetition: 0 };
         let rows = builder.fields(schema.get_fields(), root, false, false)?;
         rows.map(|kind| Self { min_definition: 0, kind })

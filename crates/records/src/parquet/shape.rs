@@ -4,6 +4,7 @@
 use std::fmt;
 use std::io;
 
+use prompt::ColumnNames;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 /// The common type of the values in a column.
@@ -75,11 +76,11 @@ impl ColumnTypes {
     }
 
     /// Returns the columns as they are written. It is called after all rows were added.
-    pub(crate) fn written_type(&self) -> Self {
+    pub(crate) fn written_type(&self, names: &ColumnNames) -> Self {
         let written_type = |name: &str, column_type: &ColumnType| match column_type {
             ColumnType::Texts => ColumnType::Text,
             // templates render tools as they render messages
-            _ => column_type.written_type(prompt::VARIABLE_FIELDS.contains(&name)),
+            _ => column_type.written_type(names.holds_variables(name)),
         };
         let fields = self.fields.iter().map(|(name, column_type)| (name.clone(), written_type(name, column_type)));
         Self { fields: fields.collect(), is_varied: self.is_varied }

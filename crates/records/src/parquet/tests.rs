@@ -11,6 +11,7 @@ use parquet::data_type::{ByteArray, ByteArrayType, Int64Type};
 use parquet::file::properties::WriterProperties;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
+use prompt::ColumnNames;
 use serde_json::{Value, json};
 
 use super::lines;
@@ -113,7 +114,10 @@ fn a_date_that_no_calendar_has_is_a_number() {
 }
 
 fn values(file: Bytes) -> Vec<Value> {
-    lines(file, |_| ()).unwrap().map(|line| serde_json::from_slice(&line.unwrap().bytes.unwrap()).unwrap()).collect()
+    lines(file, ColumnNames::default(), |_| ())
+        .unwrap()
+        .map(|line| serde_json::from_slice(&line.unwrap().bytes.unwrap()).unwrap())
+        .collect()
 }
 
 /// The schema of a file with columns as other programs write them.
@@ -216,9 +220,29 @@ fn null_fields_of_tools_that_another_program_wrote_are_left_out() {
 }
 
 #[test]
+fn tools_in_a_column_of_another_name_come_back_unchanged() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("rows.parquet");
+    let row = |tool: Value| json!({"functions": [tool], "meta": {"sources": [tool]}}).to_string();
+    let names = ColumnNames::from_iter([("tools", "functions"), ("documents", "meta.sources")]);
+    let round_trip = |rows: &[String], written_names: &ColumnNames| {
+        let mut writer = Writer::create_with_names(&path, written_names).unwrap();
+        rows.iter().for_each(|row| writer.write_line(row).unwrap());
+        writer.finish().unwrap();
+
+        let read = Rows::open_with_names(&path, &names).unwrap();
+        assert_eq!(read.map(|row| row.unwrap().unwrap().text().to_owned()).collect::<Vec<_>>(), rows);
+    };
+
+    round_trip(&[row(json!({"a": 1, "b": null})), row(json!({"b": 2, "a": 0.5}))], &names);
+    // another program stores them as structs with the fields of all rows
+    round_trip(&[row(json!({"a": 1})), row(json!({"b": 2}))], &ColumnNames::default());
+}
+
+#[test]
 fn two_columns_of_one_name_are_refused() {
     let file = numbers("message rows { required int64 x; required int64 x; }", &[&[1], &[2]]);
-    let error = lines(file, |_| ()).err().unwrap().to_string();
+    let error = lines(file, ColumnNames::default(), |_| ()).err().unwrap().to_string();
     assert_eq!(error, "two columns have the name x");
 }
 
@@ -227,7 +251,7 @@ fn fuzz_parquet() {
     let folder = tempfile::tempdir().unwrap();
     let valid_file = fs::read(write(folder.path(), &rows())).unwrap();
     run("parquet", Kind::Loader, &[valid_file], |bytes| {
-        if let Ok(lines) = lines(Bytes::copy_from_slice(bytes), |_| ()) {
+        if let Ok(lines) = lines(Bytes::copy_from_slice(bytes), ColumnNames::default(), |_| ()) {
             // an error is the last item
             lines.take_while(Result::is_ok).for_each(drop);
         }

@@ -13,6 +13,7 @@ use parquet::errors::ParquetError;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::types::Type;
+use prompt::ColumnNames;
 use serde_json::Value;
 
 use super::leaf::LevelBuffers;
@@ -54,8 +55,8 @@ struct Levels {
 ///
 /// # Errors
 /// If the lines cannot be read, or the file cannot be written.
-pub(crate) fn write(lines: impl BufRead, types: &ColumnTypes, file: File) -> io::Result<File> {
-    let mut columns: Vec<(String, Column)> = columns(&types.written_type());
+pub(crate) fn write(lines: impl BufRead, types: &ColumnTypes, names: &ColumnNames, file: File) -> io::Result<File> {
+    let mut columns: Vec<(String, Column)> = columns(&types.written_type(names));
     let fields = columns.iter().map(|(name, column)| column.schema(name)).collect::<Result<Vec<_>, _>>();
     let schema = Type::group_type_builder("schema").with_fields(fields.map_err(io::Error::other)?).build();
 

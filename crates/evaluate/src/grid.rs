@@ -103,12 +103,9 @@ pub(crate) fn p_value(p: f64) -> String {
     if p < 0.0001 { "< 0.0001".to_owned() } else { format!("{p:.4}") }
 }
 
-/// Returns a name, or `(all)` for an empty one. Control characters, which a terminal would obey, are escaped.
+/// Returns a name, or `(all)` for an empty one.
 pub(crate) fn display_name(name: &str) -> String {
-    if name.is_empty() {
-        return "(all)".to_owned();
-    }
-    name.chars().map(|char| if char.is_control() { char.escape_default().to_string() } else { char.into() }).collect()
+    if name.is_empty() { "(all)" } else { name }.to_owned()
 }
 
 // === impl Grid ===
@@ -120,7 +117,8 @@ impl Grid {
             // blanks at the start of a cell are not shown in Markdown
             let indented =
                 |cell: &String| cell.strip_prefix(INDENT).map_or_else(|| cell.clone(), |cell| format!("- {cell}"));
-            let cells: Vec<_> = cells.iter().map(|cell| indented(cell).trim().replace('|', "\\|")).collect();
+            let escaped = |cell: String| cell.trim().replace('|', "\\|").replace('\n', "<br>");
+            let cells: Vec<_> = cells.iter().map(indented).map(escaped).collect();
             format!("| {} |\n", cells.join(" | "))
         };
 

@@ -7,7 +7,7 @@
 //! file `<path>.run` if the format must have results only.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufRead as _, BufReader, BufWriter, IsTerminal as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -19,6 +19,8 @@ pub struct ResultStore {
     path: PathBuf,
     writer: BufWriter<File>,
     is_resumable: bool,
+    /// Escapes the control characters in a line; `None` unless the file is a terminal.
+    escape: Option<fn(&str) -> String>,
 }
 
 // === impl ResultStore ===
@@ -33,12 +35,17 @@ impl ResultStore {
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
         let is_resumable = file.metadata()?.is_file();
 
-        Ok(Self { path: path.to_owned(), writer: BufWriter::new(file), is_resumable })
+        Ok(Self { path: path.to_owned(), writer: BufWriter::new(file), is_resumable, escape: None })
     }
 
     /// Creates a store that only appends to an open file, such as standard output.
     pub fn from_stream(name: &Path, stream: File) -> Self {
-        Self { path: name.to_owned(), writer: BufWriter::new(stream), is_resumable: false }
+        Self { path: name.to_owned(), writer: BufWriter::new(stream), is_resumable: false, escape: None }
+    }
+
+    /// Applies `escape` to each new line if the file is a terminal.
+    pub(crate) fn escape_on_terminal(&mut self, escape: fn(&str) -> String) {
+        self.escape = self.writer.get_ref().is_terminal().then_some(escape);
     }
 
     /// Returns the path of the file, or the name of the stream.
@@ -59,12 +66,11 @@ impl ResultStore {
         Ok(self.writer.get_ref().metadata()?.len() == 0)
     }
 
-    /// Locks the file against other runs until the store is dropped.
-    ///
-    /// # Errors
-    /// If another run has the lock, or the file system has no locks.
-    pub fn try_lock(&self) -> Result<(), TryLockError> {
-        self.writer.get_ref().try_lock()
+    /// Locks the file against other runs until the store is dropped. Returns false if another run has the lock. A file
+    /// system without locks is no reason to refuse a run.
+    #[must_use]
+    pub fn try_lock(&self) -> bool {
+        !matches!(self.writer.get_ref().try_lock(), Err(TryLockError::WouldBlock))
     }
 
     /// Passes each complete line to `read_line`, with its number and its line end. New lines follow the last of them:
@@ -107,7 +113,10 @@ impl ResultStore {
     /// # Errors
     /// If the file cannot be written.
     pub fn append(&mut self, line: &impl Serialize) -> io::Result<()> {
-        serde_json::to_writer(&mut self.writer, line)?;
+        match self.escape {
+            Some(escape) => self.writer.write_all(escape(&serde_json::to_string(line)?).as_bytes())?,
+            None => serde_json::to_writer(&mut self.writer, line)?,
+        }
         self.writer.write_all(b"\n")
     }
 

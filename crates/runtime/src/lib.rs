@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`config`] | reads settings |
 //! | [`telemetry`] | writes the log and exports spans |
+//! | [`terminal`] | escapes the control characters in text |
 //! | [`tls`], [`net`] | connect and listen; [`Backoff`] delays retries |
 //! | [`server`] | serves requests within limits |
 //! | [`metrics`], [`health`], [`http`] | report the state of the process |
@@ -19,6 +20,7 @@ pub mod net;
 pub mod server;
 pub mod shutdown;
 pub mod telemetry;
+pub mod terminal;
 #[cfg(test)]
 mod tests;
 pub mod tls;

@@ -4,6 +4,7 @@
 //! runtime. Spans are dropped while the collector cannot be reached; the log reports once that it is gone, and once
 //! that it is back.
 
+mod escape;
 mod queue;
 
 use std::io;
@@ -27,6 +28,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, fmt, registry};
 
+use self::escape::{EscapedFields, EscapedLines};
 use self::queue::{Flush, LogQueue};
 use crate::{net, trace};
 
@@ -141,9 +143,9 @@ where
 
     let log = fmt::layer().with_writer(writer).with_ansi(ansi);
     let log = match telemetry.format {
-        Format::Brief => log.without_time().with_target(false).boxed(),
-        Format::Text => log.boxed(),
-        Format::Json => log.json().flatten_event(true).with_current_span(false).boxed(),
+        Format::Brief => log.fmt_fields(EscapedFields).without_time().with_target(false).boxed(),
+        Format::Text => log.fmt_fields(EscapedFields).boxed(),
+        Format::Json => log.json().flatten_event(true).with_current_span(false).map_event_format(EscapedLines).boxed(),
     };
     let log = registry().with(log.with_filter(filter));
 

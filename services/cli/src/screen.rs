@@ -1,10 +1,10 @@
 //! Prints text and tables to standard output. Text from rows, files and gateways cannot control the terminal.
 
-use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::ops::Range;
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Row, Table, presets};
+pub(crate) use runtime::terminal::{visible, visible_lines};
 
 /// Characters of a fingerprint to show.
 const SHORT_FINGERPRINT_CHARS: usize = 12;
@@ -33,31 +33,10 @@ pub(crate) fn print_styled(text: &str) -> io::Result<bool> {
     }
 }
 
-/// Replaces each character that controls a terminal by its escape, such as `\u001b`. In a string of JSON, the escape
-/// stands for the same character.
-pub(crate) fn visible(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for character in text.chars() {
-        // These reverse the order in which text is shown.
-        let is_bidirectional = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if character.is_control() || is_bidirectional {
-            let _ = write!(shown, "\\u{:04x}", u32::from(character));
-        } else {
-            shown.push(character);
-        }
-    }
-    shown
-}
-
-/// Like [`visible`], but keeps the ends of lines.
-pub(crate) fn visible_lines(text: &str) -> String {
-    text.split('\n').map(visible).collect::<Vec<_>>().join("\n")
-}
-
 /// Creates a table without borders. The columns in `numeric_columns` are right-aligned.
 pub(crate) fn table(header: &[&str], numeric_columns: &[usize]) -> Table {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(header);
+    table.load_style(presets::NOTHING).set_header(header.iter().map(|name| visible(name)));
 
     for (index, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, COLUMN_GAP));
@@ -124,19 +103,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn control_characters_are_visible_and_json_keeps_its_meaning() {
-        let text = "a\x1b[2J\r\u{9b}\x7f\u{202e}é";
-        assert_eq!(visible(text), r"a\u001b[2J\u000d\u009b\u007f\u202eé");
-
-        let json = visible_lines(&serde_json::to_string_pretty(&[text]).unwrap());
-        assert_eq!(serde_json::from_str::<[String; 1]>(&json).unwrap(), [text]);
-    }
-
-    #[test]
     fn a_cell_cannot_add_a_row() {
         let mut names = table(&["NAME", "N"], &[1]);
         names.add_row(["a\nb", "1"]);
         assert_eq!(render_table_within(&names, None), "NAME      N\na\\u000ab  1\n");
+        assert_eq!(render_table_within(&table(&["A\nB"], &[]), None), "A\\u000aB\n");
     }
 
     #[test]

@@ -36,6 +36,10 @@ fn results_render_as_markdown_tables() {
 }
 
 #[test]
-fn control_characters_in_names_are_escaped() {
-    assert_eq!(display_name("é\u{1b}[2J"), "é\\u{1b}[2J");
+fn a_name_cannot_add_a_row_to_markdown() {
+    let pair = ScoredComparison { chosen: 1, scores: vec![1.0, 0.0], ..ScoredComparison::default() };
+    let table = Table::new(find_benchmark("pairs").unwrap(), &[pair]);
+
+    let markdown = leaderboard(&[Standing::new("a\nb", &table)]).markdown();
+    assert!(markdown.contains("| 1 | a<br>b |"), "{markdown}");
 }

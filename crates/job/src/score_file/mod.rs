@@ -10,7 +10,7 @@ mod line;
 mod reader;
 mod totals;
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -60,23 +60,28 @@ impl ScoreFile {
         let store_path = if writes_directly { path.to_owned() } else { path.with_added_extension("answers") };
         let store = ResultStore::open(&store_path).map_err(Error::writing(&store_path))?;
 
-        Ok(Self { joined_input, ..Self::new(path, store, kind) })
+        Ok(Self::new(path, store, kind, joined_input))
     }
 
     /// Creates an output that only appends to an open file, such as standard output.
     pub fn from_stream(name: &Path, stream: File, kind: Output) -> Self {
-        Self::new(name, ResultStore::from_stream(name, stream), kind)
+        Self::new(name, ResultStore::from_stream(name, stream), kind, JoinedInput::default())
     }
 
-    fn new(path: &Path, store: ResultStore, kind: Output) -> Self {
+    fn new(path: &Path, store: ResultStore, kind: Output, joined_input: JoinedInput) -> Self {
         Self {
             path: path.to_owned(),
             store,
-            joined_input: JoinedInput::default(),
+            joined_input,
             kind,
             resumed: RunTotals::default(),
             written: RunTotals::default(),
         }
+    }
+
+    /// Applies `escape` to each line if the output is a terminal. Ids and errors quote the text of rows.
+    pub fn escape_on_terminal(&mut self, escape: fn(&str) -> String) {
+        self.store.escape_on_terminal(escape);
     }
 
     /// Returns false for a stream, a pipe or a device. These need no [`begin`](Self::begin).
@@ -92,8 +97,12 @@ impl ScoreFile {
     /// # Errors
     /// If another run is writing the file, or an interrupted run has another header or damaged lines.
     pub fn begin(&mut self, header: Option<&ScoreHeader>, earlier_fingerprints: &[String]) -> Result<()> {
-        // a file system without locks is no reason to refuse the run
-        if let Err(TryLockError::WouldBlock) = self.store.try_lock() {
+        // another run that was refused may have removed the empty file
+        let store_path = self.store.path();
+        if !store_path.exists() {
+            self.store = ResultStore::open(store_path).map_err(Error::writing(store_path))?;
+        }
+        if !self.store.try_lock() {
             return Err(Error::Locked(self.store.path().to_owned()));
         }
 
@@ -164,6 +173,17 @@ impl ScoreFile {
 
         self.store.remove_sidecar();
         Ok(())
+    }
+}
+
+impl Drop for ScoreFile {
+    /// Removes the temporary file if the run has ended before its first line.
+    fn drop(&mut self) {
+        let is_unused = self.store.path() != self.path && self.rows() == 0 && self.store.is_empty().unwrap_or(false);
+        if is_unused && self.store.try_lock() {
+            let _ = fs::remove_file(self.store.path());
+            self.store.remove_sidecar();
+        }
     }
 }
 

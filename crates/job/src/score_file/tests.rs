@@ -137,3 +137,27 @@ fn lines_that_a_released_version_left_under_the_name_of_a_table_are_continued() 
     assert_eq!(fs::read_to_string(&path).unwrap(), table);
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
 }
+
+#[test]
+fn a_run_without_lines_leaves_no_temporary_file_and_spares_that_of_another_run() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || ScoreFile::open(&folder.path().join("scores.csv"), Output::Score, JoinedInput::default()).unwrap();
+    let file_count = || fs::read_dir(folder.path()).unwrap().count();
+
+    drop(open());
+    open().begin(Some(&header()), &[]).unwrap();
+    assert_eq!(file_count(), 0);
+
+    // other runs end before this one has the lock, and while it has it
+    let mut file = open();
+    drop(open());
+    file.begin(Some(&header()), &[]).unwrap();
+    assert!(matches!(open().begin(Some(&header()), &[]), Err(Error::Locked(_))));
+    file.accept(failed_row(1)).unwrap();
+    drop(file);
+
+    drop(open());
+    let mut resumed = open();
+    resumed.begin(Some(&header()), &[]).unwrap();
+    assert_eq!(resumed.rows(), 1);
+}

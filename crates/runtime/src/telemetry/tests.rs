@@ -81,6 +81,23 @@ fn logs_are_formatted_as_brief_text_or_json() {
 }
 
 #[test]
+fn text_in_a_log_line_cannot_control_a_terminal_or_add_a_line() {
+    const TEXT: &str = "a\x1b[2J\r\n\u{9b}\u{202e}";
+    let log_text = || info_span!("request", id = %TEXT).in_scope(|| warn!(tenant = %TEXT, "{TEXT}"));
+
+    for format in [Format::Brief, Format::Text, Format::Json] {
+        let log = logged(&telemetry(format), false, log_text);
+        let line = log.strip_suffix('\n').unwrap();
+        assert!(line.chars().all(|character| character.is_ascii_graphic() || character == ' '), "{line:?}");
+        assert_eq!(line.matches("\\u202e").count(), 3, "{line}");
+    }
+    assert!(!logged(&telemetry(Format::Text), true, log_text).contains("\x1b[2J"));
+
+    let json: serde_json::Value = serde_json::from_str(&logged(&telemetry(Format::Json), false, log_text)).unwrap();
+    assert_eq!(json["message"], TEXT);
+}
+
+#[test]
 fn invalid_log_filters_and_otlp_endpoints_are_refused() {
     let refused = |telemetry: Telemetry| init(&telemetry, "tests", false).err().unwrap().to_string();
     let filter = refused(Telemetry { log: "service=loud".to_owned(), ..telemetry(Format::Text) });

@@ -20,6 +20,7 @@ use super::input::{JobInput, ReadProgress, text_bytes};
 use super::progress::Progress;
 use super::scorer::ScorerPlan;
 use crate::args::stored_message_options;
+use crate::screen;
 
 /// The files that a job writes.
 #[derive(Clone, Copy)]
@@ -71,12 +72,13 @@ impl FileJob {
             joined_input = JoinedInput { files: files.to_vec(), names: ColumnNames(input.columns.clone()) };
         }
 
-        let scores = if is_stdout {
+        let mut scores = if is_stdout {
             let stdout = io::stdout().as_fd().try_clone_to_owned().context("standard output")?;
             ScoreFile::from_stream(outputs.scores, stdout.into(), plan.output())
         } else {
             ScoreFile::open(outputs.scores, plan.output(), joined_input)?
         };
+        scores.escape_on_terminal(screen::visible);
         let stats_file = outputs.stats.map(open_stats).transpose()?;
 
         let scores_path = (!is_stdout).then_some(outputs.scores);
@@ -190,7 +192,6 @@ fn report(stats: &ScoreStats, stats_file: Option<File>, first_failure: Option<&s
 
     if let Some(first) = first_failure {
         let ScoreStats { conversations, failed, .. } = stats;
-        let first = crate::screen::visible(first);
         tracing::warn!("{failed} of {} conversations have no score; the first: {first}", conversations + failed);
     }
     Ok(())

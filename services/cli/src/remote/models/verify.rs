@@ -67,7 +67,7 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
     screen::print(&text)?;
 
     if let Some(first) = failures.first() {
-        tracing::error!("conversations without a score to compare: {failed}; the first is {}", screen::visible(first));
+        tracing::error!("conversations without a score to compare: {failed}; the first is {first}");
     }
     let is_close = comparison.greatest <= args.tolerance;
     if !is_close {

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use super::data::BenchmarkData;
 use super::results::Header;
 use crate::research::write_text;
+use crate::screen;
 
 /// Maximum number of wrong comparisons in a report.
 const MAX_EXAMPLES: usize = 50;
@@ -216,7 +217,8 @@ pub(super) fn create_folder(folder: &Path) -> Result<()> {
 }
 
 fn markdown(grids: &[Grid]) -> String {
-    grids.iter().map(Grid::markdown).collect::<Vec<_>>().join("\n")
+    // these files are often printed to a terminal
+    screen::visible_lines(&grids.iter().map(Grid::markdown).collect::<Vec<_>>().join("\n"))
 }
 
 /// Returns the full conversation with one of the responses.

@@ -14,7 +14,7 @@ use super::output::create_folder;
 use super::{print_grids, warn_of_rows};
 use crate::research::{exit_code, first_problem, write_json, write_text};
 use crate::score::{self, ScorerPlan};
-use crate::sources;
+use crate::{screen, sources};
 
 /// The benchmark has a file for each subset, and consists of all of them.
 const ALL_SUBSETS: &str = "**/*";
@@ -39,7 +39,7 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     warn_of_rows(&unscored, "have no score");
 
     let grid = results.grid();
-    write_text(&folder.join("table.md"), &grid.markdown())?;
+    write_text(&folder.join("table.md"), &screen::visible_lines(&grid.markdown()))?;
     write_json(&folder.join("evaluation.json"), &results)?;
     print_grids(&[grid])?;
     Ok(exit_code(bad_rows.count() + unscored.count()))

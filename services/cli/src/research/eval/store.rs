@@ -95,7 +95,9 @@ impl OpenedStore {
 /// Opens and locks a file of scores, and reads its complete lines.
 fn resume_file(path: &Path) -> io::Result<(ResultStore, Results)> {
     let mut file = ResultStore::open(path)?;
-    file.try_lock().map_err(|_| io::Error::other("another run is writing it"))?;
+    if !file.try_lock() {
+        return Err(io::Error::other("another run is writing it"));
+    }
 
     let mut start = Vec::new();
     File::open(path)?.take(HEADER_START.len() as u64).read_to_end(&mut start)?;

@@ -120,6 +120,12 @@ pub fn retry_after(status: &Status) -> Option<Duration> {
     status.get_details_retry_info()?.retry_delay
 }
 
+/// Returns the problem with a field of the request, such as `options.max_length`, if that is why the call was refused.
+pub fn field_problem(status: &Status, field: &str) -> Option<String> {
+    let violations = status.get_details_bad_request()?.field_violations;
+    violations.into_iter().find(|violation| violation.field == field).map(|violation| violation.description)
+}
+
 /// Returns true if a retry is of no use, at this gateway or another one.
 pub(crate) fn is_final(status: &Status) -> bool {
     use Code::{FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unauthenticated, Unimplemented};

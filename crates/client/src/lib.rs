@@ -54,7 +54,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 pub use self::answer::{ItemAnswer, Score, ScoreFailure, WorkItem};
 pub use self::connection::{Endpoint, Endpoints, GatewayConnection, RequestParams};
 use self::connector::Connector;
-pub use self::error::{Error, retry_after, status_text};
+pub use self::error::{Error, field_problem, retry_after, status_text};
 pub use self::exchange::{Exchange, Reply};
 pub use self::scores::Scores;
 

@@ -37,6 +37,8 @@ pub enum Error {
         first: String,
         /// Names of existing tensors, and advice if they show why the tensor is missing.
         hint: String,
+        /// True if the tensor is the reward head, and the others are those of a language model.
+        is_language_model: bool,
     },
     /// The device or the dtype is not available or not supported for this model.
     #[error("{0}")]

@@ -188,6 +188,11 @@ impl Problem {
 
 impl From<Problem> for Status {
     fn from(problem: Problem) -> Self {
+        if problem.code == Code::BadRequest && !problem.path.is_empty() {
+            let details = ErrorDetails::with_bad_request_violation(&problem.path, &problem.message);
+            return Self::with_error_details(problem.grpc_code(), problem.to_string(), details);
+        }
+
         let Some(delay) = problem.retry_after else { return Self::new(problem.grpc_code(), problem.to_string()) };
 
         let details = ErrorDetails::with_retry_info(Some(delay));

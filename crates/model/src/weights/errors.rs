@@ -18,6 +18,28 @@ pub const NO_HEAD_ADVICE: &str = "; this is a language model without a reward he
                            reward model; if row 0 of lm_head is a reward head, as in Nemotron's reward models, pass \
                            --reward-head lm_head";
 
+/// The reason why a tensor is missing, as the names of the existing ones show it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MissingCause {
+    UnmergedAdapter,
+    ValueHead,
+    LanguageModel,
+    Unknown,
+}
+
+impl MissingCause {
+    fn advice(self) -> &'static str {
+        match self {
+            Self::UnmergedAdapter => UNMERGED_ADAPTER,
+            Self::ValueHead => {
+                "; there is a value head: save the model as ...ForSequenceClassification with its head as score.weight"
+            }
+            Self::LanguageModel => NO_HEAD_ADVICE,
+            Self::Unknown => "",
+        }
+    }
+}
+
 impl Weights {
     /// Refuses a checkpoint with the tensors of an adapter that was not merged.
     pub(crate) fn check_merged(&self) -> Result<()> {
@@ -35,11 +57,13 @@ impl Weights {
 
     /// Returns the error for a missing tensor.
     pub(super) fn missing_error(&self, name: &str) -> Error {
+        let cause = self.missing_cause(name);
         Error::MissingTensor {
             tensor: name.to_owned(),
             files: self.files.len(),
             first: self.files.first().map_or_else(String::new, |file| file.path().display().to_string()),
-            hint: self.list_similar_names(name) + self.advice(name),
+            hint: self.list_similar_names(name) + cause.advice(),
+            is_language_model: cause == MissingCause::LanguageModel,
         }
     }
 
@@ -59,18 +83,17 @@ impl Weights {
         }
     }
 
-    /// Returns advice for a missing tensor, derived from the names of the existing ones.
-    fn advice(&self, name: &str) -> &'static str {
+    fn missing_cause(&self, name: &str) -> MissingCause {
         let any_name_contains =
             |parts: &[&str]| self.tensors.keys().any(|name| parts.iter().any(|part| name.contains(part)));
         if any_name_contains(&[".base_layer.", "modules_to_save", "original_module"]) {
-            UNMERGED_ADAPTER
+            MissingCause::UnmergedAdapter
         } else if any_name_contains(&["v_head.", "value_head.", "summary."]) {
-            "; there is a value head: save the model as ...ForSequenceClassification with its head as score.weight"
+            MissingCause::ValueHead
         } else if self.names.is_missing_head(name) {
-            NO_HEAD_ADVICE
+            MissingCause::LanguageModel
         } else {
-            ""
+            MissingCause::Unknown
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Flags that limit the length of conversations.
 
 use std::num::NonZeroUsize;
+use std::sync::LazyLock;
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
@@ -9,6 +10,9 @@ use prompt::Truncate;
 
 use super::messages::MessageArgs;
 use crate::settings::DEFAULT_STEP_TOKENS;
+
+/// The default of `--max-batch-tokens`, in the form that clap takes for an optional value.
+pub(crate) static DEFAULT_STEP_TOKENS_TEXT: LazyLock<String> = LazyLock::new(|| DEFAULT_STEP_TOKENS.to_string());
 
 /// Handling of long conversations, special tokens, system messages and reasoning.
 #[derive(Debug, Clone, clap::Args)]

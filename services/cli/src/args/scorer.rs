@@ -12,7 +12,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use super::compute::ComputeArgs;
 use super::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
 use super::hub::HubArgs;
-use super::limits::{LimitArgs, step_tokens};
+use super::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs, step_tokens};
 use super::model::{ModelArgs, ReadoutArgs};
 use super::values::{parse_duration, parse_tenant};
 use crate::settings::{adapter_specs, parse_threads};
@@ -53,7 +53,7 @@ pub(crate) struct ScorerArgs {
 
     /// Maximum number of tokens in one forward pass; shared prefixes count once. Also the default of --max-length. A
     /// greater --max-length raises the default
-    #[arg(long, default_value = "8192", value_name = "N")]
+    #[arg(long, default_value = DEFAULT_STEP_TOKENS_TEXT.as_str(), value_name = "N")]
     #[arg(default_value_if("max_length", ArgPredicate::IsPresent, None))]
     max_batch_tokens: Option<NonZeroUsize>,
 

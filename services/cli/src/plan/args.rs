@@ -8,6 +8,7 @@ use clap::value_parser;
 
 use super::capacity::{ASSUMED_SPEED, ConversationShape, DeploymentShape, PlanRequest};
 use super::gpus::{self, Gpu};
+use crate::args::DEFAULT_STEP_TOKENS_TEXT;
 
 /// Estimate the GPUs and the cost of a load, and how to lay out replicas
 ///
@@ -59,7 +60,7 @@ pub(crate) struct Plan {
     group: u32,
 
     /// Maximum tokens in a step: --max-batch-tokens of the shards
-    #[arg(long, value_name = "N", default_value = "8192", value_parser = number_parser(1))]
+    #[arg(long, value_name = "N", default_value = DEFAULT_STEP_TOKENS_TEXT.as_str(), value_parser = number_parser(1))]
     max_batch_tokens: u32,
 
     /// Number of LoRA adapters that are served beside the model

@@ -134,7 +134,7 @@ async fn check_step_token(endpoints: Vec<Endpoint>, options: v1::Options) -> Res
         let Ok(gateway) = endpoints.dial().await else { continue };
         let item = v1::Item::from(v1::item::Input::Text("a".to_owned()));
         if let Err(status) = gateway.tokenize(vec![item], &params).await
-            && let Some((_, problem)) = status.message().split_once("step_token: ")
+            && let Some(problem) = client::field_problem(&status, "options.step_token")
         {
             bail!("--step-token: {problem}");
         }

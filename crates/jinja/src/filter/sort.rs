@@ -32,7 +32,7 @@ pub(super) fn sort(value: &Value, arguments: Arguments) -> Result<Value> {
         entries.push(SortEntry { key: Value::from(keys), item });
     }
 
-    sort_entries(&mut entries, bool_or(reverse, false))?;
+    let entries = sort_entries(entries, bool_or(reverse, false))?;
     Ok(entries.into_iter().map(|entry| entry.item).collect())
 }
 
@@ -55,7 +55,7 @@ pub(super) fn dictsort(dict: &Value, arguments: Arguments) -> Result<Value> {
         entries.push(SortEntry { key: sort_key, item: Value::from(Tuple::from([key, value])) });
     }
 
-    sort_entries(&mut entries, bool_or(reverse, false))?;
+    let entries = sort_entries(entries, bool_or(reverse, false))?;
     Ok(entries.into_iter().map(|entry| entry.item).collect())
 }
 
@@ -70,10 +70,9 @@ pub(super) fn groupby(value: &Value, arguments: Arguments) -> Result<Value> {
     for item in items(value)? {
         entries.push(SortEntry { key: path.sort_key(&item, case_sensitive)?, item });
     }
-    sort_entries(&mut entries, false)?;
 
     let mut groups = Vec::new();
-    let mut entries = entries.into_iter().peekable();
+    let mut entries = sort_entries(entries, false)?.into_iter().peekable();
     while let Some(SortEntry { key, item }) = entries.next() {
         // the group is named after its first item, in the original case
         let name = path.get(&item)?;
@@ -125,16 +124,24 @@ pub(super) fn extreme(name: &str, direction: Ordering, value: &Value, arguments:
 }
 
 /// Sorts stably by key. Returns an error if two keys cannot be compared.
-fn sort_entries(entries: &mut [SortEntry], reverse: bool) -> Result<()> {
-    let mut first_error = None;
-    let mut order = |left: &SortEntry, right: &SortEntry| match compare(&left.key, &right.key) {
-        Ok(order) => order.unwrap_or(Ordering::Equal),
-        Err(error) => {
-            first_error.get_or_insert(error);
-            Ordering::Equal
-        }
-    };
+///
+/// This is a merge sort, because the standard library's sorts cannot fail, and may panic if the order is not total.
+fn sort_entries(mut entries: Vec<SortEntry>, reverse: bool) -> Result<Vec<SortEntry>> {
+    if entries.len() < 2 {
+        return Ok(entries);
+    }
 
-    entries.sort_by(|left, right| if reverse { order(right, left) } else { order(left, right) });
-    first_error.map_or(Ok(()), Err)
+    let mut sorted = Vec::with_capacity(entries.len());
+    let second_half = entries.split_off(entries.len() / 2);
+    let mut earlier = sort_entries(entries, reverse)?.into_iter().peekable();
+    let mut later = sort_entries(second_half, reverse)?.into_iter().peekable();
+
+    let precedes = if reverse { Ordering::Greater } else { Ordering::Less };
+    while let (Some(first), Some(second)) = (earlier.peek(), later.peek()) {
+        // Python's result would depend on the order in which it compares the items
+        let order = compare(&second.key, &first.key)?.ok_or_else(|| invalid_operation("NaN cannot be sorted"))?;
+        sorted.extend(if order == precedes { later.next() } else { earlier.next() });
+    }
+    sorted.extend(earlier.chain(later));
+    Ok(sorted)
 }

@@ -54,6 +54,19 @@ fn undefined_values_are_as_lenient_as_in_jinja() {
 }
 
 #[test]
+fn sorting_is_stable_and_refuses_keys_without_an_order() {
+    check("{{ ['b', 'A', 'B', 'a', 'c'] | sort | join }}", "AabBc");
+    check("{{ ['b', 'A', 'B', 'a', 'c'] | sort(reverse=true) | join }}", "cbBAa");
+
+    for (other, problem) in [("'a'", "not supported between"), ("'nan' | float", "NaN cannot be sorted")] {
+        let item = |index: usize| if index % 3 == 1 { other.to_owned() } else { (index * 37 % 101).to_string() };
+        let items: Vec<_> = (0..100).map(item).collect();
+        let error = render(&format!("{{{{ [{}] | sort }}}}", items.join(", "))).unwrap_err().to_string();
+        assert!(error.contains(problem), "{error}");
+    }
+}
+
+#[test]
 fn the_date_is_the_one_that_was_set() {
     let options = CompileOptions { date: "2025-01-09".parse().unwrap(), ..CompileOptions::default() };
     let template = Template::compile("{{ strftime_now('%d %b %Y %-d %A %H:%M') }}", &options).unwrap();

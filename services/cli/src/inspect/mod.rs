@@ -33,7 +33,7 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
     }
 
     let Some(path) = &args.input else {
-        let computes = args.compute.computes(args.tensor_parallel, usize::MAX)?;
+        let computes = args.compute.computes(args.tensor_parallel, step_tokens(None, args.limits.max_length).get())?;
         config.check_world_size(computes.len())?;
         computes.iter().try_for_each(|compute| compute.check(config))?;
         screen::print(&render(&Description::new(&model, &encoder, &computes)?, args.json)?)?;

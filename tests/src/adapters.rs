@@ -12,17 +12,18 @@ use tempfile::TempDir;
 use tests::{golden, repo_root};
 
 use crate::assay::{assay, messages, score, token_ids};
+use crate::folder::{ADAPTER_WEIGHTS, ModelFolder};
 use crate::golden::{check_on_ranks, check_scores};
 use crate::replica::{self, LocalReplica};
 use crate::up::UpServer;
 
 const ADAPTERS: [&str; 3] = ["gemma2-lora", "llama-rslora", "qwen3-lora"];
 
-fn adapter(name: &str) -> PathBuf {
+pub(crate) fn adapter(name: &str) -> PathBuf {
     repo_root().join("tests/golden/adapters").join(name)
 }
 
-fn rows(name: &str) -> Vec<Value> {
+pub(crate) fn rows(name: &str) -> Vec<Value> {
     serde_json::from_slice(&fs::read(adapter(name).join("expected.json")).unwrap()).unwrap()
 }
 
@@ -224,10 +225,34 @@ fn adapters_share_the_steps_of_a_gpu() {
     }
 }
 
+/// With four ranks, a rank has fewer strengths and decays than the kernels write at once.
+#[test]
+fn an_adapter_beside_its_base_updates_the_rates_of_a_gated_delta_rule_on_a_gpu() {
+    let name = "qwen3_5-lora";
+    let folder = ModelFolder::adapter(name, &golden("qwen3_5"))
+        .edit_tensors(ADAPTER_WEIGHTS, |tensors| tensors.retain(|name, _| !name.contains("in_proj_b")));
+    let only_decays = PathBuf::from(folder.path_str());
+    let adapted = Adapted { adapters: [only_decays.clone(), adapter(name)], ..Adapted::new(name) };
+
+    let rows = &rows(name)[..2];
+    let sequences: Vec<Arc<[u32]>> = rows.iter().map(|row| token_ids(row).into()).collect();
+    let merged = replica::scores(&adapted.merged(Some(&only_decays), &[Compute::default()]), &sequences);
+    let merged_rows: Vec<_> = merged.iter().map(|score| json!({ "score": score })).collect();
+    let mixed: Vec<_> =
+        [1, 2].iter().flat_map(|&id| sequences.iter().map(move |ids| with_adapter_id(id, ids))).collect();
+
+    for ranks in [1, 4] {
+        let found = replica::scores(&adapted.unmerged(&vec![gpu(Dtype::F32); ranks]), &mixed);
+        check_scores("without in_proj_b", &found[..2], &merged_rows);
+        check_scores(name, &found[2..], rows);
+        assert!((found[0] - found[2]).abs() > 1e-3, "in_proj_b changes nothing: {found:?}");
+    }
+}
+
 /// Compares the errors in bf16 with those of merged weights, which are rounded to bf16 too.
 #[test]
 fn adapters_beside_their_base_are_as_exact_as_merged_ones_in_bf16() {
-    for (name, ranks) in [("gemma2-lora", 4), ("llama-rslora", 1), ("qwen3-lora", 2)] {
+    for (name, ranks) in [("gemma2-lora", 4), ("llama-rslora", 1), ("qwen3-lora", 2), ("qwen3_5-lora", 2)] {
         let adapted = Adapted::new(name);
         let computes = vec![gpu(Dtype::Bf16); ranks];
         let sequences: Vec<Arc<[u32]>> = rows(name).iter().map(|row| token_ids(row).into()).collect();

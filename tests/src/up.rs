@@ -34,14 +34,24 @@ pub(crate) struct UpServer {
 
 impl UpServer {
     pub(crate) fn start(model: &Path, flags: &[&str]) -> Self {
+        Self::from_command(Self::command(model, flags))
+    }
+
+    /// Returns the command that [`Self::start`] runs.
+    pub(crate) fn command(model: &Path, flags: &[&str]) -> std::process::Command {
         let model = model.to_str().unwrap();
         let ports = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "info"];
-        Self::spawn(&[&["up", "--model", model], &ports[..], flags].concat())
+        command(&[&["up", "--model", model], &ports[..], flags].concat())
     }
 
     /// Starts a server whose flags or settings make it log its addresses.
     fn spawn(arguments: &[&str]) -> Self {
-        let mut child = command(arguments).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
+        Self::from_command(command(arguments))
+    }
+
+    /// Starts a command whose flags or settings make it log its addresses.
+    pub(crate) fn from_command(mut command: std::process::Command) -> Self {
+        let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
         let log = read_lines(child.stderr.take().unwrap());
         let http = wait_for_address(&log, "http address=");
         let endpoint = wait_for_address(&log, "the gateway serves address=");

@@ -41,7 +41,7 @@ pub enum AttentionKernel {
 }
 
 /// The device that runs the forward pass.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Device {
     /// The CPU of this machine.
     Cpu,

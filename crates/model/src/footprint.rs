@@ -1,8 +1,8 @@
 //! The GPU memory of a rank, computed with the sizes that are allocated at load. No GPU is needed to compute it.
 
-use architecture::{Config, DeltaRuleSizes, Dtype, Layer, MatrixSlice, ModelShard};
+use architecture::{Config, DeltaRuleSizes, DeltaRuleTensors, Dtype, LayerTensors, MatrixSlice, ModelShard};
 
-use crate::weights::AdapterRanks;
+use crate::weights::{AdapterRanks, DeviceMatrix};
 
 /// GPU memory of a rank in bytes, by purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +63,8 @@ pub(crate) const RECORD_WORDS: usize = 4;
 
 /// Ranks of adapters are padded to a multiple of it, as in kernels/lora.h.
 pub(crate) const RANK_STEP: usize = 16;
+/// The outputs of an adapter's update are padded to a multiple of it, because a lane of kernels/lora.h writes as many.
+const UPDATE_COLUMN_STEP: usize = 8;
 /// Maximum number of walks of a gated delta rule. They run in parallel, each through some of a step's prefix trees.
 pub(crate) const MAX_WALKS: usize = 8;
 
@@ -189,16 +191,14 @@ impl AdapterRanks {
     }
 }
 
-/// Returns the size of the matrices of a rank. Each one is an allocation of its own.
+/// Returns the size of the matrices of a rank.
 fn weight_bytes(shard: &ModelShard, element_bytes: usize) -> usize {
-    let allocated = |elements: usize| (elements * element_bytes).next_multiple_of(ALLOCATION_GRANULARITY);
-    let hidden = shard.config.hidden;
-    let mlp = shard.intermediate;
-    let layer_bytes = |layer: &Layer| {
-        let (projected, mixed) = shard.mixer_widths(layer.kind);
-        [projected, mixed, 2 * mlp, mlp].map(|width| allocated(width * hidden)).iter().sum::<usize>()
-    };
-    allocated(shard.embedding().elements()) + shard.config.layers.iter().map(layer_bytes).sum::<usize>()
+    DeviceMatrix::all(shard).map(|matrix| matrix_bytes(&matrix, element_bytes)).sum()
+}
+
+/// Returns the size of the allocation of a matrix.
+pub(crate) fn matrix_bytes(matrix: &DeviceMatrix, element_bytes: usize) -> usize {
+    (matrix.elements() * element_bytes).next_multiple_of(ALLOCATION_GRANULARITY)
 }
 
 /// Returns the size of the weights of all adapters and the buffer for their products. They are allocated at once.
@@ -215,12 +215,23 @@ pub(crate) fn adapters_bytes(
 /// Returns the size of the weights of an adapter. Each update has two matrices and a record, all of them aligned.
 fn adapter_bytes(shard: &ModelShard, element_bytes: usize, adapter: &AdapterRanks) -> usize {
     let aligned = |elements: usize| (elements * element_bytes).next_multiple_of(MATRIX_ALIGNMENT);
-    let update = |slice: &MatrixSlice| {
-        let rank = adapter.rank(slice).next_multiple_of(RANK_STEP);
-        aligned(rank * slice.columns.len()) + aligned(slice.rows.count() * rank) + MATRIX_ALIGNMENT
+    let layer_bytes = |layer: LayerTensors| {
+        let update = |slice: &MatrixSlice| {
+            let rank = adapter.rank(slice).next_multiple_of(RANK_STEP);
+            let rule =
+                layer.delta_rule.as_ref().filter(|rule| [&rule.strength.name, &rule.decay.name].contains(&&slice.name));
+            let outputs = rule.map_or(slice.rows.count(), rate_columns);
+            aligned(rank * slice.columns.len()) + aligned(outputs * rank) + MATRIX_ALIGNMENT
+        };
+        layer.matrices().map(update).sum::<usize>()
     };
-    let layers = (0..shard.config.layers.len()).map(|index| shard.layer(index));
-    layers.map(|layer| layer.matrices().map(update).sum::<usize>()).sum()
+    (0..shard.config.layers.len()).map(|index| layer_bytes(shard.layer(index))).sum()
+}
+
+/// Returns the number of outputs of the update of a gated delta rule's strengths and decays. They have a column for
+/// each head, which may be too few for the kernels, so both are one update.
+pub(crate) fn rate_columns(rule: &DeltaRuleTensors) -> usize {
+    (rule.strength.rows.count() + rule.decay.rows.count()).next_multiple_of(UPDATE_COLUMN_STEP)
 }
 
 /// Returns the size of the buffer for the products of `rows` rows with the matrices A of a matmul's projections: keys,

@@ -281,6 +281,33 @@ fn an_abort_frees_a_rank_that_waits_for_another() {
     });
 }
 
+/// Other tests rely on both: transfers that hang, and the report of communicators that could deadlock.
+#[test]
+fn the_fake_hangs_on_request_and_reports_two_communicators_on_one_gpu() {
+    const COMPLAINT: &str = "two communicators have unfinished work on GPU 0";
+    Machine::with_gpus(1).set("FAKE_NCCL_HANG", 1).allow_report(COMPLAINT).run(|| {
+        let report = || std::fs::read_to_string(machine_variable("FAKE_CUDA_REPORT")).unwrap_or_default();
+        let gpus = [0, 0].map(RankGpu::open);
+        let number = gpus[0].upload(&[1.0]);
+        let start_gather = |gpu: &RankGpu| {
+            let nccl = Nccl::form(&Solo, &gpu.stream, TEST_TIMEOUT).unwrap();
+            // SAFETY: the only slice is at its place, and the driver waits for the stream before it frees it
+            unsafe { nccl.all_gather(number.address(), number.address(), RowSplit::new(1, 1), ONE_NUMBER) }.unwrap();
+            nccl
+        };
+
+        let first = start_gather(&gpus[0]);
+        thread::sleep(Duration::from_millis(50));
+        assert_eq!(report(), "");
+        let second = start_gather(&gpus[1]);
+        assert_eq!(report().trim(), COMPLAINT);
+
+        for nccl in [first, second] {
+            nccl.abort();
+        }
+    });
+}
+
 #[test]
 fn an_operation_times_out_if_a_rank_does_not_join() {
     with_gpus(|| {

@@ -28,6 +28,11 @@ pub(crate) fn timeline() -> Vec<Span> {
     text.lines().map(span).collect()
 }
 
+/// Returns the number of operations with this name.
+pub(crate) fn count_operations(spans: &[Span], name: &str) -> usize {
+    spans.iter().filter(|span| span.operation == name).count()
+}
+
 /// Returns the number of exchanges between ranks that overlapped with another operation of their GPU, and of those that
 /// did not.
 pub(crate) fn count_overlapping_exchanges(spans: &[Span]) -> (usize, usize) {

@@ -1,7 +1,7 @@
 //! LoRA adapters beside a model, in a device's memory. Two kernels compute the updates of a projection by all adapters,
 //! each for its own rows (kernels/lora.h).
 
-use architecture::{LayerTensors, MatrixSlice, ModelShard};
+use architecture::{DeltaRuleTensors, LayerTensors, MatrixSlice, ModelShard};
 
 #[cfg(feature = "trial")]
 use super::kernels::Fill;
@@ -11,7 +11,7 @@ use super::source::RANDOM_WEIGHT_RANGE;
 use super::source::WeightSource;
 use super::{Device, DeviceAddress, MatrixView, Memory};
 use crate::error::{Error, Result};
-use crate::footprint::{MATRIX_ALIGNMENT, RANK_STEP, adapters_bytes, inner_bytes};
+use crate::footprint::{MATRIX_ALIGNMENT, RANK_STEP, adapters_bytes, inner_bytes, rate_columns};
 use crate::numbers::to_bytes;
 use crate::weights::device_layout::StoredUpdate;
 use crate::weights::{AdapterRanks, Weights};
@@ -22,6 +22,8 @@ pub(crate) struct LayerUpdates {
     pub(crate) queries: Updates,
     /// The updates of keys, values and gates.
     pub(crate) keys_values: Updates,
+    /// The updates of the strengths and decays of a gated delta rule. Columns count from the first one of the queries.
+    pub(crate) rates: Updates,
     pub(crate) output: Updates,
     pub(crate) gate_up: Updates,
     pub(crate) down: Updates,
@@ -55,6 +57,13 @@ struct DeviceUpdate {
     b: DeviceAddress,
     /// 0 if the adapter does not change the matrix.
     rank: usize,
+}
+
+/// An update and the columns of a projection that it is added to, as in kernels/args.h.
+struct Record {
+    update: DeviceUpdate,
+    first_column: usize,
+    columns: usize,
 }
 
 /// Loads adapters into one range of a device's memory, because each allocation takes at least 2 MiB.
@@ -120,60 +129,65 @@ impl<'a> AdapterLoader<'a> {
 
     /// Loads the updates of a layer.
     pub(super) fn load_layer(&mut self, tensors: &LayerTensors) -> Result<LayerUpdates> {
-        self.check_rates(tensors)?;
-
         let keys_values: Vec<_> = [&tensors.keys, &tensors.values].into_iter().chain(&tensors.output_gate).collect();
+        let before_rates = keys_values.iter().chain([&&tensors.queries]).map(|part| part.rows.count()).sum();
+        let rates = tensors.delta_rule.as_ref().map(|rule| self.load_rates(rule, before_rates)).transpose()?;
+
         Ok(LayerUpdates {
             queries: self.load_projection(&[&tensors.queries])?,
             keys_values: self.load_projection(&keys_values)?,
+            rates: rates.unwrap_or_default(),
             output: self.load_projection(&[&tensors.output])?,
             gate_up: self.load_projection(&[&tensors.gate, &tensors.up])?,
             down: self.load_projection(&[&tensors.down])?,
         })
     }
 
-    /// Refuses adapters that change the rates of a gated delta rule, which have too few columns for the kernels.
-    fn check_rates(&self, tensors: &LayerTensors) -> Result<()> {
-        let adapted = match self.source {
-            WeightSource::Files { adapted, .. } => adapted,
-            #[cfg(feature = "trial")]
-            WeightSource::Random { .. } => &[],
-        };
-
-        let rates = tensors.delta_rule.iter().flat_map(|rule| [&rule.strength, &rule.decay]);
-        for slice in rates {
-            if adapted.iter().any(|weights| weights.stored_update(slice, RANK_STEP).is_some()) {
-                let name = &slice.name;
-                return Err(Error::Device(format!(
-                    "an adapter changes {name}, which GPUs support only in merged models: serve it alone with --adapter"
-                )));
-            }
-        }
-        Ok(())
-    }
-
     /// Loads the updates of matrices whose outputs are side by side.
     fn load_projection(&mut self, parts: &[&MatrixSlice]) -> Result<Updates> {
         let mut records = Vec::new();
-        let mut max_rank = 0;
         for adapter in 0..self.adapter_count {
             let mut first_column = 0;
             for part in parts {
                 let columns = part.rows.count();
-                let DeviceUpdate { a, b, rank } = self.load_update(adapter, part)?;
-                records.extend([a.0, b.0, rank as u64, first_column as u64, columns as u64]);
-                max_rank = max_rank.max(rank);
+                records.push(Record { update: self.load_update(adapter, part)?, first_column, columns });
                 first_column += columns;
             }
         }
+        self.upload_table(&records, parts.first().map_or(0, |part| part.columns.len()))
+    }
 
-        let table: Vec<u8> = records.into_iter().flat_map(u64::to_ne_bytes).collect();
+    /// Loads the updates of the strengths and decays of a gated delta rule, as one part from `first_column` on.
+    fn load_rates(&mut self, rule: &DeltaRuleTensors, first_column: usize) -> Result<Updates> {
+        let adapted = match self.source {
+            WeightSource::Files { adapted, .. } => adapted,
+            #[cfg(feature = "trial")]
+            WeightSource::Random { .. } => return Ok(Updates::default()),
+        };
+
+        let columns = rate_columns(rule);
+        let mut records = Vec::new();
+        for weights in adapted {
+            let update = weights.joined_update(&[&rule.strength, &rule.decay], RANK_STEP, columns);
+            records.push(Record { update: self.upload_update(update)?, first_column, columns });
+        }
+        self.upload_table(&records, rule.strength.columns.len())
+    }
+
+    /// Copies the records of a projection with `inputs` inputs to the device. They are ordered by adapter, then by part.
+    fn upload_table(&mut self, records: &[Record], inputs: usize) -> Result<Updates> {
+        let words = records.iter().flat_map(|record| {
+            let Record { update: DeviceUpdate { a, b, rank }, first_column, columns } = *record;
+            [a.0, b.0, rank as u64, first_column as u64, columns as u64]
+        });
+        let table: Vec<u8> = words.flat_map(u64::to_ne_bytes).collect();
+
         Ok(Updates {
             table: self.upload_bytes(&table)?,
-            parts: parts.len(),
-            inputs: parts.first().map_or(0, |part| part.columns.len()),
-            columns: parts.iter().map(|part| part.rows.count()).max().unwrap_or_default(),
-            rank: max_rank,
+            parts: records.len() / self.adapter_count,
+            inputs,
+            columns: records.iter().map(|record| record.columns).max().unwrap_or_default(),
+            rank: records.iter().map(|record| record.update.rank).max().unwrap_or_default(),
             inner: self.memory.address(),
         })
     }
@@ -181,12 +195,7 @@ impl<'a> AdapterLoader<'a> {
     /// Loads the update of a matrix by an adapter.
     fn load_update(&mut self, adapter: usize, slice: &MatrixSlice) -> Result<DeviceUpdate> {
         match self.source {
-            WeightSource::Files { adapted, .. } => match adapted[adapter].stored_update(slice, RANK_STEP) {
-                Some(StoredUpdate { a, b, rank }) => {
-                    Ok(DeviceUpdate { a: self.upload_values(a)?, b: self.upload_values(b)?, rank })
-                }
-                None => Ok(DeviceUpdate { a: DeviceAddress::NONE, b: DeviceAddress::NONE, rank: 0 }),
-            },
+            WeightSource::Files { adapted, .. } => self.upload_update(adapted[adapter].stored_update(slice, RANK_STEP)),
             #[cfg(feature = "trial")]
             WeightSource::Random { .. } => {
                 let a = self.fill_random(RANDOM_RANK * slice.columns.len())?;
@@ -203,6 +212,15 @@ impl<'a> AdapterLoader<'a> {
         let out = self.reserve(count * self.device.dtype().size());
         Kernels { device: self.device }.fill(&Fill { out, count, seed, scale: RANDOM_WEIGHT_RANGE, offset: 0.0 })?;
         Ok(out)
+    }
+
+    fn upload_update(&mut self, update: Option<StoredUpdate>) -> Result<DeviceUpdate> {
+        Ok(match update {
+            Some(StoredUpdate { a, b, rank }) => {
+                DeviceUpdate { a: self.upload_values(a)?, b: self.upload_values(b)?, rank }
+            }
+            None => DeviceUpdate { a: DeviceAddress::NONE, b: DeviceAddress::NONE, rank: 0 },
+        })
     }
 
     fn upload_values(&mut self, values: Vec<f32>) -> Result<DeviceAddress> {

@@ -2,10 +2,12 @@
 
 use architecture::ModelShard;
 
-use super::{Device, DeviceAddress, Memory};
+use super::adapters::adapter_ranks;
+use super::source::WeightSource;
+use super::{Device, DeviceAddress, Memory, shared};
+use crate::compute::Compute;
 use crate::error::{Error, Result};
 use crate::footprint::{Footprint, StepBuffers};
-use crate::weights::AdapterRanks;
 
 /// Allocates the buffers for steps of `rows` rows.
 pub(super) fn allocate(
@@ -25,32 +27,42 @@ pub(super) fn allocate(
     Ok((addresses, memory))
 }
 
-/// Refuses a model that does not fit in the free memory, before its weights are read.
+/// Refuses a model that does not fit in the free memory, before its weights are read. Matrices that other models have on
+/// the device need no memory.
 pub(super) fn check_memory(
     shard: &ModelShard,
-    adapters: &[AdapterRanks],
+    source: WeightSource<'_>,
     device: &dyn Device,
-    step_tokens: usize,
+    compute: &Compute,
 ) -> Result<()> {
+    // before the matrices are counted, or one that another model loads meanwhile would be neither free nor counted
     let Some(free) = device.free_memory()? else { return Ok(()) };
-    let needed = Footprint::for_shard(shard, device.dtype(), step_tokens, adapters);
+
+    let Compute { dtype, step_tokens, .. } = *compute;
+    let adapters = adapter_ranks(source);
+    let loaded = shared::loaded_bytes(shard, source, compute)?;
+    let mut needed = Footprint::for_shard(shard, dtype, step_tokens, &adapters);
+    needed.weights -= loaded;
     if needed.total() <= free {
         return Ok(());
     }
 
     let gib = |bytes: usize| bytes as f64 / (1u64 << 30) as f64;
+    let loaded_text = match loaded {
+        0 => String::new(),
+        _ => format!(" beside {:.1} GiB that are loaded already", gib(loaded)),
+    };
     let adapters_text = match adapters.len() {
         0 => String::new(),
         count => format!(", adapters {:.1} GiB ({count})", gib(needed.adapters)),
     };
     Err(Error::Device(format!(
-        "this rank needs {:.1} GiB of the GPU's memory, {:.1} GiB are free: weights {:.1} GiB in {}{adapters_text}, \
-         room for steps of {step_tokens} tokens {:.1} GiB; more ranks (--tensor-parallel) or smaller steps \
-         (--max-batch-tokens) need less",
+        "this rank needs {:.1} GiB of the GPU's memory, {:.1} GiB are free: weights {:.1} GiB in \
+         {dtype}{loaded_text}{adapters_text}, room for steps of {step_tokens} tokens {:.1} GiB; more ranks \
+         (--tensor-parallel) or smaller steps (--max-batch-tokens) need less",
         gib(needed.total()),
         gib(free),
         gib(needed.weights),
-        device.dtype(),
         gib(needed.buffers)
     )))
 }

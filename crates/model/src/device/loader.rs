@@ -1,5 +1,7 @@
 //! Loads a rank's shard of a checkpoint into a device's memory.
 
+use std::sync::Arc;
+
 use architecture::{
     DeltaRuleTensors, Layer, LayerNorms, LayerTensors, MatrixSlice, ModelShard, RopePairs, VectorSlice,
 };
@@ -15,20 +17,23 @@ use super::layers::{
 #[cfg(feature = "trial")]
 use super::source::RANDOM_WEIGHT_RANGE;
 use super::source::WeightSource;
-use super::{Device, DeviceAddress, FillBuffer, Matrix, Memory};
+use super::{Device, DeviceAddress, FillBuffer, Matrix, Memory, shared};
+use crate::compute::Compute;
 use crate::error::{Error, Result};
 #[cfg(feature = "trial")]
 use crate::layers::ScoreHead;
 use crate::layers::ScoreHeads;
 use crate::ops;
+use crate::weights::DeviceMatrix;
 
 /// Loads weights to a device and collects their allocations.
 pub(crate) struct DeviceLoader<'a> {
     shard: &'a ModelShard,
     source: WeightSource<'a>,
     device: &'a dyn Device,
+    compute: &'a Compute,
     adapters: Option<AdapterLoader<'a>>,
-    allocations: Vec<Memory>,
+    allocations: Vec<Arc<Memory>>,
 }
 
 // === impl DeviceLoader ===
@@ -39,26 +44,26 @@ impl<'a> DeviceLoader<'a> {
         shard: &'a ModelShard,
         source: WeightSource<'a>,
         device: &'a dyn Device,
-        step_tokens: usize,
+        compute: &'a Compute,
     ) -> Result<Self> {
-        let adapters = AdapterLoader::new(shard, source, device, step_tokens)?;
-        Ok(Self { shard, source, device, adapters, allocations: Vec::new() })
+        let adapters = AdapterLoader::new(shard, source, device, compute.step_tokens)?;
+        Ok(Self { shard, source, device, compute, adapters, allocations: Vec::new() })
     }
 
     /// Returns the weights and the memory that holds them.
     ///
     /// # Errors
     /// If a tensor is missing or invalid, or the device's memory is too small.
-    pub(crate) fn load(mut self) -> Result<(DeviceWeights, Vec<Memory>)> {
+    pub(crate) fn load(mut self) -> Result<(DeviceWeights, Vec<Arc<Memory>>)> {
         let shard = self.shard;
         let weights = DeviceWeights {
-            embedding: self.load_matrix(&[shard.embedding()])?.weight,
+            embedding: self.load_matrix(&DeviceMatrix::embedding(shard))?.weight,
             layers: (0..shard.config.layers.len()).map(|index| self.load_layer(index)).collect::<Result<_>>()?,
             final_norm: self.load_norm(&shard.final_norm())?,
             inverse_frequencies: self.load_frequencies()?,
         };
 
-        self.allocations.extend(self.adapters.map(AdapterLoader::into_memory));
+        self.allocations.extend(self.adapters.map(AdapterLoader::into_memory).map(Arc::new));
         Ok((weights, self.allocations))
     }
 
@@ -71,16 +76,13 @@ impl<'a> DeviceLoader<'a> {
             None => DeviceMixer::Attention(self.load_attention(index, &tensors, &norms)?),
         };
 
-        let inputs = [tensors.queries, tensors.keys, tensors.values].into_iter().chain(tensors.output_gate);
-        let rates = tensors.delta_rule.into_iter().flat_map(|rule| [rule.strength, rule.decay]);
-        let fused: Vec<_> = inputs.chain(rates).collect();
-        let (projected_width, _) = self.shard.mixer_widths(self.shard.config.layers[index].kind);
+        let [input, output, gate_up, down] = DeviceMatrix::of_layer(self.shard, index);
         Ok(DeviceLayer {
-            queries_keys_values: self.load_padded_matrix(&fused, projected_width)?,
+            queries_keys_values: self.load_matrix(&input)?,
             mixer,
-            output: self.load_matrix(&[tensors.output])?,
-            gate_up: self.load_matrix(&[tensors.gate, tensors.up])?,
-            down: self.load_matrix(&[tensors.down])?,
+            output: self.load_matrix(&output)?,
+            gate_up: self.load_matrix(&gate_up)?,
+            down: self.load_matrix(&down)?,
             updates: updates.unwrap_or_default(),
             norms,
         })
@@ -169,27 +171,28 @@ impl<'a> DeviceLoader<'a> {
         })
     }
 
-    /// Loads slices of stored matrices into one matrix, one below the other.
-    fn load_matrix(&mut self, slices: &[MatrixSlice]) -> Result<Matrix> {
-        self.load_padded_matrix(slices, slices.iter().map(|slice| slice.rows.count()).sum())
-    }
-
-    /// Loads slices like [`Self::load_matrix`], into a matrix with `output` rows. Rows after the last slice may have
-    /// any content.
-    fn load_padded_matrix(&mut self, slices: &[MatrixSlice], output: usize) -> Result<Matrix> {
-        let input = slices.first().map_or(0, |slice| slice.columns.len());
-        let dtype = self.device.dtype();
-        let memory = self.device.allocate(output * input * dtype.size())?;
-
-        let mut to = memory.address();
-        for slice in slices {
-            self.load_slice(slice, to)?;
-            to = to + slice.rows.count() * input * dtype.size();
-        }
+    /// Loads a matrix, unless another model has it on the device.
+    fn load_matrix(&mut self, matrix: &DeviceMatrix) -> Result<Matrix> {
+        let memory = shared::get_or_load(matrix, self.source, self.compute, || self.upload_matrix(matrix))?;
 
         let weight = memory.address();
         self.allocations.push(memory);
-        Ok(Matrix { weight, output, input })
+        Ok(Matrix { weight, output: matrix.rows, input: matrix.columns() })
+    }
+
+    /// Allocates a matrix and reads its slices. Returns when they are on the device.
+    fn upload_matrix(&self, matrix: &DeviceMatrix) -> Result<Memory> {
+        let element_bytes = self.device.dtype().size();
+        let memory = self.device.allocate(matrix.elements() * element_bytes)?;
+
+        let mut to = memory.address();
+        for slice in &matrix.slices {
+            self.load_slice(slice, to)?;
+            to = to + slice.elements() * element_bytes;
+        }
+
+        self.device.wait_for_uploads()?;
+        Ok(memory)
     }
 
     /// Loads a slice to an address.
@@ -201,16 +204,26 @@ impl<'a> DeviceLoader<'a> {
                 weights.read_for_device(slice, device.dtype(), &mut upload)
             }
             #[cfg(feature = "trial")]
-            WeightSource::Random { .. } if device.world_size() > 1 => {
-                Err(Error::Device("random weights support a single rank only".into()))
-            }
-            #[cfg(feature = "trial")]
-            WeightSource::Random { .. } => {
-                let count = slice.elements();
-                let seed = hash::tensor_seed(&slice.name) as usize;
-                Kernels { device }.fill(&Fill { out: to, count, seed, scale: RANDOM_WEIGHT_RANGE, offset: 0.0 })
-            }
+            WeightSource::Random { .. } => self.fill_random_slice(slice, to),
         }
+    }
+
+    /// Generates a slice of a random matrix. The matrix is the same for any number of ranks.
+    #[cfg(feature = "trial")]
+    fn fill_random_slice(&self, slice: &MatrixSlice, to: DeviceAddress) -> Result<()> {
+        let [stored_rows, stored_columns] = slice.shape;
+        let columns = slice.columns.len();
+        let kernels = Kernels { device: self.device };
+
+        // a launch generates consecutive elements of the whole matrix
+        let rows_per_launch = if columns == stored_columns { stored_rows } else { 1 };
+        for (rows, offset) in slice.rows.pieces(rows_per_launch) {
+            let first = rows.start * stored_columns + slice.columns.start;
+            let seed = hash::skip(hash::tensor_seed(&slice.name), first as u64) as usize;
+            let out = to + offset * columns * self.device.dtype().size();
+            kernels.fill(&Fill { out, count: rows.len() * columns, seed, scale: RANDOM_WEIGHT_RANGE, offset: 0.0 })?;
+        }
+        Ok(())
     }
 
     /// Loads the score heads, which the host computes.
@@ -274,7 +287,7 @@ impl<'a> DeviceLoader<'a> {
         self.device.upload(memory.address(), &bytes)?;
 
         let address = memory.address();
-        self.allocations.push(memory);
+        self.allocations.push(Arc::new(memory));
         Ok(address)
     }
 }

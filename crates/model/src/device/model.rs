@@ -13,7 +13,6 @@ use std::sync::Arc;
 use architecture::{Activation, Config, ModelShard};
 use protocol::Partials;
 
-use super::adapters;
 use super::buffers;
 use super::in_flight::StepsInFlight;
 use super::kernels::{self, AdapterTiles, Embed, Gated, Kernels, Norm, RopeTable, SHORT_TILE_ROWS};
@@ -28,6 +27,7 @@ use crate::compute::{AttentionKernel, Compute};
 use crate::error::Result;
 use crate::footprint::{StepBuffers, rope_table_bytes};
 use crate::forward::{Forward, Pending};
+use crate::pass::Pass;
 
 /// One rank of a reward model on a device.
 pub(crate) struct DeviceModel {
@@ -39,8 +39,8 @@ pub(crate) struct DeviceModel {
     attention_kernel: AttentionKernel,
     in_flight: StepsInFlight,
     split_limits: SplitLimits,
-    /// Keeps the memory of the weights and buffers allocated.
-    _allocations: Vec<Memory>,
+    /// Keeps the memory of the weights and buffers allocated. Other models may use its matrices too.
+    _allocations: Vec<Arc<Memory>>,
     /// Must be dropped last, because the other fields use its memory.
     device: Box<dyn Device>,
 }
@@ -70,15 +70,15 @@ impl DeviceModel {
         let shard = ModelShard::new(config, device.rank(), device.world_size());
         kernels::check_model(&shard)?;
         device.prepare_matmuls(&WeightShape::all(&shard))?;
-        buffers::check_memory(&shard, &adapters::adapter_ranks(source), &*device, step_tokens)?;
+        buffers::check_memory(&shard, source, &*device, compute)?;
 
-        let loader = DeviceLoader::new(&shard, source, &*device, step_tokens)?;
+        let loader = DeviceLoader::new(&shard, source, &*device, compute)?;
         let heads = loader.load_heads()?;
         let (weights, mut allocations) = loader.load()?;
 
         let (buffers, buffer_memory) = buffers::allocate(&shard, &*device, step_tokens)?;
-        allocations.push(buffer_memory);
-        let in_flight = StepsInFlight::new(&*device, step_tokens, config.hidden, heads)?;
+        allocations.push(Arc::new(buffer_memory));
+        let in_flight = StepsInFlight::new(&*device, step_tokens, &shard, heads)?;
 
         let attention_kernel = compute.gpu.attention;
         let split_limits = SplitLimits {
@@ -112,6 +112,23 @@ impl DeviceModel {
         &self.weights.layers
     }
 
+    /// Plans a step and enqueues it.
+    fn submit_pass(self: &Arc<Self>, batch: &PackedBatch, pass: Pass) -> Result<Pending> {
+        if batch.ends.is_empty() {
+            return Ok(Pending::ready(Partials::empty(pass.outputs(&self.shard.config))));
+        }
+
+        let mut plan = DevicePlan::new(batch, self.split_limits);
+        plan.pass = pass;
+        if self.shard.delta_rule.is_some() {
+            plan = plan.with_walks();
+        }
+
+        let step = self.in_flight.start(plan, |plan, slot| self.enqueue_step(plan, slot))?;
+        let model = Arc::clone(self);
+        Ok(Pending::later(move || model.in_flight.finish(&step)))
+    }
+
     /// Enqueues all operations of a step, from the upload of its plan to the download of its results.
     fn enqueue_step(&self, plan: &DevicePlan, slot: &mut dyn Slot) -> Result<()> {
         // communication of a failed step may still be running
@@ -122,7 +139,8 @@ impl DeviceModel {
         self.embed(&step)?;
         self.fill_rope_tables(&step)?;
 
-        let layers = &self.weights.layers;
+        let indices = plan.pass.layers(&self.shard.config);
+        let layers: Vec<_> = indices.into_iter().map(|index| &self.weights.layers[index]).collect();
         let Some(last_layer) = layers.last() else { return Ok(()) };
         for (layer, next_layer) in layers.iter().zip(&layers[1..]) {
             self.inner_layer(layer, next_layer, &step)?;
@@ -211,6 +229,7 @@ impl DeviceModel {
         layer.updates.queries.apply(self.kernels(), adapter_tiles, input.address, projected)?;
         let after_queries = projected.skip_columns(query_width);
         layer.updates.keys_values.apply(self.kernels(), adapter_tiles, input.address, after_queries)?;
+        layer.updates.rates.apply(self.kernels(), adapter_tiles, input.address, projected)?;
         Ok(projected)
     }
 
@@ -352,17 +371,10 @@ impl Drop for DeviceModel {
 
 impl Forward for Arc<DeviceModel> {
     fn submit(&self, batch: &PackedBatch) -> Result<Pending> {
-        if batch.ends.is_empty() {
-            return Ok(Pending::ready(Partials::empty(self.shard.config.outputs())));
-        }
+        self.submit_pass(batch, Pass::Model)
+    }
 
-        let mut plan = DevicePlan::new(batch, self.split_limits);
-        if self.shard.delta_rule.is_some() {
-            plan = plan.with_walks();
-        }
-
-        let step = self.in_flight.start(plan, |plan, slot| self.enqueue_step(plan, slot))?;
-        let model = Self::clone(self);
-        Ok(Pending::later(move || model.in_flight.finish(&step)))
+    fn submit_load_check(&self, batch: &PackedBatch) -> Result<Pending> {
+        self.submit_pass(batch, Pass::LoadCheck)
     }
 }

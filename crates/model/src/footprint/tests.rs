@@ -63,6 +63,17 @@ fn the_footprint_counts_all_memory_of_a_rank() {
     );
 }
 
+/// An H100 with 80 GB has 79.1 GiB. A version with an adapter needs everything but the weights of its base.
+#[test]
+fn the_27b_fits_one_gpu_with_two_more_versions_that_have_adapters() {
+    let base = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[]);
+    let version = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[AdapterRanks::Uniform(64)]);
+    let added = version.total() - version.weights;
+
+    assert_eq!(added / MIB, 3421);
+    assert!(base.total() + 2 * added < 79 << 30 && base.total() + version.total() > 79 << 30);
+}
+
 /// Numbers of an adapter of rank 16 for a layer of the 27B: 16 for each input and output of the seven projections. The
 /// products have 2 x 16 numbers for each row.
 #[test]

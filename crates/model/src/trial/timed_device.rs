@@ -140,6 +140,10 @@ impl Device for Arc<TimedDevice> {
         self.inner.upload_read(to, len, read)
     }
 
+    fn wait_for_uploads(&self) -> Result<()> {
+        self.inner.wait_for_uploads()
+    }
+
     fn download(&self, from: DeviceAddress, bytes: &mut [u8]) -> Result<()> {
         self.inner.download(from, bytes)
     }

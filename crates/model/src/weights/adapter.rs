@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use architecture::{AdapterConfig, LANGUAGE_HEAD, MERGE_ADVICE, ModelShard, SCORE_WEIGHT, heads};
+use architecture::{AdapterConfig, Config, LANGUAGE_HEAD, MERGE_ADVICE, ModelShard, SCORE_WEIGHT, heads};
 
 use super::file::{TensorHeader, WeightFile};
 use super::low_rank::LowRank;
@@ -11,7 +11,7 @@ use super::names::{TensorNames, plain};
 use super::reader::TensorReader;
 use super::{TensorEntry, Weights};
 use crate::error::{Error, Result};
-use crate::weight_files::{AdapterFiles, AdapterMode};
+use crate::weight_files::{AdapterFiles, AdapterMode, WeightFiles};
 
 /// Prefix that PEFT adds to the names of tensors.
 const PEFT_PREFIX: &str = "base_model.model.";
@@ -58,6 +58,15 @@ enum Role {
     Replacement,
 }
 
+/// Checks that the adapters which are to be computed beside their base can be. Reads their tensors.
+///
+/// # Errors
+/// If one of them replaces a tensor of the base, does not fit the base, or cannot be read.
+pub fn check_unmerged(config: &Config, files: &WeightFiles) -> Result<()> {
+    let shard = ModelShard::new(config, 0, 1);
+    files.unmerged().try_for_each(|adapter| Weights::open_model(&shard, &files.base, Some(adapter)).map(drop))
+}
+
 // === impl AdapterTensors ===
 
 impl AdapterTensors {
@@ -102,12 +111,16 @@ impl AdapterTensors {
         Ok(tensors)
     }
 
-    fn reader<'a>(&'a self, tensor: &'a AdapterTensor) -> TensorReader<'a> {
-        TensorReader { file: &self.files[tensor.file], name: &tensor.name, stored: &tensor.stored }
+    /// Returns the reader of a tensor. Refuses one whose dtype cannot be read.
+    fn reader<'a>(&'a self, tensor: &'a AdapterTensor) -> Result<TensorReader<'a>> {
+        if let Some(problem) = tensor.stored.dtype_problem() {
+            return Err(self.error(tensor, problem));
+        }
+        Ok(TensorReader { file: &self.files[tensor.file], name: &tensor.name, stored: &tensor.stored })
     }
 
     fn read(&self, tensor: &AdapterTensor) -> Result<Vec<f32>> {
-        self.reader(tensor).read_range(0..tensor.stored.elements())
+        self.reader(tensor)?.read_range(0..tensor.stored.elements())
     }
 
     fn error(&self, tensor: &AdapterTensor, problem: impl Into<String>) -> Error {
@@ -197,7 +210,7 @@ impl Weights {
         let mut is_same = base.stored.shape.get(1..) == tensor.stored.shape.get(1..);
         for first in (0..common).step_by(COMPARED_VALUES) {
             let range = first..common.min(first + COMPARED_VALUES);
-            let values = tensors.reader(tensor).read_range(range.clone())?;
+            let values = tensors.reader(tensor)?.read_range(range.clone())?;
             is_same = is_same && values == base.read_range(range)?;
         }
 

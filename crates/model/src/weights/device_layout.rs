@@ -56,6 +56,38 @@ impl Weights {
         Some(StoredUpdate { a, b, rank })
     }
 
+    /// Returns the adapter's updates of slices with the same columns as one update with `outputs` outputs: those of the
+    /// slices side by side, then zeros. Its rank is the sum of theirs. None if the adapter changes none of them.
+    pub(crate) fn joined_update(
+        &self,
+        slices: &[&MatrixSlice],
+        rank_step: usize,
+        outputs: usize,
+    ) -> Option<StoredUpdate> {
+        let updates: Vec<_> = slices.iter().map(|slice| self.stored_update(slice, rank_step)).collect();
+        let rank: usize = updates.iter().flatten().map(|update| update.rank).sum();
+        if rank == 0 {
+            return None;
+        }
+
+        // the matrices A are stacked, and the matrices B are blocks on a diagonal
+        let mut joined = StoredUpdate { a: Vec::new(), b: vec![0.0; outputs * rank], rank };
+        let mut first_row = 0;
+        let mut first_column = 0;
+        for (slice, update) in slices.iter().zip(updates) {
+            if let Some(update) = update {
+                let rows = joined.b.chunks_exact_mut(rank).skip(first_row);
+                for (to, from) in rows.zip(update.b.chunks_exact(update.rank)) {
+                    to[first_column..][..update.rank].copy_from_slice(from);
+                }
+                joined.a.extend(update.a);
+                first_column += update.rank;
+            }
+            first_row += slice.rows.count();
+        }
+        Some(joined)
+    }
+
     /// Reads a slice in order and converts it to `dtype`. Passes each range to `sink`, which chooses the buffer to read
     /// into.
     ///

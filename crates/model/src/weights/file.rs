@@ -52,6 +52,12 @@ impl TensorHeader {
     pub(super) fn element_bytes(&self) -> usize {
         self.dtype.bitsize() / 8
     }
+
+    /// Returns the reason why the numbers cannot be read, or None if they can.
+    pub(super) fn dtype_problem(&self) -> Option<String> {
+        let is_readable = matches!(self.dtype, Dtype::F32 | Dtype::F16 | Dtype::BF16);
+        (!is_readable).then(|| format!("dtype is {}, expected F32, F16 or BF16", self.dtype))
+    }
 }
 
 // === impl WeightFile ===

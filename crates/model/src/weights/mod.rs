@@ -9,6 +9,7 @@ mod adapter;
 mod convert;
 #[cfg(any(feature = "cuda", feature = "host-kernels"))]
 pub(crate) mod device_layout;
+mod device_matrix;
 mod errors;
 mod file;
 mod head;
@@ -18,7 +19,7 @@ mod names;
 mod ranks;
 mod reader;
 mod shapes;
-mod shared;
+pub(crate) mod shared;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -27,6 +28,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use architecture::{Head, LANGUAGE_HEAD, MatrixSlice, ModelShard, SCORE_WEIGHT, VectorSlice};
 use safetensors::Dtype;
 
+pub use self::adapter::check_unmerged;
+pub(crate) use self::device_matrix::DeviceMatrix;
 pub use self::errors::NO_HEAD_ADVICE;
 use self::file::{TensorHeader, WeightFile};
 use self::low_rank::LowRank;
@@ -37,7 +40,7 @@ use self::reader::TensorReader;
 pub use self::shapes::TensorShapes;
 use crate::error::Result;
 use crate::ops::{LowRankWeights, PackedWeights, WeightValues};
-use crate::weight_files::AdapterFiles;
+use crate::weight_files::{AdapterFiles, WeightFiles};
 
 /// The tensors of one checkpoint, in one or several files.
 #[derive(Default)]
@@ -130,6 +133,13 @@ impl Weights {
             weights.ignore_heads();
         }
         Ok(weights)
+    }
+
+    /// Opens the base with its merged adapter, and the base with each adapter that is computed beside it.
+    pub(crate) fn open_variants(shard: &ModelShard, files: &WeightFiles) -> Result<(Self, Vec<Self>)> {
+        let main = Self::open_model(shard, &files.base, files.merged())?;
+        let adapted = files.unmerged().map(|adapter| Self::open_model(shard, &files.base, Some(adapter)));
+        Ok((main, adapted.collect::<Result<_>>()?))
     }
 
     /// Uses the tensor `other` in place of `name` if `name` is missing.
@@ -245,8 +255,8 @@ impl Weights {
         if stored.shape != shape {
             return error(format!("shape is {:?}, expected {shape:?}", stored.shape));
         }
-        if !matches!(stored.dtype, Dtype::F32 | Dtype::F16 | Dtype::BF16) {
-            return error(format!("dtype is {}, expected F32, F16 or BF16", stored.dtype));
+        if let Some(problem) = stored.dtype_problem() {
+            return error(problem);
         }
 
         self.used().insert(stored_name.clone());

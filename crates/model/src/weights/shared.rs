@@ -5,6 +5,7 @@
 //! belongs to one model only.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::ops::Range;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -17,16 +18,19 @@ use crate::error::Result;
 use crate::ops::{PackedWeights, WeightValues};
 
 /// Matrices for the matmul.
-static PACKED: SharedMatrices<PackedWeights> = LazyLock::new(Mutex::default);
+static PACKED: SharedMatrices<MatrixKey, PackedWeights> = SharedMatrices::new();
 /// Matrices in stored order.
-static STORED: SharedMatrices<WeightValues> = LazyLock::new(Mutex::default);
+static STORED: SharedMatrices<MatrixKey, WeightValues> = SharedMatrices::new();
 
-/// Matrices by their keys. The inner lock is held while a matrix is read, so that others wait for it.
-type SharedMatrices<T> = LazyLock<Mutex<HashMap<MatrixKey, Arc<Mutex<Weak<T>>>>>>;
+/// Matrices by their keys.
+pub(crate) struct SharedMatrices<K, T>(LazyLock<Mutex<HashMap<K, Entry<T>>>>);
+
+/// The place of a matrix. The lock is held while the matrix is read, so that others wait for it.
+type Entry<T> = Arc<Mutex<Weak<T>>>;
 
 /// The identity of a slice of a stored matrix.
 #[derive(PartialEq, Eq, Hash)]
-struct MatrixKey {
+pub(crate) struct MatrixKey {
     file: FileStamp,
     /// Position of the matrix in the file.
     start: u64,
@@ -34,13 +38,15 @@ struct MatrixKey {
     columns: Range<usize>,
 }
 
+// === impl Weights ===
+
 impl Weights {
     /// Returns a slice as [`packed`](Self::packed) does, with this number of leaves. A slice always has the same
     /// number. Reads it only if no model in this process has it.
     pub(crate) fn shared_packed(&self, slice: &MatrixSlice, leaves: usize) -> Result<Arc<PackedWeights>> {
         let read = || self.packed(slice).map(|weights| weights.with_leaves(leaves));
         match self.key(slice)? {
-            Some(key) => get_or_read(&PACKED, key, read),
+            Some(key) => PACKED.get_or_read(key, read),
             None => read().map(Arc::new),
         }
     }
@@ -50,7 +56,7 @@ impl Weights {
     pub(crate) fn shared_as_stored(&self, slice: &MatrixSlice) -> Result<Arc<WeightValues>> {
         let read = || self.matrix_as_stored(&slice.name, slice.shape);
         match self.key(slice)? {
-            Some(key) => get_or_read(&STORED, key, read),
+            Some(key) => STORED.get_or_read(key, read),
             None => read().map(Arc::new),
         }
     }
@@ -58,11 +64,11 @@ impl Weights {
     /// Returns true if a model in this process has this slice.
     pub(super) fn is_loaded(&self, slice: &MatrixSlice) -> Result<bool> {
         let Some(key) = self.key(slice)? else { return Ok(false) };
-        Ok(is_in_use(&PACKED, &key) || is_in_use(&STORED, &key))
+        Ok(PACKED.is_in_use(&key) || STORED.is_in_use(&key))
     }
 
     /// Returns the key of a slice; None if an adapter is merged into the matrix.
-    fn key(&self, slice: &MatrixSlice) -> Result<Option<MatrixKey>> {
+    pub(crate) fn key(&self, slice: &MatrixSlice) -> Result<Option<MatrixKey>> {
         let tensor = self.find(&slice.name, &slice.shape)?;
         if self.updates.contains_key(plain(&slice.name)) {
             return Ok(None);
@@ -78,28 +84,37 @@ impl Weights {
     }
 }
 
-/// Returns the matrix with this key, and reads it if no model has it.
-fn get_or_read<T>(matrices: &SharedMatrices<T>, key: MatrixKey, read: impl FnOnce() -> Result<T>) -> Result<Arc<T>> {
-    let entry = {
-        let mut matrices = lock(matrices);
-        // forget matrices that are neither in use nor being read
-        matrices.retain(|_, entry| Arc::strong_count(entry) > 1 || lock(entry).strong_count() > 0);
-        Arc::clone(matrices.entry(key).or_default())
-    };
+// === impl SharedMatrices ===
 
-    let mut entry = lock(&entry);
-    if let Some(loaded) = entry.upgrade() {
-        return Ok(loaded);
+impl<K: Eq + Hash, T> SharedMatrices<K, T> {
+    pub(crate) const fn new() -> Self {
+        Self(LazyLock::new(Mutex::default))
     }
 
-    let loaded = Arc::new(read()?);
-    *entry = Arc::downgrade(&loaded);
-    Ok(loaded)
-}
+    /// Returns the matrix with this key, and reads it if no model has it.
+    pub(crate) fn get_or_read(&self, key: K, read: impl FnOnce() -> Result<T>) -> Result<Arc<T>> {
+        let entry = {
+            let mut matrices = lock(&self.0);
+            // forget matrices that are neither in use nor being read
+            matrices.retain(|_, entry| Arc::strong_count(entry) > 1 || lock(entry).strong_count() > 0);
+            Arc::clone(matrices.entry(key).or_default())
+        };
 
-fn is_in_use<T>(matrices: &SharedMatrices<T>, key: &MatrixKey) -> bool {
-    let entry = lock(matrices).get(key).cloned();
-    entry.is_some_and(|entry| lock(&entry).strong_count() > 0)
+        let mut entry = lock(&entry);
+        if let Some(loaded) = entry.upgrade() {
+            return Ok(loaded);
+        }
+
+        let loaded = Arc::new(read()?);
+        *entry = Arc::downgrade(&loaded);
+        Ok(loaded)
+    }
+
+    /// Returns true if a model has the matrix with this key. Waits if it is being read.
+    pub(crate) fn is_in_use(&self, key: &K) -> bool {
+        let entry = lock(&self.0).get(key).cloned();
+        entry.is_some_and(|entry| lock(&entry).strong_count() > 0)
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -600,6 +600,27 @@ fn an_adapter_may_update_the_reward_head() {
 }
 
 #[test]
+fn matrices_of_an_adapter_in_another_dtype_are_refused_by_name() {
+    let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/qwen3/config.json");
+    let config = crate::Config::parse(&config, &std::fs::read_to_string(&config).unwrap()).unwrap();
+    let [a, b] = ["A", "B"].map(|part| format!("base_model.model.score.lora_{part}.weight"));
+
+    for dtype in [Dtype::I32, Dtype::F64, Dtype::F8_E4M3] {
+        let (folder, mut weights) = checkpoint(&[("score.weight", Dtype::F32, &[1, 3], vec![0; 12])]);
+        let tensors: [(&str, Dtype, &[usize], _); 2] =
+            [(&a, dtype, &[1, 3], vec![0; 3 * dtype.bitsize() / 8]), (&b, Dtype::F32, &[1, 1], vec![0; 4])];
+        write(&folder.path().join("adapter_model.safetensors"), &tensors);
+        std::fs::write(folder.path().join("adapter_config.json"), r#"{"peft_type": "LORA", "lora_alpha": 4}"#).unwrap();
+
+        let files = crate::WeightFiles::default().with_adapter(folder.path(), crate::AdapterMode::Merged);
+        let error = weights.adapt(&ModelShard::new(&config, 0, 1), &files.adapters[0]).unwrap_err().to_string();
+        for part in ["adapter_model.safetensors", &a, &format!("dtype is {dtype}, expected F32, F16 or BF16")] {
+            assert!(error.contains(part), "{error}");
+        }
+    }
+}
+
+#[test]
 fn a_loaded_matrix_is_shared_while_in_use() {
     let tensors = || vec![("m", Dtype::F32, &[2usize, 2][..], encode(Dtype::F32, [1.0, 2.0, 3.0, 4.0]))];
     let (folder, weights) = checkpoint(&tensors());

@@ -1,0 +1,62 @@
+//! Matrices in the memory of a device that several models use, such as a base and the versions that have an adapter
+//! beside it. A matrix is read once for each device and dtype, and is freed with the last model that uses it.
+
+use std::sync::Arc;
+
+use architecture::{Dtype, ModelShard};
+
+use super::Memory;
+use super::source::WeightSource;
+use crate::compute::{Compute, Device};
+use crate::error::Result;
+use crate::footprint::matrix_bytes;
+use crate::weights::DeviceMatrix;
+use crate::weights::shared::{MatrixKey, SharedMatrices};
+
+static MATRICES: SharedMatrices<DeviceMatrixKey, Memory> = SharedMatrices::new();
+
+/// The identity of a matrix in the memory of a device.
+#[derive(PartialEq, Eq, Hash)]
+struct DeviceMatrixKey {
+    device: Device,
+    dtype: Dtype,
+    slices: Vec<MatrixKey>,
+    rows: usize,
+}
+
+/// Returns the memory of a matrix. Calls `load` only if no model on the device has it. The matrix must be complete when
+/// `load` returns, because other models read it from their own queues.
+pub(super) fn get_or_load(
+    matrix: &DeviceMatrix,
+    source: WeightSource<'_>,
+    compute: &Compute,
+    load: impl FnOnce() -> Result<Memory>,
+) -> Result<Arc<Memory>> {
+    match key(matrix, source, compute)? {
+        Some(key) => MATRICES.get_or_read(key, load),
+        None => load().map(Arc::new),
+    }
+}
+
+/// Returns the size of those matrices of a shard that other models have on the device already.
+pub(super) fn loaded_bytes(shard: &ModelShard, source: WeightSource<'_>, compute: &Compute) -> Result<usize> {
+    let mut bytes = 0;
+    for matrix in DeviceMatrix::all(shard) {
+        if key(&matrix, source, compute)?.is_some_and(|key| MATRICES.is_in_use(&key)) {
+            bytes += matrix_bytes(&matrix, compute.dtype.size());
+        }
+    }
+    Ok(bytes)
+}
+
+/// Returns the key of a matrix. None if it belongs to one model only: it is random, or an adapter is merged into it.
+fn key(matrix: &DeviceMatrix, source: WeightSource<'_>, compute: &Compute) -> Result<Option<DeviceMatrixKey>> {
+    let slices: Option<Vec<MatrixKey>> = match source {
+        WeightSource::Files { weights, .. } => {
+            matrix.slices.iter().map(|slice| weights.key(slice)).collect::<Result<_>>()?
+        }
+        #[cfg(feature = "trial")]
+        WeightSource::Random { .. } => None,
+    };
+    Ok(slices.map(|slices| DeviceMatrixKey { device: compute.device, dtype: compute.dtype, slices, rows: matrix.rows }))
+}

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
+import pty
 import random
+import subprocess
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -12,7 +15,7 @@ from typing import Any
 import pytest
 
 from assay_reward import Client, RefusedError
-from served import ROOT, Assay, assay_score
+from served import ROOT, Assay, assay_score, binary
 
 Connect = Callable[..., Any]
 
@@ -135,3 +138,19 @@ def test_bodies_over_the_request_limit_are_split(assay: Assay) -> None:
         long = [{"input_ids": [7] * 1_500_000}] * 4 + [{"input_ids": [7] * 4_500_000}]
         status = [scored.results[0].status for scored in client.score_many(long, calls=1)]
         assert status == ["truncated"] * 4 + ["invalid"]
+
+
+def test_rows_on_a_terminal_cannot_control_it(assay: Assay) -> None:
+    text = "a\x1b[2J\x9b\u202e"
+    row = json.dumps({"id": text, "messages": [{"role": text, "content": "b"}]}, ensure_ascii=False)
+    screen, terminal = pty.openpty()
+    command = [str(binary()), "score", "--endpoint", assay.url]
+    call = subprocess.run(command, input=row.encode(), stdout=terminal, stderr=subprocess.PIPE, check=False)
+    assert call.returncode == 1, call.stderr
+
+    line = os.read(screen, 4096).decode().strip()
+    os.close(screen)
+    os.close(terminal)
+    assert line.isprintable()
+    assert call.stderr.decode().strip().isprintable()
+    assert json.loads(line)["id"] == text

@@ -17,6 +17,8 @@ from typing import Any
 import pytest
 
 from assay_reward import FingerprintError, MissingScoreError, areal, easyr1, verifiers, verl
+from assay_reward.rewards import Rewards
+from assay_reward.stream import BYTES, CONVERSATIONS
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
 from fake import Gateway, failed, scored
 from served import MODEL, Assay, assay_score
@@ -182,6 +184,15 @@ def test_groups_have_the_scores_of_their_conversations(assay: Assay, tmp_path: P
     rows = [{"messages": prompt + completion} for prompt, completion in zip(prompts, completions, strict=True)]
     expected = [line["scores"][0] for line in assay_score(tmp_path, rows)]
     assert RewardFunction(assay.url, missing="none")(prompts, completions) == expected
+
+
+def test_a_group_is_split_when_it_has_too_many_or_too_long_responses(gateway: Gateway) -> None:
+    def sizes(responses: list[str]) -> list[int]:
+        rows = [{"prompt": "a", "responses": [response]} for response in responses]
+        return [len(group["responses"]) for group in Rewards({"url": gateway.url})._groups(rows)]
+
+    assert sizes(["b"] * (CONVERSATIONS + 2)) == [CONVERSATIONS, 2]
+    assert sizes(["b" * (BYTES // 2)] * 5) == [2, 2, 1]
 
 
 # === figures ===

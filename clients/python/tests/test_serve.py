@@ -143,7 +143,8 @@ def test_a_download_shows_its_progress(tmp_path: Path, capsys: pytest.CaptureFix
     with Hub(MODEL) as hub, serve("lab/tiny", hub_endpoint=hub.url, cache_dir=tmp_path) as client:
         assert client.score(text="a").ok
     lines = capsys.readouterr().err.splitlines()
-    assert any("] " in line and "iB/" in line for line in lines), lines
+    # a log gets the first state of the bar that is read, which may be that at 0 B
+    assert any("] " in line and "B/s" in line for line in lines), lines
     assert not any("\x1b" in line for line in lines)
 
 

@@ -255,7 +255,8 @@ def test_the_example_trains(policy: Path, tmp_path: Path, gateway: Gateway) -> N
 
 def test_an_exported_recipe_trains_a_reward_model(policy: Path, tmp_path: Path) -> None:
     """`assay recipe export trl`, a run of the trainer on the CPU, and `assay score` with the resulting model."""
-    rows = [{"prompt": f"{number}+1?", "chosen": str(number + 1), "rejected": "no"} for number in range(16)]
+    rows: list[dict[str, Any]] = [{"prompt": f"{n}+1?", "chosen": str(n + 1), "rejected": "no"} for n in range(16)]
+    rows[1:3] = [row | {"tools": [{"name": "add", row["chosen"]: {}}]} for row in rows[1:3]]
     source, folder = tmp_path / "pairs.jsonl", tmp_path / "train"
     source.write_text("".join(json.dumps(row) + "\n" for row in rows))
     sizes = ["--gpus", "32", "--learning-rate", "0.01", "--max-length", "128"]

@@ -107,17 +107,22 @@ class Rewards:
         requests: list[Row] = []
         last_prompt = ""
         responses: list[Any] = []
+        size = 0
         for given in rows:
             row = {**given, **self._fields}
             group = _as_group(row)
             prompt = prompt_key(group) if "responses" in group else ""
-            if prompt and prompt == last_prompt and _has_room(responses):
+            # the client cannot split a row that is too large for a request
+            has_room = len(responses) < CONVERSATIONS and size < BYTES
+            if prompt and prompt == last_prompt and has_room:
                 responses += group["responses"]
+                size += _size(group["responses"])
                 requests[-1] = {**group, "responses": responses}
             else:
                 requests.append(row)
                 last_prompt = prompt
                 responses = list(group.get("responses", ()))
+                size = _size(responses)
         return requests
 
     def _checked(self, results: list[Result]) -> list[Result]:
@@ -183,9 +188,8 @@ def _as_group(row: Row) -> Row:
     return {"prompt": prompt, "responses": [text]} | {name: row[name] for name in row if name != "messages"}
 
 
-def _has_room(responses: Sequence[object]) -> bool:
-    """True if a row can take another response. The client cannot split a row that is too large for a request."""
-    return len(responses) < CONVERSATIONS and sum(len(str(response)) for response in responses) < BYTES
+def _size(responses: Iterable[object]) -> int:
+    return sum(len(str(response)) for response in responses)
 
 
 @functools.cache

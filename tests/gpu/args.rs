@@ -38,10 +38,12 @@ impl Args {
 
     /// Returns a number, or the largest one if the option is missing.
     pub(crate) fn number(&self, name: &str) -> Result<usize> {
-        match self.values.get(name) {
-            Some(value) => value.parse().with_context(|| format!("--{name} {value}")),
-            None => Ok(usize::MAX),
-        }
+        if self.values.contains_key(name) { self.required_number(name) } else { Ok(usize::MAX) }
+    }
+
+    pub(crate) fn required_number(&self, name: &str) -> Result<usize> {
+        let value = self.text(name)?;
+        value.parse().with_context(|| format!("--{name} {value}"))
     }
 
     /// Returns the first device.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result, anyhow};
-use collective::{Collective, Seat, Solo, threads};
+use anyhow::{Context, Result};
+use collective::Solo;
 use model::trial::Trial;
 use model::{Compute, Device, Dtype};
 use protocol::{Disagreement, Partials};
@@ -11,8 +11,8 @@ use serde_json::json;
 use tests::add_up;
 
 use crate::args::Args;
-use crate::checkpoint::{Checkpoint, GoldenRow, golden};
-use crate::{report, work};
+use crate::checkpoint::{GoldenRow, golden};
+use crate::{ranks, report, work};
 
 /// Maximum tokens of a step; more than the longest golden conversation.
 const STEP_TOKENS: usize = 4096;
@@ -38,7 +38,10 @@ pub(crate) fn two_ranks(args: &Args) -> Result<()> {
     for (name, checkpoint) in golden(args)? {
         let rows = checkpoint.rows(args.number("rows")?)?;
         for dtype in DTYPES {
-            let rank_partials = run_ranks(&devices, dtype, &checkpoint, &rows)?;
+            let rank_partials = ranks::run(&devices, |device, collective| {
+                let prepared = Trial::prepare(compute(device, dtype), &checkpoint.config, collective)?;
+                partials(&prepared.load(&checkpoint.files)?, &rows)
+            })?;
             report::line(&finding(name, dtype, &rows, &scores(&rank_partials)?))?;
         }
     }
@@ -47,39 +50,6 @@ pub(crate) fn two_ranks(args: &Args) -> Result<()> {
 
 fn compute(device: Device, dtype: Dtype) -> Compute {
     Compute { device, dtype, step_tokens: STEP_TOKENS, ..Compute::default() }
-}
-
-/// Computes the partial results of the rows with one rank on each device.
-fn run_ranks(devices: &[Device], dtype: Dtype, checkpoint: &Checkpoint, rows: &[GoldenRow]) -> Result<Vec<Partials>> {
-    let seat = |(rank, endpoint)| {
-        let seat = Seat::new(rank, devices.len());
-        seat.join(Arc::new(endpoint));
-        Arc::new(seat)
-    };
-
-    // keep all seats until all ranks are done: a rank that leaves ends the work of the others
-    let seats: Vec<_> = threads(devices.len()).into_iter().enumerate().map(seat).collect();
-
-    std::thread::scope(|scope| {
-        let start = |(seat, &device): (&Arc<Seat>, &Device)| {
-            let seat = Arc::clone(seat);
-            scope.spawn(move || {
-                let results = run_rank(compute(device, dtype), Arc::clone(&seat), checkpoint, rows);
-                results.inspect_err(|_| seat.leave())
-            })
-        };
-
-        let started: Vec<_> = seats.iter().zip(devices).map(start).collect();
-        let join = |thread: std::thread::ScopedJoinHandle<'_, Result<_>>| {
-            thread.join().map_err(|_| anyhow!("a rank panicked"))?
-        };
-        started.into_iter().map(join).collect()
-    })
-}
-
-fn run_rank(compute: Compute, seat: Arc<Seat>, checkpoint: &Checkpoint, rows: &[GoldenRow]) -> Result<Partials> {
-    let trial = Trial::prepare(compute, &checkpoint.config, seat as Arc<dyn Collective>)?.load(&checkpoint.files)?;
-    partials(&trial, rows)
 }
 
 fn partials(trial: &Trial, rows: &[GoldenRow]) -> Result<Partials> {

@@ -6,6 +6,7 @@
 //!     gpu golden  --device cuda:0 --golden DIR [--checkpoints A,B] [--rows N]
 //!     gpu bits    --device cuda:0 --golden DIR [--checkpoints A,B] [--rows N] --config config.json --step-tokens N [--sweep N]
 //!     gpu tp2     --device cuda:0,0 --golden DIR [--checkpoints A,B] [--rows N]
+//!     gpu full-step --device cuda:0,1 --config config.json --step-tokens N --rounds N --nccl-multiprocessors N
 //!     gpu nccl    --device cuda:0
 //!     gpu load    --device cuda:0 --model DIR
 //!     gpu hash    --device cuda:0 --name TENSOR
@@ -16,7 +17,9 @@
 mod args;
 mod bits;
 mod checkpoint;
+mod full_step;
 mod golden;
+mod ranks;
 mod report;
 mod speed;
 mod work;
@@ -54,11 +57,12 @@ fn run() -> Result<()> {
         "golden" => golden::one_rank(&args),
         "bits" => bits::run(&args),
         "tp2" => golden::two_ranks(&args),
+        "full-step" => full_step::run(&args),
         "nccl" => report::line(&json!({ "one_rank": trial::check_nccl(args.device()?)? })),
         "load" => load(&args),
         "hash" => hash(&args),
         "speed" => speed::run(&args),
-        other => bail!("{other:?} is none of device, kernels, algorithms, golden, bits, tp2, nccl, load, hash, speed"),
+        other => bail!("{other:?} is no command: see tests/gpu/main.rs"),
     }
 }
 

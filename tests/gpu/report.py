@@ -13,6 +13,7 @@ import work
 HASHED = "model.layers.0.mlp.up_proj.weight"
 F32_ERROR = 5e-5
 BF16_ERROR = 1.5  # relative to Hugging Face's
+RANKS_ERROR = 0.03  # of several ranks in bf16, relative to the features of one rank
 RATE = 0.75  # relative to the bare matmuls
 ADAPTERS = 16
 ADAPTED = f"uniform, {ADAPTERS} adapters in turns"
@@ -87,7 +88,8 @@ def judge(record):
     """Judge a record and add its table. Return the states of promises and parts."""
     judge = Judge(record)
     judge.promise("device", "the device can be used", True, "")
-    for about in (kernels, racecheck, memcheck, golden, bits, hashes, rate, comparison, groups, adapters, scores, loads, tp2):
+    for about in (kernels, racecheck, memcheck, golden, bits, hashes, rate, comparison, groups, adapters, scores, loads, tp2,
+                  full_step):
         about(judge)
     record["promises"] = [p for p in judge.promises if p["promise"] != "the device can be used" or p["state"] != "pass"]
     record["table"] = table(record)
@@ -98,7 +100,7 @@ def kernels(judge):
     lines = judge.lines("kernels")
     wrong = [f"{line['check']}: {line['worst']:.1e} of {line['largest']:.1e}" for line in lines if not line.get("holds")]
     found = "; ".join(wrong) or f"{len(lines)} checks"
-    judge.promise("kernels", "kernels agree with float64 (2e-2 in 16 bits, 1e-5 in f32)", not wrong if lines else None, found)
+    judge.promise("kernels", "kernels agree with float64 (2e-2 in 16 bits, 8e-3 for attention, 1e-5 in f32)", not wrong if lines else None, found)
 
 
 def sanitized(judge, check, promise, clean):
@@ -235,6 +237,16 @@ def tp2(judge):
     found = "; ".join(f"{checkpoint} {value:.1e}" for checkpoint, value in worst.items())
     judge.promise("tp2", f"two ranks: f32 golden scores within {F32_ERROR}, the same rows",
                   max(worst.values()) <= F32_ERROR if worst else None, found)
+
+
+def full_step(judge):
+    lines = [line for line in judge.lines("full-step") if "ranks" in line]
+    holds = all(line["error"] <= RANKS_ERROR and line["same_bits"] for line in lines) if lines else None
+    told = [f"{line['ranks']} ranks, {line['nccl_multiprocessors']} multiprocessors for NCCL: error {line['error']:.4f}, "
+            f"{'the same' if line['same_bits'] else 'OTHER'} bits, {line['seconds'] * 1e3:.1f} ms, "
+            f"{line['seconds_on_one_rank'] / line['seconds']:.2f} times as fast as one rank" for line in lines]
+    judge.promise("full-step", f"several ranks: a full step within {RANKS_ERROR} of one rank's, the same bits each time",
+                  holds, "; ".join(told))
 
 
 class Ours:

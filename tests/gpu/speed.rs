@@ -146,7 +146,7 @@ fn throughput(trial: &Trial, measure: &Measure, sequences: &[Arc<[u32]>], budget
 }
 
 /// Computes all steps, with two of them in flight.
-fn submit_all(trial: &Trial, steps: &[PackedBatch]) -> Result<Vec<f32>> {
+pub(crate) fn submit_all(trial: &Trial, steps: &[PackedBatch]) -> Result<Vec<f32>> {
     let mut in_flight = VecDeque::new();
     let mut scores = Vec::new();
     for step in steps {

@@ -102,7 +102,8 @@ fn the_trial_on_a_gpu_runs_without_one() {
     let promises = results["promises"].as_array().unwrap();
     let passed = promises.iter().filter(|promise| promise["state"] == "pass").count();
     // all promises except those about speed and Hugging Face: kernels, golden, bits, ranks, the hash, two loads
-    assert!(passed >= 9, "only {passed} of {} promises were judged", promises.len());
+    assert_eq!(states(&results, "several ranks"), ["pass"]);
+    assert!(passed >= 10, "only {passed} of {} promises were judged", promises.len());
 }
 
 /// One part hangs and one fails. Their findings are kept, and the other parts still run.
@@ -165,7 +166,7 @@ fn a_terminated_run_keeps_its_findings() {
     assert_eq!(results["parts"]["golden"]["lines"][0]["worst"], 1e-6);
 
     let table = String::from_utf8_lossy(&output.stdout);
-    for part in ["golden", "bits", "speed", "hugging-face", "load", "tp2"] {
+    for part in ["golden", "bits", "speed", "hugging-face", "load", "tp2", "full-step"] {
         assert!(table.contains(&format!("cut     {part} ")), "{part}: {table}");
     }
 

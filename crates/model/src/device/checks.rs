@@ -43,6 +43,12 @@ pub(crate) fn tolerance(dtype: Dtype) -> f64 {
     if dtype == Dtype::F32 { 1e-5 } else { 2e-2 }
 }
 
+/// Returns the tolerance of a kernel. Attention has a lower one in 16 bits, where its error reaches 0.0044 and a missing
+/// soft cap of 50 gives about 0.008.
+fn kernel_tolerance(kernel: &str, dtype: Dtype) -> f64 {
+    if kernel == "attention" { tolerance(dtype).min(8e-3) } else { tolerance(dtype) }
+}
+
 /// Runs all checks on a device, or those whose names start with one of `only`.
 ///
 /// # Errors
@@ -109,14 +115,16 @@ fn all_checks() -> Vec<KernelCheck> {
         checks.push(KernelCheck::new("rope", move |device| device.check_rope(case)));
     }
 
+    // the scores are far below 50, so each kernel also has a case with a cap that changes them
     for case in [
         AttentionCase { head_dim: 64, window: 0, soft_cap: 0.0, biased: false },
-        AttentionCase { head_dim: 64, window: 24, soft_cap: 50.0, biased: true },
+        AttentionCase { head_dim: 64, window: 24, soft_cap: 2.0, biased: true },
         AttentionCase { head_dim: 128, window: 0, soft_cap: 50.0, biased: false },
         AttentionCase { head_dim: 128, window: 70, soft_cap: 0.0, biased: true },
+        AttentionCase { head_dim: 128, window: 40, soft_cap: 2.0, biased: false },
         AttentionCase { head_dim: 256, window: 0, soft_cap: 0.0, biased: true },
-        AttentionCase { head_dim: 256, window: 40, soft_cap: 50.0, biased: false },
-        AttentionCase { head_dim: 80, window: 33, soft_cap: 30.0, biased: true },
+        AttentionCase { head_dim: 256, window: 40, soft_cap: 2.0, biased: false },
+        AttentionCase { head_dim: 80, window: 33, soft_cap: 2.0, biased: true },
     ] {
         checks.push(KernelCheck::new("attention", move |device| device.check_attention(case)));
     }
@@ -150,7 +158,7 @@ impl KernelComparison {
             name: format!("{kernel} {}, {dtype}", self.name),
             worst: self.computed.iter().zip(&self.reference).map(difference).fold(length_error, f64::max),
             largest: self.reference.iter().map(|x| x.abs()).fold(0.0, f64::max),
-            tolerance: tolerance(dtype),
+            tolerance: kernel_tolerance(kernel, dtype),
         }
     }
 }

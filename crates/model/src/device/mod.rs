@@ -11,10 +11,12 @@ mod adapters;
 pub(crate) mod algorithm_trial;
 mod buffers;
 #[cfg(any(feature = "cuda", feature = "trial"))]
+#[cfg_attr(not(feature = "trial"), expect(unreachable_pub, reason = "the trial exports some of it"))]
 pub(crate) mod checks;
 #[cfg(feature = "cuda")]
 pub(crate) mod cuda;
 #[cfg(any(feature = "cuda", feature = "trial"))]
+#[cfg_attr(not(feature = "trial"), expect(unreachable_pub, reason = "the trial exports some of it"))]
 pub(crate) mod hash;
 #[cfg(feature = "host-kernels")]
 pub(crate) mod host;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use collective::Solo;
 use collective::driver::CudaDriver;
@@ -10,7 +11,7 @@ use tests::golden;
 
 use super::fake::Machine;
 use crate::adapters::{adapter, rows};
-use crate::assay::{assay, messages, score, token_ids};
+use crate::assay::{assay, messages, score, token_ids, wait_until};
 use crate::folder::{ADAPTER_WEIGHTS, ModelFolder, StoredTensor, WEIGHTS};
 use crate::golden::check_scores;
 use crate::replica;
@@ -21,6 +22,7 @@ const BASE: &str = "qwen3_5";
 const ADAPTER: &str = "qwen3_5-lora";
 const STEP_TOKENS: usize = 500;
 const SERVER_FLAGS: [&str; 6] = ["--device", "cuda", "--dtype", "f32", "--max-batch-tokens", "500"];
+const WAKE_TIMEOUT: Duration = Duration::from_secs(200);
 /// Size of cuBLASLt's workspace, which a rank allocates before it checks the free memory.
 const WORKSPACE_BYTES: usize = 32 << 20;
 
@@ -157,7 +159,9 @@ fn an_adapter_is_loaded_beside_its_base_and_serves_after_unload_sleep_and_wake()
         models(server, &["sleep"]);
         models(server, &["wake"]);
         assert_eq!(served_scores(server), expected);
-        models(server, &["rollback"]);
+        // `wake` waits only for the served version
+        let roll_back = || assay(&["models", "rollback", "--endpoint", &server.endpoint], b"").status == Some(0);
+        wait_until("the first version is awake", WAKE_TIMEOUT, roll_back);
         assert_eq!(served_scores(server), before);
 
         models(server, &["promote", "2"]);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use collective::Solo;
 use collective::driver::CudaDriver;
 use model::{AdapterMode, AdapterRanks, Compute, Config, Device, Dtype, Footprint, Model, WeightFiles};
+use serde_json::Value;
 use tests::golden;
 
 use super::fake::Machine;
@@ -20,8 +21,8 @@ use crate::up::UpServer;
 const BASE: &str = "qwen3_5";
 /// An adapter that also changes `in_proj_a` and `in_proj_b`.
 const ADAPTER: &str = "qwen3_5-lora";
-const STEP_TOKENS: usize = 500;
-const SERVER_FLAGS: [&str; 6] = ["--device", "cuda", "--dtype", "f32", "--max-batch-tokens", "500"];
+const STEP_TOKENS: usize = 160;
+const SERVER_FLAGS: [&str; 6] = ["--device", "cuda", "--dtype", "f32", "--max-batch-tokens", "160"];
 const WAKE_TIMEOUT: Duration = Duration::from_secs(200);
 /// Size of cuBLASLt's workspace, which a rank allocates before it checks the free memory.
 const WORKSPACE_BYTES: usize = 32 << 20;
@@ -42,8 +43,13 @@ fn with_adapter(mode: AdapterMode) -> WeightFiles {
     base().with_adapter(&adapter(ADAPTER), mode)
 }
 
+/// Returns two golden rows that fit one step together.
+fn short_rows() -> Vec<Value> {
+    rows(ADAPTER)[2..4].to_vec()
+}
+
 fn sequences() -> Vec<Arc<[u32]>> {
-    rows(ADAPTER)[..2].iter().map(|row| token_ids(row).into()).collect()
+    short_rows().iter().map(|row| token_ids(row).into()).collect()
 }
 
 fn load(files: &WeightFiles, compute: &Compute) -> Result<Model, model::Error> {
@@ -68,7 +74,7 @@ fn models(server: &UpServer, arguments: &[&str]) {
 }
 
 fn served_scores(server: &UpServer) -> Vec<f32> {
-    score(Path::new(""), &["--endpoint", &server.endpoint], messages(&rows(ADAPTER)[..2])).all_scores()
+    score(Path::new(""), &["--endpoint", &server.endpoint], messages(&short_rows())).all_scores()
 }
 
 #[test]
@@ -148,7 +154,7 @@ fn an_adapter_is_loaded_beside_its_base_and_serves_after_unload_sleep_and_wake()
         |mode| replica::scores(&replica::load_from(config(), with_adapter(mode), 1, host.clone()), &sequences());
     let expected = scores_of(AdapterMode::Default);
     assert_ne!(expected, scores_of(AdapterMode::Merged));
-    check_scores(ADAPTER, &expected, &rows(ADAPTER)[..2]);
+    check_scores(ADAPTER, &expected, &short_rows());
 
     Machine::with_gpus(1).serve(&golden(BASE), &SERVER_FLAGS, |server| {
         let before = served_scores(server);
@@ -176,7 +182,7 @@ fn an_adapter_that_replaces_a_tensor_of_its_base_is_merged() {
     let trained_norm = ModelFolder::adapter(ADAPTER, &golden(BASE)).edit_tensors(ADAPTER_WEIGHTS, |tensors| {
         tensors.insert("base_model.model.model.norm.weight".to_owned(), norm.clone());
     });
-    let on_cpu = score(Path::new(trained_norm.path_str()), &[], messages(&rows(ADAPTER)[..2])).all_scores();
+    let on_cpu = score(Path::new(trained_norm.path_str()), &[], messages(&short_rows())).all_scores();
 
     Machine::with_gpus(1).serve(&golden(BASE), &SERVER_FLAGS, |server| {
         models(server, &["load", "--adapter", trained_norm.path_str(), "--promote"]);

@@ -1,3 +1,5 @@
+//! Tests the steps of the check at load, and its measure of the error.
+
 use std::path::Path;
 
 use super::*;

@@ -14,7 +14,7 @@ BINARY := scripts/binary.sh --package assay
 # benchmarks measure the build that users install
 BENCH := cargo bench --profile dist --package tests
 
-.PHONY: help demo first-run fit-demo curate-demo demo-model cuda dist images check test test-arm test-clients test-deploy test-dist test-hf-hub test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
+.PHONY: help demo first-run fit-demo curate-demo demo-model cuda dist images check test test-arm test-clients test-deploy test-dist test-hf-hub test-ptx test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -78,6 +78,9 @@ test-dist: ## install from dist/ in a new environment without Rust, and score; C
 
 test-arm: deps ## build the command for Linux on Arm, and compare its bits with the golden ones under qemu; CONVERSATIONS=N of each checkpoint, 3 by default
 	@scripts/deps.sh arm; scripts/test-arm.sh
+
+test-ptx: deps ## run the compiled GPU kernels in an interpreter, also with planted faults (800 MB to install); CASES selects some
+	@scripts/test-ptx.sh $(CASES)
 
 test-hf-hub: ## check that the newest hf-hub 1.x still has the gaps for which the hub client is our own
 	@rm -f tests/hf-hub/Cargo.lock; cargo test --manifest-path tests/hf-hub/Cargo.toml --target-dir target/hf-hub

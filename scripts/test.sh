@@ -24,6 +24,7 @@ fi
 export NVCC
 $stage build cargo test --workspace --features tests/cuda --lib --bins --tests --no-run
 $stage "examples in the documentation" cargo test --workspace --features tests/cuda --doc
+[ "$NVCC" = "$standin" ] || $stage "PTX, if the kernels have changed" scripts/test-ptx.sh --if-changed
 
 tests=(cargo test --no-fail-fast --workspace --features tests/cuda)
 integration=("${tests[@]}" --test tests)

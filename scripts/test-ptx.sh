@@ -1,0 +1,41 @@
+#!/usr/bin/env bash
+# Run the kernels that nvcc has compiled in the interpreter of tests/gpu/ptx, and record the digest of those that passed.
+#
+#     scripts/test-ptx.sh                all cases
+#     scripts/test-ptx.sh --if-changed   the same, unless these kernels have passed before
+#     scripts/test-ptx.sh CASE...        some cases of tests/gpu/ptx/check.py; records nothing
+set -euo pipefail
+
+stage=scripts/stage.sh
+folder=$PWD/target/ptx
+record=tests/gpu/ptx/passed.sha256
+
+# the sources of the kernels, and the version and the flags of their compiler
+digest=$(LC_ALL=C && cat crates/model/kernels/* crates/model/build/nvcc.rs deploy/cuda/nvcc.txt |
+    python3 -c 'import hashlib, sys; print(hashlib.sha256(sys.stdin.buffer.read()).hexdigest())')
+if [ "${1:-}" = --if-changed ]; then
+    shift
+    if [ "$digest" = "$(cat $record)" ]; then
+        echo "these kernels have passed in the interpreter before: $record" >&2
+        exit
+    fi
+    echo "the kernels have changed: commit $record when they have passed, so that later runs skip this" >&2
+fi
+
+NVCC=$(deploy/cuda/tree.sh target/cuda)
+export NVCC
+# the test is built too, so that dependencies have the same features as in `make test` and are not built again
+messages=$($stage build cargo build --workspace --features tests/cuda --bin assay --bin gpu --test tests \
+    --message-format json-render-diagnostics)
+assay=$(sed -n 's|.*"executable":"\([^"]*/assay\)".*|\1|p' <<<"$messages")
+gpu=$(sed -n 's|.*"executable":"\([^"]*/gpu\)".*|\1|p' <<<"$messages")
+compiled=$(sed -n 's|.*"out_dir":"\([^"]*/model-[0-9a-f]*/out\)".*|\1|p' <<<"$messages")
+
+cuda=$(dirname "$(dirname "$NVCC")")
+mkdir -p "$folder"
+$stage interpreter make --silent --jobs "$(nproc)" -C "$folder" \
+    -f "$PWD/tests/gpu/ptx/Makefile" CUDA="$cuda" COMPILED="$compiled"
+$stage "declarations of NVIDIA's libraries" tests/gpu/ptx/abi.py "$folder/packages/nvidia" "$cuda/include/"
+$stage "kernels in the interpreter" python3 -B tests/gpu/ptx/check.py --libraries "$folder" --gpu "$gpu" --assay "$assay" "$@"
+
+[ $# -gt 0 ] || echo "$digest" >$record

@@ -25,7 +25,9 @@ fn quoted_names<'t>(text: &'t str, suffixes: &[&str]) -> Vec<&'t str> {
 
 /// Returns the environment variables that a file names. Each has an underscore.
 pub(super) fn variables(text: &str) -> Vec<String> {
-    let is_variable = |name: &&str| name.contains('_') && *name == name.to_uppercase();
+    // prefixes of variables, and those that cargo sets for the compiler, are no settings
+    let is_setting = |name: &str| !name.ends_with('_') && !name.starts_with("CARGO_");
+    let is_variable = |name: &&str| name.contains('_') && *name == name.to_uppercase() && is_setting(name);
     quoted_names(text, &[""]).into_iter().filter(is_variable).map(|name| format!("variable {name}")).collect()
 }
 

@@ -13,8 +13,8 @@ use crate::settings::Devices;
 /// Check a deployment: list what works, what does not, and how to fix it
 ///
 /// Put `assay check` in front of the flags that start a gateway or a shard, on its machine or in its
-/// pod. With --endpoint it checks gateways from outside, as clients see them. With --device it checks GPUs,
-/// and prints a report for an issue:
+/// pod. With --endpoint it checks gateways from outside, as clients see them. With --device it checks
+/// GPUs, and prints a report for an issue:
 ///
 ///     assay check gateway --config gateway.toml
 ///     assay check shard --config shard.toml --replica a

@@ -88,7 +88,7 @@ impl LocalReplica {
         let sequences = batch.ends.len();
         let (sender, answers) = channel();
         let on_done = move |rank, answer| sender.send((rank, answer)).unwrap();
-        self.ranks.compute(&Arc::new(batch), &(Arc::new(on_done) as shard::StepCallback)).unwrap();
+        self.ranks.compute(&Arc::new(batch), model::Pass::Model, &(Arc::new(on_done) as shard::StepCallback)).unwrap();
         SubmittedStep { sequences, answers }
     }
 

@@ -126,7 +126,8 @@ pub(crate) fn wait_until(description: &str, timeout: Duration, mut condition: im
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < timeout, "not within {timeout:?}: {description}");
-        std::thread::sleep(Duration::from_millis(2));
+        // long waits ask less often
+        std::thread::sleep((start.elapsed() / 100).max(Duration::from_millis(2)));
     }
 }
 

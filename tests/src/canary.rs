@@ -24,7 +24,7 @@ struct DamagedReplica {
 }
 
 impl DamagedReplica {
-    async fn start(is_only_replica: bool) -> Self {
+    async fn start() -> Self {
         let registry = Registry::memory();
         let network = Network::tcp(None, None);
         let listener = network.listen("127.0.0.1:0").await.unwrap();
@@ -32,8 +32,7 @@ impl DamagedReplica {
         let host = Host::new(worker::options(0..1, 2), no_versions, registry.clone(), network);
 
         let stop = CancellationToken::new();
-        let hosts = vec![host.with_only_replica(is_only_replica)];
-        let leader = tokio::spawn(Host::run(hosts, listener, Routes::default(), stop.clone()));
+        let leader = tokio::spawn(Host::run(vec![host], listener, Routes::default(), stop.clone()));
         let healthy = worker::start(&registry, worker::options(1..2, 2)).await;
         worker::wait_for_serving(&registry, 0).await;
         healthy.abort();
@@ -68,22 +67,14 @@ impl DamagedReplica {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_with_other_bits_stays_out_of_service_and_says_why() {
-    let replica = DamagedReplica::start(false).await;
+    let replica = DamagedReplica::start().await;
     let record = tokio::time::timeout(worker::FAILURE_TIMEOUT, replica.wait_for_problem()).await.unwrap();
     assert!(record.problem.contains("other bits than at the start"), "{record:?}");
+    assert!(record.is_faulty);
     assert_ne!(record.state(), RankState::Serving);
     assert!(!replica.leader.is_finished());
 
     replica.stop.cancel();
     assert_eq!(replica.leader.await.unwrap().unwrap(), Ended::Finished);
-    replica.follower.abort();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_only_replica_of_a_process_ends_it() {
-    let replica = DamagedReplica::start(true).await;
-    let ended = tokio::time::timeout(worker::FAILURE_TIMEOUT, replica.leader).await.unwrap();
-    let error = ended.unwrap().unwrap_err().to_string();
-    assert!(error.contains("other bits than at the start"), "{error}");
     replica.follower.abort();
 }

@@ -316,7 +316,7 @@ fn a_gpu_computes_without_nccl() {
 #[test]
 fn gpus_that_are_not_there_or_too_old_are_refused() {
     for (gpus, capability, message) in [
-        (0, 9, "there is no GPU 0: this machine has 0"),
+        (0, 9, "there is no GPU 0: this machine has 0, numbered from 0"),
         (1, 7, "GPU 0 has compute capability 7.0: 8.0 (Ampere) or newer is needed"),
     ] {
         Machine::with_gpus(gpus).set("FAKE_CUDA_CAPABILITY", capability).set("TEST_SAID", message).run(|| {

@@ -73,12 +73,38 @@ fn new_weights_with_a_wrong_answer_are_not_served_and_the_old_ones_are() {
 }
 
 #[test]
+fn named_adapters_have_their_own_answers() {
+    let base = golden("qwen3");
+    let plain = ModelFolder::adapter("qwen3-lora", &base);
+    let with_shift = |shift| {
+        let folder = ModelFolder::adapter("qwen3-lora", &base);
+        let folder = folder.write(ANSWERS, answers(&adapters::rows("qwen3-lora"), shift));
+        (format!("a={},b={}", plain.path_str(), folder.path_str()), folder)
+    };
+
+    let (right, _folder) = with_shift(0.0);
+    drop(UpServer::start(&base, &["--adapters", &right]));
+
+    let (wrong, _folder) = with_shift(0.01);
+    let refused = assay(&["up", base.to_str().unwrap(), "--port", "0", "--adapters", &wrong], b"");
+    assert!(refused.stderr.contains("known_answers.jsonl:1: the score is"), "{}", refused.stderr);
+}
+
+#[test]
+fn answers_that_the_settings_make_invalid_are_left_out_with_a_warning() {
+    let call = score(with_answers("qwen3", 0.01).path(), &["--bos", "as-written"], question()).call;
+    assert_eq!(call.status, Some(0), "{}", call.stderr);
+    assert!(call.stderr.contains("known_answers.jsonl: not checked"), "{}", call.stderr);
+}
+
+#[test]
 fn an_invalid_row_is_named_with_its_line() {
     for (row, problem) in [
         (r#"{"prompt": "a", "response": "b"}"#, "expected: must be the known score"),
         (r#"{"prompt": "a", "response": "b", "expected": NaN}"#, "expected: must be the known score"),
         (r#"{"prompt": "a", "responses": ["b", "c"], "expected": 1}"#, "has 1 scores for 2 conversations"),
         (r#"{"prompt": "a", "response": "b", "expected": 1, "tolerance": -1}"#, "tolerance: must be"),
+        (r#"{"prompt": "a", "response": "b", "expected": 1, "tolerence": 0}"#, "is called tolerance"),
         (r#"{"expected": 1}"#, "messages"),
         ("[]", "not a JSON object"),
     ] {

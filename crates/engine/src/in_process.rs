@@ -8,7 +8,7 @@ use discovery::Registry;
 use gateway::{Gateway, ServiceOptions};
 use runtime::server::ConnectionLimits;
 use runtime::{Ended, Network};
-use shard::{Host, StepCounters};
+use shard::{Fault, Host, StepCounters};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -40,9 +40,9 @@ impl InProcessCluster {
         let network = Network::memory();
         let shutdown = CancellationToken::new();
 
-        let is_only_replica = workers.len() == 1;
         let mut replicas = JoinSet::new();
         let mut counters = Vec::new();
+        let mut faulty = Vec::new();
         for (number, mut models) in workers.into_iter().enumerate() {
             let address = format!("replica-{number}");
             let listener = network.listen(&address).await.map_err(|error| Error::stopped(&address, &error))?;
@@ -50,11 +50,12 @@ impl InProcessCluster {
                 worker_options.advertise = Some(address.clone());
             }
 
-            let hosts = Host::for_models(models, &registry, &network).into_iter();
-            let hosts: Vec<_> = hosts.map(|host| host.with_only_replica(is_only_replica)).collect();
+            let hosts = Host::for_models(models, &registry, &network);
+            faulty.extend(hosts.iter().map(Host::faulty));
             counters.extend(hosts.iter().map(Host::counters));
             replicas.spawn(Host::run(hosts, listener, Routes::default(), shutdown.clone()));
         }
+        replicas.spawn(fail_with_last_replica(faulty, shutdown.clone()));
 
         let gateway = Gateway::start(options, registry, network.clone());
         let gateway = Arc::new(gateway.map_err(|error| Error::Settings(error.to_string()))?);
@@ -117,4 +118,17 @@ impl InProcessCluster {
         }
         Ok(outcome)
     }
+}
+
+/// Fails when the devices of all replicas are faulty, so that clients do not wait for one that never comes.
+async fn fail_with_last_replica(
+    faulty: Vec<CancellationToken>,
+    shutdown: CancellationToken,
+) -> Result<Ended, shard::Error> {
+    for devices in faulty {
+        if shutdown.run_until_cancelled(devices.cancelled()).await.is_none() {
+            return Ok(Ended::Finished);
+        }
+    }
+    Err(shard::Error::Fault { place: "no replica is left".to_owned(), fault: Fault::Canary, is_stuck: false })
 }

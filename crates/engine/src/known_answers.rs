@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use architecture::Output;
 use checkpoint::CheckpointSource;
+use model::ADAPTER_ID_BASE;
 use prompt::{ColumnNames, Conversations, Encoder, JsonRow, Options, Record as _};
 use serde_json::Value;
 use shard::KnownAnswer;
@@ -17,6 +18,7 @@ use crate::error::{Error, Result};
 use crate::open::OpenModel;
 use crate::spec::ReadoutSpec;
 use crate::text;
+use crate::variant::Variant;
 
 /// Reads rows with known answers for one model.
 struct AnswerReader {
@@ -45,35 +47,52 @@ impl OpenModel {
     /// If a row is invalid, with its file and line.
     pub(crate) fn known_answers(&self, file: Option<&Path>, step_tokens: usize) -> Result<Vec<KnownAnswer>> {
         let variant = self.default_variant();
-        let has_scores = variant.config.output == Output::Score && !self.lacks_head();
-        let reader = || {
-            let max_length = step_tokens.min(variant.config.max_positions);
-            Ok::<_, Error>(AnswerReader { encoder: variant.build_encoder()?, max_length })
-        };
+        let reader = || AnswerReader::new(variant, step_tokens);
 
-        if let Some(file) = file {
-            if !has_scores {
-                return Err(Error::in_file(file, "known answers are scores, and the model is served without a head"));
+        match file {
+            Some(file) if variant.config.output != Output::Score || self.lacks_head() => {
+                Err(Error::in_file(file, "known answers are scores, and the model is served without a head"))
             }
-            return reader()?.read_file(file);
-        }
-
-        // answers that come with a model hold for its own template and head
-        if !has_scores || self.spec.chat_template.is_some() || self.spec.readout != ReadoutSpec::default() {
-            return Ok(Vec::new());
-        }
-        match (self.own_answers_file(), self.model_card_scores()) {
-            (Some(file), _) => reader()?.read_file(&file),
-            (None, Some(scores)) => Ok(reader()?.read_model_card(scores)),
-            (None, None) => Ok(Vec::new()),
+            Some(file) => reader()?.read_file(file),
+            None if self.lacks_head() => Ok(Vec::new()),
+            None => match (self.own_answers_file(variant), self.model_card_scores()) {
+                (Some(file), _) => reader()?.read_file(&file),
+                (None, Some(scores)) if self.has_own_scores() => Ok(reader()?.read_model_card(scores)),
+                (None, _) => Ok(Vec::new()),
+            },
         }
     }
 
-    /// Returns the file beside the weights. With an adapter, that of the base does not count.
-    fn own_answers_file(&self) -> Option<PathBuf> {
-        let checkpoint = &self.default_variant().checkpoint;
+    /// Returns the known answers in the folders of the named adapters. They hold for the base of the settings only.
+    ///
+    /// # Errors
+    /// If a row is invalid, with its file and line.
+    pub(crate) fn known_answers_of_adapters(&self, step_tokens: usize) -> Result<Vec<KnownAnswer>> {
+        let mut answers = Vec::new();
+        for (adapter_id, (_, variant)) in (ADAPTER_ID_BASE + 1..).zip(self.named_variants()) {
+            let Some(file) = self.own_answers_file(variant) else { continue };
+            for answer in AnswerReader::new(variant, step_tokens)?.read_file(&file)? {
+                answers.push(KnownAnswer { ids: [&[adapter_id], &*answer.ids].concat().into(), ..answer });
+            }
+        }
+        Ok(answers)
+    }
+
+    /// Returns true unless the settings change the scores that the model's files give.
+    fn has_own_scores(&self) -> bool {
+        self.spec.chat_template.is_none() && self.spec.readout == ReadoutSpec::default()
+    }
+
+    /// Returns the file beside the weights, if it applies. With an adapter, that of the base does not count.
+    fn own_answers_file(&self, variant: &Variant) -> Option<PathBuf> {
+        let checkpoint = &variant.checkpoint;
         let config = checkpoint.adapter.as_ref().map_or(&checkpoint.config, |adapter| &adapter.config);
-        Some(config.with_file_name(ANSWERS_FILE)).filter(|file| file.exists())
+        let file = Some(config.with_file_name(ANSWERS_FILE)).filter(|file| file.exists())?;
+
+        if !self.has_own_scores() && variant.config.output == Output::Score {
+            tracing::warn!("{}: not checked, because the settings choose a template, a head or a rule", file.display());
+        }
+        self.has_own_scores().then_some(file)
     }
 
     /// Returns the scores on the model card, if the repository or the folder has the name of a known model.
@@ -95,8 +114,15 @@ impl OpenModel {
 // === impl AnswerReader ===
 
 impl AnswerReader {
+    fn new(variant: &Variant, step_tokens: usize) -> Result<Self> {
+        Ok(Self { encoder: variant.build_encoder()?, max_length: step_tokens.min(variant.config.max_positions) })
+    }
+
     fn read_file(&self, file: &Path) -> Result<Vec<KnownAnswer>> {
         let bytes = text::read(file)?;
+        if std::str::from_utf8(&bytes).is_err() {
+            return Err(Error::in_file(file, "is not UTF-8: save it as JSON Lines in UTF-8, without compression"));
+        }
         let lines = (1..).zip(bytes.split(|byte| *byte == b'\n'));
 
         let mut answers = Vec::new();
@@ -158,6 +184,11 @@ fn expected_scores(row: &JsonRow<'_>) -> Result<Vec<f32>, String> {
 }
 
 fn tolerance(row: &JsonRow<'_>) -> Result<f32, String> {
+    // a misspelled column would leave the wide default in force
+    if let Some(name) = row.columns().find(|name| *name != "tolerance" && name.to_lowercase().starts_with("tol")) {
+        return Err(format!("{name}: the column is called tolerance"));
+    }
+
     let Some(value) = column(row, "tolerance") else { return Ok(DEFAULT_TOLERANCE) };
     let tolerance = finite_number(&value).filter(|tolerance| *tolerance >= 0.0);
     tolerance.ok_or_else(|| "tolerance: must be a number from 0, such as 0.1".to_owned())

@@ -117,7 +117,8 @@ impl OpenModel {
     /// If the model does not fit the ranks or the devices, or its weights cannot be read.
     pub fn host(&self, replica: &ReplicaSpec, hub: &HubOptions) -> Result<HostedModel> {
         self.refuse_language_model()?;
-        let options = self.worker_options(replica)?;
+        let mut options = self.worker_options(replica)?;
+        options.known_answers.extend(self.known_answers_of_adapters(replica.step_tokens)?);
 
         let opener = VersionOpener {
             spec: self.spec.clone(),

@@ -121,9 +121,9 @@ impl GpuOptions {
 
     fn check(&self, device: Device) -> Result<()> {
         let Self { attention, nccl_multiprocessors, max_load_error } = *self;
-        if !(max_load_error.is_finite() && max_load_error > 0.0) {
+        if !(max_load_error > 0.0 && max_load_error < 1.0) {
             return Err(Error::Device(format!(
-                "max_load_error is {max_load_error}: expected a finite number above 0, such as 0.05"
+                "max_load_error is {max_load_error}: expected a fraction between 0 and 1, such as 0.05 for 5 %"
             )));
         }
 

@@ -223,7 +223,9 @@ fn follow_replicas(scoring: &ScoringService, registry: Registry, stop: Cancellat
             runner.send_event(Event::Registry(change.clone()));
         }
     };
-    tokio::spawn(replicas::follow(registry, publish, aliases, stop));
+    // a replica that turns out to be faulty may have filled the cache with wrong scores
+    let cache = Arc::clone(&scoring.cache);
+    tokio::spawn(replicas::follow(registry, publish, move || cache.clear(), aliases, stop));
 }
 
 // === impl ModelStarter ===

@@ -31,8 +31,10 @@ pub enum Error {
         problem: String,
     },
     /// The replica computes wrong scores, or none.
-    #[error("{fault}")]
+    #[error("{place}: {fault}")]
     Fault {
+        /// The replica and its devices.
+        place: String,
         /// The finding.
         fault: Fault,
         /// True if a rank has not returned from its step.

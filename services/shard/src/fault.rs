@@ -49,7 +49,7 @@ pub enum Fault {
     /// A conversation does not have its known score.
     #[error(
         "{place}: the score is {found}, and {expected} ± {tolerance} is known to be right: check the weights, the chat \
-         template and the device, or correct the file if the model has changed"
+         template and the device, or correct or remove the file if the model has changed"
     )]
     KnownAnswer {
         /// The origin of the conversation.
@@ -63,8 +63,8 @@ pub enum Fault {
     },
     /// The canary does not have the bits that it had at the start.
     #[error(
-        "a conversation has other bits than at the start, so the replica is out of service: test the memory and the \
-         devices of its machines, and then restart it (docs/runbook.md#assayreplicaisfaulty)"
+        "the replica is faulty: its canary has other bits than at the start; test the memory and the devices of its \
+         machines, and then restart the process (docs/runbook.md#assayreplicaisfaulty)"
     )]
     Canary,
 }

@@ -42,8 +42,6 @@ pub struct Host {
     computed: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
     states: watch::Sender<VersionStates>,
-    /// True if no other replica can serve in place of this one.
-    is_only_replica: bool,
 }
 
 /// A watch of the changes of a model's record.
@@ -87,7 +85,6 @@ impl Host {
             computed: Arc::default(),
             devices: Arc::default(),
             states: watch::Sender::default(),
-            is_only_replica: false,
         }
     }
 
@@ -102,10 +99,9 @@ impl Host {
         models.into_iter().map(create_host).collect()
     }
 
-    /// Says whether this is the only replica. Such a one ends when its canary changes, so that clients do not wait.
-    #[must_use]
-    pub fn with_only_replica(self, is_only_replica: bool) -> Self {
-        Self { is_only_replica, ..self }
+    /// Returns a token that is cancelled when a canary has shown that the devices are faulty.
+    pub fn faulty(&self) -> CancellationToken {
+        self.devices.faulty.child_token()
     }
 
     /// Returns the counters of computed steps and tokens.
@@ -215,7 +211,7 @@ impl Host {
         });
 
         match ended {
-            Err(Error::Fault { fault, is_stuck: false }) if self.outlives(&fault, &replica) => {
+            Err(Error::Fault { fault, is_stuck: false, .. }) if self.outlives(&fault, &replica) => {
                 self.stay_out_of_service(&replica, generation, &fault, &stop).await;
                 Ok(Ended::Finished)
             }
@@ -225,13 +221,10 @@ impl Host {
 
     /// Returns true if the process goes on after a fault of a version.
     ///
-    /// A supervisor would restart it after a changed canary, and it would serve with the same bad hardware.
+    /// After a changed canary, a supervisor would restart it on the same bad hardware. If a version that was loaded later
+    /// fails a check, those before it still work.
     fn outlives(&self, fault: &Fault, replica: &str) -> bool {
-        match fault {
-            Fault::Canary => !self.is_only_replica,
-            // the versions that were there before still work
-            _ => replica != self.options.replica,
-        }
+        *fault == Fault::Canary || replica != self.options.replica
     }
 
     /// Reports a fault until the version is unloaded. It is not tried again, because a fault may show only sometimes.
@@ -318,6 +311,7 @@ impl Host {
             world_size: options.ranks.world_size as u32,
             generation,
             problem,
+            is_faulty: self.devices.faulty.is_cancelled(),
             configured_replica: options.replica.clone(),
             ..RankRecord::default()
         };

@@ -9,7 +9,7 @@ use crate::fault::Fault;
 pub struct KnownAnswer {
     /// The origin of the conversation, for messages.
     pub place: String,
-    /// The token ids up to the one at which the score is read.
+    /// The token ids up to the one at which the score is read, after the id of a named adapter.
     pub ids: Arc<[u32]>,
     /// The known score.
     pub score: f32,
@@ -27,7 +27,7 @@ impl KnownAnswer {
     pub(crate) fn check(&self, found: f32) -> Result<(), Fault> {
         let Self { ref place, score: expected, tolerance, .. } = *self;
         if (found - expected).abs() <= tolerance {
-            tracing::info!(place, found, expected, "a known answer is right");
+            tracing::info!(place, found, expected, tolerance, "a known answer is right");
             return Ok(());
         }
         if self.is_required {

@@ -81,7 +81,10 @@ fn only_plain_attention_changes_the_fingerprint() {
     };
 
     let default = fingerprint(&[]);
-    assert_eq!(fingerprint(&["--attention", "fast", "--nccl-multiprocessors", "8", "--max-load-error", "1"]), default);
+    assert_eq!(
+        fingerprint(&["--attention", "fast", "--nccl-multiprocessors", "8", "--max-load-error", "0.5"]),
+        default
+    );
     assert_ne!(fingerprint(&["--attention", "plain"]), default);
 }
 
@@ -162,7 +165,7 @@ fn the_limit_of_the_error_at_load_is_positive_and_finite() {
     assert_eq!(check("1").status, Some(0));
     for limit in ["0.0", "-0.1", "inf", "nan"] {
         let stderr = check(limit).stderr;
-        assert!(stderr.contains("expected a finite number above 0"), "{limit}: {stderr}");
+        assert!(stderr.contains("expected a fraction between 0 and 1"), "{limit}: {stderr}");
     }
 }
 

@@ -13,6 +13,7 @@ use tokio::runtime::Runtime;
 use super::fake::{Machine, inject_fault};
 use crate::adapters::adapter;
 use crate::assay::{self, assay};
+use crate::folder::question;
 use crate::up::UpServer;
 use crate::worker;
 
@@ -50,6 +51,13 @@ fn load_error(model: &Path, flags: &[&str]) -> f64 {
     errors[0]
 }
 
+/// Returns a machine whose GPU 0 skips a kernel in the first step after a replica of one rank has started.
+fn breaking_after_the_start(gpus: usize) -> Machine {
+    // the check launches this kernel 16 times, and the probe twice for each layer
+    let launches = 16 + 2 * crate::replica::config("gemma2-v5").layers.len();
+    Machine::with_gpus(gpus).with_fault(&format!("rope_bf16 {} 1 gpu0", launches + 1))
+}
+
 /// Returns the options of a worker with both ranks of a replica.
 fn worker_on_gpus(patience: Patience) -> WorkerOptions {
     let mut options = WorkerOptions { step_tokens: STEP_TOKENS, patience, ..worker::options(0..2, 2) };
@@ -82,7 +90,11 @@ fn the_check_at_load_covers_the_kernels_of_adapters() {
 fn wrong_numbers_on_which_the_ranks_agree_stop_the_start() {
     let machine = Machine::with_gpus(2).with_fault("rope_bf16 1 1 gpu1");
     let error = start_error(&machine, &[]);
-    for words in ["failed the check at load: their first layers differ from the CPU's by 0.", "0.03 is allowed"] {
+    for words in [
+        "failed the check at load: their first layers differ from the CPU's by 0.",
+        "0.03 is allowed",
+        "replica-0 on cuda:0, cuda:1",
+    ] {
         assert!(error.contains(words), "{error}");
     }
     assert!(error.contains("--attention plain") && error.contains("--max-load-error"), "{error}");
@@ -103,10 +115,7 @@ fn other_bits_in_a_full_step_stop_the_start() {
 
 #[test]
 fn new_versions_and_waking_are_checked_too() {
-    let machine = Machine::with_gpus(1);
-    // each check launches this kernel 16 times, and the probe twice for each layer
-    let launches_until_serving = 16 + 2 * crate::replica::config("gemma2-v5").layers.len();
-    let machine = machine.with_fault(&format!("rope_bf16 {} 1", launches_until_serving + 1));
+    let machine = breaking_after_the_start(1);
 
     machine.serve(&golden("gemma2-v5"), &FLAGS, |server| {
         let models =
@@ -175,4 +184,32 @@ fn a_gpu_that_goes_bad_while_it_serves_is_found_by_the_canary() {
         });
         assert!(matches!(error, shard::Error::Fault { fault: Fault::Canary, .. }), "{error}");
     });
+}
+
+/// Both servers wait for the same minute.
+#[test]
+fn a_faulty_gpu_stays_out_of_service_and_the_last_one_ends_the_server() {
+    let single = std::thread::spawn(|| {
+        let mut command = Command::new("timeout");
+        command.arg("200").arg(assay::binary()).args(["up", "--port", "0"]).arg(golden("gemma2-v5")).args(FLAGS);
+        breaking_after_the_start(1).expect_failure(command)
+    });
+
+    let flags = [&FLAGS[..], &["--replicas", "2"]].concat();
+    breaking_after_the_start(2).serve(&golden("gemma2-v5"), &flags, |server| {
+        let run = |arguments: &[&str]| assay(&[arguments, &["--endpoint", &server.endpoint]].concat(), b"");
+        let is_faulty = || metric(server, "assay_shard_faulty").contains(&1.0);
+        assay::wait_until("the canary is computed", Duration::from_secs(200), is_faulty);
+
+        assert_eq!(run(&["models", "sleep"]).status, Some(0));
+        run(&["models", "wake"]);
+        assay::wait_until("the replica is still faulty", worker::FAILURE_TIMEOUT, is_faulty);
+        let scored = assay(&["score", "--endpoint", &server.endpoint], question().as_bytes());
+        assert_eq!(scored.status, Some(0), "{}", scored.stderr);
+        assert!(run(&["status"]).stdout.contains("the replica is faulty"));
+    });
+
+    let (status, stderr) = single.join().unwrap();
+    assert_eq!(status, Some(2), "{stderr}");
+    assert!(stderr.contains("no replica is left"), "{stderr}");
 }

@@ -86,7 +86,7 @@ fn judge_model(gateway: &str, model: &ModelStatus, replicas: &[ReplicaStatus]) -
     } else if problems.is_empty() {
         Finding::ok(text)
     } else {
-        Finding::warning(text, "see the logs of these replicas (docs/runbook.md#assayepochsend)")
+        Finding::warning(text, "see the logs of these replicas (docs/runbook.md#assayepochsend, #assayreplicaisfaulty)")
     }
 }
 

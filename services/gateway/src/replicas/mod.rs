@@ -27,10 +27,11 @@ const MAX_WARNED_KEYS: usize = 1024;
 pub(crate) type Aliases = HashMap<String, String>;
 
 /// Passes all changes in the registry to `publish` until the gateway ends. A replica whose model has an alias as its
-/// name is assigned to the model that the alias stands for.
+/// name is assigned to the model that the alias stands for. Calls `on_fault` when a replica reports faulty devices.
 pub(crate) async fn follow(
     registry: Registry,
     publish: impl Fn(RegistryChange),
+    on_fault: impl Fn(),
     aliases: Aliases,
     stop: CancellationToken,
 ) {
@@ -47,6 +48,10 @@ pub(crate) async fn follow(
     };
 
     while let Some(event) = stop.run_until_cancelled(watch.next()).await {
+        if record::reports_fault(&event) {
+            on_fault();
+        }
+
         for mut change in reader.changes(event) {
             match &mut change {
                 RegistryChange::Reset(records) => {

@@ -1,6 +1,6 @@
 //! The records that workers write to the registry for their ranks.
 
-use discovery::{Key, Member};
+use discovery::{Event, Key, Member};
 use dispatch::{RankHolder, RankPhase, RegisteredRank, RegistryChange, Version};
 use proto::Message;
 use proto::shard::v1::{ModelRecord, RankRecord, RankState};
@@ -21,6 +21,17 @@ pub(super) fn read_promotion(member: &Member) -> Option<RegistryChange> {
     }
     let ModelRecord { model, promoted, .. } = ModelRecord::decode(&*member.value).ok()?;
     Some(RegistryChange::Promoted { model, generation: (promoted > 0).then_some(promoted) })
+}
+
+/// Returns true if an event has the record of a rank whose devices are faulty.
+pub(super) fn reports_fault(event: &Event) -> bool {
+    let members = match event {
+        Event::Reset(members) => &members[..],
+        Event::Add(member) => std::slice::from_ref(member),
+        Event::Remove(_) => &[],
+    };
+    let ranks = members.iter().filter(|member| parse_rank_key(&member.key).is_some());
+    ranks.filter_map(|member| RankRecord::decode(&*member.value).ok()).any(|record| record.is_faulty)
 }
 
 /// Parses the record of a rank; None if the key is not a rank's.

@@ -39,6 +39,8 @@ struct ScoreTable {
 struct Computation {
     /// Number of conversations in that call.
     call_size: usize,
+    /// True if the cache was cleared meanwhile, so the score must not enter it.
+    is_doubted: bool,
     /// The other calls that wait for the score.
     waiters: Vec<oneshot::Sender<ComputedScore>>,
 }
@@ -143,10 +145,18 @@ impl ScoreCache {
             }
             Some(_) => CacheLookup::Miss(None),
             None => {
-                table.in_flight.insert(key, Computation { call_size, waiters: Vec::new() });
+                table.in_flight.insert(key, Computation { call_size, ..Computation::default() });
                 CacheLookup::Miss(Some(Promise { cache: Arc::clone(self), key, score: None }))
             }
         }
+    }
+
+    /// Forgets all scores, and those that are being computed.
+    pub(crate) fn clear(&self) {
+        let mut table = self.lock();
+        let mut in_flight = std::mem::take(&mut table.in_flight);
+        in_flight.values_mut().for_each(|computation| computation.is_doubted = true);
+        *table = ScoreTable { in_flight, ..ScoreTable::default() };
     }
 
     fn lock(&self) -> MutexGuard<'_, ScoreTable> {
@@ -168,7 +178,7 @@ impl Drop for Promise {
         let mut table = self.cache.lock();
         let computation = table.in_flight.remove(&self.key).unwrap_or_default();
         // without a score, the waiters see that their channels are closed
-        let Some(score) = self.score.take() else { return };
+        let Some(score) = self.score.take().filter(|_| !computation.is_doubted) else { return };
         for waiter in computation.waiters {
             // ignore callers that have gone
             let _ = waiter.send((*score).clone());

@@ -75,7 +75,7 @@ pub(crate) struct ScoringService {
     pub(crate) models: BTreeMap<String, Arc<Model>>,
     pub(crate) accounts: Arc<Accounts>,
     tokenizers: Tokenizers,
-    cache: Arc<ScoreCache>,
+    pub(crate) cache: Arc<ScoreCache>,
     next_lane: AtomicU64,
     sequences: Mutex<Sequences>,
 

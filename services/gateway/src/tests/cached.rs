@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use proto::Message as _;
+use proto::shard::v1::{RankRecord, RankState};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -69,6 +71,22 @@ async fn repeated_conversations_come_from_the_cache_at_no_charge() {
 
     // another tenant learns nothing from the response time
     assert_eq!((cached(&rewards(&cluster, &keys[1], &["a b c"]).await.unwrap()), fake.pieces()), (0, 3));
+}
+
+#[tokio::test]
+async fn a_faulty_replica_empties_the_cache() {
+    let (cluster, mut fake, keys, _folder) = start(&[("lab", "")]).await;
+    rewards(&cluster, &keys[0], &["a b c"]).await.unwrap();
+    let healthy = cluster.fake("b").await;
+
+    let state = RankState::Loading.into();
+    let record = RankRecord { state, problem: "other bits".to_owned(), is_faulty: true, ..fake.record() };
+    fake.write(&record.encode_to_vec()).await;
+    fake.disconnect();
+    cluster.until(|replicas, _| replicas.iter().any(|replica| replica.reason.ends_with("other bits"))).await;
+
+    let again = rewards(&cluster, &keys[0], &["a b c"]).await.unwrap();
+    assert_eq!((cached(&again), healthy.pieces()), (0, 1));
 }
 
 #[tokio::test]

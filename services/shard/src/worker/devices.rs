@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::leader::{Leader, LeaderAction};
 use crate::plan::{DeviceDemand, DeviceTime};
@@ -14,6 +15,8 @@ pub(crate) struct SharedDevices {
     device_time: Mutex<DeviceTime>,
     /// Changes when it becomes the turn of another replica.
     turn_changed: watch::Sender<()>,
+    /// Cancelled when a canary has changed. No model and no version may use the devices after that.
+    pub(crate) faulty: CancellationToken,
 }
 
 /// The registration of a replica at its devices. It lasts while an epoch serves, or for one step before that.
@@ -27,7 +30,12 @@ pub(super) struct DeviceSlot {
 
 impl Default for SharedDevices {
     fn default() -> Self {
-        Self { started: Instant::now(), device_time: Mutex::default(), turn_changed: watch::Sender::new(()) }
+        Self {
+            started: Instant::now(),
+            device_time: Mutex::default(),
+            turn_changed: watch::Sender::new(()),
+            faulty: CancellationToken::new(),
+        }
     }
 }
 

@@ -232,6 +232,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
                 }
                 () = sleep_until(wakes_at.unwrap_or_else(Instant::now).into()), if wakes_at.is_some() => {}
                 () = self.devices.wait_for_turn() => {}
+                () = self.epoch.context.devices.faulty.cancelled() => return Err(Fault::Canary.into()),
                 () = stop.cancelled(), if self.drain_deadline.is_none() => self.drain(&mut actions),
             }
 

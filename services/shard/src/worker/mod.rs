@@ -178,6 +178,7 @@ impl Worker {
             generation: options.generation,
             fingerprint: options.fingerprint.clone(),
             problem: String::new(),
+            is_faulty: false,
             configured_replica: options.replica.clone(),
         };
         Self {
@@ -278,6 +279,10 @@ impl Worker {
 impl Context {
     /// Loads the ranks, and takes part in one epoch after another until the worker is told to stop.
     async fn run_epochs(&self) -> Result<Ended, Error> {
+        if self.devices.faulty.is_cancelled() {
+            return Err(self.fault_error(Fault::Canary, false));
+        }
+
         let (ranks, references) = tokio::select! {
             loaded = self.load() => loaded?,
             () = self.stop.cancelled() => return Ok(Ended::Finished),
@@ -331,7 +336,7 @@ impl Context {
                 EpochOutcome::Failed(error) => {
                     if let Err(fault) = self.handle_failure(error, &mut failures, &references) {
                         let is_stuck = local_ranks.quiesce(FAULT_QUIESCE_TIMEOUT).await.is_err();
-                        return Err(Error::Fault { fault, is_stuck });
+                        return Err(self.fault_error(fault, is_stuck));
                     }
                     None
                 }
@@ -359,7 +364,12 @@ impl Context {
     /// Logs and counts the failure of an epoch. Returns a fault if no further one is to be tried.
     fn handle_failure(&self, error: EpochError, failures: &mut Failures, references: &References) -> Result<(), Fault> {
         let reason = match error {
-            EpochError::Fault(fault) => return Err(fault),
+            EpochError::Fault(fault) => {
+                if fault == Fault::Canary {
+                    self.devices.faulty.cancel();
+                }
+                return Err(fault);
+            }
             EpochError::Broken(reason) => reason,
             EpochError::Unproven(reason) => {
                 failures.unproven += 1;
@@ -379,6 +389,14 @@ impl Context {
         }
         failures.last_reason = Some(reason);
         Ok(())
+    }
+
+    /// Adds the replica and its devices to a fault.
+    fn fault_error(&self, fault: Fault, is_stuck: bool) -> Error {
+        let mut devices: Vec<_> =
+            self.options.ranks.computes.iter().map(|compute| compute.device.to_string()).collect();
+        devices.dedup();
+        Error::Fault { place: format!("{} on {}", self.options.replica, devices.join(", ")), fault, is_stuck }
     }
 
     /// Returns the version of the NCCL library if all ranks of this worker are on GPUs; otherwise None.

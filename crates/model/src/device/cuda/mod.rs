@@ -132,7 +132,7 @@ impl Gpu {
         let count = start::count_gpus()?;
         cublaslt::installed_version()?;
         if ordinal >= count {
-            return Err(Error::Device(format!("there is no GPU {ordinal}: this machine has {count}")));
+            return Err(Error::Device(format!("there is no GPU {ordinal}: this machine has {count}, numbered from 0")));
         }
 
         let OpenGpu { context, choices } = OpenGpu::get(ordinal)?;

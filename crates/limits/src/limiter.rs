@@ -53,6 +53,8 @@ pub struct Limiter {
 
     /// Requests that wait at this gateway, in order of arrival.
     waiting: Vec<WaitingRequest>,
+    /// Uptime at which the last request arrived.
+    last_arrival: Duration,
     /// Requests that were told to retry, and that this gateway serves alone.
     local_queue: RetryQueue,
     /// Requests of all gateways that were told to retry, as last read from the registry.
@@ -119,6 +121,8 @@ struct WaitingRequest {
     expires_at: Duration,
     /// The slot that was kept for it, if it is a retry.
     slot: Option<RetrySlot>,
+    /// True if it has no slot and follows a pause in the key's requests, as a late retry does.
+    may_be_late: bool,
     state: WaitState,
     /// True if this gateway has taken from the pool what the request needs.
     is_granted: bool,
@@ -163,6 +167,7 @@ impl Limiter {
             lease_window: now.date..now.date,
             budget_of_others: 0,
             waiting: Vec::new(),
+            last_arrival: now.uptime,
             local_queue: RetryQueue::default(),
             shared_queue: RetryQueue::default(),
             used_slots: Vec::new(),

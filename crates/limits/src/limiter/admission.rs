@@ -99,11 +99,15 @@ impl Limiter {
             .find_due(request.cost, &claimed, now)
             .or_else(|| self.shared_queue.find_due(request.cost, &claimed, now));
 
+        let pause = now.uptime.saturating_sub(self.last_arrival);
+        self.last_arrival = now.uptime;
+
         self.waiting.push(WaitingRequest {
             request,
             arrived_at: now.uptime,
             expires_at: now.uptime + POLL_GRACE,
             slot,
+            may_be_late: slot.is_none() && pause > Duration::from_millis(MAX_LATE_MILLIS),
             state: WaitState::LocalRefill,
             is_granted: false,
         });
@@ -179,13 +183,15 @@ impl Limiter {
     /// Returns true if a request is so small that this gateway can serve it soon without the others.
     ///
     /// This is not so if the key was idle, as other gateways then have credit. It is not so either if larger requests
-    /// wait, as all of them take turns.
+    /// wait, as all of them take turns. Nor is it so for a late retry whose credit has refilled in the pool.
     fn can_serve_locally(&self, limits: &KeyLimits, waiting: &WaitingRequest) -> bool {
         let is_small = |cost: Cost| self.refill_time_at_equal_part(limits, cost) <= MAX_SMALL_REFILL_TIME;
         let has_shared_slot = waiting.slot.is_some_and(|slot| self.shared_queue.contains(slot));
+        let has_credit_in_pool = waiting.may_be_late && self.meter.is_refill_paused();
 
         self.demand.had_shortage_before()
             && !has_shared_slot
+            && !has_credit_in_pool
             && is_small(waiting.request.cost)
             && self.shared_queue.costs().all(is_small)
     }

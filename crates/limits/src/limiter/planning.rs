@@ -54,6 +54,8 @@ const MIN_DEMAND_CHANGE: u32 = FULL_PART / 8;
 const MIN_TRANSFER: u32 = FULL_PART / 16;
 /// Minimum part that is worth putting into the pool if requests of other gateways wait for it.
 const MIN_URGENT_TRANSFER: u32 = FULL_PART / 256;
+/// Maximum credit that counts as lost in rounding the parts to whole tokens. It refills in a quarter of a second.
+const MAX_ROUNDING_LOSS: u32 = FULL_PART / 256;
 
 /// A lease is the rest of the budget, divided by this and by the number of gateways.
 const LEASE_DIVISOR: u64 = 4;
@@ -81,7 +83,11 @@ impl Limiter {
             ..PendingWrite::default()
         };
 
-        let mut next = shares.clone();
+        // Overdue slots must not count in the plan. Otherwise a late client would queue behind its own slot.
+        let mut current = shares.clone();
+        current.retry_queue.remove_overdue(MAX_LATE_MILLIS, now);
+
+        let mut next = current.clone();
         next.remove_lost_gateways(planner);
         // Gateways have used the pool while the registry was away.
         next.empty_pool_at(self.reconnected_at);
@@ -100,12 +106,12 @@ impl Limiter {
         }
         self.plan_lease(limits, &mut next, planner);
 
-        // These changes are not worth a write by themselves.
-        if next != *shares {
-            next.retry_queue.remove_overdue(MAX_LATE_MILLIS, now);
-            if is_contended {
-                next.pooled_until = now.unix_millis + POOL_LINGER_MILLIS;
-            }
+        // Neither overdue slots nor a longer time in the pool are worth a write by themselves.
+        if next == current {
+            return shares.clone();
+        }
+        if is_contended {
+            next.pooled_until = now.unix_millis + POOL_LINGER_MILLIS;
         }
         next
     }
@@ -225,7 +231,8 @@ impl Limiter {
             return;
         }
 
-        let needed_part = self.needed_part(limits, promised.saturating_add(grants.cost)).max(retained_part);
+        // Open requests can need more than is available, for example after the limits were lowered.
+        let needed_part = self.needed_part(limits, promised.saturating_add(grants.cost)).min(available.part);
         let needed_credit = Credit::from(grants.cost).to_needed_parts(limits);
 
         // If no request is left waiting, this gateway also takes an equal part of the rest, for requests to come.
@@ -278,7 +285,9 @@ impl Limiter {
             let fits = has_part && available.credit.covers(needed_credit);
 
             // Other gateways have put everything into the pool, or have had the time to do so.
-            let is_pool_complete = !next.retry_queue.is_empty() || next.part_of_others(planner.name) < MIN_TRANSFER;
+            let part_of_others = next.part_of_others(planner.name);
+            let is_pool_complete = !next.retry_queue.is_empty()
+                || (part_of_others < MIN_TRANSFER && !almost_covers(available, part_of_others, needed_credit));
             let has_time = waiting.waited(now) + SLOT_LEAD_TIME < waiting.max_wait();
             if !fits && has_time && (waiting.slot.is_some() || !is_pool_complete) {
                 grants.lacks_rate = true;
@@ -306,6 +315,12 @@ impl Limiter {
         }
         grants
     }
+}
+
+/// Returns true if a large request lacks only the small parts of other gateways, or credit that was lost in rounding.
+fn almost_covers(available: Pool, part_of_others: u32, needed: CreditParts) -> bool {
+    let expected = available.credit.map(|credit| credit.saturating_add(part_of_others + MAX_ROUNDING_LOSS));
+    needed.conversations.max(needed.tokens) > MIN_TRANSFER && expected.covers(needed)
 }
 
 // === the budget ===

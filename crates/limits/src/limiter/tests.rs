@@ -7,7 +7,7 @@ mod retries;
 use proptest::prelude::*;
 
 use self::cluster::{LimiterCluster, MIDNIGHT, START_TIME};
-use crate::{BudgetLimit, BudgetPeriod, Cost, KeyLimits};
+use crate::{BudgetLimit, BudgetPeriod, Cost, KeyLimits, Retry};
 
 /// An event in the cluster. The index of a gateway is taken modulo their number.
 #[derive(Debug, Clone)]
@@ -147,4 +147,24 @@ fn a_killed_gateway_loses_its_budget_lease_and_a_leaving_one_returns_it() {
         let admitted = flood(&mut cluster, 0, 590);
         assert!((budget_left - 100..=budget_left).contains(&admitted), "{event:?}: {admitted}");
     }
+}
+
+#[test]
+fn open_requests_beyond_a_lowered_limit_take_no_part_of_other_gateways() {
+    let in_flight = |tokens| KeyLimits { in_flight: Some(tokens), ..KeyLimits::default() };
+    let mut cluster = LimiterCluster::new(2, in_flight(4_000));
+    cluster.run_seconds(10);
+    for gateway in 0..2 {
+        let request = cluster.new_request(1_800);
+        cluster.reserve(gateway, request).unwrap();
+    }
+
+    // The cluster checks the sum of the parts at each write.
+    cluster.limits = in_flight(2_000);
+    let request = cluster.new_request(100);
+    while matches!(cluster.reserve(0, request).unwrap_err().retry, Retry::Poll(_)) {
+        cluster.gateways[0].should_write_soon = true;
+        cluster.tick(100);
+    }
+    assert!(cluster.elapsed_millis < 13_000, "the request got no slot");
 }

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
+use crate::limit::FULL_PART;
 use crate::{CapacityRequest, Cost, KeyLimits, LimitExceeded, Limiter, Now, Planner, Shares};
 
 pub(super) struct LimiterCluster {
-    limits: KeyLimits,
+    pub(super) limits: KeyLimits,
     registry: RegistryContent,
     is_registry_down: bool,
     pub(super) gateways: Vec<SimulatedGateway>,
@@ -210,6 +211,7 @@ impl SimulatedGateway {
         let succeeded = self.last_read.revision == registry.revision;
         self.limiter.finish_write(limits, succeeded, now);
         if succeeded {
+            assert!(next.part_of_others("") <= FULL_PART, "the parts exceed the limits: {next:?}");
             registry.shares = next;
             registry.revision += 1;
         }

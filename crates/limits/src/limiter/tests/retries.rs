@@ -18,6 +18,8 @@ struct ClientProfile {
     request_millis: u64,
     /// Number of gateways to move on by for the next request.
     gateway_stride: usize,
+    /// Time that it waits longer than it was told to.
+    late_millis: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -97,7 +99,7 @@ impl SimulatedClient {
             Err(Retry::After(delay)) => {
                 self.rejections += 1;
                 self.state = ClientState::Idle;
-                delay.as_millis() as u64
+                delay.as_millis() as u64 + self.profile.late_millis
             }
             Err(Retry::Never) => panic!("{request:?} is within the limits"),
         }
@@ -125,7 +127,7 @@ fn tokens_per_minute(tokens: u64) -> KeyLimits {
 }
 
 fn busy_client(tokens: u64, gateway_stride: usize) -> ClientProfile {
-    ClientProfile { tokens, think_millis: 50, request_millis: 50, gateway_stride }
+    ClientProfile { tokens, think_millis: 50, request_millis: 50, gateway_stride, late_millis: 0 }
 }
 
 fn any_clients() -> impl Strategy<Value = Vec<ClientProfile>> {
@@ -136,6 +138,7 @@ fn any_clients() -> impl Strategy<Value = Vec<ClientProfile>> {
         think_millis,
         request_millis,
         gateway_stride,
+        late_millis: 0,
     });
     prop::collection::vec(profile, 1..12)
 }
@@ -151,6 +154,26 @@ fn one_client_with_large_calls_can_use_its_whole_limit() {
             let used = cluster.tokens_used();
             assert!(rejections.iter().all(|count| *count <= 1), "{tokens}: {rejections:?}");
             assert!(used > 400_000 * 9 / 10, "{tokens}: {used}");
+        }
+    }
+}
+
+#[test]
+fn a_client_that_returns_late_is_admitted() {
+    for gateway_count in [2, 3] {
+        for tokens in [50, 2_100, 5_000, 6_000] {
+            for late_millis in [1_950, 2_500, 4_000, 10_000] {
+                for gateway_stride in [0, 1] {
+                    let profile = ClientProfile { late_millis, ..busy_client(tokens, gateway_stride) };
+                    let mut cluster = LimiterCluster::new(gateway_count, tokens_per_minute(6_000));
+                    let clients = run_clients(&mut cluster, &[profile], 200);
+
+                    let client = &clients[0];
+                    let max_rejections = client.past_rejections.iter().fold(client.rejections, |a, b| a.max(*b));
+                    assert!(client.past_rejections.len() > 1, "{gateway_count} gateways, {profile:?}");
+                    assert!(max_rejections <= 1, "{gateway_count} gateways, {profile:?}: {max_rejections}");
+                }
+            }
         }
     }
 }

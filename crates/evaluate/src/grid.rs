@@ -117,13 +117,13 @@ impl Grid {
             // blanks at the start of a cell are not shown in Markdown
             let indented =
                 |cell: &String| cell.strip_prefix(INDENT).map_or_else(|| cell.clone(), |cell| format!("- {cell}"));
-            let escaped = |cell: String| cell.trim().replace('|', "\\|").replace('\n', "<br>");
+            let escaped = |cell: String| escape_html(cell.trim()).replace('|', "\\|").replace('\n', "<br>");
             let cells: Vec<_> = cells.iter().map(indented).map(escaped).collect();
             format!("| {} |\n", cells.join(" | "))
         };
 
         let alignments = (0..self.header.len()).map(|column| if column < self.names { "---" } else { "---:" });
-        let title = if self.title.is_empty() { String::new() } else { format!("{}\n\n", self.title) };
+        let title = if self.title.is_empty() { String::new() } else { escape_html(&self.title) + "\n\n" };
         let mut text = title + &line(&self.header);
         let _ = writeln!(text, "| {} |", alignments.collect::<Vec<_>>().join(" | "));
         for row in &self.rows {
@@ -131,6 +131,11 @@ impl Grid {
         }
         text
     }
+}
+
+/// Escapes the text of a cell or a title, because Markdown passes HTML on. `< 0.1` starts no tag, and stays.
+fn escape_html(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace("&lt; ", "< ")
 }
 
 #[cfg(test)]

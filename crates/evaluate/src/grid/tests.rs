@@ -43,3 +43,12 @@ fn a_name_cannot_add_a_row_to_markdown() {
     let markdown = leaderboard(&[Standing::new("a\nb", &table)]).markdown();
     assert!(markdown.contains("| 1 | a<br>b |"), "{markdown}");
 }
+
+#[test]
+fn a_name_is_no_html_in_markdown() {
+    let name = "<b>&lt; < 1".to_owned();
+    let grid = Grid { title: name.clone(), header: vec![name.clone()], names: 1, rows: vec![vec![name]] };
+
+    let escaped = "&lt;b&gt;&amp;lt; < 1";
+    assert_eq!(grid.markdown(), format!("{escaped}\n\n| {escaped} |\n| --- |\n| {escaped} |\n"));
+}

@@ -13,7 +13,9 @@ use tempfile::TempDir;
 use tests::{golden, repo_root};
 use train::{AdamSettings, Decay, Method, PairObjective, Schedule, StoredModel, TokenPair, Trainer, TrainerSettings};
 
-use crate::assay::{CommandOutput, assay, command, golden_rows, score, token_ids, wait_until};
+use crate::assay::{
+    CommandOutput, assay, binary, command, command_with_binary, golden_rows, score, token_ids, wait_until,
+};
 use crate::features::language_model;
 use crate::fit::pairs;
 
@@ -185,5 +187,23 @@ fn invalid_training_options_are_refused_by_name() {
     ] {
         let call = train(&golden("qwen2"), &folder, flags);
         assert!(call.status == Some(2) && call.stderr.contains(message), "{flags:?}: {}", call.stderr);
+    }
+}
+
+#[test]
+fn a_full_disk_is_reported_once_and_leaves_no_partial_file() {
+    let folder = pairs(12);
+    let arguments = arguments(&golden("qwen3"), &folder, &["--rank", "4", "--held-out", "0.3"]);
+
+    // a limit on the size of files lets writes fail as on a full disk
+    let script = r#"trap '' XFSZ; ulimit -f 8; exec "$@""#;
+    let mut shell = command_with_binary(Path::new("/bin/sh"), &["-c", script, "sh"]);
+    let output = shell.arg(binary()).args(arguments).output().unwrap();
+
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(error.contains("cannot write") && error.matches("File too large").count() == 1, "{error}");
+    for file in fs::read_dir(folder.path().join("out")).unwrap() {
+        let path = file.unwrap().path();
+        assert!(path.extension().is_none_or(|extension| extension != "new"), "{}", path.display());
     }
 }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::fs::{self, File};
 use std::path::Path;
 
+use safetensors::SafeTensorError;
 use safetensors::tensor::{Dtype, View};
 
 use super::error::{Cause, RunError};
@@ -24,28 +25,37 @@ pub(super) fn write(
     tensors: &[NamedTensor],
     metadata: HashMap<String, String>,
 ) -> Result<(), RunError> {
-    replace(path, name_prefix, tensors, metadata).map_err(|source| RunError::Write { path: path.to_owned(), source })
+    let new_path = path.with_extension("new");
+    let replaced = create(&new_path, name_prefix, tensors, metadata).and_then(|()| Ok(fs::rename(&new_path, path)?));
+
+    replaced.map_err(|source| {
+        // the first error is the one to report
+        let _ = fs::remove_file(&new_path);
+        RunError::Write { path: path.to_owned(), source }
+    })
 }
 
-fn replace(
+fn create(
     path: &Path,
     name_prefix: &str,
     tensors: &[NamedTensor],
     metadata: HashMap<String, String>,
 ) -> Result<(), Cause> {
-    let new_path = path.with_extension("new");
     // safetensors creates files that others cannot read, so the default permissions are put back
-    let permissions = File::create(&new_path)?.metadata()?.permissions();
+    let permissions = File::create(path)?.metadata()?.permissions();
 
     let mut views = Vec::with_capacity(tensors.len());
     for tensor in tensors {
         let view = F32Tensor { shape: tensor.shape(), values: tensor.values()? };
         views.push((format!("{name_prefix}{}", tensor.name), view));
     }
-    safetensors::serialize_to_file(views, Some(metadata), &new_path)?;
 
-    fs::set_permissions(&new_path, permissions)?;
-    Ok(fs::rename(&new_path, path)?)
+    match safetensors::serialize_to_file(views, Some(metadata), path) {
+        Ok(()) => Ok(fs::set_permissions(path, permissions)?),
+        // this error repeats the text of its cause
+        Err(SafeTensorError::IoError(cause)) => Err(cause.into()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Converts numbers to little-endian bytes.

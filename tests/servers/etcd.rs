@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{Client, ConnectOptions};
 use tempfile::TempDir;
+use tokio::sync::watch;
 
 use crate::{Credentials, EtcdOptions, TlsOptions};
 
@@ -95,7 +96,7 @@ impl EtcdCluster {
     /// Returns options for these nodes with short times: leases of 3 s, attempts of 1 s.
     pub fn options(&self) -> EtcdOptions {
         EtcdOptions {
-            tls: self.tls.as_ref().map(|tls| tls.client.clone()),
+            tls: self.tls.as_ref().map(|tls| watch::channel(tls.client.clone()).1),
             credentials: self.credentials.clone(),
             lease: Duration::from_secs(3),
             attempt_timeout: Duration::from_secs(1),

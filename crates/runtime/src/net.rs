@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_rustls::rustls::{self, AlertDescription, ServerConfig};
 use tokio_util::either::Either;
@@ -39,14 +39,14 @@ pub struct Pings {
 
 #[derive(Clone)]
 enum NetworkKind {
-    Tcp(Box<TlsConfigs>),
+    Tcp(TlsConfigs),
     Memory(Arc<Mutex<HashMap<String, mpsc::Sender<DuplexStream>>>>),
 }
 
 #[derive(Clone)]
 struct TlsConfigs {
-    server: Option<Arc<ServerConfig>>,
-    client: Option<ClientTlsConfig>,
+    server: Option<watch::Receiver<Arc<ServerConfig>>>,
+    client: Option<watch::Receiver<ClientTlsConfig>>,
 }
 
 /// A listener for incoming connections. It listens until it is dropped.
@@ -106,9 +106,13 @@ impl Default for Pings {
 // === impl Network ===
 
 impl Network {
-    /// Creates a TCP network. `server` enables TLS for listeners and `client` for outgoing connections.
-    pub fn tcp(server: Option<Arc<ServerConfig>>, client: Option<ClientTlsConfig>) -> Self {
-        Self { kind: NetworkKind::Tcp(Box::new(TlsConfigs { server, client })), pings: Pings::default() }
+    /// Creates a TCP network. `server` enables TLS for listeners and `client` for outgoing connections. Each new
+    /// connection uses their latest values.
+    pub fn tcp(
+        server: Option<watch::Receiver<Arc<ServerConfig>>>,
+        client: Option<watch::Receiver<ClientTlsConfig>>,
+    ) -> Self {
+        Self { kind: NetworkKind::Tcp(TlsConfigs { server, client }), pings: Pings::default() }
     }
 
     /// Creates a network inside this process.
@@ -183,7 +187,7 @@ impl Network {
                 let scheme = if client.is_some() { "https" } else { "http" };
                 let mut endpoint = self.endpoint(&format!("{scheme}://{address}"), connect_timeout)?;
                 if let Some(tls) = client {
-                    endpoint = endpoint.tls_config(tls.clone())?;
+                    endpoint = endpoint.tls_config(tls.borrow().clone())?;
                 }
 
                 endpoint.connect_with_connector(tower::service_fn(connect)).await
@@ -207,7 +211,7 @@ impl Network {
     }
 
     /// Returns the TLS settings of listeners, if they use TLS.
-    pub(crate) fn server_tls(&self) -> Option<Arc<ServerConfig>> {
+    pub(crate) fn server_tls(&self) -> Option<watch::Receiver<Arc<ServerConfig>>> {
         match &self.kind {
             NetworkKind::Tcp(tls_configs) => tls_configs.server.clone(),
             NetworkKind::Memory(_) => None,

@@ -20,7 +20,8 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use axum::http::header::CONNECTION;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Version};
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::service::service_fn;
@@ -29,8 +30,10 @@ use hyper_util::server::conn::auto::Builder;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, sink};
+use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
@@ -76,8 +79,10 @@ pub struct ConnectionLimits {
 pub struct Server {
     limits: ConnectionLimits,
     pings: Pings,
-    tls: Option<TlsAcceptor>,
+    tls: Option<watch::Receiver<Arc<ServerConfig>>>,
     limiter: Arc<BodyLimiter>,
+    /// Cancelled when HTTP/1 connections are no longer kept open after a response.
+    lame_duck: CancellationToken,
 }
 
 /// The protocol of a connection, as far as it is known.
@@ -141,8 +146,9 @@ impl Network {
         Server {
             limits,
             pings: self.pings(),
-            tls: self.server_tls().map(TlsAcceptor::from),
+            tls: self.server_tls(),
             limiter: Arc::new(BodyLimiter::new(BodyLimits::default())),
+            lame_duck: CancellationToken::new(),
         }
     }
 }
@@ -154,6 +160,13 @@ impl Server {
     #[must_use]
     pub fn with_body_limits(self, limits: BodyLimits) -> Self {
         Self { limiter: Arc::new(BodyLimiter::new(limits)), ..self }
+    }
+
+    /// Sends `Connection: close` over HTTP/1 once `lame_duck` is cancelled. HTTP/1 has no other way to announce a
+    /// shutdown, and a request that crosses the closing of an idle connection is lost.
+    #[must_use]
+    pub fn with_lame_duck(self, lame_duck: CancellationToken) -> Self {
+        Self { lame_duck, ..self }
     }
 
     /// Serves requests until `shutdown` is cancelled, and then finishes the open ones. If the future is dropped, the
@@ -233,12 +246,13 @@ impl Server {
         handshakes: &ConnectionSlots,
     ) -> Option<impl Io> {
         let Some(tls) = &self.tls else { return Some(Either::Left(connection)) };
+        let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
 
         slot.set_timeout(self.limits.handshake);
         let handshake_slot = handshakes.take(self.limits.handshake);
 
         let accepted = tokio::select! {
-            accepted = accept_tls(tls, connection) => accepted,
+            accepted = accept_tls(&acceptor, connection) => accepted,
             () = handshake_slot.expired() => Err(io::ErrorKind::TimedOut.into()),
             () = slot.expired() => Err(io::ErrorKind::TimedOut.into()),
         };
@@ -264,10 +278,11 @@ impl Server {
 
         let request_slot = Arc::clone(&slot);
         let limiter = Arc::clone(&self.limiter);
+        let lame_duck = self.lame_duck.clone();
         let connection_bytes = HeldBytes::default();
         let service = service_fn(move |request| {
             let (request, reservation) = limiter.admit(request, &connection_bytes);
-            handle_request(router.clone(), request, request_slot.start_request(idle), reservation)
+            handle_request(router.clone(), request, request_slot.start_request(idle), reservation, lame_duck.clone())
         });
 
         let builder = self.builder();
@@ -362,11 +377,16 @@ async fn handle_request(
     mut request: Request<Body>,
     open_request: OpenRequest,
     reservation: BodyReservation,
+    lame_duck: CancellationToken,
 ) -> Result<Response<Body>, Infallible> {
+    let is_http1 = request.version() < Version::HTTP_2;
     let id = request_id(request.headers());
     request.headers_mut().insert(REQUEST_ID, id.clone());
     let mut response = router.call(request).await?;
     response.headers_mut().insert(REQUEST_ID, id);
+    if is_http1 && lame_duck.is_cancelled() {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
 
     Ok(response.map(|body| {
         Body::new(body.map_err(move |error| {

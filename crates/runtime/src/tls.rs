@@ -2,9 +2,10 @@
 //! trusts.
 //!
 //! All files are read and checked at startup, so that a process with a wrong file or an expired certificate of its own
-//! ends before it listens. Files that are replaced later take effect with the next start. [`expiries`] and [`shown()`]
-//! return the expiry dates of certificates in files and on servers.
+//! ends before it listens. Files that are replaced later take effect for new connections (`reload`). [`expiries`] and
+//! [`shown()`] return the expiry dates of certificates in files and on servers.
 
+mod reload;
 mod shown;
 
 use std::fmt;
@@ -18,12 +19,14 @@ use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use x509_cert::der::{self, Decode as _};
 use x509_cert::time::Time;
 
+use self::reload::TlsFiles;
 pub use self::shown::shown;
 use crate::net::causes;
 
@@ -52,6 +55,16 @@ pub struct ClientTls {
     pub key: Option<PathBuf>,
     /// The name that the server's certificate must contain. Default: the host of the address.
     pub domain: Option<String>,
+}
+
+/// A file with certificates, and the setting that names it.
+#[derive(Debug, Clone)]
+pub struct CertificateFile {
+    /// The full name of the setting, such as `tls.certificate`.
+    pub setting: String,
+    path: PathBuf,
+    /// True for a list of authorities, false for a certificate with its chain.
+    is_authority: bool,
 }
 
 /// The expiry date of a certificate.
@@ -114,6 +127,25 @@ pub enum Error {
     },
 }
 
+// === impl CertificateFile ===
+
+impl CertificateFile {
+    fn chain(table: &str, path: &Path) -> Self {
+        Self { setting: format!("{table}.certificate"), path: path.to_owned(), is_authority: false }
+    }
+
+    fn authorities(table: &str, key: &str, path: &Path) -> Self {
+        Self { setting: format!("{table}.{key}"), path: path.to_owned(), is_authority: true }
+    }
+
+    /// Returns the expiry date that ends the use of the file; None if the file is unusable.
+    pub fn expiry(&self) -> Option<Expiry> {
+        let all = expiries(&self.path).ok()?.into_iter();
+        // a chain needs all of its certificates, a list of authorities only one
+        if self.is_authority { all.max_by_key(Expiry::end) } else { all.min_by_key(Expiry::end) }
+    }
+}
+
 // === impl Expiry ===
 
 impl Expiry {
@@ -138,11 +170,24 @@ impl fmt::Display for Expiry {
 // === impl ServerTls ===
 
 impl ServerTls {
-    /// Reads the files. Clients may use HTTP/2 or HTTP/1.1.
+    /// Reads the files now, and again whenever they change. `table` names these settings in logs and metrics.
     ///
     /// # Errors
-    /// [`Error`], with the name of the file.
-    pub fn load(&self) -> Result<Arc<ServerConfig>, Error> {
+    /// [`Error`], with the name of the file. Later errors are logged, and the last valid files stay in use.
+    pub fn watch(&self, table: &'static str) -> Result<watch::Receiver<Arc<ServerConfig>>, Error> {
+        let files = TlsFiles { table, certificates: self.certificate_files(table), key: Some(self.key.clone()) };
+        let settings = self.clone();
+        files.watch(move || settings.load())
+    }
+
+    /// Returns the files with certificates, for settings in this table.
+    pub fn certificate_files(&self, table: &str) -> Vec<CertificateFile> {
+        let authorities = self.client_ca.iter().map(|path| CertificateFile::authorities(table, "client_ca", path));
+        std::iter::once(CertificateFile::chain(table, &self.certificate)).chain(authorities).collect()
+    }
+
+    /// Reads the files. Clients may use HTTP/2 or HTTP/1.1.
+    fn load(&self) -> Result<Arc<ServerConfig>, Error> {
         let chain = own_certificates(&self.certificate)?.parsed;
         let key = private_key(&self.key)?.parsed;
         let unusable_file =
@@ -169,13 +214,29 @@ impl ServerTls {
 // === impl ClientTls ===
 
 impl ClientTls {
-    /// Reads the files.
+    /// Reads the files now, and again whenever they change. `table` names these settings in logs and metrics.
+    ///
+    /// # Errors
+    /// [`Error`], with the name of the file. Later errors are logged, and the last valid files stay in use.
+    pub fn watch(&self, table: &'static str) -> Result<watch::Receiver<ClientTlsConfig>, Error> {
+        let files = TlsFiles { table, certificates: self.certificate_files(table), key: self.key.clone() };
+        let settings = self.clone();
+        files.watch(move || settings.load())
+    }
+
+    /// Returns the files with certificates, for settings in this table.
+    pub fn certificate_files(&self, table: &str) -> Vec<CertificateFile> {
+        let chain = self.certificate.iter().map(|path| CertificateFile::chain(table, path));
+        chain.chain(self.ca.iter().map(|path| CertificateFile::authorities(table, "ca", path))).collect()
+    }
+
+    /// Reads the files once.
     ///
     /// # Errors
     /// [`Error`], with the name of the file.
     pub fn load(&self) -> Result<ClientTlsConfig, Error> {
         let mut config = match &self.ca {
-            Some(path) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(certificates(path)?.text)),
+            Some(path) => ClientTlsConfig::new().ca_certificate(authorities(path)?),
             None => ClientTlsConfig::new().with_native_roots(),
         };
 
@@ -203,6 +264,17 @@ impl ClientTls {
         let path = path.map_or("the system's certificate authorities".to_owned(), |path| path.display().to_string());
         self.domain.as_ref().map_or(path.clone(), |domain| format!("{path} or domain {domain:?}"))
     }
+}
+
+/// Reads the authorities that a client trusts. tonic would skip damaged ones, and then trust nobody.
+fn authorities(path: &Path) -> Result<Certificate, Error> {
+    let file = certificates(path)?;
+    let (usable_count, _) = RootCertStore::empty().add_parsable_certificates(file.parsed);
+
+    if usable_count == 0 {
+        return Err(Error::Missing { path: path.to_owned(), expected: "valid certificate" });
+    }
+    Ok(Certificate::from_pem(file.text))
 }
 
 fn identity(certificate: &Path, key: &Path) -> Result<Identity, Error> {

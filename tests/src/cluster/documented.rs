@@ -122,7 +122,7 @@ async fn the_commands_for_etcd_work_as_typed() {
     let tls = ClientTls { ca: Some(authority.ca()), certificate: None, key: None, domain: None };
     let endpoints = machines.iter().map(|machine| format!("https://{}:2379", machine.address));
     let credentials = Some(Credentials { user: "assay".to_owned(), password: "PASSWORD".to_owned() });
-    let options = EtcdOptions { credentials, tls: Some(tls.load().unwrap()), ..EtcdOptions::new(endpoints) };
+    let options = EtcdOptions { credentials, tls: Some(tls.watch("tls").unwrap()), ..EtcdOptions::new(endpoints) };
     let registry = Registry::etcd(options).await.unwrap();
     let claim = registry.claim(&[Key::new("replicas/a/epoch").unwrap()], Incarnation::random(), b"").await.unwrap();
     claim.release().await.unwrap();

@@ -1,7 +1,8 @@
 //! Tests a secured cluster that is set up as in docs/cluster.md: etcd with TLS and users, and mutual TLS between
 //! gateways, leaders, workers and clients. A process without the right credentials is refused, and its log gives the
-//! reason.
+//! reason. Running processes take over renewed certificates.
 
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -16,12 +17,18 @@ use wire::status_service_client::StatusServiceClient;
 
 use super::processes::{MODEL, STEP_TOKENS, ServiceProcess, free_port};
 use super::take_turn;
-use crate::assay::{assay, golden_rows, messages, score};
+use crate::assay::{assay, golden_rows, messages, score, wait_until};
 use crate::authority::{CertificateAuthority, Identity, read};
+use crate::up::get;
 
 /// The addresses of two simulated machines.
 const MACHINES: [&str; 2] = ["127.0.0.1", "127.0.0.2"];
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+const EXPIRY_METRIC: &str = "assay_tls_certificate_expiry_timestamp_seconds";
+/// The starts of two years, in seconds since 1970.
+const YEAR_3000: u64 = 32_503_680_000;
+const YEAR_4000: u64 = 64_060_588_800;
 
 /// The certificate authorities and etcd.
 struct Site {
@@ -57,6 +64,47 @@ struct WorkerRanks {
 struct SecuredGateway {
     process: ServiceProcess,
     address: String,
+}
+
+/// A folder with an authority, a certificate and its key, laid out as Kubernetes mounts a Secret.
+struct MountedSecret {
+    folder: TempDir,
+}
+
+// === impl MountedSecret ===
+
+impl MountedSecret {
+    const FILES: [&str; 3] = ["ca.crt", "tls.crt", "tls.key"];
+
+    fn new(ca: &Path, identity: &Identity) -> Self {
+        let secret = Self { folder: tempfile::tempdir().unwrap() };
+        secret.replace(ca, identity);
+        for name in Self::FILES {
+            symlink(Path::new("..data").join(name), secret.path(name)).unwrap();
+        }
+        secret
+    }
+
+    /// Writes the files into a new folder, and points the link `..data` at it.
+    fn replace(&self, ca: &Path, identity: &Identity) {
+        let data = tempfile::tempdir_in(&self.folder).unwrap().keep();
+        for (name, source) in Self::FILES.into_iter().zip([ca, &identity.certificate, &identity.key]) {
+            std::fs::copy(source, data.join(name)).unwrap();
+        }
+
+        symlink(data, self.path("..data_tmp")).unwrap();
+        std::fs::rename(self.path("..data_tmp"), self.path("..data")).unwrap();
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// Returns a table of settings with these files. `ca_setting` is `ca` for a client, and `client_ca` for a server.
+    fn settings(&self, table: &str, ca_setting: &str) -> String {
+        let [ca, certificate, key] = Self::FILES.map(|name| self.path(name));
+        format!("[{table}]\n{ca_setting} = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n")
+    }
 }
 
 // === impl Site ===
@@ -308,6 +356,88 @@ async fn assert_workers_are_refused(site: &Site, identity: &PeerIdentity) {
 
     wait_for_log(&mut anonymous, &["the epoch is over", "ertificate"]).await;
     wait_for_log(&mut distrusting, &["the epoch is over", "invalid peer certificate"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_processes_use_renewed_certificates_and_ignore_invalid_ones() {
+    let _turn = take_turn().await;
+    let site = Site::new().await;
+    let host = MACHINES[0];
+
+    // at first nobody trusts anybody, so a score needs every file to be reloaded
+    let [public, inner_server, inner_client, etcd] = std::array::from_fn(|_| {
+        MountedSecret::new(&CertificateAuthority::new().ca(), &CertificateAuthority::new().sign_until(host, 3000))
+    });
+    let registry = format!(
+        "[registry]\nendpoints = {:?}\nuser = \"assay\"\npassword_file = {:?}\n{}",
+        site.etcd.endpoints(),
+        site.folder.path().join("secret"),
+        etcd.settings("registry.tls", "ca")
+    );
+    let [address, gateway_admin, leader_admin] = std::array::from_fn(|_| format!("{host}:{}", free_port()));
+    let start = |name: &str, command: &str, tls: &str| {
+        let config = site.write_config(name, &format!("{tls}{registry}"));
+        let line = format!("{command} --config {config} --model {}", golden(MODEL).display());
+        ServiceProcess::start(name, &line, site.folder.path())
+    };
+
+    let tls = inner_server.settings("tls.server", "client_ca") + &inner_client.settings("tls.client", "ca");
+    let shard = format!("shard --replica a --tensor-parallel 2 --threads 1 --max-batch-tokens {STEP_TOKENS}");
+    let mut leader = start("leader", &format!("{shard} --ranks 0..1 --listen {host}:0 --http {leader_admin}"), &tls);
+    let mut worker = start("worker", &format!("{shard} --ranks 1..2 --listen {host}:0 --http none"), &tls);
+    let tls = public.settings("tls", "client_ca") + &inner_client.settings("shards.client", "ca");
+    let command = format!("gateway --max-length {STEP_TOKENS} --listen {address} --http {gateway_admin}");
+    let mut gateway = start("gateway", &command, &tls);
+
+    for process in [&mut leader, &mut worker, &mut gateway] {
+        wait_for_log(process, &["cannot list members"]).await;
+    }
+    wait_for_log(&mut gateway, &["the gateway serves"]).await;
+    wait_for_expiries(&gateway_admin, YEAR_3000);
+    wait_for_expiries(&leader_admin, YEAR_3000);
+
+    public.replace(&site.clients_ca.ca(), &site.clients_ca.sign(host));
+    inner_server.replace(&site.inner_ca.ca(), &site.inner_ca.sign(host));
+    inner_client.replace(&site.inner_ca.ca(), &site.inner_ca.sign(host));
+    etcd.replace(&site.etcd_ca.ca(), &site.etcd_ca.sign(host));
+    wait_for_expiries(&gateway_admin, YEAR_4000);
+    wait_for_expiries(&leader_admin, YEAR_4000);
+    wait_until("the gateway has a replica", START_TIMEOUT, || {
+        get(&gateway_admin, "/metrics", host).1.contains("state=\"ready\"} 1\n")
+    });
+    assert_scores(&address, &site.clients_ca);
+
+    // a certificate with the key of another one, and then half a file
+    let mismatched = Identity { key: site.clients_ca.sign(host).key, ..site.clients_ca.sign_until(host, 3000) };
+    public.replace(&site.clients_ca.ca(), &mismatched);
+    wait_for_log(&mut gateway, &["keeping the old ones", "KeyMismatch"]).await;
+    std::fs::write(public.path("tls.crt"), &read(&mismatched.certificate)[..200]).unwrap();
+    wait_until("a second warning", START_TIMEOUT, || gateway.log().matches("keeping the old ones").count() == 2);
+
+    wait_for_expiries(&gateway_admin, YEAR_4000);
+    assert_scores(&address, &site.clients_ca);
+}
+
+/// Waits until a process reports this expiry time for all three of its own certificates.
+fn wait_for_expiries(admin_address: &str, seconds: u64) {
+    let is_own = |line: &&str| line.starts_with(EXPIRY_METRIC) && line.contains(".certificate\"}");
+    wait_until(&format!("the certificates of {admin_address} expire at {seconds}"), START_TIMEOUT, || {
+        let (_, metrics) = get(admin_address, "/metrics", MACHINES[0]);
+        let values = metrics.lines().filter(is_own).map(|line| line.rsplit(' ').next().unwrap().parse().ok());
+        values.eq([Some(seconds); 3])
+    });
+}
+
+/// Checks that a new client with a certificate of this authority gets a score.
+fn assert_scores(address: &str, authority: &CertificateAuthority) {
+    let identity = authority.sign("me");
+    let [ca, certificate, key] =
+        [authority.ca(), identity.certificate, identity.key].map(|path| path.display().to_string());
+    let endpoint = format!("https://{address}");
+
+    let arguments = ["score", "--endpoint", &endpoint, "--ca", &ca, "--certificate", &certificate, "--key", &key];
+    let call = assay(&arguments, messages(&golden_rows(MODEL)[..1]).as_bytes());
+    assert_eq!(call.status, Some(0), "{}", call.stderr);
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Connections to the nodes of an etcd cluster. All calls use the same node until it fails.
 //!
 //! Each node has its own client, which is created on first use. After a failure the client is dropped with its
-//! connection and its token. This handles dead connections, hanging nodes and expired tokens in the same way.
+//! connection and its token. This handles dead connections, hanging nodes, expired tokens and renewed certificates
+//! in the same way.
 //!
 //! etcd hashes passwords one after another, which takes some tenths of a second each on a busy machine. So a process
 //! logs in only once for all its calls, and doubles its timeout after each login that took too long. Otherwise a
@@ -10,7 +11,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use etcd_client::{Client, ConnectOptions};
+use etcd_client::Client;
 use tokio::sync;
 use tokio::time::timeout;
 
@@ -21,10 +22,7 @@ use crate::store::StoreFailure;
 
 /// The nodes of a cluster, and the clients of those that are connected.
 pub(super) struct Nodes {
-    endpoints: Vec<String>,
-    connect_options: ConnectOptions,
-    attempt_timeout: Duration,
-    max_connect_timeout: Duration,
+    options: EtcdOptions,
     state: Mutex<State>,
     /// Held while connecting, so that only one call logs in.
     connecting: sync::Mutex<()>,
@@ -61,17 +59,14 @@ impl Nodes {
         // Clients start with different nodes.
         let current = fastrand::usize(..count);
         Ok(Self {
-            endpoints: options.endpoints.clone(),
-            connect_options: options.connect_options(),
-            attempt_timeout: options.attempt_timeout,
-            max_connect_timeout: options.deadline,
+            options: options.clone(),
             state: Mutex::new(State { current, clients: vec![None; count], connect_timeout: options.attempt_timeout }),
             connecting: sync::Mutex::new(()),
         })
     }
 
     pub(super) fn attempt_timeout(&self) -> Duration {
-        self.attempt_timeout
+        self.options.attempt_timeout
     }
 
     /// Returns the current node, and connects to it if necessary.
@@ -95,18 +90,18 @@ impl Nodes {
 
     /// Connects to a node and logs in. If that takes too long, the next attempt gets twice the time.
     async fn connect(&self, index: usize, connect_timeout: Duration) -> Result<ConnectedNode, StoreFailure> {
-        let connecting = Client::connect([&self.endpoints[index]], Some(self.connect_options.clone()));
+        let connecting = Client::connect([&self.options.endpoints[index]], Some(self.options.connect_options()));
         let client = match timeout(connect_timeout, connecting).await {
             Ok(Ok(client)) => client,
             Ok(Err(error)) => return Err(self.report_failure(index, classify(&error))),
             Err(_) => {
-                self.lock().connect_timeout = (2 * connect_timeout).min(self.max_connect_timeout);
+                self.lock().connect_timeout = (2 * connect_timeout).min(self.options.deadline);
                 return Err(self.report_timeout(index, connect_timeout));
             }
         };
 
         let mut state = self.lock();
-        state.connect_timeout = self.attempt_timeout;
+        state.connect_timeout = self.options.attempt_timeout;
         state.clients[index] = Some(client.clone());
         Ok(ConnectedNode { client, index })
     }
@@ -117,9 +112,9 @@ impl Nodes {
         index: usize,
         response: impl Future<Output = Result<T, etcd_client::Error>>,
     ) -> Result<T, StoreFailure> {
-        match timeout(self.attempt_timeout, response).await {
+        match timeout(self.options.attempt_timeout, response).await {
             Ok(response) => response.map_err(|error| self.report_failure(index, classify(&error))),
-            Err(_) => Err(self.report_timeout(index, self.attempt_timeout)),
+            Err(_) => Err(self.report_timeout(index, self.options.attempt_timeout)),
         }
     }
 
@@ -130,13 +125,13 @@ impl Nodes {
     /// Switches to the next node if this one has failed, and adds its address to the message.
     pub(super) fn report_failure(&self, index: usize, failure: StoreFailure) -> StoreFailure {
         let StoreFailure::Unavailable(reason) = failure else { return failure };
-        let endpoint = &self.endpoints[index];
+        let endpoint = &self.options.endpoints[index];
         tracing::debug!(endpoint, reason, "an etcd node failed");
 
         let mut state = self.lock();
         state.clients[index] = None;
         if state.current == index {
-            state.current = (index + 1) % self.endpoints.len();
+            state.current = (index + 1) % self.options.endpoints.len();
         }
 
         StoreFailure::Unavailable(format!("{endpoint}: {reason}"))

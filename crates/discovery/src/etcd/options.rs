@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use etcd_client::{ConnectOptions, TlsOptions};
+use tokio::sync::watch;
 
 use crate::{Error, Key};
 
@@ -16,8 +17,8 @@ pub struct EtcdOptions {
     pub namespace: String,
     /// The user to log in as, if etcd requires authentication.
     pub credentials: Option<Credentials>,
-    /// The trusted authorities and the client's certificate; for `https` endpoints.
-    pub tls: Option<TlsOptions>,
+    /// The trusted authorities and the client's certificate; for `https` endpoints. New connections use the latest.
+    pub tls: Option<watch::Receiver<TlsOptions>>,
     /// Time after which the claims of a dead process expire, in whole seconds. etcd has its own minimum.
     pub lease: Duration,
     /// Timeout for the response of a node. A watch that receives nothing for twice as long switches to another node.
@@ -92,7 +93,7 @@ impl EtcdOptions {
             options = options.with_user(&credentials.user, &credentials.password);
         }
         if let Some(tls) = &self.tls {
-            options = options.with_tls(tls.clone());
+            options = options.with_tls(tls.borrow().clone());
         }
         options
     }

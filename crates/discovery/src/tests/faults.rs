@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{Certificate, Identity};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -319,7 +320,8 @@ async fn mutual_tls() {
     };
     let cluster = EtcdCluster::with_tls(1, Some(tls)).await;
     let connect = |tls: TlsOptions| {
-        let options = EtcdOptions { tls: Some(tls), deadline: Duration::from_secs(1), ..cluster.options() };
+        let options =
+            EtcdOptions { tls: Some(watch::channel(tls).1), deadline: Duration::from_secs(1), ..cluster.options() };
         async { Registry::etcd(options).await }
     };
 
@@ -389,7 +391,7 @@ async fn foreign_etcd_entries_are_ignored_and_not_overwritten() {
 async fn options_are_checked() {
     let valid = || EtcdOptions::new(["http://127.0.0.1:1"]);
     let refused = async |options: EtcdOptions| Registry::etcd(options).await.map(drop).unwrap_err().to_string();
-    let tls = || Some(EtcdAuthority::new().trusted());
+    let tls = || Some(watch::channel(EtcdAuthority::new().trusted()).1);
 
     for (options, message) in [
         (EtcdOptions { endpoints: Vec::new(), ..valid() }, "registry option endpoints: the list is empty"),

@@ -51,7 +51,7 @@ fn client_tls(authority: &TestAuthority, host: Option<&str>) -> ClientTls {
 }
 
 fn tls(server: &ServerTls, client: &ClientTls) -> Network {
-    Network::tcp(Some(server.load().unwrap()), Some(client.load().unwrap()))
+    Network::tcp(Some(server.watch("tls").unwrap()), Some(client.watch("tls").unwrap()))
 }
 
 /// Makes a call. The error is the explanation of [`tls_refusal`]. With TLS 1.3 a client may be refused after it
@@ -120,11 +120,11 @@ async fn tls_failures_say_which_side_refused() {
     let other = server_tls(&trusted, "elsewhere", false);
     assert_refused(&tls(&other, &client_tls(&trusted, None)), server_rejected, "a server of another name").await;
 
-    let plain = Network::tcp(None, Some(client_tls(&trusted, None).load().unwrap()));
+    let plain = Network::tcp(None, Some(client_tls(&trusted, None).watch("tls").unwrap()));
     assert_refused(&plain, "the peer does not use TLS", "a server without TLS").await;
 
     // the response is not HTTP/2, so the error can be anything
-    let no_tls = Network::tcp(Some(without_client_auth.load().unwrap()), None);
+    let no_tls = Network::tcp(Some(without_client_auth.watch("tls").unwrap()), None);
     assert_eq!(try_call(&no_tls).await, Err(None), "a client without TLS");
 }
 
@@ -165,7 +165,7 @@ async fn an_unanswered_tls_handshake_times_out() {
     let authority = TestAuthority::new();
     let silent = TcpListener::bind(ANY_PORT).await.unwrap();
     let address = silent.local_addr().unwrap().to_string();
-    let network = Network::tcp(None, Some(client_tls(&authority, None).load().unwrap()));
+    let network = Network::tcp(None, Some(client_tls(&authority, None).watch("tls").unwrap()));
     let start = Instant::now();
     assert!(network.dial(&address, Duration::from_millis(300)).await.is_err());
     assert!(start.elapsed() < CONNECT_TIMEOUT, "it took {:?}", start.elapsed());

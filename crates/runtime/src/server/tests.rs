@@ -219,8 +219,8 @@ async fn new_connections_wait_at_the_limit_if_all_are_busy() {
 async fn silent_handshakes_end_and_keep_nobody_out() {
     let authority = TestAuthority::new();
     let (certificate, key) = authority.sign("127.0.0.1");
-    let server = ServerTls { certificate, key, client_ca: None }.load().unwrap();
-    let client = ClientTls { ca: Some(authority.certificate()), ..ClientTls::default() }.load().unwrap();
+    let server = ServerTls { certificate, key, client_ca: None }.watch("tls").unwrap();
+    let client = ClientTls { ca: Some(authority.certificate()), ..ClientTls::default() }.watch("tls").unwrap();
     let network = Network::tcp(Some(server), Some(client));
     let port = TestPort::open_on(&network, ConnectionLimits { handshakes: non_zero(2), ..limits() }).await;
 
@@ -248,7 +248,7 @@ async fn silent_handshakes_end_and_keep_nobody_out() {
 async fn over_tls_clients_choose_between_http_1_and_2() {
     let authority = TestAuthority::new();
     let (certificate, key) = authority.sign("127.0.0.1");
-    let server = ServerTls { certificate, key, client_ca: None }.load().unwrap();
+    let server = ServerTls { certificate, key, client_ca: None }.watch("tls").unwrap();
     let port = TestPort::open_on(&Network::tcp(Some(server), None), limits()).await;
 
     let mut roots = RootCertStore::empty();

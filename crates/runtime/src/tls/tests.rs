@@ -37,6 +37,10 @@ fn a_file_that_is_wrong_is_named() {
     let no_authority = server_error(ServerTls { client_ca: Some(empty.clone()), ..valid.clone() });
     assert_eq!(no_authority, format!("{}: the file contains no certificate", empty.display()));
 
+    let garbled = authority.write("garbled.pem", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
+    let untrusting = client_error(ClientTls { ca: Some(garbled.clone()), ..ClientTls::default() });
+    assert_eq!(untrusting, format!("{}: the file contains no valid certificate", garbled.display()));
+
     let damaged = authority.write("damaged.pem", "-----BEGIN CERTIFICATE-----\n???\n-----END CERTIFICATE-----\n");
     let damage = server_error(ServerTls { certificate: damaged.clone(), ..valid });
     assert!(damage.starts_with(&format!("{}: ", damaged.display())), "{damage}");
@@ -107,7 +111,7 @@ async fn server_certificates_are_read_without_trust_or_a_client_certificate() {
 
     for client_ca in [None, Some(authority.certificate())] {
         let tls = ServerTls { certificate: certificate.clone(), key: key.clone(), client_ca };
-        let network = Network::tcp(Some(tls.load().unwrap()), None);
+        let network = Network::tcp(Some(tls.watch("tls").unwrap()), None);
         let listener = network.listen("127.0.0.1:0").await.unwrap();
         let address = listener.address().to_owned();
         let _shutdown = serve(&network, listener, &Health::new().await);

@@ -79,7 +79,7 @@ impl EndpointArgs {
     /// Returns one gateway. An address without a scheme uses TLS if a TLS flag is set.
     fn endpoint_at(&self, address: &EndpointAddress, tls: Option<&ClientTls>) -> Result<Endpoint> {
         let secure = address.secure.unwrap_or(tls.is_some());
-        let tls = if secure { Some(tls.cloned().unwrap_or_default().load().context("TLS")?) } else { None };
+        let tls = if secure { Some(tls.cloned().unwrap_or_default().watch("flags").context("TLS")?) } else { None };
 
         let scheme = if secure { "https" } else { "http" };
         let name = format!("{scheme}://{}", address.authority);

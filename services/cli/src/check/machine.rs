@@ -86,7 +86,7 @@ async fn check_address_in_use(listen: &str, tls: Option<&ServerTls>) -> Finding 
                     "{listen}: the running service uses a different certificate than the one in {}",
                     tls.certificate.display()
                 ),
-                "restart it: certificates are read at startup (docs/settings.md#tls)",
+                "if this lasts for more than some seconds, its log says why it cannot reload the file (docs/settings.md#tls)",
             )
         }
         Ok(Ok(_)) => running,

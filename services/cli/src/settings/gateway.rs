@@ -218,13 +218,14 @@ impl Settings for GatewaySettings {
 impl GatewaySettings {
     /// Returns the network for connections from clients.
     pub(crate) fn client_network(&self) -> Result<Network> {
-        let tls = self.tls.as_ref().map(ServerTls::load).transpose().context("tls")?;
+        let tls = self.tls.as_ref().map(|tls| tls.watch("tls")).transpose().context("tls")?;
         Ok(Network::tcp(tls, None).with_pings(CLIENT_PINGS))
     }
 
     /// Returns the network for connections to shards.
     pub(crate) fn shard_network(&self) -> Result<Network> {
-        let client = self.shards.client.as_ref().map(ClientTls::load).transpose().context("shards.client")?;
+        let client =
+            self.shards.client.as_ref().map(|tls| tls.watch("shards.client")).transpose().context("shards.client")?;
         Ok(Network::tcp(None, client))
     }
 

@@ -65,7 +65,7 @@ impl RegistrySettings {
             endpoints: self.endpoints.clone(),
             namespace: self.namespace.clone(),
             credentials: self.read_credentials()?,
-            tls: self.tls.as_ref().map(ClientTls::load).transpose().context("registry.tls")?,
+            tls: self.tls.as_ref().map(|tls| tls.watch("registry.tls")).transpose().context("registry.tls")?,
             lease: self.lease,
             attempt_timeout: self.attempt,
             deadline: self.deadline,

@@ -21,8 +21,8 @@ pub(crate) struct InnerTls {
 impl InnerTls {
     /// Returns a TCP network with these TLS settings.
     pub(crate) fn network(&self) -> Result<Network> {
-        let server = self.server.as_ref().map(ServerTls::load).transpose().context("tls.server")?;
-        let client = self.client.as_ref().map(ClientTls::load).transpose().context("tls.client")?;
+        let server = self.server.as_ref().map(|tls| tls.watch("tls.server")).transpose().context("tls.server")?;
+        let client = self.client.as_ref().map(|tls| tls.watch("tls.client")).transpose().context("tls.client")?;
         Ok(Network::tcp(server, client))
     }
 }

@@ -75,10 +75,14 @@ impl UpServer {
         peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
     }
 
-    /// Sends SIGTERM and returns the exit status.
-    fn terminate(mut self) -> Option<i32> {
+    fn send_sigterm(&self) {
         let pid = self.child.id().to_string();
         assert!(std::process::Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
+    }
+
+    /// Sends SIGTERM and returns the exit status.
+    fn terminate(mut self) -> Option<i32> {
+        self.send_sigterm();
         self.child.wait().unwrap().code()
     }
 }
@@ -422,4 +426,57 @@ async fn a_full_log_pipe_does_not_block_the_server() {
     let mut log = Vec::new();
     child.stderr.take().unwrap().read_to_end(&mut log).unwrap();
     assert!(log.len() >= 60_000, "{} bytes", log.len());
+}
+
+#[test]
+fn http_1_clients_are_told_to_disconnect_before_the_server_ends() {
+    let folder = tempfile::tempdir().unwrap();
+    let config = folder.path().join("gateway.toml");
+    std::fs::write(&config, "[limits]\nlame_duck = \"10m\"\n").unwrap();
+    let server = UpServer::start(&golden("qwen3"), &["--config", config.to_str().unwrap()]);
+
+    let mut stream = TcpStream::connect(server.endpoint.trim_start_matches("http://")).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    let mut lines = BufReader::new(stream.try_clone().unwrap()).lines().map(Result::unwrap);
+    let mut response_head = || {
+        write!(stream, "HEAD / HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+        lines.by_ref().take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
+    };
+
+    let head = response_head();
+    assert!(head.starts_with("HTTP/1.1 200") && !head.contains("connection: close"), "{head}");
+
+    server.send_sigterm();
+    wait_until("the server drains", WAIT_TIMEOUT, || server.get("/readyz").1.contains("draining"));
+    let head = response_head();
+    assert!(head.starts_with("HTTP/1.1 200") && head.contains("connection: close"), "{head}");
+    assert_eq!(lines.next(), None);
+}
+
+#[test]
+fn an_unloaded_generation_leaves_no_series_and_its_path_cannot_control_the_terminal() {
+    let server = UpServer::start(&golden("qwen3"), &[]);
+    let models = |arguments: &[&str]| {
+        let call = assay(&[&["models"], arguments, &["--endpoint", &server.endpoint]].concat(), b"");
+        assert_eq!(call.status, Some(0), "{}", call.stderr);
+        call.stdout + &call.stderr
+    };
+    let replica_count = || {
+        let (_, metrics) = server.get("/metrics");
+        let labels = metrics.lines().filter(|line| line.starts_with("assay_shard_"));
+        labels.filter_map(|line| line.split('"').nth(1)).collect::<std::collections::BTreeSet<_>>().len()
+    };
+
+    let folder = tempfile::tempdir().unwrap();
+    let source = folder.path().join("a\x1b[2Jb");
+    std::fs::create_dir(&source).unwrap();
+    for file in std::fs::read_dir(golden("qwen3")).unwrap().map(Result::unwrap) {
+        std::os::unix::fs::symlink(file.path(), source.join(file.file_name())).unwrap();
+    }
+    let text = models(&["load", source.to_str().unwrap()]) + &models(&["list"]);
+    assert!(!text.contains('\x1b') && text.contains(r"a\u001b[2Jb"), "{text:?}");
+    assert_eq!(replica_count(), 2);
+
+    models(&["unload", "2"]);
+    wait_until("only the served replica has series", WAIT_TIMEOUT, || replica_count() == 1);
 }

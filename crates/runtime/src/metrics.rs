@@ -1,22 +1,29 @@
 //! The metrics of a process, in Prometheus's text format.
 //!
 //! Code records metrics with the macros of the `metrics` crate, which are re-exported here. They do nothing before
-//! [`Metrics::install`]. A process has one recorder.
+//! [`Metrics::install`]. A process has one recorder, whose series stay forever. Those of a [`MetricGroup`] end with it.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
 pub use ::metrics::{counter, gauge, histogram};
-use ::metrics::{describe_counter, describe_gauge, describe_histogram};
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use ::metrics::{describe_counter, describe_gauge, describe_histogram, with_local_recorder};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use metrics_process::Collector;
 
 /// The metrics recorder of this process. Clones share it.
 #[derive(Clone)]
 pub struct Metrics {
     handle: PrometheusHandle,
+}
+
+/// Series that are exported until this value is dropped. They have their own recorder, because a recorder cannot remove
+/// series.
+pub struct MetricGroup {
+    _recorder: Arc<PrometheusRecorder>,
 }
 
 /// The name, type and `HELP` text of a metric.
@@ -56,12 +63,14 @@ pub enum Error {
 }
 
 static INSTALLED: Mutex<Option<Metrics>> = Mutex::new(None);
+/// The recorders of groups, by name.
+static GROUPS: Mutex<BTreeMap<String, Weak<PrometheusRecorder>>> = Mutex::new(BTreeMap::new());
 
 /// Interval at which measurements are folded into their histograms. This bounds their memory if no one scrapes them.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Metrics that every process records.
-const PROCESS_METRICS: [Metric; 4] = [
+const PROCESS_METRICS: [Metric; 5] = [
     Metric::gauge("assay_build_info", "The version of Assay that runs; always 1"),
     Metric::gauge("assay_connections", "Connections of clients, of all ports"),
     Metric::counter(
@@ -69,6 +78,10 @@ const PROCESS_METRICS: [Metric; 4] = [
         "Connections that could not be accepted, for want of descriptors mostly",
     ),
     Metric::counter("assay_log_lines_dropped_total", "Lines of the log that nobody read in time"),
+    Metric::gauge(
+        "assay_tls_certificate_expiry_timestamp_seconds",
+        "Time at which the certificates in use expire, by the setting that names their file",
+    ),
 ];
 
 // === impl Metric ===
@@ -130,7 +143,16 @@ impl Metrics {
     /// Renders all metrics in Prometheus's text format.
     pub fn render(&self) -> String {
         Collector::default().collect();
-        self.handle.render()
+        merge_families(self.handles().map(|handle| handle.render()))
+    }
+
+    /// Returns the handles of the process's recorder and of all groups.
+    fn handles(&self) -> impl Iterator<Item = PrometheusHandle> {
+        let mut groups = lock_groups();
+        groups.retain(|_, recorder| recorder.strong_count() > 0);
+
+        let recorders: Vec<_> = groups.values().filter_map(Weak::upgrade).collect();
+        recorders.into_iter().map(|recorder| recorder.handle()).chain([self.handle.clone()])
     }
 
     /// Starts the maintenance thread, which runs until the process ends. It works without a runtime.
@@ -138,11 +160,55 @@ impl Metrics {
         let upkeep = move || {
             loop {
                 thread::sleep(UPKEEP_INTERVAL);
-                self.handle.run_upkeep();
+                self.handles().for_each(|handle| handle.run_upkeep());
             }
         };
         thread::Builder::new().name("metrics".to_owned()).spawn(upkeep).map(drop).map_err(Error::Thread)
     }
+}
+
+/// Joins the texts of several recorders. The format permits only one block, with one header, for each metric.
+fn merge_families(texts: impl Iterator<Item = String>) -> String {
+    let mut families = BTreeMap::<String, String>::new();
+    for text in texts {
+        for block in text.split_terminator("\n\n") {
+            let (header, samples): (Vec<_>, Vec<_>) = block.lines().partition(|line| line.starts_with('#'));
+            families.entry(header.join("\n")).or_default().extend(samples.into_iter().flat_map(|line| [line, "\n"]));
+        }
+    }
+    families.into_iter().map(|(header, samples)| format!("{header}\n{samples}\n")).collect()
+}
+
+// === impl MetricGroup ===
+
+impl MetricGroup {
+    /// Opens the group of this name, for these metrics. Its series need a label that tells them from those of other
+    /// groups. Returns None before [`Metrics::install`], which also reports invalid buckets.
+    pub fn open(name: &str, metrics: &[Metric]) -> Option<Self> {
+        INSTALLED.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?;
+
+        let mut groups = lock_groups();
+        if let Some(recorder) = groups.get(name).and_then(Weak::upgrade) {
+            return Some(Self { _recorder: recorder });
+        }
+
+        let recorder = Arc::new(builder(metrics).ok()?.build_recorder());
+        with_local_recorder(&*recorder, || metrics.iter().for_each(Metric::describe));
+        groups.insert(name.to_owned(), Arc::downgrade(&recorder));
+        Some(Self { _recorder: recorder })
+    }
+
+    /// Calls `record`, whose macros write to the group of this name. Does nothing unless the group is open.
+    pub fn record(name: &str, record: impl FnOnce()) {
+        let recorder = lock_groups().get(name).and_then(Weak::upgrade);
+        if let Some(recorder) = recorder {
+            with_local_recorder(&*recorder, record);
+        }
+    }
+}
+
+fn lock_groups() -> MutexGuard<'static, BTreeMap<String, Weak<PrometheusRecorder>>> {
+    GROUPS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn builder(metrics: &[Metric]) -> Result<PrometheusBuilder, Error> {

@@ -1,11 +1,11 @@
 //! Prometheus metrics of a worker, with one function for each event that is recorded. All names start with
-//! `assay_shard_`.
+//! `assay_shard_`. The series of a replica exist only while the process holds its version.
 
 use std::time::Duration;
 
 use ::metrics::{counter, gauge, histogram};
 use proto::shard::v1::RankState;
-use runtime::metrics::Metric;
+use runtime::metrics::{Metric, MetricGroup};
 
 /// All metrics of this crate.
 pub const METRICS: &[Metric] = &[
@@ -47,55 +47,78 @@ const STATE_LABELS: [(RankState, &str); 4] = [
     (RankState::Draining, "draining"),
 ];
 
+/// Exports the series of a replica until the result is dropped.
+pub(crate) fn export(replica: &str) -> Option<MetricGroup> {
+    MetricGroup::open(replica, METRICS)
+}
+
 /// Records the worker's state and epoch.
 pub(crate) fn record_state(replica: &str, state: RankState, epoch: u64) {
-    for (candidate, name) in STATE_LABELS {
-        let is_current = f64::from(u8::from(candidate == state));
-        gauge!("assay_shard_state", "replica" => replica.to_owned(), "state" => name).set(is_current);
-    }
-    gauge!("assay_shard_epoch", "replica" => replica.to_owned()).set(epoch as f64);
+    MetricGroup::record(replica, || {
+        for (candidate, name) in STATE_LABELS {
+            let is_current = f64::from(u8::from(candidate == state));
+            gauge!("assay_shard_state", "replica" => replica.to_owned(), "state" => name).set(is_current);
+        }
+        gauge!("assay_shard_epoch", "replica" => replica.to_owned()).set(epoch as f64);
+    });
 }
 
 /// Counts an epoch that ended unexpectedly.
 pub(crate) fn record_broken_epoch(replica: &str) {
-    counter!("assay_shard_epochs_ended_total", "replica" => replica.to_owned()).increment(1);
+    MetricGroup::record(replica, || {
+        counter!("assay_shard_epochs_ended_total", "replica" => replica.to_owned()).increment(1);
+    });
 }
 
 /// Records a step that is sent to the ranks.
 pub(crate) fn record_step(replica: &str, sequences: usize, tokens: usize, budget: usize) {
-    counter!("assay_shard_steps_total", "replica" => replica.to_owned()).increment(1);
-    counter!("assay_shard_sequences_total", "replica" => replica.to_owned()).increment(sequences as u64);
-    counter!("assay_shard_tokens_computed_total", "replica" => replica.to_owned()).increment(tokens as u64);
-    histogram!("assay_shard_step_tokens", "replica" => replica.to_owned()).record(tokens as f64);
-    histogram!("assay_shard_step_occupancy", "replica" => replica.to_owned()).record(tokens as f64 / budget as f64);
+    MetricGroup::record(replica, || {
+        counter!("assay_shard_steps_total", "replica" => replica.to_owned()).increment(1);
+        counter!("assay_shard_sequences_total", "replica" => replica.to_owned()).increment(sequences as u64);
+        counter!("assay_shard_tokens_computed_total", "replica" => replica.to_owned()).increment(tokens as u64);
+        histogram!("assay_shard_step_tokens", "replica" => replica.to_owned()).record(tokens as f64);
+        histogram!("assay_shard_step_occupancy", "replica" => replica.to_owned()).record(tokens as f64 / budget as f64);
+    });
 }
 
 /// Records the duration of a computed step.
 pub(crate) fn record_step_duration(replica: &str, duration: Duration) {
-    histogram!("assay_shard_step_seconds", "replica" => replica.to_owned()).record(duration.as_secs_f64());
+    MetricGroup::record(replica, || {
+        histogram!("assay_shard_step_seconds", "replica" => replica.to_owned()).record(duration.as_secs_f64());
+    });
 }
 
 /// Records the result of the check at load.
 pub(crate) fn record_load_error(replica: &str, error: f64) {
-    gauge!("assay_shard_load_check_error", "replica" => replica.to_owned()).set(error);
+    MetricGroup::record(replica, || {
+        gauge!("assay_shard_load_check_error", "replica" => replica.to_owned()).set(error);
+    });
 }
 
 /// Records the largest error of the known answers.
 pub(crate) fn record_known_answer_error(replica: &str, error: f32) {
-    gauge!("assay_shard_known_answer_error", "replica" => replica.to_owned()).set(error);
+    MetricGroup::record(replica, || {
+        gauge!("assay_shard_known_answer_error", "replica" => replica.to_owned()).set(error);
+    });
 }
 
 /// Counts a canary that had its bits.
 pub(crate) fn record_canary(replica: &str) {
-    counter!("assay_shard_canaries_total", "replica" => replica.to_owned()).increment(1);
+    MetricGroup::record(replica, || {
+        counter!("assay_shard_canaries_total", "replica" => replica.to_owned()).increment(1);
+    });
 }
 
 /// Records whether a fault keeps the replica out of service.
 pub(crate) fn record_faulty(replica: &str, is_faulty: bool) {
-    gauge!("assay_shard_faulty", "replica" => replica.to_owned()).set(u8::from(is_faulty));
+    MetricGroup::record(replica, || {
+        gauge!("assay_shard_faulty", "replica" => replica.to_owned()).set(u8::from(is_faulty));
+    });
 }
 
 /// Records the number of sequences in the queue.
 pub(crate) fn record_queue_length(replica: &str, sequences: usize) {
-    gauge!("assay_shard_waiting_sequences", "replica" => replica.to_owned()).set(sequences as f64);
+    MetricGroup::record(replica, || {
+        gauge!("assay_shard_waiting_sequences", "replica" => replica.to_owned()).set(sequences as f64);
+    });
 }

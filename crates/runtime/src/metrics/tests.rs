@@ -1,6 +1,6 @@
 //! Recorded metrics are rendered, with one recorder per process.
 
-use super::{Error, Metric, counter, gauge, histogram};
+use super::{Error, Metric, MetricGroup, counter, gauge, histogram};
 use crate::tests::metrics;
 
 #[test]
@@ -56,4 +56,27 @@ fn a_histogram_has_its_buckets() {
     for line in ["seconds_bucket{le=\"0.1\"} 0\n", "seconds_bucket{le=\"1\"} 1\n", "seconds_bucket{le=\"+Inf\"} 1\n"] {
         assert!(text.contains(line), "{text}");
     }
+}
+
+#[test]
+fn groups_share_one_header_and_take_their_series_with_them() {
+    const METRICS: &[Metric] = &[Metric::histogram("grouped_seconds", "Of groups", &[1.0])];
+    let metrics = metrics();
+    let record = |name: &'static str| {
+        MetricGroup::record(name, || histogram!("grouped_seconds", "group" => name).record(0.5));
+    };
+    let [first, _second] = ["first", "second"].map(|name| MetricGroup::open(name, METRICS).unwrap());
+    record("first");
+    record("second");
+
+    let text = metrics.render();
+    let blocks: Vec<_> = text.split("\n\n").filter(|block| block.contains("grouped_seconds")).collect();
+    let [block] = blocks[..] else { panic!("{text}") };
+    assert!(block.starts_with("# HELP grouped_seconds Of groups\n# TYPE grouped_seconds histogram\n"), "{block}");
+    assert_eq!(block.matches("le=\"1\"} 1\n").count(), 2, "{block}");
+
+    drop(first);
+    record("first");
+    let text = metrics.render();
+    assert!(!text.contains("group=\"first\"") && text.contains("group=\"second\""), "{text}");
 }

@@ -14,13 +14,13 @@
 
 use std::fmt;
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use sha2::{Digest as _, Sha256};
 
 use crate::file_names::{CHAT_TEMPLATE, TOOL_TEMPLATE};
+use crate::stamps::FileStamps;
 use crate::weights::SafetensorsFile;
 use crate::{Checkpoint, Error};
 
@@ -36,17 +36,8 @@ static DIGEST_CACHE: Mutex<Vec<CachedDigest>> = Mutex::new(Vec::new());
 /// The digest of a checkpoint, and the state of its files when it was computed.
 struct CachedDigest {
     checkpoint: Checkpoint,
-    stamps: Vec<ChangeStamp>,
+    stamps: FileStamps,
     digest: Digest,
-}
-
-/// The metadata that changes when a file is written or replaced.
-#[derive(PartialEq, Eq)]
-struct ChangeStamp {
-    inode: u64,
-    size: u64,
-    modified_seconds: i64,
-    modified_nanoseconds: i64,
 }
 
 /// The digest of a checkpoint's files. It does not depend on their location.
@@ -69,6 +60,13 @@ pub fn fingerprint(digest: &Digest, numerics: &str) -> Fingerprint {
 }
 
 impl Digest {
+    /// Parses the 64 hexadecimal digits that a digest is displayed as.
+    pub fn parse(text: &str) -> Option<Self> {
+        let digits: Vec<_> = text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
+        let digits: [u32; 64] = digits.try_into().ok()?;
+        Some(Self(std::array::from_fn(|index| (16 * digits[2 * index] + digits[2 * index + 1]) as u8)))
+    }
+
     /// Returns the digest of the same files together with a text. An empty text changes nothing.
     #[must_use]
     pub fn with_text(self, text: &str) -> Self {
@@ -107,7 +105,7 @@ impl Checkpoint {
     ///
     /// The process remembers the digest, and reads the files again only if one of them has changed.
     pub fn digest(&self) -> Result<Digest, Error> {
-        let stamps = self.files().map(ChangeStamp::read).collect::<Result<Vec<_>, _>>()?;
+        let stamps = FileStamps::of_checkpoints([self]);
         let lock_cache = || DIGEST_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(cached) = lock_cache().iter().find(|cached| cached.checkpoint == *self && cached.stamps == stamps) {
             return Ok(cached.digest);
@@ -129,6 +127,16 @@ impl Checkpoint {
             adapter.weights.iter().try_for_each(|weights| hash_weights_sample(weights, &mut hasher))?;
         }
         Ok(Digest(hasher.finish()))
+    }
+
+    /// Refuses weights with a matrix of zeros, as a copier leaves them that reserves the size of a file first.
+    pub fn check_no_matrix_is_zero(&self) -> Result<(), Error> {
+        for path in self.all_weights() {
+            if let Some(tensor) = find_zero_matrix(path)? {
+                return Err(Error::ZeroMatrix { file: path.to_owned(), tensor });
+            }
+        }
+        Ok(())
     }
 
     fn compute_digest(&self) -> Result<Digest, Error> {
@@ -218,18 +226,24 @@ impl Checkpoint {
     }
 }
 
-// === impl ChangeStamp ===
+/// Returns the name of a matrix of a safetensors file whose sample has only zeros.
+fn find_zero_matrix(path: &Path) -> Result<Option<String>, Error> {
+    let file = SafetensorsFile::open(path)?;
+    for tensor in file.parse_header(&file.read_header()?)?.tensors {
+        let is_matrix = tensor.fields.get("shape").and_then(|shape| shape.get(1)).is_some();
+        // one factor of an adapter begins as zeros, and stays so in a layer that is not trained
+        let may_be_zero = !is_matrix || tensor.start == tensor.end || tensor.name.contains(".lora_");
 
-impl ChangeStamp {
-    fn read(path: &Path) -> Result<Self, Error> {
-        let metadata = std::fs::metadata(path).map_err(Error::io(path))?;
-        Ok(Self {
-            inode: metadata.ino(),
-            size: metadata.len(),
-            modified_seconds: metadata.mtime(),
-            modified_nanoseconds: metadata.mtime_nsec(),
-        })
+        let mut is_zero = !may_be_zero;
+        for range in sampled_ranges(tensor.end - tensor.start) {
+            is_zero = is_zero
+                && file.read(tensor.start + range.start, range.end - range.start)?.iter().all(|byte| *byte == 0);
+        }
+        if is_zero {
+            return Ok(Some(tensor.name));
+        }
     }
+    Ok(None)
 }
 
 /// Hashes the size, the header and a sample of each tensor of a safetensors file.

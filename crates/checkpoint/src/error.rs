@@ -63,6 +63,22 @@ pub enum Error {
         reason: String,
     },
 
+    /// A file has changed while it was read, or keeps changing.
+    #[error("{} is still being written: load it when all files are complete", .0.display())]
+    StillWritten(PathBuf),
+
+    /// A matrix of the weights has only zeros.
+    #[error(
+        "{}: {tensor} has only zeros, as in a file that is still being copied: load it when it is complete, or confirm \
+         it with --digest", .file.display()
+    )]
+    ZeroMatrix {
+        /// The file.
+        file: PathBuf,
+        /// The name of the matrix.
+        tensor: String,
+    },
+
     /// Reading or writing a file failed.
     #[error("{}: {source}", .path.display())]
     Io {

@@ -19,6 +19,7 @@ mod hub;
 #[cfg(any(test, feature = "test-hub"))]
 #[path = "../../../tests/servers/hub.rs"]
 pub mod hub_server;
+mod stamps;
 mod weights;
 
 use std::fmt;
@@ -29,6 +30,7 @@ pub use digest::{Digest, Fingerprint, fingerprint};
 pub use error::Error;
 pub use head::{ClassifierSettings, LinearHead, Padding};
 pub use hub::HubOptions;
+pub use stamps::FileStamps;
 
 /// The files of one model. They are on disk, except weights that [`HubOptions::fetch_weights`] has left on the hub.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +95,7 @@ impl fmt::Display for CheckpointSource {
 }
 
 /// The prefix that selects the hub, even if there is a local folder with the owner's name.
-const HUB_PREFIX: &str = "hf://";
+pub const HUB_PREFIX: &str = "hf://";
 
 /// Finds the files of a model or of an adapter, whichever `name` has. [`locate`] has the rules for names.
 ///

@@ -58,6 +58,9 @@ struct RevisedRules {
     has_generation_prompt: bool,
 }
 
+/// The rules that say how the tokenizer is built. Other values can lead to the same tokenizer.
+const TOKENIZER_RULES: [&str; 3] = ["added tokens", "tokenizer class", "tokenizer class of the model type"];
+
 // === impl TokenRules ===
 
 impl TokenRules {
@@ -100,9 +103,16 @@ impl TokenRules {
         self.differences(other).map(|(name, value)| format!(" {name}={value}")).collect()
     }
 
-    /// Returns the names of the rules that differ from those of `other`, for messages.
-    pub fn differing_names(&self, other: &Self) -> Vec<&'static str> {
+    /// Returns the names of the rules that differ from those of `other`.
+    #[cfg(test)]
+    pub(crate) fn differing_names(&self, other: &Self) -> Vec<&'static str> {
         self.differences(other).map(|(name, _)| *name).collect()
+    }
+
+    /// Returns the rules without those that only say how the tokenizer is built.
+    pub(crate) fn into_conversation_rules(mut self) -> Vec<(&'static str, String)> {
+        self.rules.retain(|(name, _)| !TOKENIZER_RULES.contains(name));
+        self.rules
     }
 
     fn differences(&self, other: &Self) -> impl Iterator<Item = &(&'static str, String)> {

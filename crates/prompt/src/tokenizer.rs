@@ -9,9 +9,10 @@ mod pattern;
 mod rules;
 mod slices;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use architecture::Ending;
+use serde_json::json;
 use tokenizers::tokenizer::pre_tokenizer::PreTokenizedString;
 use tokenizers::{AddedToken, Model, ModelWrapper, NormalizedString, Normalizer, PreTokenizer};
 
@@ -89,6 +90,23 @@ impl Tokenizer {
             Self { inner, bos_rule, end_rule, added_tokens, added_texts, newline_ids: Vec::new(), head_finder, slicer };
         tokenizer.newline_ids = tokenizer.encode("\n").unwrap_or_default();
         Ok(tokenizer)
+    }
+
+    /// Returns the parts that decide the ids of a text, by name, in a form that does not depend on their files.
+    pub(crate) fn properties(&self) -> [(&'static str, String); 4] {
+        let added_tokens: BTreeMap<_, _> = self.inner.get_added_tokens_decoder().into_iter().collect();
+        let mut model = serde_json::to_value(self.inner.get_model()).unwrap_or_default();
+        if let Some(fields) = model.as_object_mut() {
+            // transformers writes an absent prefix or suffix as null or as an empty text
+            fields.retain(|_, value| !value.is_null() && *value != "");
+        }
+
+        [
+            ("vocabulary", model.to_string()),
+            ("added tokens", json!(added_tokens).to_string()),
+            ("normalizer", json!(self.inner.get_normalizer()).to_string()),
+            ("pre_tokenizer", json!(self.inner.get_pre_tokenizer()).to_string()),
+        ]
     }
 
     // === tokens ===

@@ -1,0 +1,136 @@
+//! Notices that files were written or replaced, from their metadata alone.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use crate::directory::list_files;
+use crate::file_names::{ADAPTER_CONFIG, is_checkpoint_file};
+use crate::{Checkpoint, Error};
+
+/// The state of some files at one moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FileStamps(Vec<(PathBuf, Option<ChangeStamp>)>);
+
+/// The metadata that changes when a file is written or replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ChangeStamp {
+    inode: u64,
+    size: u64,
+    /// The time of the last change since 1970. Unlike the time of modification, no copier can set it.
+    changed: Duration,
+}
+
+/// Time without a change after which a folder counts as written.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+/// Time limit for a folder to become quiet.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(10);
+
+// === impl FileStamps ===
+
+impl FileStamps {
+    /// Reads the state of the files of checkpoints.
+    pub fn of_checkpoints<'a>(checkpoints: impl IntoIterator<Item = &'a Checkpoint>) -> Self {
+        Self::read(checkpoints.into_iter().flat_map(Checkpoint::files).map(Path::to_owned))
+    }
+
+    /// Waits until no file of a model has changed in these folders for two seconds, and returns their state. A name that
+    /// is no folder is skipped.
+    ///
+    /// # Errors
+    /// If files keep changing.
+    pub fn wait_until_quiet(folders: &[&Path]) -> Result<Self, Error> {
+        let start = Instant::now();
+        let mut stamps = Self::of_folders(folders);
+        loop {
+            std::thread::sleep(QUIET_TIME.saturating_sub(stamps.age()));
+
+            let later = Self::of_folders(folders);
+            let Some(file) = later.first_difference(&stamps).or_else(|| stamps.first_difference(&later)) else {
+                return Ok(later);
+            };
+            if start.elapsed() >= QUIET_TIMEOUT {
+                return Err(Error::StillWritten(file.to_owned()));
+            }
+            stamps = later;
+        }
+    }
+
+    /// Checks that all files are as they were.
+    ///
+    /// # Errors
+    /// Names a file that was written, replaced or removed.
+    pub fn check_unchanged(&self) -> Result<(), Error> {
+        let now = Self::read(self.0.iter().map(|(path, _)| path.clone()));
+        now.first_difference(self).map_or(Ok(()), |file| Err(Error::StillWritten(file.to_owned())))
+    }
+
+    fn read(paths: impl Iterator<Item = PathBuf>) -> Self {
+        Self(paths.map(|path| (path.clone(), ChangeStamp::read(&path))).collect())
+    }
+
+    fn of_folders(folders: &[&Path]) -> Self {
+        let model_files = |folder: &&Path| {
+            let names = list_files(folder).unwrap_or_default();
+            names.iter().filter(|name| may_become_model_file(name)).map(|name| folder.join(name)).collect::<Vec<_>>()
+        };
+        Self::read(folders.iter().flat_map(model_files))
+    }
+
+    /// Returns the time since the last change; zero if the clock of the file system is ahead.
+    fn age(&self) -> Duration {
+        let last_change = self.0.iter().filter_map(|(_, stamp)| Some(stamp.as_ref()?.changed)).max();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        now.saturating_sub(last_change.unwrap_or_default())
+    }
+
+    /// Returns a file that `other` lacks, or has in another state.
+    fn first_difference(&self, other: &Self) -> Option<&Path> {
+        self.0.iter().find(|file| !other.0.contains(file)).map(|(path, _)| path.as_path())
+    }
+}
+
+/// Returns true for the files of a model, and for the temporary names under which safetensors and copiers write them.
+/// A trainer's log in the same folder may keep changing.
+fn may_become_model_file(name: &str) -> bool {
+    is_checkpoint_file(name) || name == ADAPTER_CONFIG || name.starts_with(".tmp") || name.contains(".safetensors")
+}
+
+// === impl ChangeStamp ===
+
+impl ChangeStamp {
+    /// Reads the stamp of a file, or of the target of a link; None if it is missing.
+    fn read(path: &Path) -> Option<Self> {
+        let metadata = std::fs::metadata(path).ok()?;
+        let seconds = u64::try_from(metadata.ctime()).unwrap_or_default();
+        let nanoseconds = u32::try_from(metadata.ctime_nsec()).unwrap_or_default();
+        Some(Self { inode: metadata.ino(), size: metadata.len(), changed: Duration::new(seconds, nanoseconds) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_replaced_or_removed_file_is_named_and_a_log_is_ignored() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name| folder.path().join(name);
+        fs::write(path("model.safetensors"), "old").unwrap();
+        fs::write(path("train.log"), "step 1").unwrap();
+        let stamps = FileStamps::of_folders(&[folder.path()]);
+
+        fs::write(path("train.log"), "step 1, step 2").unwrap();
+        assert!(stamps.check_unchanged().is_ok());
+
+        fs::write(path(".tmp1"), "new").unwrap();
+        assert_ne!(FileStamps::of_folders(&[folder.path()]), stamps);
+        fs::rename(path(".tmp1"), path("model.safetensors")).unwrap();
+        assert!(stamps.check_unchanged().unwrap_err().to_string().contains("model.safetensors"));
+
+        fs::remove_file(path("model.safetensors")).unwrap();
+        assert!(stamps.check_unchanged().is_err());
+    }
+}

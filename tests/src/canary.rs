@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use discovery::{Key, Registry};
 use proto::Message as _;
-use proto::shard::v1::{RankRecord, RankState};
+use proto::shard::v1::{RankRecord, RankState, ServedEncoding, WeightsContent, WeightsSource};
 use runtime::{Ended, Network};
-use shard::Host;
+use shard::{Host, HostOptions, HostedModel, VersionFiles, WorkerOptions};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -23,13 +23,47 @@ struct DamagedReplica {
     _folder: ModelFolder,
 }
 
+/// The files of a model without other versions.
+struct NoVersions;
+
+impl VersionFiles for NoVersions {
+    fn open(&self, source: &WeightsSource, _: Option<&WeightsContent>) -> Result<WorkerOptions, String> {
+        Err(format!("there is no generation {}", source.generation))
+    }
+
+    fn digest(&self, source: &WeightsSource) -> Result<String, String> {
+        Err(format!("there is no {}", source.model))
+    }
+
+    fn encoding_to_record(&self) -> Option<ServedEncoding> {
+        None
+    }
+}
+
+/// Returns the first of two ranks, for a host.
+fn hosted_leader() -> HostedModel {
+    let leader = worker::options(0..1, 2);
+    let options = HostOptions {
+        model: leader.model.clone(),
+        replica: leader.replica.clone(),
+        generation: leader.generation,
+        settings: leader.model.clone(),
+        ranks: 0..1,
+        world_size: 2,
+        step_tokens: leader.step_tokens,
+        outputs: 1,
+        advertise: None,
+        connections: leader.connections,
+    };
+    HostedModel { options, configured: Some(leader), files: Arc::new(NoVersions) }
+}
+
 impl DamagedReplica {
     async fn start() -> Self {
         let registry = Registry::memory();
         let network = Network::tcp(None, None);
         let listener = network.listen("127.0.0.1:0").await.unwrap();
-        let no_versions = Arc::new(|_: &_| Err("there are no other versions".to_owned()));
-        let host = Host::new(worker::options(0..1, 2), no_versions, registry.clone(), network);
+        let host = Host::new(hosted_leader(), registry.clone(), network);
 
         let stop = CancellationToken::new();
         let leader = tokio::spawn(Host::run(vec![host], listener, Routes::default(), stop.clone()));

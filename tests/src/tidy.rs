@@ -185,6 +185,7 @@ const SLEEP_IS_FOR: &[&str] = &[
     "tests/src/cluster/promotion.rs",
     "tests/src/cluster/secured.rs",
     "tests/src/cluster/tenants.rs",
+    "tests/src/content.rs",
     "tests/src/gpu.rs",
     "tests/src/gpu/nccl.rs",
     "tests/src/memory.rs",

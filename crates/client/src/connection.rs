@@ -214,6 +214,18 @@ impl GatewayConnection {
         Ok(self.short_request(client.list_versions(request)).await?.versions.unwrap_or_default())
     }
 
+    /// Asks the replicas of a model for the digest of the files at a source. The gateway limits the time.
+    ///
+    /// # Errors
+    /// The status of the failed request.
+    pub async fn inspect_weights(
+        &self,
+        request: v1::InspectWeightsRequest,
+    ) -> Result<v1::InspectWeightsResponse, Status> {
+        let mut client = VersionServiceClient::with_interceptor(self.channel.clone(), self.endpoint.key.clone());
+        Ok(client.inspect_weights(request).await?.into_inner())
+    }
+
     /// Changes the versions of a model. Returns them, and the generation that the change is about.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ use protocol::Fingerprints;
 
 use crate::error::{Error, Result};
 use crate::open::OpenModel;
+use crate::text::read_to_string;
 use crate::variant::Variant;
 
 /// The fingerprints of a replica.
@@ -86,6 +87,20 @@ impl OpenModel {
         let adapters_suffix: String =
             fingerprints.adapters.iter().map(|(name, fingerprint)| format!(" {name}={fingerprint}")).collect();
         Ok(ReplicaIdentity { replica: fingerprinter.current(unnamed, &adapters_suffix)?, fingerprints })
+    }
+
+    /// Returns the digest of the files that a generation stands for: those of the base and of the adapter without a name.
+    ///
+    /// # Errors
+    /// If a file cannot be read.
+    pub fn content_digest(&self) -> Result<String> {
+        let digest = self.base.digest()?;
+        let Some(adapter) = &self.default_variant().checkpoint.adapter else { return Ok(digest.to_string()) };
+
+        // An adapter's config.json can change the formula.
+        let adapter_config = adapter.model_config.as_deref().map(read_to_string).transpose()?.unwrap_or_default();
+        let adapter_digest = self.default_variant().checkpoint.adapter_digest()?;
+        Ok(digest.with_text(&format!("{adapter_digest}{adapter_config}")).to_string())
     }
 
     /// Returns the rules that decide the model's tokens and that the digest of its files does not cover.

@@ -8,13 +8,12 @@ use discovery::Registry;
 use gateway::{Gateway, ServiceOptions};
 use runtime::server::ConnectionLimits;
 use runtime::{Ended, Network};
-use shard::{Fault, Host, StepCounters};
+use shard::{Fault, Host, HostedModel, StepCounters};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use crate::error::{Error, Result};
-use crate::replica::HostedModel;
 
 const REPLICA_STOPPED: &str = "a replica stopped";
 
@@ -46,8 +45,8 @@ impl InProcessCluster {
         for (number, mut models) in workers.into_iter().enumerate() {
             let address = format!("replica-{number}");
             let listener = network.listen(&address).await.map_err(|error| Error::stopped(&address, &error))?;
-            for (worker_options, _) in &mut models {
-                worker_options.advertise = Some(address.clone());
+            for model in &mut models {
+                model.options.advertise = Some(address.clone());
             }
 
             let hosts = Host::for_models(models, &registry, &network);

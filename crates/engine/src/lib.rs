@@ -9,6 +9,7 @@
 //! - [`OpenModel::host`] and [`OpenModel::serve`] return what a shard and a gateway need.
 //! - [`InProcessCluster`] runs both in this process.
 
+mod encoding;
 mod error;
 mod identity;
 mod in_process;
@@ -17,19 +18,23 @@ mod locate;
 pub mod memory;
 mod open;
 mod padding;
+mod permitted;
 mod replica;
 mod scoring_head;
 mod served;
 mod spec;
 mod text;
 mod variant;
+mod versions;
 
 pub use self::error::{Error, Result};
 pub use self::identity::{ReplicaIdentity, numerics};
 pub use self::in_process::InProcessCluster;
 pub use self::open::{OpenModel, Purpose, open};
-pub use self::replica::{HostedModel, ReplicaSpec, check_devices, open_for_replicas};
+pub use self::permitted::PermittedSources;
+pub use self::replica::{ReplicaSpec, check_devices, open_for_replicas};
 pub use self::served::{ServedSpec, resolve_max_length};
 pub use self::spec::{AdapterSpec, ModelSpec, ReadoutSpec};
 pub use self::text::text_files;
 pub use self::variant::Variant;
+pub use self::versions::host_in_cluster;

@@ -187,7 +187,7 @@ impl OpenModel {
         WeightFiles { base: self.base.weights.clone(), adapters }
     }
 
-    fn variants(&self) -> impl Iterator<Item = &Variant> {
+    pub(crate) fn variants(&self) -> impl Iterator<Item = &Variant> {
         std::iter::once(&self.main).chain(&self.unmerged)
     }
 }

@@ -1,22 +1,20 @@
-//! Prepares a model for a shard: the options of its worker, and a function that opens the versions that are loaded later.
+//! Prepares a model for a shard: the checks of its devices, and the options of its worker.
 
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Once};
+use std::sync::Once;
 use std::time::Duration;
 
-use checkpoint::{Digest, HubOptions};
-use model::{Compute, Device};
-use prompt::TokenRules;
-use proto::shard::v1::WeightsSource;
+use checkpoint::{CheckpointSource, FileStamps, HUB_PREFIX, HubOptions};
+use model::Compute;
 use runtime::server::ConnectionLimits;
-use shard::{OpenVersion, Patience, RanksOptions, WorkerOptions};
+use shard::{OpenedFiles, Patience, RanksOptions, WorkerOptions};
 
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::memory;
-use crate::open::{OpenModel, Purpose, open, open_checked};
+use crate::open::{OpenModel, Purpose, open_checked};
+use crate::permitted::PermittedSources;
 use crate::spec::ModelSpec;
-use crate::variant::{StoredNormalization, Variant};
 
 /// Number of tokens in the first step of a version with an adapter. The weights of its base have proven themselves, and
 /// reading them again takes most of the time of a small step.
@@ -49,26 +47,8 @@ pub struct ReplicaSpec {
     pub connections: ConnectionLimits,
     /// Timeouts.
     pub timeouts: Patience,
-}
-
-/// The options of a model's worker, and the function that opens its other versions.
-pub type HostedModel = (WorkerOptions, OpenVersion);
-
-/// Opens the versions of a served model.
-struct VersionOpener {
-    spec: ModelSpec,
-    hub: HubOptions,
-    replica: ReplicaSpec,
-    /// The rules by which gateways encode conversations.
-    rules: TokenRules,
-    /// The mean and the standard deviation with which gateways normalize scores.
-    normalization: Option<StoredNormalization>,
-    /// The digest of the text files of the served base.
-    base_digest: Digest,
-    /// The digest that gateways have.
-    text_digest: String,
-    /// The digest of the template for tools that gateways have.
-    tool_template: Option<Digest>,
+    /// The places from which later versions may be loaded.
+    pub permitted_sources: PermittedSources,
 }
 
 /// Checks the devices of ranks with their driver, kernels and libraries, before anything is downloaded or loaded. Logs
@@ -89,7 +69,7 @@ pub fn check_devices(computes: &[Compute], world_size: usize) -> Result<()> {
 /// Opens a model that these replicas will load. Downloads its weights only if it fits their ranks and GPUs.
 ///
 /// # Errors
-/// Those of [`open`]. Also if the model does not fit.
+/// Those of [`open`](crate::open()). Also if the model does not fit.
 pub fn open_for_replicas<'a>(
     spec: &ModelSpec,
     hub: &HubOptions,
@@ -111,32 +91,12 @@ pub fn open_for_replicas<'a>(
 // === impl OpenModel ===
 
 impl OpenModel {
-    /// Returns what a shard needs to hold this model and its later versions.
-    ///
-    /// # Errors
-    /// If the model does not fit the ranks or the devices, or its weights cannot be read.
-    pub fn host(&self, replica: &ReplicaSpec, hub: &HubOptions) -> Result<HostedModel> {
-        self.refuse_language_model()?;
-        let mut options = self.worker_options(replica)?;
-        options.known_answers.extend(self.known_answers_of_adapters(replica.step_tokens)?);
-
-        let opener = VersionOpener {
-            spec: self.spec.clone(),
-            hub: hub.clone(),
-            // later versions have other scores
-            replica: ReplicaSpec { known_answers: None, ..replica.clone() },
-            rules: self.default_variant().rules.clone(),
-            normalization: self.default_variant().normalization(),
-            base_digest: self.base.text_digest()?,
-            text_digest: options.text_digest.clone(),
-            tool_template: self.tool_template,
-        };
-        Ok((options, Arc::new(move |weights| opener.open(weights).map_err(|error| error.to_string()))))
-    }
-
-    fn worker_options(&self, replica: &ReplicaSpec) -> Result<WorkerOptions> {
+    /// Returns the options of the worker that computes this model.
+    pub(crate) fn worker_options(&self, replica: &ReplicaSpec) -> Result<WorkerOptions> {
+        let stamps = FileStamps::of_checkpoints(self.variants().map(|variant| &variant.checkpoint));
         self.main.config.check_world_size(replica.world_size)?;
         let identity = self.identity(&replica.computes, replica.world_size)?;
+        let text_digest = self.text_digest()?;
 
         Ok(WorkerOptions {
             model: replica.model.clone(),
@@ -152,7 +112,13 @@ impl OpenModel {
             generation: replica.generation,
             fingerprint: identity.replica,
             fingerprints: identity.fingerprints,
-            text_digest: self.text_digest()?,
+            files: OpenedFiles {
+                digest: self.content_digest()?,
+                commit: self.commit().to_owned(),
+                text_digest: text_digest.clone(),
+                stamps,
+            },
+            text_digest,
             tool_template_digest: self.tool_template_digest(),
             adapter_rules: self.adapter_rules(),
             step_tokens: replica.step_tokens,
@@ -168,74 +134,14 @@ impl OpenModel {
             patience: replica.timeouts,
         })
     }
-}
 
-// === impl VersionOpener ===
-
-impl VersionOpener {
-    /// Finds the weights of a version. Checks that gateways can use it, and that there is memory for it.
-    fn open(&self, weights: &WeightsSource) -> Result<WorkerOptions> {
-        self.replica.computes.iter().try_for_each(Compute::check_available)?;
-
-        let mut version = self.open_model(weights)?;
-        self.apply_tool_template(&mut version)?;
-        let mut options = version.worker_options(&self.replica)?;
-
-        // Trainers save the tokenizer again beside an adapter, so its rules count and not its bytes.
-        if version.base.text_digest()? == self.base_digest {
-            self.check_same_rules(version.default_variant())?;
-            options.text_digest.clone_from(&self.text_digest);
+    /// Returns the commit of the model's source; empty unless that is a whole model on the hub.
+    fn commit(&self) -> &str {
+        match &self.base.source {
+            CheckpointSource::Hub { repo, commit, .. } if repo == self.spec.source.trim_start_matches(HUB_PREFIX) => {
+                commit
+            }
+            _ => "",
         }
-
-        memory::check(&options.ranks)?;
-        Ok(options)
-    }
-
-    /// Opens a version with its adapter beside the base, so that versions share the base's memory. GPUs merge an adapter
-    /// that cannot be computed there, such as one with its own embedding.
-    fn open_model(&self, weights: &WeightsSource) -> Result<OpenModel> {
-        let open_spec = |spec| open(spec, &self.hub, Purpose::Compute);
-        let unmerged = self.spec.for_version(weights, false);
-        let merged = self.spec.for_version(weights, true);
-        if merged == unmerged || self.replica.computes.iter().all(|compute| compute.device == Device::Cpu) {
-            return open_spec(&unmerged);
-        }
-
-        // first, so that a failed download is an error, and does not decide how this replica computes the version
-        let merged = open_spec(&merged)?;
-        let shares_base = |version: &OpenModel| model::check_unmerged(&version.main.config, &version.weights()).is_ok();
-        Ok(open_spec(&unmerged).ok().filter(shares_base).unwrap_or(merged))
-    }
-
-    /// Gives a version the template for tools of the served model, which gateways use. It must not have another one.
-    fn apply_tool_template(&self, version: &mut OpenModel) -> Result<()> {
-        if version.default_variant().tool_template.is_some_and(|digest| Some(digest) != self.tool_template) {
-            return Err(Error::Settings(
-                "its additional_chat_templates/tool_use.jinja is not that of the served model, so gateways cannot use \
-                 it: serve it under another name"
-                    .to_owned(),
-            ));
-        }
-        version.tool_template = self.tool_template;
-        Ok(())
-    }
-
-    /// Checks that gateways can encode conversations and normalize scores for a version as for the served model.
-    fn check_same_rules(&self, version: &Variant) -> Result<()> {
-        let mut differences = version.rules.differing_names(&self.rules);
-        if let Some(served) = &self.normalization
-            && version.normalization().is_some_and(|normalization| normalization != *served)
-        {
-            differences.push("mean and std");
-        }
-        if differences.is_empty() {
-            return Ok(());
-        }
-
-        Err(Error::Settings(format!(
-            "it is read by other rules than the served model ({}), so gateways cannot use it: serve it under another \
-             name, or start them with an adapter of the same trainer",
-            differences.join(", ")
-        )))
     }
 }

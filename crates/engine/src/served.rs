@@ -61,13 +61,18 @@ impl OpenModel {
             aliases,
             adapters: self.served_adapters()?,
             encoder,
-            pools_tokens: self.main.class().is_some_and(|class| class.ends_with(TOKEN_POOLING_SUFFIX)),
+            pools_tokens: self.pools_tokens(),
             architecture: config.blueprint.name.to_owned(),
             max_length,
             vocab: u32::try_from(config.vocab).unwrap_or(u32::MAX),
             text_digest: self.text_digest()?,
             tool_template_digest: self.tool_template_digest(),
         })
+    }
+
+    /// Returns true if vLLM serves the model with a row for each token.
+    pub(crate) fn pools_tokens(&self) -> bool {
+        self.main.class().is_some_and(|class| class.ends_with(TOKEN_POOLING_SUFFIX))
     }
 
     /// Returns the named adapters, also those whose files this process does not have. Adapters with the same rules share a

@@ -53,10 +53,19 @@ impl ModelSpec {
         self
     }
 
+    /// Iterates over the sources of the base and of the adapter without a name.
+    pub(crate) fn own_sources(&self) -> impl Iterator<Item = &str> {
+        let unnamed = self.adapters.iter().filter(|adapter| !matches!(adapter.mode, AdapterMode::Named(_)));
+        std::iter::once(&self.source).chain(unnamed.map(|adapter| &adapter.source)).map(String::as_str)
+    }
+
     /// Returns the version of this model that a record of the registry names. Named adapters stay. The version's own
-    /// adapter is merged if `prefers_merged` is true and no other adapter shares the base.
+    /// adapter is merged if `prefers_merged` is true and no other adapter shares the base. An empty source names this model.
     pub(crate) fn for_version(&self, weights: &WeightsSource, prefers_merged: bool) -> Self {
         let mut version = self.clone();
+        if weights.model.is_empty() && weights.adapter.is_empty() {
+            return version;
+        }
         if !weights.model.is_empty() {
             version.source.clone_from(&weights.model);
         }
@@ -104,7 +113,9 @@ mod tests {
         let merged = spec(vec![adapter("v1", AdapterMode::Merged)]);
         assert_eq!(merged.for_version(&record, true), spec(vec![adapter("v2", AdapterMode::Merged)]));
         assert_eq!(merged.for_version(&record, false), spec(vec![adapter("v2", AdapterMode::Default)]));
-        assert_eq!(merged.for_version(&WeightsSource::default(), true), spec(Vec::new()));
+        let base = WeightsSource { model: "base".to_owned(), ..WeightsSource::default() };
+        assert_eq!(merged.for_version(&base, true), spec(Vec::new()));
+        assert_eq!(merged.for_version(&WeightsSource::default(), true), merged);
 
         let shared = spec(vec![named.clone()]);
         assert_eq!(shared.for_version(&record, true), spec(vec![adapter("v2", AdapterMode::Default), named]));

@@ -5,7 +5,7 @@ use architecture::{Config, Head, HeadFormula, Output, ReadRule, SelectedHead};
 use checkpoint::{Checkpoint, Digest};
 use model::{AdapterFiles, AdapterMode};
 use prompt::{Encoder, Sources, TokenRules};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
 use crate::locate::{LocatedAdapter, LocatedBase};
@@ -34,13 +34,6 @@ pub struct Variant {
     head: ScoringHead,
     /// The chat template of the base, for an adapter beside it whose tokenizer has none.
     inherited_template: Option<String>,
-}
-
-/// The fields `mean` and `std` of config.json, with which gateways normalize scores.
-#[derive(PartialEq)]
-pub(crate) struct StoredNormalization {
-    mean: Value,
-    std: Value,
 }
 
 // === impl Variant ===
@@ -134,7 +127,7 @@ impl Variant {
     }
 
     /// Reads the files and the rules from which an encoder is made.
-    fn sources(&self) -> Result<Sources> {
+    pub(crate) fn sources(&self) -> Result<Sources> {
         let files = text_files(&self.checkpoint)?;
         Ok(Sources {
             chat_template: files.chat_template.clone().or(self.inherited_template.clone().map(String::into_bytes)),
@@ -246,8 +239,8 @@ impl Variant {
     }
 
     /// Returns the mean and the standard deviation of the scores, if they are known.
-    pub(crate) fn normalization(&self) -> Option<StoredNormalization> {
-        Some(StoredNormalization { mean: self.field("mean")?.clone(), std: self.field("std")?.clone() })
+    pub(crate) fn normalization(&self) -> Option<Value> {
+        Some(json!([self.field("mean")?, self.field("std")?]))
     }
 
     /// Returns a field of config.json, unless it is missing or null.

@@ -40,6 +40,22 @@ pub enum Error {
         /// True if a rank has not returned from its step.
         is_stuck: bool,
     },
+    /// The files have changed while they were read.
+    #[error(transparent)]
+    Files(#[from] checkpoint::Error),
+    /// The files are not those that the generation stands for.
+    #[error(
+        "generation {generation} stands for weights with the digest {expected}, but the files here have {found}: put the \
+         former files back, or load these as a new generation"
+    )]
+    OtherFiles {
+        /// The generation.
+        generation: u64,
+        /// The digest in the record.
+        expected: String,
+        /// The digest of the files.
+        found: String,
+    },
     /// The registry refused the worker.
     #[error(transparent)]
     Registry(#[from] discovery::Error),

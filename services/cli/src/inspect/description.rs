@@ -56,6 +56,8 @@ pub(super) struct Description {
     limit: usize,
     /// The numbers of ranks that the model can be split over.
     tensor_parallel: Vec<usize>,
+    /// The digest of the files, which `assay models load --digest` takes; None if the weights are not downloaded.
+    digest: Option<String>,
     numerics: Option<String>,
     fingerprint: Option<String>,
     /// The reason why `numerics` and `fingerprint` are not known on this machine.
@@ -152,6 +154,7 @@ impl Description {
             vocabulary: config.vocab,
             limit: config.max_positions,
             tensor_parallel: (1..=config.kv_heads).filter(|&ranks| config.check_world_size(ranks).is_ok()).collect(),
+            digest: model.content_digest().ok(),
             numerics,
             fingerprint: fingerprint(""),
             unknown,
@@ -216,6 +219,7 @@ impl fmt::Display for Description {
         ];
         let identity = [
             ("numerics", self.or_unknown(self.numerics.as_ref())),
+            ("digest", self.or_unknown(self.digest.as_ref())),
             ("fingerprint", self.or_unknown(self.fingerprint.as_ref())),
         ];
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use client::Endpoint;
 use dispatch::Routing;
-use engine::{HostedModel, InProcessCluster, ModelSpec, ReplicaSpec};
+use engine::{InProcessCluster, ModelSpec, ReplicaSpec};
 use gateway::{ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
-use shard::{Patience, StepCounters, WorkerOptions};
+use shard::{HostedModel, Patience, StepCounters, WorkerOptions};
 
 use crate::args::ScorerArgs;
 use crate::connection::TOO_LONG_HINT;
@@ -74,8 +74,9 @@ impl ClusterPlan {
             ..ServedSettings::default()
         };
 
-        let (options, versions) = model.host(&replica, &hub)?;
-        let worker = (WorkerOptions { linger: STEP_LINGER, probe_tokens: 1, ..options }, versions);
+        let mut worker = model.host(&replica, &hub)?;
+        worker.configured =
+            worker.configured.map(|options| WorkerOptions { linger: STEP_LINGER, probe_tokens: 1, ..options });
         Ok(Self {
             worker,
             gateway: gateway_options(model.serve(served.served_spec(step_tokens))?, step_tokens),
@@ -92,7 +93,7 @@ impl ClusterPlan {
 
     /// Returns the number format of weights and activations.
     pub(super) fn dtype(&self) -> Option<String> {
-        let (options, _) = &self.worker;
+        let options = self.worker.configured.as_ref()?;
         options.ranks.computes.first().map(|compute| compute.dtype.to_string())
     }
 

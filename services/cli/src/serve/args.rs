@@ -42,6 +42,10 @@ pub(crate) struct Up {
     #[arg(long, value_name = "FILE")]
     pub(crate) known_answers: Option<PathBuf>,
 
+    /// Places from which `assay models` may load weights: absolute folders, and hf://OWNER for the hub [default: all]
+    #[arg(long, value_name = "DIR|hf://OWNER,...", value_delimiter = ',')]
+    pub(crate) permitted_sources: Vec<String>,
+
     /// Number of replicas (copies of the model) that compute in parallel
     #[arg(long, default_value = "1", value_name = "N")]
     pub(crate) replicas: NonZeroUsize,

@@ -76,7 +76,11 @@ impl JoinedEpoch {
         let timeouts = options.patience;
         let channel =
             context.network.dial(address, timeouts.forming).await.map_err(|error| error_with_causes(&error))?;
-        let mut leader = LeaderServiceClient::new(channel).max_decoding_message_size(max_message_bytes(options));
+        let mut leader = LeaderServiceClient::new(channel).max_decoding_message_size(max_message_bytes(
+            options.ranks.world_size,
+            options.ranks.config.outputs(),
+            options.step_tokens,
+        ));
 
         let (outbox, outgoing) = mpsc::channel(OUTBOX_CAPACITY);
         let nccl = context.nccl_version()?.map(|version| wire::Nccl { version, id: Vec::new() });

@@ -23,7 +23,8 @@ pub(super) struct Lobby {
     generation: u64,
     fingerprint: String,
     fingerprints: Fingerprints,
-    text_digest: String,
+    /// The digests of the served model and of this version: a gateway may have been started with either.
+    text_digests: [String; 2],
     tool_template_digest: String,
     adapter_rules: BTreeMap<String, String>,
     ranks: u32,
@@ -89,7 +90,7 @@ impl Lobby {
             generation: options.generation,
             fingerprint: options.fingerprint.clone(),
             fingerprints: options.fingerprints.clone(),
-            text_digest: options.text_digest.clone(),
+            text_digests: [options.text_digest.clone(), options.files.text_digest.clone()],
             tool_template_digest: options.tool_template_digest.clone(),
             adapter_rules: options.adapter_rules.clone(),
             ranks: options.ranks.world_size as u32,
@@ -227,7 +228,7 @@ impl Lobby {
         let version = self.check_gateway(&hello)?;
         let has_other_tool_template =
             hello.tool_template_digest.as_ref().is_some_and(|digest| *digest != self.tool_template_digest);
-        if hello.text_digest != self.text_digest || has_other_tool_template {
+        if !self.text_digests.contains(&hello.text_digest) || has_other_tool_template {
             return Err(Status::failed_precondition(format!(
                 "gateway {} tokenizes with a different config, tokenizer or template than this replica",
                 hello.gateway

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use checkpoint::FileStamps;
 use protocol::Fingerprints;
 use runtime::config::{DurationText, Unusable, ensure};
 use runtime::server::ConnectionLimits;
@@ -29,7 +30,9 @@ pub struct WorkerOptions {
     pub fingerprint: String,
     /// The fingerprints of the model and of each adapter, in the order of the ranks' adapters.
     pub fingerprints: Fingerprints,
-    /// A digest of config, tokenizer and chat template. Gateways must have the same one.
+    /// The files that the other options were read from.
+    pub files: OpenedFiles,
+    /// A digest of config, tokenizer and chat template. Gateways must have the same one, or that of `files`.
     pub text_digest: String,
     /// A digest of the template for tools; empty if there is none. Gateways that render tools must have the same one.
     pub tool_template_digest: String,
@@ -50,6 +53,19 @@ pub struct WorkerOptions {
     pub patience: Patience,
     /// The limits of incoming connections.
     pub connections: ConnectionLimits,
+}
+
+/// The files of a version when it was opened.
+#[derive(Debug, Clone, Default)]
+pub struct OpenedFiles {
+    /// The digest of the checkpoint and its adapter.
+    pub digest: String,
+    /// The commit of a model on the hub; empty for a folder.
+    pub commit: String,
+    /// The digest of the version's own config, tokenizer and chat template.
+    pub text_digest: String,
+    /// The state of the files. The weights are used only if it is the same after they were loaded.
+    pub stamps: FileStamps,
 }
 
 /// Timeouts of a worker.

@@ -14,7 +14,6 @@ use tonic::{Request, Status, Streaming};
 use wire::leader_service_server::{LeaderService, LeaderServiceServer};
 
 use super::lobby::{AttachResult, JoinResult, Lobby, not_open};
-use super::options::WorkerOptions;
 
 /// The port of a process. All replicas that have ranks in the process share it.
 #[derive(Clone)]
@@ -49,10 +48,9 @@ const MAX_FULL_STREAMS: usize = 2048;
 
 /// Returns the maximum size of a message between this worker and others. It depends on the input and the output of one
 /// step.
-pub(crate) fn max_message_bytes(options: &WorkerOptions) -> usize {
-    let ranks = &options.ranks;
-    let result_bytes = ranks.world_size * (PARTIAL_OVERHEAD_BYTES + 4 * ranks.config.outputs());
-    BASE_MESSAGE_BYTES.saturating_add(options.step_tokens.saturating_mul(MAX_TOKEN_BYTES.max(result_bytes)))
+pub(crate) fn max_message_bytes(world_size: usize, outputs: usize, step_tokens: usize) -> usize {
+    let result_bytes = world_size * (PARTIAL_OVERHEAD_BYTES + 4 * outputs);
+    BASE_MESSAGE_BYTES.saturating_add(step_tokens.saturating_mul(MAX_TOKEN_BYTES.max(result_bytes)))
 }
 
 // === impl Port ===

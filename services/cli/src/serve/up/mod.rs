@@ -10,11 +10,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use engine::{HostedModel, InProcessCluster, ReplicaSpec, memory};
+use engine::{InProcessCluster, ReplicaSpec, memory};
 use gateway::ServedModel;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use runtime::telemetry::{Format, Telemetry};
 use runtime::{Ended, Health, http};
+use shard::HostedModel;
 use tokio::task::spawn_blocking;
 
 use self::greeting::Greeting;
@@ -190,7 +191,7 @@ fn open_models(args: &Up, models: &[ServedSettings]) -> Result<ClusterModels> {
         workers.push(hosted.collect::<Result<Vec<_>, _>>()?);
     }
     for hosted in &workers {
-        memory::check_models_fit(hosted.iter().map(|(options, _)| options))?;
+        memory::check_models_fit(hosted.iter().filter_map(|model| model.configured.as_ref()))?;
     }
 
     Ok(ClusterModels { workers, served })
@@ -222,6 +223,7 @@ fn replica_specs(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsize
             gpu: args.compute.gpu,
             threads: Some(threads),
             max_batch_tokens: step_tokens,
+            permitted_sources: args.permitted_sources.clone(),
             ..ShardSettings::default()
         };
         workers.push(worker.per_model().iter().map(ShardSettings::replica_spec).collect::<Result<_>>()?);

@@ -10,8 +10,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use checkpoint::HubOptions;
-use engine::{HostedModel, ModelSpec, ReadoutSpec, ReplicaSpec, check_devices};
+use engine::{ModelSpec, PermittedSources, ReadoutSpec, ReplicaSpec, check_devices};
 use model::Compute;
 use runtime::server::ConnectionLimits;
 use runtime::telemetry::Telemetry;
@@ -73,6 +72,9 @@ pub(crate) struct ShardSettings {
     #[arg(long, value_name = "FILE")]
     #[schemars(example = "/models/27b-answers.jsonl")]
     pub(crate) known_answers: Option<PathBuf>,
+    /// Places from which `assay models` may load weights: absolute folders, and hf://OWNER for the hub; by default all.
+    #[arg(long, value_name = "DIR|hf://OWNER,...", value_delimiter = ',')]
+    pub(crate) permitted_sources: Vec<String>,
     /// Name of the replica, unique in the cluster; by default replica-0.
     #[arg(long, value_name = "NAME")]
     pub(crate) replica: String,
@@ -173,6 +175,7 @@ impl Default for ShardSettings {
             score_label: None,
             bos: None,
             known_answers: None,
+            permitted_sources: Vec::new(),
             replica: "replica-0".to_owned(),
             identity: Identity::Settings,
             workers: NonZeroUsize::MIN,
@@ -227,6 +230,7 @@ impl Settings for ShardSettings {
             "threads: expected at most {MAX_THREADS}"
         );
         self.computes()?;
+        PermittedSources::new(&self.permitted_sources)?;
 
         self.patience.check()?;
         self.check_identity()
@@ -247,12 +251,6 @@ impl ShardSettings {
     /// Returns the device and number format of each rank of this process.
     pub(crate) fn computes(&self) -> Result<Vec<Compute>> {
         self.device.computes(self.dtype, self.gpu.options(), self.ranks().len(), self.max_batch_tokens.get())
-    }
-
-    /// Opens the model for a worker, without reading the weights.
-    pub(crate) fn open(&self, hub: &HubOptions) -> Result<HostedModel> {
-        let replica = self.replica_spec()?;
-        Ok(engine::open_for_replicas(&self.spec(), hub, [&replica])?.host(&replica, hub)?)
     }
 
     /// Returns the model.
@@ -295,6 +293,7 @@ impl ShardSettings {
             advertise: self.advertise.clone(),
             connections: self.connections,
             timeouts: self.patience,
+            permitted_sources: PermittedSources::new(&self.permitted_sources)?,
         })
     }
 }

@@ -1,0 +1,249 @@
+//! Opens the versions of a model for a shard: that of its settings, and those that the model's record names.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use checkpoint::{CheckpointSource, FileStamps, HUB_PREFIX, HubOptions};
+use model::{Compute, Device, Output};
+use proto::shard::v1::{ModelRecord, ServedEncoding, WeightsContent, WeightsSource};
+use shard::{HostOptions, HostedModel, VersionFiles, WorkerOptions, find_content};
+
+use crate::encoding::Encoding;
+use crate::error::{Error, Result};
+use crate::memory;
+use crate::open::{OpenModel, Purpose, open, open_checked};
+use crate::replica::{ReplicaSpec, open_for_replicas};
+use crate::spec::ModelSpec;
+
+/// Opens the versions of a served model.
+struct VersionOpener {
+    spec: ModelSpec,
+    hub: HubOptions,
+    replica: ReplicaSpec,
+    /// The encoding of the gateways. If it is not known, gateways use only versions with the same files as theirs.
+    encoding: Option<Encoding>,
+    /// True if the record keeps the encoding for the next start of the process.
+    records_encoding: bool,
+}
+
+/// The numbers of outputs that the port allows for while the model is not known.
+const MAX_UNKNOWN_SCORES: usize = 256;
+const MAX_UNKNOWN_FEATURES: usize = 8192;
+
+/// Returns what a shard of a cluster needs to hold the versions in a model's record. If the record has others, the files
+/// of the settings may be gone.
+///
+/// # Errors
+/// If the version of the settings is the only one, and cannot be opened.
+pub fn host_in_cluster(
+    spec: &ModelSpec,
+    hub: &HubOptions,
+    replica: &ReplicaSpec,
+    record: &ModelRecord,
+) -> Result<HostedModel> {
+    let mut opener = VersionOpener::new(spec, hub, replica);
+    let settings = opener.settings();
+    let content = find_content(record, replica.generation, &settings);
+
+    let is_wanted = !record.unloaded.contains(&replica.generation);
+    let configured = match opener.open_settings(content, is_wanted) {
+        Err(error) if !record.versions.is_empty() => {
+            tracing::warn!(model = replica.model, %error, "cannot open the model of the settings");
+            None
+        }
+        opened => opened?,
+    };
+
+    opener.records_encoding = opener.encoding.is_some();
+    if opener.encoding.is_none() {
+        let recorded = record.encodings.iter().find(|encoding| encoding.settings == settings);
+        opener.encoding = recorded.cloned().map(Encoding::recorded);
+    }
+    Ok(opener.into_hosted(configured))
+}
+
+// === impl OpenModel ===
+
+impl OpenModel {
+    /// Returns what a shard in this process needs to hold this model and its later versions.
+    ///
+    /// # Errors
+    /// If the model does not fit the ranks or the devices, or its weights cannot be read.
+    pub fn host(&self, replica: &ReplicaSpec, hub: &HubOptions) -> Result<HostedModel> {
+        self.refuse_language_model()?;
+        let configured = self.worker_options(replica)?;
+
+        let encoding = Some(Encoding::read(self)?);
+        Ok(VersionOpener { encoding, ..VersionOpener::new(&self.spec, hub, replica) }.into_hosted(Some(configured)))
+    }
+}
+
+// === impl VersionOpener ===
+
+impl VersionOpener {
+    fn new(spec: &ModelSpec, hub: &HubOptions, replica: &ReplicaSpec) -> Self {
+        Self { spec: spec.clone(), hub: hub.clone(), replica: replica.clone(), encoding: None, records_encoding: false }
+    }
+
+    /// Returns the sources that the settings name, as the record stores them.
+    fn settings(&self) -> String {
+        self.spec.own_sources().chain(self.hub.revision.as_deref()).collect::<Vec<_>>().join(" ")
+    }
+
+    fn into_hosted(self, configured: Option<WorkerOptions>) -> HostedModel {
+        let replica = &self.replica;
+        let max_outputs = match self.spec.readout.output {
+            Output::Score => MAX_UNKNOWN_SCORES,
+            Output::Features => MAX_UNKNOWN_FEATURES,
+        };
+        let options = HostOptions {
+            model: replica.model.clone(),
+            replica: replica.name.clone(),
+            generation: replica.generation,
+            settings: self.settings(),
+            ranks: replica.ranks.clone(),
+            world_size: replica.world_size,
+            step_tokens: replica.step_tokens,
+            outputs: configured.as_ref().map_or(max_outputs, |options| options.ranks.config.outputs()),
+            advertise: replica.advertise.clone(),
+            connections: replica.connections,
+        };
+        HostedModel { options, configured, files: Arc::new(self) }
+    }
+
+    /// Opens the model of the settings, and takes its encoding unless its files may have changed. Returns the options of
+    /// its worker if it is wanted. Otherwise no weights are downloaded.
+    fn open_settings(&mut self, content: Option<&WeightsContent>, is_wanted: bool) -> Result<Option<WorkerOptions>> {
+        let hub = self.hub_for(content);
+        let model = if is_wanted {
+            open_for_replicas(&self.spec, &hub, [&self.replica])?
+        } else {
+            open(&self.spec, &hub, Purpose::Describe)?
+        };
+        model.refuse_language_model()?;
+        let options = is_wanted.then(|| model.worker_options(&self.replica)).transpose()?;
+
+        let digest = model.is_downloaded().then(|| model.content_digest()).transpose()?;
+        if content.is_none_or(|content| Some(&content.digest) == digest.as_ref()) {
+            self.encoding = Some(Encoding::read(&model)?);
+        }
+        Ok(options)
+    }
+
+    /// Returns the options for the hub, with the commit that a generation stands for.
+    fn hub_for(&self, content: Option<&WeightsContent>) -> HubOptions {
+        let commit = content.map(|content| content.commit.clone()).filter(|commit| !commit.is_empty());
+        HubOptions { revision: commit.or_else(|| self.hub.revision.clone()), ..self.hub.clone() }
+    }
+
+    /// Finds the weights of a version. Checks that they are complete, and that gateways can use them.
+    fn open_version(&self, weights: &WeightsSource, content: Option<&WeightsContent>) -> Result<WorkerOptions> {
+        self.replica.computes.iter().try_for_each(Compute::check_available)?;
+        let stamps = self.wait_for_files(weights)?;
+
+        let mut version = self.open_model(weights, &self.hub_for(content))?;
+        let is_configured = weights.model.is_empty() && weights.adapter.is_empty();
+        if content.is_none() && !is_configured {
+            version.default_variant().checkpoint.check_no_matrix_is_zero()?;
+        }
+        if let Some(encoding) = &self.encoding {
+            apply_tool_template(encoding, &mut version)?;
+            encoding.check_version(&Encoding::read(&version)?)?;
+        }
+
+        // later versions have other scores
+        let known_answers = self.replica.known_answers.clone().filter(|_| is_configured);
+        let mut options = version.worker_options(&ReplicaSpec { known_answers, ..self.replica.clone() })?;
+        if let Some(encoding) = &self.encoding {
+            encoding.text_digest().clone_into(&mut options.text_digest);
+        }
+
+        stamps.check_unchanged()?;
+        Ok(options)
+    }
+
+    /// Returns the digest of the files at a source; empty if weights would have to be downloaded.
+    fn inspect_source(&self, weights: &WeightsSource) -> Result<String> {
+        let stamps = self.wait_for_files(weights)?;
+        let model = open(&self.spec.for_version(weights, false), &self.hub, Purpose::Describe)?;
+        self.check_base(weights, &model)?;
+
+        let digest = if model.is_downloaded() { model.content_digest()? } else { String::new() };
+        stamps.check_unchanged()?;
+        Ok(digest)
+    }
+
+    /// Checks that the sources of a version are permitted, and waits until nobody writes to them.
+    fn wait_for_files(&self, weights: &WeightsSource) -> Result<FileStamps> {
+        let mut sources = [&weights.model, &weights.adapter].into_iter().filter(|source| !source.is_empty());
+        sources.try_for_each(|source| self.replica.permitted_sources.check(source))?;
+
+        let spec = self.spec.for_version(weights, false);
+        Ok(FileStamps::wait_until_quiet(&spec.own_sources().map(Path::new).collect::<Vec<_>>())?)
+    }
+
+    /// Checks that the base of a version is permitted: the source may be an adapter that names any.
+    fn check_base(&self, weights: &WeightsSource, version: &OpenModel) -> Result<()> {
+        if weights.model.is_empty() {
+            return Ok(());
+        }
+        let base = match &version.base.source {
+            CheckpointSource::Directory(path) => path.canonicalize().as_ref().unwrap_or(path).display().to_string(),
+            CheckpointSource::Hub { repo, .. } => format!("{HUB_PREFIX}{repo}"),
+        };
+        if base == self.spec.source { Ok(()) } else { self.replica.permitted_sources.check(&base) }
+    }
+
+    /// Opens a version with its adapter beside the base, so that versions share the base's memory. GPUs merge an adapter
+    /// that cannot be computed there, such as one with its own embedding.
+    fn open_model(&self, weights: &WeightsSource, hub: &HubOptions) -> Result<OpenModel> {
+        let open_spec = |spec| {
+            let version = open_checked(spec, hub, Purpose::Compute, |version| self.check_base(weights, version))?;
+            self.check_base(weights, &version).map(|()| version)
+        };
+        let unmerged = self.spec.for_version(weights, false);
+        let merged = self.spec.for_version(weights, true);
+        if merged == unmerged || self.replica.computes.iter().all(|compute| compute.device == Device::Cpu) {
+            return open_spec(&unmerged);
+        }
+
+        // first, so that a failed download is an error, and does not decide how this replica computes the version
+        let merged = open_spec(&merged)?;
+        let shares_base = |version: &OpenModel| model::check_unmerged(&version.main.config, &version.weights()).is_ok();
+        Ok(open_spec(&unmerged).ok().filter(shares_base).unwrap_or(merged))
+    }
+}
+
+impl VersionFiles for VersionOpener {
+    fn open(&self, source: &WeightsSource, content: Option<&WeightsContent>) -> Result<WorkerOptions, String> {
+        let options = self.check(source, content)?;
+        memory::check(&options.ranks).map_err(|error| error.to_string())?;
+        Ok(options)
+    }
+
+    fn check(&self, source: &WeightsSource, content: Option<&WeightsContent>) -> Result<WorkerOptions, String> {
+        self.open_version(source, content).map_err(|error| error.to_string())
+    }
+
+    fn digest(&self, source: &WeightsSource) -> Result<String, String> {
+        self.inspect_source(source).map_err(|error| error.to_string())
+    }
+
+    fn encoding_to_record(&self) -> Option<ServedEncoding> {
+        let encoding = self.encoding.as_ref().filter(|_| self.records_encoding)?.complete().ok()?;
+        Some(ServedEncoding { settings: self.settings(), ..encoding.clone() })
+    }
+}
+
+/// Gives a version the template for tools of the served model, which gateways use. It must not have another one.
+fn apply_tool_template(served: &Encoding, version: &mut OpenModel) -> Result<()> {
+    if version.default_variant().tool_template.is_some_and(|digest| Some(digest) != served.tool_template()) {
+        return Err(Error::Settings(
+            "its additional_chat_templates/tool_use.jinja is not that of the served model, so gateways cannot use it: \
+             serve it under another name"
+                .to_owned(),
+        ));
+    }
+    version.tool_template = served.tool_template();
+    Ok(())
+}

@@ -1,0 +1,92 @@
+//! The content of generations. Only replicas can read weights, so they write the digests to the record of a model. A
+//! gateway adds the digest that a caller expects, and passes questions about a source on.
+
+use std::time::Duration;
+
+use discovery::Incarnation;
+use proto::shard::v1::{ModelRecord, SourceInspection, WeightsContent, WeightsSource};
+use proto::v1::{self, ProblemCode as Code};
+use runtime::axum::http::HeaderMap;
+use tokio::time::{sleep, timeout};
+
+use super::Versions;
+use super::record::MAX_SOURCE_BYTES;
+use crate::problem::Problem;
+use crate::scoring::Model;
+
+/// Time limit for the answer of a replica. That waits for up to 12 seconds for a folder that is being written.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(45);
+/// Interval at which the record is read for an answer.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of questions in a record. One whose caller has left stays until others displace it.
+const MAX_INSPECTIONS: usize = 3;
+/// Number of hexadecimal digits of a digest.
+const DIGEST_DIGITS: usize = 64;
+
+/// Lets replicas load a generation only if its files have this digest. An empty digest accepts any.
+///
+/// # Errors
+/// If it is no digest, or if the generation has another one.
+pub(super) fn expect_digest(record: &mut ModelRecord, generation: u64, digest: &str) -> Result<(), String> {
+    if digest.is_empty() {
+        return Ok(());
+    }
+    if digest.len() != DIGEST_DIGITS || !digest.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(format!("a digest has {DIGEST_DIGITS} hexadecimal digits, as `assay inspect` prints it"));
+    }
+
+    let expected = WeightsContent { generation, digest: digest.to_ascii_lowercase(), ..WeightsContent::default() };
+    let known: Vec<_> = record.contents.iter().filter(|content| content.generation == generation).collect();
+    if known.is_empty() {
+        record.contents.push(expected);
+    } else if known.iter().all(|content| content.digest != expected.digest) {
+        return Err(format!("generation {generation} has another digest: leave it out to get the next number"));
+    }
+    Ok(())
+}
+
+// === impl Versions ===
+
+impl Versions {
+    /// Asks the replicas for the digest of the files at a source, and returns the first answer.
+    pub(super) async fn inspect(
+        &self,
+        headers: &HeaderMap,
+        request: v1::InspectWeightsRequest,
+    ) -> Result<v1::InspectWeightsResponse, Problem> {
+        let (_, model) = self.authorize(headers, &request.model)?;
+        if request.source.len().max(request.adapter.len()) > MAX_SOURCE_BYTES {
+            return Err(Problem::bad_request("source", format!("a source must not exceed {MAX_SOURCE_BYTES} bytes")));
+        }
+
+        let id = Incarnation::random().number() as u64;
+        let source = WeightsSource { generation: 0, model: request.source, adapter: request.adapter };
+        let question = SourceInspection { id, source: Some(source), answer: None };
+        let answer = timeout(INSPECTION_TIMEOUT, self.ask(&model, &question)).await;
+
+        // if this fails, later questions displace it
+        let (revision, mut record) = self.read_record(&model).await?;
+        record.inspections.retain(|inspection| inspection.id != id);
+        self.write_record(revision, &record).await?;
+
+        let message = format!("no replica has read the files within {INSPECTION_TIMEOUT:?}: try again when one runs");
+        answer.map_err(|_| Problem::new(Code::Unavailable, message))?
+    }
+
+    /// Keeps a question in the record until it has an answer.
+    async fn ask(&self, model: &Model, question: &SourceInspection) -> Result<v1::InspectWeightsResponse, Problem> {
+        loop {
+            let (revision, mut record) = self.read_record(model).await?;
+            match record.inspections.iter().find(|inspection| inspection.id == question.id) {
+                Some(SourceInspection { answer: Some(answer), .. }) => return Ok(answer.clone()),
+                Some(_) => {}
+                None => {
+                    record.inspections.drain(..(record.inspections.len() + 1).saturating_sub(MAX_INSPECTIONS));
+                    record.inspections.push(question.clone());
+                    self.write_record(revision, &record).await?;
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}

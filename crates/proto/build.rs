@@ -21,7 +21,8 @@ const SERIALIZED_AS_WORDS: [(&str, &str); 2] = [
     ("RankStatus.progress", "crate::words::serialize_progress"),
 ];
 /// Fields of these messages that JSON leaves out.
-const NOT_SERIALIZED: [&str; 2] = ["VersionChange.action", "VersionChange.generation"];
+const NOT_SERIALIZED: [&str; 4] =
+    ["VersionChange.action", "VersionChange.generation", "VersionChange.is_failure", "ModelVersions.checks_expect"];
 
 #[expect(clippy::disallowed_methods, reason = "cargo passes the output path in an environment variable")]
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -74,6 +74,7 @@ pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> Worke
         generation: 1,
         fingerprint: "f".to_owned(),
         fingerprints: Fingerprints::default(),
+        files: shard::OpenedFiles { text_digest: "t".to_owned(), ..shard::OpenedFiles::default() },
         text_digest: "t".to_owned(),
         tool_template_digest: String::new(),
         adapter_rules: BTreeMap::new(),
@@ -196,6 +197,7 @@ pub(crate) fn piece(number: u64, tails: &[&[u32]]) -> ToReplica {
         timeout_micros: 60_000_000,
         traceparent: String::new(),
         urgent: false,
+        is_for_served: true,
         adapter: String::new(),
     })
 }

@@ -177,6 +177,9 @@ pub enum ScoringFailure {
     /// The weights that scored the rest of the request were unloaded.
     #[error("the weights that scored the rest of the call were unloaded")]
     WeightsGone,
+    /// The replicas know of a rollback that has not reached this gateway.
+    #[error("these weights were rolled back, but this gateway has not learned of it from etcd: use another gateway")]
+    RolledBack,
     /// The ranks disagreed about the score in every attempt.
     #[error(transparent)]
     Disagreement(#[from] Disagreement),

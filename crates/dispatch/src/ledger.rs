@@ -284,6 +284,7 @@ impl Ledger {
             prefix: Arc::clone(&piece.prefix),
             tails: piece.unanswered_tails(),
             urgent,
+            is_for_served: !entry.is_pinned,
             adapter: Arc::clone(&entry.adapter),
             deadline: entry.deadline.since(Time::default()),
             traceparent: Arc::clone(&entry.traceparent),

@@ -35,7 +35,7 @@ pub use self::admission::{AdmissionError, QueueLimits, Scope};
 pub use self::event::{ComputedScore, CoreAction, Event, ScoringFailure, ScoringOutcome};
 pub use self::gateway::{Core, CoreStats, Settings, TenantBacklog};
 pub use self::queue::{FairQueue, QueueKey};
-pub use self::replacement::{ReplacementState, ReplacementStep};
+pub use self::replacement::{FileCheck, ReplacementState, ReplacementStep};
 pub use self::replica::{
     LinkError, LinkId, RankHolder, RankPhase, RankView, RegisteredRank, RegistryChange, ReplicaId, ReplicaRequirements,
     ReplicaRole, ReplicaView, Serving, Version, Welcome, explain_unavailable,

@@ -105,6 +105,7 @@ impl wire::Piece {
             timeout_micros: u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX),
             traceparent: piece.traceparent.to_string(),
             urgent: piece.urgent,
+            is_for_served: piece.is_for_served,
             adapter: piece.adapter.to_string(),
         }
     }
@@ -124,6 +125,7 @@ impl wire::Piece {
             prefix: self.prefix.into(),
             tails: self.tails.into_iter().map(convert_tail).collect(),
             urgent: self.urgent,
+            is_for_served: self.is_for_served,
             adapter: self.adapter.into(),
             deadline: now.saturating_add(Duration::from_micros(self.timeout_micros)),
             traceparent: self.traceparent.into(),

@@ -33,4 +33,6 @@ pub enum Reply {
     Failed(String),
     /// The replica did not try, because it is about to leave. It gets no more work in this epoch.
     Declined,
+    /// The replica did not try, because its version was rolled back and the gateway still serves it.
+    RolledBack,
 }

@@ -16,6 +16,9 @@ pub struct Piece {
     pub tails: Vec<Tail>,
     /// True if the piece goes before others of the same gateway.
     pub urgent: bool,
+    /// True if it goes to this replica because the gateway serves the replica's version, and not because its request
+    /// names the generation or began with it.
+    pub is_for_served: bool,
     /// The name of the adapter to compute with; empty for the model itself.
     pub adapter: Arc<str>,
     /// Time after which nobody needs the results, on the clock of the process that holds the piece.

@@ -9,6 +9,9 @@
 /// The folder of all replicas.
 pub const REPLICAS: &str = "replicas";
 
+/// The folder in which each gateway has a record of the generations that it serves.
+pub const GATEWAYS: &str = "gateways";
+
 /// The meaning of a key below [`REPLICAS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaKey<'a> {

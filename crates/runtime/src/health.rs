@@ -1,7 +1,8 @@
 //! Reports over gRPC and HTTP whether the process is alive and ready.
 //!
 //! The gRPC service is `grpc.health.v1`, with three names. `liveness` is served as long as the process answers.
-//! `readiness` and the empty name are served only while it is ready. [`query`] is the client.
+//! `readiness` is served while it is ready, and the empty name only while requests need not wait either. [`query`] is
+//! the client.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -34,8 +35,9 @@ pub struct HealthReport {
     pub clock: Option<SystemTime>,
 }
 
-/// The service names that follow [`Health::set_ready`].
-const READINESS_SERVICES: [&str; 2] = ["", "readiness"];
+/// The name that clients ask for by default.
+const OVERALL_SERVICE: &str = "";
+const READINESS_SERVICE: &str = "readiness";
 const LIVENESS_SERVICE: &str = "liveness";
 
 /// Queries the health of the process at the other end.
@@ -72,12 +74,17 @@ impl Health {
 
     /// Sets whether the process is ready for requests.
     pub async fn set_ready(&self, ready: bool) {
-        self.set(if ready { None } else { Some("not ready".to_owned()) }).await;
+        self.set(if ready { None } else { Some("not ready".to_owned()) }, ready).await;
+    }
+
+    /// Marks the process as ready to accept requests, which then have to wait.
+    pub async fn set_queueing(&self) {
+        self.set(None, false).await;
     }
 
     /// Marks the process as not ready, with a short reason such as `draining`.
     pub async fn set_unready(&self, reason: &str) {
-        self.set(Some(reason.to_owned())).await;
+        self.set(Some(reason.to_owned()), false).await;
     }
 
     /// Returns the reason why the process is not ready; None if it is.
@@ -85,14 +92,13 @@ impl Health {
         self.unready_reason.lock().await.clone()
     }
 
-    async fn set(&self, unready_reason: Option<String>) {
+    async fn set(&self, unready_reason: Option<String>, is_working: bool) {
         // the lock is held across the updates, so that gRPC and HTTP agree
         let mut state = self.unready_reason.lock().await;
 
-        let status = if unready_reason.is_none() { ServingStatus::Serving } else { ServingStatus::NotServing };
-        for name in READINESS_SERVICES {
-            self.reporter.set_service_status(name, status).await;
-        }
+        let status = |is_serving| if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
+        self.reporter.set_service_status(READINESS_SERVICE, status(unready_reason.is_none())).await;
+        self.reporter.set_service_status(OVERALL_SERVICE, status(is_working)).await;
         *state = unready_reason;
     }
 }

@@ -49,10 +49,14 @@ fn main() -> ExitCode {
     let Args { log, command } = Args::try_parse().unwrap_or_else(|error| commands::add_suggestion(error).exit());
 
     run(command, log.as_deref()).unwrap_or_else(|error| {
-        // This does not use the log, which may itself have failed to start.
-        let _ = writeln!(std::io::stderr(), "error: {}", screen::visible_lines(&format!("{error:#}")));
+        print_error(&error);
         ExitCode::from(EXIT_ERROR)
     })
+}
+
+/// Prints the error that ends a command. This does not use the log, which may itself have failed to start.
+fn print_error(error: &anyhow::Error) {
+    let _ = writeln!(std::io::stderr(), "error: {}", screen::visible_lines(&format!("{error:#}")));
 }
 
 /// Runs a command. Services start their own log, because their settings configure it.

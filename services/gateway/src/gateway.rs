@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use discovery::Registry;
 use dispatch::{Core, Event, QueueLimits, RegistryChange, ReplicaRequirements, Routing, Settings};
+use futures_util::future::join;
 use runtime::axum::Router;
 use runtime::axum::middleware::from_fn_with_state;
 use runtime::net::{Listener, is_loopback};
@@ -30,6 +31,7 @@ use crate::versions::Versions;
 
 /// A running gateway that follows its replicas. Dropping it closes the links to them.
 pub struct Gateway {
+    name: Arc<str>,
     scoring: Arc<ScoringService>,
     observer: Observer,
     versions: Arc<Versions>,
@@ -92,7 +94,7 @@ impl Gateway {
 
         let observer = Observer::new(&name, models.values(), Arc::clone(&accounts));
         let scoring = Arc::new(ScoringService::new(models, tokenizers, accounts, &limits, options.messages));
-        follow_replicas(&scoring, registry.clone(), stop.clone());
+        follow_replicas(&scoring, observer.clone(), registry.clone(), stop.clone());
 
         let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry));
         for model in scoring.bases() {
@@ -100,6 +102,7 @@ impl Gateway {
         }
 
         Ok(Self {
+            name,
             scoring,
             observer,
             versions,
@@ -123,7 +126,7 @@ impl Gateway {
     /// Serves clients, and `extra_routes` such as health checks, until `shutdown` is cancelled. Call it once.
     ///
     /// Shutdown takes these steps:
-    /// - The gateway still accepts requests for the `lame_duck` time.
+    /// - The gateway still accepts requests for the `lame_duck` time, and tells HTTP/1 clients to disconnect.
     /// - It then accepts no more, and finishes accepted requests within the `drain` time.
     /// - It cancels the requests that are left. The result says if there were any.
     ///
@@ -143,8 +146,9 @@ impl Gateway {
         self.versions.set_private(listener.is_private() || is_loopback(listener.address()));
 
         let routes = self.routes(extra_routes, listener.address())?;
-        let server = server.with_body_limits(self.body_limits());
-        let mut serving = pin!(server.serve(listener, routes, draining.clone()));
+        let server = server.with_body_limits(self.body_limits()).with_lame_duck(shutdown.clone());
+        let registered = self.versions.register(format!("{} at {}", self.name, listener.address()), draining);
+        let mut serving = pin!(join(server.serve(listener, routes, draining.clone()), registered));
         let drain_timeout = async {
             shutdown.cancelled().await;
             sleep(self.limits.lame_duck).await;
@@ -152,7 +156,7 @@ impl Gateway {
             sleep(self.limits.drain).await;
         };
         tokio::select! {
-            () = &mut serving => {
+            _ = &mut serving => {
                 accounts.shut_down().await;
                 return Ok(Ended::Finished);
             }
@@ -208,7 +212,7 @@ impl Gateway {
 }
 
 /// Starts the task that passes the changes of the registry to the tasks of all models.
-fn follow_replicas(scoring: &ScoringService, registry: Registry, stop: CancellationToken) {
+fn follow_replicas(scoring: &ScoringService, observer: Observer, registry: Registry, stop: CancellationToken) {
     let mut aliases = Aliases::new();
     for model in scoring.bases() {
         // the name of one model wins over the alias of another
@@ -221,6 +225,9 @@ fn follow_replicas(scoring: &ScoringService, registry: Registry, stop: Cancellat
     let publish = move |change: RegistryChange| {
         for runner in &runners {
             runner.send_event(Event::Registry(change.clone()));
+        }
+        if matches!(change, RegistryChange::Reset(_)) {
+            observer.set_registry_read();
         }
     };
     // a replica that turns out to be faulty may have filled the cache with wrong scores

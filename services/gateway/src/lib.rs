@@ -39,7 +39,7 @@ pub use self::error::{ServeError, StartError};
 pub use self::gateway::Gateway;
 pub use self::http::{check_dialects, endpoints};
 pub use self::metrics::METRICS;
-pub use self::observer::Observer;
+pub use self::observer::{Observer, Readiness};
 pub use self::options::{Dialects, ServedAdapter, ServedModel, ServiceLimits, ServiceOptions, TENANT_KEY};
 pub use self::tenants::Tenants;
 pub use self::versions::ScoreDifferences;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use dispatch::{RankPhase, RankView, ReplicaRole, ReplicaView, Serving};
 use proto::v1;
@@ -21,6 +22,22 @@ pub struct Observer {
     gateway: Arc<str>,
     models: Arc<BTreeMap<String, ObservedModel>>,
     accounts: Arc<Accounts>,
+    has_read_registry: Arc<AtomicBool>,
+}
+
+/// The state of a gateway for those who send it requests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Readiness {
+    /// It has not read the registry yet.
+    Starting,
+    /// Replicas are registered, but it has no link to any.
+    Connecting,
+    /// It does not fit its replicas, for this reason.
+    Refused(String),
+    /// No replica accepts work. Requests wait, and the versions can be changed.
+    Queueing,
+    /// A replica accepts work.
+    Scoring,
 }
 
 /// A model with its adapters, which share its task.
@@ -48,7 +65,38 @@ impl Observer {
             });
             base.adapters.push(Arc::clone(&model.adapter));
         }
-        Self { gateway: gateway.into(), models: Arc::new(bases), accounts }
+        Self { gateway: gateway.into(), models: Arc::new(bases), accounts, has_read_registry: Arc::default() }
+    }
+
+    /// Records that the tasks of the models have received the content of the registry.
+    pub(crate) fn set_registry_read(&self) {
+        self.has_read_registry.store(true, Ordering::Release);
+    }
+
+    /// Returns the state for those who send requests.
+    pub async fn readiness(&self) -> Readiness {
+        if self.is_ready() {
+            return Readiness::Scoring;
+        }
+        if !self.has_read_registry.load(Ordering::Acquire) {
+            return Readiness::Starting;
+        }
+
+        let mut readiness = Readiness::Queueing;
+        for (name, model) in self.models.iter() {
+            let replicas = model.watcher.observe().await.unwrap_or_default().replicas;
+            for replica in replicas.into_iter().filter(|replica| replica.model == *name) {
+                match replica.role {
+                    ReplicaRole::Ready | ReplicaRole::Standby => return Readiness::Queueing,
+                    ReplicaRole::Refused(reason) => readiness = Readiness::Refused(reason),
+                    ReplicaRole::Dialing | ReplicaRole::Lost(_) if readiness == Readiness::Queueing => {
+                        readiness = Readiness::Connecting;
+                    }
+                    _ => {}
+                }
+            }
+        }
+        readiness
     }
 
     /// Returns true if at least one replica accepts work.
@@ -68,7 +116,15 @@ impl Observer {
     /// Returns the current status, limited to what the key in these headers may see.
     pub(crate) async fn status_for(&self, headers: &HeaderMap) -> Result<v1::GetStatusResponse, Problem> {
         let account = self.accounts.identify(headers)?;
-        Ok(self.visible_status(|tenant| account.may_see(tenant)).await)
+        let mut status = self.visible_status(|tenant| account.may_see(tenant)).await;
+
+        // except for a broken link, reasons quote the folders, errors and fingerprints of other weights
+        for replica in &mut status.replicas {
+            if replica.state() != v1::ReplicaState::Lost && !account.may_manage(&replica.model) {
+                replica.reason.clear();
+            }
+        }
+        Ok(status)
     }
 
     /// Returns the complete current status.

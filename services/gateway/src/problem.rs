@@ -116,9 +116,10 @@ impl Problem {
     pub(crate) fn from_failure(failure: &ScoringFailure, outage: Option<&str>) -> Self {
         let code = match failure {
             ScoringFailure::DeadlineExceeded if outage.is_none() => Code::DeadlineExceeded,
-            ScoringFailure::DeadlineExceeded | ScoringFailure::Unavailable | ScoringFailure::WeightsGone => {
-                Code::Unavailable
-            }
+            ScoringFailure::DeadlineExceeded
+            | ScoringFailure::Unavailable
+            | ScoringFailure::WeightsGone
+            | ScoringFailure::RolledBack => Code::Unavailable,
             ScoringFailure::Disagreement(_) => Code::Disagreement,
             ScoringFailure::Replica(_) => Code::Replica,
         };

@@ -54,6 +54,7 @@ pub(crate) fn encode_rejections(answers: Vec<ReplicaAnswer>) -> wire::AttachResp
         piece: tag.piece.0,
         attempt: tag.attempt,
         conversation: conversation as u32,
+        is_rolled_back: reply == Reply::RolledBack,
         problem: if let Reply::Failed(problem) = reply { problem } else { String::new() },
     };
     to_gateway(ToGateway::Rejections(wire::Rejections { rejections: answers.into_iter().map(rejection).collect() }))

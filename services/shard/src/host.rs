@@ -4,6 +4,10 @@
 //! The version of the settings is held unless the model's record in the registry says otherwise. The record also names
 //! the versions that were loaded since. It outlives the process, so that a replica that restarts has the same versions.
 
+mod check;
+mod content;
+mod model;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +15,7 @@ use std::time::Duration;
 use discovery::{Event, Incarnation, Key, Registry, Watch};
 use futures_util::future::BoxFuture;
 use proto::Message as _;
-use proto::shard::v1::{ModelRecord, RankRecord, RankState, VersionReplacement, WeightsSource};
+use proto::shard::v1::{ModelRecord, RankRecord, RankState, VersionReplacement, WeightsContent, WeightsSource};
 use runtime::net::{Listener, error_with_causes};
 use runtime::{Ended, Network};
 use tokio::sync::watch;
@@ -20,27 +24,29 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
+use self::check::FileCheck;
+use self::content::{ContentRecord, REGISTRY_TIMEOUT};
+pub use self::content::{find_content, read_record};
+pub use self::model::{HostOptions, HostedModel, VersionFiles};
 use crate::fault::Fault;
+use crate::readiness::VersionStates;
 use crate::worker::membership::Membership;
-use crate::worker::{Port, SharedDevices, StepCounters, Worker, WorkerOptions, max_message_bytes};
+use crate::worker::{Port, Rollbacks, SharedDevices, StepCounters, Worker, WorkerOptions};
 use crate::{Error, metrics};
-
-/// Finds the files of a version and returns the options of its worker. It may download them, so it blocks.
-pub type OpenVersion = Arc<dyn Fn(&WeightsSource) -> Result<WorkerOptions, String> + Send + Sync>;
-
-/// The states of the versions in a process, by model and generation.
-pub type VersionStates = BTreeMap<(String, u64), RankState>;
 
 /// The versions of a model in a process.
 #[derive(Clone)]
 pub struct Host {
-    /// The options of the settings' version.
-    options: WorkerOptions,
-    open: OpenVersion,
+    options: HostOptions,
+    /// The version of the settings, if it was opened at the start.
+    configured: Option<WorkerOptions>,
+    files: Arc<dyn VersionFiles>,
+    contents: ContentRecord,
     registry: Registry,
     network: Network,
     computed: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
+    rollbacks: Arc<Rollbacks>,
     states: watch::Sender<VersionStates>,
 }
 
@@ -65,8 +71,6 @@ struct HeldVersion {
     stop: CancellationToken,
 }
 
-/// Time to wait for the registry at the start. Without an answer the version of the settings is loaded.
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before a version that could not be loaded is tried again.
 const LOAD_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Time limit for releasing a claim in the registry.
@@ -75,25 +79,30 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 // === impl Host ===
 
 impl Host {
-    /// Creates a host that holds the version of the settings, and opens others with `open`.
-    pub fn new(options: WorkerOptions, open: OpenVersion, registry: Registry, network: Network) -> Self {
+    /// Creates a host for the versions of a model.
+    pub fn new(model: HostedModel, registry: Registry, network: Network) -> Self {
+        let HostedModel { options, configured, files } = model;
+        let settings = options.settings.clone();
         Self {
+            contents: ContentRecord::new(registry.clone(), options.model.clone(), settings, Arc::clone(&files)),
             options,
-            open,
+            configured,
+            files,
             registry,
             network,
             computed: Arc::default(),
             devices: Arc::default(),
+            rollbacks: Arc::default(),
             states: watch::Sender::default(),
         }
     }
 
     /// Creates a host for each model of a process. They share the devices, and one receiver gets the states of all.
-    pub fn for_models(models: Vec<(WorkerOptions, OpenVersion)>, registry: &Registry, network: &Network) -> Vec<Self> {
+    pub fn for_models(models: Vec<HostedModel>, registry: &Registry, network: &Network) -> Vec<Self> {
         let devices = Arc::<SharedDevices>::default();
         let states = watch::Sender::default();
-        let create_host = |(options, open)| {
-            let host = Self::new(options, open, registry.clone(), network.clone());
+        let create_host = |model| {
+            let host = Self::new(model, registry.clone(), network.clone());
             Self { devices: Arc::clone(&devices), states: states.clone(), ..host }
         };
         models.into_iter().map(create_host).collect()
@@ -137,10 +146,11 @@ impl Host {
         stop: CancellationToken,
     ) -> Result<Ended, Error> {
         // the port must accept the largest message of any model
-        let Some(largest) = hosts.iter().max_by_key(|host| max_message_bytes(&host.options)) else {
+        let Some(largest) = hosts.iter().max_by_key(|host| host.options.max_message_bytes()) else {
             return Ok(Ended::Finished);
         };
-        let port = largest.worker(largest.options.clone()).open_port(listener, other_routes);
+        let server = largest.network.server(largest.options.connections);
+        let port = Port::open(server, listener, other_routes, largest.options.max_message_bytes());
 
         let mut tasks = JoinSet::new();
         let mut outcome = Ended::Finished;
@@ -162,7 +172,18 @@ impl Host {
             () = stop.cancelled() => return Ok(Ended::Finished),
         };
 
+        let _stop_answering = {
+            let answering = CancellationToken::new();
+            tokio::spawn(
+                answering.clone().run_until_cancelled_owned(running.host.contents.clone().answer_inspections()),
+            );
+            answering.drop_guard()
+        };
+
+        let mut file_check = FileCheck::default();
         loop {
+            running.host.contents.follow(&record);
+            file_check.follow(&running.host, &record);
             running.reconcile(&record);
             tokio::select! {
                 next = records.next() => record = next,
@@ -180,22 +201,22 @@ impl Host {
             .with_configured_replica(self.options.replica.clone())
             .with_counters(self.counters())
             .with_devices(Arc::clone(&self.devices))
+            .with_rollbacks(Arc::clone(&self.rollbacks))
     }
 
     /// Runs the worker of a version until it is told to stop. Keeps its state up to date.
     async fn run_worker(&self, options: WorkerOptions, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
         let generation = options.generation;
-        let version = (options.model.clone(), generation);
+        let model = options.model.clone();
         let replica = options.replica.clone();
+        let _series = metrics::export(&replica);
         metrics::record_faulty(&replica, false);
         let worker = self.worker(options);
         let mut record = worker.record();
         let publish_state = async {
             loop {
                 let state = record.borrow_and_update().state();
-                self.states.send_modify(|states| {
-                    states.insert(version.clone(), state);
-                });
+                self.states.send_modify(|states| states.insert(&model, generation, state));
                 if record.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
@@ -206,9 +227,7 @@ impl Host {
             ended = worker.run_at(port, stop.clone()) => ended,
             () = publish_state => Ok(Ended::Finished),
         };
-        self.states.send_modify(|states| {
-            states.remove(&version);
-        });
+        self.states.send_modify(|states| states.remove(&model, generation));
 
         match ended {
             Err(Error::Fault { fault, is_stuck: false, .. }) if self.outlives(&fault, &replica) => {
@@ -238,13 +257,73 @@ impl Host {
         metrics::record_faulty(replica, false);
     }
 
+    /// Runs the version of the settings. It is opened again if its files have changed since the start.
+    async fn run_configured(&self, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
+        let source = WeightsSource { generation: self.options.generation, ..WeightsSource::default() };
+        if let Some(options) = self.configured.clone().filter(|options| options.files.stamps.check_unchanged().is_ok())
+        {
+            match self.run_pinned(&source, options, port, &stop).await {
+                Err(Error::OtherFiles { .. } | Error::Files(_)) => {}
+                ended => return ended,
+            }
+        }
+        self.run_loaded(&source, port, stop).await
+    }
+
+    /// Runs the worker of a version for as long as the record has no other content for its generation.
+    async fn run_pinned(
+        &self,
+        source: &WeightsSource,
+        options: WorkerOptions,
+        port: &Port,
+        stop: &CancellationToken,
+    ) -> Result<Ended, Error> {
+        let content = self.content_of(source, &options);
+        self.contents.check(&content)?;
+        if !is_configured(source) && stop.run_until_cancelled(self.contents.pin(&content)).await.transpose()?.is_none()
+        {
+            return Ok(Ended::Finished);
+        }
+
+        // Weights of the settings that never served do not count, so that they can be repaired in place.
+        let other_content = async {
+            let _ = self.states().wait_for(|states| states.is_serving(&self.options.model, source.generation)).await;
+            self.contents.keep_pinned(&content).await
+        };
+        let options = WorkerOptions {
+            replica: self.replica_name(source),
+            generation: source.generation,
+            advertise: self.options.advertise.clone(),
+            ..options
+        };
+        let stop_worker = stop.child_token();
+        let mut worker = Box::pin(self.run_worker(options, port, stop_worker.clone()));
+        tokio::select! {
+            ended = &mut worker => ended,
+            error = other_content => {
+                stop_worker.cancel();
+                worker.await.and(Err(error))
+            }
+        }
+    }
+
+    /// Returns the content of a version that was opened.
+    fn content_of(&self, source: &WeightsSource, options: &WorkerOptions) -> WeightsContent {
+        WeightsContent {
+            generation: source.generation,
+            digest: options.files.digest.clone(),
+            commit: options.files.commit.clone(),
+            settings: if is_configured(source) { self.options.settings.clone() } else { String::new() },
+        }
+    }
+
     /// Loads a version and runs its worker until it is told to stop. After an error it tries again.
     async fn run_loaded(&self, source: &WeightsSource, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
         loop {
             let problem = match self.open_version(source, &stop).await {
                 None => return Ok(Ended::Finished),
                 Some(Err(problem)) => problem,
-                Some(Ok(options)) => match self.run_worker(options, port, stop.clone()).await {
+                Some(Ok(options)) => match self.run_pinned(source, options, port, &stop).await {
                     Err(error) if !error.is_fatal() && !matches!(error, Error::Fault { .. }) => {
                         error_with_causes(&error)
                     }
@@ -253,7 +332,7 @@ impl Host {
             };
 
             tracing::error!(generation = source.generation, problem, "cannot load the version, trying again later");
-            let membership = self.announce(&self.replica_name(source.generation), source.generation, problem);
+            let membership = self.announce(&self.replica_name(source), source.generation, problem);
             let stopped = timeout(LOAD_RETRY_DELAY, stop.cancelled()).await;
             membership.release(RELEASE_TIMEOUT).await;
             if stopped.is_ok() {
@@ -268,58 +347,51 @@ impl Host {
         source: &WeightsSource,
         stop: &CancellationToken,
     ) -> Option<Result<WorkerOptions, String>> {
-        let membership = self.announce(&self.replica_name(source.generation), source.generation, String::new());
-        let open = Arc::clone(&self.open);
+        let membership = self.announce(&self.replica_name(source), source.generation, String::new());
+        let files = Arc::clone(&self.files);
+        let content = self.contents.expected(source.generation);
         let source_to_open = source.clone();
-        let opening = tokio::task::spawn_blocking(move || open(&source_to_open));
+        let opening = tokio::task::spawn_blocking(move || files.open(&source_to_open, content.as_ref()));
         let opened = stop.run_until_cancelled(opening).await;
         membership.release(RELEASE_TIMEOUT).await;
 
-        let opened = opened?.unwrap_or_else(|_| Err("opening its files failed".to_owned()));
-        Some(opened.and_then(|options| self.loaded_version_options(source.generation, options)))
+        Some(opened?.unwrap_or_else(|_| Err("opening its files failed".to_owned())))
     }
 
-    /// Returns the options of a version that was loaded later, with the names and the address of the settings.
-    fn loaded_version_options(&self, generation: u64, options: WorkerOptions) -> Result<WorkerOptions, String> {
-        let configured = &self.options;
-        if options.text_digest != configured.text_digest {
-            return Err("its config, tokenizer or chat template differ from those of the served model, so gateways \
-                cannot use it: serve it under another name"
-                .to_owned());
+    /// Returns the name of the replica for a version.
+    fn replica_name(&self, source: &WeightsSource) -> String {
+        if is_configured(source) {
+            return self.options.replica.clone();
         }
-        Ok(WorkerOptions {
-            model: configured.model.clone(),
-            replica: self.replica_name(generation),
-            generation,
-            advertise: configured.advertise.clone(),
-            ..options
-        })
-    }
-
-    /// Returns the name of the replica for a version that was loaded later.
-    fn replica_name(&self, generation: u64) -> String {
-        protocol::registry::replica_of_version(&self.options.replica, generation)
+        protocol::registry::replica_of_version(&self.options.replica, source.generation)
     }
 
     /// Writes records for the ranks of a version that has no worker.
     fn announce(&self, replica: &str, generation: u64, problem: String) -> Membership {
+        let record = RankRecord { problem, ..self.loading_record(generation) };
+        self.hold_ranks(replica, watch::Sender::new(record).subscribe())
+    }
+
+    fn loading_record(&self, generation: u64) -> RankRecord {
         let options = &self.options;
-        let record = RankRecord {
+        RankRecord {
             model: options.model.clone(),
             state: RankState::Loading.into(),
             address: options.advertise.clone().unwrap_or_default(),
-            world_size: options.ranks.world_size as u32,
+            world_size: options.world_size as u32,
             generation,
-            problem,
             is_faulty: self.devices.faulty.is_cancelled(),
             configured_replica: options.replica.clone(),
             ..RankRecord::default()
-        };
+        }
+    }
 
-        let keys = options.ranks.ranks.clone().map(|rank| Key::new(protocol::registry::rank(replica, rank as u32)));
+    /// Claims the ranks of this process in a replica, and keeps this record under them.
+    fn hold_ranks(&self, replica: &str, record: watch::Receiver<RankRecord>) -> Membership {
+        let keys = self.options.ranks.clone().map(|rank| Key::new(protocol::registry::rank(replica, rank as u32)));
         // the name was checked with that of the settings' replica
         let keys = keys.filter_map(Result::ok).collect();
-        Membership::hold(self.registry.clone(), keys, Incarnation::random(), watch::Sender::new(record).subscribe())
+        Membership::hold(self.registry.clone(), keys, Incarnation::random(), record)
     }
 }
 
@@ -355,6 +427,9 @@ impl RecordWatch {
 impl RunningVersions {
     /// Stops the versions that the record does not want, and then starts those that are missing.
     fn reconcile(&mut self, record: &ModelRecord) {
+        self.host.states.send_modify(|states| states.follow(&self.host.options.model, record));
+        self.host.rollbacks.set(&record.rolled_back);
+
         let wanted = wanted_versions(record, &self.host.options.replica, self.host.options.generation);
         for (generation, held) in &self.held {
             if wanted.get(generation) != Some(&held.source) && !held.stop.is_cancelled() {
@@ -383,7 +458,7 @@ impl RunningVersions {
 
         self.tasks.spawn(async move {
             let ended = match source {
-                None => host.run_worker(host.options.clone(), &port, stop).await,
+                None => host.run_configured(&port, stop).await,
                 Some(source) => host.run_loaded(&source, &port, stop).await,
             };
             (generation, ended)
@@ -414,6 +489,11 @@ impl RunningVersions {
     }
 }
 
+/// Returns true for the source of the settings' version.
+fn is_configured(source: &WeightsSource) -> bool {
+    source.model.is_empty() && source.adapter.is_empty()
+}
+
 fn task_failed(_: JoinError) -> Error {
     Error::Option("a version's task has failed".to_owned())
 }
@@ -435,7 +515,7 @@ fn wanted_versions(
     }
 
     // during a replacement, memory holds only one of the two versions
-    if let Some(VersionReplacement { generation, replaced, replicas }) = &record.replacement {
+    if let Some(VersionReplacement { generation, replaced, replicas, .. }) = &record.replacement {
         let has_switched = replicas.iter().any(|name| name == replica);
         wanted.remove(if has_switched { replaced } else { generation });
     }

@@ -7,6 +7,7 @@
 //! | `leader` | the state machine of a replica's leader for one epoch, as pure functions |
 //! | `worker` | the owner of some ranks of a replica: claims, epochs, streams, drain |
 //! | `host` | the process: holds the versions of its models, each with a worker |
+//! | `readiness` | the rule for when the process is ready |
 //! | `known_answers`, `fault` | scores that a replica must reproduce, and the findings that stop it |
 //! | `metrics` | Prometheus metrics |
 //! | `convert` | conversion between the inner protocol and the types of this crate |
@@ -20,12 +21,14 @@ pub mod leader;
 mod metrics;
 pub mod plan;
 mod ranks;
+mod readiness;
 mod worker;
 
 pub use self::error::Error;
 pub use self::fault::Fault;
-pub use self::host::{Host, OpenVersion, VersionStates};
+pub use self::host::{Host, HostOptions, HostedModel, VersionFiles, find_content, read_record};
 pub use self::known_answers::KnownAnswer;
 pub use self::metrics::METRICS;
 pub use self::ranks::{Ranks, RanksOptions, StepCallback};
-pub use self::worker::{DEFAULT_PROBE_TOKENS, Patience, StepCounters, Worker, WorkerOptions};
+pub use self::readiness::VersionStates;
+pub use self::worker::{DEFAULT_PROBE_TOKENS, OpenedFiles, Patience, StepCounters, Worker, WorkerOptions};

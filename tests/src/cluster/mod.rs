@@ -3,6 +3,8 @@
 
 mod bad_input;
 mod check;
+mod commands;
+mod content;
 mod deadlines;
 #[cfg(target_os = "linux")]
 mod documented;

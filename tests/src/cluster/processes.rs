@@ -32,6 +32,8 @@ pub(crate) struct ServiceProcess {
     variables: Vec<(&'static str, String)>,
     child: Option<Child>,
     folder: PathBuf,
+    /// The working directory; None for that of the test.
+    directory: Option<PathBuf>,
     starts: usize,
 }
 
@@ -96,13 +98,25 @@ impl ServiceProcess {
         variables: &[(&'static str, &str)],
         folder: &Path,
     ) -> Self {
+        let mut process = Self::new(name, line, variables, folder);
+        process.restart();
+        process
+    }
+
+    /// Starts the binary with the folder as its working directory, as if it had a machine of its own.
+    pub(crate) fn start_in(name: &str, line: &str, folder: &Path) -> Self {
+        let mut process = Self::new(name, line, &[], folder);
+        process.directory = Some(folder.to_owned());
+        process.restart();
+        process
+    }
+
+    fn new(name: &str, line: &str, variables: &[(&'static str, &str)], folder: &Path) -> Self {
         let name = name.to_owned();
         let folder = folder.to_owned();
         let arguments = line.split_whitespace().map(str::to_owned).collect();
         let variables = variables.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
-        let mut process = Self { name, arguments, variables, child: None, folder, starts: 0 };
-        process.restart();
-        process
+        Self { name, arguments, variables, child: None, folder, directory: None, starts: 0 }
     }
 
     /// Waits until the process has ended, and starts it again.
@@ -115,6 +129,9 @@ impl ServiceProcess {
         let program = previous_binary().filter(|_| self.starts == 1);
         let mut command = command_with_binary(program.as_deref().unwrap_or(binary()), &arguments);
         command.envs(self.variables.iter().cloned()).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+        if let Some(directory) = &self.directory {
+            command.current_dir(directory);
+        }
         self.child = Some(command.spawn().unwrap());
     }
 

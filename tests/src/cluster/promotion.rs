@@ -218,9 +218,15 @@ async fn a_fault_in_any_phase_of_a_change_costs_no_answer() {
 
     // a gateway hangs during the rollback, and follows it afterwards
     rig.cluster.gateways[1].signal("STOP");
-    let rolled_back = rig.models(0, "rollback").await;
+    let resumed = async {
+        let start = Instant::now();
+        while !rig.models(0, "list").await.stdout.contains("rollback 1") {
+            assert!(start.elapsed() < PROGRESS_TIMEOUT, "the rollback was not made");
+        }
+        rig.cluster.gateways[1].signal("CONT");
+    };
+    let (rolled_back, ()) = tokio::join!(rig.models(0, "rollback"), resumed);
     assert_eq!(rolled_back.stdout, "generation 1 is served again\n", "{}", rolled_back.stderr);
-    rig.cluster.gateways[1].signal("CONT");
     rig.cluster.wait_until_complete(PROGRESS_TIMEOUT).await;
     rig.wait_for_scores().await;
 

@@ -214,7 +214,7 @@ fn is_not_finite(failure: &ScoringFailure) -> bool {
 /// A replica that declines a piece is shutting down. If a score is not finite although all ranks agree, the weights are
 /// the likely cause.
 fn counts_against_replica(failure: &ScoringFailure) -> bool {
-    *failure != ScoringFailure::Unavailable && !is_not_finite(failure)
+    !matches!(failure, ScoringFailure::Unavailable | ScoringFailure::RolledBack) && !is_not_finite(failure)
 }
 
 /// Adds up the partial results in a replica's reply to a score. The conversation was computed with this `adapter`, and
@@ -229,6 +229,7 @@ fn add_up_reply(
         Reply::Computed { ranks, partials, tokens, reads } => (ranks, partials, tokens, reads),
         Reply::Failed(problem) => return Err(ScoringFailure::Replica(problem)),
         Reply::Declined => return Err(ScoringFailure::Unavailable),
+        Reply::RolledBack => return Err(ScoringFailure::RolledBack),
     };
     if partial_reads.len() != positions {
         let returned = partial_reads.len();

@@ -116,7 +116,8 @@ impl Core {
         let link = self.membership.link_to(replica)?;
         let announcement = self.fleet.announcement(replica)?;
 
-        let (request, piece) = self.ledger.assign(now, id, announcement, needs.urgent)?;
+        let (request, mut piece) = self.ledger.assign(now, id, announcement, needs.urgent)?;
+        piece.is_for_served &= self.fleet.served() == Some(&announcement.version);
         self.fleet.record_sent(now, replica, needs);
         Some(CoreAction::Send { link, request, piece })
     }

@@ -40,6 +40,11 @@ async fn readiness_toggles_while_liveness_stays_serving() {
         reasons,
         [Some("starting"), None, Some("not ready"), None, Some("draining")].map(|r| r.map(str::to_owned))
     );
+
+    health.set_queueing().await;
+    assert_eq!(health.unready().await, None);
+    assert_eq!(check(&channel, "readiness").await.unwrap(), Serving);
+    assert_eq!(check(&channel, "").await.unwrap(), NotServing);
     assert_eq!(check(&channel, "else").await.unwrap_err().code(), Code::NotFound);
 }
 

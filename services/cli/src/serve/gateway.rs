@@ -2,17 +2,22 @@
 
 use std::process::ExitCode;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use gateway::{Gateway, Observer};
+use gateway::{Gateway, Observer, Readiness};
 use runtime::net::Listener;
 use runtime::server::Server;
 use runtime::{Ended, Health, Shutdown, http};
+use tokio::time::timeout;
 use tonic::service::Routes;
 
 use super::ServiceProcess;
 use super::args;
 use crate::settings::{GatewaySettings, Settings as _};
+
+/// Interval at which the readiness is checked while no replica starts or stops to accept work.
+const READINESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the command.
 pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
@@ -55,7 +60,7 @@ pub(crate) fn load_settings(args: &args::Gateway, log: Option<&str>) -> Result<G
 
 /// Reports the readiness, and logs the address and the routes.
 pub(super) async fn announce(gateway: &Gateway, listener: &Listener, health: &Health) {
-    set_readiness(health, gateway.observer().is_ready()).await;
+    set_readiness(health, &gateway.observer().readiness().await).await;
     tracing::info!(address = listener.address(), "the gateway serves");
     for dialect in gateway.dialects() {
         tracing::info!("{dialect}");
@@ -78,22 +83,26 @@ pub(super) async fn serve(
     served.context("the gateway stopped")
 }
 
-/// Updates the readiness: true while a replica accepts work and no shutdown has begun.
+/// Updates the readiness until the shutdown begins.
 async fn track_readiness(observer: Observer, health: Health, shutdown: Shutdown) {
     loop {
-        let is_ready = observer.is_ready();
-        set_readiness(&health, is_ready).await;
+        let readiness = observer.readiness().await;
+        set_readiness(&health, &readiness).await;
         tokio::select! {
-            () = observer.until(!is_ready) => {}
+            _ = timeout(READINESS_INTERVAL, observer.until(readiness != Readiness::Scoring)) => {}
             () = shutdown.begun() => return health.set_unready("draining").await,
         }
     }
 }
 
-async fn set_readiness(health: &Health, is_ready: bool) {
-    if is_ready {
-        health.set_ready(true).await;
-    } else {
-        health.set_unready("no replica is ready").await;
+async fn set_readiness(health: &Health, readiness: &Readiness) {
+    match readiness {
+        Readiness::Scoring => health.set_ready(true).await,
+        Readiness::Queueing => health.set_queueing().await,
+        // A gateway stays ready when its replicas die. A new one that cannot reach them must not replace one that can.
+        Readiness::Connecting if health.unready().await.is_none() => health.set_queueing().await,
+        Readiness::Connecting => health.set_unready("no replica is ready: connecting to them").await,
+        Readiness::Refused(reason) => health.set_unready(&format!("no replica is ready: {reason}")).await,
+        Readiness::Starting => health.set_unready("waiting for the registry").await,
     }
 }

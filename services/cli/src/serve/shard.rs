@@ -4,7 +4,6 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use engine::memory;
-use proto::shard::v1::RankState;
 use runtime::Health;
 use runtime::axum::Router;
 use shard::{Host, VersionStates};
@@ -21,13 +20,20 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
     let process = ServiceProcess::start("assay-shard", &settings.telemetry)?;
 
     process.run(async |process| {
-        let hub = args.hub.options();
-        let models = settings.per_model().iter().map(|model| model.open(&hub)).collect::<Result<Vec<_>>>()?;
-        memory::check_models_fit(models.iter().map(|(options, _)| options))?;
+        let per_model = settings.per_model();
+        let replicas = per_model.iter().map(ShardSettings::replica_spec).collect::<Result<Vec<_>>>()?;
 
         let network = settings.tls.network()?;
         super::warn_of_exposures(settings.registry.exposure().into_iter().chain(settings.exposure()));
         let registry = settings.registry.connect().await?;
+
+        let hub = args.hub.options();
+        let mut models = Vec::new();
+        for (model, replica) in per_model.iter().zip(&replicas) {
+            let record = shard::read_record(&registry, &replica.model).await;
+            models.push(engine::host_in_cluster(&model.spec(), &hub, replica, &record)?);
+        }
+        memory::check_models_fit(models.iter().filter_map(|model| model.configured.as_ref()))?;
 
         let listener = network.listen(&settings.listen).await;
         let listener = listener.with_context(|| format!("cannot listen on {}", settings.listen))?;
@@ -59,25 +65,13 @@ pub(crate) fn load_settings(args: &args::Shard, log: Option<&str>) -> Result<Sha
     Ok(settings)
 }
 
-/// Updates the readiness: true while a version of each model takes part in an epoch.
+/// Updates the readiness: true while the served version of each model takes part in an epoch.
 async fn track_readiness(mut states: watch::Receiver<VersionStates>, health: Health) {
     loop {
-        let current = states.borrow_and_update().clone();
-        let any_is = |state| current.values().any(|other| *other == state);
-        let serves = |model| {
-            current.iter().any(|((other_model, _), state)| other_model == model && *state == RankState::Serving)
-        };
-
-        if !current.is_empty() && current.keys().all(|(model, _)| serves(model)) {
-            health.set_ready(true).await;
-        } else if any_is(RankState::Draining) {
-            health.set_unready("draining").await;
-        } else if any_is(RankState::Ready) {
-            health.set_unready("waiting for the other ranks").await;
-        } else if any_is(RankState::Loading) {
-            health.set_unready("loading the weights").await;
-        } else {
-            health.set_unready("no weights are loaded").await;
+        let reason = states.borrow_and_update().unready_reason();
+        match reason {
+            None => health.set_ready(true).await,
+            Some(reason) => health.set_unready(&reason).await,
         }
 
         if states.changed().await.is_err() {

@@ -74,7 +74,13 @@ pub(super) fn decode_rejections(rejections: wire::Rejections) -> Vec<ReplicaAnsw
     let answer = |rejection: wire::Rejection| ReplicaAnswer {
         tag: rejection.tag(),
         conversation: rejection.conversation as usize,
-        reply: if rejection.problem.is_empty() { Reply::Declined } else { Reply::Failed(rejection.problem) },
+        reply: if rejection.is_rolled_back {
+            Reply::RolledBack
+        } else if rejection.problem.is_empty() {
+            Reply::Declined
+        } else {
+            Reply::Failed(rejection.problem)
+        },
     };
     rejections.rejections.into_iter().map(answer).collect()
 }

@@ -349,6 +349,7 @@ fn rejections(pieces: &[wire::Piece], problem: &str) -> ResponseMessage {
         attempt: piece.attempt,
         conversation: tail.conversation,
         problem: problem.to_owned(),
+        is_rolled_back: false,
     };
     let rejections = tails(pieces).map(|(piece, tail)| rejection(piece, tail)).collect();
     ResponseMessage::Rejections(wire::Rejections { rejections })

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::cluster::*;
 use super::fake::{ReplicaBehavior, score};
-use crate::{Gateway, ServiceOptions};
+use crate::{Gateway, Readiness, ServiceOptions};
 
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 const LONG_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,6 +67,7 @@ async fn calls_without_a_ready_replica_fail_with_the_reason() {
     let (status, reason) = cluster.score_failure(SHORT_TIMEOUT).await;
     assert_eq!(status, Status::Unavailable);
     assert!(reason.ends_with("no replica of the model is registered"), "{reason}");
+    assert_eq!(cluster.observer.readiness().await, Readiness::Queueing);
 
     let mut fakes = Vec::new();
     for name in ["a", "b"] {
@@ -79,6 +80,7 @@ async fn calls_without_a_ready_replica_fail_with_the_reason() {
     cluster.until_reason("a", "refuses this gateway: another tokenizer").await;
     cluster.until_reason("b", "refuses this gateway: another tokenizer").await;
     assert!(!cluster.observer.is_ready());
+    assert!(matches!(cluster.observer.readiness().await, Readiness::Refused(_)));
 
     let (status, reason) = cluster.score_failure(SHORT_TIMEOUT).await;
     assert_eq!(status, Status::Unavailable);

@@ -180,6 +180,43 @@ async fn only_keys_that_may_manage_models_change_versions() {
 }
 
 #[tokio::test]
+async fn a_change_without_permission_is_in_the_audit_log() {
+    let (mut options, keys, folder) = options_with_keys(&[("lab", "")]);
+    let audit = folder.path().join("audit.jsonl");
+    options.keys.audit = Some(audit.clone());
+    let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;
+    let mut versions = VersionServiceClient::new(cluster.channel.clone());
+
+    // the status page lists the versions with any key, which is no attempt to change them
+    versions.list_versions(with_key(v1::ListVersionsRequest::default(), &keys[0])).await.unwrap_err();
+    let refused = versions.change_versions(with_key(change(VersionAction::Promote, 4), &keys[0])).await.unwrap_err();
+
+    let read_log = || std::fs::read_to_string(&audit).unwrap();
+    until(|| read_log().ends_with('\n')).await;
+    let line: serde_json::Value = serde_json::from_str(&read_log()).unwrap();
+    assert_eq!([&line["tenant"], &line["refused"], &line["reason"]], ["lab", "promote", refused.message()]);
+    assert!(line["key"].is_string() && line["change"].is_null(), "{line}");
+}
+
+#[tokio::test]
+async fn only_keys_that_manage_a_model_see_its_other_weights_in_the_status() {
+    let (options, keys, _folder) = options_with_keys(&[
+        ("lab", "sees_all = true"),
+        ("stranger", "manages_models = true\nmodels = [\"other\"]"),
+        ("operator", "manages_models = true"),
+    ]);
+    let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;
+    let _new = start_standby(&cluster).await;
+    let mut client = v1::status_service_client::StatusServiceClient::new(cluster.channel.clone());
+
+    for (key, may_see) in keys.iter().zip([false, false, true]) {
+        let status = client.get_status(with_key(v1::GetStatusRequest {}, key)).await.unwrap().into_inner();
+        let standby = status.replicas.iter().find(|replica| replica.name == "c").unwrap();
+        assert_eq!(standby.reason.is_empty(), !may_see, "{standby:?}");
+    }
+}
+
+#[tokio::test]
 async fn web_pages_cannot_change_versions_without_a_key() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     for (origin, expected) in [(Some("https://other.example"), 403), (None, 200)] {
@@ -188,4 +225,31 @@ async fn web_pages_cannot_change_versions_without_a_key() {
         let response = cluster.router.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
         assert_eq!(response.status().as_u16(), expected, "{origin:?}");
     }
+}
+
+#[tokio::test]
+async fn a_promotion_waits_for_a_link_that_was_lost() {
+    let (cluster, _fakes) = TestCluster::start(&["a"]).await;
+    let new = start_standby(&cluster).await;
+    let mut versions = VersionServiceClient::new(cluster.channel.clone());
+
+    // the gateway dials again only after a pause
+    new.disconnect();
+    assert_eq!(versions.change_versions(change(VersionAction::Promote, 4)).await.unwrap().into_inner().generation, 4);
+}
+
+#[tokio::test]
+async fn a_wait_for_sleep_ends_when_the_model_is_woken() {
+    // the fake replica never frees its weights
+    let (cluster, _fakes) = TestCluster::start(&["a"]).await;
+    let mut versions = VersionServiceClient::new(cluster.channel.clone());
+
+    let sleep = cluster.router.clone().oneshot(Request::post("/sleep").body(Body::empty()).unwrap());
+    let wake = async {
+        let request = v1::ListVersionsRequest::default;
+        while !versions.list_versions(request()).await.unwrap().into_inner().versions.unwrap().asleep {}
+        versions.change_versions(change(VersionAction::Wake, 0)).await.unwrap();
+    };
+    let (response, ()) = tokio::join!(sleep, wake);
+    assert_eq!(response.unwrap().status().as_u16(), 503);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::shard::v1::{ModelChange, ModelRecord, VersionReplacement, WeightsSource};
+use proto::shard::v1::{ModelChange, ModelRecord, VersionReplacement, WeightsContent, WeightsSource};
 use proto::v1;
 
 use super::observed::{Observed, ObservedVersion, replacement_states};
@@ -15,7 +15,7 @@ pub(super) fn describe_versions(record: &ModelRecord, observed: &Observed) -> v1
             v1::ModelVersion { source: model.clone(), adapter: adapter.clone(), ..v1::ModelVersion::default() };
         versions.insert(*generation, version);
     }
-    for (generation, ObservedVersion { fingerprint, replicas, ready, problems }) in &observed.versions {
+    for (generation, ObservedVersion { fingerprint, replicas, ready, problems, .. }) in &observed.versions {
         let version = versions.entry(*generation).or_default();
         version.fingerprint.clone_from(fingerprint);
         version.replicas = *replicas;
@@ -23,7 +23,14 @@ pub(super) fn describe_versions(record: &ModelRecord, observed: &Observed) -> v1
         version.problems.clone_from(problems);
     }
     for (generation, version) in &mut versions {
+        let is_in_record = record.versions.iter().any(|source| source.generation == *generation);
+        let is_loaded_later = observed.versions.get(generation).is_some_and(|version| version.is_loaded_later);
+        version.is_unloading = !is_in_record && (is_loaded_later || record.unloaded.contains(generation));
         version.generation = *generation;
+        if let Some(content) = only_content(record, *generation) {
+            version.digest.clone_from(&content.digest);
+            version.commit.clone_from(&content.commit);
+        }
         version.is_served = observed.served == Some(*generation) && version.replicas_ready > 0;
     }
 
@@ -33,6 +40,7 @@ pub(super) fn describe_versions(record: &ModelRecord, observed: &Observed) -> v1
         change: change.change.clone(),
         action: change.action,
         generation: change.generation,
+        is_failure: change.is_failure,
     };
     v1::ModelVersions {
         model: record.model.clone(),
@@ -40,15 +48,25 @@ pub(super) fn describe_versions(record: &ModelRecord, observed: &Observed) -> v1
         promoted: record.promoted,
         previous: record.previous,
         asleep: record.asleep,
+        unloaded: record.unloaded.clone(),
+        fallback: record.fallback.as_ref().map_or(0, |fallback| fallback.generation),
+        lagging_gateways: Vec::new(),
+        checks_expect: true,
         changes: record.changes.iter().map(describe_change).collect(),
         replacement: record.replacement.as_ref().map(|replacement| describe_replacement(replacement, observed)),
     }
 }
 
+/// Returns the content of a generation; None if it is not known, or if settings have used the number for different files.
+fn only_content(record: &ModelRecord, generation: u64) -> Option<&WeightsContent> {
+    let mut contents = record.contents.iter().filter(|content| content.generation == generation);
+    contents.next().filter(|first| contents.all(|other| other.digest == first.digest))
+}
+
 /// Describes a replacement to clients.
 pub(super) fn describe_replacement(replacement: &VersionReplacement, observed: &Observed) -> v1::ReplacementProgress {
-    let VersionReplacement { generation, replaced, ref replicas } = *replacement;
-    let states = replacement_states(replacement, observed);
+    let VersionReplacement { generation, replaced, ref replicas, .. } = *replacement;
+    let states = replacement_states(generation, replaced, observed);
     let (ready, changing) =
         replicas.iter().cloned().partition(|name| states.get(name).is_some_and(|state| state.has_new));
     let waiting = states.into_keys().filter(|name| !replicas.contains(name)).collect();

@@ -3,11 +3,14 @@
 //! compare-and-swap, so all gateways see the same changes in the same order.
 
 mod comparing;
+mod content;
 mod describe;
 mod differences;
+mod gateways;
 mod observed;
 mod record;
 mod replacing;
+mod sleeping;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,7 +25,7 @@ use proto::v1::{self, ProblemCode as Code, VersionAction};
 use runtime::axum::http::HeaderMap;
 use runtime::axum::http::header::ORIGIN;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
@@ -45,11 +48,13 @@ pub(crate) struct Versions {
 
 /// Maximum number of attempts while others change the same record.
 const MAX_WRITE_ATTEMPTS: usize = 10;
-/// Time limit for this gateway to follow a promotion.
+/// Time limit for this gateway to connect again to the replicas of a version that is to be promoted.
+const LINK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for gateways to follow a promotion.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a running comparison is reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which replicas are checked that free or load their weights.
+/// Interval at which replicas are checked that are waited for.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 // === impl Versions ===
@@ -71,14 +76,15 @@ impl Versions {
         Ok(describe_versions(&record, &observe(&model).await))
     }
 
-    /// Makes a change, and waits until this gateway follows a promotion.
+    /// Makes a change, and waits until gateways follow a promotion.
     pub(crate) async fn change(
         &self,
         headers: &HeaderMap,
         request: v1::ChangeVersionsRequest,
     ) -> Result<v1::ChangeVersionsResponse, Problem> {
-        let (account, model) = self.authorize(headers, &request.model)?;
+        let (account, model) = self.authorize_change(headers, &request)?;
         let action = request.action();
+        let expected = request.expect;
         let generation = request.generation;
         let source = WeightsSource { generation, model: request.source, adapter: request.adapter };
         let change = RecordChange { action, generation, source, replaces: request.replace };
@@ -87,7 +93,18 @@ impl Versions {
         for _ in 0..MAX_WRITE_ATTEMPTS {
             let (revision, mut record) = self.read_record(&model).await?;
             let refused = |reason| Problem::new(Code::BadRequest, reason);
-            let generation = change.apply(&mut record, &observe(&model).await).map_err(refused)?;
+            let observed = observe_linked(&model, change.promoted_generation(&record)).await?;
+            change.check_expected(expected, &record, &observed).map_err(refused)?;
+
+            let before = record.clone();
+            let generation = change.apply(&mut record, &observed).map_err(refused)?;
+            if action == VersionAction::Load {
+                content::expect_digest(&mut record, generation, &request.digest).map_err(refused)?;
+            }
+            if record == before {
+                let versions = Some(self.describe_when_followed(&model, &record, &change).await);
+                return Ok(v1::ChangeVersionsResponse { versions, generation, is_unchanged: true });
+            }
             let text = change.describe(generation);
 
             let entry = ModelChange {
@@ -96,53 +113,52 @@ impl Versions {
                 change: text.clone(),
                 action: action.into(),
                 generation,
+                is_failure: false,
             };
             record::add_to_history(&mut record, entry);
 
             if self.write_record(revision, &record).await? {
                 tracing::info!(model = model.base, change = text, "the versions were changed");
                 self.scoring.accounts.record_change(&account, &model.base, &text);
-                wait_for_promotion(&model, &record).await;
-                let versions = Some(describe_versions(&record, &observe(&model).await));
-                return Ok(v1::ChangeVersionsResponse { versions, generation });
+                let versions = Some(self.describe_when_followed(&model, &record, &change).await);
+                return Ok(v1::ChangeVersionsResponse { versions, generation, is_unchanged: false });
             }
         }
         Err(Problem::new(Code::Unavailable, "the versions of this model keep being changed concurrently: try again"))
     }
 
-    /// Lets the replicas of all models free or load their weights, and waits until they have.
-    pub(crate) async fn sleep(&self, headers: &HeaderMap, asleep: bool) -> Result<(), Problem> {
-        let action = if asleep { VersionAction::Sleep } else { VersionAction::Wake };
-        for model in self.scoring.bases() {
-            let request =
-                v1::ChangeVersionsRequest { model: model.name.clone(), action: action.into(), ..Default::default() };
-            self.change(headers, request).await?;
-        }
-
-        for model in self.scoring.bases() {
-            if asleep {
-                while !observe(model).await.is_empty() {
-                    sleep(POLL_INTERVAL).await;
-                }
-            } else {
-                while model.runner.serving().ready == 0 {
-                    sleep(POLL_INTERVAL).await;
-                }
+    /// Waits until gateways follow a change, and describes the versions.
+    async fn describe_when_followed(
+        &self,
+        model: &Model,
+        record: &ModelRecord,
+        change: &RecordChange,
+    ) -> v1::ModelVersions {
+        let deadline = Instant::now() + PROMOTION_TIMEOUT;
+        let others = async {
+            match change.promoted_generation(record) {
+                Some(generation) => self.wait_for_gateways(&model.base, generation, deadline).await,
+                None => Vec::new(),
             }
-        }
-        Ok(())
+        };
+        let ((), lagging_gateways) = tokio::join!(wait_for_promotion(model, record, deadline), others);
+        v1::ModelVersions { lagging_gateways, ..describe_versions(record, &observe(model).await) }
     }
 
-    /// Returns true if the replicas of a model hold no weights until they are woken.
-    pub(crate) async fn is_asleep(&self, headers: &HeaderMap) -> Result<bool, Problem> {
-        self.scoring.accounts.identify(headers)?;
-        for model in self.scoring.bases() {
-            let (_, record) = self.read_record(model).await?;
-            if record.asleep {
-                return Ok(true);
+    /// Like [`Self::authorize`], but records a missing permission in the audit log.
+    fn authorize_change(
+        &self,
+        headers: &HeaderMap,
+        request: &v1::ChangeVersionsRequest,
+    ) -> Result<(Account, Arc<Model>), Problem> {
+        self.authorize(headers, &request.model).inspect_err(|problem| {
+            if problem.code == Code::Forbidden
+                && let Ok(model) = self.scoring.model(&request.model)
+            {
+                let action = record::action_name(request.action());
+                self.scoring.accounts.record_refusal(headers, &model.base, &action, &problem.message);
             }
-        }
-        Ok(false)
+        })
     }
 
     /// Returns the caller's account and the model, or an error if the caller may not change its versions.
@@ -208,6 +224,15 @@ impl VersionService for Versions {
         Ok(Response::new(v1::ListVersionsResponse { versions }))
     }
 
+    async fn inspect_weights(
+        &self,
+        request: Request<v1::InspectWeightsRequest>,
+    ) -> Result<Response<v1::InspectWeightsResponse>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        let inspected = self.inspect(metadata.as_ref(), request);
+        Ok(Response::new(self.scoring.call("InspectWeights", inspected).await?))
+    }
+
     async fn change_versions(
         &self,
         request: Request<v1::ChangeVersionsRequest>,
@@ -249,13 +274,31 @@ async fn observe(model: &Model) -> Observed {
     Observed::new(served, replicas.iter().filter(|replica| replica.model == model.base))
 }
 
-/// Waits until this gateway serves the promoted version, or for at most [`PROMOTION_TIMEOUT`].
-async fn wait_for_promotion(model: &Model, record: &ModelRecord) {
+/// Returns the view once this gateway has a link to the generation that is to be promoted, if replicas serve it. A
+/// gateway that was paused has lost its links for a moment.
+async fn observe_linked(model: &Model, generation: Option<u64>) -> Result<Observed, Problem> {
+    let deadline = Instant::now() + LINK_TIMEOUT;
+    loop {
+        let observed = observe(model).await;
+        let version = generation.and_then(|generation| observed.versions.get(&generation));
+        if !version.is_some_and(|version| version.ready == 0 && version.lacks_link) {
+            return Ok(observed);
+        }
+        if Instant::now() >= deadline {
+            let message = "this gateway cannot reach the replicas of that generation: try again, or at another gateway";
+            return Err(Problem::new(Code::Unavailable, message));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until this gateway serves the promoted version, or until the deadline.
+async fn wait_for_promotion(model: &Model, record: &ModelRecord, deadline: Instant) {
     let mut serving = model.runner.watcher().changes();
     let is_promoted = |generation| record.promoted == 0 || record.promoted == generation;
     let followed =
         serving.wait_for(|serving| serving.version.as_ref().is_none_or(|version| is_promoted(version.generation)));
-    if timeout(PROMOTION_TIMEOUT, followed).await.is_err() {
+    if timeout_at(deadline, followed).await.is_err() {
         tracing::warn!(model = model.base, "this gateway has not applied the promotion yet");
     }
 }

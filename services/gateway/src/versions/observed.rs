@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dispatch::{ReplacementState, ReplicaRole, ReplicaView};
-use proto::shard::v1::VersionReplacement;
+use dispatch::{FileCheck, ReplacementState, ReplicaRole, ReplicaView};
 
 /// A gateway's view of the versions that replicas hold.
 #[derive(Debug, Clone, Default)]
@@ -23,6 +22,7 @@ pub(super) struct HeldVersion {
     pub(super) is_ready: bool,
     /// The reason why it cannot be loaded or served.
     pub(super) problem: Option<String>,
+    pub(super) check: FileCheck,
 }
 
 /// A version that replicas hold or load.
@@ -33,6 +33,10 @@ pub(super) struct ObservedVersion {
     pub(super) replicas: u32,
     /// Number of those that accept work.
     pub(super) ready: u32,
+    /// True if a replica is registered as serving it, but this gateway has no link to it now.
+    pub(super) lacks_link: bool,
+    /// True if no replica has it from its settings.
+    pub(super) is_loaded_later: bool,
     pub(super) problems: Vec<String>,
 }
 
@@ -50,6 +54,9 @@ impl Observed {
             let is_ready = matches!(replica.role, ReplicaRole::Ready | ReplicaRole::Standby);
 
             let version = versions.entry(generation).or_default();
+            let is_loaded_later = replica.name != first_rank.configured_replica;
+            version.is_loaded_later = is_loaded_later && (version.replicas == 0 || version.is_loaded_later);
+            version.lacks_link |= matches!(replica.role, ReplicaRole::Dialing | ReplicaRole::Lost(_));
             version.replicas += 1;
             version.ready += u32::from(is_ready);
             if version.fingerprint.is_empty() {
@@ -64,7 +71,7 @@ impl Observed {
             let problems: Vec<_> = problems.chain(refusal).cloned().collect();
             version.problems.extend(problems.iter().map(|problem| format!("{}: {problem}", replica.name)));
 
-            let held = HeldVersion { is_ready, problem: problems.into_iter().next() };
+            let held = HeldVersion { is_ready, problem: problems.into_iter().next(), check: file_check(replica) };
             by_replica.entry(first_rank.configured_replica.clone()).or_default().insert(generation, held);
         }
         Self { served, versions, replicas: by_replica }
@@ -80,16 +87,27 @@ impl Observed {
     }
 }
 
-/// Returns the state of each replica in a replacement.
+/// Returns how far a replica has read the files of its version. A rank has a fingerprint once it has.
+fn file_check(replica: &ReplicaView) -> FileCheck {
+    if replica.ranks.values().any(|rank| rank.version.fingerprint.is_empty()) {
+        FileCheck::Running
+    } else if replica.ranks.len() == replica.world_size as usize {
+        FileCheck::Passed
+    } else {
+        FileCheck::Silent
+    }
+}
+
+/// Returns the state of each replica while `generation` replaces `replaced`.
 pub(super) fn replacement_states(
-    replacement: &VersionReplacement,
+    generation: u64,
+    replaced: u64,
     observed: &Observed,
 ) -> BTreeMap<String, ReplacementState> {
-    let VersionReplacement { generation, replaced, .. } = replacement;
     let state = |(name, versions): (&String, &BTreeMap<u64, HeldVersion>)| {
-        let is_ready = |generation| versions.get(generation).is_some_and(|held| held.is_ready);
-        let problem = versions.get(generation).and_then(|held| held.problem.clone());
-        (name.clone(), ReplacementState { has_old: is_ready(replaced), has_new: is_ready(generation), problem })
+        let has_old = versions.get(&replaced).is_some_and(|held| held.is_ready);
+        let HeldVersion { is_ready, problem, check } = versions.get(&generation).cloned().unwrap_or_default();
+        (name.clone(), ReplacementState { has_old, has_new: is_ready, problem, check })
     };
     observed.replicas.iter().map(state).collect()
 }

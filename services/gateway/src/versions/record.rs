@@ -19,9 +19,14 @@ pub(super) struct RecordChange {
 /// Maximum number of versions that a record holds.
 const MAX_VERSIONS: usize = 16;
 /// Maximum length of a source in bytes.
-const MAX_SOURCE_BYTES: usize = 512;
+pub(super) const MAX_SOURCE_BYTES: usize = 512;
 /// Number of changes that a record remembers.
 const MAX_HISTORY_ENTRIES: usize = 20;
+
+/// Returns the name of an action in logs, such as `promote`.
+pub(super) fn action_name(action: VersionAction) -> String {
+    action.as_str_name().trim_start_matches("VERSION_ACTION_").to_lowercase()
+}
 
 // === impl RecordChange ===
 
@@ -48,10 +53,7 @@ impl RecordChange {
                 generation
             }
             VersionAction::Promote => promote(record, observed, self.generation)?,
-            VersionAction::Rollback => match record.previous {
-                0 => return Err("there is no earlier version to roll back to".to_owned()),
-                previous => promote(record, observed, previous)?,
-            },
+            VersionAction::Rollback => roll_back(record, observed)?,
             VersionAction::Unload => self.unload(record, observed)?,
             VersionAction::Sleep => {
                 // the same weights are served after waking up
@@ -60,8 +62,8 @@ impl RecordChange {
                 record.promoted
             }
             VersionAction::Wake => {
-                record.asleep = false;
-                record.promoted
+                wake(record);
+                served_generation(record, observed).unwrap_or_default()
             }
         };
 
@@ -69,9 +71,36 @@ impl RecordChange {
         Ok(generation)
     }
 
+    /// Returns the generation that the change lets gateways serve at once; None for other changes.
+    pub(super) fn promoted_generation(&self, record: &ModelRecord) -> Option<u64> {
+        match self.action {
+            VersionAction::Promote => Some(self.generation),
+            VersionAction::Rollback => Some(record.previous),
+            _ => None,
+        }
+    }
+
+    /// Checks that the generation is served that the caller expects; 0 stands for any.
+    pub(super) fn check_expected(
+        &self,
+        expected: u64,
+        record: &ModelRecord,
+        observed: &Observed,
+    ) -> Result<(), String> {
+        let served = served_generation(record, observed);
+        // a command that is repeated finds its own result
+        let is_repeated = served.is_some() && served == self.promoted_generation(record);
+        if expected == 0 || served == Some(expected) || is_repeated {
+            return Ok(());
+        }
+
+        let served = served.map_or("none".to_owned(), |generation| format!("generation {generation}"));
+        Err(format!("expected generation {expected}, but {served} is served: `assay models list` shows the changes"))
+    }
+
     /// Returns the change in words.
     pub(super) fn describe(&self, generation: u64) -> String {
-        let name = self.action.as_str_name().trim_start_matches("VERSION_ACTION_").to_lowercase();
+        let name = action_name(self.action);
         match self.action {
             VersionAction::Sleep | VersionAction::Wake => name,
             VersionAction::Load if self.replaces => format!("load {generation} instead of the served version"),
@@ -97,8 +126,8 @@ impl RecordChange {
         }
 
         // without this, the new version would be served as soon as it has more replicas
-        record.promoted =
-            served_generation(record, observed).ok_or("no version is served yet: wait until a replica is ready")?;
+        let served = served_generation(record, observed).or_else(|| generation_with_other_files(record, observed));
+        record.promoted = served.ok_or("no version is served yet: wait until a replica is ready")?;
         let generation = match self.generation {
             0 => 1 + latest_generation(record, observed),
             generation => generation,
@@ -127,11 +156,13 @@ impl RecordChange {
             return Err(format!("generation {generation} is served: promote another one first"));
         }
         let is_loaded = record.versions.iter().any(|version| version.generation == generation);
-        if !is_loaded && !observed.versions.contains_key(&generation) {
+        let is_of_settings = observed.versions.get(&generation).is_some_and(|version| !version.is_loaded_later);
+        let is_replacing = record.replacement.as_ref().is_some_and(|replacement| replacement.generation == generation);
+        if is_loaded || is_of_settings || is_replacing {
+            remove_version(record, generation);
+        } else if generation > latest_generation(record, observed) {
             return Err(format!("no replica has generation {generation}"));
         }
-
-        remove_version(record, generation);
         Ok(generation)
     }
 }
@@ -141,21 +172,61 @@ fn served_generation(record: &ModelRecord, observed: &Observed) -> Option<u64> {
     if record.promoted == 0 { observed.served } else { Some(record.promoted) }
 }
 
-/// Lets gateways serve a generation that a replica has loaded.
+/// Lets gateways serve a generation that a replica has loaded, and remembers the served one for a rollback.
 fn promote(record: &mut ModelRecord, observed: &Observed, generation: u64) -> Result<u64, String> {
+    check_ready(observed, generation)?;
+    let served = served_generation(record, observed).unwrap_or_default();
+    if served != generation {
+        record.previous = served;
+    }
+    // with `min_generation`, clients can protect themselves from a lower generation, but not from a higher one
+    if served > generation {
+        record.rolled_back.push(served);
+    }
+    serve(record, generation);
+    Ok(generation)
+}
+
+/// Lets gateways serve the generation before the last promotion. That stays the same, so a second rollback changes
+/// nothing.
+fn roll_back(record: &mut ModelRecord, observed: &Observed) -> Result<u64, String> {
+    let generation = record.previous;
+    if generation == 0 {
+        return Err("there is no earlier version to roll back to".to_owned());
+    }
+
+    check_ready(observed, generation)?;
+    if record.promoted != generation {
+        record.rolled_back.push(record.promoted);
+    }
+    serve(record, generation);
+    Ok(generation)
+}
+
+fn serve(record: &mut ModelRecord, generation: u64) {
+    if record.promoted != generation {
+        record.fallback = None;
+    }
+    record.promoted = generation;
+    record.rolled_back.retain(|rolled_back| *rolled_back != generation);
+}
+
+fn wake(record: &mut ModelRecord) {
+    // no replica serves now, so all may change at once
+    if record.asleep {
+        promote_replacement(record);
+    }
+    record.asleep = false;
+}
+
+fn check_ready(observed: &Observed, generation: u64) -> Result<(), String> {
     if !observed.is_ready(generation) {
         let ready: Vec<_> =
             observed.versions.keys().filter(|generation| observed.is_ready(**generation)).map(u64::to_string).collect();
         let ready = if ready.is_empty() { "none".to_owned() } else { ready.join(", ") };
         return Err(format!("no replica is ready with generation {generation}; ready: {ready}"));
     }
-
-    let served = served_generation(record, observed).unwrap_or_default();
-    if served != generation {
-        record.previous = served;
-    }
-    record.promoted = generation;
-    Ok(generation)
+    Ok(())
 }
 
 /// Lets replicas load a generation instead of the one that is served, one after another.
@@ -164,32 +235,52 @@ fn start_replacement(record: &mut ModelRecord, observed: &Observed, generation: 
     if generation == replaced {
         return Err(format!("generation {generation} is already served"));
     }
-    if record.asleep {
-        serve_instead(record, generation, replaced);
-        return Ok(());
-    }
-    if observed.replicas.len() < 2 {
+    if !record.asleep && observed.replicas.len() < 2 {
         return Err("the model has one replica, which cannot serve while its weights change: load the new weights \
             beside the served ones, or put the model to sleep first"
             .to_owned());
     }
 
-    record.replacement = Some(VersionReplacement { generation, replaced, replicas: Vec::new() });
+    record.replacement = Some(VersionReplacement { generation, replaced, ..VersionReplacement::default() });
     Ok(())
 }
 
-/// Serves a generation, and lets all replicas unload the one that it replaces.
-pub(super) fn serve_instead(record: &mut ModelRecord, generation: u64, replaced: u64) {
+/// Serves the new generation of a replacement, and lets all replicas unload the old one.
+pub(super) fn promote_replacement(record: &mut ModelRecord) {
+    let Some(VersionReplacement { generation, replaced, is_undo, .. }) = record.replacement.take() else { return };
+    let source = record.versions.iter().find(|version| version.generation == replaced).cloned();
+    let source = source.unwrap_or(WeightsSource { generation: replaced, ..WeightsSource::default() });
+    // after several replacements during one sleep, only the first old version is known to work
+    let untested = record.fallback.take().filter(|_| record.asleep);
+
     remove_version(record, replaced);
-    record.promoted = generation;
-    record.replacement = None;
+    serve(record, generation);
+    record.fallback = (!is_undo).then(|| untested.unwrap_or(source));
+}
+
+/// Goes back to the version that the promoted one has replaced. The `idle` replicas, which do not serve the promoted
+/// one, load it first. If no replica serves, all do.
+pub(super) fn undo_replacement(record: &mut ModelRecord, idle: Vec<String>, is_any_serving: bool) {
+    let Some(fallback) = record.fallback.take() else { return };
+    let generation = fallback.generation;
+    record.unloaded.retain(|unloaded| *unloaded != generation);
+    if !fallback.model.is_empty() || !fallback.adapter.is_empty() {
+        record.versions.push(fallback);
+        record.versions.sort_by_key(|version| version.generation);
+    }
+
+    record.replacement =
+        Some(VersionReplacement { generation, replaced: record.promoted, replicas: idle, is_undo: true });
+    if !is_any_serving {
+        promote_replacement(record);
+    }
 }
 
 /// Lets replicas unload a generation. Cancels the replacement that would bring it in.
 pub(super) fn remove_version(record: &mut ModelRecord, generation: u64) {
     let count_before = record.versions.len();
     record.versions.retain(|version| version.generation != generation);
-    if record.versions.len() == count_before {
+    if record.versions.len() == count_before && !record.unloaded.contains(&generation) {
         // it is the version of the replicas' settings
         record.unloaded.push(generation);
     }
@@ -197,7 +288,14 @@ pub(super) fn remove_version(record: &mut ModelRecord, generation: u64) {
     if record.previous == generation {
         record.previous = 0;
     }
+    record.rolled_back.retain(|rolled_back| *rolled_back != generation);
     record.replacement.take_if(|replacement| replacement.generation == generation);
+}
+
+/// Returns a generation that has served, and that replicas refuse now: the files of their settings were overwritten.
+fn generation_with_other_files(record: &ModelRecord, observed: &Observed) -> Option<u64> {
+    let is_refused = |generation: &u64| observed.versions.get(generation).is_some_and(|held| !held.problems.is_empty());
+    record.contents.iter().map(|content| content.generation).find(is_refused)
 }
 
 /// Returns the greatest generation that was ever used, as far as it is known.

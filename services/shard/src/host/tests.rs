@@ -22,7 +22,7 @@ fn a_process_holds_the_version_of_its_settings_and_those_that_were_loaded() {
 
 #[test]
 fn a_replica_holds_one_of_two_versions_while_they_are_replaced() {
-    let replacement = VersionReplacement { generation: 2, replaced: 1, replicas: vec!["b".to_owned()] };
+    let replacement = VersionReplacement { generation: 2, replaced: 1, replicas: vec!["b".to_owned()], is_undo: false };
     let record = ModelRecord { versions: vec![source(2)], replacement: Some(replacement), ..ModelRecord::default() };
     let generations = |replica| wanted_versions(&record, replica, 1).into_keys().collect::<Vec<_>>();
     assert_eq!((generations("a"), generations("b")), (vec![1], vec![2]));

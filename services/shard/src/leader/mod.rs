@@ -163,6 +163,8 @@ pub struct Leader {
     /// Maximum number of these steps.
     permitted_steps: usize,
     is_draining: bool,
+    /// True if gateways must not serve this version any more.
+    is_rolled_back: bool,
     /// End of the current round of credits, unless a step is formed before.
     round_ends_at: Duration,
     /// Arrival of the first piece since the queue was last empty.
@@ -206,11 +208,17 @@ impl Leader {
             in_flight: VecDeque::new(),
             permitted_steps: MAX_STEPS_IN_FLIGHT,
             is_draining: false,
+            is_rolled_back: false,
             round_ends_at: Duration::ZERO,
             first_arrival: Duration::ZERO,
             last_arrival: Duration::ZERO,
             stats: LeaderStats::default(),
         }
+    }
+
+    /// Sets whether the version was rolled back. Pieces of gateways that still serve it are then rejected.
+    pub fn set_rolled_back(&mut self, is_rolled_back: bool) {
+        self.is_rolled_back = is_rolled_back;
     }
 
     /// Sets the names of the adapters that the ranks compute beside the model, in the order of their numbers.
@@ -380,8 +388,9 @@ impl Leader {
         }
         self.last_arrival = now;
 
-        let Piece { tag, prefix, tails, urgent, adapter, deadline, traceparent } = piece;
-        let adapter_id = self.adapter_id(&adapter);
+        let Piece { tag, prefix, tails, urgent, is_for_served, adapter, deadline, traceparent } = piece;
+        let adapter_id =
+            if is_for_served && self.is_rolled_back { Err(Reply::RolledBack) } else { self.adapter_id(&adapter) };
         let mut sequences = Vec::with_capacity(tails.len());
         let mut rejections = Vec::new();
         for tail in tails {

@@ -377,6 +377,18 @@ fn a_draining_leader_finishes_what_it_accepted_and_takes_nothing_more() {
 }
 
 #[test]
+fn a_version_that_was_rolled_back_takes_only_pieces_that_ask_for_it() {
+    let mut bench = LeaderBench::with_gateways(1);
+    bench.leader.set_rolled_back(true);
+
+    let rejected = bench.send_piece(A, piece(1, vec![], vec![(0, tokens(1, 10))]));
+    let rejection = ReplicaAnswer { tag: tag(1), conversation: 0, reply: Reply::RolledBack };
+    assert_eq!(rejected, [LeaderAction::Reject(A, vec![rejection])]);
+    bench
+        .compute(LeaderEvent::Arrived(A, Piece { is_for_served: false, ..piece(2, vec![], vec![(0, tokens(2, 10))]) }));
+}
+
+#[test]
 fn a_drain_ends_as_soon_as_no_work_is_left() {
     let mut bench = LeaderBench::with_gateways(1);
     assert_eq!(

@@ -256,6 +256,9 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
             self.gateways.detach(id);
         }
 
+        let Context { rollbacks, options, .. } = self.epoch.context;
+        self.leader.set_rolled_back(rollbacks.forbids(options.generation));
+
         let now = self.epoch.started.elapsed();
         let before = self.leader.stats();
         self.leader.handle(now, event, actions);

@@ -30,6 +30,7 @@ mod options;
 mod port;
 mod proof;
 mod rendezvous;
+mod rollbacks;
 mod roster;
 
 use std::sync::Arc;
@@ -51,9 +52,10 @@ pub(crate) use self::devices::SharedDevices;
 use self::lobby::Lobby;
 use self::local_ranks::LocalRanks;
 use self::membership::Membership;
-pub use self::options::{DEFAULT_PROBE_TOKENS, Patience, WorkerOptions};
+pub use self::options::{DEFAULT_PROBE_TOKENS, OpenedFiles, Patience, WorkerOptions};
 pub(crate) use self::port::{Port, max_message_bytes};
 use self::proof::References;
+pub(crate) use self::rollbacks::Rollbacks;
 use self::roster::Roster;
 use crate::fault::Fault;
 use crate::{Error, Ranks, metrics};
@@ -70,6 +72,7 @@ pub struct Worker {
     options: WorkerOptions,
     counters: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
+    rollbacks: Arc<Rollbacks>,
     registry: Registry,
     network: Network,
     record: watch::Sender<RankRecord>,
@@ -80,6 +83,7 @@ struct Context {
     options: WorkerOptions,
     counters: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
+    rollbacks: Arc<Rollbacks>,
     registry: Registry,
     network: Network,
     record: watch::Sender<RankRecord>,
@@ -185,6 +189,7 @@ impl Worker {
             options,
             counters: Arc::default(),
             devices: Arc::default(),
+            rollbacks: Arc::default(),
             registry,
             network,
             record: watch::Sender::new(record),
@@ -212,6 +217,11 @@ impl Worker {
         Self { devices, ..self }
     }
 
+    /// Learns from this list whether its version was rolled back.
+    pub(crate) fn with_rollbacks(self, rollbacks: Arc<Rollbacks>) -> Self {
+        Self { rollbacks, ..self }
+    }
+
     /// Returns a receiver of the record that the worker keeps in the registry.
     pub fn record(&self) -> watch::Receiver<RankRecord> {
         self.record.subscribe()
@@ -224,19 +234,15 @@ impl Worker {
     /// If the model cannot be loaded, the registry refuses the worker, or a rank has failed for good. An unreachable
     /// registry and missing workers are no errors: the worker waits for them.
     pub async fn run(self, listener: Listener, other_routes: Routes, stop: CancellationToken) -> Result<Ended, Error> {
-        let port = self.open_port(listener, other_routes);
+        let WorkerOptions { ranks, step_tokens, connections, .. } = &self.options;
+        let message_bytes = max_message_bytes(ranks.world_size, ranks.config.outputs(), *step_tokens);
+        let port = Port::open(self.network.server(*connections), listener, other_routes, message_bytes);
         self.run_at(&port, stop).await
-    }
-
-    /// Opens the port of this worker, which other replicas in this process can share.
-    pub(crate) fn open_port(&self, listener: Listener, other_routes: Routes) -> Port {
-        let server = self.network.server(self.options.connections);
-        Port::open(server, listener, other_routes, max_message_bytes(&self.options))
     }
 
     /// Serves the worker behind a port that is open.
     pub(crate) async fn run_at(self, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
-        let Self { options, counters, devices, registry, network, record } = self;
+        let Self { options, counters, devices, rollbacks, registry, network, record } = self;
         let folder = Key::new(protocol::registry::replica(&options.replica))?;
         let address = options.advertise.clone().unwrap_or_else(|| port.address().to_owned());
         record.send_modify(|record| record.address.clone_from(&address));
@@ -255,6 +261,7 @@ impl Worker {
             options,
             counters,
             devices,
+            rollbacks,
             registry,
             network,
             record,
@@ -312,6 +319,7 @@ impl Context {
         let stopped = |_| Error::RankStopped(self.options.ranks.ranks.start);
         let ranks = loading.await.map_err(stopped)??;
         let load_check = checking.await.map_err(stopped)??;
+        self.options.files.stamps.check_unchanged()?;
         Ok((ranks, References { load_check, canary: None }))
     }
 

@@ -401,6 +401,8 @@ impl Simulation {
                 (deadline..=deadline + MAX_WAKE_DELAY).contains(&self.now) && deadline < self.recovered_at
             }
             ScoringFailure::Unavailable => self.had_faults,
+            // simulated replicas know of no rollbacks
+            ScoringFailure::RolledBack => false,
             ScoringFailure::WeightsGone => self.had_faults && tracked.generation.is_some(),
             ScoringFailure::Disagreement(Disagreement::NotFinite) => {
                 tracked.request.tokens(index).contains(&POISON_TOKEN) || self.clients.had_wrong_results

@@ -1,6 +1,7 @@
 //! Replacement of a version, replica by replica: the real decisions, with simulated replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use dispatch::{RankPhase, ReplacementState, ReplacementStep};
 
@@ -40,12 +41,13 @@ impl Simulation {
             let state = ReplacementState {
                 has_old: generation == *old_generation,
                 has_new: generation == *new_generation,
-                problem: None,
+                ..ReplacementState::default()
             };
             replicas.insert(record.replica.clone(), state);
         }
 
-        match ReplacementStep::next(changing, &replicas) {
+        // simulated replicas always come back, so no time limit applies
+        match ReplacementStep::next(changing, &replicas, Duration::ZERO) {
             ReplacementStep::Wait => {}
             ReplacementStep::Change(name) => {
                 let replica = (0..self.replicas.len()).find(|replica| replica_name(*replica) == name).unwrap();
@@ -62,7 +64,7 @@ impl Simulation {
                     }
                 }
             }
-            ReplacementStep::GiveUp(reason) => panic!("{reason}"),
+            step => panic!("{step:?}"),
         }
     }
 

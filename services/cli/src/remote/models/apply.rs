@@ -7,8 +7,9 @@ use anyhow::{Context as _, Result};
 use proto::v1::{ModelVersion, ModelVersions, VersionAction};
 use serde::Deserialize;
 
-use super::args::WeightsArgs;
-use super::{ModelClient, connect, replace};
+use super::args::{WaitArgs, WeightsArgs};
+use super::client::{Incurable, ModelClient, has_failed};
+use super::{content, replace};
 use crate::args::EndpointArgs;
 
 /// The weights to serve, by the name of the model.
@@ -24,54 +25,66 @@ struct DesiredWeights {
 
 /// Serves the weights in the file. Returns a line for each model. If `replaces` is true, new weights are loaded instead of
 /// the served ones, replica by replica.
-pub(super) async fn run(gateways: &EndpointArgs, file: &Path, replaces: bool) -> Result<String> {
-    let wanted: WeightsByModel = runtime::config::load(file)?;
+pub(super) async fn run(gateways: &EndpointArgs, file: &Path, replaces: bool, wait: WaitArgs) -> Result<String> {
+    let invalid = |error| Incurable(format!("{:#}", anyhow::Error::new(error)));
+    let wanted: WeightsByModel = runtime::config::load(file).map_err(invalid)?;
 
     let mut lines = String::new();
     for (model, desired) in wanted {
-        let client = ModelClient { gateway: connect(gateways).await?, model: model.clone() };
-        let outcome = apply(&client, &desired, replaces).await.with_context(|| format!("the model {model:?}"))?;
+        let mut client = ModelClient::connect(gateways, &model).await?.with_wait(wait);
+        let outcome = apply(&mut client, &desired, replaces).await.with_context(|| format!("the model {model:?}"))?;
         lines.push_str(&format!("{model}: {outcome}\n"));
     }
     Ok(lines)
 }
 
 /// Serves these weights, and unloads all others except the last ones.
-async fn apply(client: &ModelClient, desired: &DesiredWeights, replaces: bool) -> Result<String> {
+async fn apply(client: &mut ModelClient, desired: &DesiredWeights, replaces: bool) -> Result<String> {
     let versions = client.versions().await?;
-    let loaded = versions.versions.iter().rev().find(|version| desired.matches(version));
+    let mut weights =
+        WeightsArgs { source: desired.source.clone(), adapter: desired.adapter.clone(), ..WeightsArgs::default() };
+    let loaded = content::find_loaded(client, &versions, &weights).await?;
     if let Some(version) = loaded.filter(|version| is_current(&versions, version)) {
+        if has_failed(version) {
+            return Err(Incurable(version.problems.join("\n")).into());
+        }
         return Ok(format!("generation {} is already served", version.generation));
     }
 
-    let weights = WeightsArgs { source: desired.source.clone(), adapter: desired.adapter.clone(), generation: 0 };
-    let generation = match loaded {
-        Some(version) => {
-            client.wait_until_ready(version.generation).await?;
-            version.generation
-        }
-        None if replaces => return Ok(replace::run(client, &weights).await?.trim_end().to_owned()),
-        None => client.load(&weights).await?,
-    };
-    client.change(VersionAction::Promote, generation).await?;
+    // of two runs at the same time, the one that promotes second fails
+    let served = versions.versions.iter().find(|version| is_current(&versions, version));
+    client.expected = served.map_or(versions.promoted, |version| version.generation);
 
-    let versions = client.versions().await?;
-    let needed = [versions.promoted, versions.previous];
-    for version in versions.versions.iter().filter(|version| !needed.contains(&version.generation)) {
+    if weights.source.is_empty() && weights.adapter.is_empty() {
+        // the version of the replicas' settings is loaded again by its number
+        weights.generation = versions.unloaded.last().copied().unwrap_or_default();
+    }
+    let generation = match loaded {
+        Some(version) => version.generation,
+        None if replaces => return Ok(replace::run(client, &weights).await?.trim_end().to_owned()),
+        None => client.start_load(&weights).await?,
+    };
+    if let Err(error) = client.wait_until_ready(generation).await {
+        return Err(client.unload_failed(generation, error).await);
+    }
+    client.serve(VersionAction::Promote, generation).await?;
+
+    let previous = unload_others(client, &versions).await?;
+    Ok(format!("generation {generation} is served now, and generation {previous} is kept for a rollback"))
+}
+
+/// Unloads the `earlier` versions, except the served one and that for a rollback. Returns the generation of the latter.
+async fn unload_others(client: &ModelClient, earlier: &ModelVersions) -> Result<u64> {
+    let ModelVersions { promoted, previous, .. } = client.versions().await?;
+    let is_needless =
+        |version: &&ModelVersion| !version.is_unloading && ![promoted, previous].contains(&version.generation);
+    for version in earlier.versions.iter().filter(is_needless) {
         client.unload(version.generation).await?;
     }
-    Ok(format!("generation {generation} is served now, and generation {} is kept for a rollback", versions.previous))
+    Ok(previous)
 }
 
 /// Returns true if gateways serve this version and no other.
 fn is_current(versions: &ModelVersions, version: &ModelVersion) -> bool {
     version.is_served || versions.promoted == version.generation
-}
-
-// === impl DesiredWeights ===
-
-impl DesiredWeights {
-    fn matches(&self, version: &ModelVersion) -> bool {
-        (&self.source, &self.adapter) == (&version.source, &version.adapter)
-    }
 }

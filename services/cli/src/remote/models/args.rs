@@ -51,6 +51,10 @@ pub(crate) enum ModelsCommand {
         /// new one. If a replica cannot load it, all roll back.
         #[arg(long)]
         replace: bool,
+        #[command(flatten)]
+        expect: ExpectArgs,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Serve a version that replicas have loaded
     Promote {
@@ -58,11 +62,15 @@ pub(crate) enum ModelsCommand {
         target: ServedModel,
         /// Generation of the version, as `load` and `list` show it
         generation: u64,
+        #[command(flatten)]
+        expect: ExpectArgs,
     },
-    /// Serve the version that was served before the last promotion
+    /// Serve the version that was served before the last promotion; a second rollback changes nothing
     Rollback {
         #[command(flatten)]
         target: ServedModel,
+        #[command(flatten)]
+        expect: ExpectArgs,
     },
     /// Compare a loaded version with the one that is served, on live traffic
     ///
@@ -101,16 +109,22 @@ pub(crate) enum ModelsCommand {
         target: ServedModel,
         /// Generation of the version
         generation: u64,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Free the memory of all versions until `wake`; requests wait meanwhile
     Sleep {
         #[command(flatten)]
         target: ServedModel,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Load the versions again, and wait until a replica is ready
     Wake {
         #[command(flatten)]
         target: ServedModel,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Serve the weights that a file names: load, promote, and unload the rest
     ///
@@ -120,6 +134,8 @@ pub(crate) enum ModelsCommand {
     ///     [skywork]
     ///     source = "/models/step-2000"      # a folder, or owner/name on the hub
     ///     adapter = "/models/helpful-v3"    # optional
+    ///
+    /// The exit status is 3 if a retry cannot help: the file, the key or the weights are wrong.
     #[command(verbatim_doc_comment)]
     Apply {
         #[command(flatten)]
@@ -129,7 +145,25 @@ pub(crate) enum ModelsCommand {
         /// Load new weights instead of the served ones, one replica after another, as `load --replace` does
         #[arg(long)]
         replace: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
+}
+
+/// The condition of a change.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct ExpectArgs {
+    /// Refuse the change unless this generation is served
+    #[arg(long, value_name = "GENERATION")]
+    pub(crate) expect: Option<NonZeroU64>,
+}
+
+/// The time limit of a command that waits for replicas.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct WaitArgs {
+    /// Time after which the command stops to wait for replicas, such as 90s or 10m; they go on
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
+    pub(crate) timeout: Duration,
 }
 
 /// A model of a gateway.
@@ -175,7 +209,7 @@ pub(crate) struct VerifyArgs {
 }
 
 /// The weights to load.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct WeightsArgs {
     /// Checkpoint: a folder on the machines of the replicas, or owner/name on the hub [default: the model of their
     /// settings]
@@ -185,6 +219,10 @@ pub(crate) struct WeightsArgs {
     /// LoRA adapter for it
     #[arg(long, value_name = "DIR|OWNER/NAME", default_value = "", hide_default_value = true)]
     pub(crate) adapter: String,
+
+    /// Digest that the files must have, as `assay inspect` prints it [default: any]
+    #[arg(long, value_name = "DIGEST", default_value = "", hide_default_value = true)]
+    pub(crate) digest: String,
 
     /// Generation of the version [default: the next free number]
     #[arg(long, value_name = "N", default_value = "0", hide_default_value = true)]
@@ -196,8 +234,8 @@ pub(crate) struct WeightsArgs {
 impl WeightsArgs {
     /// Returns a request that names the weights.
     pub(super) fn request(&self) -> ChangeVersionsRequest {
-        let Self { source, adapter, generation } = self.clone();
-        ChangeVersionsRequest { generation, source, adapter, ..ChangeVersionsRequest::default() }
+        let Self { source, adapter, digest, generation } = self.clone();
+        ChangeVersionsRequest { generation, source, adapter, digest, ..ChangeVersionsRequest::default() }
     }
 }
 

@@ -7,8 +7,8 @@ use std::io::{self, IsTerminal as _};
 use anyhow::{Result, bail};
 use proto::v1::{CompareVersionsRequest, ComparedConversation, VersionComparison};
 
-use super::ModelClient;
 use super::args::ComparisonLimits;
+use super::client::ModelClient;
 use crate::screen::{self, render_table, table};
 
 /// Compares until the limits are reached or Ctrl-C is pressed. Returns the final text.
@@ -25,7 +25,7 @@ pub(super) async fn run(
         conversations: limits.conversations.get(),
         seconds: limits.duration.as_secs_f64(),
     };
-    let started = client.gateway.compare_versions(request).await;
+    let started = client.gateway().compare_versions(request).await;
     let mut comparisons = started.map_err(|status| client.error(&status))?;
 
     let redraws = !json && io::stdout().is_terminal();

@@ -1,12 +1,11 @@
 //! `assay models load --replace`: changes one replica after another to new weights. Gateways carry it out, so it goes on if
 //! the command is interrupted.
 
-use anyhow::{Result, bail, ensure};
-use proto::v1::{ChangeVersionsRequest, ModelVersions, ReplacementProgress, VersionAction, VersionChange};
-use tokio::time::sleep;
+use anyhow::Result;
+use proto::v1::{ChangeVersionsRequest, ModelVersions, VersionAction, VersionChange};
 
 use super::args::WeightsArgs;
-use super::{ModelClient, POLL_INTERVAL, find_version, progress_bar};
+use super::client::{Incurable, ModelClient, Progress, find_version, loading_progress};
 
 /// Advice for a model with one replica whose memory holds only one version.
 const SINGLE_REPLICA_ADVICE: &str = "the model has one replica, which cannot serve while its weights change: run \
@@ -22,12 +21,18 @@ pub(super) async fn run(client: &ModelClient, weights: &WeightsArgs) -> Result<S
     }
 
     let request = ChangeVersionsRequest { replace: true, ..weights.request() };
-    let generation = client.request(VersionAction::Load, request).await?;
+    let generation = client.request(VersionAction::Load, request).await?.generation;
+
+    let versions = client.wait("replicas are switching to the new weights", progress).await?;
+    if versions.promoted != generation {
+        let explanation = explain_failure(&versions, generation);
+        let is_cancelled = last_unload(&versions, generation).is_none_or(|change| !change.is_failure);
+        return Err(if is_cancelled { anyhow::anyhow!(explanation) } else { Incurable(explanation).into() });
+    }
     if versions.asleep {
         return Ok(format!("generation {generation} is served after `assay models wake`\n"));
     }
 
-    wait_until_promoted(client, generation).await?;
     client.wait_until_ready(generation).await?;
     Ok(format!("generation {generation} is served\n"))
 }
@@ -35,56 +40,44 @@ pub(super) async fn run(client: &ModelClient, weights: &WeightsArgs) -> Result<S
 /// Loads the weights beside the served ones, as the only replica cannot stop to serve. Fails if memory holds only one
 /// version.
 async fn load_beside(client: &ModelClient, weights: &WeightsArgs) -> Result<u64> {
-    let generation = client.request(VersionAction::Load, weights.request()).await?;
-    if let Err(error) = client.wait_until_ready(generation).await {
-        let versions = client.versions().await?;
-        let problems =
-            find_version(&versions, generation).map(|version| version.problems.join("\n")).unwrap_or_default();
-        client.unload(generation).await?;
-        ensure!(!problems.is_empty(), error);
-        bail!("{problems}\n{SINGLE_REPLICA_ADVICE}");
-    }
-    client.change(VersionAction::Promote, generation).await
+    let generation = client.load(weights).await.map_err(|error| match error.downcast() {
+        Ok(Incurable(problems)) => Incurable(format!("{problems}\n{SINGLE_REPLICA_ADVICE}")).into(),
+        Err(error) => error,
+    })?;
+    Ok(client.serve(VersionAction::Promote, generation).await?.generation)
 }
 
-/// Shows the progress until half of the replicas have the new version. Fails if the replicas went back to the old one.
-async fn wait_until_promoted(client: &ModelClient, generation: u64) -> Result<()> {
-    let bar = progress_bar("replicas are switching to the new weights")?;
-    loop {
-        let versions = client.versions().await?;
-        if versions.promoted == generation {
-            bar.finish_and_clear();
-            return Ok(());
-        }
-
-        let Some(progress) = versions.replacement.as_ref().filter(|progress| progress.generation == generation) else {
-            bar.finish_and_clear();
-            bail!("{}", explain_failure(&versions, generation));
-        };
-
-        bar.set_length((progress.ready.len() + progress.changing.len() + progress.waiting.len()) as u64);
-        bar.set_position(progress.ready.len() as u64);
-        bar.set_message(progress_message(progress));
-        sleep(POLL_INTERVAL).await;
+/// Returns the progress of a replacement. It is done when all replicas have the new version or have gone back, or when
+/// they sleep and have checked the files.
+fn progress(versions: &ModelVersions) -> Result<Progress> {
+    if let Some(progress) = &versions.replacement {
+        let done = progress.ready.len();
+        return Ok(Progress::Replicas { done, total: done + progress.changing.len() + progress.waiting.len() });
     }
+    if versions.fallback == 0 || versions.asleep {
+        return Ok(Progress::Done);
+    }
+
+    let total = versions.versions.iter().map(|version| version.replicas as usize).sum();
+    Ok(match loading_progress(versions, versions.promoted) {
+        // gateways have yet to confirm it
+        Progress::Done => Progress::Replicas { done: total, total },
+        progress => progress,
+    })
 }
 
-fn progress_message(progress: &ReplacementProgress) -> String {
-    match progress.changing.as_slice() {
-        [] => "replicas are switching to the new weights".to_owned(),
-        changing => format!("switching {} to the new weights", crate::screen::visible(&changing.join(", "))),
-    }
+/// Returns the last change that has unloaded a generation.
+fn last_unload(versions: &ModelVersions, generation: u64) -> Option<&VersionChange> {
+    versions.changes.iter().rev().find(|change| unloaded_generation(change) == Some(generation))
 }
 
 /// Returns the reason why the replacement has ended, and what is served.
-fn explain_failure(versions: &ModelVersions, generation: u64) -> String {
-    let change = versions.changes.iter().rev().find(|change| unloaded_generation(change) == Some(generation));
-    let reason = change.map_or("the replacement was cancelled", |change| &change.change);
+pub(super) fn explain_failure(versions: &ModelVersions, generation: u64) -> String {
+    let reason = last_unload(versions, generation).map_or("the replacement was cancelled", |change| &change.change);
     let ready = find_version(versions, versions.promoted).map_or(0, |version| version.replicas_ready);
-    format!(
-        "{reason}\ngeneration {} is served as before, by {ready} replicas now; the others are reloading it",
-        versions.promoted
-    )
+    let state =
+        if versions.asleep { "after `assay models wake`".to_owned() } else { format!("by {ready} replicas now") };
+    format!("{reason}\ngeneration {} is served as before, {state}", versions.promoted)
 }
 
 /// Returns the generation that a change has unloaded; None for other changes.

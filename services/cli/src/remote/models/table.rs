@@ -50,6 +50,8 @@ fn state(versions: &ModelVersions, version: &ModelVersion) -> &'static str {
         "served"
     } else if versions.promoted == version.generation {
         "promoted"
+    } else if version.is_unloading {
+        "unloading"
     } else if version.replicas_ready > 0 {
         "loaded"
     } else if version.problems.is_empty() {

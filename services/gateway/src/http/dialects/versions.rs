@@ -67,6 +67,8 @@ struct ChangeBody {
     source: String,
     adapter: String,
     replace: bool,
+    digest: String,
+    expect: u64,
 }
 
 /// A comparison of a version with the one that is served.
@@ -87,9 +89,10 @@ async fn list(request: DialectRequest) -> Result<Response, Problem> {
 }
 
 async fn change(request: DialectRequest, action: VersionAction) -> Result<Response, Problem> {
-    let ChangeBody { model, generation, source, adapter, replace } =
+    let ChangeBody { model, generation, source, adapter, replace, digest, expect } =
         if request.body.is_empty() { ChangeBody::default() } else { request.parse_body()? };
-    let change = ChangeVersionsRequest { model, action: action.into(), generation, source, adapter, replace };
+    let change =
+        ChangeVersionsRequest { model, action: action.into(), generation, source, adapter, replace, digest, expect };
 
     let changed = request.state.versions.change(&request.headers, change).await?;
     Ok(Json(changed.versions).into_response())

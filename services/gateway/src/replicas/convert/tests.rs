@@ -68,8 +68,13 @@ fn incomplete_results_are_failures() {
 
 #[test]
 fn a_rejection_is_a_failure_with_a_reason_and_a_decline_without() {
-    let rejection =
-        |problem: &str| wire::Rejection { piece: 1, attempt: 2, conversation: 3, problem: problem.to_owned() };
+    let rejection = |problem: &str| wire::Rejection {
+        piece: 1,
+        attempt: 2,
+        conversation: 3,
+        problem: problem.to_owned(),
+        is_rolled_back: false,
+    };
     let answers = decode_rejections(wire::Rejections { rejections: vec![rejection(""), rejection("no memory")] });
     assert!(matches!(&answers[0].reply, Reply::Declined));
     assert!(matches!(&answers[1].reply, Reply::Failed(problem) if problem == "no memory"));
@@ -85,6 +90,7 @@ fn a_piece_travels_with_its_tag_and_the_time_that_is_left() {
         prefix: [1, 2].into(),
         tails,
         urgent: true,
+        is_for_served: true,
         adapter: "a".into(),
         deadline: Duration::ZERO,
         traceparent: "t".into(),
@@ -104,6 +110,7 @@ fn a_piece_travels_with_its_tag_and_the_time_that_is_left() {
         timeout_micros: 0,
         traceparent: "t".to_owned(),
         urgent: true,
+        is_for_served: true,
         adapter: "a".to_owned(),
     };
     let message = encode_request(Outgoing::Piece(piece, Instant::now()));

@@ -28,8 +28,9 @@ fn a_version_is_loaded_promoted_rolled_back_and_unloaded() {
     assert!(apply(VersionAction::Promote, 2, &ready(&[1])).unwrap_err().contains("ready: 1"));
     assert_eq!(apply(VersionAction::Promote, 2, &ready(&[1, 2])), Ok((2, 2, 1)));
     assert!(apply(VersionAction::Unload, 2, &ready(&[2, 1])).unwrap_err().contains("is served"));
-    assert_eq!(apply(VersionAction::Rollback, 0, &ready(&[2, 1])), Ok((1, 1, 2)));
-    assert_eq!(apply(VersionAction::Rollback, 0, &ready(&[1, 2])), Ok((2, 2, 1)));
+    assert_eq!(apply(VersionAction::Rollback, 0, &ready(&[2, 1])), Ok((1, 1, 1)));
+    assert_eq!(apply(VersionAction::Rollback, 0, &ready(&[1, 2])), Ok((1, 1, 1)));
+    assert_eq!(apply(VersionAction::Promote, 2, &ready(&[1, 2])), Ok((2, 2, 1)));
 
     // the version of the settings is not loaded again by replicas that restart
     assert_eq!(apply(VersionAction::Unload, 1, &ready(&[2, 1])), Ok((1, 2, 0)));
@@ -100,4 +101,42 @@ fn unloading_requires_a_named_generation_that_is_not_served() {
     assert_eq!(unnamed, Err("name the generation to unload".to_owned()));
     let served = change(VersionAction::Unload, 1).apply(&mut ModelRecord::default(), &ready(&[1]));
     assert!(served.unwrap_err().contains("generation 1 is served"));
+}
+
+#[test]
+fn a_repeated_command_changes_nothing() {
+    use VersionAction::{Load, Promote, Rollback, Sleep, Unload, Wake};
+    let mut observed = ready(&[1]);
+    let mut record = ModelRecord::default();
+    change(Load, 0).apply(&mut record, &observed).unwrap();
+    // replicas still hold a version for a while after it was unloaded
+    observed.versions.insert(2, ObservedVersion { is_loaded_later: true, ..observed.versions[&1].clone() });
+
+    for (action, generation, rolled_back) in [
+        (Promote, 2, &[][..]),
+        (Rollback, 0, &[2]),
+        (Promote, 2, &[]),
+        (Promote, 1, &[2]),
+        (Unload, 2, &[]),
+        (Sleep, 0, &[]),
+        (Wake, 0, &[]),
+    ] {
+        let first = change(action, generation).apply(&mut record, &observed).unwrap();
+        let before = record.clone();
+        assert_eq!(change(action, generation).apply(&mut record, &observed), Ok(first));
+        assert_eq!((&record, &record.rolled_back[..]), (&before, rolled_back), "{action:?}");
+    }
+    assert!(record.unloaded.is_empty());
+}
+
+#[test]
+fn a_change_is_refused_if_another_generation_is_served_than_expected() {
+    let record = ModelRecord { promoted: 2, previous: 1, ..ModelRecord::default() };
+    let check =
+        |action, generation, expected| change(action, generation).check_expected(expected, &record, &ready(&[1]));
+
+    assert_eq!([check(VersionAction::Rollback, 0, 0), check(VersionAction::Rollback, 0, 2)], [Ok(()), Ok(())]);
+    assert!(check(VersionAction::Rollback, 0, 3).unwrap_err().contains("expected generation 3, but generation 2"));
+    assert!(check(VersionAction::Promote, 3, 1).is_err());
+    assert_eq!(check(VersionAction::Promote, 2, 1), Ok(()));
 }

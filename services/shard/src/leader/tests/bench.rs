@@ -36,6 +36,7 @@ pub(super) fn piece(number: u64, prefix: Vec<u32>, tails: Vec<(u32, Vec<u32>)>) 
         prefix: prefix.into(),
         tails,
         urgent: false,
+        is_for_served: true,
         adapter: Arc::default(),
         deadline: Duration::MAX,
         traceparent: Arc::default(),

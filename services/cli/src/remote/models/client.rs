@@ -1,0 +1,302 @@
+//! The client of `assay models`: makes changes at a gateway, and waits for the replicas. Each wait has a time limit, ends
+//! when its reason is gone, and goes on at another gateway if the first one is lost.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use ::client::{Endpoint, Endpoints, GatewayConnection, status_text};
+use anyhow::{Error, Result, anyhow, bail, ensure};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use proto::v1::{ChangeVersionsRequest, ChangeVersionsResponse, ModelVersion, ModelVersions, VersionAction};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+
+use super::args::{ExpectArgs, WaitArgs, WeightsArgs};
+use crate::args::EndpointArgs;
+use crate::screen::visible;
+
+/// A client for the versions of one model.
+pub(super) struct ModelClient {
+    pub(super) model: String,
+    /// The generation that must be served for a load, a promotion or a rollback; 0 for any.
+    pub(super) expected: u64,
+    endpoints: Vec<Endpoint>,
+    /// The gateway that has answered last.
+    gateway: RefCell<GatewayConnection>,
+    started: Instant,
+    wait_timeout: Duration,
+}
+
+/// An error that a retry cannot cure.
+#[derive(Debug)]
+pub(super) struct Incurable(pub(super) String);
+
+/// The state of a wait.
+pub(super) enum Progress {
+    Done,
+    /// This number of replicas has finished.
+    Replicas {
+        done: usize,
+        total: usize,
+    },
+}
+
+/// Interval at which the progress is read.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Time limit for the response to a change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+// === impl ModelClient ===
+
+impl ModelClient {
+    /// Connects to the first gateway that responds.
+    pub(super) async fn connect(gateways: &EndpointArgs, model: &str) -> Result<Self> {
+        let endpoints = gateways.endpoints()?;
+        let mut untried = Endpoints::new(endpoints.clone())?;
+        let mut reasons = Vec::new();
+        for _ in 0..untried.count() {
+            match untried.dial().await {
+                Ok(gateway) => {
+                    return Ok(Self {
+                        model: model.to_owned(),
+                        expected: 0,
+                        endpoints,
+                        gateway: RefCell::new(gateway),
+                        started: Instant::now(),
+                        wait_timeout: CHANGE_TIMEOUT,
+                    });
+                }
+                Err((name, status)) => reasons.push(format!("{name}: {}", status_text(&status))),
+            }
+        }
+        bail!("{}", reasons.join("; "))
+    }
+
+    /// Sets the time limit of all waits together.
+    pub(super) fn with_wait(self, wait: WaitArgs) -> Self {
+        Self { wait_timeout: wait.timeout, ..self }
+    }
+
+    /// Sets the generation that must be served. Fails if the gateway would ignore it.
+    pub(super) async fn expecting(self, expect: ExpectArgs) -> Result<Self> {
+        let Some(expected) = expect.expect else { return Ok(self) };
+        ensure!(self.versions().await?.checks_expect, "{}: the gateway is too old for --expect", self.gateway().name);
+        Ok(Self { expected: expected.get(), ..self })
+    }
+
+    pub(super) fn gateway(&self) -> GatewayConnection {
+        self.gateway.borrow().clone()
+    }
+
+    /// Returns the versions. If the gateway is lost, it asks each endpoint once.
+    pub(super) async fn versions(&self) -> Result<ModelVersions> {
+        let mut listed = self.gateway().versions(&self.model).await;
+        let mut untried = Endpoints::new(self.endpoints.clone())?;
+        for _ in 0..untried.count() {
+            if !listed.as_ref().is_err_and(is_lost) {
+                break;
+            }
+            if let Ok(gateway) = untried.dial().await {
+                listed = gateway.versions(&self.model).await;
+                self.gateway.replace(gateway);
+            }
+        }
+        listed.map_err(|status| self.error(&status))
+    }
+
+    /// Makes a change that needs only a generation.
+    pub(super) async fn change(&self, action: VersionAction, generation: u64) -> Result<ChangeVersionsResponse> {
+        self.request(action, ChangeVersionsRequest { generation, ..ChangeVersionsRequest::default() }).await
+    }
+
+    /// Makes a change. It is not sent to a second gateway, because the first one may have made it.
+    pub(super) async fn request(
+        &self,
+        action: VersionAction,
+        request: ChangeVersionsRequest,
+    ) -> Result<ChangeVersionsResponse> {
+        // a gateway that does not know `expect` does not know `digest` either, and would load any files
+        if !request.digest.is_empty() {
+            ensure!(
+                self.versions().await?.checks_expect,
+                "{}: the gateway is too old for --digest",
+                self.gateway().name
+            );
+        }
+
+        // what a command has loaded is unloaded again whatever is served
+        let expect = if action == VersionAction::Unload { 0 } else { self.expected };
+        let request = ChangeVersionsRequest { model: self.model.clone(), action: action.into(), expect, ..request };
+
+        let changed = timeout(CHANGE_TIMEOUT, self.gateway().change_versions(request)).await;
+        let silence = || Status::unavailable("it does not answer: `assay models list` shows if the change was made");
+        changed.unwrap_or_else(|_| Err(silence())).map_err(|status| self.error(&status))
+    }
+
+    pub(super) fn error(&self, status: &Status) -> Error {
+        let message = format!("{}: {}", self.gateway().name, status_text(status));
+        match status.code() {
+            Code::Unauthenticated | Code::PermissionDenied => Incurable(message).into(),
+            _ => anyhow!(message),
+        }
+    }
+
+    /// Makes a promotion or a rollback, and warns of replicas and gateways that do not serve it.
+    pub(super) async fn serve(&self, action: VersionAction, generation: u64) -> Result<ChangeVersionsResponse> {
+        let changed = self.change(action, generation).await?;
+        let generation = changed.generation;
+        let Some(versions) = &changed.versions else { return Ok(changed) };
+
+        if let Progress::Replicas { done, total } = loading_progress(versions, generation) {
+            tracing::warn!("only {done} of {total} replicas are ready with generation {generation}");
+        }
+        if !versions.lagging_gateways.is_empty() {
+            let names = versions.lagging_gateways.join(", ");
+            tracing::warn!("these gateways have not followed, and may be down or without etcd: {}", visible(&names));
+        }
+        Ok(changed)
+    }
+
+    /// Asks replicas to load a version beside the served one, and returns its generation.
+    pub(super) async fn start_load(&self, weights: &WeightsArgs) -> Result<u64> {
+        let advice = "run `assay models wake` first, or load with --replace";
+        ensure!(!self.versions().await?.asleep, "the model sleeps, so its replicas load nothing: {advice}");
+        Ok(self.request(VersionAction::Load, weights.request()).await?.generation)
+    }
+
+    /// Loads a version, and waits until all replicas have it. If one fails before any has it, it is unloaded again.
+    pub(super) async fn load(&self, weights: &WeightsArgs) -> Result<u64> {
+        let generation = self.start_load(weights).await?;
+        let Err(error) = self.wait_until_ready(generation).await else { return Ok(generation) };
+
+        let is_useless = find_version(&self.versions().await?, generation).is_some_and(has_failed);
+        Err(if is_useless { self.unload_failed(generation, error).await } else { error })
+    }
+
+    /// Unloads a version if replicas report a problem with it, and returns the error for the caller.
+    pub(super) async fn unload_failed(&self, generation: u64, error: Error) -> Error {
+        let Ok(versions) = self.versions().await else { return error };
+        let problems = find_version(&versions, generation).map(|version| version.problems.join("\n"));
+        match problems.filter(|problems| !problems.is_empty()) {
+            Some(problems) if self.unload(generation).await.is_ok() => {
+                Incurable(format!("{problems}\ngeneration {generation} is unloaded again, and nothing has changed"))
+                    .into()
+            }
+            _ => error,
+        }
+    }
+
+    /// Unloads a version, and waits until no replica has it.
+    pub(super) async fn unload(&self, generation: u64) -> Result<()> {
+        self.change(VersionAction::Unload, generation).await?;
+        let progress = |versions: &ModelVersions| {
+            let Some(version) = find_version(versions, generation) else { return Ok(Progress::Done) };
+            // older gateways do not say which versions are being unloaded
+            ensure!(version.is_unloading || !versions.checks_expect, "generation {generation} was loaded again");
+            Ok(Progress::Replicas { done: 0, total: version.replicas as usize })
+        };
+        self.wait("replicas are freeing its memory", progress).await.map(drop)
+    }
+
+    /// Unloads all versions, and waits until no replica holds weights.
+    pub(super) async fn sleep(&self) -> Result<()> {
+        self.change(VersionAction::Sleep, 0).await?;
+        let progress = |versions: &ModelVersions| {
+            ensure!(versions.asleep, "the model was woken meanwhile");
+            Ok(match replica_count(versions) {
+                0 => Progress::Done,
+                total => Progress::Replicas { done: 0, total },
+            })
+        };
+        self.wait("replicas are freeing their memory", progress).await.map(drop)
+    }
+
+    /// Waits until as many replicas have a version as have the one that is served. Fails if they report a problem.
+    pub(super) async fn wait_until_ready(&self, generation: u64) -> Result<()> {
+        let progress = |versions: &ModelVersions| {
+            ensure!(!versions.asleep, "the model was put to sleep, so its replicas load nothing");
+            ensure!(!is_unloaded(versions, generation), "generation {generation} was unloaded meanwhile");
+
+            let progress = loading_progress(versions, generation);
+            let problems = find_version(versions, generation).map_or(&[][..], |version| &version.problems);
+            if !problems.is_empty() && !matches!(progress, Progress::Done) {
+                let problems = problems.join("\n");
+                bail!("{problems}\nreplicas retry every 30 seconds; run `assay models unload` to cancel");
+            }
+            Ok(progress)
+        };
+        self.wait("replicas are loading the weights", progress).await.map(drop)
+    }
+
+    /// Shows the progress until it is done or has failed. Returns the versions at the end.
+    pub(super) async fn wait(
+        &self,
+        message: &str,
+        progress: impl Fn(&ModelVersions) -> Result<Progress>,
+    ) -> Result<ModelVersions> {
+        let style = ProgressStyle::with_template("{msg}: {pos} of {len}, {elapsed}")?;
+        let bar = ProgressBar::new(0).with_style(style).with_message(message.to_owned());
+        let bar = bar.with_finish(ProgressFinish::AndClear);
+        loop {
+            let versions = self.versions().await?;
+            let Progress::Replicas { done, total } = progress(&versions)? else { return Ok(versions) };
+            bar.set_length(total as u64);
+            bar.set_position(done as u64);
+
+            let limit = self.wait_timeout;
+            ensure!(
+                self.started.elapsed() < limit,
+                "{message}: {done} of {total} have finished after {limit:?} (--timeout); they go on, and `assay models \
+                 list` shows their state"
+            );
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+pub(super) fn find_version(versions: &ModelVersions, generation: u64) -> Option<&ModelVersion> {
+    versions.versions.iter().find(|version| version.generation == generation)
+}
+
+/// Returns true if replicas report problems with a version, and none has it.
+pub(super) fn has_failed(version: &ModelVersion) -> bool {
+    version.replicas_ready == 0 && !version.problems.is_empty()
+}
+
+/// Returns the number of replicas that are ready with a generation, among all.
+pub(super) fn loading_progress(versions: &ModelVersions, generation: u64) -> Progress {
+    let done = find_version(versions, generation).map_or(0, |version| version.replicas_ready as usize);
+    let total = replica_count(versions).max(1);
+    if done >= total { Progress::Done } else { Progress::Replicas { done, total } }
+}
+
+fn replica_count(versions: &ModelVersions) -> usize {
+    versions.versions.iter().map(|version| version.replicas as usize).max().unwrap_or_default()
+}
+
+/// Returns true if the last change of a generation has unloaded it. The version of the settings is not listed until a
+/// replica begins to load it, so being absent does not tell.
+fn is_unloaded(versions: &ModelVersions, generation: u64) -> bool {
+    if let Some(version) = find_version(versions, generation) {
+        return version.is_unloading;
+    }
+    let last_change = versions.changes.iter().rev().find(|change| change.generation == generation);
+    versions.unloaded.contains(&generation)
+        || last_change.is_some_and(|change| change.action() == VersionAction::Unload)
+}
+
+/// Returns true if another gateway may do better.
+fn is_lost(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal)
+}
+
+// === impl Incurable ===
+
+impl fmt::Display for Incurable {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Incurable {}

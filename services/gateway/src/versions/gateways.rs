@@ -1,0 +1,104 @@
+//! The records in which gateways say which generations they serve, so that a promotion can name those that have not
+//! followed it. A record ends with its lease: a gateway that has been without the registry for longer is not known.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use discovery::{Claim, Error, Key};
+use futures_util::future::select_all;
+use proto::Message as _;
+use proto::shard::v1::GatewayRecord;
+use protocol::registry::GATEWAYS;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::Versions;
+
+/// Time limit for removing the record at the end.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Pause after a failed write.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Interval at which the records are read while a gateway has not followed.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+// === impl Versions ===
+
+impl Versions {
+    /// Keeps the record of this gateway up to date until `stop` is cancelled.
+    pub(crate) async fn register(&self, name: String, stop: &CancellationToken) {
+        let mut claim = None;
+        if let Some(Err(error)) = stop.run_until_cancelled(self.hold_record(&name, &mut claim)).await {
+            tracing::warn!(%error, "cannot register this gateway, so promotions do not wait for it");
+        }
+        if let Some(claim) = claim {
+            // otherwise the record ends with its lease
+            let _ = timeout(RELEASE_TIMEOUT, claim.release()).await;
+        }
+    }
+
+    /// Waits until all gateways serve this generation of a model, or none. Returns those that do not at the deadline,
+    /// also if their record has ended meanwhile.
+    pub(super) async fn wait_for_gateways(&self, model: &str, generation: u64, deadline: Instant) -> Vec<String> {
+        let Ok(folder) = Key::new(GATEWAYS).map(|key| key.below()) else { return Vec::new() };
+        let mut lagging = BTreeMap::new();
+        let poll = async {
+            loop {
+                for member in self.registry.list(&folder).await.unwrap_or_default() {
+                    let record = GatewayRecord::decode(&*member.value).unwrap_or_default();
+                    if record.served.get(model).is_some_and(|served| *served != generation) {
+                        lagging.insert(member.key, record.name);
+                    } else {
+                        lagging.remove(&member.key);
+                    }
+                }
+                if lagging.is_empty() {
+                    return;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _ = timeout_at(deadline, poll).await;
+        lagging.into_values().collect()
+    }
+
+    /// Holds the record, and claims it again when it is lost. Returns only if the registry refuses it.
+    async fn hold_record(&self, name: &str, claim: &mut Option<Claim>) -> Result<(), Error> {
+        let keys = [Key::new(format!("{GATEWAYS}/{:032x}", self.writer.number()))?];
+        loop {
+            let record = self.gateway_record(name);
+            let claim = claim.insert(self.registry.claim_when_free(&keys, self.writer, &record.encode_to_vec()).await?);
+            tokio::select! {
+                () = claim.lost() => {}
+                () = self.update_record(claim, record) => {}
+            }
+        }
+    }
+
+    /// Writes the record whenever it differs from the `written` one. Returns when the claim is lost.
+    async fn update_record(&self, claim: &Claim, mut written: GatewayRecord) {
+        let mut changes: Vec<_> = self.scoring.bases().map(|model| model.runner.watcher().changes()).collect();
+        loop {
+            let record = self.gateway_record(&written.name);
+            if record == written {
+                let (changed, ..) = select_all(changes.iter_mut().map(|change| Box::pin(change.changed()))).await;
+                if changed.is_err() {
+                    // the gateway has ended
+                    std::future::pending::<()>().await;
+                }
+                continue;
+            }
+
+            match claim.update(&record.encode_to_vec()).await {
+                Ok(()) => written = record,
+                Err(Error::Lost { .. }) => return,
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    fn gateway_record(&self, name: &str) -> GatewayRecord {
+        let models = self.scoring.bases();
+        let served = models.filter_map(|model| Some((model.base.clone(), model.runner.serving().version?.generation)));
+        GatewayRecord { name: name.to_owned(), served: served.collect() }
+    }
+}

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::audit::{AuditLog, ChangeRecord};
+use super::audit::{AuditLog, ChangeRecord, RefusalRecord};
 use super::charge::Charge;
 use super::current_time;
 use super::key_set::{ApiKey, AuthenticatedKey, KeySet, ServedWeights};
@@ -271,6 +271,21 @@ impl Accounts {
         });
     }
 
+    /// Records in the audit log that the caller was not permitted to change the versions of a model.
+    pub(crate) fn record_refusal(&self, headers: &HeaderMap, model: &str, action: &str, reason: &str) {
+        let Some(audit) = &self.audit else { return };
+        let Ok(account) = self.identify(headers) else { return };
+
+        audit.append(&RefusalRecord {
+            time: current_time(),
+            key: account.key.as_ref().map(AuthenticatedKey::id),
+            tenant: account.tenant.as_str(),
+            model,
+            refused: action,
+            reason,
+        });
+    }
+
     /// Returns the usage and the statistics of the tenants that are visible.
     pub(crate) fn usage(&self, is_visible: impl Fn(&str) -> bool) -> Vec<v1::Usage> {
         let mut rows = self.usage.snapshot();
@@ -288,6 +303,11 @@ impl Account {
     pub(crate) fn may_see(&self, tenant: &str) -> bool {
         self.tenant.as_str() == tenant
             || self.key.as_ref().is_none_or(|authenticated| authenticated.key.policy.sees_all)
+    }
+
+    /// Returns true if no key is needed, or if the key may manage the versions of `model`.
+    pub(crate) fn may_manage(&self, model: &str) -> bool {
+        self.key.as_ref().is_none_or(|authenticated| authenticated.key.check_manages(model).is_ok())
     }
 }
 

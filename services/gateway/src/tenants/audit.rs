@@ -1,5 +1,5 @@
 //! The audit log: a line of JSON for each request, with its key, tenant and weights, and for each change of a model's
-//! versions. It never contains the conversations.
+//! versions, made or refused. It never contains the conversations.
 //!
 //! - A thread writes the lines, so no request waits for a disk. Lines that do not fit into its queue are dropped and
 //!   counted.
@@ -59,6 +59,19 @@ pub(super) struct ChangeRecord<'a> {
     pub(super) model: &'a str,
     /// The change, such as `promote 2`.
     pub(super) change: &'a str,
+}
+
+/// A change of a model's versions that the caller was not permitted to make.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct RefusalRecord<'a> {
+    pub(super) time: Moment,
+    /// Id of the key.
+    pub(super) key: Option<&'a str>,
+    pub(super) tenant: &'a str,
+    pub(super) model: &'a str,
+    /// The action, such as `promote`. It is not named `change`, so that no reader takes it for one.
+    pub(super) refused: &'a str,
+    pub(super) reason: &'a str,
 }
 
 /// Maximum number of lines that wait to be written.

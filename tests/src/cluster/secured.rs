@@ -2,6 +2,7 @@
 //! gateways, leaders, workers and clients. A process without the right credentials is refused, and its log gives the
 //! reason. Running processes take over renewed certificates.
 
+use std::net::TcpStream;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -392,7 +393,9 @@ async fn running_processes_use_renewed_certificates_and_ignore_invalid_ones() {
     for process in [&mut leader, &mut worker, &mut gateway] {
         wait_for_log(process, &["cannot list members"]).await;
     }
-    wait_for_log(&mut gateway, &["the gateway serves"]).await;
+    for admin_address in [&gateway_admin, &leader_admin] {
+        wait_until("the admin port is open", START_TIMEOUT, || TcpStream::connect(admin_address).is_ok());
+    }
     wait_for_expiries(&gateway_admin, YEAR_3000);
     wait_for_expiries(&leader_admin, YEAR_3000);
 

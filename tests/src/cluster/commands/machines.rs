@@ -18,14 +18,14 @@ use crate::up::get;
 
 /// The gateways and the shards of a cluster. Each shard is a replica.
 pub(super) struct Machines {
-    pub(super) gateways: Vec<Machine>,
-    pub(super) shards: Vec<Machine>,
+    pub(super) gateways: Vec<MachineProcess>,
+    pub(super) shards: Vec<MachineProcess>,
     /// The etcd nodes of the shards.
     etcd: Vec<String>,
 }
 
 /// A process with its working directory.
-pub(super) struct Machine {
+pub(super) struct MachineProcess {
     pub(super) process: ServiceProcess,
     pub(super) address: String,
     admin_address: String,
@@ -68,13 +68,13 @@ impl Machines {
     pub(super) fn add_shard(&mut self, lease: Duration) {
         let name = format!("r{}", self.shards.len());
         let command = format!("shard --replica {name} --threads 1 --max-batch-tokens {STEP_TOKENS}");
-        self.shards.push(Machine::start(&name, &command, &registry_settings(&self.etcd, lease)));
+        self.shards.push(MachineProcess::start(&name, &command, &registry_settings(&self.etcd, lease)));
     }
 
     /// Starts a gateway, and waits until it listens.
     pub(super) fn add_gateway(&mut self, etcd: &[String], lease: Duration) {
         let settings = format!("[limits]\nscore_cache = \"0B\"\n{}", registry_settings(etcd, lease));
-        let gateway = Machine::start("gateway", &format!("gateway --max-length {STEP_TOKENS}"), &settings);
+        let gateway = MachineProcess::start("gateway", &format!("gateway --max-length {STEP_TOKENS}"), &settings);
         until("the gateway listens", || TcpStream::connect(&gateway.address).is_ok());
         self.gateways.push(gateway);
     }
@@ -127,9 +127,9 @@ fn registry_settings(etcd: &[String], lease: Duration) -> String {
     format!("[registry]\nendpoints = {etcd:?}\nlease = \"{lease:?}\"\nattempt = \"1s\"\n")
 }
 
-// === impl Machine ===
+// === impl MachineProcess ===
 
-impl Machine {
+impl MachineProcess {
     fn start(name: &str, command: &str, settings: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let address = format!("127.0.0.1:{}", free_port());

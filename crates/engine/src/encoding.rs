@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::open::OpenModel;
 
 /// The way in which gateways use a model. It outlives the model's files.
-pub(crate) struct Encoding {
+pub(crate) struct ModelEncoding {
     /// The digests, and the properties that config.json decides.
     known: ServedEncoding,
     /// The files for the properties of the tokenizer, which take time to compute. None if `known` has these too.
@@ -25,9 +25,9 @@ const NORMALIZATION: &str = "mean and std";
 /// Number of digits of a property's digest. The record of a model has little room.
 const PROPERTY_DIGITS: usize = 16;
 
-// === impl Encoding ===
+// === impl ModelEncoding ===
 
-impl Encoding {
+impl ModelEncoding {
     /// Reads the files of a model.
     pub(crate) fn read(model: &OpenModel) -> Result<Self> {
         let variant = model.default_variant();

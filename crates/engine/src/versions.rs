@@ -8,7 +8,7 @@ use model::{Compute, Device, Output};
 use proto::shard::v1::{ModelRecord, ServedEncoding, WeightsContent, WeightsSource};
 use shard::{HostOptions, HostedModel, VersionFiles, WorkerOptions, find_content};
 
-use crate::encoding::Encoding;
+use crate::encoding::ModelEncoding;
 use crate::error::{Error, Result};
 use crate::memory;
 use crate::open::{OpenModel, Purpose, open, open_checked};
@@ -21,7 +21,7 @@ struct VersionOpener {
     hub: HubOptions,
     replica: ReplicaSpec,
     /// The encoding of the gateways. If it is not known, gateways use only versions with the same files as theirs.
-    encoding: Option<Encoding>,
+    encoding: Option<ModelEncoding>,
     /// True if the record keeps the encoding for the next start of the process.
     records_encoding: bool,
 }
@@ -57,7 +57,7 @@ pub fn host_in_cluster(
     opener.records_encoding = opener.encoding.is_some();
     if opener.encoding.is_none() {
         let recorded = record.encodings.iter().find(|encoding| encoding.settings == settings);
-        opener.encoding = recorded.cloned().map(Encoding::recorded);
+        opener.encoding = recorded.cloned().map(ModelEncoding::recorded);
     }
     Ok(opener.into_hosted(configured))
 }
@@ -73,7 +73,7 @@ impl OpenModel {
         self.refuse_language_model()?;
         let configured = self.worker_options(replica)?;
 
-        let encoding = Some(Encoding::read(self)?);
+        let encoding = Some(ModelEncoding::read(self)?);
         Ok(VersionOpener { encoding, ..VersionOpener::new(&self.spec, hub, replica) }.into_hosted(Some(configured)))
     }
 }
@@ -125,7 +125,7 @@ impl VersionOpener {
 
         let digest = model.is_downloaded().then(|| model.content_digest()).transpose()?;
         if content.is_none_or(|content| Some(&content.digest) == digest.as_ref()) {
-            self.encoding = Some(Encoding::read(&model)?);
+            self.encoding = Some(ModelEncoding::read(&model)?);
         }
         Ok(options)
     }
@@ -148,7 +148,7 @@ impl VersionOpener {
         }
         if let Some(encoding) = &self.encoding {
             apply_tool_template(encoding, &mut version)?;
-            encoding.check_version(&Encoding::read(&version)?)?;
+            encoding.check_version(&ModelEncoding::read(&version)?)?;
         }
 
         // later versions have other scores
@@ -236,7 +236,7 @@ impl VersionFiles for VersionOpener {
 }
 
 /// Gives a version the template for tools of the served model, which gateways use. It must not have another one.
-fn apply_tool_template(served: &Encoding, version: &mut OpenModel) -> Result<()> {
+fn apply_tool_template(served: &ModelEncoding, version: &mut OpenModel) -> Result<()> {
     if version.default_variant().tool_template.is_some_and(|digest| Some(digest) != served.tool_template()) {
         return Err(Error::Settings(
             "its additional_chat_templates/tool_use.jinja is not that of the served model, so gateways cannot use it: \

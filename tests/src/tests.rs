@@ -18,6 +18,7 @@ mod canary;
 mod checksums;
 mod client;
 mod cluster;
+mod content;
 mod curate;
 mod decontaminate;
 mod device;

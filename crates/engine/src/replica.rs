@@ -91,6 +91,13 @@ pub fn open_for_replicas<'a>(
 // === impl OpenModel ===
 
 impl OpenModel {
+    /// Returns the options of the worker for the version of the settings, whose named adapters have known answers too.
+    pub(crate) fn configured_options(&self, replica: &ReplicaSpec) -> Result<WorkerOptions> {
+        let mut options = self.worker_options(replica)?;
+        options.known_answers.extend(self.known_answers_of_adapters(replica.step_tokens)?);
+        Ok(options)
+    }
+
     /// Returns the options of the worker that computes this model.
     pub(crate) fn worker_options(&self, replica: &ReplicaSpec) -> Result<WorkerOptions> {
         let stamps = FileStamps::of_checkpoints(self.variants().map(|variant| &variant.checkpoint));

@@ -71,7 +71,7 @@ impl OpenModel {
     /// If the model does not fit the ranks or the devices, or its weights cannot be read.
     pub fn host(&self, replica: &ReplicaSpec, hub: &HubOptions) -> Result<HostedModel> {
         self.refuse_language_model()?;
-        let configured = self.worker_options(replica)?;
+        let configured = self.configured_options(replica)?;
 
         let encoding = Some(ModelEncoding::read(self)?);
         Ok(VersionOpener { encoding, ..VersionOpener::new(&self.spec, hub, replica) }.into_hosted(Some(configured)))
@@ -121,7 +121,7 @@ impl VersionOpener {
             open(&self.spec, &hub, Purpose::Describe)?
         };
         model.refuse_language_model()?;
-        let options = is_wanted.then(|| model.worker_options(&self.replica)).transpose()?;
+        let options = is_wanted.then(|| model.configured_options(&self.replica)).transpose()?;
 
         let digest = model.is_downloaded().then(|| model.content_digest()).transpose()?;
         if content.is_none_or(|content| Some(&content.digest) == digest.as_ref()) {
@@ -151,9 +151,12 @@ impl VersionOpener {
             encoding.check_version(&ModelEncoding::read(&version)?)?;
         }
 
-        // later versions have other scores
-        let known_answers = self.replica.known_answers.clone().filter(|_| is_configured);
-        let mut options = version.worker_options(&ReplicaSpec { known_answers, ..self.replica.clone() })?;
+        let mut options = if is_configured {
+            version.configured_options(&self.replica)?
+        } else {
+            // later versions have other scores
+            version.worker_options(&ReplicaSpec { known_answers: None, ..self.replica.clone() })?
+        };
         if let Some(encoding) = &self.encoding {
             encoding.text_digest().clone_into(&mut options.text_digest);
         }

@@ -14,7 +14,7 @@ BINARY := scripts/binary.sh --package assay
 # benchmarks measure the build that users install
 BENCH := cargo bench --profile dist --package tests
 
-.PHONY: help demo first-run fit-demo curate-demo demo-model cuda dist images check test test-arm test-clients test-deploy test-dist test-hf-hub test-ptx test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
+.PHONY: help demo first-run fit-demo curate-demo demo-model cuda dist images check test test-arm test-clients test-deploy test-dist test-hf-hub test-kube test-ptx test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -87,6 +87,9 @@ test-hf-hub: ## check that the newest hf-hub 1.x still has the gaps for which th
 
 test-deploy: ## the chart, rules, dashboards and images, with Helm, Prometheus and docker; FLAGS are for pytest
 	@scripts/test-deploy.sh $(FLAGS)
+
+test-kube: ## install, upgrade and roll back the chart under load, on a real Kubernetes that it starts; needs root; FLAGS are for pytest
+	@scripts/test-kube.sh $(RELEASED) $(FLAGS)
 
 # the second time as `make cuda` builds it, without what trials and tests add
 check-cuda: ## lint everything, what is for GPUs too, with kernels that $NVCC compiles, or a stand-in for it

@@ -7,11 +7,5 @@
 set -euo pipefail
 
 before=${1:?name a revision or a program: make test-upgrade BEFORE=main}
-if [ ! -x "$before" ]; then
-    tree=$PWD/target/before/tree
-    git worktree remove --force "$tree" 2>/dev/null || true
-    git worktree add --detach "$tree" "$before"
-    trap 'git worktree remove --force "$tree"' EXIT
-    before=$(cd "$tree" && CARGO_TARGET_DIR=$PWD/../build scripts/stage.sh "build $before" scripts/binary.sh --package assay --profile demo)
-fi
+[ -x "$before" ] || before=$(scripts/binary-of.sh "$before")
 ASSAY_BEFORE=$(realpath "$before") scripts/stage.sh upgrade cargo test --package tests --test tests rolling_restart -- --nocapture

@@ -6,8 +6,10 @@ image:
   registry: ""
   # Image tag; the chart's appVersion by default. An image name below with its own tag or digest overrides it.
   tag: ""
-  # Image for gateways, and for shards on CPUs.
+  # Image for shards on CPUs, and by default for gateways.
   cpu: assay
+  # Image for gateways, if it is not `cpu`. With a tag of its own, gateways are upgraded before the shards.
+  gateway: ""
   # Image for shards on GPUs.
   cuda: assay-cuda
   # Image pull policy: Always, IfNotPresent or Never.
@@ -61,6 +63,8 @@ shards:
   resources: {}
   # Fields that override the pod's spec: nodeSelector, tolerations, affinity, priorityClassName, runtimeClassName ...
   podSpec: {}
+  # Labels of the pods.
+  podLabels: {}
   # Annotations of the pods.
   podAnnotations: {}
   # Maximum seconds for downloading the model and loading its tokenizer.
@@ -96,6 +100,7 @@ gateway:
   resources:
     requests: {cpu: "1", memory: 1Gi}
   podSpec: {}
+  podLabels: {}
   podAnnotations: {}
   # Maximum seconds for downloading and loading tokenizers.
   startupSeconds: 600
@@ -155,7 +160,7 @@ gateway:
     hostname: ""
     authority: {}
 
-# Mutual TLS between gateways, shards and the chart's etcd.
+# Mutual TLS between gateways, shards and the chart's etcd. Turning it on or off later needs a new etcd: docs/kubernetes.md.
 tls:
   # A Secret with tls.crt, tls.key and ca.crt. docs/kubernetes.md lists the names that the certificate needs.
   secret: ""
@@ -169,7 +174,7 @@ etcd:
   endpoints: []
   # The etcd image, version 3.4 or newer.
   image: registry.k8s.io/etcd:3.6.8-0
-  # Number of etcd nodes: 3, or 1 for a trial.
+  # Number of etcd nodes: 3, or 1 for a trial. Another number needs a new etcd: docs/kubernetes.md.
   replicas: 3
   # Disk size of each node.
   storage: 4Gi
@@ -180,6 +185,9 @@ etcd:
     requests: {cpu: 200m, memory: 256Mi}
   # Fields that override the pod's spec.
   podSpec: {}
+  # Labels and annotations of the pods.
+  podLabels: {}
+  podAnnotations: {}
 
 networkPolicy:
   # Restrict access to each port to the pods that need it.
@@ -209,18 +217,31 @@ hub:
   # The token's key in the Secret.
   key: token
 
-# Weights to serve in place of those of `models`, without new pods. After each installation and upgrade, a Job loads them
-# beside the old ones and promotes them. Pods need memory for both.
+# Weights to serve in place of those of `models`, without new pods. After each installation, upgrade and rollback, a Job
+# loads them beside the old ones and promotes them. Pods need memory for both.
 weights:
   # The weights by the name of the model, such as {m: {source: /models/m/step-2000}}. `source` is a folder at or below
   # /models/NAME, or owner/name if the model is of the hub, too. `adapter` is a LoRA adapter to merge into it.
   models: {}
-  # Environment variables of the Job: ASSAY_API_KEY with a key that was created with --manages-models.
+  # Environment variables of the Job: ASSAY_API_KEY with a key that was created with --manages-models. Keep it when you
+  # remove a model from `weights.models`: the Job then promotes its `model`.
   env: []
+  # Resources of each container, and fields that override the pod's spec; also for the Job that checks the settings of
+  # shards before an upgrade. Limits, nodeSelector and tolerations are those of the gateways by default.
+  resources:
+    requests: {cpu: 100m, memory: 64Mi}
+  podSpec: {}
 
 test:
   # Environment variables for `helm test`, such as ASSAY_API_KEY if the gateways require API keys.
   env: []
+  # The same as for `weights`.
+  resources:
+    requests: {cpu: 100m, memory: 64Mi}
+  podSpec: {}
+
+# Labels of all objects and pods.
+commonLabels: {}
 
 # Kubernetes feature gates that are enabled in this cluster although its version disables them by default: ImageVolume,
 # DynamicResourceAllocation.

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from chart import ROOT
-from kubelet import docker
+from engine import docker
 
 # the test only checks that the program compiles, so optimisations are off
 QUICK = "CARGO_PROFILE_DIST_LTO=off CARGO_PROFILE_DIST_CODEGEN_UNITS=16 CARGO_PROFILE_DIST_OPT_LEVEL=1"

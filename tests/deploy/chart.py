@@ -19,7 +19,8 @@ PARTS = {
     "shards": ("StatefulSet", "assay-m"),
     "group": ("LeaderWorkerSet", "assay-m"),
     "etcd": ("StatefulSet", "assay-etcd"),
-    "test": ("Pod", "assay-test"),
+    "test": ("Pod", "assay-test-m"),
+    "weights": ("Job", "assay-weights"),
 }
 
 
@@ -27,20 +28,20 @@ class Refused(Exception):
     """The chart refuses the values."""
 
 
-def helm(*arguments, values=None, environment=None):
+def helm(*arguments, values=None):
     """Runs Helm and returns its output."""
     given = ["--values", "-"] if values is not None else []
     done = subprocess.run(
         [HELM, *map(str, arguments), *given], input=json.dumps(values), capture_output=True, text=True,
-        env={**os.environ, **QUICK, **(environment or {})})
+        env={**os.environ, **QUICK})
     if done.returncode:
         raise Refused(done.stderr)
     return done.stdout
 
 
-def render(values, *flags, release="assay"):
+def render(values, *flags, release="assay", chart=CHART):
     """Returns all rendered objects by kind and name."""
-    text = helm("template", release, CHART, "--namespace", "lab", *flags, values=values)
+    text = helm("template", release, chart, "--namespace", "lab", *flags, values=values)
     objects = [each for each in yaml.safe_load_all(text) if each]
     by_name = {(each["kind"], each["metadata"]["name"]): each for each in objects}
     assert len(by_name) == len(objects), "two objects have one name"
@@ -53,6 +54,12 @@ def pod_template(item):
     if item["kind"] == "Pod":
         return item
     return spec.get("leaderWorkerTemplate", {}).get("workerTemplate") or spec.get("template")
+
+
+def files(pod):
+    """Returns the files that a pod mounts from its annotations, by name."""
+    items = [item for volume in pod["spec"].get("volumes", []) for item in volume.get("downwardAPI", {}).get("items", [])]
+    return {item["path"]: pod["metadata"]["annotations"][item["fieldRef"]["fieldPath"].split("'")[1]] for item in items}
 
 
 def nested(pairs):

@@ -9,7 +9,7 @@ import pytest
 
 from bases import runtime_base
 from chart import ROOT
-from kubelet import docker
+from engine import docker
 
 
 @pytest.fixture(scope="session")

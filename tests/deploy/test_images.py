@@ -9,7 +9,7 @@ import pytest
 
 from bases import build_base, runtime_base
 from chart import ROOT, VERSION
-from kubelet import docker
+from engine import docker
 
 pytestmark = pytest.mark.xdist_group("engine")
 MODEL = ROOT / "tests/golden/gemma2-v4"

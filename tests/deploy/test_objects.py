@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 import schemas
-from chart import EXAMPLES, LEAST, Refused, helm, merged, nested, pod_template, render, CHART
+from chart import EXAMPLES, LEAST, Refused, files, helm, merged, nested, pod_template, render, CHART
 from schemas import VERSIONS
 from test_values import TABLE
 
@@ -120,6 +120,9 @@ def fits_together(objects):
     pods = {name: pod_template(item) for name, item in objects.items() if pod_template(item)}
     for name, pod in pods.items():
         volumes(objects, name, pod["spec"])
+        for file, text in files(pod).items():
+            if file.endswith(".toml"):
+                tomllib.loads(text)
     for (kind, name), item in objects.items():
         spec = item.get("spec", {})
         if kind in ("Deployment", "StatefulSet"):
@@ -133,8 +136,6 @@ def fits_together(objects):
         elif kind in ("ScaledObject", "HorizontalPodAutoscaler"):
             target = spec["scaleTargetRef"]
             assert "replicas" not in objects[target["kind"], target["name"]]["spec"], "two would decide"
-        elif kind == "ConfigMap":
-            [tomllib.loads(text) for file, text in item["data"].items() if file.endswith(".toml")]
     policies(objects, pods)
 
 
@@ -147,6 +148,8 @@ def volumes(objects, name, spec):
     for container in spec["containers"]:
         paths = [mount["mountPath"] for mount in container["volumeMounts"]]
         assert len(set(paths)) == len(paths)
+        variables = [variable["name"] for variable in container.get("env", [])]
+        assert len(set(variables)) == len(variables), "Helm 4 refuses duplicates"
         assert ":" in container["image"].split("/")[-1], "an image without a tag is any"
     for volume in spec.get("volumes", []):
         assert len(volume) == 2, volume

@@ -7,15 +7,16 @@ import tomllib
 import pytest
 import yaml
 
-from chart import CHART, EXAMPLES, pod_template, render
+from chart import CHART, EXAMPLES, LEAST, files, merged, pod_template, render
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.stem)
 def test_the_program_accepts_the_rendered_settings_and_flags(example, tmp_path):
     objects = render(yaml.safe_load(example.read_text()))
-    for name, text in objects["ConfigMap", "assay-config"]["data"].items():
-        if not name.endswith(".toml"):
-            continue
+    pods = [pod_template(item) for (kind, _), item in objects.items() if pod_template(item) and kind not in ("Job", "Pod")]
+    settings = {name: text for pod in pods for name, text in files(pod).items()}
+    assert len(settings) >= 2
+    for name, text in settings.items():
         service = name.split("-")[0].removesuffix(".toml")
         # the model of a shard is set by a flag
         model = 'model = "owner/name"\n' if service == "shard" else ""
@@ -25,9 +26,22 @@ def test_the_program_accepts_the_rendered_settings_and_flags(example, tmp_path):
     for item in objects.values():
         container = (pod_template(item) or {"spec": {"containers": [{}]}})["spec"]["containers"][0]
         if container.get("command", [""])[0] == "assay":
-            said = subprocess.run([os.environ["ASSAY"], container["command"][1], "--help"], capture_output=True, text=True).stdout
-            flags = {word.split("=")[0] for word in container["args"]}
+            said = subprocess.run([os.environ["ASSAY"], *container["command"][1:], "--help"], capture_output=True, text=True).stdout
+            flags = {word.split("=")[0] for word in container["args"] if word.startswith("--")}
             assert not [flag for flag in flags if f"{flag} " not in said], flags
+
+
+@pytest.mark.parametrize("shards, error", [
+    ({"device": "cuda", "tensorParallel": 2, "config": 'dtype = "bf16"\ndevice = "cpu"\ntensor_parallel = 4'}, ""),
+    ({"config": '[registry]\nuser = "u"\npassword_file = "/missing"\n[registry.tls]\nca = "/missing"'}, ""),
+    ({"config": 'registry.user = "u"\nregistry.password_file = "/missing"'}, ""),
+    ({"config": '[registry]\nuser = "u"\n[patience]\ntypo = 1'}, "unknown field `typo`"),
+])
+def test_the_check_before_an_upgrade_needs_neither_gpus_nor_secrets(shards, error, tmp_path):
+    job = render(merged(LEAST, {"shards": shards}))["Job", "assay-check"]
+    (tmp_path / "shard.toml").write_text(files(pod_template(job))["shard-m.toml"])
+    done = subprocess.run([os.environ["ASSAY"], "config", "check", "shard", tmp_path / "shard.toml"], capture_output=True, text=True)
+    assert error in done.stderr and bool(done.returncode) == bool(error), done.stderr
 
 
 def test_pods_have_the_time_that_the_program_takes_to_drain():

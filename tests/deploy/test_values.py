@@ -1,9 +1,11 @@
 """Tests the effect of each value. A row has the values, a path in the rendered objects, and the expected value there;
 in lists and strings, it must be contained. `REFUSED` has invalid values with Helm's error message."""
+import shutil
+
 import pytest
 import yaml
 
-from chart import CHART, LEAST, VERSION, Refused, helm, look_up, merged, nested, render
+from chart import CHART, LEAST, VERSION, Refused, files, helm, look_up, merged, nested, render
 
 FOLDER = {"shards.model": "/models/m/x", "shards.volume": {"persistentVolumeClaim": {"claimName": "c"}}}
 TWO = {"shards.nodes": 2, "shards.tensorParallel": 4}
@@ -11,7 +13,9 @@ GPU = {"shards.device": "cuda"}
 TLS = {"tls.issuer": {"name": "ca", "kind": "Issuer"}}
 OWN = {"etcd.endpoints": ["https://e:2379"]}
 PARENT = [{"name": "edge"}]
-SETTINGS = "ConfigMap assay-config: data"
+SETTINGS = "template: metadata annotations assay.dev/settings"
+KEY = {"weights.env": [{"name": "ASSAY_API_KEY", "value": "k"}]}
+CACHE = {"shards.volume": {"persistentVolumeClaim": {"claimName": "c"}}}
 
 TABLE = [
     # images
@@ -19,6 +23,8 @@ TABLE = [
     ({"image.tag": "1.2.3"}, "shards: image", "assay:1.2.3"),
     ({"image.cpu": "own:7"}, "shards: image", "own:7"),
     ({"image.cuda": "own@sha256:0", **GPU}, "shards: image", "own@sha256:0"),
+    ({"image.gateway": "own:8"}, "gateway: image", "own:8"),
+    ({"image.cpu": "own:7"}, "gateway: image", "own:7"),
     ({"image.pullPolicy": "Always"}, "shards: imagePullPolicy", "Always"),
     ({"image.pullSecrets": ["pull"]}, "gateway.pod: imagePullSecrets 0 name", "pull"),
     # models
@@ -30,6 +36,10 @@ TABLE = [
     (FOLDER, "gateway: volumeMounts", {"name": "model-m", "mountPath": "/models/m", "readOnly": True}),
     ({"shards.model": "/models/m", "shards.volume": {"image": {"reference": "r.lab/m:1"}}}, "shards.pod: volumes 0 image reference", "r.lab/m:1"),
     ({}, "shards: env", {"name": "HF_HUB_CACHE", "value": "/models/m"}),
+    (CACHE, "shards.pod: volumes 0 persistentVolumeClaim", {"claimName": "c"}),
+    ({**CACHE, "gateway.args": ["--offline"]}, "gateway: volumeMounts",
+     {"name": "model-m", "mountPath": "/models/.hub/models--owner--name", "subPath": "models--owner--name", "readOnly": True}),
+    (CACHE, "gateway.pod: volumes 1 name", "config"),
     ({"shards.replicas": 3, **TWO}, "StatefulSet assay-m: spec replicas", 6),
     (TWO, "shards: args", "--workers=2"),
     (TWO, "StatefulSet assay-m: spec updateStrategy type", "OnDelete"),
@@ -47,8 +57,8 @@ TABLE = [
     ({**GPU, "shards.rdma": "rdma/ib"}, "shards: securityContext capabilities add", ["IPC_LOCK"]),
     ({**GPU, "shards.sharedMemory": "9Gi"}, "shards.pod: volumes 1 emptyDir", {"medium": "Memory", "sizeLimit": "9Gi"}),
     # shards
-    ({"shards.config": "threads = 3"}, f"{SETTINGS} shard-m.toml", "threads = 3\n"),
-    ({"shards.gatewayConfig": "max_length = 9"}, f"{SETTINGS} gateway.toml", 'model = "owner/name"\nmax_length = 9\n'),
+    ({"shards.config": "threads = 3"}, f"shards.{SETTINGS}", "threads = 3\n"),
+    ({"shards.gatewayConfig": "max_length = 9"}, f"gateway.{SETTINGS}", 'model = "owner/name"\nmax_length = 9\n'),
     ({"shards.args": ["--offline"]}, "shards: args", "--offline"),
     ({"shards.env": [{"name": "A", "value": "b"}]}, "shards: env", {"name": "A", "value": "b"}),
     ({"shards.secrets": {"s": "x"}}, "shards.pod: volumes", {"name": "secret-s", "secret": {"secretName": "x"}}),
@@ -56,6 +66,7 @@ TABLE = [
      "shards: volumeMounts", {"name": "v", "mountPath": "/v"}),
     ({"shards.resources": {"requests": {"cpu": 8}}, **GPU}, "shards: resources requests cpu", 8),
     ({"shards.podSpec": {"nodeSelector": {"a": "b"}}}, "shards.pod: nodeSelector a", "b"),
+    ({"shards.podLabels": {"a": "b"}}, "shards.template: metadata labels a", "b"),
     ({"shards.podAnnotations": {"a": "b"}}, "shards.template: metadata annotations a", "b"),
     ({"shards.startupSeconds": 100}, "shards: startupProbe failureThreshold", 20),
     ({"shards.terminationGracePeriodSeconds": 99}, "shards.pod: terminationGracePeriodSeconds", 99),
@@ -71,7 +82,7 @@ TABLE = [
     ({"shards.autoscaling.maxReplicas": 4, "shards.autoscaling.waitingSeconds": 6}, "ScaledObject assay-m: spec triggers 1 metadata threshold", "6"),
     # gateways
     ({"gateway.replicas": 5}, "Deployment assay-gateway: spec replicas", 5),
-    ({"gateway.config": "[tenants]\na = 2"}, f"{SETTINGS} gateway.toml", "[tenants]\na = 2\n"),
+    ({"gateway.config": "[tenants]\na = 2"}, f"gateway.{SETTINGS}", "[tenants]\na = 2\n"),
     ({"gateway.args": ["--offline"]}, "gateway: args", "--offline"),
     ({"gateway.env": [{"name": "A", "value": "b"}]}, "gateway: env", {"name": "A", "value": "b"}),
     ({"gateway.secrets": {"keys": "x"}}, "gateway: volumeMounts", {"name": "secret-keys", "mountPath": "/etc/assay/keys", "readOnly": True}),
@@ -79,6 +90,8 @@ TABLE = [
      "gateway.pod: volumes", {"name": "v", "emptyDir": {}}),
     ({"gateway.resources": {"limits": {"memory": "2Gi"}}}, "gateway: resources limits memory", "2Gi"),
     ({"gateway.podSpec": {"priorityClassName": "high"}}, "gateway.pod: priorityClassName", "high"),
+    ({"gateway.env": [{"name": "HF_HUB_CACHE", "value": "/tmp"}]}, "gateway: env", [{"name": "HF_HUB_CACHE", "value": "/tmp"}]),
+    ({"gateway.podLabels": {"a": "b"}}, "gateway.template: metadata labels a", "b"),
     ({"gateway.podAnnotations": {"a": "b"}}, "gateway.template: metadata annotations a", "b"),
     ({"gateway.startupSeconds": 50}, "gateway: startupProbe failureThreshold", 10),
     ({"gateway.preStopSeconds": 9}, "gateway: lifecycle preStop sleep seconds", 9),
@@ -105,9 +118,9 @@ TABLE = [
     ({"gateway.grpcRoute.parentRefs": PARENT}, "GRPCRoute assay-gateway: spec parentRefs", PARENT),
     ({"gateway.grpcRoute.parentRefs": PARENT, "gateway.grpcRoute.hostnames": ["g"]}, "GRPCRoute assay-gateway: spec hostnames", ["g"]),
     # TLS
-    ({"gateway.tls.secret": "t"}, f"{SETTINGS} gateway.toml", '[tls]\ncertificate = "/etc/assay/gateway-tls/tls.crt"'),
+    ({"gateway.tls.secret": "t"}, f"gateway.{SETTINGS}", '[tls]\ncertificate = "/etc/assay/gateway-tls/tls.crt"'),
     ({"gateway.tls.secret": "t"}, "Service assay-gateway: spec ports 0 appProtocol", "https"),
-    ({"gateway.tls.secret": "t", "gateway.tls.clients": True}, f"{SETTINGS} gateway.toml", "client_ca"),
+    ({"gateway.tls.secret": "t", "gateway.tls.clients": True}, f"gateway.{SETTINGS}", "client_ca"),
     ({"gateway.tls.secret": "t", "gateway.httpRoute.parentRefs": PARENT}, "BackendTLSPolicy assay-gateway: spec validation",
      {"hostname": "assay-gateway", "caCertificateRefs": [{"group": "", "kind": "Secret", "name": "t"}]}),
     ({"gateway.tls.secret": "t", "gateway.grpcRoute.parentRefs": PARENT, "gateway.tls.hostname": "r.lab"},
@@ -117,7 +130,7 @@ TABLE = [
     ({"gateway.httpRoute.parentRefs": PARENT}, "BackendTLSPolicy assay-gateway: spec", None),
     ({"gateway.tls.issuer": {"name": "ca"}, "gateway.tls.names": ["n.lab"]}, "Certificate assay-gateway-tls: spec dnsNames", "n.lab"),
     ({"tls.secret": "t"}, "etcd.pod: volumes 0 secret secretName", "t"),
-    ({"tls.secret": "t"}, f"{SETTINGS} shard-m.toml", '[tls.server]\ncertificate = "/etc/assay/inner-tls/tls.crt"'),
+    ({"tls.secret": "t"}, f"shards.{SETTINGS}", '[tls.server]\ncertificate = "/etc/assay/inner-tls/tls.crt"'),
     (TLS, "Certificate assay-inner-tls: spec dnsNames", "assay-etcd-2.assay-etcd.lab.svc"),
     (TLS, "etcd: args", "--peer-client-cert-auth"),
     ({**TLS, **OWN}, "Certificate assay-inner-tls: spec dnsNames", ["assay-shards"]),
@@ -130,6 +143,9 @@ TABLE = [
     ({"etcd.storageClass": "ssd"}, "StatefulSet assay-etcd: spec volumeClaimTemplates 0 spec storageClassName", "ssd"),
     ({"etcd.resources": {"requests": {"cpu": 3}}}, "etcd: resources requests cpu", 3),
     ({"etcd.podSpec": {"priorityClassName": "high"}}, "etcd.pod: priorityClassName", "high"),
+    ({"etcd.podLabels": {"a": "b"}}, "etcd.template: metadata labels a", "b"),
+    ({"etcd.podAnnotations": {"a": "b"}}, "etcd.template: metadata annotations a", "b"),
+    ({}, "etcd: livenessProbe httpGet path", "/health?serializable=true"),
     # other
     ({"networkPolicy.enabled": False}, "NetworkPolicy assay-gateway: spec", None),
     ({"networkPolicy.clients": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]},
@@ -143,9 +159,22 @@ TABLE = [
     ({"hub.secret": "hf"}, "gateway: env", {"name": "HF_TOKEN", "valueFrom": {"secretKeyRef": {"name": "hf", "key": "token"}}}),
     ({"hub.secret": "hf", "hub.key": "k"}, "shards: env 3 valueFrom secretKeyRef key", "k"),
     ({"test.env": [{"name": "ASSAY_API_KEY", "value": "k"}]}, "test: env 0 name", "ASSAY_API_KEY"),
-    ({"weights.models": {"m": {"source": "/models/m/b"}}}, f"{SETTINGS} weights.toml", '["m"]\nsource = "/models/m/b"'),
-    ({"weights.models": {"m": {"adapter": "a/b"}}, "weights.env": [{"name": "ASSAY_API_KEY", "value": "k"}]},
-     "Job assay-weights: spec template spec containers 0 env 0 name", "ASSAY_API_KEY"),
+    ({"test.resources": {"limits": {"memory": "1Gi"}}}, "test: resources limits memory", "1Gi"),
+    ({"test.podSpec": {"priorityClassName": "high"}}, "test.pod: priorityClassName", "high"),
+    ({"commonLabels": {"team": "rl"}}, "Service assay-gateway: metadata labels team", "rl"),
+    ({"commonLabels": {"team": "rl"}}, "etcd.template: metadata labels team", "rl"),
+    ({"commonLabels": {"app.kubernetes.io/name": "x"}}, "shards.template: metadata labels app.kubernetes.io/name", "assay"),
+    # weights
+    ({"weights.models": {"m": {"adapter": "a/b"}}, **KEY},
+     "weights.template: metadata annotations assay.dev/file-0", '["m"]\nadapter = "a/b"'),
+    (KEY, "weights: env 0 name", "ASSAY_API_KEY"),
+    ({}, "Job assay-weights: metadata annotations", {
+        "helm.sh/hook": "post-rollback", "helm.sh/hook-delete-policy": "before-hook-creation,hook-succeeded",
+        "helm.sh/hook-output-log-policy": "hook-failed"}),
+    ({"weights.resources": {"limits": {"memory": "1Gi"}}}, "weights: resources limits memory", "1Gi"),
+    ({"gateway.resources": {"limits": {"cpu": 2}}}, "weights: resources limits cpu", 2),
+    ({"gateway.podSpec": {"tolerations": [{"key": "a"}]}}, "weights.pod: tolerations", [{"key": "a"}]),
+    ({"weights.podSpec": {"priorityClassName": "high"}}, "weights.pod: priorityClassName", "high"),
     ({"extraObjects": [{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "{{ .Release.Name }}-x"}, "data": {}}]},
      "ConfigMap assay-x: kind", "ConfigMap"),
 ]
@@ -165,6 +194,7 @@ REFUSED = [
     ({"shards.autoscaling.maxReplicas": 1, "shards.replicas": 2}, "models.m.autoscaling.maxReplicas is less than replicas"),
     ({"shards.queue": "lab", "shards.autoscaling.maxReplicas": 4}, "Kueue does not let a StatefulSet be scaled"),
     ({**TWO, "shards.autoscaling.maxReplicas": 4}, "can only be scaled as a LeaderWorkerSet"),
+    ({"weights.models": {"m": {"source": "a/b"}}}, "weights.env is missing: only an API key"),
     ({"tls.secret": "t", "tls.issuer": {"name": "ca"}}, "'not' failed"),
     ({"gateway.tls.secret": "t", "gateway.config": "[tls]\nkey = 1"}, "[tls] is in a config and comes from the chart's tls as well"),
 ]
@@ -198,6 +228,42 @@ def test_values_that_need_a_missing_feature_gate_are_refused(values, first, gate
     render(with_gate, "--kube-version", "1.31.0")
     with pytest.raises(Refused, match="this is v1.30.0"):
         render(with_gate, "--kube-version", "1.30.0")
+
+
+def test_names_for_which_kubernetes_creates_no_pods_are_refused():
+    values = merged(LEAST, {"models": {"m" * 20: {}}})
+    assert ("StatefulSet", f"{'r' * 25}-assay-{'m' * 20}") in render(values, release="r" * 25)
+    with pytest.raises(Refused, match="has 53 characters"):
+        render(values, release="r" * 26)
+
+
+@pytest.mark.parametrize("values, source", [
+    ({}, 'source = "owner/name"\n'),
+    ({"shards.config": '[adapters]\nx = "a/b"'}, 'source = "owner/name"\n'),
+    ({"shards.config": 'threads = 1\nadapter = "a/b"'}, ""),
+    ({"shards.args": ["--revision", "abc"]}, ""),
+    ({"shards.args": ["--adapter=a/b"]}, ""),
+])
+def test_a_models_own_weights_have_a_source_only_if_it_says_everything(values, source):
+    job = look_up(render(merged(LEAST, nested(values))), "weights.template:")
+    assert files(job)["m.promoted.toml"] == f'["m"]\n{source}'
+
+
+def test_the_defaults_of_earlier_charts_render(tmp_path):
+    """`helm upgrade --reuse-values` uses them, and they lack all later values."""
+    defaults = yaml.safe_load((CHART / "values.yaml").read_text())
+    for path in ("weights", "featureGates", "commonLabels", "image.gateway", "test.resources", "test.podSpec", "etcd.podAnnotations",
+                 "etcd.podLabels", "gateway.podLabels", "shards.podLabels"):
+        parent, _, key = path.rpartition(".")
+        del (defaults[parent] if parent else defaults)[key]
+    shutil.copytree(CHART, tmp_path / "assay")
+    (tmp_path / "assay/values.yaml").write_text(yaml.dump(defaults))
+    assert render(LEAST, chart=tmp_path / "assay") == render(LEAST)
+
+
+def test_a_model_changes_no_pod_of_another_one():
+    more = merged(LEAST, {"models": {"n": {"config": "threads = 2"}}})
+    assert look_up(render(more), "shards.template:") == look_up(render(LEAST), "shards.template:")
 
 
 def test_every_value_is_in_the_table():

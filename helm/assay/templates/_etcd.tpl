@@ -17,17 +17,21 @@ containers:
     env:
       - name: POD_NAME
         valueFrom: {fieldRef: {fieldPath: metadata.name}}
+      # the ConfigMap exists only while a node with a new disk joins: docs/runbook.md
+      - name: ETCD_INITIAL_CLUSTER_STATE
+        valueFrom: {configMapKeyRef: {name: {{ include "assay.name" . }}-etcd-join, key: state, optional: true}}
     ports:
       - {name: client, containerPort: 2379}
       - {name: peer, containerPort: 2380}
       - {name: admin, containerPort: 2381}
+    {{- /* A node without a quorum is still alive. Most versions of 3.4 ignore `serializable`. */}}
+    {{- $alive := regexMatch `:v?3\.4\b` .Values.etcd.image | ternary "/metrics" "/health?serializable=true" }}
     startupProbe:
-      httpGet: {path: /health, port: admin}
+      httpGet: {path: {{ quote $alive }}, port: admin}
       periodSeconds: 2
       failureThreshold: 150
     livenessProbe:
-      # a node without a quorum is still alive
-      httpGet: {path: "/health?serializable=true", port: admin}
+      httpGet: {path: {{ quote $alive }}, port: admin}
       failureThreshold: 6
     readinessProbe:
       httpGet: {path: /health, port: admin}
@@ -48,13 +52,9 @@ volumes:
 {{- define "assay.etcd.args" -}}
 {{- $scheme := include "assay.scheme" . -}}
 {{- $host := printf "$(POD_NAME).%s" (include "assay.etcd.domain" .) -}}
-{{- $members := list -}}
-{{- range splitList " " (include "assay.etcd.hosts" .) }}
-{{- $members = append $members (printf "%s=%s://%s:2380" (splitList "." . | first) $scheme .) }}
-{{- end -}}
 - --name=$(POD_NAME)
 - --data-dir=/data/etcd
-- --initial-cluster={{ join "," $members }}
+- --initial-cluster={{ include "assay.etcd.members" . }}
 - --listen-peer-urls={{ $scheme }}://{{ .Values.listen }}:2380
 - --initial-advertise-peer-urls={{ $scheme }}://{{ $host }}:2380
 - --listen-client-urls={{ $scheme }}://{{ .Values.listen }}:2379
@@ -68,5 +68,37 @@ volumes:
 - --{{ $prefix }}trusted-ca-file=/etc/assay/inner-tls/ca.crt
 - --{{ $prefix }}client-cert-auth
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The members with their peer URLs, as in --initial-cluster. */}}
+{{- define "assay.etcd.members" -}}
+{{- $members := list }}
+{{- range splitList " " (include "assay.etcd.hosts" .) }}
+{{- $members = append $members (printf "%s=%s://%s:2380" (splitList "." . | first) (include "assay.scheme" $) .) }}
+{{- end }}
+{{- join "," $members }}
+{{- end }}
+
+{{/*
+Refuses other members than the disks have. etcd reads --initial-cluster only once: new nodes would form a second cluster,
+and nodes with TLS would still dial each other without it.
+*/}}
+{{- define "assay.etcd.check" -}}
+{{- $stored := (fromYaml (include "assay.state" .)).members }}
+{{- $wanted := include "assay.etcd.members" . }}
+{{- $count := len (splitList "," ($stored | default $wanted)) }}
+{{- $change := "" }}
+{{- if ne $count (int .Values.etcd.replicas) }}
+{{- $change = printf "etcd.replicas: etcd cannot change from %d to %v nodes" $count .Values.etcd.replicas }}
+{{- else if and $stored (gt $count 1) (ne $stored $wanted) }}
+{{- $change = printf "tls: the nodes of etcd cannot turn TLS %s" (include "assay.tls" . | empty | ternary "off" "on") }}
+{{- end }}
+{{- if $change }}
+{{- $selector := printf "app.kubernetes.io/instance=%s,app.kubernetes.io/component=etcd" .Release.Name }}
+{{- fail (printf `%s. Keep the value, or start a new etcd:
+  1. back up the API keys that are in etcd (docs/kubernetes.md, "Back up and restore etcd")
+  2. kubectl --namespace %s delete statefulset,pvc --selector %s
+  3. run this command again, and restore the keys` $change .Release.Namespace $selector) }}
 {{- end }}
 {{- end }}

@@ -13,12 +13,18 @@ assay.dev/model: {{ . | quote }}
 {{- end }}
 {{- end }}
 
-{{/* The labels of an object. Takes the same arguments. */}}
+{{/* The labels of an object. Takes the same arguments, and "labels" with more of them. */}}
 {{- define "assay.labels" -}}
-{{ include "assay.selector" . }}
-app.kubernetes.io/version: {{ .root.Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .root.Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
+{{- $labels := fromYaml (include "assay.selector" .) }}
+{{- $_ := set $labels "app.kubernetes.io/version" .root.Chart.AppVersion }}
+{{- $_ := set $labels "app.kubernetes.io/managed-by" .root.Release.Service }}
+{{- $_ := set $labels "helm.sh/chart" (printf "%s-%s" .root.Chart.Name .root.Chart.Version) }}
+{{- merge $labels (.labels | default dict) (.root.Values.commonLabels | default dict) | toYaml }}
+{{- end }}
+
+{{/* The labels of a pod. They have no version, so that a new chart alone replaces no pod. Takes the same arguments. */}}
+{{- define "assay.podLabels" -}}
+{{ merge (fromYaml (include "assay.selector" .)) (.labels | default dict) (.root.Values.commonLabels | default dict) | toYaml }}
 {{- end }}
 
 {{/* The name and labels of an object. Takes the same arguments and "suffix", which is the part by default. */}}
@@ -29,10 +35,7 @@ labels: {{- include "assay.labels" . | nindent 2 }}
 
 {{/* The same for objects that Prometheus and Grafana look for. */}}
 {{- define "assay.found" -}}
-{{ include "assay.metadata" . }}
-  {{- with .root.Values.monitoring.labels }}
-  {{- toYaml . | nindent 2 }}
-  {{- end }}
+{{ include "assay.metadata" (merge (dict "labels" .root.Values.monitoring.labels) .) }}
 {{- end }}
 
 {{/* The pods of a part as a peer in a NetworkPolicy. Takes the arguments of the selector. */}}
@@ -41,26 +44,12 @@ podSelector:
   matchLabels: {{- include "assay.selector" . | nindent 4 }}
 {{- end }}
 
-{{/* The image for a device: (dict "root" $ "device" "cpu"). */}}
+{{/* An image by its key in `image`: (dict "root" $ "key" "cpu"). */}}
 {{- define "assay.image" -}}
 {{- $image := .root.Values.image -}}
-{{- $name := get $image .device -}}
+{{- $name := get $image .key | default $image.cpu -}}
 {{- with $image.registry }}{{ trimSuffix "/" . }}/{{ end }}{{ $name }}
 {{- if not (regexMatch "[:@]" (base $name)) }}:{{ $image.tag | default .root.Chart.AppVersion }}{{ end }}
-{{- end }}
-
-{{/*
-The number of replicas of a Deployment, StatefulSet or LeaderWorkerSet: (dict "root" $ "kind" KIND "suffix" SUFFIX
-"replicas" NUMBER "scaled" MAXIMUM). If there is an autoscaler, the current number is kept. Without a number,
-Kubernetes would use 1 and stop all other pods when autoscaling is turned on.
-*/}}
-{{- define "assay.replicas" -}}
-{{- if not .scaled }}replicas: {{ .replicas }}
-{{- else }}
-{{- $api := eq .kind "LeaderWorkerSet" | ternary "leaderworkerset.x-k8s.io/v1" "apps/v1" }}
-{{- $running := lookup $api .kind .root.Release.Namespace (printf "%s-%s" (include "assay.name" .root) .suffix) }}
-{{- with dig "spec" "replicas" 0 $running }}replicas: {{ . }}{{ end }}
-{{- end }}
 {{- end }}
 
 {{/* All models as YAML, merged with the defaults of `shards`. */}}
@@ -68,8 +57,16 @@ Kubernetes would use 1 and stop all other pods when autoscaling is turned on.
 {{- if not .Values.models }}{{ fail "models is empty: name at least one, as in models.27b.model=owner/name" }}{{ end }}
 {{- range $name, $model := .Values.models }}
 {{- $merged := mustMergeOverwrite (deepCopy $.Values.shards) (deepCopy ($model | default dict)) }}
+{{- include "assay.checkName" (printf "%s-%s" (include "assay.name" $) $name) }}
 {{- include "assay.check" (dict "name" $name "model" $merged "version" $.Capabilities.KubeVersion.Version "gates" $.Values.featureGates) }}
 {{ $name | quote }}: {{- toYaml $merged | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* Refuses a name for a StatefulSet that would get no pods: a label of 63 characters holds it and a hash. */}}
+{{- define "assay.checkName" -}}
+{{- if gt (len .) 52 }}
+{{- fail (printf "%s has %d characters, and Kubernetes creates no pods for more than 52: shorten the name of the release or of the model" . (len .)) }}
 {{- end }}
 {{- end }}
 

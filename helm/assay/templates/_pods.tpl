@@ -5,7 +5,7 @@ of the values, or a model with its defaults.
 
 {{/* A pod's spec, overridden by the values' podSpec: (dict "spec" YAML "pod" MAP). */}}
 {{- define "assay.over" -}}
-{{ mustMergeOverwrite (fromYaml .spec) (deepCopy .pod) | toYaml }}
+{{ mustMergeOverwrite (fromYaml .spec) (deepCopy (.pod | default dict)) | toYaml }}
 {{- end }}
 
 {{/* The security settings of every pod, for the restricted Pod Security Standard. */}}
@@ -39,24 +39,38 @@ securityContext:
     {{- end }}
 {{- end }}
 
-{{/* Annotations with a checksum of the settings in "text", so that pods are replaced when these change. */}}
+{{/*
+Annotations with the settings file in "text", which the pod mounts. In a ConfigMap, an upgrade would also change the
+settings of the pods that it has not replaced yet.
+*/}}
 {{- define "assay.annotations" -}}
-checksum/config: {{ sha256sum .text }}
-{{- with .settings.podAnnotations }}
-{{ toYaml . }}
-{{- end }}
+{{ merge (dict "assay.dev/settings" .text) .settings.podAnnotations | toYaml }}
 {{- end }}
 
+{{/* The chart's variables in "own", and those of the values, which replace them. */}}
 {{- define "assay.env" -}}
+{{- $own := .own }}
 {{- with .root.Values.hub }}
 {{- if .secret }}
-- name: HF_TOKEN
-  valueFrom: {secretKeyRef: {name: {{ .secret | quote }}, key: {{ .key | quote }}}}
+{{- $own = append $own (dict "name" "HF_TOKEN" "valueFrom" (dict "secretKeyRef" (dict "name" .secret "key" .key))) }}
 {{- end }}
 {{- end }}
-{{- with .settings.env }}
-{{ toYaml . }}
+{{- $replaced := list }}
+{{- range .settings.env }}{{ $replaced = append $replaced .name }}{{ end }}
+{{- $env := list }}
+{{- range $own }}{{ if not (has .name $replaced) }}{{ $env = append $env . }}{{ end }}{{ end }}
+{{- concat $env .settings.env | toYaml }}
 {{- end }}
+
+{{/*
+A model's volume for reading. A mount that is read-only is not enough: the kubelet would still give all files to fsGroup.
+*/}}
+{{- define "assay.readOnly" -}}
+{{- $volume := deepCopy . }}
+{{- range $kind, $source := pick $volume "persistentVolumeClaim" "csi" "nfs" "iscsi" "fc" }}
+{{- $_ := set $source "readOnly" true }}
+{{- end }}
+{{- toYaml $volume }}
 {{- end }}
 
 {{- define "assay.mounts" -}}
@@ -73,9 +87,12 @@ checksum/config: {{ sha256sum .text }}
 {{- end }}
 {{- end }}
 
+{{/* The volumes of these mounts; "file" is the name of the settings file. */}}
 {{- define "assay.volumes" -}}
 - name: config
-  configMap: {name: {{ include "assay.name" .root }}-config}
+  downwardAPI:
+    items:
+      - {path: {{ .file }}, fieldRef: {fieldPath: "metadata.annotations['assay.dev/settings']"}}
 - name: tmp
   emptyDir: {}
 {{- with include "assay.tls" .root }}

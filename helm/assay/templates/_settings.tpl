@@ -64,3 +64,39 @@ key = "/etc/assay/inner-tls/tls.key"
 {{- end }}
 [{{ .table }}]
 {{- end }}
+
+{{/* The file of `assay models apply`, from weights by the name of their model. */}}
+{{- define "assay.weights.toml" -}}
+{{- range $name, $weights := . -}}
+[{{ $name | quote }}]
+{{- range $field, $value := $weights }}
+{{ $field }} = {{ $value | quote }}
+{{- end }}
+{{ end }}
+{{- end }}
+
+{{/*
+A model's own weights in the form of `weights.models`. A source cannot name a revision or the adapter of the settings.
+Without a source, the weights are those that the shards were started with.
+*/}}
+{{- define "assay.weights.own" -}}
+{{- if not (regexMatch `(?m)^\s*(adapter\s*=|--(adapter|revision)(=|$))` (append .args .config | join "\n")) -}}
+source: {{ .model | quote }}
+{{- end }}
+{{- end }}
+
+{{/*
+A model's config for `assay config check`, with the values of the chart's flags. The settings under `registry` and `tls`
+are left out: the command would open their files, whose Secrets may come with the upgrade.
+*/}}
+{{- define "assay.shard.checked" -}}
+device = {{ .device | quote }}
+tensor_parallel = {{ .tensorParallel }}
+{{- $table := "" }}
+{{- range splitList "\n" .config }}
+{{- with regexFind `^\s*\[+\s*\w+` . }}{{ $table = regexFind `\w+` . }}{{ end }}
+{{- if not (has ($table | default (regexFind `\w+` .)) (list "device" "tensor_parallel" "registry" "tls")) }}
+{{ . }}
+{{- end }}
+{{- end }}
+{{ end }}

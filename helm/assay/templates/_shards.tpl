@@ -1,32 +1,25 @@
 {{/* The pod template of a model's shards: (dict "root" $ "name" NAME "model" MODEL). */}}
 {{- define "assay.shards.template" -}}
 metadata:
-  labels: {{- include "assay.selector" (dict "root" .root "part" "shards" "model" .name) | nindent 4 }}
+  labels: {{- include "assay.podLabels" (dict "root" .root "part" "shards" "model" .name "labels" .model.podLabels) | nindent 4 }}
   annotations:
     {{- include "assay.annotations" (dict "text" (include "assay.shard.toml" .) "settings" .model) | nindent 4 }}
 spec: {{- include "assay.over" (dict "spec" (include "assay.shards.spec" .) "pod" .model.podSpec) | nindent 2 }}
 {{- end }}
 
 {{- define "assay.shards.spec" -}}
-{{- $common := dict "root" .root "settings" .model -}}
+{{- $common := dict "root" .root "settings" .model "file" (printf "shard-%s.toml" .name) -}}
+{{- $isFolder := hasPrefix "/" .model.model -}}
 {{- $onGpus := eq .model.device "cuda" -}}
 {{ include "assay.pod" .root }}
 terminationGracePeriodSeconds: {{ .model.terminationGracePeriodSeconds }}
 containers:
   - name: shard
-    image: {{ include "assay.image" (dict "root" .root "device" .model.device) }}
+    image: {{ include "assay.image" (dict "root" .root "key" .model.device) }}
     imagePullPolicy: {{ .root.Values.image.pullPolicy }}
     command: [assay, shard]
     args: {{- include "assay.shards.args" . | nindent 6 }}
-    env:
-      - name: POD_NAME
-        valueFrom: {fieldRef: {fieldPath: metadata.name}}
-      - name: POD_IP
-        valueFrom: {fieldRef: {fieldPath: status.podIP}}
-      {{- if not (hasPrefix "/" .model.model) }}
-      - {name: HF_HUB_CACHE, value: /models/{{ .name }}}
-      {{- end }}
-      {{- include "assay.env" $common | nindent 6 }}
+    env: {{- include "assay.env" (merge (dict "own" (fromYamlArray (include "assay.shards.env" .))) $common) | nindent 6 }}
     ports:
       - {name: shard, containerPort: 7610}
       - {name: admin, containerPort: 7611}
@@ -34,7 +27,7 @@ containers:
     {{- include "assay.security" (dict "add" (ternary (list "IPC_LOCK") list (ne .model.rdma ""))) | nindent 4 }}
     resources: {{- include "assay.shards.resources" . | nindent 6 }}
     volumeMounts:
-      - {name: model, mountPath: /models/{{ .name }}, readOnly: {{ hasPrefix "/" .model.model }}}
+      - {name: model, mountPath: /models/{{ .name }}, readOnly: {{ $isFolder }}}
       {{- if $onGpus }}
       - {name: shared-memory, mountPath: /dev/shm}
       {{- end }}
@@ -45,12 +38,26 @@ resourceClaims:
 {{- end }}
 volumes:
   - name: model
+    {{- if $isFolder }}
+    {{- include "assay.readOnly" .model.volume | nindent 4 }}
+    {{- else }}
     {{- toYaml (.model.volume | default (dict "emptyDir" dict)) | nindent 4 }}
+    {{- end }}
   {{- if $onGpus }}
   - name: shared-memory
     emptyDir: {medium: Memory, sizeLimit: {{ .model.sharedMemory }}}
   {{- end }}
   {{- include "assay.volumes" $common | nindent 2 }}
+{{- end }}
+
+{{- define "assay.shards.env" -}}
+- name: POD_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+- name: POD_IP
+  valueFrom: {fieldRef: {fieldPath: status.podIP}}
+{{- if not (hasPrefix "/" .model.model) }}
+- {name: HF_HUB_CACHE, value: /models/{{ .name }}}
+{{- end }}
 {{- end }}
 
 {{- define "assay.shards.args" -}}
@@ -98,5 +105,17 @@ values:
   {{- range untilStep (int $first) (int (add $first .model.nodes)) 1 }}
   - {{ . | quote }}
   {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Refuses more nodes for a StatefulSet that has a field which OnDelete forbids: (dict "root" $ "name" NAME "model" MODEL). */}}
+{{- define "assay.shards.checkNodes" -}}
+{{- if and (eq .model.kind "StatefulSet") (gt (int .model.nodes) 1) }}
+{{- $name := printf "%s-%s" (include "assay.name" .root) .name }}
+{{- $running := lookup "apps/v1" "StatefulSet" .root.Release.Namespace $name }}
+{{- if dig "spec" "updateStrategy" "rollingUpdate" dict $running }}
+{{- $patch := `[{"op": "remove", "path": "/spec/updateStrategy/rollingUpdate"}]` }}
+{{- fail (printf "models.%s.nodes: Helm cannot change the update strategy of this StatefulSet. Give the model a new name, or first run: kubectl --namespace %s patch statefulset %s --type json --patch '%s'" .name .root.Release.Namespace $name $patch) }}
+{{- end }}
 {{- end }}
 {{- end }}

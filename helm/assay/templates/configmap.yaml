@@ -1,21 +1,12 @@
+{{/* The pods of earlier charts read their settings from a ConfigMap. It stays during the upgrade that replaces them. */}}
+{{- $name := include "assay.name" . }}
+{{- $gateways := lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-gateway" $name) }}
+{{- $volumes := dig "spec" "template" "spec" "volumes" list $gateways }}
+{{- range $volumes }}
+{{- if and (eq .name "config") .configMap }}
 apiVersion: v1
 kind: ConfigMap
-metadata: {{- include "assay.metadata" (dict "root" . "part" "config") | nindent 2 }}
-data:
-  gateway.toml: |
-    {{- include "assay.gateway.toml" . | nindent 4 }}
-  {{- range $name, $model := fromYaml (include "assay.models" .) }}
-  shard-{{ $name }}.toml: |
-    {{- include "assay.shard.toml" (dict "root" $ "model" $model) | nindent 4 }}
-  {{- end }}
-  {{- with .Values.weights.models }}
-  weights.toml: |
-    {{- range $name, $weights := . }}
-    [{{ $name | quote }}]
-    {{- range $field, $value := $weights }}
-    {{ $field }} = {{ $value | quote }}
-    {{- end }}
-    {{- end }}
-  {{- end }}
-  test.jsonl: |
-    {{- .Files.Get "files/test.jsonl" | trim | nindent 4 }}
+metadata: {{- include "assay.metadata" (dict "root" $ "part" "config") | nindent 2 }}
+data: {{ omit (dig "data" dict (lookup "v1" "ConfigMap" $.Release.Namespace .configMap.name)) "weights.toml" | toJson }}
+{{- end }}
+{{- end }}

@@ -1,5 +1,6 @@
 {{- if not .Values.etcd.endpoints }}
 {{- $part := dict "root" . "part" "etcd" }}
+{{- include "assay.etcd.check" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "assay.metadata" $part | nindent 2 }}
@@ -11,7 +12,10 @@ spec:
     matchLabels: {{- include "assay.selector" $part | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "assay.selector" $part | nindent 8 }}
+      labels: {{- include "assay.podLabels" (merge (dict "labels" .Values.etcd.podLabels) $part) | nindent 8 }}
+      {{- with .Values.etcd.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec: {{- include "assay.over" (dict "spec" (include "assay.etcd.spec" .) "pod" .Values.etcd.podSpec) | nindent 6 }}
   volumeClaimTemplates:
     - metadata: {name: data}

@@ -1,7 +1,9 @@
 {{- range $name, $model := fromYaml (include "assay.models" .) }}
 {{- $pods := dict "root" $ "name" $name "model" $model }}
 {{- $metadata := dict "root" $ "part" "shards" "model" $name "suffix" $name }}
+{{- include "assay.shards.checkNodes" $pods }}
 {{- $scaling := dict "root" $ "scaled" $model.autoscaling.maxReplicas "kind" $model.kind "suffix" $name }}
+{{- $_ := set $scaling "replicas" (eq $model.kind "LeaderWorkerSet" | ternary 1 $model.nodes | mul $model.replicas) }}
 ---
 {{- if eq $model.kind "LeaderWorkerSet" }}
 apiVersion: leaderworkerset.x-k8s.io/v1
@@ -14,21 +16,24 @@ metadata:
     {{- with $model.queue }}
     kueue.x-k8s.io/queue-name: {{ . | quote }}
     {{- end }}
+  {{- include "assay.replicas.annotations" $scaling | nindent 2 }}
 spec:
+  {{- include "assay.replicas" $scaling | nindent 2 }}
   {{- if eq $model.kind "LeaderWorkerSet" }}
-  {{- include "assay.replicas" (merge (dict "replicas" $model.replicas) $scaling) | nindent 2 }}
   leaderWorkerTemplate:
     size: {{ $model.nodes }}
     # do not restart the other pods: they keep their weights and rejoin the replica
     restartPolicy: None
     workerTemplate: {{- include "assay.shards.template" $pods | nindent 6 }}
   {{- else }}
-  {{- include "assay.replicas" (merge (dict "replicas" (mul $model.replicas $model.nodes)) $scaling) | nindent 2 }}
   podManagementPolicy: Parallel
   {{- if gt (int $model.nodes) 1 }}
   # All pods of a replica have to be replaced together. A StatefulSet cannot do that: a single new pod would wait for
   # the others forever.
   updateStrategy: {type: OnDelete}
+  {{- else }}
+  # Without a type, Kubernetes adds rollingUpdate, which Helm could not remove for OnDelete.
+  updateStrategy: {type: RollingUpdate}
   {{- end }}
   # this Service does not exist: pods register their addresses in etcd
   serviceName: {{ include "assay.name" $ }}-{{ $name }}

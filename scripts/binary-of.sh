@@ -1,0 +1,11 @@
+#!/usr/bin/env bash
+# Build the command of another revision in target/before, and print its path.
+#
+#     scripts/binary-of.sh REVISION
+set -euo pipefail
+
+tree=$PWD/target/before/tree
+git worktree remove --force "$tree" 2>/dev/null || true
+git worktree add --detach "$tree" "$1" >&2
+trap 'git worktree remove --force "$tree"' EXIT
+(cd "$tree" && CARGO_TARGET_DIR=$PWD/../build scripts/stage.sh "build $1" scripts/binary.sh --package assay --profile demo)

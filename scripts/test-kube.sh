@@ -1,0 +1,60 @@
+#!/usr/bin/env bash
+# Test the chart on a real Kubernetes, which starts in namespaces of its own and is removed afterwards. See tests/kube.
+#
+#     scripts/test-kube.sh RELEASED [FLAGS OF PYTEST]      RELEASED is the revision that upgrades start from
+#
+# $ASSAY is the program to test and $ASSAY_BEFORE that of RELEASED; both are built by default. The cluster's programs
+# are unpacked to $KUBE_TOOLS once, by default to target/kube/tools.
+set -euo pipefail
+
+PACKAGES=(pytest==9.2.0 pyyaml==6.0.5)
+
+released=${1:?name the released revision}
+folder=$PWD/target/kube
+tools=${KUBE_TOOLS:-$folder/tools}
+state=${TMPDIR:-/tmp}/assay-kube-$$
+
+cluster() { tests/kube/cluster.sh "$1" "$state" "${@:2}"; }
+
+fetch_tools() {
+    mkdir -p "$folder"
+    exec 9>"$folder.lock"
+    scripts/lock.sh
+    if ! cmp --silent tests/kube/tools.sh "$tools/done"; then
+        scripts/stage.sh "fetch Kubernetes, 1 GB" tests/kube/tools.sh "$tools"
+        cp tests/kube/tools.sh "$tools/done"
+    fi
+    [ -x "$folder/python/bin/pip" ] || python3 -m venv "$folder/python"
+    "$folder/python/bin/pip" install --quiet --disable-pip-version-check "${PACKAGES[@]}"
+    exec 9>&-
+}
+
+add_image() { # tag, program
+    strip -o "$state/assay" "$2"
+    cluster image "localhost/assay:$1" "$state/assay"
+}
+
+stop() {
+    [ -d "$state" ] || return 0
+    cluster usage || true
+    rm -rf "$folder/log"
+    cp -r "$state/log" "$folder/log" || true
+    cluster down
+    echo "The cluster is removed. Its logs are in $folder/log." >&2
+}
+
+tests/kube/cluster.sh check
+scripts/deps.sh test lint
+fetch_tools
+program=${ASSAY:-$(scripts/stage.sh build scripts/binary.sh --package assay --profile demo)}
+before=${ASSAY_BEFORE:-$(scripts/binary-of.sh "$released")}
+
+trap stop EXIT
+scripts/stage.sh "start Kubernetes" tests/kube/cluster.sh up "$state" "$tools"
+add_image released "$before"
+add_image tested "$program"
+cluster image localhost/etcd:"$(etcd --version | sed -n 's/^etcd Version: //p')" "$tools"/bin/{etcd,etcdctl}
+git archive --prefix released/ "$released" helm/assay | tar --extract --directory "$state"
+
+cluster run env STATE="$state" PYTHONUNBUFFERED=1 \
+    "$folder/python/bin/python" -m pytest -p no:cacheprovider --basetemp "$state/tmp" --tb short --verbose "${@:2}" tests/kube

@@ -1,0 +1,91 @@
+"""Tests changes of a release's pods, with TLS on all connections."""
+import json
+
+import pytest
+
+import volumes
+from checkpoints import HUB_MODEL
+from commands import Failed, until
+from load import Load
+from release import TLS, Release, Values
+
+VALUES: Values = {**TLS, "etcd.replicas": 1}
+CLAIM = {"persistentVolumeClaim": {"claimName": "models"}}
+
+
+def evict(release: Release, pod: str) -> None:
+    eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+    path = f"/api/v1/namespaces/{release.namespace}/pods/{pod}/eviction"
+    release.kubectl("create", "--raw", path, "--filename", "-", stdin=json.dumps(eviction))
+
+
+def test_helm_test_gets_scores(release: Release) -> None:
+    assert release.helm("test", "--logs").count('"status":["ok"]') == 2
+
+
+def test_the_files_of_a_models_volume_stay_as_they_are(release: Release) -> None:
+    folder = volumes.FOLDER / release.namespace / "models"
+    files = [path.stat() for path in (folder, *folder.rglob("*"))]
+    assert {file.st_gid for file in files} == {volumes.FOLDER.stat().st_gid}
+    assert {file.st_mode & 0o7777 for file in files} == {0o644, 0o755}
+
+
+def test_evictions_lose_nothing_and_leave_one_pod(release: Release) -> None:
+    with Load(release.client(), "a"):
+        for component in ("gateway", "shards"):
+            first, second = release.ready(component)
+            evict(release, first)
+            with pytest.raises(Failed, match="disruption budget"):
+                evict(release, second)
+        for component in ("gateway", "shards"):
+            release.wait_for(component, 2)
+
+
+def test_gateways_reload_changed_keys(release: Release) -> None:
+    before = (release.folder / "keys.toml").read_text()
+    client = release.client(key=release.add_key("late"))
+    until(lambda: client.outcomes() == {"a"})
+
+    release.set_secret("keys", {"keys.toml": before})
+    until(lambda: client.outcomes() == {"401"})
+
+
+def test_old_gateways_keep_their_settings_after_a_typo(release: Release) -> None:
+    old = release.ready("gateway")
+
+    with Load(release.client(), "a"):
+        release.deploy({"gateway.config": "typo = 1"}, "--wait=hookOnly")
+        [new] = until(lambda: release.pods("gateway").keys() - old)
+        until(lambda: release.pods("gateway")[new]["status"].get("containerStatuses", [{}])[0].get("restartCount"))
+        assert "unknown field `typo`" in release.kubectl("logs", new)
+
+        for pod in old:
+            release.kubectl("delete", "pod", pod, "--wait=false")
+            release.wait_for("gateway", 2)
+        release.roll_back()
+
+
+def test_a_typo_in_the_settings_of_shards_reaches_no_pod(release: Release) -> None:
+    with Load(release.client(), "a"):
+        with pytest.raises(Failed, match="unknown field `typo`"):
+            release.deploy({"models.demo.config": "typo = 1"})
+
+        release.kubectl("delete", "pod", "assay-demo-0")
+        release.wait_for("shards", 2)
+
+
+def test_several_models_on_one_claim_also_from_the_hubs_cache(release: Release) -> None:
+    offline = [{"name": "HF_HUB_OFFLINE", "value": "1"}]
+    changes = {
+        "models.two": {"model": "/models/two/b", "volume": CLAIM},
+        # the user's variable replaces the chart's
+        "models.hub": {"model": HUB_MODEL, "volume": CLAIM, "env": [*offline, {"name": "HF_HUB_CACHE", "value": "/models/hub/"}]},
+        "gateway.env": offline,
+    }
+    with Load(release.client(), "a"):
+        release.deploy(changes)
+        until(lambda: len(release.get("pods", "--selector=app.kubernetes.io/component=gateway")["items"]) == 2)
+
+    release.assert_serves("b", model="two")
+    release.assert_serves("c", model="hub")
+    assert release.helm("test", "--logs").count('"status":["ok"]') == 6

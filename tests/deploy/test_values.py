@@ -57,8 +57,8 @@ TABLE = [
     ({**GPU, "shards.rdma": "rdma/ib"}, "shards: securityContext capabilities add", ["IPC_LOCK"]),
     ({**GPU, "shards.sharedMemory": "9Gi"}, "shards.pod: volumes 1 emptyDir", {"medium": "Memory", "sizeLimit": "9Gi"}),
     # shards
-    ({"shards.config": "threads = 3"}, f"shards.{SETTINGS}", "threads = 3\n"),
-    ({"shards.gatewayConfig": "max_length = 9"}, f"gateway.{SETTINGS}", 'model = "owner/name"\nmax_length = 9\n'),
+    ({"shards.config": "threads = 3"}, f"shards.{SETTINGS}", "threads = 3"),
+    ({"shards.gatewayConfig": "max_length = 9"}, f"gateway.{SETTINGS}", 'model = "owner/name"\nmax_length = 9'),
     ({"shards.args": ["--offline"]}, "shards: args", "--offline"),
     ({"shards.env": [{"name": "A", "value": "b"}]}, "shards: env", {"name": "A", "value": "b"}),
     ({"shards.secrets": {"s": "x"}}, "shards.pod: volumes", {"name": "secret-s", "secret": {"secretName": "x"}}),

@@ -96,6 +96,10 @@ class Release:
     def wait_for(self, component: str, count: int) -> None:
         until(lambda: len(self.ready(component)) == count, 180)
 
+    def restarts(self, pod: str) -> int:
+        """Returns the number of restarts of a pod's container; 0 if there is none yet."""
+        return int(self.kubectl("get", "pod", pod, "--ignore-not-found", "--output=jsonpath={.status.containerStatuses[0].restartCount}") or 0)
+
     def uids(self, component: str) -> set[str]:
         return {pod["metadata"]["uid"] for pod in self.pods(component).values()}
 

@@ -59,7 +59,7 @@ def test_a_member_with_a_lost_disk_joins_again(release: Release) -> None:
 
     with Load(release.client(), "a"):
         release.kubectl("delete", "pvc/data-assay-etcd-1", "pod/assay-etcd-1")
-        until(lambda: release.pods("etcd").get("assay-etcd-1", {}).get("status", {}).get("containerStatuses", [{}])[0].get("restartCount"))
+        until(lambda: release.restarts("assay-etcd-1"))
 
         [lost] = re.findall(r"^(\w+), started, assay-etcd-1,", etcdctl(release, 0, "member", "list"), re.MULTILINE)
         etcdctl(release, 0, "member", "remove", lost)
@@ -69,7 +69,6 @@ def test_a_member_with_a_lost_disk_joins_again(release: Release) -> None:
         release.kubectl("rollout", "status", "statefulset/assay-etcd")
         release.kubectl("delete", "configmap", "assay-etcd-join")
 
-    until(lambda: run("getent", "hosts", host(release, 1)).split()[0] == release.pods("etcd")["assay-etcd-1"]["status"]["podIP"])
     assert etcdctl(release, 1, "get", "written", "--consistency=s", "--print-value-only") == "before\n"
 
 

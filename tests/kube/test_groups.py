@@ -29,14 +29,10 @@ def replace_replicas(release: Release) -> None:
 
 def kill_container(release: Release, pod: str) -> None:
     """Kills the container of a pod, and waits until its replica has formed again."""
-    def status() -> dict[str, str]:
-        found: dict[str, str] = release.pods("shards")[pod]["status"]["containerStatuses"][0]
-        return found
-
-    container = status()["containerID"]
-    run("ctr", "--address", STATE / "node/containerd.sock", "--namespace=k8s.io", "tasks", "kill", "--signal=KILL",
-        container.removeprefix("containerd://"))
-    until(lambda: status()["containerID"] != container)
+    restarts = release.restarts(pod)
+    container = release.get("pod", pod)["status"]["containerStatuses"][0]["containerID"].removeprefix("containerd://")
+    run("ctr", "--address", STATE / "node/containerd.sock", "--namespace=k8s.io", "tasks", "kill", "--signal=KILL", container)
+    until(lambda: release.restarts(pod) > restarts)
     release.wait_for("shards", 4)
 
 

@@ -56,7 +56,7 @@ def test_old_gateways_keep_their_settings_after_a_typo(release: Release) -> None
     with Load(release.client(), "a"):
         release.deploy({"gateway.config": "typo = 1"}, "--wait=hookOnly")
         [new] = until(lambda: release.pods("gateway").keys() - old)
-        until(lambda: release.pods("gateway")[new]["status"].get("containerStatuses", [{}])[0].get("restartCount"))
+        until(lambda: release.restarts(new))
         assert "unknown field `typo`" in release.kubectl("logs", new)
 
         for pod in old:

@@ -29,6 +29,9 @@ def test_upgrade_from_the_last_release_with_promoted_weights(prepared: Release) 
         assert images(release, "shards") == {"localhost/assay:tested"}
         assert "assay-config" not in release.kubectl("get", "configmaps")
 
+        release.roll_back(1)
+        assert images(release, "gateway") | images(release, "shards") == {"localhost/assay:released"}
+
     release.deploy()
     release.assert_serves("a")
 

@@ -1,4 +1,6 @@
 """Tests that a release serves the weights that its values name, or fails and says why."""
+import json
+
 import pytest
 
 from commands import Failed, until
@@ -6,6 +8,7 @@ from load import Load
 from release import Release, Values
 
 VALUES: Values = {"etcd.replicas": 1}
+IN_PLACE: Values = {"models.demo.model": "/models/demo/b", "models.demo.config": "generation = 20"}
 
 
 def weights(checkpoint: str) -> Values:
@@ -48,25 +51,23 @@ def test_the_model_is_served_again_when_its_weights_leave_the_values(release: Re
 def test_weights_in_place_are_served_after_a_promotion(release: Release) -> None:
     release.deploy(weights("c"))
     with Load(release.client(), "c", "b"):
-        release.deploy({"models.demo.model": "/models/demo/b", "models.demo.config": "generation = 20"})
+        release.deploy(IN_PLACE)
         release.assert_serves("b")
 
 
 def test_a_missing_folder_fails_the_upgrade_with_the_reason(release: Release) -> None:
-    in_place = {"models.demo.model": "/models/demo/b", "models.demo.config": "generation = 20"}
-    release.deploy(in_place)
-
     with Load(release.client(), "b"):
         with pytest.raises(Failed, match="/models/demo/missing"):
-            release.deploy({**in_place, **weights("missing")}, "--timeout=8s")
+            release.deploy({**IN_PLACE, **weights("missing")}, "--timeout=8s")
         release.roll_back()
 
     assert not release.get("jobs")["items"], "the Job of the failed revision goes on"
-    assert "missing" not in release.assay("models", "list").partition("\n\n")[0]
+    versions = json.loads(release.assay("models", "list", "--json"))["versions"]
+    assert not [version for version in versions if version["problems"]]
 
 
 def test_uninstall_and_install_with_the_old_disks(release: Release) -> None:
-    release.deploy({"models.demo.model": "/models/demo/b", "models.demo.config": "generation = 20", **weights("c")})
+    release.deploy({**IN_PLACE, **weights("c")})
     release.helm("test")
     release.helm("uninstall", "--wait")
 

@@ -32,7 +32,10 @@ class Client:
         return http.client.HTTPConnection(self.host, 7600, timeout=MAX_REQUEST_SECONDS)
 
     def ask(self, connection: http.client.HTTPConnection, row: int) -> str:
-        """Scores a row. Returns the name of the checkpoint with these scores, the HTTP status, or what went wrong."""
+        """Scores a row. Returns the name of the checkpoint with these scores, or what went wrong.
+
+        "unavailable" is a refusal of the request, or of its conversations if the weights changed while they waited.
+        """
         # like the usual HTTP libraries, it notices that the server has closed an idle connection
         if connection.sock and select.select([connection.sock], [], [], 0)[0]:
             connection.close()
@@ -48,8 +51,11 @@ class Client:
             return repr(error)
 
         if response.status != 200:
-            return str(response.status)
-        scores = [result.get("score") for result in json.loads(body)["items"][0]["results"]]
+            return "unavailable" if response.status == 503 else str(response.status)
+        results = json.loads(body)["items"][0]["results"]
+        if all(result["status"] == "unavailable" for result in results):
+            return "unavailable"
+        scores = [result.get("score") for result in results]
         return next((name for name, known in self.scores.items() if known[row] == scores), f"wrong: {body!r}")
 
     def ask_once(self, row: int = 0) -> str:

@@ -50,7 +50,7 @@ def test_new_weights_in_place_never_reach_a_pinned_key(release: Release) -> None
     until(lambda: pinned.outcomes() == {"a"})
     newer = {**TWO_NODES, "models.demo.model": "/models/demo/b", "models.demo.config": "generation = 2"}
 
-    with Load(release.client(), "a", "b"), Load(pinned, "a", "503"):
+    with Load(release.client(), "a", "b"), Load(pinned, "a", "unavailable"):
         release.deploy(newer)
         replace_replicas(release)
         release.assert_serves("b")

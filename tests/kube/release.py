@@ -1,6 +1,8 @@
 """A Helm release named `assay` in a namespace of its own, under the Pod Security Standard `restricted`."""
 import json
+import re
 import ssl
+import urllib.request
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +21,7 @@ RELEASED_CHART = STATE / "released/helm/assay"
 VALUES = Path(__file__).with_name("values.yaml")
 ETCD_IMAGE = "localhost/etcd:" + run("etcd", "--version").split()[2]
 TLS: Values = {"tls.secret": "inner", "gateway.tls.secret": "public"}
+ADMIN_PORTS = {"gateway": 7601, "shards": 7611, "etcd": 2381}
 WAIT = ("--wait", "--timeout=3m")
 
 
@@ -147,6 +150,14 @@ class Release:
         if "gateway.tls.secret" in self.values:
             flags = [f"--endpoint=https://{self.host}:7600", f"--ca={self.folder}/public/ca.crt"]
         return run("env", f"ASSAY_API_KEY={self.key}", ASSAY, *arguments, *flags)
+
+    def metric(self, component: str, series: str) -> list[float]:
+        """Returns the values of the series that match a regular expression, from all pods of a component."""
+        values = []
+        for pod in self.pods(component).values():
+            with urllib.request.urlopen(f"http://{pod['status']['podIP']}:{ADMIN_PORTS[component]}/metrics") as response:
+                values += re.findall(rf"^{series} (\S+)$", response.read().decode(), re.MULTILINE)
+        return [float(value) for value in values]
 
     def assert_serves(self, checkpoint: str, model: str = "demo") -> None:
         outcomes = self.client(model).outcomes()

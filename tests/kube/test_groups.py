@@ -12,7 +12,7 @@ import yaml
 
 from commands import STATE, run, until
 from load import Load
-from release import CHART, TLS, Release, Values
+from release import ADMIN_PORTS, CHART, TLS, Release, Values
 
 VALUES: Values = {**TLS, "etcd.replicas": 1}
 TWO_NODES: Values = {"models.demo.nodes": 2}
@@ -65,8 +65,7 @@ def test_new_weights_in_place_never_reach_a_pinned_key(release: Release) -> None
 @pytest.fixture
 def prometheus(release: Release, tmp_path: Path) -> Iterator[None]:
     """Runs a Prometheus with the chart's rules that scrapes the release every second."""
-    ports = {"gateway": 7601, "shards": 7611, "etcd": 2381}
-    targets = [f"{pod['status']['podIP']}:{port}" for part, port in ports.items() for pod in release.pods(part).values()]
+    targets = [f"{pod['status']['podIP']}:{port}" for part, port in ADMIN_PORTS.items() for pod in release.pods(part).values()]
     rules = yaml.safe_load((CHART / "files/rules.yaml").read_text())
     for group in rules["groups"]:
         group["interval"] = "1s"
@@ -108,6 +107,7 @@ def test_a_replica_forms_again_after_a_kill_and_every_panel_shows_something(rele
 
     with Load(release.client(), "a"):
         until(lambda: has_number("assay_shard_state"))
+        assert sum(release.metric("gateway", r"assay_gateway_tokens_total\{.*\}")) > 0
         kill_container(release, "assay-demo-1")
         try:
             until(all_show, 60)

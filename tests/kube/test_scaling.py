@@ -1,4 +1,6 @@
 """Tests scaling by value and by an autoscaler. The cluster has no metrics, so an autoscaler acts through its minimum."""
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from commands import Failed, until
@@ -21,6 +23,34 @@ def test_shards_scale_by_value(release: Release) -> None:
         for replicas in (3, 1):
             release.deploy({"models.demo.replicas": replicas})
             release.wait_for("shards", replicas)
+
+
+def test_a_model_sleeps_and_wakes_through_the_service(release: Release) -> None:
+    with Load(release.client(), "a"):
+        release.assay("models", "sleep")
+        # new gateways have never seen the model awake
+        release.kubectl("rollout", "restart", "deployment/assay-gateway")
+        release.kubectl("rollout", "status", "deployment/assay-gateway", "--timeout=1m")
+        release.assay("models", "wake")
+
+
+def test_calls_wait_for_a_model_that_scales_from_zero(release: Release) -> None:
+    def waiting_tokens() -> float:
+        """Returns the number that the chart's ScaledObject asks for."""
+        return sum(release.metric("gateway", r'assay_gateway_waiting_tokens\{.*model="demo".*\}'))
+
+    release.deploy({"models.demo.replicas": 0})
+    until(lambda: not release.get("pods", "--selector=app.kubernetes.io/component=shards")["items"])
+    release.kubectl("rollout", "restart", "deployment/assay-gateway")
+    release.kubectl("rollout", "status", "deployment/assay-gateway", "--timeout=1m")
+    until(lambda: len(release.get("pods", "--selector=app.kubernetes.io/component=gateway")["items"]) == 2)
+
+    with ThreadPoolExecutor() as threads:
+        call = threads.submit(release.client().ask_once)
+        until(lambda: waiting_tokens() or call.done(), 30)
+        assert not call.done(), call.result()
+        release.deploy()
+        assert call.result() == "a"
 
 
 def test_an_autoscalers_number_survives_upgrades_and_a_rollback(release: Release) -> None:

@@ -14,6 +14,7 @@ spec:
   minReplicaCount: {{ $model.replicas }}
   maxReplicaCount: {{ .maxReplicas }}
   # loading a model takes minutes, so replicas are removed one at a time, and only after 15 minutes of lower load
+  cooldownPeriod: 900
   advanced:
     horizontalPodAutoscalerConfig:
       behavior:

@@ -188,3 +188,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: info, namespace: lab, model: m}
             exp_annotations: {summary: Scores of m are others than they were, runbook: docs/runbook.md#assayscoresdrift}
+  - name: a certificate that one process renews too late
+    interval: 1m
+    input_series:
+      # the test's clock starts at 0: a week and an hour, and from the third hour on 90 days
+      - {series: 'assay_tls_certificate_expiry_timestamp_seconds{namespace="lab",instance="a",setting="tls.certificate"}', values: "608400x179 7776000x60"}
+      - {series: 'assay_tls_certificate_expiry_timestamp_seconds{namespace="lab",instance="b",setting="tls.certificate"}', values: "7776000x240"}
+    alert_rule_test:
+      - {eval_time: 1h, alertname: AssayCertificateExpires}
+      - eval_time: 2h
+        alertname: AssayCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, setting: tls.certificate}
+            exp_annotations: {summary: The certificate of tls.certificate expires in 6d 23h 0m 0s, runbook: docs/runbook.md#assaycertificateexpires}
+      - {eval_time: 4h, alertname: AssayCertificateExpires}

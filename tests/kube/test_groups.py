@@ -113,4 +113,6 @@ def test_a_replica_forms_again_after_a_kill_and_every_panel_shows_something(rele
             until(all_show, 60)
         except AssertionError:
             pytest.fail(f"these show nothing: {empty}")
+    # the certificates of the tests are valid for two days
+    assert has_number('ALERTS{alertname="AssayCertificateExpires"}')
     assert not has_number('ALERTS{alertname=~"AssayIsAway|AssayHasNoReplica",alertstate="firing"}')

@@ -1,5 +1,7 @@
 """Tests changes of a release's pods, with TLS on all connections."""
 import json
+import ssl
+import time
 
 import pytest
 
@@ -48,6 +50,22 @@ def test_gateways_reload_changed_keys(release: Release) -> None:
 
     release.set_secret("keys", {"keys.toml": before})
     until(lambda: client.outcomes() == {"401"})
+
+
+def test_renewed_certificates_are_used_without_a_restart(release: Release) -> None:
+    in_a_week = time.time() + 7 * 86400
+
+    def are_renewed(component: str) -> bool:
+        expiries = release.metric(component, r'assay_tls_certificate_expiry_timestamp_seconds\{.*certificate".*\}')
+        return min(expiries) > in_a_week
+
+    assert not are_renewed("gateway") and not are_renewed("shards")
+    with Load(release.client(), "a"):
+        release.issue_certificates(days=20)
+        until(lambda: are_renewed("gateway") and are_renewed("shards"))
+
+    assert ssl.get_server_certificate((release.host, 7600)) == (release.folder / "public/tls.crt").read_text()
+    assert not any(release.restarts(pod) for pod in release.ready("gateway"))
 
 
 def test_old_gateways_keep_their_settings_after_a_typo(release: Release) -> None:

@@ -129,6 +129,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} will soon accept no connections'
           runbook: docs/runbook.md#assayhasfewdescriptors
+      - alert: AssayCertificateExpires
+        expr: min by (namespace, setting) (assay_tls_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The certificate of {{ $labels.setting }} expires in {{ $value | humanizeDuration }}
+          runbook: docs/runbook.md#assaycertificateexpires
       - alert: AssayEtcdHasNoLeader
         expr: min by (namespace) (etcd_server_has_leader) == 0
         for: 1m

@@ -55,13 +55,14 @@ def test_weights_in_place_are_served_after_a_promotion(release: Release) -> None
         release.assert_serves("b")
 
 
-def test_a_missing_folder_fails_the_upgrade_with_the_reason(release: Release) -> None:
+def test_a_missing_folder_fails_the_upgrade_at_once_with_the_reason(release: Release) -> None:
     with Load(release.client(), "b"):
         with pytest.raises(Failed, match="/models/demo/missing"):
-            release.deploy({**IN_PLACE, **weights("missing")}, "--timeout=8s")
+            release.deploy({**IN_PLACE, **weights("missing")}, "--timeout=1m")
+        assert release.get("job", "assay-weights")["status"]["conditions"][0]["reason"] == "PodFailurePolicy"
         release.roll_back()
 
-    assert not release.get("jobs")["items"], "the Job of the failed revision goes on"
+    assert not release.get("jobs")["items"], "the Job of the failed revision is left"
     versions = json.loads(release.assay("models", "list", "--json"))["versions"]
     assert not [version for version in versions if version["problems"]]
 

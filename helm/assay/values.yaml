@@ -88,7 +88,7 @@ shards:
 gateway:
   # Number of gateways. Each of them can handle any request.
   replicas: 2
-  # Settings of `assay gateway`, as TOML.
+  # Settings of `assay gateway`, as TOML. The chart adds limits.lame_duck = "5s" unless it is set.
   config: ""
   # Additional flags of `assay gateway`.
   args: []

@@ -44,6 +44,22 @@ def test_the_check_before_an_upgrade_needs_neither_gpus_nor_secrets(shards, erro
     assert error in done.stderr and bool(done.returncode) == bool(error), done.stderr
 
 
+def gateway_limits(config):
+    pod = pod_template(render(merged(LEAST, {"gateway": {"config": config}}))["Deployment", "assay-gateway"])
+    return tomllib.loads(files(pod)["gateway.toml"])["limits"]
+
+
+@pytest.mark.parametrize("config, limits", [
+    ("hosts = []", {"lame_duck": "5s"}),
+    ('[limits] # no lame_duck\ndrain = "1s"\n[keys]', {"lame_duck": "5s", "drain": "1s"}),
+    ('[limits]\nlame_duck = "0s"', {"lame_duck": "0s"}),
+    ('limits.drain = "1s"', {"drain": "1s"}),
+    ('limits = {drain = "1s"}', {"drain": "1s"}),
+])
+def test_gateways_get_a_lame_duck_unless_the_config_decides(config, limits):
+    assert gateway_limits(config) == limits
+
+
 def test_pods_have_the_time_that_the_program_takes_to_drain():
     def default(service, table, key):
         shown = subprocess.run([os.environ["ASSAY"], "config", "show", service], check=True, capture_output=True, text=True).stdout
@@ -52,6 +68,6 @@ def test_pods_have_the_time_that_the_program_takes_to_drain():
 
     values = yaml.safe_load((CHART / "values.yaml").read_text())
     gateway = values["gateway"]
-    drain = gateway["preStopSeconds"] + default("gateway", "limits", "lame_duck") + default("gateway", "limits", "drain")
+    drain = gateway["preStopSeconds"] + int(gateway_limits("")["lame_duck"].removesuffix("s")) + default("gateway", "limits", "drain")
     assert drain < gateway["terminationGracePeriodSeconds"]
     assert default("shard", "patience", "drain") < values["shards"]["terminationGracePeriodSeconds"]

@@ -25,6 +25,8 @@ class Client:
     scores: Scores
     tls: ssl.SSLContext | None
     model: str = "demo"
+    # like the usual HTTP libraries, notice that the server has closed an idle connection
+    checks_connection: bool = True
 
     def connect(self) -> http.client.HTTPConnection:
         if self.tls:
@@ -36,8 +38,7 @@ class Client:
 
         "unavailable" is a refusal of the request, or of its conversations if the weights changed while they waited.
         """
-        # like the usual HTTP libraries, it notices that the server has closed an idle connection
-        if connection.sock and select.select([connection.sock], [], [], 0)[0]:
+        if self.checks_connection and connection.sock and select.select([connection.sock], [], [], 0)[0]:
             connection.close()
 
         request = json.dumps({"options": {"model": self.model}, "items": [ROWS[row]]})

@@ -2,6 +2,7 @@
 import json
 import ssl
 import time
+from dataclasses import replace
 
 import pytest
 
@@ -41,6 +42,13 @@ def test_evictions_lose_nothing_and_leave_one_pod(release: Release) -> None:
                 evict(release, second)
         for component in ("gateway", "shards"):
             release.wait_for(component, 2)
+
+
+def test_a_gateway_tells_clients_to_close_their_connections_before_it_ends(release: Release) -> None:
+    with Load(replace(release.client(), checks_connection=False), "a"):
+        for pod in release.ready("gateway"):
+            release.kubectl("delete", "pod", pod)
+            release.wait_for("gateway", 2)
 
 
 def test_gateways_reload_changed_keys(release: Release) -> None:

@@ -1,10 +1,10 @@
 {{/*
-The settings files: the `config` values unchanged, followed by the tables that the chart generates.
+The settings files: the `config` values, followed by the tables that the chart generates.
 */}}
 
 {{- define "assay.gateway.toml" -}}
 {{- $config := .Values.gateway.config -}}
-{{ $config }}
+{{ include "assay.gateway.lameDuck" $config }}
 {{- range $name, $model := fromYaml (include "assay.models" .) }}
 [[models]]
 name = {{ $name | quote }}
@@ -24,6 +24,20 @@ client_ca = "/etc/assay/gateway-tls/ca.crt"
 {{ include "assay.client" . }}
 domain = "{{ include "assay.name" . }}-shards"
 {{ include "assay.registry" (dict "root" . "config" $config) }}
+{{- end }}
+{{- end }}
+
+{{/*
+A gateway's config with a default for limits.lame_duck. In that time it tells HTTP/1.1 clients to close their connections,
+which would otherwise break at its end. A config that sets `limits` without a table header stays as it is.
+*/}}
+{{- define "assay.gateway.lameDuck" -}}
+{{- $header := `(?m)^[ \t]*\[[ \t]*limits[ \t]*\].*$` }}
+{{- $setting := `lame_duck = "5s"` }}
+{{- if regexMatch `(?m)^[^#\n]*lame_duck` . }}{{ . }}
+{{- else if regexMatch $header . }}{{ regexReplaceAll $header . (printf "${0}\n%s" $setting) }}
+{{- else if regexMatch `(?m)^[ \t\[]*["']?limits\b` . }}{{ . }}
+{{- else }}{{ printf "%s\n[limits]\n%s" . $setting }}
 {{- end }}
 {{- end }}
 

@@ -5,7 +5,7 @@ use std::iter;
 use comfy_table::Table;
 use proto::v1::{ScoreSpread, Usage};
 
-use crate::screen::table;
+use crate::screen::{table, visible};
 
 /// A row of the table.
 struct Figure {
@@ -43,9 +43,12 @@ pub(super) fn scores_table(usage: &Usage) -> Option<Table> {
         return None;
     }
 
-    let owner = format!("SCORES OF {}\nFOR TENANT {}", usage.model, usage.tenant);
+    let owner = format!("SCORES OF {}\nFOR TENANT {}", visible(&usage.model), visible(&usage.tenant));
     let header: Vec<_> = iter::once(&owner).chain(&titles).map(String::as_str).collect();
     let mut table = table(&header, &[1, 2, 3]);
+    // the owner's line break is meant, and `table` has escaped it
+    table.set_header(header);
+
     for Figure { name, format } in FIGURES {
         let values = spreads.iter().map(|spread| format(spread).unwrap_or_else(|| "-".to_owned()));
         table.add_row(iter::once(name.to_owned()).chain(values).collect::<Vec<_>>());

@@ -24,6 +24,7 @@ ScaledObject keda.sh/v1alpha1:
   scaleTargetRef!: {apiVersion: string, kind: string, name!: string}
   minReplicaCount: integer
   maxReplicaCount: integer
+  cooldownPeriod: integer
   advanced:
     horizontalPodAutoscalerConfig:
       behavior:

@@ -155,15 +155,15 @@ fn a_cpu_refuses_the_options_in_flags_and_in_settings() {
 }
 
 #[test]
-fn the_limit_of_the_error_at_load_is_positive_and_finite() {
+fn the_limit_of_the_error_at_load_is_a_fraction() {
     let file = NamedTempFile::new().unwrap();
     let check = |limit: &str| {
         std::fs::write(&file, format!("model = 'm'\ndevice = 'cuda'\n[gpu]\nmax_load_error = {limit}")).unwrap();
         assay(&["config", "check", "shard", file.path().to_str().unwrap()], b"")
     };
 
-    assert_eq!(check("1").status, Some(0));
-    for limit in ["0.0", "-0.1", "inf", "nan"] {
+    assert_eq!(check("0.5").status, Some(0));
+    for limit in ["0.0", "3", "-0.1", "inf", "nan"] {
         let stderr = check(limit).stderr;
         assert!(stderr.contains("expected a fraction between 0 and 1"), "{limit}: {stderr}");
     }

@@ -83,7 +83,7 @@ async fn a_faulty_replica_empties_the_cache() {
     let record = RankRecord { state, problem: "other bits".to_owned(), is_faulty: true, ..fake.record() };
     fake.write(&record.encode_to_vec()).await;
     fake.disconnect();
-    cluster.until(|replicas, _| replicas.iter().any(|replica| replica.reason.ends_with("other bits"))).await;
+    cluster.until_reason("a", "no worker has claimed rank 1").await;
 
     let again = rewards(&cluster, &keys[0], &["a b c"]).await.unwrap();
     assert_eq!((cached(&again), healthy.pieces()), (0, 1));

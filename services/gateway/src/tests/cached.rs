@@ -77,7 +77,9 @@ async fn repeated_conversations_come_from_the_cache_at_no_charge() {
 async fn a_faulty_replica_empties_the_cache() {
     let (cluster, mut fake, keys, _folder) = start(&[("lab", "")]).await;
     rewards(&cluster, &keys[0], &["a b c"]).await.unwrap();
-    let healthy = cluster.fake("b").await;
+    let mut healthy = cluster.fake("b").await;
+    healthy.announce().await;
+    cluster.until(|_, ready| ready == 2).await;
 
     let state = RankState::Loading.into();
     let record = RankRecord { state, problem: "other bits".to_owned(), is_faulty: true, ..fake.record() };

@@ -63,7 +63,7 @@ impl ModelSpec {
     /// adapter is merged if `prefers_merged` is true and no other adapter shares the base. An empty source names this model.
     pub(crate) fn for_version(&self, weights: &WeightsSource, prefers_merged: bool) -> Self {
         let mut version = self.clone();
-        if weights.model.is_empty() && weights.adapter.is_empty() {
+        if weights.is_configured() {
             return version;
         }
         if !weights.model.is_empty() {

@@ -142,8 +142,7 @@ impl VersionOpener {
         let stamps = self.wait_for_files(weights)?;
 
         let mut version = self.open_model(weights, &self.hub_for(content))?;
-        let is_configured = weights.model.is_empty() && weights.adapter.is_empty();
-        if content.is_none() && !is_configured {
+        if content.is_none() && !weights.is_configured() {
             version.default_variant().checkpoint.check_no_matrix_is_zero()?;
         }
         if let Some(encoding) = &self.encoding {
@@ -151,7 +150,7 @@ impl VersionOpener {
             encoding.check_version(&ModelEncoding::read(&version)?)?;
         }
 
-        let mut options = if is_configured {
+        let mut options = if weights.is_configured() {
             version.configured_options(&self.replica)?
         } else {
             // later versions have other scores

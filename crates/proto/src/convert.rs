@@ -35,6 +35,13 @@ impl From<wire::ProtocolRange> for Versions {
     }
 }
 
+impl wire::WeightsSource {
+    /// Returns true if it names no files, and so stands for the version of the replicas' settings.
+    pub fn is_configured(&self) -> bool {
+        self.model.is_empty() && self.adapter.is_empty()
+    }
+}
+
 impl From<RankStep> for wire::RankStep {
     fn from(RankStep { rank, stamp }: RankStep) -> Self {
         Self { rank: rank as u32, stamp: Some(stamp.into()) }

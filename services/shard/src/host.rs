@@ -280,7 +280,7 @@ impl Host {
     ) -> Result<Ended, Error> {
         let content = self.content_of(source, &options);
         self.contents.check(&content)?;
-        if !is_configured(source) && stop.run_until_cancelled(self.contents.pin(&content)).await.transpose()?.is_none()
+        if !source.is_configured() && stop.run_until_cancelled(self.contents.pin(&content)).await.transpose()?.is_none()
         {
             return Ok(Ended::Finished);
         }
@@ -313,7 +313,7 @@ impl Host {
             generation: source.generation,
             digest: options.files.digest.clone(),
             commit: options.files.commit.clone(),
-            settings: if is_configured(source) { self.options.settings.clone() } else { String::new() },
+            settings: if source.is_configured() { self.options.settings.clone() } else { String::new() },
         }
     }
 
@@ -360,7 +360,7 @@ impl Host {
 
     /// Returns the name of the replica for a version.
     fn replica_name(&self, source: &WeightsSource) -> String {
-        if is_configured(source) {
+        if source.is_configured() {
             return self.options.replica.clone();
         }
         protocol::registry::replica_of_version(&self.options.replica, source.generation)
@@ -487,11 +487,6 @@ impl RunningVersions {
         }
         Ok(outcome)
     }
-}
-
-/// Returns true for the source of the settings' version.
-fn is_configured(source: &WeightsSource) -> bool {
-    source.model.is_empty() && source.adapter.is_empty()
 }
 
 fn task_failed(_: JoinError) -> Error {

@@ -115,7 +115,7 @@ impl RecordChange {
             return Ok(record.unloaded.remove(index));
         }
 
-        if model.is_empty() && adapter.is_empty() {
+        if self.source.is_configured() {
             return Err("name the weights to load: a folder, or owner/name on the hub".to_owned());
         }
         if model.len().max(adapter.len()) > MAX_SOURCE_BYTES {
@@ -264,7 +264,7 @@ pub(super) fn undo_replacement(record: &mut ModelRecord, idle: Vec<String>, is_a
     let Some(fallback) = record.fallback.take() else { return };
     let generation = fallback.generation;
     record.unloaded.retain(|unloaded| *unloaded != generation);
-    if !fallback.model.is_empty() || !fallback.adapter.is_empty() {
+    if !fallback.is_configured() {
         record.versions.push(fallback);
         record.versions.sort_by_key(|version| version.generation);
     }

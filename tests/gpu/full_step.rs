@@ -79,7 +79,8 @@ impl FullStep {
 
     fn measure(&self, device: Device, collective: Arc<dyn Collective>, reserved: usize) -> Result<RankMeasurement> {
         let gpu = GpuOptions { nccl_multiprocessors: reserved, ..GpuOptions::DEFAULT };
-        let compute = Compute { device, dtype: Dtype::Bf16, step_tokens: self.batch.tokens.len(), gpu };
+        let compute =
+            Compute { device, dtype: Dtype::Bf16, step_tokens: self.batch.tokens.len(), gpu, ..Compute::default() };
         let trial = Trial::prepare(compute, &self.config, collective)?.load_random(0)?;
 
         // the first step is not measured, because NCCL connects the ranks in it

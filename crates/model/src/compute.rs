@@ -4,6 +4,7 @@ use std::fmt;
 
 use architecture::{Config, Dtype};
 
+use crate::cache::PoolSize;
 use crate::error::{Error, Result};
 
 /// The device, the dtype and the step size of a rank's computation.
@@ -15,6 +16,8 @@ pub struct Compute {
     pub dtype: Dtype,
     /// Maximum number of tokens of a step. Memory is allocated for it.
     pub step_tokens: usize,
+    /// Size of the pool of the prefix cache at load.
+    pub pool: PoolSize,
     /// Options for a GPU. A CPU accepts only the defaults.
     pub gpu: GpuOptions,
 }
@@ -65,7 +68,7 @@ impl Compute {
             _ => Dtype::Bf16,
         };
 
-        let compute = Self { device, dtype: dtype.unwrap_or(default_dtype), step_tokens, gpu: GpuOptions::DEFAULT };
+        let compute = Self { device, dtype: dtype.unwrap_or(default_dtype), step_tokens, ..Self::default() };
         compute.check_dtype()?;
         Ok(compute)
     }
@@ -109,7 +112,13 @@ impl Compute {
 impl Default for Compute {
     /// Returns the CPU in f32, without a limit on the size of steps.
     fn default() -> Self {
-        Self { device: Device::Cpu, dtype: Dtype::F32, step_tokens: usize::MAX, gpu: GpuOptions::DEFAULT }
+        Self {
+            device: Device::Cpu,
+            dtype: Dtype::F32,
+            step_tokens: usize::MAX,
+            pool: PoolSize::NONE,
+            gpu: GpuOptions::DEFAULT,
+        }
     }
 }
 

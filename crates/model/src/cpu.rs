@@ -1,16 +1,19 @@
 //! The forward pass on the CPU, in f32. A step passes through the layers in blocks of rows, on the threads of the
 //! calling rayon pool. `submit` returns after the step is computed.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use architecture::{DeltaRuleSizes, Rope};
 use collective::Activations;
-use protocol::Partials;
 use protocol::checksum::embedded_row_checksum;
+use protocol::{PAGE_TOKENS, Partials};
 
-use crate::batch::{PackedBatch, path_checksums};
+use crate::batch::PackedBatch;
+use crate::cache::{PageChecksums, PoolSize};
 use crate::error::Result;
 use crate::forward::{Forward, Pending};
 use crate::layers::{Block, Embedding, Loader, ScoreHeads, StepBuffers};
-use crate::ops::{self, DeltaRulePool, KvPool, Norm, OutputRows, PackedRows, RopeTable};
+use crate::ops::{self, DeltaRulePool, KvPool, LayerCache, Norm, OutputRows, PackedRows, RopeTable, Slots};
 use crate::plan::{RowBlock, StepPlan};
 
 /// One rank of a model on the CPU.
@@ -26,6 +29,14 @@ pub(crate) struct CpuModel {
     /// Number of this rank's key/value heads.
     kv_heads: usize,
     block_rows: usize,
+    cache: Mutex<CachePool>,
+}
+
+/// The pool of the prefix cache.
+struct CachePool {
+    /// The pages or the states of each layer.
+    layers: Vec<Slots>,
+    checksums: PageChecksums,
 }
 
 /// Number of query rows in a tile. Large enough to reuse a block of keys often, small enough to give every core some
@@ -52,14 +63,19 @@ impl CpuModel {
             delta_rule: shard.delta_rule,
             kv_heads: shard.kv_heads,
             block_rows: block_rows(shard.intermediate),
+            cache: Mutex::new(CachePool {
+                layers: layers.iter().map(|_| Slots::default()).collect(),
+                checksums: PageChecksums::default(),
+            }),
         })
     }
 
     /// Computes a step.
     pub(crate) fn forward(&self, batch: &PackedBatch) -> Result<Partials> {
         let plan = StepPlan::new(batch, self.block_rows, TILE_ROWS);
+        let positions = plan.used_positions();
         let mut step = StepBuffers {
-            ropes: self.ropes.iter().map(|rope| RopeTable::new(rope, plan.positions, self.head_dim)).collect(),
+            ropes: self.ropes.iter().map(|rope| RopeTable::new(rope, &positions, self.head_dim)).collect(),
             pool: KvPool::new(batch.tokens.len(), self.kv_heads, self.head_dim, plan.segments.clone()),
             states: self.delta_rule.map_or_else(DeltaRulePool::default, |sizes| DeltaRulePool::new(sizes, batch)),
             x: Activations::default(),
@@ -70,33 +86,53 @@ impl CpuModel {
 
         let tokens = |rows: &RowBlock| &batch.tokens[rows.first_row()..rows.first_row() + rows.positions.len()];
         let mut blocks: Vec<_> = plan.blocks.iter().map(|rows| self.embedding.forward(tokens(rows))).collect();
-        let checksums = path_checksums(&batch.segments, &batch.ends, &embedded_checksums(batch, &blocks));
+        let access = &batch.cache;
+        let CachePool { layers: slots, checksums } = &mut *self.cache();
+        let checksums = checksums.fold_step(&batch.segments, &batch.ends, access, &embedded_checksums(batch, &blocks));
 
-        let Some((last_layer, inner_layers)) = self.layers.split_last() else { return Ok(self.heads.empty_partials()) };
-        for layer in inner_layers {
+        let mut layers = self.layers.iter().zip(slots.iter_mut().map(|slots| LayerCache { slots, access }));
+        let Some((last_layer, mut last_cache)) = layers.next_back() else { return Ok(self.heads.empty_partials()) };
+        for (layer, mut cache) in layers {
             // queries attend to keys of other blocks, so all keys are computed first
-            layer.prepare(&blocks, &plan.blocks, &mut step, OutputRows::All)?;
+            layer.prepare(blocks.iter().zip(&plan.blocks), &mut step, &mut cache, OutputRows::All)?;
             for (residual, rows) in blocks.iter_mut().zip(&plan.blocks) {
-                layer.forward(residual, rows, &mut step)?;
+                layer.forward(residual, rows, &mut step, &cache)?;
             }
         }
 
-        last_layer.prepare(&blocks, &plan.blocks, &mut step, OutputRows::Pooled)?;
+        last_layer.prepare(blocks.iter().zip(&plan.blocks), &mut step, &mut last_cache, OutputRows::Pooled)?;
         let mut partials = self.heads.empty_partials();
         for rows in &plan.pooled {
             let mut residual = gather_pooled(&blocks, &plan.blocks, rows); // (pooled rows, hidden)
-            last_layer.forward(&mut residual, rows, &mut step)?;
+            last_layer.forward(&mut residual, rows, &mut step, &last_cache)?;
             ops::norm_runs(&mut residual, &self.final_norm);
             self.heads.forward(&residual, &rows.adapters, &mut partials)?;
         }
 
         Ok(partials.select(&plan.pooled_index).with_path_checksums(&checksums))
     }
+
+    fn cache(&self) -> MutexGuard<'_, CachePool> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Forward for CpuModel {
     fn submit(&self, batch: &PackedBatch) -> Result<Pending> {
         self.forward(batch).map(Pending::ready)
+    }
+
+    fn resize_pool(&self, size: PoolSize) -> Result<()> {
+        let mut cache = self.cache();
+        cache.checksums = PageChecksums::new(size.pages);
+
+        for (layer, slots) in self.layers.iter().zip(&mut cache.layers) {
+            *slots = match self.delta_rule.filter(|_| layer.has_delta_rule()) {
+                Some(sizes) => Slots::new(size.states, sizes.key_heads * ops::stored_state_len(&sizes)),
+                None => Slots::new(size.pages, 2 * self.kv_heads * PAGE_TOKENS * self.head_dim),
+            };
+        }
+        Ok(())
     }
 }
 

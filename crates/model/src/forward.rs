@@ -3,6 +3,7 @@
 use protocol::Partials;
 
 use crate::batch::PackedBatch;
+use crate::cache::PoolSize;
 use crate::error::{Error, Result};
 
 /// A forward pass of one rank. Each kind of device implements it.
@@ -22,6 +23,14 @@ pub(crate) trait Forward: Send + Sync {
     /// Those of [`submit`](Self::submit). The CPU is the reference of the check, and refuses it.
     fn submit_load_check(&self, _batch: &PackedBatch) -> Result<Pending> {
         Err(Error::Device("only GPUs have a check at load".to_owned()))
+    }
+
+    /// Frees the pool of the prefix cache after the steps in flight, and allocates an empty one.
+    ///
+    /// # Errors
+    /// If the memory is not free, or this forward pass has no prefix cache. It then has no pool.
+    fn resize_pool(&self, size: PoolSize) -> Result<()> {
+        if size == PoolSize::NONE { Ok(()) } else { Err(Error::Device("this model has no prefix cache".to_owned())) }
     }
 }
 

@@ -11,6 +11,7 @@
 
 mod available;
 mod batch;
+mod cache;
 mod compute;
 mod cpu;
 mod cuda_machine;
@@ -40,24 +41,27 @@ pub mod trial;
 mod weight_files;
 mod weights;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use architecture::ModelShard;
-pub use architecture::{Blueprint, Config, Dtype, Llama3Scaling, Output, Rope, RopeScaling};
+pub use architecture::{Blueprint, Config, Dtype, Llama3Scaling, ModelShard, Output, Rope, RopeScaling};
 use collective::Collective;
 use protocol::Partials;
 
 pub use self::available::open_cuda;
-pub use self::batch::{ADAPTER_ID_BASE, PackedBatch, Packer, Segment, tokens, tokens_after};
+pub use self::batch::{
+    ADAPTER_ID_BASE, CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Packer, Segment, tokens, tokens_after,
+};
+use self::cache::PoolContents;
+pub use self::cache::{PageBytes, PoolSize, cost_model};
 pub use self::compute::{AttentionKernel, Compute, Device, GpuOptions};
 use self::cpu::CpuModel;
-pub use self::cuda_machine::{CudaMachine, DriverDescription, GpuReport, loaded_libraries};
+pub use self::cuda_machine::{CudaMachine, DriverDescription, GpuMemory, GpuReport, loaded_libraries};
 pub use self::error::{Error, Result};
 pub use self::footprint::Footprint;
 use self::forward::Forward;
 pub use self::forward::Pending;
 use self::layers::{Gates, Loader};
-pub use self::load_check::LoadCheck;
+pub use self::load_check::{CacheCheck, LoadCheck};
 pub use self::numerics::{earlier_numerics, numerics};
 pub use self::pass::Pass;
 pub use self::stored_head::describe_head;
@@ -79,6 +83,8 @@ pub struct Model {
     has_default_adapter: bool,
     /// Size of the weights in bytes, without those of adapters beside the model.
     weight_bytes: usize,
+    /// The tokens behind each slot of the prefix cache.
+    contents: Mutex<PoolContents>,
     forward: Box<dyn Forward>,
 }
 
@@ -130,8 +136,10 @@ impl Model {
             adapters: adapted.len(),
             has_default_adapter: files.has_default(),
             weight_bytes: weights.shard_bytes(&loader.shard, compute)?,
+            contents: Mutex::new(PoolContents::new(PoolSize::NONE, config.delta_rule.is_some())),
             forward,
         };
+        model.resize_pool(compute.pool)?;
         Ok((model, unused.collect()))
     }
 
@@ -145,6 +153,23 @@ impl Model {
         self.weight_bytes
     }
 
+    /// Returns the size of the pool of the prefix cache.
+    pub fn pool_size(&self) -> PoolSize {
+        self.contents().size()
+    }
+
+    /// Frees the pool of the prefix cache after the steps in flight, and allocates an empty one.
+    ///
+    /// # Errors
+    /// If the memory is not free. The model then has no pool, and computes steps that need none.
+    pub fn resize_pool(&self, size: PoolSize) -> Result<()> {
+        let mut contents = self.contents();
+        let result = self.forward.resize_pool(size);
+        let size = if result.is_ok() { size } else { PoolSize::NONE };
+        *contents = PoolContents::new(size, self.config.delta_rule.is_some());
+        result
+    }
+
     /// Submits a step to this rank. It runs after the steps that were submitted before. At most two steps are in
     /// flight; further calls block.
     ///
@@ -152,7 +177,8 @@ impl Model {
     /// waiting for it. The model must outlive every call of [`Pending::wait`].
     ///
     /// # Errors
-    /// If the batch exceeds the maximum size of a step, a token is outside the vocabulary, or another rank has left.
+    /// If the batch exceeds the maximum size of a step, a token is outside the vocabulary, the pool does not hold a
+    /// cached prefix, or another rank has left.
     pub fn submit(&self, batch: &PackedBatch) -> Result<Pending> {
         self.submit_pass(batch, Pass::Model)
     }
@@ -162,8 +188,9 @@ impl Model {
     /// # Errors
     /// Those of [`submit`](Self::submit). A CPU has no [`Pass::LoadCheck`].
     pub fn submit_pass(&self, batch: &PackedBatch, pass: Pass) -> Result<Pending> {
-        let batch = if self.has_default_adapter { &batch.with_default_adapter() } else { batch };
         self.check(batch)?;
+        self.contents().apply(batch, self.step_tokens).map_err(Error::Sequence)?;
+        let batch = if self.has_default_adapter { &batch.with_default_adapter() } else { batch };
 
         if pass == Pass::LoadCheck {
             return self.forward.submit_load_check(batch);
@@ -183,6 +210,10 @@ impl Model {
         self.submit(batch)?.wait()
     }
 
+    fn contents(&self) -> MutexGuard<'_, PoolContents> {
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn check(&self, batch: &PackedBatch) -> Result<()> {
         let tokens = batch.tokens.len();
         let max_tokens = self.step_tokens;
@@ -195,9 +226,9 @@ impl Model {
             return Err(Error::Sequence(format!("token id {token} is outside the vocabulary of {vocab}")));
         }
 
-        if let Some(segment) = batch.segments.iter().find(|segment| segment.adapter > self.adapters) {
+        let adapters = self.adapters - usize::from(self.has_default_adapter);
+        if let Some(segment) = batch.segments.iter().find(|segment| segment.adapter > adapters) {
             let adapter = segment.adapter;
-            let adapters = self.adapters;
             return Err(Error::Sequence(format!("adapter {adapter} is not loaded: there are {adapters}")));
         }
         Ok(())

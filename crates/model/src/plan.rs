@@ -96,6 +96,13 @@ impl StepPlan {
             segments,
         }
     }
+
+    /// Returns, for each position, whether a row has it. Those of cached prefixes may have none.
+    pub(crate) fn used_positions(&self) -> Vec<bool> {
+        let mut is_used = vec![false; self.positions];
+        self.segments.iter().for_each(|segment| is_used[segment.position..][..segment.rows.len()].fill(true));
+        is_used
+    }
 }
 
 /// Joins each segment with its parent if their tokens are contiguous. The other children of that parent then branch off

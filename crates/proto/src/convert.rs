@@ -114,6 +114,7 @@ impl wire::Piece {
             urgent: piece.urgent,
             is_for_served: piece.is_for_served,
             adapter: piece.adapter.to_string(),
+            tenant: piece.tenant.as_deref().map(str::to_owned),
         }
     }
 
@@ -134,6 +135,7 @@ impl wire::Piece {
             urgent: self.urgent,
             is_for_served: self.is_for_served,
             adapter: self.adapter.into(),
+            tenant: self.tenant.map(Arc::from),
             deadline: now.saturating_add(Duration::from_micros(self.timeout_micros)),
             traceparent: self.traceparent.into(),
         }
@@ -184,7 +186,7 @@ impl wire::Computed {
             wire::Read { logits, checksums }
         };
         let reads = reads.into_iter().map(convert_read).collect();
-        Self { piece, attempt, conversation, tokens, logits, checksums, reads }
+        Self { piece, attempt, conversation, tokens, logits, checksums, reads, reused_tokens: 0 }
     }
 
     /// Returns the tag of the computed piece.

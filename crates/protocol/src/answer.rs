@@ -26,6 +26,8 @@ pub enum Reply {
         partials: Partials,
         /// Number of tokens computed for this conversation alone.
         tokens: u32,
+        /// Number of its tokens that came from the prefix cache.
+        reused_tokens: u32,
         /// The partial results at each position of its readout.
         reads: Vec<Partials>,
     },

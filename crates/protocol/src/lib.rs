@@ -11,13 +11,15 @@
 //! | `answer` | answers of a replica |
 //! | [`checksum`] | checksums that all ranks must agree on |
 //! | `fingerprints` | fingerprints of a replica's model and adapters |
-//! | `prefix` | common prefixes of token sequences |
+//! | `prefix` | common prefixes of token sequences, and their pages |
+//! | `cost` | the cost of tokens, with attention's share |
 //! | `versions` | versions of the inner protocol |
 //! | [`registry`] | registry keys of a replica |
 //! | `request_order` | the order of large and small requests of a tenant |
 
 mod answer;
 pub mod checksum;
+mod cost;
 mod fingerprints;
 mod ids;
 mod partials;
@@ -30,11 +32,14 @@ mod sum;
 mod versions;
 
 pub use self::answer::{ReplicaAnswer, Reply};
+pub use self::cost::CostModel;
 pub use self::fingerprints::Fingerprints;
 pub use self::ids::{PieceId, Stamp, Tag};
 pub use self::partials::{Partial, Partials, ShapeMismatch};
 pub use self::piece::{Demand, Piece, Tail};
-pub use self::prefix::{MIN_SHARED_PREFIX, common_prefix, shared_prefix};
+pub use self::prefix::{
+    MIN_SHARED_PREFIX, PAGE_TOKENS, common_prefix, empty_prefix_digest, page_digests, shared_prefix,
+};
 pub use self::readout::{Readout, ReadoutKind};
 pub use self::request_order::{RequestOrder, RequestPosition, SizeClass};
 pub use self::sum::{Disagreement, Expected, Outputs, RankStep, add_up};

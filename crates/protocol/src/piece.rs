@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::{Readout, Tag};
 
-/// Conversations with a common prompt that are sent together. Their tokens fit into one step.
+/// Conversations with a common prompt that are sent together. Their tokens fit into one step, unless it is
+/// a single conversation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
     /// The id that answers refer to.
@@ -21,6 +22,8 @@ pub struct Piece {
     pub is_for_served: bool,
     /// The name of the adapter to compute with; empty for the model itself.
     pub adapter: Arc<str>,
+    /// The tenant whose cached prefixes it may use. Older gateways name none, and then nothing is cached.
+    pub tenant: Option<Arc<str>>,
     /// Time after which nobody needs the results, on the clock of the process that holds the piece.
     pub deadline: Duration,
     /// The `traceparent` of the piece's trace; empty if there is none.

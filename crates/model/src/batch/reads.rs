@@ -58,7 +58,7 @@ impl PackedBatch {
 
         let sequence_ends = self.ends.iter().copied().map(end_of);
         let ends = sequence_ends.chain(read_cuts).map(new_index).collect();
-        Self { tokens: self.tokens, segments, ends }
+        Self { segments, ends, ..self }
     }
 
     /// Returns, for each sequence, the row at which the last occurrence of `pattern` in it starts.

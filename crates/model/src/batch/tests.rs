@@ -127,7 +127,7 @@ fn an_empty_packer_yields_an_empty_batch() {
     let packer = Packer::default();
     assert!(packer.is_empty());
     assert_eq!((packer.len(), packer.tokens(), packer.cost(&[1, 2, 3])), (0, 0, 3));
-    assert_eq!(packer.pack(), PackedBatch { tokens: Vec::new(), segments: Vec::new(), ends: Vec::new() });
+    assert_eq!(packer.pack(), PackedBatch::default());
 }
 
 #[test]

@@ -5,7 +5,7 @@ use collective::Activations;
 
 use super::{Linear, Loader, StepBuffers};
 use crate::error::Result;
-use crate::ops::{self, Attention, Norm, RopeTable};
+use crate::ops::{self, Attention, LayerCache, LayerKeys, Norm, RopeTable};
 use crate::plan::RowBlock;
 
 /// One rank's heads of a layer's attention.
@@ -85,12 +85,12 @@ impl AttentionHeads {
     ///
     /// # Errors
     /// If another rank has left.
-    pub(crate) fn forward(&self, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
+    pub(crate) fn forward(&self, rows: &RowBlock, step: &mut StepBuffers, cache: &LayerCache<'_>) -> Result<()> {
         let StepBuffers { ropes, pool, x, y, packed, .. } = step;
 
         self.queries.forward(packed, &rows.adapters, y)?; // (rows, heads x head_dim)
         apply_rope(y, self.query_norm.as_ref(), rows, &ropes[self.rope]);
-        ops::attention(&self.attention, y, pool, rows, x); // (rows, heads x head_dim)
+        ops::attention(&self.attention, y, LayerKeys { pool, cache }, rows, x); // (rows, heads x head_dim)
 
         if let Some(gate) = &self.gate {
             gate.forward(packed, &rows.adapters, y)?;

@@ -6,7 +6,7 @@ use collective::Activations;
 
 use super::{AttentionHeads, DeltaRuleHeads, Linear, Loader, StepBuffers};
 use crate::error::Result;
-use crate::ops::{self, Norm, OutputRows};
+use crate::ops::{self, LayerCache, Norm, OutputRows};
 use crate::plan::RowBlock;
 
 /// One rank's shard of a transformer block.
@@ -52,19 +52,24 @@ impl Block {
         })
     }
 
+    /// Returns true if the layer has a gated delta rule in place of attention.
+    pub(crate) fn has_delta_rule(&self) -> bool {
+        matches!(self.mixer, TokenMixer::DeltaRule(_))
+    }
+
     /// Computes what later tokens need of each block of the residual stream, [rows, hidden]: keys and values, or the
     /// states of a gated delta rule. `outputs` are the rows for which [`forward`](Self::forward) follows.
     ///
     /// # Errors
     /// If another rank has left.
-    pub(crate) fn prepare(
+    pub(crate) fn prepare<'a>(
         &self,
-        blocks: &[Activations],
-        plans: &[RowBlock],
+        blocks: impl Iterator<Item = (&'a Activations, &'a RowBlock)>,
         step: &mut StepBuffers,
+        cache: &mut LayerCache<'_>,
         outputs: OutputRows,
     ) -> Result<()> {
-        for (residual, rows) in blocks.iter().zip(plans) {
+        for (residual, rows) in blocks {
             step.packed.fill(residual, |row, normed| ops::rms_norm(row, &self.norms.before_attention, normed));
             match &self.mixer {
                 TokenMixer::Attention(heads) => heads.write_keys_values(rows, step)?,
@@ -73,8 +78,8 @@ impl Block {
         }
 
         match &self.mixer {
-            TokenMixer::Attention(_) => {}
-            TokenMixer::DeltaRule(heads) => heads.run(step, outputs),
+            TokenMixer::Attention(_) => step.pool.keep_pages(cache),
+            TokenMixer::DeltaRule(heads) => heads.run(step, outputs, cache),
         }
         Ok(())
     }
@@ -84,10 +89,16 @@ impl Block {
     ///
     /// # Errors
     /// If another rank has left.
-    pub(crate) fn forward(&self, residual: &mut Activations, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
+    pub(crate) fn forward(
+        &self,
+        residual: &mut Activations,
+        rows: &RowBlock,
+        step: &mut StepBuffers,
+        cache: &LayerCache<'_>,
+    ) -> Result<()> {
         step.packed.fill(residual, |row, normed| ops::rms_norm(row, &self.norms.before_attention, normed));
         match &self.mixer {
-            TokenMixer::Attention(heads) => heads.forward(rows, step)?,
+            TokenMixer::Attention(heads) => heads.forward(rows, step, cache)?,
             TokenMixer::DeltaRule(heads) => heads.forward(rows, step)?,
         }
         ops::add_residual(residual, &mut step.y, self.norms.after_attention.as_ref());

@@ -4,7 +4,7 @@ use architecture::{Activation, DeltaRuleSizes, DeltaRuleTensors, LayerTensors};
 
 use super::{Linear, Loader, StepBuffers};
 use crate::error::Result;
-use crate::ops::{self, DeltaHeads, Norm, OutputRows, RecordPart};
+use crate::ops::{self, DeltaHeads, LayerCache, Norm, OutputRows, RecordPart};
 use crate::plan::RowBlock;
 
 /// One rank's heads of a layer's gated delta rule.
@@ -88,8 +88,8 @@ impl DeltaRuleHeads {
     }
 
     /// Computes the outputs of the rule in the step's pool.
-    pub(crate) fn run(&self, step: &mut StepBuffers, outputs: OutputRows) {
-        self.heads.run(&mut step.states, outputs);
+    pub(crate) fn run(&self, step: &mut StepBuffers, outputs: OutputRows, cache: &mut LayerCache<'_>) {
+        self.heads.run(&mut step.states, outputs, cache);
     }
 
     /// Computes the rest of the layer's first half for the rows in `step.packed`. The result is in `step.y`, [rows,

@@ -1,4 +1,5 @@
-//! Attention of query rows to the keys of their conversation, which may be in several places of the pool.
+//! Attention of query rows to the keys of their conversation, which may be in several places of the step's pool, or in
+//! the prefix cache.
 //!
 //! Keys are processed in blocks that begin at multiples of [`KEY_BLOCK`] positions. Each query has a running maximum
 //! and sum (the online softmax of FlashAttention, Dao et al. 2022). A query is part of exactly the blocks that contain
@@ -9,18 +10,18 @@ use std::cell::RefCell;
 use std::ops::Range;
 
 use collective::Activations;
+use protocol::PAGE_TOKENS;
 use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
 use super::math::{exp, max_lane, sum_lanes, tanh_all};
-use super::pool::PAGE_TOKENS;
 use super::product::{Product, WIDTH_MULTIPLE};
 use super::tile::{STRIP_VECTORS, copy};
-use super::{KvPool, dispatch};
+use super::{KvPool, LayerCache, Slots, dispatch};
 use crate::plan::{KeyRun, QueryTile, RowBlock, key_runs};
 
-/// Number of keys in a block. Blocks begin at multiples of it.
-const KEY_BLOCK: usize = 64;
+/// Number of keys in a block. Blocks begin at multiples of it, so each is either a cached page or has none of one.
+const KEY_BLOCK: usize = PAGE_TOKENS;
 
 /// The attention parameters of one rank.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -36,8 +37,24 @@ pub(crate) struct Attention {
     pub(crate) window: Option<usize>,
 }
 
-/// Computes attention of `queries` [rows, heads x head_dim] to the keys in the pool that belong to their tiles.
-pub(crate) fn attention(spec: &Attention, queries: &Activations, pool: &KvPool, rows: &RowBlock, to: &mut Activations) {
+/// The keys and values of a layer.
+#[derive(Clone, Copy)]
+pub(crate) struct LayerKeys<'a> {
+    /// Those of the step's tokens.
+    pub(crate) pool: &'a KvPool,
+    /// Those of earlier steps.
+    pub(crate) cache: &'a LayerCache<'a>,
+}
+
+/// Computes attention of `queries` [rows, heads x head_dim] to the keys that belong to their tiles.
+pub(crate) fn attention(
+    spec: &Attention,
+    queries: &Activations,
+    keys: LayerKeys<'_>,
+    rows: &RowBlock,
+    to: &mut Activations,
+) {
+    let LayerKeys { pool, cache } = keys;
     let width = spec.heads * spec.head_dim;
 
     // one task for each tile and key/value head, which owns its part of the output
@@ -58,8 +75,11 @@ pub(crate) fn attention(spec: &Attention, queries: &Activations, pool: &KvPool, 
         let queries = &queries.values()[tile.rows.start * width..tile.rows.end * width];
         let positions = &rows.positions[tile.rows.clone()];
         let runs = &key_runs(&pool.segments, tile.segment);
+        let prefix = runs.first().and_then(|root| cache.access.prefix_before(root.row));
+        let pages = prefix.map_or(&[][..], |prefix| &prefix.pages);
+        let slots = &*cache.slots;
         SCRATCH.with_borrow_mut(|scratch| {
-            dispatch(TileKernel { spec, positions, runs, kv_head, queries, pool, output, scratch });
+            dispatch(TileKernel { spec, positions, pages, runs, kv_head, queries, pool, slots, output, scratch });
         });
     });
 }
@@ -76,11 +96,14 @@ struct TileKernel<'a> {
     spec: &'a Attention,
     /// Position of each row, in ascending order.
     positions: &'a [u32],
+    /// The slots of the cached pages before the runs.
+    pages: &'a [u32],
     runs: &'a [KeyRun],
     kv_head: usize,
     /// `[rows, heads x head_dim]`.
     queries: &'a [f32],
     pool: &'a KvPool,
+    slots: &'a Slots,
     /// Output of these heads for each row.
     output: Vec<&'a mut [f32]>,
     scratch: &'a mut Scratch,
@@ -227,13 +250,17 @@ impl TileKernel<'_> {
         .add(simd, &mut sums[vectors.start * padded..vectors.end * padded]);
     }
 
-    /// Copies the keys and values of a range of positions from their segments in the pool.
+    /// Copies the keys and values of a range of positions from their cached page, or from their segments in the pool.
     #[inline(always)]
     fn gather_keys_values<S: Simd>(&mut self, positions: Range<usize>) {
         let strip = STRIP_VECTORS * S::F32_LANES;
         let head_dim = self.spec.head_dim;
         let Scratch { keys, values, .. } = &mut *self.scratch;
-        for part in self.pool.read(self.runs, self.kv_head, positions.clone()) {
+        let page = self.pages.get(positions.start / PAGE_TOKENS);
+        let cached = page.map(|&slot| self.pool.read_slot(self.slots.get(slot), self.kv_head, positions.start));
+        let computed = if cached.is_some() { 0..0 } else { positions.clone() };
+
+        for part in cached.into_iter().chain(self.pool.read(self.runs, self.kv_head, computed)) {
             let block_columns = part.positions.start - positions.start..part.positions.end - positions.start;
             for (to, start) in keys.values_mut().chunks_exact_mut(head_dim * strip).zip((0..KEY_BLOCK).step_by(strip)) {
                 let columns = block_columns.start.max(start)..block_columns.end.min(start + strip);

@@ -14,22 +14,26 @@
 //! A segment passes its state on to the segments that follow. If there are several, the smaller branches of the tree
 //! get a copy first, and the largest continues with the state itself. So there are never more than log2(tokens) copies
 //! of a head's state for each thread.
+//!
+//! A chunk is a page of the prefix cache. So a root can begin with a state that an earlier step has kept.
 
 mod chunk;
 
 use std::ops::Range;
+use std::sync::mpsc::channel;
 
 use architecture::DeltaRuleSizes;
 use collective::Activations;
 use rayon::prelude::*;
 
+pub(crate) use self::chunk::stored_state_len;
 use self::chunk::{ChunkBuffers, HeadState};
-use super::Norm;
+use super::{LayerCache, Norm};
 use crate::batch::{PackedBatch, Segment};
 use crate::plan::join_between_forks;
 
 /// Number of tokens in a chunk.
-const CHUNK_TOKENS: usize = 64;
+const CHUNK_TOKENS: usize = protocol::PAGE_TOKENS;
 /// Number that is added to the sum of squares of a query or key before its root.
 const EPSILON: f32 = 1e-6;
 
@@ -76,6 +80,8 @@ pub(crate) enum OutputRows {
 
 /// A segment and those that follow it.
 struct Subtree<'a> {
+    /// The row of the segment's first token.
+    first_row: usize,
     /// Records of the segment's tokens.
     records: &'a mut [f32],
     /// Tokens whose outputs are computed.
@@ -134,21 +140,41 @@ impl DeltaHeads {
         Self { sizes, filters, norms: [norm(1.0 / key_dim as f32), norm(1.0 / root)] }
     }
 
-    /// Computes the outputs of a step, which replace the values in the pool.
-    pub(crate) fn run(&self, pool: &mut DeltaRulePool, outputs: OutputRows) {
+    /// Computes the outputs of a step, which replace the values in the pool. Reads and writes the states of the prefix
+    /// cache, whose slots have the key heads one after another.
+    pub(crate) fn run(&self, pool: &mut DeltaRulePool, outputs: OutputRows, cache: &mut LayerCache<'_>) {
         let DeltaRulePool { sizes, records, segments, pooled_rows } = pool;
         let head_len = records.len() / sizes.key_heads;
+        let state_len = stored_state_len(sizes);
+        let (keep, kept) = channel();
 
         records.par_chunks_mut(head_len.max(1)).enumerate().for_each(|(head, records)| {
             let roots = subtrees(records, segments, |rows| match outputs {
                 OutputRows::Pooled => pooled_span(pooled_rows, rows),
                 OutputRows::All => 0..rows.len(),
             });
+
+            let state_before = |row: usize| match cache.access.prefix_before(row).and_then(|prefix| prefix.state) {
+                Some(slot) => HeadState::from_stored(*sizes, &cache.slots.get(slot)[head * state_len..][..state_len]),
+                None => HeadState::new(*sizes),
+            };
+            let after_chunk = |row: usize, state: &HeadState| {
+                for slot in cache.access.states_after(row) {
+                    // the receiver outlives all senders
+                    let _ = keep.send((slot, head, state.to_stored()));
+                }
+            };
+
             let new_buffers = || ChunkBuffers::new(self, head);
-            roots
-                .into_par_iter()
-                .for_each_init(new_buffers, |buffers, root| run_subtree(buffers, root, HeadState::new(*sizes)));
+            roots.into_par_iter().for_each_init(new_buffers, |buffers, root| {
+                let state = state_before(root.first_row);
+                run_subtree(buffers, root, state, &after_chunk);
+            });
         });
+
+        for (slot, head, state) in kept.try_iter() {
+            cache.slots.get_mut(slot)[head * state_len..][..state_len].copy_from_slice(&state);
+        }
     }
 }
 
@@ -179,7 +205,13 @@ fn subtrees<'a>(
         rest = before;
         let own_children = std::mem::take(&mut children[index]);
         let tokens = segment.rows.len() + own_children.iter().map(|child| child.tokens).sum::<usize>();
-        let subtree = Subtree { records, outputs: outputs(&segment.rows), tokens, children: own_children };
+        let subtree = Subtree {
+            first_row: segment.rows.start,
+            records,
+            outputs: outputs(&segment.rows),
+            tokens,
+            children: own_children,
+        };
         match segment.parent {
             Some(parent) => children[parent].push(subtree),
             None => roots.push(subtree),
@@ -188,17 +220,24 @@ fn subtrees<'a>(
     roots
 }
 
-/// Computes a subtree from the state before it.
-fn run_subtree(buffers: &mut ChunkBuffers<'_>, mut tree: Subtree<'_>, mut state: HeadState) {
+/// Computes a subtree from the state before it. Calls `after_chunk` with the last row of each chunk and the state after
+/// it.
+fn run_subtree(
+    buffers: &mut ChunkBuffers<'_>,
+    mut tree: Subtree<'_>,
+    mut state: HeadState,
+    after_chunk: &(impl Fn(usize, &HeadState) + Sync),
+) {
     loop {
-        buffers.advance(&mut state, tree.records, &tree.outputs);
+        let first_row = tree.first_row;
+        buffers.advance(&mut state, tree.records, &tree.outputs, |token, state| after_chunk(first_row + token, state));
 
         let Some(largest) = (0..tree.children.len()).max_by_key(|&child| tree.children[child].tokens) else { return };
         let largest_child = tree.children.swap_remove(largest);
         let new_buffers = || buffers.for_other_thread();
         tree.children
             .into_par_iter()
-            .for_each_init(new_buffers, |buffers, child| run_subtree(buffers, child, state.clone()));
+            .for_each_init(new_buffers, |buffers, child| run_subtree(buffers, child, state.clone(), after_chunk));
         tree = largest_child;
     }
 }

@@ -16,6 +16,7 @@ mod pool;
 mod prefetch;
 mod product;
 mod rope;
+mod slots;
 mod tile;
 mod values;
 #[cfg(test)]
@@ -24,13 +25,14 @@ mod widths;
 use pulp::{Simd, WithSimd};
 
 pub(crate) use self::activation::gate_attention;
-pub(crate) use self::attention::{Attention, attention};
-pub(crate) use self::delta_rule::{DeltaHeads, DeltaRulePool, OutputRows, RecordPart};
+pub(crate) use self::attention::{Attention, LayerKeys, attention};
+pub(crate) use self::delta_rule::{DeltaHeads, DeltaRulePool, OutputRows, RecordPart, stored_state_len};
 pub(crate) use self::low_rank::LowRankWeights;
 pub(crate) use self::matmul::{PackedRows, PackedWeights, Strip, Strips, gate_and_pack, gated_matmul};
 pub(crate) use self::norm::{Norm, add_residual, norm_runs, rms_norm};
 pub(crate) use self::pool::KvPool;
 pub(crate) use self::rope::{RopeTable, inverse_frequencies};
+pub(crate) use self::slots::{LayerCache, Slots};
 pub(crate) use self::values::WeightValues;
 #[cfg(test)]
 pub(crate) use self::widths::check_widths;

@@ -2,17 +2,18 @@
 //!
 //! The pool consists of pages of [`PAGE_TOKENS`] tokens. A head's part of a page is contiguous, so the processor
 //! prefetches it. Keys are stored transposed, so that attention can load one dimension of consecutive keys as a vector.
+//!
+//! A slot of the prefix cache has the keys of one page, followed by its values, in the same layout.
 
 use std::ops::Range;
 
 use collective::Activations;
+use protocol::PAGE_TOKENS;
 use rayon::prelude::*;
 
+use super::LayerCache;
 use crate::batch::Segment;
-use crate::plan::KeyRun;
-
-/// Number of tokens in a page.
-pub(super) const PAGE_TOKENS: usize = 64;
+use crate::plan::{KeyRun, key_runs};
 
 /// Keys and values of one layer.
 pub(crate) struct KvPool {
@@ -66,6 +67,35 @@ impl KvPool {
         });
     }
 
+    /// Copies the pages that the step keeps to the slots of the prefix cache.
+    pub(crate) fn keep_pages(&self, cache: &mut LayerCache<'_>) {
+        let head_len = PAGE_TOKENS * self.head_dim;
+
+        cache.slots.for_writes(&cache.access.page_writes).into_par_iter().for_each(|(last_row, slot)| {
+            let index = self.segments.partition_point(|segment| segment.rows.end <= last_row);
+            let end = self.segments[index].position + last_row + 1 - self.segments[index].rows.start;
+            let runs = key_runs(&self.segments, index);
+
+            let (keys, values) = slot.split_at_mut(self.kv_heads * head_len);
+            let heads = keys.chunks_exact_mut(head_len).zip(values.chunks_exact_mut(head_len));
+            for (kv_head, (keys, values)) in heads.enumerate() {
+                for part in self.read(&runs, kv_head, end - PAGE_TOKENS..end) {
+                    part.copy_to_page(keys, values);
+                }
+            }
+        });
+    }
+
+    /// Returns a head's keys and values in a slot of the prefix cache, whose page begins at `position`.
+    pub(super) fn read_slot<'a>(&self, slot: &'a [f32], kv_head: usize, position: usize) -> PagePart<'a> {
+        let head_len = PAGE_TOKENS * self.head_dim;
+        PagePart {
+            positions: position..position + PAGE_TOKENS,
+            keys: &slot[kv_head * head_len..][..head_len],
+            values: &slot[(self.kv_heads + kv_head) * head_len..][..head_len],
+        }
+    }
+
     /// Iterates over a head's keys and values at a range of positions in the conversation with these runs of keys.
     pub(super) fn read<'a>(
         &'a self,
@@ -89,6 +119,22 @@ impl KvPool {
                 values: &self.values.values()[start + token * head_dim..][..(positions.start - position) * head_dim],
             })
         })
+    }
+}
+
+// === impl PagePart ===
+
+impl PagePart<'_> {
+    /// Copies the tokens to their places in a head's part of a page that begins at a multiple of [`PAGE_TOKENS`].
+    fn copy_to_page(&self, keys: &mut [f32], values: &mut [f32]) {
+        let first = self.positions.start % PAGE_TOKENS;
+        let tokens = self.positions.len();
+        let head_dim = values.len() / PAGE_TOKENS;
+
+        for (to, from) in keys.chunks_exact_mut(PAGE_TOKENS).zip(self.keys.chunks(PAGE_TOKENS)) {
+            to[first..first + tokens].copy_from_slice(&from[..tokens]);
+        }
+        values[first * head_dim..][..self.values.len()].copy_from_slice(self.values);
     }
 }
 

@@ -84,14 +84,16 @@ fn yarn_ramp(yarn: &YarnScaling, theta: f64, width: usize, pair: usize) -> f32 {
 // === impl RopeTable ===
 
 impl RopeTable {
-    /// Creates the table for positions `0 .. positions`. Elements of a head after the last pair are not rotated.
-    pub(crate) fn new(rope: &Rope, positions: usize, head_dim: usize) -> Self {
+    /// Creates the table for the positions at which `is_used` is true. Elements of a head after the last pair are not
+    /// rotated.
+    pub(crate) fn new(rope: &Rope, is_used: &[bool], head_dim: usize) -> Self {
         let frequencies = inverse_frequencies(rope, head_dim);
         let factor = rope.attention_factor() as f32;
         let pairs = frequencies.len();
 
-        let mut values = vec![0.0; positions * 2 * pairs];
-        values.par_chunks_exact_mut(2 * pairs).enumerate().for_each(|(position, row)| {
+        let mut values = vec![0.0; is_used.len() * 2 * pairs];
+        let rows = values.par_chunks_exact_mut(2 * pairs).enumerate();
+        rows.filter(|(position, _)| is_used[*position]).for_each(|(position, row)| {
             let (cosines, sines) = row.split_at_mut(pairs);
             for ((cosine, sine), frequency) in cosines.iter_mut().zip(sines).zip(&frequencies) {
                 let angle = f64::from(position as f32 * frequency);

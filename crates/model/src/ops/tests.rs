@@ -388,7 +388,7 @@ fn rope_rotates_rows_by_their_positions() {
     let positions = [0u32, 1, 2, 3, 63, 64, 100, 1000, 4095, 8191, 7, 7];
     for (heads, head_dim) in [(1, 2), (3, 16), (2, 64), (5, 80), (2, 128)] {
         let frequencies = inverse_frequencies(&llama3(), head_dim);
-        let table = RopeTable::new(&llama3(), 8192, head_dim);
+        let table = RopeTable::new(&llama3(), &[true; 8192], head_dim);
         let x = noise(1, positions.len(), heads * head_dim, 1.0);
         let all = rows_of(&rotated(&table, &x, &positions));
 
@@ -407,7 +407,7 @@ fn rope_rotates_rows_by_their_positions() {
         check_rows("rope", positions.len(), |rows| vec![rotated(&table, &slice_rows(&x, &rows), &positions[rows])]);
 
         // the result does not depend on the length of the table
-        let shorter = RopeTable::new(&llama3(), 101, head_dim);
+        let shorter = RopeTable::new(&llama3(), &[true; 101], head_dim);
         assert_eq!(bits(&rows_of(&rotated(&shorter, &slice_rows(&x, &(0..7)), &positions[..7]))), bits(&all[..7]));
     }
 }
@@ -419,7 +419,7 @@ fn partial_rope_rotates_only_the_start_of_a_head() {
     assert_eq!(frequencies, inverse_frequencies(&Rope { rotary_fraction: 1.0, ..rope.clone() }, 16));
 
     let x = noise(2, 3, 2 * 64, 1.0);
-    let rotated_rows = rows_of(&rotated(&RopeTable::new(&rope, 9, 64), &x, &[0, 5, 8]));
+    let rotated_rows = rows_of(&rotated(&RopeTable::new(&rope, &[true; 9], 64), &x, &[0, 5, 8]));
     for ((row, actual), position) in rows_of(&x).iter().zip(rotated_rows).zip([0, 5, 8]) {
         for (head, actual) in row.chunks_exact(64).zip(actual.chunks_exact(64)) {
             let expected = naive_rope(&head[..16], 16, |pair| f64::from(position as f32 * frequencies[pair]));
@@ -466,7 +466,7 @@ fn the_pool_returns_the_keys_and_values_of_any_positions() {
         for (kv_head, positions) in (0..kv_heads).flat_map(|head| [(head, 0..rows), (head, rows / 3..rows * 2 / 3)]) {
             let mut read = [Vec::<f32>::new(), Vec::new()];
             for page_part in pool.read(&runs, kv_head, positions.clone()) {
-                let key = |token: usize| page_part.keys[token..].iter().step_by(pool::PAGE_TOKENS);
+                let key = |token: usize| page_part.keys[token..].iter().step_by(protocol::PAGE_TOKENS);
                 read[0].extend((0..page_part.positions.len()).flat_map(key));
                 read[1].extend(page_part.values);
             }
@@ -533,7 +533,8 @@ fn attend(spec: &Attention, batch: &PackedBatch, block_rows: usize, size: f32) -
     let block = |rows: &RowBlock| {
         let queries = matrix_of(&hashes_of(rows), QUERY, width, size);
         let mut to = Activations::new(vec![f32::NAN; 7], 7);
-        attention(spec, &queries, &pool, rows, &mut to);
+        let cache = &LayerCache { slots: &mut Slots::default(), access: &batch.cache };
+        attention(spec, &queries, LayerKeys { pool: &pool, cache }, rows, &mut to);
         rows_of(&to)
     };
     let rows = plan.blocks.iter().flat_map(block).collect();

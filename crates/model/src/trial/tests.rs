@@ -9,8 +9,13 @@ use super::{Trial, check_row_counts};
 use crate::batch::Packer;
 use crate::compute::{Compute, Device};
 
-const COMPUTE: Compute =
-    Compute { device: Device::HostKernels, dtype: Dtype::Bf16, step_tokens: 96, gpu: crate::GpuOptions::DEFAULT };
+const COMPUTE: Compute = Compute {
+    device: Device::HostKernels,
+    dtype: Dtype::Bf16,
+    step_tokens: 96,
+    pool: crate::PoolSize::NONE,
+    gpu: crate::GpuOptions::DEFAULT,
+};
 
 fn config() -> Config {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/gemma2-v5/config.json");

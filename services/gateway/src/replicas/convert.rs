@@ -44,11 +44,11 @@ pub(super) fn decode_results(results: wire::Results, outputs: usize) -> Vec<Repl
 
 /// Converts the results of one conversation.
 fn decode_reply(computed: wire::Computed, ranks: Arc<[RankStep]>, outputs: usize) -> Result<Reply, String> {
-    let wire::Computed { tokens, logits, checksums, reads, .. } = computed;
+    let wire::Computed { tokens, reused_tokens, logits, checksums, reads, .. } = computed;
     let decode_read = |read: wire::Read| decode_partials(&ranks, read.logits, read.checksums, outputs);
     let reads = reads.into_iter().map(decode_read).collect::<Result<_, _>>()?;
     let partials = decode_partials(&ranks, logits, checksums, outputs)?;
-    Ok(Reply::Computed { ranks, partials, tokens, reads })
+    Ok(Reply::Computed { ranks, partials, tokens, reused_tokens, reads })
 }
 
 /// Converts the partial logits at one position. There must be an entry for each rank.

@@ -370,6 +370,7 @@ fn results(pieces: &[wire::Piece], welcome: &wire::ReplicaWelcome, behavior: Rep
             attempt: piece.attempt,
             conversation: tail.conversation,
             tokens: tail.ids.len() as u32,
+            reused_tokens: 0,
             logits,
             checksums: vec![9, if behavior == ReplicaBehavior::OtherRows { 8 } else { 9 }],
             // the score after n tokens is n

@@ -2,12 +2,13 @@
 //! blocking anyone.
 
 use std::sync::Mutex;
+use std::sync::mpsc::Receiver;
 use std::sync::mpsc::RecvTimeoutError;
 use std::thread::spawn;
 use std::time::Duration;
 
 use collective::Solo;
-use model::{Packer, Segment};
+use model::Packer;
 
 use super::*;
 
@@ -64,7 +65,7 @@ impl RankBench {
     fn compute(&self, tokens: u32) {
         let mut packer = Packer::default();
         let batch = match tokens {
-            0 => PackedBatch { tokens: Vec::new(), segments: Vec::<Segment>::new(), ends: Vec::new() },
+            0 => PackedBatch::default(),
             _ => {
                 packer.push((0..tokens).collect());
                 packer.pack()

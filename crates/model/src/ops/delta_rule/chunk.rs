@@ -95,6 +95,32 @@ impl HeadState {
             values: vec![value; sizes.value_heads / sizes.key_heads],
         }
     }
+
+    /// Creates the state at the start of a chunk from the numbers that [`to_stored`](Self::to_stored) returned.
+    pub(super) fn from_stored(sizes: DeltaRuleSizes, stored: &[f32]) -> Self {
+        let mut state = Self::new(sizes);
+        let (history, matrices) = stored.split_at(state.history.len());
+
+        state.history.copy_from_slice(history);
+        let matrix_len = matrices.len() / state.values.len();
+        for (value, matrix) in state.values.iter_mut().zip(matrices.chunks_exact(matrix_len)) {
+            value.matrix.copy_from_slice(matrix);
+        }
+        state
+    }
+
+    /// Returns all numbers that later chunks depend on. The current chunk must be empty.
+    pub(super) fn to_stored(&self) -> Vec<f32> {
+        let mut stored = self.history.clone();
+        self.values.iter().for_each(|value| stored.extend_from_slice(&value.matrix));
+        stored
+    }
+}
+
+/// Returns the number of values of a key head's state in the prefix cache.
+pub(crate) fn stored_state_len(sizes: &DeltaRuleSizes) -> usize {
+    let matrix_len = sizes.key_dim * sizes.value_dim.next_multiple_of(WIDTH_MULTIPLE);
+    (sizes.kernel - 1) * convolved_width(sizes) + sizes.value_heads / sizes.key_heads * matrix_len
 }
 
 // === impl ChunkBuffers ===
@@ -120,7 +146,14 @@ impl<'a> ChunkBuffers<'a> {
     }
 
     /// Computes the next tokens from their records. Replaces the values of the tokens `outputs` by their outputs.
-    pub(super) fn advance(&mut self, state: &mut HeadState, records: &mut [f32], outputs: &Range<usize>) {
+    /// Calls `after_chunk` with the last token of each chunk and the state after it.
+    pub(super) fn advance(
+        &mut self,
+        state: &mut HeadState,
+        records: &mut [f32],
+        outputs: &Range<usize>,
+        after_chunk: impl Fn(usize, &HeadState),
+    ) {
         let width = record_width(&self.rule.sizes);
         let tokens = records.len() / width;
 
@@ -131,6 +164,9 @@ impl<'a> ChunkBuffers<'a> {
             let outputs = within_part(outputs.start)..within_part(outputs.end);
             let records = &mut records[first * width..end * width];
             dispatch(ChunkPart { buffers: self, state, records, outputs });
+            if state.filled == 0 {
+                after_chunk(end - 1, state);
+            }
             first = end;
         }
     }

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Packer;
+use crate::ops::{LayerCache, Slots};
 
 /// Sizes that no vector width divides, and those of published models.
 const SIZES: [DeltaRuleSizes; 3] = [
@@ -57,7 +58,7 @@ fn outputs(sizes: DeltaRuleSizes, batch: &PackedBatch, selection: OutputRows) ->
         pool.write(0, part, &Activations::new(values, width));
     }
 
-    heads.run(&mut pool, selection);
+    heads.run(&mut pool, selection, &mut LayerCache { slots: &mut Slots::default(), access: &batch.cache });
     let mut to = Activations::default();
     pool.read(&(0..batch.tokens.len() as u32).collect::<Vec<_>>(), &mut to);
     to.values().chunks_exact(to.columns()).map(<[f32]>::to_vec).collect()

@@ -14,6 +14,7 @@ fn computed() -> wire::Results {
         attempt: 5,
         conversation: 6,
         tokens: 7,
+        reused_tokens: 0,
         logits: vec![0.5, 1.5],
         checksums: vec![8, 9],
         reads: Vec::new(),
@@ -92,6 +93,7 @@ fn a_piece_travels_with_its_tag_and_the_time_that_is_left() {
         urgent: true,
         is_for_served: true,
         adapter: "a".into(),
+        tenant: Some("b".into()),
         deadline: Duration::ZERO,
         traceparent: "t".into(),
     };
@@ -112,6 +114,7 @@ fn a_piece_travels_with_its_tag_and_the_time_that_is_left() {
         urgent: true,
         is_for_served: true,
         adapter: "a".to_owned(),
+        tenant: Some("b".to_owned()),
     };
     let message = encode_request(Outgoing::Piece(piece, Instant::now()));
     assert_eq!(message.message, Some(Request::Piece(expected)));

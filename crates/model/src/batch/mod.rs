@@ -1,16 +1,19 @@
 //! The packed batch: the token sequences of one step as a prefix tree, without padding. Each distinct prefix is stored
 //! once.
 //!
-//! Sequences are merged token by token if they share at least [`MIN_SHARED_PREFIX`] tokens from the start. So the exact
-//! number of tokens of a step is known while it is being filled.
+//! Sequences are merged token by token if they share at least [`protocol::MIN_SHARED_PREFIX`] tokens from the start.
+//! So the exact number of tokens of a step is known while it is being filled. A sequence may begin after a cached
+//! prefix, and is then merged with those that have the same one.
 
+mod access;
 mod reads;
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use protocol::checksum::fold;
-use protocol::{MIN_SHARED_PREFIX, common_prefix, shared_prefix};
+use protocol::{PAGE_TOKENS, common_prefix, shared_prefix};
+
+pub use self::access::{CacheAccess, CacheWrite, CachedPrefix};
 
 /// Ids from here on stand for adapters: `ADAPTER_ID_BASE + n` is the adapter with number n, from 1. Such an id precedes the
 /// tokens of a sequence that is computed with the adapter. So sequences of different adapters never share a prefix.
@@ -23,14 +26,15 @@ pub struct Segment {
     pub rows: Range<usize>,
     /// Position of its first token in every conversation that contains it.
     pub position: usize,
-    /// The preceding segment. Parents have lower indices than their children.
+    /// The preceding segment. Parents have lower indices than their children. A root after position 0 follows a
+    /// [`CachedPrefix`].
     pub parent: Option<usize>,
     /// Number of the adapter that it is computed with, from 1; 0 for the base model.
     pub adapter: usize,
 }
 
 /// The input of one step: tokens, the tree of segments, and the end of each sequence.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PackedBatch {
     /// Tokens of all segments, one segment after another.
     pub tokens: Vec<u32>,
@@ -38,15 +42,28 @@ pub struct PackedBatch {
     pub segments: Vec<Segment>,
     /// Index of the last segment of each sequence, in the order in which the sequences were pushed.
     pub ends: Vec<usize>,
+    /// The use of the prefix cache.
+    pub cache: CacheAccess,
+}
+
+/// The tokens of a sequence that a step computes. Spans are ordered so that neighbors share the most.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Span<'a> {
+    /// Position of the first computed token. The tokens before it are cached.
+    pub start: usize,
+    /// The ids from the start of the sequence to the last computed token.
+    pub ids: &'a [u32],
 }
 
 /// Collects the sequences of a step and counts the tokens that it computes.
 #[derive(Debug, Clone, Default)]
 pub struct Packer {
-    sequences: Vec<Arc<[u32]>>,
-    /// Indices of the sequences, sorted by tokens. Neighbors share the longest prefixes.
+    /// The sequences, and their computed positions.
+    sequences: Vec<(Arc<[u32]>, Range<usize>)>,
+    /// Indices of the sequences, in the order of their spans.
     sorted: Vec<usize>,
     tokens: usize,
+    listed_pages: usize,
 }
 
 // === impl PackedBatch ===
@@ -92,30 +109,59 @@ impl PackedBatch {
     }
 }
 
-/// Folds the checksums of the rows from the first to the last token of each sequence. `ends` holds the last segments of
-/// the sequences.
-pub(crate) fn path_checksums(segments: &[Segment], ends: &[usize], row_checksums: &[u64]) -> Vec<u64> {
-    let mut folded: Vec<u64> = Vec::with_capacity(segments.len());
+/// Folds a value along the paths of a prefix tree, and returns it after each row. `before` returns the value before a
+/// root, and `next` the value after a row.
+pub(crate) fn fold_rows<T: Copy>(
+    segments: &[Segment],
+    before: impl Fn(&Segment) -> T,
+    next: impl Fn(T, usize) -> T,
+) -> Vec<T> {
+    let mut folded: Vec<T> = Vec::with_capacity(segments.last().map_or(0, |last| last.rows.end));
     for segment in segments {
-        let before = segment.parent.map_or(0, |parent| folded[parent]);
-        folded.push(row_checksums[segment.rows.clone()].iter().fold(before, |path, &row| fold(path, row)));
+        let mut value = segment.parent.map_or_else(|| before(segment), |parent| folded[segments[parent].rows.end - 1]);
+        for row in segment.rows.clone() {
+            value = next(value, row);
+            folded.push(value);
+        }
     }
-    ends.iter().map(|&end| folded[end]).collect()
+    folded
 }
 
 /// Returns the number of the adapter that a sequence names; 0 for none.
-fn adapter_of(sequence: &[u32]) -> usize {
+pub fn adapter_of(sequence: &[u32]) -> usize {
     sequence.first().and_then(|id| id.checked_sub(ADAPTER_ID_BASE)).map_or(0, |adapter| adapter as usize)
 }
 
 /// Returns the number of tokens of a sequence. The id of an adapter does not count.
 pub fn tokens(sequence: &[u32]) -> usize {
-    tokens_after(sequence, 0)
+    sequence.len() - adapter_ids(sequence)
 }
 
-/// Returns the number of tokens of a sequence after the first `shared` ids.
-pub fn tokens_after(sequence: &[u32], shared: usize) -> usize {
-    sequence.len() - shared.max(usize::from(adapter_of(sequence) > 0))
+/// Returns the number of ids before the first token of a sequence.
+fn adapter_ids(sequence: &[u32]) -> usize {
+    usize::from(adapter_of(sequence) > 0)
+}
+
+// === impl Span ===
+
+impl<'a> Span<'a> {
+    /// Returns the span of these positions of a sequence.
+    pub fn new(sequence: &'a [u32], positions: Range<usize>) -> Self {
+        Self { start: positions.start, ids: &sequence[..adapter_ids(sequence) + positions.end] }
+    }
+
+    /// Returns the number of computed tokens.
+    pub fn tokens(self) -> usize {
+        tokens(self.ids) - self.start
+    }
+
+    /// Returns the number of its computed tokens that are computed once for it and another span.
+    pub fn shared_with(self, other: Span<'_>) -> usize {
+        if self.start != other.start {
+            return 0;
+        }
+        shared_prefix(self.ids, other.ids).saturating_sub(adapter_ids(self.ids) + self.start)
+    }
 }
 
 // === impl Packer ===
@@ -124,6 +170,11 @@ impl Packer {
     /// Returns the number of tokens that the step computes so far.
     pub fn tokens(&self) -> usize {
         self.tokens
+    }
+
+    /// Returns the number of pages of the cached prefixes so far, counted for each root.
+    pub fn listed_pages(&self) -> usize {
+        self.listed_pages
     }
 
     /// Returns the number of sequences so far.
@@ -138,7 +189,12 @@ impl Packer {
 
     /// Returns the number of tokens that this sequence would add to the step.
     pub fn cost(&self, sequence: &[u32]) -> usize {
-        self.cost_at(self.insertion_index(sequence), sequence)
+        tokens(sequence) - self.shared_with(Span { start: 0, ids: sequence })
+    }
+
+    /// Returns the number of tokens of a span that the step computes already.
+    pub fn shared_with(&self, span: Span<'_>) -> usize {
+        self.shared_at(self.insertion_index(span), span)
     }
 
     /// Returns true if the step computes at most `budget` tokens after adding this sequence.
@@ -151,16 +207,29 @@ impl Packer {
 
     /// Adds a sequence, which must not be empty.
     pub fn push(&mut self, sequence: Arc<[u32]>) {
-        debug_assert!(tokens(&sequence) > 0, "an empty sequence has no last token to pool");
-        let sorted_index = self.insertion_index(&sequence);
-        self.tokens += self.cost_at(sorted_index, &sequence);
+        let positions = 0..tokens(&sequence);
+        self.push_positions(sequence, positions);
+    }
+
+    /// Adds some positions of a sequence, at least one. If they begin after 0, at the start of a page, the caller must
+    /// add the [`CachedPrefix`] to the batch.
+    pub fn push_positions(&mut self, sequence: Arc<[u32]>, positions: Range<usize>) {
+        debug_assert!(!positions.is_empty(), "an empty sequence has no last token to pool");
+        let span = Span::new(&sequence, positions.clone());
+        let sorted_index = self.insertion_index(span);
+        let shared = self.shared_at(sorted_index, span);
+
+        self.tokens += span.tokens() - shared;
+        if shared == 0 {
+            self.listed_pages += span.start / PAGE_TOKENS;
+        }
         self.sorted.insert(sorted_index, self.sequences.len());
-        self.sequences.push(sequence);
+        self.sequences.push((sequence, positions));
     }
 
     /// Builds the prefix tree of all sequences.
     pub fn pack(&self) -> PackedBatch {
-        let batch = PackedBatch { tokens: Vec::new(), segments: Vec::new(), ends: vec![0; self.sequences.len()] };
+        let batch = PackedBatch { ends: vec![0; self.sequences.len()], ..PackedBatch::default() };
         let mut builder = TreeBuilder { packer: self, batch, pending: Vec::new() };
         builder.split(0..self.sorted.len(), 0, None);
         while let Some(branch) = builder.pending.pop() {
@@ -169,22 +238,25 @@ impl Packer {
         builder.batch
     }
 
-    /// Returns the sequence at an index of the sorted order; an empty one beyond the end.
-    fn sorted_sequence(&self, sorted_index: usize) -> &[u32] {
-        self.sorted.get(sorted_index).and_then(|&index| self.sequences.get(index)).map_or(&[], |sequence| sequence)
+    fn span(&self, index: usize) -> Span<'_> {
+        let (sequence, positions) = &self.sequences[index];
+        Span::new(sequence, positions.clone())
     }
 
-    /// Returns the index that a new sequence would have in the sorted order.
-    fn insertion_index(&self, sequence: &[u32]) -> usize {
-        self.sorted.partition_point(|&index| self.sequences.get(index).is_some_and(|other| **other < *sequence))
+    /// Returns the span at an index of the sorted order; an empty one beyond the end.
+    fn sorted_span(&self, sorted_index: usize) -> Span<'_> {
+        self.sorted.get(sorted_index).map(|&index| self.span(index)).unwrap_or_default()
     }
 
-    /// Returns the tokens that a sequence adds. Only its neighbors in the sorted order can share the longest prefix.
-    fn cost_at(&self, sorted_index: usize, sequence: &[u32]) -> usize {
-        let with_previous =
-            if sorted_index == 0 { 0 } else { shared_prefix(self.sorted_sequence(sorted_index - 1), sequence) };
-        let with_next = shared_prefix(self.sorted_sequence(sorted_index), sequence);
-        tokens_after(sequence, with_previous.max(with_next))
+    /// Returns the index that a new span would have in the sorted order.
+    fn insertion_index(&self, span: Span<'_>) -> usize {
+        self.sorted.partition_point(|&index| self.span(index) < span)
+    }
+
+    /// Returns the tokens that a new span shares. Only its neighbors in the sorted order can share the most.
+    fn shared_at(&self, sorted_index: usize, span: Span<'_>) -> usize {
+        let with_previous = sorted_index.checked_sub(1).map_or(0, |index| span.shared_with(self.sorted_span(index)));
+        with_previous.max(span.shared_with(self.sorted_span(sorted_index)))
     }
 }
 
@@ -208,15 +280,15 @@ struct Branch {
 impl TreeBuilder<'_> {
     /// Creates the segment that all sequences of a branch share, and the branches that follow it.
     fn build_segment(&mut self, Branch { range, depth, parent }: Branch) {
-        let first = self.packer.sorted_sequence(range.start);
-        let last = self.packer.sorted_sequence(range.end - 1);
+        let Span { start: cached, ids: first } = self.packer.sorted_span(range.start);
+        let last = self.packer.sorted_span(range.end - 1).ids;
         // the sequences are sorted, so all of them share the common prefix of the first and the last
         let end = common_prefix(first, last);
 
         // the id of an adapter is not a token, and has no position
         let adapter = adapter_of(first);
-        let adapter_ids = usize::from(adapter > 0);
-        let position = depth.saturating_sub(adapter_ids);
+        let adapter_ids = adapter_ids(first);
+        let position = depth.saturating_sub(adapter_ids).max(cached);
         let start = self.batch.tokens.len();
         self.batch.tokens.extend_from_slice(&first[adapter_ids + position..end]);
 
@@ -224,7 +296,7 @@ impl TreeBuilder<'_> {
         self.batch.segments.push(Segment { rows: start..self.batch.tokens.len(), position, parent, adapter });
 
         // shorter sequences sort first
-        let ends_here = |&index: &usize| self.packer.sorted_sequence(index).len() == end;
+        let ends_here = |&index: &usize| self.packer.sorted_span(index).ids.len() == end;
         let first_longer = range.start + range.clone().take_while(ends_here).count();
         for &sequence in &self.packer.sorted[range.start..first_longer] {
             self.batch.ends[sequence] = segment;
@@ -234,13 +306,14 @@ impl TreeBuilder<'_> {
 
     /// Groups sequences into branches. All of them are longer than `depth` and equal up to there.
     fn split(&mut self, range: Range<usize>, depth: usize, parent: Option<usize>) {
-        // at a root, sequences are grouped only if they share enough tokens to be worth a segment
-        let min_common = if parent.is_none() { MIN_SHARED_PREFIX } else { depth + 1 };
+        let belong_together = |first: Span<'_>, other: Span<'_>| match parent {
+            None => first.shared_with(other) > 0,
+            Some(_) => first.ids.get(depth) == other.ids.get(depth),
+        };
 
         let mut start = range.start;
         for next in range.start + 1..=range.end {
-            let common = || common_prefix(self.packer.sorted_sequence(start), self.packer.sorted_sequence(next));
-            if next == range.end || common() < min_common {
+            if next == range.end || !belong_together(self.packer.sorted_span(start), self.packer.sorted_span(next)) {
                 self.pending.push(Branch { range: start..next, depth, parent });
                 start = next;
             }

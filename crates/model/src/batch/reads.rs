@@ -83,8 +83,8 @@ impl PackedBatch {
         self.ends.iter().map(|&end| occurrences[self.segments[end].rows.end - 1]).collect()
     }
 
-    /// Returns the row at which the first `tokens` tokens of a sequence end.
-    fn last_row_of_prefix(&self, sequence: usize, tokens: usize) -> usize {
+    /// Returns the row at which the first `tokens` tokens of a sequence end. The step must compute that token.
+    pub fn last_row_of_prefix(&self, sequence: usize, tokens: usize) -> usize {
         let mut index = self.ends[sequence];
         while self.segments[index].position >= tokens
             && let Some(parent) = self.segments[index].parent

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use proptest::prelude::*;
+use protocol::MIN_SHARED_PREFIX;
 
 use super::*;
 
@@ -205,4 +206,26 @@ fn unshared_tokens_are_counted_for_each_sequence() {
     packer.push((500..509).collect());
 
     assert_eq!(packer.pack().unshared_tokens(), [2, 1, 0, 0, 0, 9]);
+}
+
+#[test]
+fn sequences_share_tokens_only_after_the_same_cached_prefix() {
+    for adapter in [vec![], vec![ADAPTER_ID_BASE + 1]] {
+        let sequence = |fork: u32| adapter.iter().copied().chain(0..fork).chain(1000..1200 - fork).collect();
+        let mut packer = Packer::default();
+        packer.push_positions(sequence(140), 128..200);
+        packer.push_positions(sequence(150), 128..192);
+        packer.push_positions(sequence(128), 128..200);
+        packer.push_positions(sequence(140), 64..200);
+
+        let batch = packer.pack();
+        assert_eq!((packer.tokens(), batch.tokens.len()), (72 + 52 + 72 + 136, packer.tokens()));
+        let roots = batch.segments.iter().filter(|segment| segment.parent.is_none());
+        assert_eq!(roots.map(|root| root.position / PAGE_TOKENS).sum::<usize>(), packer.listed_pages());
+        assert_eq!(packer.listed_pages(), 2 + 2 + 1);
+
+        let last_token = |end: &usize| batch.tokens[batch.segments[*end].rows.end - 1];
+        assert_eq!(batch.ends.iter().map(last_token).collect::<Vec<_>>(), [1059, 1041, 1071, 1059]);
+        assert_eq!(batch.tokens[batch.last_row_of_prefix(1, 129)], 128);
+    }
 }

@@ -67,7 +67,11 @@ impl CanarySchedule {
         Some(AcceptedPiece {
             gateway: CANARY_GATEWAY,
             tag: Tag { piece: PieceId(0), attempt: 0 },
-            sequences: vec![TokenSequence { conversation: 0, ids, readout: Readout::default() }],
+            sequences: vec![TokenSequence::new(0, ids, Readout::default())],
+            // it must be computed from its first token
+            tenant: None,
+            weight: 1,
+            long_id: None,
             urgent: true,
             deadline: Duration::MAX,
             traceparent: Arc::default(),

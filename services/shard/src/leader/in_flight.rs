@@ -7,7 +7,7 @@ use std::sync::Arc;
 use model::PackedBatch;
 use protocol::{Partials, RankStep, ReplicaAnswer, Reply, Stamp};
 
-use crate::plan::{AcceptedPiece, GatewayId, TokenSequence};
+use crate::plan::{AcceptedPiece, GatewayId, LongId, TokenSequence};
 
 /// A step that was sent to the ranks.
 ///
@@ -32,6 +32,16 @@ struct SequenceLayout {
     reads: Range<usize>,
 }
 
+/// The results of the steps that have computed a conversation so far.
+#[derive(Debug, Default)]
+pub(super) struct CollectedResults {
+    computed_tokens: usize,
+    /// Number of those that no other sequence shares.
+    unshared_tokens: usize,
+    /// The results at the read positions, by their index in the readout.
+    reads: BTreeMap<usize, Partials>,
+}
+
 // === impl InFlightStep ===
 
 impl InFlightStep {
@@ -41,19 +51,24 @@ impl InFlightStep {
         let mut reads = Vec::new();
         let mut layouts = Vec::with_capacity(sequence_count);
         for (index, (sequence, unshared_tokens)) in sequences(&pieces).zip(batch.unshared_tokens()).enumerate() {
-            let positions = &sequence.readout.positions;
             let first_read = sequence_count + reads.len();
-            reads.extend(positions.iter().map(|position| (index, *position as usize)));
-            layouts.push(SequenceLayout { unshared_tokens, reads: first_read..first_read + positions.len() });
+            reads.extend(reads_in_step(sequence).map(|(_, position)| (index, position)));
+            layouts.push(SequenceLayout { unshared_tokens, reads: first_read..sequence_count + reads.len() });
         }
 
         let batch = Arc::new(batch.with_reads(&reads));
         Self { stamp, batch, pieces, layouts, results: vec![None; ranks] }
     }
 
-    /// Returns the number of tokens of all sequences, with shared prefixes counted for each.
+    /// Returns the number of tokens of all sequences that the step finishes, with shared prefixes counted for each.
     pub(super) fn input_tokens(&self) -> u64 {
-        sequences(&self.pieces).map(|sequence| model::tokens(&sequence.ids) as u64).sum()
+        let finished = sequences(&self.pieces).filter(|sequence| sequence.is_finished());
+        finished.map(|sequence| sequence.tokens().len() as u64).sum()
+    }
+
+    /// Returns true if the step computes a part of a long conversation.
+    pub(super) fn contains_long(&self, id: LongId) -> bool {
+        self.pieces.iter().any(|piece| piece.long_id == Some(id))
     }
 
     /// Returns true if the rank exists and has not sent its results.
@@ -71,8 +86,12 @@ impl InFlightStep {
         self.results.iter().all(Option::is_some)
     }
 
-    /// Returns the answers for the conversations, by gateway.
-    pub(super) fn into_answers(self) -> BTreeMap<GatewayId, Vec<ReplicaAnswer>> {
+    /// Returns the answers for the conversations that the step finishes, by gateway. The results of the others are
+    /// kept in `unfinished`.
+    pub(super) fn into_answers(
+        self,
+        unfinished: &mut BTreeMap<LongId, CollectedResults>,
+    ) -> BTreeMap<GatewayId, Vec<ReplicaAnswer>> {
         let (ranks, results): (Vec<RankStep>, Vec<Partials>) = self.results.into_iter().flatten().unzip();
         let ranks = Arc::from(ranks);
         let conversations =
@@ -80,17 +99,35 @@ impl InFlightStep {
 
         let mut answers: BTreeMap<GatewayId, Vec<ReplicaAnswer>> = BTreeMap::new();
         for (index, ((piece, sequence), layout)) in conversations.zip(self.layouts).enumerate() {
+            let mut collected = piece.long_id.and_then(|id| unfinished.remove(&id)).unwrap_or_default();
+            collected.computed_tokens += sequence.positions.len();
+            collected.unshared_tokens += layout.unshared_tokens;
+            let reads = layout.reads.map(|read| Partials::gather(&results, read));
+            collected.reads.extend(reads_in_step(sequence).map(|(index, _)| index).zip(reads));
+
+            if let Some(id) = piece.long_id.filter(|_| !sequence.is_finished()) {
+                unfinished.insert(id, collected);
+                continue;
+            }
+
             let reply = Reply::Computed {
                 ranks: Arc::clone(&ranks),
                 partials: Partials::gather(&results, index),
-                tokens: layout.unshared_tokens as u32,
-                reads: layout.reads.map(|read| Partials::gather(&results, read)).collect(),
+                tokens: collected.unshared_tokens as u32,
+                reused_tokens: (sequence.tokens().len() - collected.computed_tokens) as u32,
+                reads: collected.reads.into_values().collect(),
             };
             let answer = ReplicaAnswer { tag: piece.tag, conversation: sequence.conversation as usize, reply };
             answers.entry(piece.gateway).or_default().push(answer);
         }
         answers
     }
+}
+
+/// Returns the read positions of a sequence whose tokens its step computes, each after its index in the readout.
+fn reads_in_step(sequence: &TokenSequence) -> impl Iterator<Item = (usize, usize)> {
+    let positions = sequence.readout.positions.iter().map(|position| *position as usize).enumerate();
+    positions.filter(|(_, position)| sequence.positions.contains(&(position - 1)))
 }
 
 /// Returns the sequences of a step, in the order of its batch.

@@ -9,19 +9,19 @@
 mod canary;
 mod in_flight;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use model::{ADAPTER_ID_BASE, PackedBatch, Pass};
-use protocol::{Demand, Partials, Piece, RankStep, ReplicaAnswer, Reply, Stamp, Tag, Tail};
+use protocol::{Demand, Partials, Piece, PrefixChanges, RankStep, ReplicaAnswer, Reply, Stamp, Tag, Tail};
 
 pub use self::canary::Canary;
 use self::canary::{CANARY_GATEWAY, CanarySchedule};
-use self::in_flight::InFlightStep;
+use self::in_flight::{CollectedResults, InFlightStep};
 use crate::plan::{
-    self, AcceptedPiece, CreditGrant, CreditMode, Credits, DeviceDemand, GatewayId, Planner, StepTimeLimit,
-    TokenSequence, Watchdog,
+    self, AcceptedPiece, CacheSettings, CreditGrant, CreditMode, Credits, DeviceDemand, GatewayId, LongId, Planner,
+    PoolUsage, StepTimeLimit, StepWork, TokenSequence, Watchdog,
 };
 
 /// Settings of a leader for one epoch.
@@ -63,6 +63,8 @@ pub enum LeaderEvent {
 pub enum LeaderAction {
     /// Send a step to all ranks.
     Compute(ComputeStep),
+    /// Tell all gateways how the prefix cache has changed.
+    Announce(PrefixChanges),
     /// Send credits to a gateway.
     Credit(CreditGrant),
     /// Send the results of a step to a gateway, with the duration of the step.
@@ -135,6 +137,16 @@ pub struct LeaderStats {
     pub computed_tokens: u64,
     /// Number of tokens of all computed sequences, with shared prefixes counted for each.
     pub input_tokens: u64,
+    /// Number of those that came from the prefix cache.
+    pub reused_tokens: u64,
+    /// Number of pages that were overwritten.
+    pub evicted_pages: u64,
+    /// Number of pages that hold tokens.
+    pub used_pages: usize,
+    /// Number of those that unfinished long conversations need.
+    pub pinned_pages: usize,
+    /// Number of states that belong to a page.
+    pub used_states: usize,
     /// Number of canaries that had their bits.
     pub canaries: u64,
     /// Number of sequences in the queue.
@@ -162,6 +174,8 @@ pub struct Leader {
     in_flight: VecDeque<InFlightStep>,
     /// Maximum number of these steps.
     permitted_steps: usize,
+    /// The results of the computed parts of long conversations.
+    unfinished: BTreeMap<LongId, CollectedResults>,
     is_draining: bool,
     /// True if gateways must not serve this version any more.
     is_rolled_back: bool,
@@ -191,7 +205,7 @@ impl Leader {
     pub fn new(settings: Settings, probe: Option<(usize, Duration)>) -> Self {
         let mut watchdog = Watchdog::new(settings.time_limit);
         if let Some((tokens, duration)) = probe {
-            watchdog.start_step(Duration::ZERO, 0, tokens);
+            watchdog.start_step(Duration::ZERO, 0, StepWork { tokens, cost: settings.plan.cost.cost(0..tokens) });
             watchdog.finish_step(duration, 0);
         }
 
@@ -207,6 +221,7 @@ impl Leader {
             gateways: BTreeSet::new(),
             in_flight: VecDeque::new(),
             permitted_steps: MAX_STEPS_IN_FLIGHT,
+            unfinished: BTreeMap::new(),
             is_draining: false,
             is_rolled_back: false,
             round_ends_at: Duration::ZERO,
@@ -232,6 +247,14 @@ impl Leader {
         Self { is_only_a_base, ..self }
     }
 
+    /// Uses the pools of the ranks. Call this before the first event.
+    #[must_use]
+    pub fn with_cache(mut self, cache: CacheSettings) -> Self {
+        self.planner = Planner::with_cache(self.settings.plan, cache);
+        self.credits.allow_conversations_of(self.planner.max_tokens() as u64);
+        self
+    }
+
     /// Computes a canary once in each `interval`, from `now` on.
     #[must_use]
     pub fn with_canary(self, canary: Canary, interval: Duration, now: Duration) -> Self {
@@ -255,12 +278,7 @@ impl Leader {
             // results of steps that are already sent still come; the gateway ignores them
             LeaderEvent::Withdrawn(gateway, tag) => self.planner.cancel(gateway, tag),
             LeaderEvent::Computed(rank, partials) => self.handle_computed(now, rank, partials, actions),
-            LeaderEvent::Drain => {
-                if !self.is_draining {
-                    actions.extend(self.gateways.iter().map(|gateway| LeaderAction::Draining(*gateway)));
-                }
-                self.is_draining = true;
-            }
+            LeaderEvent::Drain => self.drain(actions),
         }
     }
 
@@ -277,7 +295,7 @@ impl Leader {
             steps: self.in_flight.len(),
             max_steps: MAX_STEPS_IN_FLIGHT,
             is_waiting: self.wants_step(now, MAX_STEPS_IN_FLIGHT),
-            tenants: self.credits.tenants(),
+            tenants: self.planner.long_tenants().chain(self.credits.tenants()).collect(),
         }
     }
 
@@ -300,11 +318,18 @@ impl Leader {
             self.round_ends_at = now;
         }
 
+        let changes = self.planner.take_prefix_changes();
+        if !changes.is_empty() {
+            let tokens_per_second = self.watchdog.cost_rate().unwrap_or_default() as u64;
+            actions.push(LeaderAction::Announce(PrefixChanges { tokens_per_second, ..changes }));
+        }
+
         if now >= self.round_ends_at {
             self.round_ends_at = now + IDLE_ROUND_LENGTH;
             self.credits.end_round();
         }
         if !self.is_draining {
+            self.credits.set_busy_tenants(self.planner.busy_tenants());
             actions.extend(self.credits.grant(self.planner.tokens()).into_iter().map(LeaderAction::Credit));
         }
 
@@ -318,7 +343,7 @@ impl Leader {
     /// Returns the time of the next call of [`advance`](Self::advance) if no event comes before.
     pub fn wakes_at(&self) -> Option<Duration> {
         let is_lingering = self.in_flight.is_empty() && !self.planner.is_empty() && self.permitted_steps > 0;
-        let can_plan_ahead = self.is_full() && (1..self.permitted_steps).contains(&self.in_flight.len());
+        let can_plan_ahead = self.planner.is_full() && (1..self.permitted_steps).contains(&self.in_flight.len());
         let times = [
             self.watchdog.overdue_at(),
             self.canary.as_ref().and_then(CanarySchedule::due),
@@ -331,7 +356,10 @@ impl Leader {
 
     /// Returns the statistics.
     pub fn stats(&self) -> LeaderStats {
-        LeaderStats { waiting: self.planner.len(), rate: self.watchdog.rate(), ..self.stats }
+        let PoolUsage { used_pages, pinned_pages, used_states, evicted_pages } = self.planner.pool_usage();
+        let waiting = self.planner.len();
+        let rate = self.watchdog.rate();
+        LeaderStats { evicted_pages, used_pages, pinned_pages, used_states, waiting, rate, ..self.stats }
     }
 
     /// Returns true if a step can start, with at most `max_steps` steps in flight.
@@ -339,29 +367,39 @@ impl Leader {
         match self.in_flight.len() {
             in_flight if in_flight >= max_steps => false,
             0 if self.planner.is_empty() => false,
-            0 => self.is_full() || self.is_draining || now >= self.lingers_until(),
-            _ => self.is_full() && now >= self.watchdog.next_due(),
+            0 => self.planner.is_full() || self.is_draining || now >= self.lingers_until(),
+            _ => self.planner.is_full() && now >= self.watchdog.next_due(),
         }
     }
 
     /// Forms the next step for the time at which the ranks become free. Pieces whose deadline falls within the next
     /// `max_skips + 1` full steps take precedence.
     fn next_step(&mut self, now: Duration) -> Option<(PackedBatch, Vec<AcceptedPiece>)> {
-        let plan::Settings { budget, max_skips, .. } = self.settings.plan;
+        let plan::Settings { budget, max_skips, cost, .. } = self.settings.plan;
         let starts_at = now.max(self.watchdog.free_at());
-        let due = starts_at.saturating_add(self.watchdog.expected_duration(budget) * (max_skips + 1));
+        let due = starts_at.saturating_add(self.watchdog.expected_duration(cost.cost(0..budget)) * (max_skips + 1));
         self.planner.next_step(starts_at, due)
-    }
-
-    /// Returns true if the queue fills a step.
-    fn is_full(&self) -> bool {
-        self.planner.tokens() >= self.settings.plan.budget as u64
     }
 
     /// Returns the time until which a partial step waits for more pieces. It is bounded, also if pieces keep arriving.
     fn lingers_until(&self) -> Duration {
         let linger = self.settings.plan.linger;
         (self.last_arrival + linger).min(self.first_arrival + linger * MAX_LINGER_FACTOR)
+    }
+
+    /// Stops accepting work. Long conversations that have not begun go back, since they might outlast the drain.
+    fn drain(&mut self, actions: &mut Vec<LeaderAction>) {
+        if !self.is_draining {
+            actions.extend(self.gateways.iter().map(|gateway| LeaderAction::Draining(*gateway)));
+        }
+        self.is_draining = true;
+
+        for AcceptedPiece { gateway, tag, sequences, .. } in self.planner.remove_waiting_long() {
+            let conversations = sequences.iter().map(|sequence| sequence.conversation as usize);
+            let declined =
+                conversations.map(|conversation| ReplicaAnswer { tag, conversation, reply: Reply::Declined });
+            actions.push(LeaderAction::Reject(gateway, declined.collect()));
+        }
     }
 
     fn detach(&mut self, gateway: GatewayId) {
@@ -376,7 +414,8 @@ impl Leader {
             return;
         }
 
-        self.credits.spend(gateway, piece.tokens());
+        let sent_tokens = piece.tokens();
+        self.credits.spend(gateway, sent_tokens);
         if let Err(problem) = self.check_protocol(gateway, piece.tag) {
             self.detach(gateway);
             actions.push(LeaderAction::Detach(gateway, problem));
@@ -388,20 +427,32 @@ impl Leader {
         }
         self.last_arrival = now;
 
-        let Piece { tag, prefix, tails, urgent, is_for_served, adapter, deadline, traceparent } = piece;
+        let Piece { tag, prefix, tails, urgent, is_for_served, adapter, tenant, deadline, traceparent } = piece;
         let adapter_id =
             if is_for_served && self.is_rolled_back { Err(Reply::RolledBack) } else { self.adapter_id(&adapter) };
+        let empty_prefix_key = self.planner.empty_prefix_key(tenant.as_deref(), &adapter);
         let mut sequences = Vec::with_capacity(tails.len());
         let mut rejections = Vec::new();
         for tail in tails {
             let conversation = tail.conversation as usize;
-            match adapter_id.clone().and_then(|adapter_id| self.build_sequence(adapter_id, &prefix, tail)) {
-                Ok(sequence) => sequences.push(sequence),
+            match adapter_id
+                .clone()
+                .and_then(|adapter_id| self.build_sequence(adapter_id, &prefix, tail, tenant.is_some()))
+            {
+                Ok(sequence) => sequences.push(TokenSequence { empty_prefix_key, ..sequence }),
                 Err(reply) => rejections.push(ReplicaAnswer { tag, conversation, reply }),
             }
         }
 
-        self.planner.push(AcceptedPiece { gateway, tag, sequences, urgent, deadline, traceparent });
+        let weight = tenant.as_ref().map_or(1, |tenant| self.credits.weight(tenant));
+        let payer = tenant.clone();
+        let long_id = None;
+        let piece = AcceptedPiece { gateway, tag, sequences, tenant, weight, long_id, urgent, deadline, traceparent };
+        let cost = self.planner.push(piece);
+        if let Some(tenant) = payer {
+            self.credits.correct_charge(&tenant, sent_tokens, cost);
+        }
+
         if !rejections.is_empty() {
             actions.push(LeaderAction::Reject(gateway, rejections));
         }
@@ -413,7 +464,10 @@ impl Leader {
             return Err(format!("piece {} was sent twice with attempt {}", tag.piece.0, tag.attempt));
         }
 
-        let min_balance = -MAX_OVERDRAFT_STEPS.saturating_mul(self.settings.plan.budget as i64);
+        // the last piece may be a conversation that is longer than a step
+        let budget = self.settings.plan.budget;
+        let excess = (self.planner.max_tokens() - budget) as u64;
+        let min_balance = (-MAX_OVERDRAFT_STEPS.saturating_mul(budget as i64)).saturating_sub_unsigned(excess);
         if self.credits.balance(gateway).is_some_and(|balance| balance < min_balance) {
             return Err("the gateway sent more tokens than its credits allow".to_owned());
         }
@@ -437,7 +491,13 @@ impl Leader {
     }
 
     /// Checks a conversation, and joins its prefix and its tail. The error is the reply to the gateway.
-    fn build_sequence(&self, adapter_id: Option<u32>, prefix: &[u32], tail: Tail) -> Result<TokenSequence, Reply> {
+    fn build_sequence(
+        &self,
+        adapter_id: Option<u32>,
+        prefix: &[u32],
+        tail: Tail,
+        has_tenant: bool,
+    ) -> Result<TokenSequence, Reply> {
         if self.is_draining {
             return Err(Reply::Declined);
         }
@@ -449,21 +509,27 @@ impl Leader {
         if let Some(id) = tokens().find(|id| *id as usize >= vocab) {
             return Err(Reply::Failed(format!("token id {id} is outside the vocabulary of {vocab}")));
         }
-        self.settings.plan.check(length).map_err(|error| Reply::Failed(error.to_string()))?;
+        self.planner.check(length, has_tenant).map_err(|error| Reply::Failed(error.to_string()))?;
         check_read_positions(&readout.positions, length)?;
 
-        Ok(TokenSequence { conversation, ids: adapter_id.into_iter().chain(tokens()).collect(), readout })
+        let ids = adapter_id.into_iter().chain(tokens()).collect();
+        Ok(TokenSequence { prompt_tokens: prefix.len(), ..TokenSequence::new(conversation, ids, readout) })
     }
 
     /// Numbers a planned step, and keeps it until all ranks have computed it.
     fn start_step(&mut self, now: Duration, batch: PackedBatch, pieces: Vec<AcceptedPiece>) -> ComputeStep {
+        let cost = self.settings.plan.cost;
+        for part in pieces.iter().filter(|piece| piece.long_id.is_some()) {
+            part.tenant.iter().for_each(|tenant| self.credits.charge_part(tenant, part.part_cost(cost)));
+        }
+
         self.stamp.step += 1;
         let stamp = self.stamp;
         let trace = pieces.iter().map(|piece| &piece.traceparent).find(|trace| !trace.is_empty()).cloned();
         let step = InFlightStep::new(stamp, batch, pieces, self.settings.ranks);
         let batch = Arc::clone(&step.batch);
 
-        self.watchdog.start_step(now, stamp.step, batch.tokens.len());
+        self.watchdog.start_step(now, stamp.step, StepWork::of(&batch, cost));
         self.stats.input_tokens += step.input_tokens();
         self.in_flight.push_back(step);
         ComputeStep { stamp, batch, pass: Pass::Model, trace }
@@ -508,11 +574,18 @@ impl Leader {
         self.stats.last_step_duration = duration;
         self.stats.computed_tokens += step.batch.tokens.len() as u64;
 
-        let answers = step.into_answers();
+        let answers = step.into_answers(&mut self.unfinished);
+        self.stats.reused_tokens += answers.values().flatten().map(reused_tokens).sum::<u64>();
+        // conversations may have been withdrawn, or have missed their deadline
+        self.unfinished.retain(|id, _| {
+            self.planner.contains_long(*id) || self.in_flight.iter().any(|step| step.contains_long(*id))
+        });
+
         if let Some(answer) = answers.get(&CANARY_GATEWAY).and_then(|answers| answers.first())
             && let Some(canary) = &mut self.canary
         {
-            if !canary.check(answer, now, self.watchdog.expected_duration(canary.tokens())) {
+            let cost = self.settings.plan.cost.cost(0..canary.tokens());
+            if !canary.check(answer, now, self.watchdog.expected_duration(cost)) {
                 actions.push(LeaderAction::End(EpochEnd::CanaryChanged));
                 return;
             }
@@ -522,6 +595,13 @@ impl Leader {
         for (gateway, answers) in answers.into_iter().filter(|(gateway, _)| self.gateways.contains(gateway)) {
             actions.push(LeaderAction::Answer(gateway, answers, duration));
         }
+    }
+}
+
+fn reused_tokens(answer: &ReplicaAnswer) -> u64 {
+    match answer.reply {
+        Reply::Computed { reused_tokens, .. } => u64::from(reused_tokens),
+        _ => 0,
     }
 }
 

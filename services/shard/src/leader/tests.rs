@@ -9,6 +9,9 @@ use super::*;
 
 mod bench;
 mod canary;
+mod long;
+mod pool_bench;
+mod reuse;
 
 use self::bench::{A, B, BUDGET, LeaderBench, RANKS, STAMP, VOCAB, millis, piece, tag, tokens};
 
@@ -36,7 +39,11 @@ fn a_piece_is_planned_computed_by_all_ranks_and_answered_to_its_gateway() {
     let answer = |conversation, tokens, values, checksum| {
         let ranks = [0, 1].map(|rank| RankStep { rank, stamp: step.stamp }).into();
         let partials = Partials::new(1, values, vec![checksum; 2]).unwrap();
-        ReplicaAnswer { tag: tag(7), conversation, reply: Reply::Computed { ranks, partials, tokens, reads: vec![] } }
+        ReplicaAnswer {
+            tag: tag(7),
+            conversation,
+            reply: Reply::Computed { ranks, partials, tokens, reused_tokens: 0, reads: vec![] },
+        }
     };
     assert_eq!(answers, [answer(3, 5, vec![0.0, 1000.0], 1000), answer(4, 6, vec![1.0, 1001.0], 1001)]);
     assert_eq!((next.stamp.step, next.trace), (2, None));

@@ -6,6 +6,9 @@
 //! - Among the gateways of a tenant the order is that of [`RequestOrder`]: a large request that was started is finished
 //!   before another one is started.
 //! - Each grant is large enough for the next piece.
+//! - A tenant that is busy with long conversations here gets no grant for another one, so they spread over the replicas.
+//!
+//! Credits count the tokens that are sent. The charge of a tenant is then corrected to the cost of what is computed.
 //!
 //! The gateway sends the pieces that fit. Then it returns the unused credits and reports its queue again. It may report
 //! the same piece to several replicas: the first one with room gets it, and the others get their credits back. A
@@ -48,6 +51,8 @@ pub struct CreditGrant {
 pub struct Credits {
     /// Maximum number of tokens in a step.
     budget: u64,
+    /// Maximum size of a grant for a single piece.
+    max_piece_tokens: u64,
     accounts: BTreeMap<GatewayId, Account>,
     /// Credits that are granted and for which room in a step is reserved.
     granted: u64,
@@ -56,6 +61,9 @@ pub struct Credits {
     payer_order: BTreeSet<(u64, Payer)>,
     /// The charge of the last payer that was served. New payers start from here.
     virtual_time: u64,
+    /// The last reports whose next piece is longer than a step. They count only while their tenant is not busy.
+    long_demands: BTreeMap<(Arc<str>, GatewayId), Demand>,
+    busy_tenants: BTreeSet<Arc<str>>,
 }
 
 /// The credits of one gateway.
@@ -116,11 +124,58 @@ impl Credits {
     pub fn new(budget: u64) -> Self {
         Self {
             budget,
+            max_piece_tokens: budget.saturating_mul(MAX_PIECE_STEPS),
             accounts: BTreeMap::new(),
             granted: 0,
             payers: HashMap::new(),
             payer_order: BTreeSet::new(),
             virtual_time: 0,
+            long_demands: BTreeMap::new(),
+            busy_tenants: BTreeSet::new(),
+        }
+    }
+
+    /// Allows grants for a conversation of this many tokens, with a step of further responses to its prompt.
+    pub fn allow_conversations_of(&mut self, tokens: u64) {
+        self.max_piece_tokens = self.max_piece_tokens.max(tokens.saturating_add(self.budget));
+    }
+
+    /// Returns the weight of a tenant that has a recent demand, and otherwise 1.
+    pub fn weight(&self, tenant: &Arc<str>) -> u32 {
+        self.payers.get(&Payer::Tenant(Arc::clone(tenant))).map_or(1, |state| state.weight)
+    }
+
+    /// Charges a tenant the cost of a piece in place of the tokens that it has sent.
+    pub fn correct_charge(&mut self, tenant: &Arc<str>, sent_tokens: u64, cost: u64) {
+        // The tokens may never have been charged to the tenant, so a refund puts it at most a step ahead of the others.
+        let Self { virtual_time, budget, .. } = *self;
+        self.charge(&Payer::Tenant(Arc::clone(tenant)), |charged, weight| {
+            let min_charge = charged.min(virtual_time.saturating_sub(weighted(budget, weight)));
+            charged.saturating_add(weighted(cost, weight)).saturating_sub(weighted(sent_tokens, weight)).max(min_charge)
+        });
+    }
+
+    /// Charges a tenant for a part of a long conversation.
+    pub fn charge_part(&mut self, tenant: &Arc<str>, cost: u64) {
+        // Parts also fill room that nobody wants, so they delay the tenant's other calls by a step at most.
+        let Self { virtual_time, budget, .. } = *self;
+        self.charge(&Payer::Tenant(Arc::clone(tenant)), |charged, weight| {
+            let max_charge = charged.max(virtual_time.saturating_add(weighted(budget, weight)));
+            charged.saturating_add(weighted(cost, weight)).min(max_charge)
+        });
+    }
+
+    /// Sets the tenants that get no credits for pieces that are longer than a step.
+    pub fn set_busy_tenants(&mut self, tenants: BTreeSet<Arc<str>>) {
+        let previous = std::mem::replace(&mut self.busy_tenants, tenants);
+        let mut changed = Vec::new();
+        for tenant in previous.symmetric_difference(&self.busy_tenants) {
+            let keys = (Arc::clone(tenant), GatewayId(0))..=(Arc::clone(tenant), GatewayId(u64::MAX));
+            changed.extend(self.long_demands.range(keys).map(|((_, gateway), demand)| (*gateway, demand.clone())));
+        }
+
+        for (gateway, demand) in changed {
+            self.set_tenant_demand(gateway, demand);
         }
     }
 
@@ -183,6 +238,7 @@ impl Credits {
         for state in self.payers.values_mut() {
             state.remove_demand(gateway);
         }
+        self.long_demands.retain(|(_, reporter), _| *reporter != gateway);
     }
 
     /// Deducts the tokens of a piece from the credits of the gateway that sent it.
@@ -203,7 +259,12 @@ impl Credits {
 
         let missing = balance.min(0).unsigned_abs() + advance;
         if balance <= 0 && missing > 0 {
-            let demand = Demand { weight: 1, tokens: missing, next_tokens: missing, ..Demand::default() };
+            let demand = Demand {
+                weight: 1,
+                tokens: missing,
+                next_tokens: missing.min(self.max_piece_tokens),
+                ..Demand::default()
+            };
             self.set_demand(Payer::Gateway(gateway), gateway, &demand);
         }
     }
@@ -219,8 +280,24 @@ impl Credits {
         // unused credits are returned, and the tenant gets back what it was charged for them
         self.add_to_balance(gateway, saturating_i64(unused).saturating_neg());
         self.add_overdraft_demand(gateway);
-        self.charge(&payer, |charged, weight| charged.saturating_sub(cost(unused, weight)));
-        self.set_demand(payer, gateway, &demand);
+        self.charge(&payer, |charged, weight| charged.saturating_sub(weighted(unused, weight)));
+        self.set_tenant_demand(gateway, demand);
+    }
+
+    /// Replaces the demand of a gateway for a tenant. Demand for a long piece is put aside while the tenant is busy.
+    fn set_tenant_demand(&mut self, gateway: GatewayId, mut demand: Demand) {
+        let key = (Arc::clone(&demand.tenant), gateway);
+        if demand.next_tokens > self.budget {
+            self.long_demands.insert(key, demand.clone());
+            if self.busy_tenants.contains(&demand.tenant) {
+                demand.tokens = 0;
+            }
+        } else {
+            self.long_demands.remove(&key);
+        }
+
+        demand.next_tokens = demand.next_tokens.min(self.max_piece_tokens);
+        self.set_demand(Payer::Tenant(Arc::clone(&demand.tenant)), gateway, &demand);
     }
 
     /// Grants the credits that fit into the next step beside `queued_tokens`, the tokens in the leader's queue.
@@ -234,7 +311,7 @@ impl Credits {
             let turn_tokens = self.budget / GRANT_DIVISOR;
             match self.payers.get_mut(&payer).and_then(|state| state.take_turn(turn_tokens)) {
                 Some((gateway, tokens)) => {
-                    self.charge(&payer, |charged, weight| charged.saturating_add(cost(tokens, weight).max(1)));
+                    self.charge(&payer, |charged, weight| charged.saturating_add(weighted(tokens, weight).max(1)));
                     self.add_to_balance(gateway, saturating_i64(tokens));
                     *grants.entry((gateway, payer)).or_default() += tokens;
                 }
@@ -286,7 +363,7 @@ impl Credits {
 }
 
 /// Returns the charge for tokens of a payer with this weight.
-fn cost(tokens: u64, weight: u32) -> u64 {
+pub(super) fn weighted(tokens: u64, weight: u32) -> u64 {
     tokens.saturating_mul(TOKEN_COST) / u64::from(weight.max(1))
 }
 
@@ -327,7 +404,7 @@ impl PayerState {
             None => self.request_order.enter(gateway, size, is_begun),
         };
 
-        let next_tokens = demand.next_tokens.min(budget.saturating_mul(MAX_PIECE_STEPS));
+        let next_tokens = demand.next_tokens;
         self.demands.insert(gateway, GatewayDemand { next_tokens, total_tokens: demand.tokens, is_begun, position });
     }
 

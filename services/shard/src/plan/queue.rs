@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{Packer, tokens, tokens_after};
-use protocol::{MIN_SHARED_PREFIX, Tag, shared_prefix};
+use model::{Packer, Span};
+use protocol::Tag;
 
+use super::prefix_cache::PrefixCache;
+use super::step::{StepBuilder, StepSize};
 use super::{AcceptedPiece, GatewayId, Settings};
 
 /// The queued pieces. Each is known by its arrival number.
@@ -17,16 +19,18 @@ pub(super) struct PieceQueue {
     /// The arrival numbers by gateway and tag. A piece that was split has several.
     by_tag: BTreeSet<(GatewayId, Tag, u64)>,
     urgent: BTreeSet<u64>,
-    /// All sequences in the order of their tokens. Neighbours share the longest prefixes.
+    /// All sequences in the order of their spans. Neighbours share the longest prefixes.
     sorted: BTreeSet<SequenceKey>,
     /// Number of tokens that a single step with all sequences would compute.
     tokens: u64,
     last_arrival: u64,
 }
 
-/// A sequence in the queue. Keys are ordered by their token ids.
+/// A sequence in the queue. Keys are ordered like their spans.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SequenceKey {
+    /// The position at which it resumes.
+    start: usize,
     ids: Arc<[u32]>,
     /// The arrival number of its piece.
     arrival: u64,
@@ -37,12 +41,15 @@ struct SequenceKey {
 #[derive(Debug)]
 struct QueuedPiece {
     piece: AcceptedPiece,
-    /// Number of tokens that a step with only this piece would compute.
-    tokens: usize,
+    /// The size of a step with only this piece.
+    size: StepSize,
+    /// The tokens of that step without the prefix cache.
+    uncached_tokens: usize,
 }
 
 fn sequence_keys(piece: &AcceptedPiece, arrival: u64) -> impl Iterator<Item = SequenceKey> {
     (0..).zip(&piece.sequences).map(move |(index, sequence)| SequenceKey {
+        start: sequence.positions.start,
         ids: Arc::clone(&sequence.ids),
         arrival,
         index,
@@ -72,12 +79,33 @@ impl PieceQueue {
         self.by_tag.range((gateway, tag, 0)..=(gateway, tag, u64::MAX)).map(|(_, _, arrival)| *arrival)
     }
 
-    /// Adds a piece at the end. `tokens` is the number of tokens that a step with only this piece would compute.
-    pub(super) fn push(&mut self, piece: AcceptedPiece, tokens: usize) {
+    /// Adds a piece at the end. Without the prefix cache, a step with only this piece computes `uncached_tokens`.
+    pub(super) fn push(&mut self, piece: AcceptedPiece, uncached_tokens: usize, limits: StepSize) {
         self.last_arrival += 1;
-        let arrival = self.last_arrival;
+        self.insert(self.last_arrival, QueuedPiece::new(piece, uncached_tokens, limits));
+    }
 
-        for key in sequence_keys(&piece, arrival) {
+    /// Moves the start of each sequence to the end of its cached prefix.
+    pub(super) fn look_up(&mut self, cache: &PrefixCache, limits: StepSize) {
+        let mut changed = Vec::new();
+        for (arrival, QueuedPiece { piece, uncached_tokens, .. }) in &self.pieces {
+            let start_of = |sequence| cache.start_of(piece.tenant.as_ref(), sequence, 0);
+            let starts: Vec<usize> = piece.sequences.iter().map(start_of).collect();
+            if !piece.sequences.iter().map(|sequence| &sequence.positions.start).eq(&starts) {
+                changed.push((*arrival, starts, *uncached_tokens));
+            }
+        }
+
+        for (arrival, starts, uncached_tokens) in changed {
+            let Some(mut piece) = self.remove(arrival) else { continue };
+            piece.sequences.iter_mut().zip(starts).for_each(|(sequence, start)| sequence.positions.start = start);
+            self.insert(arrival, QueuedPiece::new(piece, uncached_tokens, limits));
+        }
+    }
+
+    fn insert(&mut self, arrival: u64, queued: QueuedPiece) {
+        let piece = &queued.piece;
+        for key in sequence_keys(piece, arrival) {
             self.tokens += self.cost(&key);
             self.sorted.insert(key);
         }
@@ -86,7 +114,7 @@ impl PieceQueue {
         if piece.urgent {
             self.urgent.insert(arrival);
         }
-        self.pieces.insert(arrival, QueuedPiece { piece, tokens });
+        self.pieces.insert(arrival, queued);
     }
 
     pub(super) fn remove(&mut self, arrival: u64) -> Option<AcceptedPiece> {
@@ -123,17 +151,17 @@ impl PieceQueue {
     /// - then the piece that shares the most tokens with the step
     /// - then the largest piece, because small ones fit into the remaining room
     /// - then the oldest
-    pub(super) fn choose(&self, step: &Packer, settings: &Settings, due: Duration) -> Option<u64> {
-        let fits = |queued: &QueuedPiece| queued.shared_tokens(step, settings.budget).is_some();
+    pub(super) fn choose(&self, step: &StepBuilder, settings: &Settings, due: Duration) -> Option<u64> {
+        let fits = |queued: &QueuedPiece| queued.shared_tokens(step).is_some();
         if let Some(arrival) = self.urgent.iter().find(|arrival| self.pieces.get(arrival).is_some_and(fits)) {
             return Some(*arrival);
         }
 
         let mut best = None;
         for (arrival, queued) in self.pieces.iter().take(settings.look_ahead.max(1)) {
-            let Some(shared) = queued.shared_tokens(step, settings.budget) else { continue };
+            let Some(shared) = queued.shared_tokens(step) else { continue };
             let deadline = if queued.piece.deadline <= due { queued.piece.deadline } else { Duration::MAX };
-            let priority = (Reverse(deadline), shared, queued.tokens);
+            let priority = (Reverse(deadline), shared, queued.size.tokens);
             if best.is_none_or(|(best_priority, _)| priority > best_priority) {
                 best = Some((priority, *arrival));
             }
@@ -145,21 +173,47 @@ impl PieceQueue {
     /// itself must not be in the queue.
     fn cost(&self, key: &SequenceKey) -> u64 {
         let neighbours = [self.sorted.range(..key).next_back(), self.sorted.range(key..).next()];
-        let shared = neighbours.into_iter().flatten().map(|other| shared_prefix(&other.ids, &key.ids)).max();
-        tokens_after(&key.ids, shared.unwrap_or_default()) as u64
+        let shared = neighbours.into_iter().flatten().map(|other| key.span().shared_with(other.span())).max();
+        (key.span().tokens() - shared.unwrap_or_default()) as u64
+    }
+}
+
+// === impl SequenceKey ===
+
+impl SequenceKey {
+    fn span(&self) -> Span<'_> {
+        Span { start: self.start, ids: &self.ids }
     }
 }
 
 // === impl QueuedPiece ===
 
 impl QueuedPiece {
+    /// Measures a piece. It does without its cached prefixes if it would not fit into a step with them: sequences that
+    /// resume at different positions share no tokens.
+    fn new(mut piece: AcceptedPiece, uncached_tokens: usize, limits: StepSize) -> Self {
+        if piece.sequences.iter().any(|sequence| sequence.positions.start > 0) {
+            let mut packer = Packer::default();
+            for sequence in &piece.sequences {
+                packer.push_positions(Arc::clone(&sequence.ids), sequence.positions.clone());
+            }
+
+            let size = StepSize::of(&packer);
+            if size.fits_into(limits) {
+                return Self { piece, size, uncached_tokens };
+            }
+            piece.sequences.iter_mut().for_each(|sequence| sequence.positions.start = 0);
+        }
+
+        let size = StepSize { tokens: uncached_tokens, sequences: piece.sequences.len(), listed_pages: 0 };
+        Self { piece, size, uncached_tokens }
+    }
+
     /// Returns the number of tokens that the piece shares with a step, or None if it does not fit. Only the first
     /// sequence is compared, so the others may share more.
-    fn shared_tokens(&self, step: &Packer, budget: usize) -> Option<usize> {
-        let sequences = &self.piece.sequences;
-        let first = &sequences.first()?.ids;
-        let shared = if first.len() < MIN_SHARED_PREFIX { 0 } else { tokens(first) - step.cost(first) };
-        let fits = step.tokens() + self.tokens - shared <= budget && step.len() + sequences.len() <= budget;
+    fn shared_tokens(&self, step: &StepBuilder) -> Option<usize> {
+        let shared = step.packer().shared_with(self.piece.sequences.first()?.span());
+        let fits = StepSize { tokens: self.size.tokens - shared, ..self.size }.fits_into(step.room());
         fits.then_some(shared)
     }
 }

@@ -24,15 +24,15 @@ fn tag(piece: u64) -> Tag {
 
 /// Creates a piece of these sequences.
 fn accepted_piece(gateway: u64, number: u64, sequences: impl IntoIterator<Item = Vec<u32>>) -> AcceptedPiece {
-    let to_sequence = |(conversation, ids): (u32, Vec<u32>)| TokenSequence {
-        conversation,
-        ids: ids.into(),
-        readout: Readout::default(),
-    };
+    let to_sequence =
+        |(conversation, ids): (u32, Vec<u32>)| TokenSequence::new(conversation, ids.into(), Readout::default());
     AcceptedPiece {
         gateway: GatewayId(gateway),
         tag: tag(number),
         sequences: (0..).zip(sequences).map(to_sequence).collect(),
+        tenant: None,
+        weight: 1,
+        long_id: None,
         urgent: false,
         deadline: Duration::MAX,
         traceparent: Arc::default(),

@@ -1,7 +1,11 @@
-//! Watchdog: detects that a step takes much longer than the measured speed of the ranks allows.
+//! Watchdog: detects that a step takes much longer than the measured speed of the ranks allows. Times are estimated
+//! from the cost of a step, because attention makes late tokens slower.
 
 use std::collections::VecDeque;
 use std::time::Duration;
+
+use model::PackedBatch;
+use protocol::CostModel;
 
 /// The time limit of a step.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -14,6 +18,15 @@ pub struct StepTimeLimit {
     pub min_rate: f64,
 }
 
+/// The work of a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StepWork {
+    /// Number of computed tokens.
+    pub tokens: usize,
+    /// Their cost, as a number of tokens at the start of a conversation.
+    pub cost: u64,
+}
+
 /// Tracks the steps that were sent to the ranks, which compute them one after another.
 #[derive(Debug)]
 pub struct Watchdog {
@@ -22,8 +35,9 @@ pub struct Watchdog {
     steps: VecDeque<RunningStep>,
     /// Start of the oldest step: when it was sent, or when the step before it was finished.
     oldest_started_at: Duration,
-    /// Tokens of finished steps, and the seconds they took. Both decay, so that recent steps count more.
+    /// Tokens of finished steps, their cost, and the seconds they took. All decay, so that recent steps count more.
     tokens: f64,
+    cost: f64,
     seconds: f64,
 }
 
@@ -31,7 +45,7 @@ pub struct Watchdog {
 #[derive(Debug)]
 struct RunningStep {
     number: u64,
-    tokens: usize,
+    work: StepWork,
 }
 
 /// The factor by which earlier measurements decay with each new one.
@@ -42,13 +56,24 @@ const PLAN_AHEAD_FRACTION: f64 = 0.75;
 /// A margin for planning the next step and sending it.
 const PLAN_AHEAD_MARGIN: Duration = Duration::from_millis(20);
 
+// === impl StepWork ===
+
+impl StepWork {
+    /// Measures a batch.
+    pub fn of(batch: &PackedBatch, cost: CostModel) -> Self {
+        let costs =
+            batch.segments.iter().map(|segment| cost.cost(segment.position..segment.position + segment.rows.len()));
+        Self { tokens: batch.tokens.len(), cost: costs.sum() }
+    }
+}
+
 // === impl StepTimeLimit ===
 
 impl StepTimeLimit {
-    /// Returns the limit for a step with this many tokens, at a measured rate in tokens per second.
-    pub fn for_step(&self, tokens: usize, rate: Option<f64>) -> Duration {
+    /// Returns the limit for a step with this cost, at a measured rate in cost per second.
+    pub fn for_step(&self, cost: u64, rate: Option<f64>) -> Duration {
         let rate = rate.unwrap_or(self.min_rate).max(self.min_rate);
-        self.min.saturating_add(duration_at_rate(self.factor * tokens as f64, rate))
+        self.min.saturating_add(duration_at_rate(self.factor * cost as f64, rate))
     }
 }
 
@@ -57,25 +82,33 @@ impl StepTimeLimit {
 impl Watchdog {
     /// Creates a watchdog without steps or measurements.
     pub fn new(time_limit: StepTimeLimit) -> Self {
-        Self { time_limit, steps: VecDeque::new(), oldest_started_at: Duration::ZERO, tokens: 0.0, seconds: 0.0 }
+        Self {
+            time_limit,
+            steps: VecDeque::new(),
+            oldest_started_at: Duration::ZERO,
+            tokens: 0.0,
+            cost: 0.0,
+            seconds: 0.0,
+        }
     }
 
     /// Records a step that was sent to the ranks.
-    pub fn start_step(&mut self, now: Duration, step: u64, tokens: usize) {
+    pub fn start_step(&mut self, now: Duration, step: u64, work: StepWork) {
         if self.steps.is_empty() {
             self.oldest_started_at = now;
         }
-        self.steps.push_back(RunningStep { number: step, tokens });
+        self.steps.push_back(RunningStep { number: step, work });
     }
 
     /// Records that all ranks have finished the oldest step, and returns its duration. Returns None if `step` is not
     /// the oldest.
     pub fn finish_step(&mut self, now: Duration, step: u64) -> Option<Duration> {
-        let RunningStep { tokens, .. } = self.steps.pop_front_if(|oldest| oldest.number == step)?;
+        let RunningStep { work, .. } = self.steps.pop_front_if(|oldest| oldest.number == step)?;
         let duration = now.saturating_sub(self.oldest_started_at);
         self.oldest_started_at = now;
 
-        self.tokens = self.tokens * MEASUREMENT_DECAY + tokens as f64;
+        self.tokens = self.tokens * MEASUREMENT_DECAY + work.tokens as f64;
+        self.cost = self.cost * MEASUREMENT_DECAY + work.cost as f64;
         self.seconds = self.seconds * MEASUREMENT_DECAY + duration.as_secs_f64();
         Some(duration)
     }
@@ -85,29 +118,34 @@ impl Watchdog {
         (self.seconds > 0.0).then(|| self.tokens / self.seconds)
     }
 
+    /// Returns the cost computed per second; None before the first measurement.
+    pub fn cost_rate(&self) -> Option<f64> {
+        (self.seconds > 0.0).then(|| self.cost / self.seconds)
+    }
+
     /// Returns the time at which the step after the oldest should be sent to the ranks: early enough to keep them busy,
     /// and late enough to include recent arrivals. Zero before the first measurement.
     pub fn next_due(&self) -> Duration {
-        let Some((oldest, rate)) = self.steps.front().zip(self.rate()) else { return Duration::ZERO };
-        let mostly_done = duration_at_rate(PLAN_AHEAD_FRACTION * oldest.tokens as f64, rate);
+        let Some((oldest, rate)) = self.steps.front().zip(self.cost_rate()) else { return Duration::ZERO };
+        let mostly_done = duration_at_rate(PLAN_AHEAD_FRACTION * oldest.work.cost as f64, rate);
         self.oldest_started_at.saturating_add(mostly_done.saturating_sub(PLAN_AHEAD_MARGIN))
     }
 
-    /// Returns the expected duration of a step with this many tokens; zero before the first measurement.
-    pub fn expected_duration(&self, tokens: usize) -> Duration {
-        self.rate().map_or(Duration::ZERO, |rate| duration_at_rate(tokens as f64, rate))
+    /// Returns the expected duration of a step with this cost; zero before the first measurement.
+    pub fn expected_duration(&self, cost: u64) -> Duration {
+        self.cost_rate().map_or(Duration::ZERO, |rate| duration_at_rate(cost as f64, rate))
     }
 
     /// Returns the time at which the ranks will have finished all their steps; zero if they are idle.
     pub fn free_at(&self) -> Duration {
-        let tokens = self.steps.iter().map(|step| step.tokens).sum();
-        if tokens == 0 { Duration::ZERO } else { self.oldest_started_at.saturating_add(self.expected_duration(tokens)) }
+        let cost = self.steps.iter().map(|step| step.work.cost).sum();
+        if cost == 0 { Duration::ZERO } else { self.oldest_started_at.saturating_add(self.expected_duration(cost)) }
     }
 
     /// Returns the time at which the oldest step is overdue; None if the ranks are idle.
     pub fn overdue_at(&self) -> Option<Duration> {
         let oldest = self.steps.front()?;
-        let limit = self.time_limit.for_step(oldest.tokens, self.rate());
+        let limit = self.time_limit.for_step(oldest.work.cost, self.cost_rate());
         Some(self.oldest_started_at.saturating_add(limit))
     }
 
@@ -118,6 +156,6 @@ impl Watchdog {
     }
 }
 
-fn duration_at_rate(tokens: f64, rate: f64) -> Duration {
-    Duration::try_from_secs_f64(tokens / rate).unwrap_or(Duration::MAX)
+fn duration_at_rate(cost: f64, rate: f64) -> Duration {
+    Duration::try_from_secs_f64(cost / rate).unwrap_or(Duration::MAX)
 }

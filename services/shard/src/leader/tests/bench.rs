@@ -38,6 +38,7 @@ pub(super) fn piece(number: u64, prefix: Vec<u32>, tails: Vec<(u32, Vec<u32>)>) 
         urgent: false,
         is_for_served: true,
         adapter: Arc::default(),
+        tenant: None,
         deadline: Duration::MAX,
         traceparent: Arc::default(),
     }
@@ -112,7 +113,7 @@ impl LeaderBench {
         let mut actions = Vec::new();
         self.leader.queue_canary(self.now);
         self.leader.advance(self.now, &mut actions);
-        actions.retain(|action| !matches!(action, LeaderAction::Credit(_)));
+        actions.retain(|action| !matches!(action, LeaderAction::Credit(_) | LeaderAction::Announce(_)));
 
         for action in &actions {
             if let LeaderAction::Compute(step) = action {

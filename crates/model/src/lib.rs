@@ -49,7 +49,7 @@ use protocol::Partials;
 
 pub use self::available::open_cuda;
 pub use self::batch::{
-    ADAPTER_ID_BASE, CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Packer, Segment, tokens, tokens_after,
+    ADAPTER_ID_BASE, CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Packer, Segment, Span, adapter_of, tokens,
 };
 use self::cache::PoolContents;
 pub use self::cache::{PageBytes, PoolSize, cost_model};

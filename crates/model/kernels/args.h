@@ -5,6 +5,11 @@
 
 #include <stdint.h>
 
+// Marks the number of a row or of a state as one in the pool of the prefix cache. See src/device/pool.rs.
+constexpr uint32_t CACHED = 1u << 30;
+// Number of tokens of a page of the prefix cache.
+constexpr int PAGE_TOKENS = 64;
+
 // Consecutive query rows of one segment. See src/device/plan.rs.
 struct Tile {
     uint32_t row;       // first row in the query matrix
@@ -17,7 +22,15 @@ struct Tile {
 struct Segment {
     uint32_t row;       // first row in the key and value matrices
     uint32_t position;  // position of its first token
-    uint32_t parent;    // its own index if there is none
+    uint32_t parent;    // or NO_PARENT
+    uint32_t pages;     // of a root after a cached prefix: index of the prefix's first page in the list of pages
+};
+
+// A page or a state that a step writes to the pool. See src/device/plan.rs.
+struct CacheWrite {
+    uint32_t slot;
+    uint32_t position;  // position of the page's last token
+    uint32_t segment;   // the segment of that token
     uint32_t unused;
 };
 
@@ -43,8 +56,8 @@ struct Update {
 struct Visit {
     uint32_t row;
     uint32_t rows;
-    uint32_t from;  // the state before them: START, CONTINUE, or the number of a slot
-    uint32_t keep;  // number of the slot for the state after them, or NO_SLOT
+    uint32_t from;  // the state before them: START, CONTINUE, or the number of a slot, which may be CACHED
+    uint32_t keep;  // number of the slot for the state after them, which may be CACHED, or NO_SLOT
 };
 
 struct EmbedArgs {
@@ -115,7 +128,8 @@ struct GateHeadsArgs {
 struct DeltaInputsArgs {
     const void* x;  // [rows, stride]: queries, keys, values, gates, strengths, decays
     int64_t stride;
-    const uint32_t* previous;  // [rows]: row of the token before, or NO_ROW
+    const uint32_t* previous;  // [rows]: row of the token before, NO_ROW, or the CACHED slot of the state before
+    const void* history;       // [slots of the pool, taps - 1, queries, keys and values]: the last rows before a state
     const float* filters;      // [queries, keys and values, taps]
     int64_t taps;
     const float* decay_bias;  // [value_heads]
@@ -138,6 +152,7 @@ struct DeltaRuleArgs {
     const uint32_t* walks;  // [walks + 1]: first visit of each walk, and the end of the last one
     float* states;          // [walks, slots, value_heads x value_dim, key_dim]
     int64_t slots;
+    float* cached_states;  // [slots of the pool, value_heads x value_dim, key_dim]
     int64_t key_heads;
     int64_t key_dim;
     int64_t value_heads;
@@ -160,6 +175,21 @@ struct AttentionArgs {
     double scale;
     double soft_cap;  // 0: none
     int64_t window;   // sliding window: number of keys of a query, itself included; 0: all
+    const uint32_t* pages;    // the slots of the pages of all cached prefixes
+    const void* cached_keys;  // [slots of the pool, PAGE_TOKENS, kv_heads x head_dim]
+    const void* cached_values;
+    int64_t cached_stride;
+};
+
+// Copies the last `rows` rows of the path of each write to its slot.
+struct CacheRowsArgs {
+    const void* x;
+    int64_t stride;
+    void* out;  // [slots of the pool, rows, width]
+    int64_t rows;
+    int64_t width;  // a multiple of 4
+    const CacheWrite* writes;
+    const Segment* segments;
 };
 
 // out[i] = x[rows[i]] if first <= rows[i] < end. Other rows of `out` are set to zeros, or kept if `leave` is set.

@@ -1,5 +1,6 @@
 // Attention over the prefix tree. The query rows of a tile belong to one segment. They attend to the keys of its
-// ancestors and its own, which are read in place. The mask is causal. Soft cap and sliding window are supported.
+// ancestors and its own, and to the pages of a cached prefix before them. All are read in place. The mask is causal.
+// Soft cap and sliding window are supported.
 //
 // Keys are processed in blocks that begin at multiples of BLOCK_KEYS positions, from the last position of the tile
 // downwards. So the result of a row depends only on its own path in the tree.
@@ -10,20 +11,31 @@
 #pragma once
 
 #include "args.h"
+#include "cache.h"
 #include "machine.h"
 
-// Finds the row of a position in the key matrix. Positions must not increase between calls.
-struct KeyCursor {
-    const Segment* segments;
-    Segment segment;
+// A matrix of keys or values. Its rows are those of the step, and the CACHED ones of the pool.
+template <class T>
+struct KeyMatrix {
+    const AttentionArgs& args;
+    const void* in_step;
+    const void* in_pool;
 
-    DEVICE KeyCursor(const Segment* segments, uint32_t number) : segments(segments), segment(segments[number]) {}
-
-    DEVICE int64_t row(int position) {
-        while (position < static_cast<int>(segment.position)) segment = segments[segment.parent];
-        return static_cast<int64_t>(segment.row) + position - segment.position;
+    DEVICE const T* row(int64_t row) const {
+        if (row >= CACHED) return static_cast<const T*>(in_pool) + (row - CACHED) * args.cached_stride;
+        return static_cast<const T*>(in_step) + row * args.key_stride;
     }
 };
+
+template <class T>
+DEVICE KeyMatrix<T> keys_of(const AttentionArgs& args) {
+    return {args, args.keys, args.cached_keys};
+}
+
+template <class T>
+DEVICE KeyMatrix<T> values_of(const AttentionArgs& args) {
+    return {args, args.values, args.cached_values};
+}
 
 // Returns the sliding window. 0 means all keys, so it is replaced by a number larger than any position.
 DEVICE int window_of(const AttentionArgs& args) { return args.window ? static_cast<int>(args.window) : 1 << 30; }
@@ -95,26 +107,26 @@ struct AttentionTile {
     // Returns the buffer of a block. Consecutive blocks alternate between two buffers.
     static DEVICE T* place_of(T* places, int block) { return places + block % 2 * BLOCK; }
 
-    DEVICE void load_block(T* to, const void* matrix, int block) {
-        const T* from = static_cast<const T*>(matrix) + head / args.group * HEAD_DIM;
+    DEVICE void load_block(T* to, const KeyMatrix<T>& matrix, int block) {
+        const int64_t column = head / args.group * HEAD_DIM;
         const int64_t* rows = key_rows + block % 2 * BLOCK_KEYS;
         for (int i = thread(); i < BLOCK_KEYS * CHUNKS; i += threads()) {
             const int row = i / CHUNKS, chunk = i % CHUNKS;
             const int64_t key = rows[row];
-            copy_async(to + place(row, chunk), from + (key < 0 ? 0 : key) * args.key_stride + chunk * 8, key >= 0);
+            copy_async(to + place(row, chunk), matrix.row(key < 0 ? 0 : key) + column + chunk * 8, key >= 0);
         }
     }
 
     DEVICE void load_keys_and_values(int block) {
-        load_block(place_of(k, block), args.keys, block);
-        load_block(place_of(v, block), args.values, block);
+        load_block(place_of(k, block), keys_of<T>(args), block);
+        load_block(place_of(v, block), values_of<T>(args), block);
         copy_async_commit();
     }
 
-    DEVICE void find_rows(KeyCursor& cursor, int block) {
+    DEVICE void find_rows(PathCursor& cursor, int block) {
         if (thread() >= BLOCK_KEYS) return;
         const int position = block * BLOCK_KEYS + thread();
-        key_rows[block % 2 * BLOCK_KEYS + thread()] = position <= keys.last ? cursor.row(position) : -1;
+        key_rows[block % 2 * BLOCK_KEYS + thread()] = position <= keys.last ? cursor.row(position, args.pages) : -1;
     }
 
     DEVICE void load_fragment(uint32_t (&fragment)[4], int depth) const {
@@ -242,7 +254,7 @@ struct AttentionTile {
         }
         for (auto& fragment : out)
             for (float& x : fragment) x = 0;
-        KeyCursor cursor(args.segments, tile.segment);
+        PathCursor cursor(args.segments, tile.segment);
         find_rows(cursor, keys.last_block);
         sync();
         load_queries();
@@ -292,15 +304,15 @@ DEVICE void attention_plain(const AttentionArgs& args, char* shared) {
         const T* query = static_cast<const T*>(args.queries) + (tile.row + row) * args.query_stride + head * head_dim;
         const int position = static_cast<int>(tile.position) + row;
         const KeyRange keys({0, 1, static_cast<uint32_t>(position), 0}, window, BLOCK_KEYS);
-        KeyCursor cursor(args.segments, tile.segment);
+        PathCursor cursor(args.segments, tile.segment);
         float highest = -INFINITY, sum = 0, out[MOST] = {};
         for (int block = keys.last_block; block >= keys.first_block; block--) {
             const int key = block * BLOCK_KEYS + lane();
             float score = -INFINITY;
             int64_t key_row = 0;
-            if (key <= position) key_row = cursor.row(key);
+            if (key <= position) key_row = cursor.row(key, args.pages);
             if (visible(position, key, window)) {
-                const T* from = static_cast<const T*>(args.keys) + key_row * args.key_stride + kv_column;
+                const T* from = keys_of<T>(args).row(key_row) + kv_column;
                 float product = 0;
                 for (int64_t i = 0; i < head_dim; i++) product += to_float(query[i]) * to_float(from[i]);
                 score = product * static_cast<float>(args.scale);
@@ -319,7 +331,7 @@ DEVICE void attention_plain(const AttentionArgs& args, char* shared) {
             for (int i = 0; i < BLOCK_KEYS; i++) {
                 const float factor = weights[i];
                 if (factor == 0) continue;
-                const T* from = static_cast<const T*>(args.values) + rows[i] * args.key_stride + kv_column;
+                const T* from = values_of<T>(args).row(rows[i]) + kv_column;
                 UNROLL
                 for (int j = 0; j < MOST; j++) {
                     const int64_t column = j * WARP + lane();

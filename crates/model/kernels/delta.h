@@ -6,6 +6,8 @@
 // The state stays in registers while a block walks through the rows of a tree. The tokens are added one after another,
 // so the bits of a row depend on nothing but the tokens before it. Source of the inputs: transformers,
 // Qwen3_5GatedDeltaNet.
+//
+// The pool of the prefix cache holds states in f32, as the registers do, and the rows that the convolution still needs.
 #pragma once
 
 #include "args.h"
@@ -56,16 +58,21 @@ DEVICE void delta_inputs(const DeltaInputsArgs& args, char*) {
     const int64_t first = is_value ? keys * args.key_dim + (head - keys) * args.value_dim : head * args.key_dim;
     float values[MOST] = {};
     uint32_t row = static_cast<uint32_t>(own);
+    int64_t cached_rows = 0;  // number of rows that came from the history of a cached state
     // from the last tap, which is that of the row itself, to the first
     for (int64_t tap = args.taps - 1; tap >= 0 && row != NO_ROW; tap--) {
         const T* from = x + row * args.stride + first;
+        if (row >= CACHED) {
+            const int64_t end = (row - CACHED + 1) * (args.taps - 1);
+            from = static_cast<const T*>(args.history) + (end - ++cached_rows) * columns + first;
+        }
         const float* filters = args.filters + first * args.taps + tap;
         UNROLL
         for (int k = 0; k < MOST; k++) {
             const int64_t i = k * WARP + lane();
             if (i < width) values[k] += filters[i * args.taps] * to_float(from[i]);
         }
-        row = args.previous[row];
+        if (row < CACHED) row = args.previous[row];
     }
     float squares = 0;
     UNROLL
@@ -128,12 +135,6 @@ struct DeltaBuffers {
             rates(buffer, 0)[thread()] = args.rates[at * 2 + thread() % 2];
         }
     }
-};
-
-// Four neighboring numbers, which a lane loads at once.
-template <class T>
-struct alignas(4 * sizeof(T)) Four {
-    T values[4];
 };
 
 // Adds the values of the lanes that share a column.
@@ -200,11 +201,14 @@ DEVICE void delta_rule(const DeltaRuleArgs& args, char* shared) {
     const DeltaBuffers<T> buffers = {args, shared, column / args.value_dim, column % args.value_dim};
     T* out = static_cast<T*>(args.out) + column + thread() / COLUMN_LANES;
     // a block keeps its columns together, and neighboring threads have neighboring numbers
-    float* states = args.states + block_x() * args.slots * width * key_dim + column * key_dim + thread();
+    const auto slot = [&](uint32_t number) {
+        float* states = number >= CACHED ? args.cached_states : args.states + block_x() * args.slots * width * key_dim;
+        return states + (number % CACHED * width + column) * key_dim + thread();
+    };
     ColumnState state = {};
     for (uint32_t number = args.walks[block_x()]; number < args.walks[block_x() + 1]; number++) {
         const Visit visit = args.visits[number];
-        load_state(state, visit, visit.from < CONTINUE ? states + visit.from * width * key_dim : nullptr, key_dim);
+        load_state(state, visit, visit.from < CONTINUE ? slot(visit.from) : nullptr, key_dim);
         const int64_t end = static_cast<int64_t>(visit.row) + visit.rows;
         const auto count = [end](int64_t row) { return static_cast<int>(end - row < DELTA_ROWS ? end - row : DELTA_ROWS); };
         buffers.load(0, visit.row, count(visit.row));
@@ -221,6 +225,6 @@ DEVICE void delta_rule(const DeltaRuleArgs& args, char* shared) {
             sync();  // the next rows overwrite these
             buffer ^= 1;
         }
-        if (visit.keep != NO_SLOT) keep_state(state, states + visit.keep * width * key_dim, key_dim);
+        if (visit.keep != NO_SLOT) keep_state(state, slot(visit.keep), key_dim);
     }
 }

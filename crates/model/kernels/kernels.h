@@ -2,6 +2,7 @@
 #pragma once
 
 #include "attention.h"
+#include "cache.h"
 #include "delta.h"
 #include "gated.h"
 #include "lora.h"
@@ -13,6 +14,7 @@
 #define KERNELS_OF(X, suffix, T)                              \
     X(embed_##suffix, EmbedArgs, embed<T>)                    \
     X(gather_##suffix, GatherArgs, gather<T>)                 \
+    X(cache_rows_##suffix, CacheRowsArgs, cache_rows<T>)      \
     X(fill_##suffix, FillArgs, fill<T>)                       \
     X(norm_##suffix, NormArgs, norm<T>)                       \
     X(rope_##suffix, RopeArgs, rope<T>)                       \

@@ -39,6 +39,12 @@ DEVICE Pack<T> load_pack(const T* from) {
     return *reinterpret_cast<const Pack<T>*>(from);
 }
 
+// Four neighboring numbers, which a lane loads at once.
+template <class T>
+struct alignas(4 * sizeof(T)) Four {
+    T values[4];
+};
+
 // The f32 numbers that belong to a pack, loaded 16 bytes at a time.
 template <int SIZE>
 struct Floats {

@@ -2,6 +2,7 @@
 
 use architecture::{Config, DeltaRuleSizes, DeltaRuleTensors, Dtype, LayerTensors, MatrixSlice, ModelShard};
 
+use crate::cache::{PageBytes, PoolSize};
 use crate::weights::{AdapterRanks, DeviceMatrix};
 
 /// GPU memory of a rank in bytes, by purpose.
@@ -15,6 +16,8 @@ pub struct Footprint {
     pub buffers: usize,
     /// Plans and results of the steps in flight.
     pub plans: usize,
+    /// Pages and states of the prefix cache, and their lists in the plans.
+    pub pool: usize,
     /// Maximum size of NCCL's buffers for the communication between ranks.
     pub nccl: usize,
     /// Memory that the driver takes for code, alignment and stacks. Also covers biases, norms and the head, which are
@@ -107,15 +110,23 @@ impl Footprint {
                 .next_multiple_of(ALLOCATION_GRANULARITY),
             buffers: StepBuffers::sizes(shard, dtype.size(), step_tokens).total(),
             plans: MAX_STEPS_IN_FLIGHT * (upload + download),
+            pool: 0,
             nccl: if shard.world_size > 1 { NCCL_BYTES } else { 0 },
             reserve: RESERVE_BYTES,
         }
     }
 
+    /// Returns the memory with a pool of the prefix cache, whose slots have these sizes.
+    #[must_use]
+    pub fn with_pool(self, bytes: PageBytes, pool: PoolSize, step_tokens: usize) -> Self {
+        let parts = [bytes.total(pool), MAX_STEPS_IN_FLIGHT * pool_plan_bytes(pool, step_tokens)];
+        Self { pool: parts.iter().map(|bytes| bytes.next_multiple_of(ALLOCATION_GRANULARITY)).sum(), ..self }
+    }
+
     /// Returns the sum of all parts.
     pub fn total(&self) -> usize {
-        let Self { weights, adapters, buffers, plans, nccl, reserve } = self;
-        weights + adapters + buffers + plans + nccl + reserve
+        let Self { weights, adapters, buffers, plans, pool, nccl, reserve } = self;
+        weights + adapters + buffers + plans + pool + nccl + reserve
     }
 }
 
@@ -287,6 +298,18 @@ impl SlotSizes {
             download: tokens * (row_bytes + CHECKSUM_BYTES),
         }
     }
+
+    /// Returns the sizes for steps of `tokens` tokens that use a pool.
+    #[cfg(any(feature = "cuda", feature = "host-kernels"))]
+    pub(crate) fn with_pool(self, pool: PoolSize, tokens: usize) -> Self {
+        Self { upload: self.upload + pool_plan_bytes(pool, tokens), ..self }
+    }
+}
+
+/// Returns the maximum size of the lists that a pool adds to a plan. A step may write every slot once. Each write has a
+/// record, and that of a state also adds a visit.
+fn pool_plan_bytes(pool: PoolSize, step_tokens: usize) -> usize {
+    (pool.max_listed_pages(step_tokens) + (pool.pages + 2 * pool.states) * RECORD_WORDS) * size_of::<u32>()
 }
 
 #[cfg(test)]

@@ -4,6 +4,9 @@
 //! - A few conversations with a shared prompt must be close to the CPU's results in f32.
 //! - In a full step, they and the sequences around them must keep their bits. This covers large matmuls, long tiles and
 //!   the overlap of communication and computation.
+//! - A conversation must keep its bits after a cached prefix ([`CacheCheck`]).
+
+mod cache;
 
 use std::sync::Arc;
 
@@ -11,7 +14,9 @@ use architecture::{Config, ModelShard};
 use collective::Solo;
 use protocol::{Outputs, Partials};
 
+pub use self::cache::CacheCheck;
 use crate::batch::{ADAPTER_ID_BASE, PackedBatch, Packer};
+use crate::cache::PoolSize;
 use crate::cpu::CpuModel;
 use crate::error::Result;
 use crate::layers::Loader;
@@ -27,6 +32,9 @@ pub struct LoadCheck {
     full_step: Arc<PackedBatch>,
     /// The features of the conversations on the CPU.
     expected: Partials,
+    /// The conversation that passes through the prefix cache.
+    cached_conversation: Vec<u32>,
+    has_delta_rules: bool,
 }
 
 type Sequences = Vec<Arc<[u32]>>;
@@ -57,11 +65,14 @@ impl LoadCheck {
         let before = filling(config, 0, room / 2);
         let after = filling(config, config.vocab - 1, room - room / 2);
 
+        let cached_length = cache::MAX_TOKENS.min(step_tokens).min(config.max_positions);
         let parts = [conversations, before, after];
         Ok(Self {
             full_step: Arc::new(pack(&parts.concat())),
             parts: parts.iter().filter(|part| !part.is_empty()).map(|part| Arc::new(pack(part))).collect(),
             expected,
+            cached_conversation: tokens(config, config.vocab / 2, 0).take(cached_length).collect(),
+            has_delta_rules: config.delta_rule.is_some(),
         })
     }
 
@@ -73,6 +84,11 @@ impl LoadCheck {
     /// Returns the step of the maximum size.
     pub fn full_step(&self) -> &Arc<PackedBatch> {
         &self.full_step
+    }
+
+    /// Returns the steps that check a pool. None if the pool or the steps are too small to cache a prefix.
+    pub fn cache_check(&self, pool: PoolSize) -> Option<CacheCheck> {
+        CacheCheck::new(&self.cached_conversation, pool, self.has_delta_rules)
     }
 
     /// Returns the largest distance between these features of the first part and the CPU's, relative to the length of

@@ -5,6 +5,7 @@ use architecture::ModelShard;
 use super::adapters::adapter_ranks;
 use super::source::WeightSource;
 use super::{Device, DeviceAddress, Memory, shared};
+use crate::cache::PageBytes;
 use crate::compute::Compute;
 use crate::error::{Error, Result};
 use crate::footprint::{Footprint, StepBuffers};
@@ -38,10 +39,12 @@ pub(super) fn check_memory(
     // before the matrices are counted, or one that another model loads meanwhile would be neither free nor counted
     let Some(free) = device.free_memory()? else { return Ok(()) };
 
-    let Compute { dtype, step_tokens, .. } = *compute;
+    let Compute { dtype, step_tokens, pool, .. } = *compute;
     let adapters = adapter_ranks(source);
     let loaded = shared::loaded_bytes(shard, source, compute)?;
-    let mut needed = Footprint::for_shard(shard, dtype, step_tokens, &adapters);
+    let page_bytes = PageBytes::new(&shard.config, shard.world_size, dtype);
+    let mut needed =
+        Footprint::for_shard(shard, dtype, step_tokens, &adapters).with_pool(page_bytes, pool, step_tokens);
     needed.weights -= loaded;
     if needed.total() <= free {
         return Ok(());
@@ -56,10 +59,14 @@ pub(super) fn check_memory(
         0 => String::new(),
         count => format!(", adapters {:.1} GiB ({count})", gib(needed.adapters)),
     };
+    let pool_text = match needed.pool {
+        0 => String::new(),
+        bytes => format!(", prefix cache {:.1} GiB", gib(bytes)),
+    };
     Err(Error::Device(format!(
         "this rank needs {:.1} GiB of the GPU's memory, {:.1} GiB are free: weights {:.1} GiB in \
-         {dtype}{loaded_text}{adapters_text}, room for steps of {step_tokens} tokens {:.1} GiB; more ranks \
-         (--tensor-parallel) or smaller steps (--max-batch-tokens) need less",
+         {dtype}{loaded_text}{adapters_text}{pool_text}, room for steps of {step_tokens} tokens {:.1} GiB; more \
+         ranks (--tensor-parallel) or smaller steps (--max-batch-tokens) need less",
         gib(needed.total()),
         gib(free),
         gib(needed.weights),

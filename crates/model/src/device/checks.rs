@@ -4,6 +4,7 @@
 //! cover edge cases: rows that do not fill a tile, windows, shared prefixes.
 
 mod attention;
+mod cache;
 mod delta_rule;
 mod lora;
 mod rows;
@@ -87,6 +88,8 @@ fn all_checks() -> Vec<KernelCheck> {
         KernelCheck::new("gather", |device| device.check_gather()),
         KernelCheck::new("delta rule", |device| device.check_delta_rule(16, 32)),
         KernelCheck::new("delta rule", |device| device.check_delta_rule(128, 128)),
+        KernelCheck::new("delta rule", |device| device.check_cached_states(16, 32)),
+        KernelCheck::new("delta rule", |device| device.check_cached_states(128, 64)),
         KernelCheck::new("lora", |device| device.check_lora(200)),
         KernelCheck::new("lora", |device| device.check_lora(4608)),
         KernelCheck::new("matmul", |device| device.check_matmul(70, 192, 128)),
@@ -115,6 +118,13 @@ fn all_checks() -> Vec<KernelCheck> {
         checks.push(KernelCheck::new("rope", move |device| device.check_rope(case)));
     }
 
+    checks.extend(attention_checks());
+    checks
+}
+
+fn attention_checks() -> Vec<KernelCheck> {
+    let mut checks = Vec::new();
+
     // the scores are far below 50, so each kernel also has a case with a cap that changes them
     for case in [
         AttentionCase { head_dim: 64, window: 0, soft_cap: 0.0, biased: false },
@@ -127,6 +137,11 @@ fn all_checks() -> Vec<KernelCheck> {
         AttentionCase { head_dim: 80, window: 33, soft_cap: 2.0, biased: true },
     ] {
         checks.push(KernelCheck::new("attention", move |device| device.check_attention(case)));
+    }
+    // the window ends inside the first page
+    for (head_dim, window) in [(64, 0), (128, 100), (256, 0), (20, 100)] {
+        let case = AttentionCase { head_dim, window, soft_cap: 0.0, biased: false };
+        checks.push(KernelCheck::new("attention", move |device| device.check_cached_pages(case)));
     }
     for window in [0, 4096] {
         checks.push(KernelCheck::new("attention", move |device| device.check_long_attention(window)));
@@ -264,7 +279,7 @@ fn sample_tree() -> PackedBatch {
 
 /// Returns a batch with segments of these lengths and parents.
 fn batch_of_segments(segments: &[(usize, Option<usize>)]) -> PackedBatch {
-    let mut batch = PackedBatch { tokens: Vec::new(), segments: Vec::new(), ends: Vec::new() };
+    let mut batch = PackedBatch::default();
     for (index, &(len, parent)) in segments.iter().enumerate() {
         let start = batch.tokens.len();
         batch.tokens.extend(0..len as u32);

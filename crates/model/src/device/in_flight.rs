@@ -1,5 +1,6 @@
 //! Steps in flight on a device. There are at most two, each with its own slot. A step is completed by its caller, or by
-//! another caller that needs its slot.
+//! another caller that needs its slot or waits for a later step. Steps are completed in order, because the checksums of
+//! one continue those of the pages that earlier ones have written.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +11,8 @@ use protocol::Partials;
 
 use super::plan::DevicePlan;
 use super::{Device, Slot, SlotSizes};
-use crate::batch::path_checksums;
+use crate::batch::PackedBatch;
+use crate::cache::{PageChecksums, PoolSize};
 use crate::error::{Error, Result};
 use crate::footprint::MAX_STEPS_IN_FLIGHT;
 use crate::layers::{ScoreHead, ScoreHeads};
@@ -20,6 +22,9 @@ use crate::pass::Pass;
 /// The slots of a device and its steps in flight.
 pub(super) struct StepsInFlight {
     queue: Mutex<StepQueue>,
+    page_checksums: Mutex<PageChecksums>,
+    /// Maximum number of tokens in a step.
+    step_tokens: usize,
     /// The heads, which compute the scores from the pooled rows.
     heads: ScoreHeads,
     /// Takes their place in the check at load.
@@ -32,7 +37,9 @@ pub(super) struct StepsInFlight {
 /// Free slots, and steps that are not completed.
 struct StepQueue {
     free_slots: Vec<Box<dyn Slot>>,
-    /// Oldest first.
+    /// Sizes that all slots have at least.
+    slot_sizes: SlotSizes,
+    /// Oldest first. A step stays here while it is being completed.
     running: VecDeque<Arc<StepInFlight>>,
 }
 
@@ -56,8 +63,28 @@ impl StepsInFlight {
         let dtype = device.dtype();
         let sizes = SlotSizes::new(step_tokens, hidden * dtype.size());
         let free_slots = (0..MAX_STEPS_IN_FLIGHT).map(|_| device.allocate_slot(sizes)).collect::<Result<_>>()?;
-        let queue = Mutex::new(StepQueue { free_slots, running: VecDeque::new() });
-        Ok(Self { queue, heads, features, hidden, dtype })
+        let queue = Mutex::new(StepQueue { free_slots, slot_sizes: sizes, running: VecDeque::new() });
+        Ok(Self { queue, page_checksums: Mutex::default(), step_tokens, heads, features, hidden, dtype })
+    }
+
+    /// Makes room for the checksums of a pool, and for plans that list its slots. No step may be in flight.
+    pub(super) fn prepare_for_pool(&self, device: &dyn Device, pool: PoolSize) -> Result<()> {
+        *self.page_checksums() = PageChecksums::new(pool.pages);
+
+        // slots only grow, so that giving up a pool needs no memory
+        let sizes = SlotSizes::new(self.step_tokens, self.hidden * self.dtype.size()).with_pool(pool, self.step_tokens);
+        let mut queue = self.queue();
+        if sizes.upload > queue.slot_sizes.upload {
+            for slot in &mut queue.free_slots {
+                *slot = device.allocate_slot(sizes)?;
+            }
+            queue.slot_sizes = sizes;
+        }
+        Ok(())
+    }
+
+    fn page_checksums(&self) -> MutexGuard<'_, PageChecksums> {
+        self.page_checksums.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn queue(&self) -> MutexGuard<'_, StepQueue> {
@@ -85,40 +112,45 @@ impl StepsInFlight {
 
     /// Waits for a step and returns its result.
     pub(super) fn finish(&self, step: &Arc<StepInFlight>) -> Result<Partials> {
-        self.complete(step);
-        self.queue().running.retain(|other| !Arc::ptr_eq(other, step));
-        step.take_result()
+        loop {
+            let oldest = self.queue().oldest_up_to(step);
+            let Some(oldest) = oldest else { return step.take_result() };
+            self.complete(&oldest);
+        }
     }
 
     /// Waits for all steps, because the device must not write to memory that has been freed.
     pub(super) fn finish_all(&self) {
         loop {
-            let oldest = self.queue().running.pop_front();
+            let oldest = self.queue().running.front().cloned();
             let Some(step) = oldest else { return };
             self.complete(&step);
         }
     }
 
-    /// Waits for a step, stores its result and frees its slot. Does nothing if this has already happened.
+    /// Waits for the oldest step, stores its result and frees its slot. Does nothing if this has already happened.
     fn complete(&self, step: &StepInFlight) {
         let mut state = step.state();
         let State::Running { slot, plan } = &mut *state else { return };
 
         let result = slot.wait().and_then(|results| self.read_partials(results, plan));
         if let State::Running { slot, .. } = std::mem::replace(&mut *state, State::Completed(result)) {
-            self.queue().free_slots.push(slot);
+            let mut queue = self.queue();
+            queue.running.pop_front();
+            queue.free_slots.push(slot);
         }
     }
 
     /// Computes the heads for the pooled rows, and returns the results of the sequences.
     fn read_partials(&self, results: &[u8], plan: &DevicePlan) -> Result<Partials> {
         let (pooled, checksums) = results.split_at(plan.pooled_bytes(self.hidden * self.dtype.size()));
-        let pooled = Activations::new(from_bytes(self.dtype, pooled), self.hidden);
-
-        let partials = self.compute_heads(&pooled, plan)?.select(&plan.pooled_index);
 
         let checksums: Vec<u64> = checksums.as_chunks().0.iter().map(|bytes| u64::from_ne_bytes(*bytes)).collect();
-        Ok(partials.with_path_checksums(&path_checksums(&plan.segments, &plan.ends, &checksums)))
+        let PackedBatch { segments, ends, cache, .. } = &plan.batch;
+        let path_checksums = self.page_checksums().fold_step(segments, ends, cache, &checksums);
+
+        let pooled = Activations::new(from_bytes(self.dtype, pooled), self.hidden);
+        Ok(self.compute_heads(&pooled, plan)?.select(&plan.pooled_index).with_path_checksums(&path_checksums))
     }
 
     fn compute_heads(&self, pooled: &Activations, plan: &DevicePlan) -> Result<Partials> {
@@ -141,12 +173,22 @@ impl StepsInFlight {
                 if let Some(slot) = queue.free_slots.pop() {
                     return Ok(slot);
                 }
-                queue.running.pop_front()
+                queue.running.front().cloned()
             };
             let oldest =
                 oldest.ok_or_else(|| Error::Device("more steps in flight than the device has slots".into()))?;
             self.complete(&oldest);
         }
+    }
+}
+
+// === impl StepQueue ===
+
+impl StepQueue {
+    /// Returns the oldest step, unless `step` has been completed.
+    fn oldest_up_to(&self, step: &Arc<StepInFlight>) -> Option<Arc<StepInFlight>> {
+        let is_running = self.running.iter().any(|other| Arc::ptr_eq(other, step));
+        self.running.front().filter(|_| is_running).cloned()
     }
 }
 

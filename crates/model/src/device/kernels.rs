@@ -127,6 +127,7 @@ arguments!(
         x: DeviceAddress,
         stride: usize,
         previous: DeviceAddress,
+        history: DeviceAddress,
         filters: DeviceAddress,
         taps: usize,
         decay_bias: DeviceAddress,
@@ -150,6 +151,7 @@ arguments!(
         walks: DeviceAddress,
         states: DeviceAddress,
         slots: usize,
+        cached_states: DeviceAddress,
         key_heads: usize,
         key_dim: usize,
         value_heads: usize,
@@ -181,7 +183,8 @@ arguments!(
     }
 );
 arguments!(
-    /// Computes attention for tiles of query rows, each over the keys of its segment and its ancestors.
+    /// Computes attention for tiles of query rows, each over the keys of its segment, its ancestors and their cached
+    /// prefix.
     Attention {
         queries: DeviceAddress,
         query_stride: usize,
@@ -198,6 +201,22 @@ arguments!(
         scale: f64,
         soft_cap: f64,
         window: usize,
+        pages: DeviceAddress,
+        cached_keys: DeviceAddress,
+        cached_values: DeviceAddress,
+        cached_stride: usize,
+    }
+);
+arguments!(
+    /// Copies the last `rows` rows of the path of each write from `x` to its slot of `out` [slots, rows, width].
+    CacheRows {
+        x: DeviceAddress,
+        stride: usize,
+        out: DeviceAddress,
+        rows: usize,
+        width: usize,
+        writes: DeviceAddress,
+        segments: DeviceAddress,
     }
 );
 arguments!(
@@ -281,8 +300,8 @@ const DELTA_ROWS: usize = 16;
 /// Returns the names of all kernels for `dtype`.
 #[cfg(feature = "cuda")]
 pub(crate) fn names(dtype: Dtype) -> Vec<String> {
-    let general =
-        "embed gather fill norm rope gated gate_heads delta_inputs delta_rule lora_shrink lora_expand attention_plain";
+    let general = "embed gather cache_rows fill norm rope gated gate_heads delta_inputs delta_rule lora_shrink \
+                   lora_expand attention_plain";
     let mut names: Vec<String> = general.split(' ').map(|name| format!("{name}_{dtype}")).collect();
     if dtype != Dtype::F32 {
         names.extend(TENSOR_CORE_HEADS.map(|head_dim| format!("attention_{head_dim}_{dtype}")));
@@ -432,6 +451,11 @@ impl Kernels<'_> {
 
     pub(crate) fn gather(&self, arguments: &Gather, count: usize) -> Result<()> {
         self.launch("gather", [count, 1], BlockSize::threads(self.row_threads(arguments.width)), &arguments.words())
+    }
+
+    pub(crate) fn cache_rows(&self, arguments: &CacheRows, writes: usize) -> Result<()> {
+        let block = BlockSize::threads(self.row_threads(arguments.width));
+        self.launch("cache_rows", [writes, arguments.rows], block, &arguments.words())
     }
 
     pub(crate) fn fill(&self, arguments: &Fill) -> Result<()> {

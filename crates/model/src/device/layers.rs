@@ -7,6 +7,8 @@ use super::{DeviceAddress, Matrix};
 
 /// The weights of a transformer block. Parts that the architecture does not have are [`DeviceAddress::NONE`].
 pub(crate) struct DeviceLayer {
+    /// Index among the layers of the model.
+    pub(crate) index: usize,
     /// Fused weights of queries, keys and values, and of gates and the rates of a gated delta rule if there are any.
     pub(crate) queries_keys_values: Matrix,
     pub(crate) mixer: DeviceMixer,

@@ -78,6 +78,7 @@ impl<'a> DeviceLoader<'a> {
 
         let [input, output, gate_up, down] = DeviceMatrix::of_layer(self.shard, index);
         Ok(DeviceLayer {
+            index,
             queries_keys_values: self.load_matrix(&input)?,
             mixer,
             output: self.load_matrix(&output)?,

@@ -5,6 +5,7 @@
 //! - [`DeviceModel`] is a rank of a model on a device.
 //! - [`kernels`] launches the kernels.
 //! - [`plan`] encodes a step for the kernels.
+//! - [`pool`] holds the pages and states of the prefix cache.
 
 mod adapters;
 #[cfg(feature = "trial")]
@@ -27,8 +28,9 @@ pub(crate) mod loader;
 mod memory;
 mod model;
 pub(crate) mod plan;
+mod pool;
 mod reduce;
-mod shared;
+pub(crate) mod shared;
 pub(crate) mod source;
 mod walks;
 

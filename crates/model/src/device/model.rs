@@ -8,7 +8,7 @@ mod delta_rule;
 mod last_layer;
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::{Activation, Config, ModelShard};
 use protocol::Partials;
@@ -19,10 +19,12 @@ use super::kernels::{self, AdapterTiles, Embed, Gated, Kernels, Norm, RopeTable,
 use super::layers::{DeviceLayer, DeviceMixer, DeviceWeights};
 use super::loader::DeviceLoader;
 use super::plan::{DevicePlan, DeviceStep, MAX_PARTS, SplitLimits};
+use super::pool::{DevicePool, LayerPool};
 use super::reduce::{Reducer, Reduction};
 use super::source::WeightSource;
 use super::{Device, DeviceAddress, MatrixView, Memory, Slot, WeightShape};
 use crate::batch::PackedBatch;
+use crate::cache::PoolSize;
 use crate::compute::{AttentionKernel, Compute};
 use crate::error::Result;
 use crate::footprint::{StepBuffers, rope_table_bytes};
@@ -39,6 +41,7 @@ pub(crate) struct DeviceModel {
     attention_kernel: AttentionKernel,
     in_flight: StepsInFlight,
     split_limits: SplitLimits,
+    pool: Mutex<DevicePool>,
     /// Keeps the memory of the weights and buffers allocated. Other models may use its matrices too.
     _allocations: Vec<Arc<Memory>>,
     /// Must be dropped last, because the other fields use its memory.
@@ -55,7 +58,8 @@ struct ResidualStream {
 // === impl DeviceModel ===
 
 impl DeviceModel {
-    /// Loads this rank's shard of a checkpoint and allocates the buffers for the steps of `compute`.
+    /// Loads this rank's shard of a checkpoint and allocates the buffers for the steps of `compute`. The pool of the
+    /// prefix cache must fit too, and is empty until it is resized.
     ///
     /// # Errors
     /// If the kernels do not support the model, a tensor is missing or invalid, or the device's memory is too small.
@@ -90,6 +94,7 @@ impl DeviceModel {
             },
         };
         Ok(Self {
+            pool: Mutex::new(DevicePool::empty(&shard)),
             shard,
             weights,
             buffers,
@@ -115,7 +120,12 @@ impl DeviceModel {
     /// Plans a step and enqueues it.
     fn submit_pass(self: &Arc<Self>, batch: &PackedBatch, pass: Pass) -> Result<Pending> {
         if batch.ends.is_empty() {
-            return Ok(Pending::ready(Partials::empty(pass.outputs(&self.shard.config))));
+            let no_results = Partials::empty(pass.outputs(&self.shard.config));
+            if batch.cache.is_empty() {
+                return Ok(Pending::ready(no_results));
+            }
+            // the step may write pages, and the last layer needs a row
+            return Ok(self.submit_pass(&PackedBatch { ends: vec![0], ..batch.clone() }, pass)?.map(|_| no_results));
         }
 
         let mut plan = DevicePlan::new(batch, self.split_limits);
@@ -124,18 +134,23 @@ impl DeviceModel {
             plan = plan.with_walks();
         }
 
-        let step = self.in_flight.start(plan, |plan, slot| self.enqueue_step(plan, slot))?;
+        let pool = self.pool();
+        let step = self.in_flight.start(plan, |plan, slot| self.enqueue_step(plan, &pool.layers, slot))?;
         let model = Arc::clone(self);
         Ok(Pending::later(move || model.in_flight.finish(&step)))
     }
 
+    fn pool(&self) -> MutexGuard<'_, DevicePool> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Enqueues all operations of a step, from the upload of its plan to the download of its results.
-    fn enqueue_step(&self, plan: &DevicePlan, slot: &mut dyn Slot) -> Result<()> {
+    fn enqueue_step(&self, plan: &DevicePlan, pool: &[LayerPool], slot: &mut dyn Slot) -> Result<()> {
         // communication of a failed step may still be running
         self.wait_for_parts(MAX_PARTS)?;
 
         slot.send(&plan.to_bytes())?;
-        let step = DeviceStep { plan, lists: plan.addresses(slot.plan()), results: slot.results() };
+        let step = DeviceStep { plan, lists: plan.addresses(slot.plan()), results: slot.results(), pool };
         self.embed(&step)?;
         self.fill_rope_tables(&step)?;
 
@@ -376,5 +391,19 @@ impl Forward for Arc<DeviceModel> {
 
     fn submit_load_check(&self, batch: &PackedBatch) -> Result<Pending> {
         self.submit_pass(batch, Pass::LoadCheck)
+    }
+
+    fn resize_pool(&self, size: PoolSize) -> Result<()> {
+        let mut pool = self.pool();
+        self.in_flight.finish_all();
+        if size == pool.size {
+            return Ok(());
+        }
+
+        // the new pool may need the memory of the old one
+        *pool = DevicePool::empty(&self.shard);
+        self.in_flight.prepare_for_pool(&*self.device, size)?;
+        *pool = DevicePool::allocate(&self.shard, &*self.device, size)?;
+        Ok(())
     }
 }

@@ -5,8 +5,9 @@ use std::ops::Range;
 
 use super::DeviceAddress;
 use super::kernels::{AdapterTiles, LORA_ROWS, QueryTiles, SHORT_TILE_ROWS};
+use super::pool::LayerPool;
 use super::walks::Walks;
-use crate::batch::{PackedBatch, Segment};
+use crate::batch::{CacheAccess, CacheWrite, PackedBatch, Segment};
 use crate::footprint::{CHECKSUM_BYTES, MATMUL_ROWS, RECORD_WORDS};
 use crate::pass::Pass;
 use crate::plan::{self, AdapterRows, QueryTile, RowBlock};
@@ -40,6 +41,9 @@ const WORD_BYTES: usize = size_of::<u32>();
 /// Size of a tile or a segment in a plan.
 const RECORD_BYTES: usize = RECORD_WORDS * WORD_BYTES;
 
+/// The parent of a root, as in kernels/cache.h.
+const NO_PARENT: u32 = u32::MAX;
+
 /// The plan of a step for a device.
 #[derive(Debug)]
 pub(crate) struct DevicePlan {
@@ -66,9 +70,8 @@ pub(crate) struct DevicePlan {
     pub(crate) pooled_adapter_tiles: usize,
     /// Number of walks of a gated delta rule.
     pub(crate) walks: usize,
-    /// The tree along which checksums are folded.
-    pub(crate) segments: Vec<Segment>,
-    pub(crate) ends: Vec<usize>,
+    /// The tree along which checksums are folded, and the pages and states that the step reads and writes.
+    pub(crate) batch: PackedBatch,
 }
 
 /// A value for each list of a plan: its offset, or its address.
@@ -83,6 +86,10 @@ pub(crate) struct PlanLists<T> {
     pub(crate) pooled_positions: T,
     pub(crate) adapter_tiles: T,
     pub(crate) pooled_adapter_tiles: T,
+    /// The pages of all cached prefixes, one prefix after another.
+    pub(crate) pages: T,
+    pub(crate) page_writes: T,
+    pub(crate) state_writes: T,
     /// This list and the next ones are those of [`Walks`], which not every plan has.
     pub(crate) previous: T,
     pub(crate) visits: T,
@@ -98,6 +105,8 @@ pub(crate) struct DeviceStep<'a> {
     pub(crate) lists: PlanAddresses,
     /// The buffer for the step's results.
     pub(crate) results: DeviceAddress,
+    /// Each layer's part of the pool.
+    pub(crate) pool: &'a [LayerPool],
 }
 
 /// The rows of a step, split into parts and tiles.
@@ -163,17 +172,21 @@ impl DevicePlan {
         let pooled_adapter_tiles = adapter_tiles(&pooled.adapters, 0);
 
         let mut words = Vec::new();
-        let segment_records = segments.iter().enumerate().flat_map(|(index, segment)| encode_segment(index, segment));
+        let cache = &batch.cache;
+        let encode_write = |write| encode_write(write, &segments);
         let starts = PlanLists {
             tiles: append(&mut words, split.tiles.iter().flat_map(encode_tile)),
             pooled_tiles: append(&mut words, pooled_tiles.iter().flat_map(encode_tile)),
-            segments: append(&mut words, segment_records),
+            segments: append(&mut words, encode_segments(&segments, cache).into_flattened()),
             tokens: append(&mut words, batch.tokens.iter().copied()),
             positions: append(&mut words, split.positions),
             pooled_rows: append(&mut words, pooled.sources),
             pooled_positions: append(&mut words, pooled.positions),
             adapter_tiles: append(&mut words, split.adapter_tiles.iter().flat_map(encode_adapter_tile)),
             pooled_adapter_tiles: append(&mut words, pooled_adapter_tiles.iter().flat_map(encode_adapter_tile)),
+            pages: append(&mut words, cache.prefixes.iter().flat_map(|prefix| prefix.pages.iter().copied())),
+            page_writes: append(&mut words, cache.page_writes.iter().flat_map(encode_write)),
+            state_writes: append(&mut words, cache.state_writes.iter().flat_map(encode_write)),
             ..PlanLists::default()
         };
 
@@ -190,14 +203,14 @@ impl DevicePlan {
             pooled_adapters: pooled.adapters,
             pooled_adapter_tiles: pooled_adapter_tiles.len(),
             walks: 0,
-            segments: batch.segments.clone(),
-            ends: batch.ends.clone(),
+            batch: batch.clone(),
         }
     }
 
     /// Adds the walks of gated delta rules.
     pub(crate) fn with_walks(mut self) -> Self {
-        let Walks { previous, visits, starts } = Walks::new(&plan::join_between_forks(&self.segments));
+        let segments = plan::join_between_forks(&self.batch.segments);
+        let Walks { previous, visits, starts } = Walks::new(&segments, &self.batch.cache);
         self.walks = starts.len() - 1;
         self.starts.previous = append(&mut self.words, previous);
         self.starts.visits = append(&mut self.words, visits.into_iter().flatten());
@@ -228,6 +241,9 @@ impl DevicePlan {
             pooled_positions: address(starts.pooled_positions),
             adapter_tiles: address(starts.adapter_tiles),
             pooled_adapter_tiles: address(starts.pooled_adapter_tiles),
+            pages: address(starts.pages),
+            page_writes: address(starts.page_writes),
+            state_writes: address(starts.state_writes),
             previous: address(starts.previous),
             visits: address(starts.visits),
             walks: address(starts.walks),
@@ -325,9 +341,32 @@ fn adapter_tiles(runs: &[AdapterRows], first_row: usize) -> Vec<AdapterRows> {
     tiles
 }
 
-/// Encodes a segment as in kernels/args.h. A root is its own parent.
-fn encode_segment(index: usize, segment: &Segment) -> [u32; RECORD_WORDS] {
-    [segment.rows.start, segment.position, segment.parent.unwrap_or(index), 0].map(|word| word as u32)
+/// Encodes segments as in kernels/args.h. A root after a cached prefix refers to its pages.
+fn encode_segments(segments: &[Segment], cache: &CacheAccess) -> Vec<[u32; RECORD_WORDS]> {
+    let mut first_pages = vec![0; segments.len()];
+    let mut listed_pages = 0;
+    for prefix in &cache.prefixes {
+        first_pages[segment_of(segments, prefix.first_row)] = listed_pages;
+        listed_pages += prefix.pages.len() as u32;
+    }
+
+    let encode = |(segment, first_page): (&Segment, u32)| {
+        let parent = segment.parent.map_or(NO_PARENT, |parent| parent as u32);
+        [segment.rows.start as u32, segment.position as u32, parent, first_page]
+    };
+    segments.iter().zip(first_pages).map(encode).collect()
+}
+
+/// Encodes the write of a page or a state as in kernels/args.h.
+fn encode_write(write: &CacheWrite, segments: &[Segment]) -> [u32; RECORD_WORDS] {
+    let index = segment_of(segments, write.last_row);
+    let position = segments[index].position + write.last_row - segments[index].rows.start;
+    [write.slot, position as u32, index as u32, 0]
+}
+
+/// Returns the index of the segment that has a row.
+fn segment_of(segments: &[Segment], row: usize) -> usize {
+    segments.partition_point(|segment| segment.rows.end <= row)
 }
 
 /// Encodes a tile as in kernels/args.h.

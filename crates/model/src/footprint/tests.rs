@@ -52,15 +52,29 @@ fn the_footprint_counts_all_memory_of_a_rank() {
     let plans = 2 * (8192 * (29 * 4 + 8 + 2 * 4608) + 9 * 4);
     let one_rank = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[]);
     let buffers = (3 * 72 + 128 + 64 + 1152 + 576 + 2 * 4) * MIB;
-    assert_eq!(one_rank, Footprint { weights: 51_930 * MIB, adapters: 0, buffers, plans, nccl: 0, reserve: 256 * MIB });
+    assert_eq!(
+        one_rank,
+        Footprint { weights: 51_930 * MIB, adapters: 0, buffers, plans, pool: 0, nccl: 0, reserve: 256 * MIB }
+    );
     assert_eq!(one_rank.total(), (51_930 + 2144 + 256) * MIB + plans);
 
     let two_ranks = Footprint::new(&gemma_27b(), 2, Dtype::Bf16, 8192, &[]);
     let buffers = (3 * 72 + 64 + 32 + 576 + 288 + 2 * 4) * MIB + (8192 + 2) * 4608 * 2;
     assert_eq!(
         two_ranks,
-        Footprint { weights: 27_090 * MIB, adapters: 0, buffers, plans, nccl: 1024 * MIB, reserve: 256 * MIB }
+        Footprint { weights: 27_090 * MIB, adapters: 0, buffers, plans, pool: 0, nccl: 1024 * MIB, reserve: 256 * MIB }
     );
+}
+
+/// A page has 64 keys and values of 16 heads of 128 numbers in 46 layers.
+#[test]
+fn a_pool_is_counted_with_its_lists_in_the_plans() {
+    let bytes = PageBytes::new(&gemma_27b(), 1, Dtype::Bf16);
+    let without = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[]);
+    let with = without.with_pool(bytes, PoolSize { pages: 1000, states: 0 }, 8192);
+
+    assert_eq!(with.total() - without.total(), (1000 * 23 + 2) * MIB);
+    assert_eq!(without.with_pool(bytes, PoolSize::NONE, 8192), without);
 }
 
 /// An H100 with 80 GB has 79.1 GiB. A version with an adapter needs everything but the weights of its base.

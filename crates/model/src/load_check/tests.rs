@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::*;
+use crate::cache::PoolContents;
 
 fn golden(name: &str) -> (Config, WeightFiles) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden").join(name);
@@ -38,6 +39,23 @@ fn the_conversations_are_in_the_middle_of_the_full_step() {
         let rows = &step.segments[*end].rows;
         assert!(3904 <= rows.start && rows.end <= 4288, "{rows:?}");
     }
+}
+
+#[test]
+fn the_cached_conversation_adapts_to_the_pool_and_the_step() {
+    let (config, files) = golden("qwen3_5");
+    let cached_tokens = |step_tokens, pages, states| {
+        let pool = PoolSize { pages, states };
+        let check = LoadCheck::new(&config, &files, step_tokens).unwrap().cache_check(pool)?;
+
+        let mut contents = PoolContents::new(pool, true);
+        contents.apply(&check.writing, step_tokens).unwrap();
+        contents.apply(&check.reading, step_tokens).unwrap();
+        Some(check.reading.segments[0].position)
+    };
+
+    assert_eq!([cached_tokens(200, 9, 3), cached_tokens(200, 1, 1), cached_tokens(128, 9, 3)], [128, 64, 64].map(Some));
+    assert_eq!([cached_tokens(200, 0, 0), cached_tokens(200, 9, 0), cached_tokens(64, 9, 3)], [None; 3]);
 }
 
 #[test]

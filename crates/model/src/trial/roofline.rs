@@ -37,7 +37,7 @@ pub(super) fn launch_cost(launch: &Launch<'_>, element_bytes: usize) -> Operatio
         "rope" => 2 * word(3) * word(4),
         "gated" => 3 * word(2),
         "gate_heads" => 3 * word(5) * word(6),
-        "delta_inputs" => 2 * (2 * word(10) * word(11) + word(12) * word(13)),
+        "delta_inputs" => 2 * (2 * word(11) * word(12) + word(13) * word(14)),
         "gather" => 2 * word(3),
         _ => 0,
     };

@@ -1,10 +1,13 @@
-//! Compares the attention kernels with float64: over a prefix tree, and over the longest supported conversation.
+//! Compares the attention kernels with float64: over a prefix tree, and over the longest supported conversation. With
+//! pages of the prefix cache, they must have the same bits as without.
 
+use protocol::PAGE_TOKENS;
+
+use super::cache::{self, RESUMED_ROWS, SLOTS, UploadedPlan};
 use super::{KernelComparison, Sample, TestDevice, batch_of_segments, sample_tree};
 use crate::batch::PackedBatch;
 use crate::device::DeviceAddress;
-use crate::device::kernels::{Attention, SHORT_TILE_ROWS};
-use crate::device::plan::{DevicePlan, SplitLimits};
+use crate::device::kernels::{Attention, CacheRows, SHORT_TILE_ROWS};
 use crate::error::Result;
 
 /// Length of the longest supported conversation.
@@ -47,10 +50,8 @@ impl TestDevice<'_> {
         let output_len = inputs.batch.tokens.len() * inputs.query_width();
 
         let compute_in_tiles = |tile_rows: usize| {
-            let plan = DevicePlan::new(&inputs.batch, SplitLimits { parts: 1, tile_rows });
+            let UploadedPlan { plan, lists, .. } = &self.upload_plan(&inputs.batch, tile_rows)?;
             debug_assert_eq!(plan.tile_rows, tile_rows, "the tree has too many short segments for long tiles");
-            let plan_memory = self.upload(&plan.to_bytes())?;
-            let lists = plan.addresses(plan_memory.address());
             let out = self.allocate(output_len)?;
 
             let arguments = Attention { value_bias, ..inputs.arguments(out.address(), lists.tiles, lists.segments) };
@@ -81,14 +82,12 @@ impl TestDevice<'_> {
         let out = self.allocate(rows * query_width)?;
 
         let tile_rows = self.kernels().max_tile_rows(head_dim);
-        let plan = DevicePlan::new(&inputs.batch, SplitLimits { parts: 1, tile_rows });
-        let plan_memory = self.upload(&plan.to_bytes())?;
+        let step = self.upload_plan(&inputs.batch, tile_rows)?;
         let tile_starts = [rows / 2 + tile_rows, rows - tile_rows];
         let tiles = tile_starts.map(|row| [row as u32, tile_rows as u32, row as u32, 0]);
         let tiles = self.upload_words(tiles.as_flattened())?;
 
-        let arguments =
-            inputs.arguments(out.address(), tiles.address(), plan.addresses(plan_memory.address()).segments);
+        let arguments = inputs.arguments(out.address(), tiles.address(), step.lists.segments);
         self.kernels().attention(&arguments, tile_starts.len(), tile_rows, inputs.heads)?;
         let output = self.download(&out, rows * query_width)?;
 
@@ -103,6 +102,52 @@ impl TestDevice<'_> {
         }
         let name = format!("of {head_dim} over {rows} rows, window {window}, cap 50");
         Ok(vec![KernelComparison::new(name, computed, reference)])
+    }
+
+    /// Writes pages in one step, and checks that rows after them have the same bits in another step.
+    pub(super) fn check_cached_pages(&self, case: AttentionCase) -> Result<Vec<KernelComparison>> {
+        let inputs = self.attention_inputs(case, cache::writing_step(), 4, 21)?;
+        let query_width = inputs.query_width();
+        let key_width = inputs.key_width();
+        let writing = self.upload_plan(&inputs.batch, SHORT_TILE_ROWS)?;
+        let reading = self.upload_plan(&cache::reading_step(), SHORT_TILE_ROWS)?;
+
+        let write_pages = |matrix: &Sample| {
+            let pool = self.allocate(SLOTS * PAGE_TOKENS * key_width)?;
+            let arguments = CacheRows {
+                x: matrix.address(),
+                stride: key_width,
+                out: pool.address(),
+                rows: PAGE_TOKENS,
+                width: key_width,
+                writes: writing.lists.page_writes,
+                segments: writing.lists.segments,
+            };
+            self.kernels().cache_rows(&arguments, inputs.batch.cache.page_writes.len()).map(|()| pool)
+        };
+        let cached_keys = write_pages(&inputs.keys)?;
+        let cached_values = write_pages(&inputs.values)?;
+
+        let compute = |UploadedPlan { plan, lists, .. }: &UploadedPlan, first_row: usize| {
+            let skipped_bytes = |width: usize| first_row * width * self.device.dtype().size();
+            let out = self.allocate(plan.rows * query_width)?;
+            let arguments = Attention {
+                queries: inputs.queries.address() + skipped_bytes(query_width),
+                keys: inputs.keys.address() + skipped_bytes(key_width),
+                values: inputs.values.address() + skipped_bytes(key_width),
+                pages: lists.pages,
+                cached_keys: cached_keys.address(),
+                cached_values: cached_values.address(),
+                ..inputs.arguments(out.address(), lists.tiles, lists.segments)
+            };
+            self.kernels().attention(&arguments, plan.parts[0].tiles.len(), plan.tile_rows, inputs.heads)?;
+            self.download(&out, plan.rows * query_width)
+        };
+        let whole = compute(&writing, 0)?;
+        let resumed = compute(&reading, RESUMED_ROWS.start)?;
+
+        let name = format!("of {}, window {}, the same after cached pages", case.head_dim, case.window);
+        Ok(vec![KernelComparison::condition(&name, resumed == whole[RESUMED_ROWS.start * query_width..])])
     }
 
     /// Generates queries, keys and values from three consecutive seeds.
@@ -136,7 +181,7 @@ impl AttentionInputs {
         (self.case.head_dim as f64).powf(-0.5)
     }
 
-    /// Returns the arguments of the kernel, without a bias of the values.
+    /// Returns the arguments of the kernel, without a bias of the values and without pages.
     fn arguments(&self, out: DeviceAddress, tiles: DeviceAddress, segments: DeviceAddress) -> Attention {
         Attention {
             queries: self.queries.address(),
@@ -154,6 +199,10 @@ impl AttentionInputs {
             scale: self.scale(),
             soft_cap: self.case.soft_cap,
             window: self.case.window,
+            pages: DeviceAddress::NONE,
+            cached_keys: DeviceAddress::NONE,
+            cached_values: DeviceAddress::NONE,
+            cached_stride: self.key_width(),
         }
     }
 

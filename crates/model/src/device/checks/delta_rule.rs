@@ -1,15 +1,17 @@
 //! Compares the kernels for gated delta rules with float64, over a prefix tree: the inputs of the rule, its outputs
-//! from the same inputs, and the gate of the outputs.
+//! from the same inputs, and the gate of the outputs. After a state of the prefix cache, they must have the same bits as
+//! without.
 
 use architecture::{DeltaRuleSizes, Dtype};
 
+use super::cache::{self, RESUMED_ROWS, SLOTS, UploadedPlan};
 use super::{KernelComparison, Sample, TestDevice, rms_norm, sample_tree};
 use crate::batch::PackedBatch;
 use crate::device::Memory;
-use crate::device::kernels::{DeltaInputs, DeltaWalk, GateHeads};
-use crate::device::plan::{DevicePlan, SplitLimits};
+use crate::device::kernels::{CacheRows, DeltaInputs, DeltaWalk, GateHeads, SHORT_TILE_ROWS};
+use crate::device::pool::LayerPool;
 use crate::error::Result;
-use crate::footprint::{MAX_WALKS, state_slots};
+use crate::footprint::state_slots;
 
 const TAPS: usize = 4;
 
@@ -23,6 +25,13 @@ struct DeltaRuleInputs {
     filters: Sample,
     decay_bias: Sample,
     decay_rate: Vec<f32>,
+}
+
+/// The results of the kernels for a step.
+struct DeltaRuleResults {
+    convolved: Vec<f64>,
+    rates: Vec<f64>,
+    outputs: Memory,
 }
 
 // === impl DeltaRuleInputs ===
@@ -119,92 +128,134 @@ impl DeltaRuleInputs {
 
 impl TestDevice<'_> {
     pub(super) fn check_delta_rule(&self, key_dim: usize, value_dim: usize) -> Result<Vec<KernelComparison>> {
+        let inputs = self.delta_rule_inputs(key_dim, value_dim, sample_tree())?;
+        let results = self.compute_delta_rule(&inputs, &inputs.batch, 0, LayerPool::default())?;
+
+        let name = format!("of {key_dim} and {value_dim}");
+        let mut comparisons = self.compare_delta_rule(&inputs, &name, &results)?;
+        comparisons.extend(self.check_gate_heads(&inputs, &results.outputs, format!("{name}, gated"))?);
+        Ok(comparisons)
+    }
+
+    /// Writes states in one step, and checks that rows after one of them have the same bits in another step.
+    pub(super) fn check_cached_states(&self, key_dim: usize, value_dim: usize) -> Result<Vec<KernelComparison>> {
+        let inputs = self.delta_rule_inputs(key_dim, value_dim, cache::writing_step())?;
+        let width = inputs.sizes.value_width();
+        let histories = self.allocate(SLOTS * (TAPS - 1) * inputs.columns())?;
+        let states = self.upload_f32(&vec![0.0; SLOTS * width * key_dim])?;
+        let pool = LayerPool { rows: histories.address(), states: states.address() };
+
+        let whole = self.compute_delta_rule(&inputs, &inputs.batch, 0, pool)?;
+        let resumed = self.compute_delta_rule(&inputs, &cache::reading_step(), RESUMED_ROWS.start, pool)?;
+
+        let expected = self.download(&whole.outputs, RESUMED_ROWS.end * width)?.split_off(RESUMED_ROWS.start * width);
+        let is_same = self.download(&resumed.outputs, expected.len())? == expected;
+        let name = format!("of {key_dim} and {value_dim}, the same after a cached state");
+        Ok(vec![KernelComparison::condition(&name, is_same)])
+    }
+
+    fn delta_rule_inputs(&self, key_dim: usize, value_dim: usize, batch: PackedBatch) -> Result<DeltaRuleInputs> {
         let sizes = DeltaRuleSizes { key_heads: 2, value_heads: 4, key_dim, value_dim, kernel: TAPS };
-        let batch = sample_tree();
         let heads = sizes.value_heads;
-        let rows = batch.tokens.len();
         let columns = 2 * sizes.key_width() + sizes.value_width();
         let stride = columns + sizes.value_width() + 2 * heads;
 
-        let inputs = DeltaRuleInputs {
+        Ok(DeltaRuleInputs {
             sizes,
-            x: self.random(40, rows * stride, 2.0)?,
+            x: self.random(40, batch.tokens.len() * stride, 2.0)?,
             stride,
             filters: self.random_f32(41, columns * TAPS)?,
             decay_bias: self.random_f32(42, heads)?,
             decay_rate: (1..=heads).map(|head| -0.05 * head as f32).collect(),
             batch,
-        };
+        })
+    }
 
-        let out = self.allocate(rows * columns)?;
-        let rates = self.upload_f32(&vec![0.0; rows * heads * 2])?;
-        let outputs = self.allocate(rows * sizes.value_width())?;
-        let plan = DevicePlan::new(&inputs.batch, SplitLimits { parts: 1, tile_rows: 64 }).with_walks();
-        let plan_memory = self.upload(&plan.to_bytes())?;
-        let lists = plan.addresses(plan_memory.address());
+    /// Computes a step whose rows are those of `inputs` from `first_row` on.
+    fn compute_delta_rule(
+        &self,
+        inputs: &DeltaRuleInputs,
+        batch: &PackedBatch,
+        first_row: usize,
+        pool: LayerPool,
+    ) -> Result<DeltaRuleResults> {
+        let DeltaRuleSizes { key_heads, value_heads, key_dim, value_dim, .. } = inputs.sizes;
+        let rows = batch.tokens.len();
+        let UploadedPlan { plan, lists, .. } = &self.upload_plan(batch, SHORT_TILE_ROWS)?;
+        let convolved = self.allocate(rows * inputs.columns())?;
+        let rates = self.upload_f32(&vec![0.0; rows * value_heads * 2])?;
+        let outputs = self.allocate(rows * inputs.sizes.value_width())?;
         let decay_rate = self.upload_f32(&inputs.decay_rate)?;
+        let slots = state_slots(rows);
+        let states = self.upload_f32(&vec![0.0; plan.walks * slots * inputs.sizes.value_width() * key_dim])?;
 
         let delta_inputs = DeltaInputs {
-            x: inputs.x.address(),
-            stride,
+            x: inputs.x.address() + first_row * inputs.stride * self.device.dtype().size(),
+            stride: inputs.stride,
             previous: lists.previous,
+            history: pool.rows,
             filters: inputs.filters.address(),
             taps: TAPS,
             decay_bias: inputs.decay_bias.address(),
             decay_rate: decay_rate.address(),
-            out: out.address(),
+            out: convolved.address(),
             rates: rates.address(),
             first: 0,
-            key_heads: sizes.key_heads,
+            key_heads,
             key_dim,
-            value_heads: heads,
+            value_heads,
             value_dim,
         };
-        self.kernels().delta_inputs(&delta_inputs, rows)?;
-
-        let slots = state_slots(rows);
-        let states = self.upload_f32(&vec![0.0; MAX_WALKS * slots * sizes.value_width() * key_dim])?;
+        let histories = CacheRows {
+            x: delta_inputs.x,
+            stride: inputs.stride,
+            out: pool.rows,
+            rows: TAPS - 1,
+            width: inputs.columns(),
+            writes: lists.state_writes,
+            segments: lists.segments,
+        };
         let walk = DeltaWalk {
-            inputs: out.address(),
+            inputs: convolved.address(),
             rates: rates.address(),
             out: outputs.address(),
             visits: lists.visits,
             walks: lists.walks,
             states: states.address(),
             slots,
-            key_heads: sizes.key_heads,
+            cached_states: pool.states,
+            key_heads,
             key_dim,
-            value_heads: heads,
+            value_heads,
             value_dim,
         };
+        self.kernels().delta_inputs(&delta_inputs, rows)?;
+        self.kernels().cache_rows(&histories, batch.cache.state_writes.len())?;
         self.kernels().delta_rule(&walk, plan.walks)?;
 
-        let name = format!("of {key_dim} and {value_dim}");
-        let mut comparisons = self.compare_delta_rule(&inputs, &name, &walk)?;
-        comparisons.extend(self.check_gate_heads(&inputs, &outputs, format!("{name}, gated"))?);
-        Ok(comparisons)
+        // the download waits for the kernels, whose other buffers are freed on return
+        let convolved = self.download(&convolved, rows * inputs.columns())?;
+        let rates = self.download_as(Dtype::F32, rates.address(), rows * value_heads * 2)?;
+        Ok(DeltaRuleResults { convolved, rates, outputs })
     }
 
-    /// Compares the inputs, the rates and the outputs of a walk that has been launched.
+    /// Compares the inputs, the rates and the outputs of all rows with float64.
     fn compare_delta_rule(
         &self,
         inputs: &DeltaRuleInputs,
         name: &str,
-        walk: &DeltaWalk,
+        DeltaRuleResults { convolved, rates, outputs }: &DeltaRuleResults,
     ) -> Result<Vec<KernelComparison>> {
         let rows = inputs.batch.tokens.len();
-        let dtype = self.device.dtype();
-        let convolved = self.download_as(dtype, walk.inputs, rows * inputs.columns())?;
-        let rates = self.download_as(Dtype::F32, walk.rates, rows * walk.value_heads * 2)?;
-        let outputs = self.download_as(dtype, walk.out, rows * inputs.sizes.value_width())?;
+        let outputs = self.download(outputs, rows * inputs.sizes.value_width())?;
 
         let expected_inputs = (0..rows).flat_map(|row| inputs.convolved(row)).collect();
         let expected_rates = (0..rows).flat_map(|row| inputs.rates(row)).collect();
         // from the inputs that the kernel has computed, so that their errors do not count twice
-        let expected_outputs = inputs.outputs(&convolved, &rates);
+        let expected_outputs = inputs.outputs(convolved, rates);
         Ok(vec![
-            KernelComparison::new(format!("{name}, inputs"), convolved, expected_inputs),
-            KernelComparison::new(format!("{name}, rates"), rates, expected_rates),
+            KernelComparison::new(format!("{name}, inputs"), convolved.clone(), expected_inputs),
+            KernelComparison::new(format!("{name}, rates"), rates.clone(), expected_rates),
             KernelComparison::new(format!("{name}, outputs"), outputs, expected_outputs),
         ])
     }

@@ -1,16 +1,17 @@
 //! Attention on a device (kernels/attention.h). It reads queries, keys and values where the input projection wrote
-//! them.
+//! them, and those of cached prefixes in the pool.
 
 use std::ops::Range;
 
+use protocol::PAGE_TOKENS;
+
 use super::DeviceModel;
 use crate::compute::AttentionKernel;
-use crate::device::kernels::{Attention, GateHeads, QueryTiles, Rope};
+use crate::device::kernels::{Attention, CacheRows, GateHeads, QueryTiles, Rope};
 use crate::device::layers::{AttentionParameters, DeviceLayer, HeadParameters};
 use crate::device::plan::{DeviceStep, Part};
 use crate::device::{DeviceAddress, MatrixView};
 use crate::error::Result;
-use crate::pass::Pass;
 
 /// Rows of the table of a rotary embedding.
 struct RopeRows {
@@ -25,6 +26,8 @@ struct RopeRows {
 struct Projections {
     queries: MatrixView,
     keys: MatrixView,
+    /// The keys of the pool.
+    cached_keys: MatrixView,
 }
 
 impl DeviceModel {
@@ -43,7 +46,13 @@ impl DeviceModel {
         let rope_rows = RopeRows { tables: self.buffers.rope_tables, rope: attention.rope, rows: rows.clone() };
         self.apply_rope(&attention.queries, queries, &rope_rows)?;
         self.apply_rope(&attention.keys, keys, &rope_rows)?;
-        self.launch_attention(attention, Projections { queries, keys }, step.query_tiles(part), step.plan.pass)?;
+        let projections = Projections { queries, keys, cached_keys: self.cached_keys(layer, step) };
+        self.launch_attention(attention, projections, step.query_tiles(part), step)?;
+
+        // a page may have rows of several parts
+        if rows.end == step.plan.rows {
+            self.write_pages(layer, keys, step)?;
+        }
 
         if attention.is_gated {
             self.gate_context(self.gates_after(keys), rows)?;
@@ -70,6 +79,7 @@ impl DeviceModel {
         }
         let all_rows = RopeRows { tables: buffers.rope_tables, rope: attention.rope, rows: 0..plan.rows };
         self.apply_rope(&attention.keys, keys, &all_rows)?;
+        self.write_pages(layer, keys, step)?;
 
         // the buffers of the MLP and of partial results are free during attention
         let pooled_input = self.hidden_view(buffers.partial);
@@ -80,7 +90,8 @@ impl DeviceModel {
         let pooled = RopeRows { tables: buffers.pooled_rope_tables, rope: attention.rope, rows: 0..plan.pooled_rows };
         self.apply_rope(&attention.queries, queries, &pooled)?;
 
-        self.launch_attention(attention, Projections { queries, keys }, step.pooled_query_tiles(), plan.pass)?;
+        let projections = Projections { queries, keys, cached_keys: self.cached_keys(layer, step) };
+        self.launch_attention(attention, projections, step.pooled_query_tiles(), step)?;
 
         if attention.is_gated {
             // the queries are not needed any more
@@ -116,11 +127,12 @@ impl DeviceModel {
     fn launch_attention(
         &self,
         attention: &AttentionParameters,
-        Projections { queries, keys }: Projections,
+        Projections { queries, keys, cached_keys }: Projections,
         tiles: QueryTiles,
-        pass: Pass,
+        step: &DeviceStep<'_>,
     ) -> Result<()> {
         let shard = &self.shard;
+        let pass = step.plan.pass;
         let arguments = Attention {
             queries: queries.address,
             query_stride: queries.stride,
@@ -137,11 +149,35 @@ impl DeviceModel {
             scale: attention.scale,
             soft_cap: pass.soft_cap(shard.config.soft_cap.unwrap_or(0.0)),
             window: pass.window(attention.window),
+            pages: step.lists.pages,
+            cached_keys: cached_keys.address,
+            cached_values: cached_keys.skip_columns(shard.key_width).address,
+            cached_stride: cached_keys.stride,
         };
         match self.attention_kernel {
             AttentionKernel::Fast => self.kernels().attention(&arguments, tiles.count, tiles.max_rows, shard.heads),
             AttentionKernel::Plain => self.kernels().attention_plain(&arguments, tiles.count, shard.heads),
         }
+    }
+
+    /// Returns a layer's keys in the pool. The values are the columns after them.
+    fn cached_keys(&self, layer: &DeviceLayer, step: &DeviceStep<'_>) -> MatrixView {
+        self.view(step.pool[layer.index].rows, 2 * self.shard.key_width)
+    }
+
+    /// Copies the keys and values of the pages that the step writes to the pool.
+    fn write_pages(&self, layer: &DeviceLayer, keys: MatrixView, step: &DeviceStep<'_>) -> Result<()> {
+        let cached_keys = self.cached_keys(layer, step);
+        let arguments = CacheRows {
+            x: keys.address,
+            stride: keys.stride,
+            out: cached_keys.address,
+            rows: PAGE_TOKENS,
+            width: cached_keys.stride,
+            writes: step.lists.page_writes,
+            segments: step.lists.segments,
+        };
+        self.kernels().cache_rows(&arguments, step.plan.batch.cache.page_writes.len())
     }
 
     /// Returns the gates of the output, which are the columns after the keys and values.

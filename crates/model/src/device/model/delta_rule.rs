@@ -3,7 +3,7 @@
 use architecture::DeltaRuleSizes;
 
 use super::DeviceModel;
-use crate::device::kernels::{DeltaInputs, DeltaWalk, GateHeads};
+use crate::device::kernels::{CacheRows, DeltaInputs, DeltaWalk, GateHeads};
 use crate::device::layers::{DeltaRuleParameters, DeviceLayer};
 use crate::device::plan::DeviceStep;
 use crate::error::Result;
@@ -22,6 +22,7 @@ impl DeviceModel {
         let Some(sizes) = self.shard.delta_rule else { return Ok(()) };
         let DeltaRuleSizes { key_heads, value_heads, key_dim, value_dim, kernel: taps } = sizes;
         let buffers = &self.buffers;
+        let pool = step.pool[layer.index];
         let projected = self.view(buffers.projected, layer.queries_keys_values.output);
 
         for (index, part) in step.plan.parts.iter().enumerate() {
@@ -31,6 +32,7 @@ impl DeviceModel {
                 x: projected.address,
                 stride: projected.stride,
                 previous: step.lists.previous,
+                history: pool.rows,
                 filters: rule.filters,
                 taps,
                 decay_bias: rule.decay_bias,
@@ -45,6 +47,7 @@ impl DeviceModel {
             };
             self.kernels().delta_inputs(&inputs, part.rows.len())?;
         }
+        self.write_histories(layer, sizes, step)?;
 
         let walk = DeltaWalk {
             inputs: buffers.delta_inputs,
@@ -54,6 +57,7 @@ impl DeviceModel {
             walks: step.lists.walks,
             states: buffers.delta_states,
             slots: state_slots(self.step_tokens),
+            cached_states: pool.states,
             key_heads,
             key_dim,
             value_heads,
@@ -75,6 +79,20 @@ impl DeviceModel {
             silu: true,
         };
         self.kernels().gate_heads(&gate, step.plan.rows)
+    }
+
+    /// Copies the last inputs of the convolution before each state that the step writes to the pool.
+    fn write_histories(&self, layer: &DeviceLayer, sizes: DeltaRuleSizes, step: &DeviceStep<'_>) -> Result<()> {
+        let arguments = CacheRows {
+            x: self.buffers.projected,
+            stride: layer.queries_keys_values.output,
+            out: step.pool[layer.index].rows,
+            rows: sizes.kernel - 1,
+            width: 2 * sizes.key_width() + sizes.value_width(),
+            writes: step.lists.state_writes,
+            segments: step.lists.segments,
+        };
+        self.kernels().cache_rows(&arguments, step.plan.batch.cache.state_writes.len())
     }
 
     /// Computes the gated delta rule of the last layer, and keeps the pooled rows.

@@ -29,7 +29,7 @@ fn scoring_every_prefix_plans_the_same_tiles_as_scoring_once() {
     );
     // the same tiles, and a single merged segment after the tiles of the pooled rows
     assert_eq!(every.words[..4 * RECORD_WORDS], once.words[..4 * RECORD_WORDS]);
-    assert_eq!(every.words[every.starts.segments..every.starts.tokens], [0; RECORD_WORDS]);
+    assert_eq!(every.words[every.starts.segments..every.starts.tokens], [0, 0, NO_PARENT, 0]);
     let pooled = every.words[every.starts.pooled_tiles..every.starts.segments].as_chunks::<RECORD_WORDS>().0;
     assert_eq!(pooled, [[0, 64, 69, 0], [64, 64, 133, 0], [128, 3, 197, 0]]);
 }

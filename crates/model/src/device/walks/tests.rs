@@ -28,7 +28,7 @@ fn every_row_is_computed_once_with_the_state_of_the_tokens_before_it() {
     for count in (1..60).chain([400]) {
         let segments = random_tree(&mut rng, count);
         let rows = segments.last().unwrap().rows.end;
-        let walks = Walks::new(&segments);
+        let walks = Walks::new(&segments, &CacheAccess::default());
         assert!(walks.starts.len() <= MAX_WALKS + 1);
 
         let mut computed = 0;

@@ -79,6 +79,7 @@ pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> Worke
         tool_template_digest: String::new(),
         adapter_rules: BTreeMap::new(),
         step_tokens: STEP_TOKENS,
+        prefix_cache: engine::memory::prefix_cache(shard::pool::PrefixCacheSize::Auto),
         linger: Duration::ZERO,
         probe_tokens: shard::DEFAULT_PROBE_TOKENS,
         known_answers: Vec::new(),
@@ -199,6 +200,7 @@ pub(crate) fn piece(number: u64, tails: &[&[u32]]) -> ToReplica {
         urgent: false,
         is_for_served: true,
         adapter: String::new(),
+        tenant: None,
     })
 }
 
@@ -341,6 +343,7 @@ pub(crate) fn worker_hello(record: &RankRecord, epoch: u64, incarnation: Incarna
         fingerprint: record.fingerprint.clone(),
         incarnation: incarnation.number().to_be_bytes().to_vec(),
         nccl: None,
+        pool: None,
     }
 }
 

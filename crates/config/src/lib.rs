@@ -157,19 +157,22 @@ impl JsonSchema for DurationText {
 const UNITS: [(u64, &str); 4] = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
 
 impl BytesText {
+    /// Parses a size.
+    ///
+    /// # Errors
+    /// A message if the text is not a size with a unit, or too large for the type.
+    pub fn parse<N: TryFrom<u64>>(text: &str) -> Result<N, String> {
+        let size = text.parse::<ByteSize>().ok().filter(|_| text.ends_with('B'));
+        let size = size.ok_or_else(|| format!("{text:?} is not a size such as \"4MiB\" or \"512KiB\""))?;
+        N::try_from(size.as_u64()).map_err(|_| format!("{text} is too large"))
+    }
+
     /// Deserializes a size.
     ///
     /// # Errors
     /// If the value is not a text, not a size with a unit, or too large for the type.
     pub fn deserialize<'de, N: TryFrom<u64>, D: Deserializer<'de>>(deserializer: D) -> Result<N, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        let invalid = || de::Error::custom(format!("{text:?} is not a size such as \"4MiB\" or \"512KiB\""));
-        if !text.ends_with('B') {
-            return Err(invalid());
-        }
-
-        let size = text.parse::<ByteSize>().map_err(|_| invalid())?;
-        N::try_from(size.as_u64()).map_err(|_| de::Error::custom(format!("{text} is too large")))
+        Self::parse(&String::deserialize(deserializer)?).map_err(de::Error::custom)
     }
 
     /// Serializes a size without rounding.

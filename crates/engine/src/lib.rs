@@ -11,6 +11,7 @@
 
 mod encoding;
 mod error;
+mod gauge;
 mod identity;
 mod in_process;
 mod known_answers;
@@ -33,7 +34,7 @@ pub use self::in_process::InProcessCluster;
 pub use self::open::{OpenModel, Purpose, open};
 pub use self::permitted::PermittedSources;
 pub use self::replica::{ReplicaSpec, check_devices, open_for_replicas};
-pub use self::served::{ServedSpec, resolve_max_length};
+pub use self::served::{ServedSpec, resolve_lengths};
 pub use self::spec::{AdapterSpec, ModelSpec, ReadoutSpec};
 pub use self::text::text_files;
 pub use self::variant::Variant;

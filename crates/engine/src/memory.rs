@@ -1,31 +1,36 @@
-//! The memory that weights can use: that of this machine, or of this container, and of GPUs.
+//! Checks that weights and prefix caches fit into the memory of this machine, or of this container, and of GPUs.
 
-use std::collections::BTreeMap;
-use std::fs::read_to_string;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, LazyLock};
 
-use model::{AdapterRanks, Compute, Config, Device, Footprint};
-use shard::{RanksOptions, WorkerOptions};
+use model::{Compute, Config, Device, Footprint};
+use shard::WorkerOptions;
+use shard::plan::CacheSettings;
+use shard::pool::{
+    MemoryDemand, MemoryGauge as _, MemoryPlace, PoolLedger, PoolRoom, PrefixCacheOptions, PrefixCacheSize,
+};
 
 use crate::error::{Error, Result};
+use crate::gauge::SystemGauge;
 
-/// The limits of a container.
-const CGROUP_FOLDER: &str = "/sys/fs/cgroup";
+/// The ledger of all prefix caches in this process.
+static LEDGER: LazyLock<Arc<PoolLedger>> = LazyLock::new(|| Arc::new(PoolLedger::new(SystemGauge)));
 
-/// The memory that the ranks of one model need of the machine or of one GPU.
-struct MemoryNeed {
-    /// The name of this memory, for messages.
-    place: String,
-    /// The free memory there, if it is known.
-    free_bytes: Option<u64>,
-    needed_bytes: u64,
+/// The memory that the workers of a process need in one place, in bytes.
+#[derive(Default)]
+struct PlaceNeed {
+    models: usize,
+    prefix_caches: usize,
 }
 
-/// The memory of the machine or of one GPU, and the models that share it.
-struct SharedMemory<'a> {
-    free_bytes: Option<u64>,
-    /// The name of each model, with the bytes that it needs.
-    models: Vec<(&'a str, u64)>,
+/// Returns the options of a prefix cache that shares the memory of this process with all others.
+pub fn prefix_cache(size: PrefixCacheSize) -> PrefixCacheOptions {
+    PrefixCacheOptions { size, shares_pages: false, expects_neighbor: false, ledger: Arc::clone(&LEDGER) }
+}
+
+/// Returns the free memory of the machine or of a GPU in bytes; None if the system does not tell.
+pub fn free_bytes(place: MemoryPlace) -> Option<usize> {
+    SystemGauge.measure(place).map(|free| free.bytes)
 }
 
 /// Checks that several models fit into memory together, before their weights are read. A single model is checked while
@@ -39,19 +44,18 @@ pub fn check_models_fit<'a>(models: impl IntoIterator<Item = &'a WorkerOptions>)
         return Ok(());
     }
 
-    let mut places = BTreeMap::new();
+    let mut places: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for worker in models {
-        for MemoryNeed { place, free_bytes, needed_bytes } in memory_needs(&worker.ranks)? {
-            let memory = places.entry(place).or_insert(SharedMemory { free_bytes, models: Vec::new() });
-            memory.models.push((&worker.model, needed_bytes));
+        for MemoryDemand { place, load_bytes, .. } in MemoryDemand::of_ranks(&worker.ranks)? {
+            places.entry(place).or_default().push((worker.model.as_str(), load_bytes));
         }
     }
-    places.iter().try_for_each(|(place, memory)| check_fit(place, memory.free_bytes, &memory.models))
+    places.iter().try_for_each(|(&place, models)| check_fit(place, free_bytes(place), models))
 }
 
 /// Checks that the models fit into the free memory of a place.
-fn check_fit(place: &str, free_bytes: Option<u64>, models: &[(&str, u64)]) -> Result<()> {
-    let needed_bytes: u64 = models.iter().map(|(_, bytes)| bytes).sum();
+fn check_fit(place: MemoryPlace, free_bytes: Option<usize>, models: &[(&str, usize)]) -> Result<()> {
+    let needed_bytes: usize = models.iter().map(|(_, bytes)| bytes).sum();
     let Some(free_bytes) = free_bytes.filter(|free| needed_bytes > *free) else { return Ok(()) };
 
     let needs: Vec<_> = models.iter().map(|(model, bytes)| format!("{model} {:.1}", gigabytes(*bytes))).collect();
@@ -63,44 +67,99 @@ fn check_fit(place: &str, free_bytes: Option<u64>, models: &[(&str, u64)]) -> Re
     )))
 }
 
-/// Returns one need for all ranks on CPUs, or one for each GPU.
-fn memory_needs(ranks: &RanksOptions) -> Result<Vec<MemoryNeed>> {
-    if ranks.computes.iter().all(|compute| compute.device == Device::Cpu) {
-        let place = "memory".to_owned();
-        return Ok(vec![MemoryNeed { place, free_bytes: free_memory(), needed_bytes: bytes_to_load(ranks)? }]);
+/// Checks that the prefix caches whose size is set fit beside the weights, for all workers of a process.
+///
+/// # Errors
+/// If there is too little memory, or if a size holds nothing. The message has the numbers.
+pub fn check_prefix_caches_fit<'a>(workers: impl IntoIterator<Item = &'a WorkerOptions>) -> Result<()> {
+    let mut places: BTreeMap<_, PlaceNeed> = BTreeMap::new();
+    let mut models_on_cpus = BTreeSet::new();
+
+    for worker in workers {
+        let PrefixCacheSize::Bytes(bytes @ 1..) = worker.prefix_cache.size else { continue };
+        let min_bytes = worker.ranks.pool_sizer().min_bytes();
+        if bytes < min_bytes {
+            return Err(Error::Settings(format!(
+                "a prefix cache of {bytes} bytes holds nothing of {}, which needs {min_bytes} bytes or more: raise \
+                 --prefix-cache, or turn it off with 0",
+                worker.model
+            )));
+        }
+
+        for MemoryDemand { place, ranks, load_bytes, .. } in MemoryDemand::of_ranks(&worker.ranks)? {
+            let need = places.entry(place).or_default();
+            need.prefix_caches = need.prefix_caches.saturating_add(bytes.saturating_mul(ranks));
+            // replicas on CPUs share their matrices
+            if place != MemoryPlace::Machine || models_on_cpus.insert(&worker.model) {
+                need.models += load_bytes;
+            }
+        }
     }
+    places.iter().try_for_each(|(&place, need)| need.check(place, free_bytes(place)))
+}
 
-    let adapters = ranks.weights.unmerged().map(AdapterRanks::read).collect::<Result<Vec<_>, _>>()?;
-    let gpu_need = |compute: &Compute| {
-        let footprint = Footprint::new(&ranks.config, ranks.world_size, compute.dtype, compute.step_tokens, &adapters);
-        Ok(MemoryNeed {
-            place: format!("the memory of {}", compute.device),
-            free_bytes: compute.free_memory()?.map(|free| free as u64),
-            needed_bytes: footprint.total() as u64,
-        })
+/// Returns the number of tokens of the longest conversation that a worker is expected to hold, beside all `workers` of its
+/// process. An automatic prefix cache is estimated from the memory that is free now, with a margin.
+///
+/// # Errors
+/// If the files of the weights cannot be read.
+pub fn expected_max_tokens(worker: &WorkerOptions, workers: &[&WorkerOptions]) -> Result<usize> {
+    let demands = workers.iter().map(|worker| MemoryDemand::of_ranks(&worker.ranks));
+    let demands = demands.collect::<Result<Vec<_>, _>>()?.concat();
+    let PrefixCacheOptions { size, expects_neighbor, .. } = worker.prefix_cache;
+
+    let automatic_bytes = |place: MemoryPlace| {
+        let Some(free) = SystemGauge.measure(place) else { return 0 };
+        let here = || demands.iter().filter(|demand| demand.place == place);
+        let room = PoolRoom {
+            bytes: free.bytes.saturating_sub(here().map(|demand| demand.load_bytes + demand.headroom_bytes).sum()),
+            ranks: here().map(|demand| demand.ranks).sum(),
+            is_gpu: place != MemoryPlace::Machine,
+            has_neighbor: expects_neighbor || free.is_in_use,
+        };
+        room.automatic_bytes() / 4 * 3
     };
-    ranks.computes.iter().map(gpu_need).collect()
+    let max_bytes = match size {
+        PrefixCacheSize::Auto => demands.iter().map(|demand| automatic_bytes(demand.place)).min().unwrap_or_default(),
+        PrefixCacheSize::Bytes(bytes) => bytes,
+    };
+
+    let pool = worker.ranks.pool_sizer().limited(size, max_bytes);
+    Ok(CacheSettings::new(&worker.ranks.config, pool).max_tokens(worker.step_tokens))
 }
 
-fn bytes_to_load(ranks: &RanksOptions) -> Result<u64> {
-    Ok(model::bytes_to_load(&ranks.config, &ranks.weights, ranks.ranks.clone(), ranks.world_size)? as u64)
+impl PlaceNeed {
+    fn check(&self, place: MemoryPlace, free_bytes: Option<usize>) -> Result<()> {
+        let needed_bytes = self.models.saturating_add(self.prefix_caches);
+        let Some(free_bytes) = free_bytes.filter(|free| needed_bytes > *free) else { return Ok(()) };
+
+        Err(Error::Settings(format!(
+            "the prefix caches need {:.1} GB of {place} beside {:.1} GB for the models, but {:.1} GB are free: lower \
+             --prefix-cache, which is the size for each rank, or set it to auto",
+            gigabytes(self.prefix_caches),
+            gigabytes(self.models),
+            gigabytes(free_bytes)
+        )))
+    }
 }
 
-fn gigabytes(bytes: u64) -> f64 {
+fn gigabytes(bytes: usize) -> f64 {
     bytes as f64 / 1e9
 }
 
-/// Checks that there is memory for the weights of ranks on CPUs. GPUs check their own memory when they load.
+/// Checks that there is memory for the weights of ranks on CPUs, once the prefix caches have given theirs back. GPUs
+/// check their own memory when they load.
 ///
 /// # Errors
 /// If there is too little, with both numbers.
-pub(crate) fn check(ranks: &RanksOptions) -> Result<()> {
+pub(crate) fn check(worker: &WorkerOptions) -> Result<()> {
+    let WorkerOptions { ranks, prefix_cache, .. } = worker;
     if ranks.computes.iter().any(|compute| compute.device != Device::Cpu) {
         return Ok(());
     }
 
-    let needed = bytes_to_load(ranks)?;
-    match free_memory().filter(|free| needed > *free) {
+    let needed = model::bytes_to_load(&ranks.config, &ranks.weights, ranks.ranks.clone(), ranks.world_size)?;
+    match prefix_cache.ledger.free_without_pools(MemoryPlace::Machine).filter(|free| needed > *free) {
         Some(free) => Err(Error::Settings(format!(
             "the weights need {:.1} GB of memory, but {:.1} GB are free: unload another version first",
             gigabytes(needed),
@@ -124,32 +183,10 @@ pub(crate) fn check_gpu(config: &Config, compute: &Compute, world_size: usize) -
     Err(Error::Settings(format!(
         "the model needs {:.1} GB of the memory of {}, but {:.1} GB are free: use more ranks (--tensor-parallel) or \
          smaller steps (--max-batch-tokens), or stop other programs on the GPU",
-        gigabytes(needed as u64),
+        gigabytes(needed),
         compute.device,
-        gigabytes(free as u64)
+        gigabytes(free)
     )))
-}
-
-/// Returns the free memory in bytes; None where the system does not tell.
-fn free_memory() -> Option<u64> {
-    let machine = parse_field(&read_to_string("/proc/meminfo").ok()?, "MemAvailable:").map(|kib| kib * 1024);
-    let container = free_in_container(Path::new(CGROUP_FOLDER));
-    machine.into_iter().chain(container).min()
-}
-
-/// Returns the memory that a container may still use. Its page cache can be freed.
-fn free_in_container(folder: &Path) -> Option<u64> {
-    let read_number = |file: &str| read_to_string(folder.join(file)).ok()?.trim().parse::<u64>().ok();
-    let page_cache = parse_field(&read_to_string(folder.join("memory.stat")).ok()?, "inactive_file")?;
-    let limit = read_number("memory.max")?;
-    let used = read_number("memory.current")?.saturating_sub(page_cache);
-    Some(limit.saturating_sub(used))
-}
-
-/// Returns the number in the line that starts with `name`.
-fn parse_field(text: &str, name: &str) -> Option<u64> {
-    let value = text.lines().find_map(|line| line.strip_prefix(name))?;
-    value.split_whitespace().next()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -160,28 +197,13 @@ mod tests {
     fn several_models_must_fit_together() {
         let models = [("27b", 54_000_000_000), ("8b", 16_000_000_000)];
         assert!(
-            check_fit("memory", Some(70_000_000_000), &models).is_ok() && check_fit("memory", None, &models).is_ok()
+            check_fit(MemoryPlace::Machine, Some(70_000_000_000), &models).is_ok()
+                && check_fit(MemoryPlace::Machine, None, &models).is_ok()
         );
 
-        let refused = check_fit("the memory of cuda:0", Some(60_000_000_000), &models).unwrap_err().to_string();
+        let refused = check_fit(MemoryPlace::Gpu(0), Some(60_000_000_000), &models).unwrap_err().to_string();
         for part in ["need 70.0 GB of the memory of cuda:0", "60.0 GB are free", "27b 54.0, 8b 16.0"] {
             assert!(refused.contains(part), "{refused}");
         }
-    }
-
-    #[test]
-    fn container_memory_is_the_limit_minus_usage_without_inactive_page_cache() {
-        let folder = tempfile::tempdir().unwrap();
-        let write = |file: &str, text: &str| std::fs::write(folder.path().join(file), text).unwrap();
-        assert_eq!(free_in_container(folder.path()), None);
-
-        write("memory.max", "max\n");
-        write("memory.current", "700\n");
-        write("memory.stat", "anon 500\ninactive_file 200\nactive_file 0\n");
-        assert_eq!(free_in_container(folder.path()), None);
-
-        write("memory.max", "1000\n");
-        assert_eq!(free_in_container(folder.path()), Some(500));
-        assert!(free_memory().is_some_and(|free| free > 1 << 20));
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use checkpoint::{CheckpointSource, FileStamps, HUB_PREFIX, HubOptions};
 use model::Compute;
 use runtime::server::ConnectionLimits;
+use shard::pool::PrefixCacheOptions;
 use shard::{OpenedFiles, Patience, RanksOptions, WorkerOptions};
 
 use crate::error::Result;
@@ -39,6 +40,8 @@ pub struct ReplicaSpec {
     pub threads: usize,
     /// Maximum number of tokens in a step.
     pub step_tokens: usize,
+    /// The prefix cache.
+    pub prefix_cache: PrefixCacheOptions,
     /// A file with the scores that the weights of the settings must reproduce.
     pub known_answers: Option<PathBuf>,
     /// The address under which others reach the worker; None for the address it listens on.
@@ -129,6 +132,7 @@ impl OpenModel {
             tool_template_digest: self.tool_template_digest(),
             adapter_rules: self.adapter_rules(),
             step_tokens: replica.step_tokens,
+            prefix_cache: replica.prefix_cache.clone(),
             linger: Duration::ZERO,
             probe_tokens: if self.default_variant().is_unmerged() {
                 ADAPTER_PROBE_TOKENS

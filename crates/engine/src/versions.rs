@@ -219,7 +219,7 @@ impl VersionOpener {
 impl VersionFiles for VersionOpener {
     fn open(&self, source: &WeightsSource, content: Option<&WeightsContent>) -> Result<WorkerOptions, String> {
         let options = self.check(source, content)?;
-        memory::check(&options.ranks).map_err(|error| error.to_string())?;
+        memory::check(&options).map_err(|error| error.to_string())?;
         Ok(options)
     }
 

@@ -2,13 +2,18 @@
 
 use std::sync::Arc;
 
+use architecture::ModelShard;
+
 use crate::compute::{Compute, Device};
-use crate::cuda_machine::CudaMachine;
+use crate::cuda_machine::{CudaMachine, GpuMemory};
 #[cfg(feature = "cuda")]
 use crate::device::cuda::{Gpu, machine};
 #[cfg(not(feature = "cuda"))]
 use crate::error::Error;
 use crate::error::Result;
+use crate::weight_files::WeightFiles;
+#[cfg(feature = "cuda")]
+use crate::{device::shared, weights::Weights};
 
 /// Starts NVIDIA's driver, for checks without a model.
 ///
@@ -57,10 +62,30 @@ impl Compute {
     /// # Errors
     /// If this build or this machine lacks the GPU.
     pub fn free_memory(&self) -> Result<Option<usize>> {
+        Ok(self.gpu_memory()?.map(|memory| memory.free_bytes))
+    }
+
+    /// Returns the memory of a GPU; None for other devices.
+    ///
+    /// # Errors
+    /// If this build or this machine lacks the GPU.
+    pub fn gpu_memory(&self) -> Result<Option<GpuMemory>> {
         match self.device {
             #[cfg(feature = "cuda")]
-            Device::Cuda(ordinal) => Gpu::open(ordinal)?.free_memory().map(Some),
+            Device::Cuda(ordinal) => Gpu::open(ordinal)?.memory().map(Some),
             _ => self.check_available().map(|()| None),
         }
+    }
+
+    /// Returns the size of those matrices of a rank that other models have on its GPU already.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or a matrix is missing.
+    #[cfg_attr(not(feature = "cuda"), expect(unused_variables, reason = "this build has no matrices on GPUs"))]
+    pub fn loaded_bytes(&self, shard: &ModelShard, files: &WeightFiles) -> Result<usize> {
+        #[cfg(feature = "cuda")]
+        return shared::loaded_bytes(shard, (&Weights::open_model(shard, &files.base, files.merged())?).into(), self);
+        #[cfg(not(feature = "cuda"))]
+        Ok(0)
     }
 }

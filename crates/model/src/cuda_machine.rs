@@ -46,6 +46,15 @@ pub struct DriverDescription {
     pub kernels: String,
 }
 
+/// The memory of a GPU.
+#[derive(Debug, Clone, Copy)]
+pub struct GpuMemory {
+    /// Bytes that no program uses.
+    pub free_bytes: usize,
+    /// Bytes in all.
+    pub total_bytes: usize,
+}
+
 /// The properties of a GPU, and the results of its kernels.
 #[derive(Debug, Clone)]
 pub struct GpuReport {

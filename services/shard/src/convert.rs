@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use collective::Ticket;
-use model::{PackedBatch, Pass, Segment};
+use model::{CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Pass, PoolSize, Segment};
 use proto::shard::v1 as wire;
-use protocol::{Partials, RankStep, ReplicaAnswer, Reply, Stamp};
+use protocol::{PAGE_TOKENS, Partials, RankStep, ReplicaAnswer, Reply, Stamp};
 use wire::attach_response::Message as ToGateway;
 use wire::join_response::Message as ToWorker;
 
@@ -28,9 +28,10 @@ pub(crate) fn encode_results(answers: Vec<ReplicaAnswer>, duration: Duration) ->
     let mut steps = Arc::default();
     let mut computed = Vec::with_capacity(answers.len());
     for ReplicaAnswer { tag, conversation, reply } in answers {
-        if let Reply::Computed { ranks, partials, tokens, reads } = reply {
+        if let Reply::Computed { ranks, partials, tokens, reused_tokens, reads } = reply {
             steps = ranks;
-            computed.push(wire::Computed::new(tag, conversation as u32, tokens, partials, reads));
+            let result = wire::Computed::new(tag, conversation as u32, tokens, partials, reads);
+            computed.push(wire::Computed { reused_tokens, ..result });
         }
     }
     let ranks: Vec<wire::RankStep> = steps.iter().map(|step| (*step).into()).collect();
@@ -81,15 +82,54 @@ pub(crate) fn encode_step(step: &ComputeStep) -> wire::Step {
         ends: step.batch.ends.iter().map(|&end| end as u32).collect(),
         traceparent: step.trace.as_deref().unwrap_or_default().to_owned(),
         is_load_check: step.pass == Pass::LoadCheck,
+        cache: (!step.batch.cache.is_empty()).then(|| encode_access(&step.batch.cache)),
+    }
+}
+
+fn encode_access(access: &CacheAccess) -> wire::CacheAccess {
+    let encode_prefix = |prefix: &CachedPrefix| wire::CachedPrefix {
+        first_row: prefix.first_row as u32,
+        pages: prefix.pages.clone(),
+        state: prefix.state,
+        digest: prefix.digest,
+    };
+    let encode_write = |write: &CacheWrite| wire::CacheWrite { slot: write.slot, last_row: write.last_row as u32 };
+
+    wire::CacheAccess {
+        prefixes: access.prefixes.iter().map(encode_prefix).collect(),
+        page_writes: access.page_writes.iter().map(encode_write).collect(),
+        state_writes: access.state_writes.iter().map(encode_write).collect(),
+    }
+}
+
+/// Converts the use of the pool by a step of `rows` rows. Each rank checks the slots against its own pool.
+fn decode_access(access: wire::CacheAccess, rows: usize) -> Result<CacheAccess, String> {
+    let decode_prefix = |wire::CachedPrefix { first_row, pages, state, digest }| CachedPrefix {
+        first_row: first_row as usize,
+        pages,
+        state,
+        digest,
+    };
+    let decode_write = |wire::CacheWrite { slot, last_row }| CacheWrite { slot, last_row: last_row as usize };
+    let access = CacheAccess::new(
+        access.prefixes.into_iter().map(decode_prefix).collect(),
+        access.page_writes.into_iter().map(decode_write).collect(),
+        access.state_writes.into_iter().map(decode_write).collect(),
+    );
+
+    match access.page_writes.iter().chain(&access.state_writes).find(|write| write.last_row >= rows) {
+        Some(write) => Err(format!("the step keeps row {}, but has {rows} rows", write.last_row)),
+        None => Ok(access),
     }
 }
 
 /// Converts a step that was sent by the leader.
 ///
 /// # Errors
-/// If its segments are not a prefix tree over its tokens.
+/// If its segments are not a prefix tree over its tokens, or do not continue their cached prefixes.
 pub(crate) fn decode_step(step: wire::Step) -> Result<ComputeStep, String> {
     let stamp = decode_stamp(step.stamp)?;
+    let cache = decode_access(step.cache.unwrap_or_default(), step.tokens.len())?;
 
     let mut segments: Vec<Segment> = Vec::with_capacity(step.segments.len());
     let mut row = 0usize;
@@ -99,7 +139,7 @@ pub(crate) fn decode_step(step: wire::Step) -> Result<ComputeStep, String> {
         // parents count from 1 on the wire, and 0 stands for none
         let parent = (segment.parent as usize).checked_sub(1);
         let position = match parent.map(|parent| segments.get(parent)) {
-            None => 0,
+            None => cache.prefix_before(rows.start).map_or(0, |prefix| prefix.pages.len() * PAGE_TOKENS),
             Some(Some(parent)) => parent.position + parent.rows.len(),
             Some(None) => return Err(format!("segment {number} comes before its parent")),
         };
@@ -113,13 +153,24 @@ pub(crate) fn decode_step(step: wire::Step) -> Result<ComputeStep, String> {
     }
 
     let ends: Vec<usize> = step.ends.iter().map(|&end| end as usize).collect();
-    if ends.is_empty() || ends.iter().any(|&end| end >= segments.len()) {
+    // a part of a long conversation has no result, and only writes to the pool
+    if (ends.is_empty() && cache.page_writes.is_empty()) || ends.iter().any(|&end| end >= segments.len()) {
         return Err("a sequence does not end in a valid segment".to_owned());
     }
 
-    let batch = Arc::new(PackedBatch { tokens: step.tokens, segments, ends });
+    let batch = Arc::new(PackedBatch { tokens: step.tokens, segments, ends, cache });
     let pass = if step.is_load_check { Pass::LoadCheck } else { Pass::Model };
     Ok(ComputeStep { stamp, batch, pass, trace: (!step.traceparent.is_empty()).then(|| step.traceparent.into()) })
+}
+
+/// Converts the pool that a worker offers. It is absent if there is none.
+pub(crate) fn encode_pool(pool: PoolSize) -> Option<wire::PoolSize> {
+    let slots = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    (pool != PoolSize::NONE).then(|| wire::PoolSize { pages: slots(pool.pages), states: slots(pool.states) })
+}
+
+pub(crate) fn decode_pool(pool: Option<wire::PoolSize>) -> PoolSize {
+    pool.map_or(PoolSize::NONE, |pool| PoolSize { pages: pool.pages as usize, states: pool.states as usize })
 }
 
 pub(crate) fn decode_ticket(nccl: wire::Nccl) -> Ticket {

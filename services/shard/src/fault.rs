@@ -29,6 +29,12 @@ pub enum Fault {
         /// Number of sequences in the full step.
         sequences: usize,
     },
+    /// A conversation has other results after its cached prefix than without it.
+    #[error(
+        "the GPUs failed the check at load: a conversation has other bits with the prefix cache than without it; run \
+         `assay check --device cuda`, and try --prefix-cache 0 or another GPU"
+    )]
+    BitsDependOnCache,
     /// The ranks' results of the check at load cannot be added up.
     #[error("the GPUs failed the check at load: {0}; {GPU_ADVICE}")]
     NoResult(Disagreement),

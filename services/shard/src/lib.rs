@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `ranks` | threads that hold shares of the weights and compute steps |
 //! | `plan` | planning of steps, gateway credits and the stall watchdog, as pure functions |
+//! | `pool` | the memory of the prefix cache: its size, and its division within a process |
 //! | `leader` | the state machine of a replica's leader for one epoch, as pure functions |
 //! | `worker` | the owner of some ranks of a replica: claims, epochs, streams, drain |
 //! | `host` | the process: holds the versions of its models, each with a worker |
@@ -20,6 +21,7 @@ mod known_answers;
 pub mod leader;
 mod metrics;
 pub mod plan;
+pub mod pool;
 mod ranks;
 mod readiness;
 mod worker;

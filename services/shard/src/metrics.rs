@@ -15,6 +15,10 @@ pub const METRICS: &[Metric] = &[
     Metric::counter("assay_shard_steps_total", "Steps sent to the ranks"),
     Metric::counter("assay_shard_sequences_total", "Conversations in these steps"),
     Metric::counter("assay_shard_tokens_computed_total", "Tokens in these steps; shared prefixes count once"),
+    Metric::counter("assay_shard_tokens_reused_total", "Tokens of conversations that came from the prefix cache"),
+    Metric::gauge("assay_shard_cache_pages", "Pages of 64 tokens that the prefix cache has room for"),
+    Metric::gauge("assay_shard_cache_used_pages", "Pages of the prefix cache that hold tokens"),
+    Metric::counter("assay_shard_cache_evictions_total", "Pages of the prefix cache that were overwritten"),
     Metric::histogram(
         "assay_shard_step_seconds",
         "Duration of steps",
@@ -46,6 +50,14 @@ const STATE_LABELS: [(RankState, &str); 4] = [
     (RankState::Serving, "serving"),
     (RankState::Draining, "draining"),
 ];
+
+/// The use of the prefix cache since the start of an epoch.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct CacheUse {
+    pub(crate) reused_tokens: u64,
+    pub(crate) evicted_pages: u64,
+    pub(crate) used_pages: usize,
+}
 
 /// Exports the series of a replica until the result is dropped.
 pub(crate) fn export(replica: &str) -> Option<MetricGroup> {
@@ -85,6 +97,25 @@ pub(crate) fn record_step(replica: &str, sequences: usize, tokens: usize, budget
 pub(crate) fn record_step_duration(replica: &str, duration: Duration) {
     MetricGroup::record(replica, || {
         histogram!("assay_shard_step_seconds", "replica" => replica.to_owned()).record(duration.as_secs_f64());
+    });
+}
+
+/// Records an empty prefix cache of this size, at the start and at the end of an epoch.
+pub(crate) fn record_empty_cache(replica: &str, pages: usize) {
+    MetricGroup::record(replica, || {
+        gauge!("assay_shard_cache_pages", "replica" => replica.to_owned()).set(pages as f64);
+    });
+    record_cache_use(replica, CacheUse::default(), CacheUse::default());
+}
+
+/// Records a change in the use of the prefix cache.
+pub(crate) fn record_cache_use(replica: &str, before: CacheUse, after: CacheUse) {
+    let reused_tokens = after.reused_tokens - before.reused_tokens;
+    let evicted_pages = after.evicted_pages - before.evicted_pages;
+    MetricGroup::record(replica, || {
+        counter!("assay_shard_tokens_reused_total", "replica" => replica.to_owned()).increment(reused_tokens);
+        counter!("assay_shard_cache_evictions_total", "replica" => replica.to_owned()).increment(evicted_pages);
+        gauge!("assay_shard_cache_used_pages", "replica" => replica.to_owned()).set(after.used_pages as f64);
     });
 }
 

@@ -7,15 +7,16 @@
 //! The weights stay loaded when a collective ends: each rank keeps its [`Seat`], which joins the next collective.
 
 use std::ops::Range;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::Instant;
 
 use collective::{Collective, Seat};
-use model::{Compute, Config, Device, LoadCheck, Model, PackedBatch, Pass, Pending, WeightFiles};
+use model::{Compute, Config, Device, LoadCheck, Model, PackedBatch, Pass, Pending, PoolSize, WeightFiles};
 use protocol::Partials;
 use rayon::ThreadPoolBuilder;
+use tokio::sync::oneshot;
 
 use crate::Error;
 
@@ -56,6 +57,13 @@ struct LostDevice {
 /// A callback that receives a rank's number and its results for a step.
 pub type StepCallback = Arc<dyn Fn(usize, Result<Partials, model::Error>) + Send + Sync>;
 
+/// A message to the thread that has a rank's model.
+enum Command {
+    Compute(Job),
+    /// Replaces the pool of the prefix cache, and reports the result.
+    ResizePool(PoolSize, oneshot::Sender<Result<(), model::Error>>),
+}
+
 /// A step for one rank.
 struct Job {
     batch: Arc<PackedBatch>,
@@ -71,7 +79,7 @@ struct RankThread<M> {
 }
 
 /// The thread that submits a rank's steps, and the thread that waits for the results.
-type Submitter = RankThread<Job>;
+type Submitter = RankThread<Command>;
 type Waiter = RankThread<SubmittedStep>;
 
 /// Leaves the seat when its thread ends or panics, so that the other ranks do not wait for this one.
@@ -186,7 +194,21 @@ impl Ranks {
         for (number, rank) in self.numbers().zip(&self.ranks) {
             let jobs = rank.inbox.as_ref().ok_or(Error::RankStopped(number))?;
             let job = Job { batch: Arc::clone(batch), pass, callback: Arc::clone(callback) };
-            jobs.send(job).map_err(|_| Error::RankStopped(number))?;
+            jobs.send(Command::Compute(job)).map_err(|_| Error::RankStopped(number))?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the pool of each rank by an empty one of this size.
+    ///
+    /// # Errors
+    /// [`Error::Model`] if a rank cannot have it. The pools then differ.
+    pub async fn resize_pools(&self, size: PoolSize) -> Result<(), Error> {
+        for (number, rank) in self.numbers().zip(&self.ranks) {
+            let (sender, result) = oneshot::channel();
+            let commands = rank.inbox.as_ref().ok_or(Error::RankStopped(number))?;
+            commands.send(Command::ResizePool(size, sender)).map_err(|_| Error::RankStopped(number))?;
+            result.await.map_err(|_| Error::RankStopped(number))??;
         }
         Ok(())
     }
@@ -209,7 +231,7 @@ impl Submitter {
             .thread_name(move |thread| format!("rank-{rank}-{thread}"))
             .build()
             .map_err(|error| thread_error(error.to_string()))?;
-        let (jobs, inbox) = channel::<Job>();
+        let (commands, inbox) = channel::<Command>();
 
         let seat = Arc::new(Seat::new(rank, options.world_size));
         let waiter = Waiter::start(&seat, lost_device).map_err(|error| thread_error(error.to_string()))?;
@@ -223,12 +245,30 @@ impl Submitter {
             let load = || Model::load(&options.config, &options.weights, collective, &compute);
             let Some(model) = report_load(pool.install(load), load_sender) else { return };
             log_load_rate(&model, rank, &compute, started);
-            waiter.serve(inbox, |batch, pass| pool.install(|| model.submit_pass(batch, pass)));
+
+            let jobs = inbox.into_iter().filter_map(|command| command.into_job(&model));
+            waiter.serve(jobs, |batch, pass| pool.install(|| model.submit_pass(batch, pass)));
         };
         let thread = Builder::new().name(format!("rank-{rank}")).spawn(work);
 
         let thread = thread.map_err(|error| thread_error(error.to_string()))?;
-        Ok(Self { seat, inbox: Some(jobs), thread: Some(thread) })
+        Ok(Self { seat, inbox: Some(commands), thread: Some(thread) })
+    }
+}
+
+// === impl Command ===
+
+impl Command {
+    /// Returns a step, and carries out any other command.
+    fn into_job(self, model: &Model) -> Option<Job> {
+        match self {
+            Self::Compute(job) => Some(job),
+            Self::ResizePool(size, result) => {
+                // the receiver is gone if the worker has ended
+                let _ = result.send(model.resize_pool(size));
+                None
+            }
+        }
     }
 }
 
@@ -282,7 +322,11 @@ impl Waiter {
 
     /// Submits the jobs of the inbox and passes them to the waiting thread, until the inbox is closed or that thread
     /// has ended.
-    fn serve(self, inbox: Receiver<Job>, submit: impl Fn(&PackedBatch, Pass) -> Result<Pending, model::Error>) {
+    fn serve(
+        self,
+        inbox: impl IntoIterator<Item = Job>,
+        submit: impl Fn(&PackedBatch, Pass) -> Result<Pending, model::Error>,
+    ) {
         let Some(steps) = &self.inbox else { return };
         for Job { batch, pass, callback } in inbox {
             if steps.send((submit(&batch, pass), callback)).is_err() {

@@ -39,7 +39,7 @@ pub(super) fn get_or_load(
 }
 
 /// Returns the size of those matrices of a shard that other models have on the device already.
-pub(super) fn loaded_bytes(shard: &ModelShard, source: WeightSource<'_>, compute: &Compute) -> Result<usize> {
+pub(crate) fn loaded_bytes(shard: &ModelShard, source: WeightSource<'_>, compute: &Compute) -> Result<usize> {
     let mut bytes = 0;
     for matrix in DeviceMatrix::all(shard) {
         if key(&matrix, source, compute)?.is_some_and(|key| MATRICES.is_in_use(&key)) {

@@ -25,6 +25,37 @@ fn a_step_survives_the_wire() {
     assert_eq!(decode_step(encode_step(&original)), Ok(original));
 }
 
+/// Returns a step whose only sequence follows two cached pages, and ends a third.
+fn step_after_prefix() -> ComputeStep {
+    let write = CacheWrite { slot: 5, last_row: 63 };
+    let prefix = CachedPrefix { first_row: 0, pages: vec![7, 2], state: Some(0), digest: u64::MAX };
+    let batch = PackedBatch {
+        tokens: (0..70).collect(),
+        segments: vec![Segment { rows: 0..70, position: 128, parent: None, adapter: 0 }],
+        ends: vec![0],
+        cache: CacheAccess::new(vec![prefix], vec![write], vec![write]),
+    };
+    ComputeStep { batch: Arc::new(batch), pass: Pass::Model, ..example_step() }
+}
+
+#[test]
+fn the_use_of_the_pool_survives_the_wire_and_is_checked() {
+    assert_eq!(decode_step(encode_step(&step_after_prefix())), Ok(step_after_prefix()));
+    // an older worker sees the steps that it knows
+    assert_eq!(encode_step(&example_step()).cache, None);
+
+    let error_after = |damage: fn(&mut wire::CacheAccess)| {
+        let mut step = encode_step(&step_after_prefix());
+        damage(step.cache.as_mut().unwrap());
+        decode_step(step).unwrap_err()
+    };
+    assert!(error_after(|cache| cache.prefixes.clear()).contains("does not continue"));
+    assert!(error_after(|cache| cache.prefixes[0].first_row = 1).contains("does not continue"));
+    assert!(error_after(|cache| cache.prefixes[0].pages.push(1)).contains("does not continue"));
+    assert!(error_after(|cache| cache.page_writes[0].last_row = 70).contains("keeps row 70, but has 70"));
+    assert!(error_after(|cache| cache.state_writes[0].last_row = u32::MAX).contains("but has 70"));
+}
+
 #[test]
 fn malformed_steps_are_refused() {
     let error_after = |damage: fn(&mut wire::Step)| {
@@ -84,6 +115,7 @@ fn fuzz_the_inner_protocol() {
         wire::AttachRequest { message: Some(FromGateway::Piece(piece)) }.encode_to_vec(),
         wire::JoinRequest { message: Some(FromWorker::Partials(partials)) }.encode_to_vec(),
         to_worker(ToWorker::Step(encode_step(&example_step()))).encode_to_vec(),
+        to_worker(ToWorker::Step(encode_step(&step_after_prefix()))).encode_to_vec(),
     ];
     fuzz::run("the inner protocol", fuzz::Kind::Parser, &corpus, decode_any_message);
 }
@@ -96,7 +128,8 @@ fn results_of_many_outputs_go_in_several_messages() {
     let ranks: Arc<[_]> = [0, 1].map(|rank| RankStep { rank, stamp }).into();
     let answer = |conversation| {
         let partials = Partials::new(outputs, vec![0.5; 2 * outputs], vec![7; 2]).unwrap();
-        let reply = Reply::Computed { ranks: Arc::clone(&ranks), partials, tokens: 1, reads: Vec::new() };
+        let reply =
+            Reply::Computed { ranks: Arc::clone(&ranks), partials, tokens: 1, reused_tokens: 0, reads: Vec::new() };
         ReplicaAnswer { tag: Tag { piece: PieceId(1), attempt: 1 }, conversation, reply }
     };
 

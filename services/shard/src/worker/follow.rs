@@ -21,7 +21,7 @@ use super::port::max_message_bytes;
 use super::rendezvous::{self, Collectives};
 use super::roster::EpochInfo;
 use super::{Context, EpochOutcome, Reason};
-use crate::convert::{decode_step, decode_ticket, encode_partials};
+use crate::convert::{decode_step, decode_ticket, encode_partials, encode_pool};
 
 /// Maximum number of queued messages to the leader.
 const OUTBOX_CAPACITY: usize = 256;
@@ -29,6 +29,7 @@ const OUTBOX_CAPACITY: usize = 256;
 /// Takes part in one epoch. Only the leader knows whether all accepted work was done, so this never reports that work
 /// was given up.
 pub(super) async fn follow(context: &Context, local_ranks: &mut LocalRanks<'_>) -> EpochOutcome {
+    let leave = local_ranks.leave.clone();
     let mut roster = context.roster.clone();
     let opened = async {
         context.membership.claim().await;
@@ -37,19 +38,19 @@ pub(super) async fn follow(context: &Context, local_ranks: &mut LocalRanks<'_>) 
     };
     let EpochInfo { number: epoch, leader_address: address } = tokio::select! {
         Some(opened) = opened => opened,
-        () = context.stop.cancelled() => return EpochOutcome::Drained,
+        () = leave.cancelled() => return EpochOutcome::Drained,
     };
 
     let joined = tokio::select! {
         joined = JoinedEpoch::join(context, &mut *local_ranks, epoch, &address) => joined,
-        () = context.stop.cancelled() => return EpochOutcome::Drained,
+        () = leave.cancelled() => return EpochOutcome::Drained,
     };
 
     match joined {
         Ok(mut joined) => {
             context.set_state(wire::RankState::Serving, epoch);
             let reason = joined.serve(context, local_ranks).await;
-            if context.stop.is_cancelled() { EpochOutcome::Drained } else { EpochOutcome::Failed(reason.into()) }
+            if leave.is_cancelled() { EpochOutcome::Drained } else { EpochOutcome::Failed(reason.into()) }
         }
         Err(reason) => EpochOutcome::Failed(format!("epoch {epoch} of {address}: {reason}").into()),
     }
@@ -94,6 +95,7 @@ impl JoinedEpoch {
             incarnation: context.incarnation.number().to_be_bytes().to_vec(),
             nccl,
             can_check_at_load: true,
+            pool: encode_pool(local_ranks.pool.size),
         };
         send(&outbox, ToLeader::Hello(hello))?;
 
@@ -139,6 +141,7 @@ impl JoinedEpoch {
         let mut heartbeat = interval(timeouts.heartbeat);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_heard = Instant::now();
+        let leave = local_ranks.leave.clone();
         let mut is_leaving = false;
 
         loop {
@@ -158,7 +161,7 @@ impl JoinedEpoch {
                     }
                     _ => send(&self.outbox, ToLeader::Heartbeat(wire::Heartbeat {})),
                 },
-                () = context.stop.cancelled(), if !is_leaving => {
+                () = leave.cancelled(), if !is_leaving => {
                     is_leaving = true;
                     context.set_state(wire::RankState::Draining, self.epoch);
                     send(&self.outbox, ToLeader::Leaving(wire::Leaving {}))

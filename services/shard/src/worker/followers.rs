@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use collective::{TcpGroup, Ticket};
+use model::PoolSize;
 use proto::shard::v1 as wire;
 use protocol::{Partials, RankStep};
 use tokio::sync::mpsc;
@@ -42,6 +43,8 @@ struct JoinedWorker {
     /// The version of its NCCL library, if its ranks are on GPUs.
     nccl_version: Option<u32>,
     can_check_at_load: bool,
+    /// The pool of each of its ranks. Older workers have none.
+    pool: PoolSize,
     last_heard: Instant,
     /// True if its ranks have joined the collective.
     is_seated: bool,
@@ -95,6 +98,14 @@ impl Followers {
         self.workers.iter().all(|worker| worker.can_check_at_load)
     }
 
+    /// Returns the part of the leader's pool that all workers have too.
+    pub(super) fn smallest_pool(&self, own: PoolSize) -> PoolSize {
+        self.workers.iter().fold(own, |smallest, JoinedWorker { pool, .. }| PoolSize {
+            pages: smallest.pages.min(pool.pages),
+            states: smallest.states.min(pool.states),
+        })
+    }
+
     /// Sets the number of values for each sequence in the results of the next steps.
     pub(super) fn expect_outputs(&mut self, outputs: usize) {
         self.outputs = outputs;
@@ -126,6 +137,7 @@ impl Followers {
             version,
             nccl_version,
             can_check_at_load: hello.can_check_at_load,
+            pool: convert::decode_pool(hello.pool),
             last_heard: Instant::now(),
             is_seated: false,
         });

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use proto::shard::v1 as wire;
-use protocol::ReadoutKind;
+use protocol::{PrefixChanges, ReadoutKind};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -83,8 +83,13 @@ impl Gateways {
 
     /// Sends a heartbeat to all gateways, so that they notice a leader that is gone even during a long step.
     pub(super) fn send_heartbeats(&self) {
+        self.broadcast(&wire::Credits::default());
+    }
+
+    /// Sends a message that may be lost to all gateways.
+    fn broadcast(&self, credits: &wire::Credits) {
         for attached in self.attached.values() {
-            let credits = ToGateway::Credits(wire::Credits::default());
+            let credits = ToGateway::Credits(credits.clone());
             // a full outbox is handled when the next real message is sent
             let _ = attached.outbox.try_send(Ok(convert::to_gateway(credits)));
         }
@@ -96,8 +101,13 @@ impl Gateways {
         let (id, messages) = match action {
             LeaderAction::Credit(grant) => {
                 let tenant = grant.tenant.map(|tenant| tenant.to_string());
-                let credits = ToGateway::Credits(wire::Credits { tokens: grant.tokens as i64, tenant });
+                let credits = ToGateway::Credits(wire::Credits { tokens: grant.tokens as i64, tenant, prefixes: None });
                 (grant.gateway, vec![convert::to_gateway(credits)])
+            }
+            LeaderAction::Announce(PrefixChanges { dropped, held, tokens_per_second }) => {
+                let prefixes = Some(wire::PrefixChanges { dropped, held, tokens_per_second });
+                self.broadcast(&wire::Credits { prefixes, ..wire::Credits::default() });
+                return None;
             }
             LeaderAction::Answer(id, answers, duration) => (id, convert::encode_results(answers, duration)),
             LeaderAction::Reject(id, rejections) => (id, vec![convert::encode_rejections(rejections)]),

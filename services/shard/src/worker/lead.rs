@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use collective::TcpGroup;
 use discovery::Claim;
+use model::PoolSize;
 use proto::Message as _;
 use proto::shard::v1::{EpochRecord, RankState};
 use protocol::Stamp;
@@ -16,12 +17,13 @@ use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 use super::devices::DeviceSlot;
 use super::followers::{FollowerEvent, Followers};
 use super::gateways::Gateways;
-use super::lobby::{Arrival, OpenEpoch};
+use super::lobby::{Arrival, CacheOffer, OpenEpoch};
 use super::local_ranks::LocalRanks;
 use super::proof::{Probe, Proof, References};
 use super::{Context, EpochError, EpochOutcome, Reason};
 use crate::fault::Fault;
-use crate::leader::{Canary, ComputeStep, EpochEnd, Leader, LeaderAction, LeaderEvent, Settings};
+use crate::leader::{Canary, ComputeStep, EpochEnd, Leader, LeaderAction, LeaderEvent, LeaderStats, Settings};
+use crate::metrics::CacheUse;
 use crate::plan;
 use crate::{RanksOptions, metrics};
 
@@ -36,6 +38,7 @@ pub(super) async fn lead(
     local_ranks: &mut LocalRanks<'_>,
     references: &mut References,
 ) -> EpochOutcome {
+    let leave = local_ranks.leave.clone();
     let opened = async {
         let claim = context.membership.claim().await;
         let world_size = context.options.ranks.world_size;
@@ -49,12 +52,12 @@ pub(super) async fn lead(
             Ok(number) => number,
             Err(reason) => return EpochOutcome::Failed(reason.into()),
         },
-        () = context.stop.cancelled() => return EpochOutcome::Drained,
+        () = leave.cancelled() => return EpochOutcome::Drained,
     };
 
     let outcome = match Epoch::new(context, local_ranks, number).run(references).await {
         Ok(()) => EpochOutcome::Drained,
-        Err(EpochError::Broken(reason)) if context.stop.is_cancelled() => EpochOutcome::GaveUp(reason),
+        Err(EpochError::Broken(reason)) if leave.is_cancelled() => EpochOutcome::GaveUp(reason),
         Err(error) => EpochOutcome::Failed(error),
     };
 
@@ -93,6 +96,7 @@ struct ServingEpoch<'a, 'b> {
     event_sender: mpsc::Sender<LeaderEvent>,
     /// Deadline for finishing accepted work during a drain.
     drain_deadline: Option<Instant>,
+    recorded_cache_use: CacheUse,
 }
 
 // === impl Epoch ===
@@ -109,7 +113,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
     /// Forms the epoch, and serves gateways until it ends.
     async fn run(mut self, references: &mut References) -> Result<(), EpochError> {
         let timeouts = self.context.options.patience;
-        let stop = self.context.stop.clone();
+        let leave = self.local_ranks.leave.clone();
         let formed = async {
             timeout(timeouts.forming, self.wait_for_followers())
                 .await
@@ -117,18 +121,28 @@ impl<'a, 'b> Epoch<'a, 'b> {
             self.connect_ranks().await?;
 
             let stamp = self.first_stamp();
+            let pool = self.pool();
             let followers = &mut self.followers;
-            Proof { context: self.context, local_ranks: self.local_ranks, followers, stamp }.run(references).await
+            Proof { context: self.context, local_ranks: self.local_ranks, followers, stamp, pool }.run(references).await
         };
         let probe = tokio::select! {
             probe = formed => probe?,
-            () = stop.cancelled() => return Ok(()),
+            () = leave.cancelled() => return Ok(()),
         };
 
         tracing::info!(epoch = self.number, replica = self.context.options.replica, "the replica serves");
+        let pool = self.pool();
+        if pool != self.local_ranks.pool.size {
+            tracing::info!(tokens = pool.tokens(), "the prefix cache is limited by the worker with the smallest pool");
+        }
+
+        let replica = &self.context.options.replica;
+        metrics::record_empty_cache(replica, pool.pages);
+        self.open_epoch.accept_gateways(CacheOffer::new(&self.context.options, pool));
         self.context.set_state(RankState::Serving, self.number);
-        self.open_epoch.accept_gateways();
-        ServingEpoch::new(self, &probe, references.canary.clone()).run().await
+        let ended = ServingEpoch::new(self, &probe, references.canary.clone()).run().await;
+        metrics::record_empty_cache(replica, 0);
+        ended
     }
 
     /// Waits until all ranks of the replica have joined.
@@ -168,6 +182,11 @@ impl<'a, 'b> Epoch<'a, 'b> {
             .map_err(|_| "not all workers connected to each other in time".to_owned())?
     }
 
+    /// Returns the part of the pool that all ranks have. All workers must have joined.
+    fn pool(&self) -> PoolSize {
+        self.followers.smallest_pool(self.local_ranks.pool.size)
+    }
+
     fn first_stamp(&self) -> Stamp {
         Stamp { generation: self.context.options.generation, epoch: self.number, step: 0 }
     }
@@ -190,7 +209,11 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
     fn new(epoch: Epoch<'a, 'b>, probe: &Probe, canary: Option<Canary>) -> Self {
         let options = &epoch.context.options;
         let settings = Settings {
-            plan: plan::Settings { linger: options.linger, ..plan::Settings::new(options.step_tokens) },
+            plan: plan::Settings {
+                linger: options.linger,
+                cost: model::cost_model(&options.ranks.config),
+                ..plan::Settings::new(options.step_tokens)
+            },
             stamp: epoch.first_stamp(),
             ranks: options.ranks.world_size,
             vocab: options.ranks.config.vocab,
@@ -201,20 +224,30 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         let gateways = Gateways::new(epoch.started, epoch.context.lobby.readout_kind);
         let adapters = options.fingerprints.adapters.keys().cloned().collect();
         let leader = Leader::new(settings, Some((probe.tokens, probe.duration))).with_adapters(adapters);
+        let leader = leader.with_cache(options.cache_settings(epoch.pool()));
         let mut leader = leader.with_only_a_base(options.fingerprints.is_only_a_base);
         if let Some(canary) = canary {
             leader = leader.with_canary(canary, options.patience.canary, epoch.started.elapsed());
         }
 
         let devices = DeviceSlot::new(&epoch.context.devices);
-        Self { epoch, leader, devices, gateways, events, event_sender, drain_deadline: None }
+        Self {
+            epoch,
+            leader,
+            devices,
+            gateways,
+            events,
+            event_sender,
+            drain_deadline: None,
+            recorded_cache_use: CacheUse::default(),
+        }
     }
 
     async fn run(mut self) -> Result<(), EpochError> {
         let timeouts = self.epoch.context.options.patience;
         let mut heartbeat = interval(timeouts.heartbeat);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let stop = self.epoch.context.stop.clone();
+        let leave = self.epoch.local_ranks.leave.clone();
 
         loop {
             let mut actions = Vec::new();
@@ -233,13 +266,14 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
                 () = sleep_until(wakes_at.unwrap_or_else(Instant::now).into()), if wakes_at.is_some() => {}
                 () = self.devices.wait_for_turn() => {}
                 () = self.epoch.context.devices.faulty.cancelled() => return Err(Fault::Canary.into()),
-                () = stop.cancelled(), if self.drain_deadline.is_none() => self.drain(&mut actions),
+                () = leave.cancelled(), if self.drain_deadline.is_none() => self.drain(&mut actions),
             }
 
             self.devices.advance(&mut self.leader, self.epoch.started.elapsed(), &mut actions);
+            self.record_cache_use();
             if let Some(end) = self.carry_out(actions)? {
                 return match end {
-                    EpochEnd::Drained if stop.is_cancelled() => Ok(()),
+                    EpochEnd::Drained if leave.is_cancelled() => Ok(()),
                     EpochEnd::CanaryChanged => Err(Fault::Canary.into()),
                     end => Err(end.to_string().into()),
                 };
@@ -270,6 +304,15 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         }
         if stats.canaries > before.canaries {
             metrics::record_canary(replica);
+        }
+    }
+
+    fn record_cache_use(&mut self) {
+        let LeaderStats { reused_tokens, evicted_pages, used_pages, .. } = self.leader.stats();
+        let cache_use = CacheUse { reused_tokens, evicted_pages, used_pages };
+        if cache_use != self.recorded_cache_use {
+            metrics::record_cache_use(&self.epoch.context.options.replica, self.recorded_cache_use, cache_use);
+            self.recorded_cache_use = cache_use;
         }
     }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use discovery::Incarnation;
+use model::PoolSize;
 use proto::shard::v1 as wire;
 use protocol::{Fingerprints, ReadoutKind, Versions};
 use tokio::sync::{mpsc, watch};
@@ -43,9 +44,18 @@ pub(super) struct Lobby {
 /// The epoch that a lobby admits connections to.
 struct EpochEntry {
     epoch: u64,
-    /// True if gateways are accepted too.
-    accepts_gateways: bool,
+    /// None until gateways are accepted too.
+    offer: Option<CacheOffer>,
     arrivals: mpsc::Sender<Arrival>,
+}
+
+/// The part of the welcome that depends on the pool of an epoch.
+#[derive(Clone, Copy)]
+pub(super) struct CacheOffer {
+    max_tokens: u64,
+    keys_per_token: u64,
+    pool_tokens: u64,
+    shares_pages: bool,
 }
 
 /// Keeps an epoch open for connections until it is dropped.
@@ -110,7 +120,7 @@ impl Lobby {
 
     /// Opens an epoch for workers.
     pub(super) fn open(self: &Arc<Self>, epoch: u64, arrivals: mpsc::Sender<Arrival>) -> OpenEpoch {
-        *self.lock() = Some(EpochEntry { epoch, accepts_gateways: false, arrivals });
+        *self.lock() = Some(EpochEntry { epoch, offer: None, arrivals });
         OpenEpoch { lobby: Arc::clone(self), epoch }
     }
 
@@ -119,21 +129,26 @@ impl Lobby {
         self.lock().as_ref().is_some_and(|entry| entry.epoch == epoch)
     }
 
-    /// Passes a connection on to the epoch's leader if the epoch is open for it.
+    /// Passes a connection on to the epoch's leader if the epoch is open.
     async fn admit(&self, epoch: u64, arrival: Arrival) -> Result<(), Status> {
-        let is_worker = matches!(arrival, Arrival::Worker(_));
         let arrivals = match &*self.lock() {
-            Some(entry) if entry.epoch == epoch && (entry.accepts_gateways || is_worker) => entry.arrivals.clone(),
+            Some(entry) if entry.epoch == epoch => entry.arrivals.clone(),
             _ => return Err(not_open()),
         };
         arrivals.send(arrival).await.map_err(|_| Status::unavailable("the epoch has ended"))
+    }
+
+    /// Returns the offer of an epoch, if it is open for gateways.
+    fn offer(&self, epoch: u64) -> Result<CacheOffer, Status> {
+        self.lock().as_ref().filter(|entry| entry.epoch == epoch).and_then(|entry| entry.offer).ok_or_else(not_open)
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<EpochEntry>> {
         self.open_epoch.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn welcome(&self, version: u32, hello: &wire::GatewayHello) -> wire::AttachResponse {
+    fn welcome(&self, version: u32, hello: &wire::GatewayHello, offer: CacheOffer) -> wire::AttachResponse {
+        let CacheOffer { max_tokens, keys_per_token, pool_tokens, shares_pages } = offer;
         let adapters = self.fingerprints.adapters.keys().filter(|name| self.is_encoded_alike(name, hello));
         to_gateway(wire::attach_response::Message::Welcome(wire::ReplicaWelcome {
             protocol: version,
@@ -150,6 +165,10 @@ impl Lobby {
             output_names: self.output_names.clone(),
             readout_kinds: vec![wire::ReadoutKind::from(self.readout_kind).into()],
             earlier_fingerprints: self.fingerprints.earlier_fingerprints(&self.fingerprints.model),
+            max_tokens,
+            keys_per_token,
+            pool_tokens,
+            shares_pages,
         }))
     }
 
@@ -237,7 +256,7 @@ impl Lobby {
 
         let epoch = hello.epoch;
         let (outbox, outgoing) = mpsc::channel(OUTBOX_CAPACITY);
-        let _ = outbox.try_send(Ok(self.welcome(version, &hello)));
+        let _ = outbox.try_send(Ok(self.welcome(version, &hello, self.offer(epoch)?)));
         self.admit(epoch, Arrival::Gateway(AcceptedStream { hello, version, requests, outbox })).await?;
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
@@ -268,13 +287,26 @@ fn decode_incarnation(bytes: &[u8]) -> Result<Incarnation, Status> {
     number.map(Incarnation::new).map_err(|_| Status::invalid_argument("an incarnation must have 16 bytes"))
 }
 
+// === impl CacheOffer ===
+
+impl CacheOffer {
+    pub(super) fn new(options: &WorkerOptions, pool: PoolSize) -> Self {
+        Self {
+            max_tokens: options.max_tokens(pool) as u64,
+            keys_per_token: model::cost_model(&options.ranks.config).keys_per_token.map_or(0, u64::from),
+            pool_tokens: pool.tokens() as u64,
+            shares_pages: options.prefix_cache.shares_pages,
+        }
+    }
+}
+
 // === impl OpenEpoch ===
 
 impl OpenEpoch {
     /// Opens the epoch for gateways too.
-    pub(super) fn accept_gateways(&self) {
+    pub(super) fn accept_gateways(&self, offer: CacheOffer) {
         if let Some(entry) = self.lobby.lock().as_mut().filter(|entry| entry.epoch == self.epoch) {
-            entry.accepts_gateways = true;
+            entry.offer = Some(offer);
         }
     }
 }

@@ -6,9 +6,11 @@ use std::time::Duration;
 use protocol::{Partials, RankStep};
 use runtime::trace::{self, STAGE};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
 use super::Reason;
+use super::pool::WorkerPool;
 use crate::Error;
 use crate::leader::ComputeStep;
 use crate::ranks::{Ranks, StepCallback};
@@ -19,6 +21,9 @@ type LocalResult = (RankStep, Result<Partials, Reason>);
 /// The ranks of this process during one epoch.
 pub(super) struct LocalRanks<'a> {
     pub(super) ranks: &'a Ranks,
+    pub(super) pool: &'a WorkerPool,
+    /// Cancelled when the ranks are to leave the epoch after its accepted work: to stop, or to resize their pools.
+    pub(super) leave: CancellationToken,
     result_sender: mpsc::UnboundedSender<LocalResult>,
     pub(super) results: mpsc::UnboundedReceiver<LocalResult>,
     /// A counter of steps in progress: the callback of each step holds a clone.
@@ -31,9 +36,9 @@ const QUIESCE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 // === impl LocalRanks ===
 
 impl<'a> LocalRanks<'a> {
-    pub(super) fn new(ranks: &'a Ranks) -> Self {
+    pub(super) fn new(ranks: &'a Ranks, pool: &'a WorkerPool, leave: CancellationToken) -> Self {
         let (result_sender, results) = mpsc::unbounded_channel();
-        Self { ranks, result_sender, results, busy: Arc::new(()) }
+        Self { ranks, pool, leave, result_sender, results, busy: Arc::new(()) }
     }
 
     /// Sends a step to the ranks. The results arrive in `results`.
@@ -56,6 +61,8 @@ impl<'a> LocalRanks<'a> {
             // the receiver is gone if the epoch has ended
             let _ = sender.send((RankStep { rank, stamp }, partials));
         });
+
+        self.pool.account.record_writes(&step.batch.cache);
         self.ranks.compute(&step.batch, step.pass, &callback)
     }
 

@@ -13,6 +13,7 @@
 //! | `lead`, `follow` | run one epoch, as the leader or as another worker |
 //! | `proof` | the steps that the ranks must pass before an epoch serves |
 //! | `local_ranks` | passes steps to the ranks of this process |
+//! | `pool` | plans and resizes their memory for the prefix cache |
 //! | `devices` | lets replicas that share devices take turns |
 //! | `followers` | the leader's connections to the other workers |
 //! | `gateways` | the leader's connections to the gateways |
@@ -27,6 +28,7 @@ mod lobby;
 mod local_ranks;
 pub(crate) mod membership;
 mod options;
+mod pool;
 mod port;
 mod proof;
 mod rendezvous;
@@ -53,6 +55,7 @@ use self::lobby::Lobby;
 use self::local_ranks::LocalRanks;
 use self::membership::Membership;
 pub use self::options::{DEFAULT_PROBE_TOKENS, OpenedFiles, Patience, WorkerOptions};
+use self::pool::WorkerPool;
 pub(crate) use self::port::{Port, max_message_bytes};
 use self::proof::References;
 pub(crate) use self::rollbacks::Rollbacks;
@@ -102,9 +105,9 @@ type Reason = String;
 
 /// The outcome of an epoch for this worker.
 enum EpochOutcome {
-    /// The worker was told to stop, and all accepted work is done.
+    /// The worker has left, and all accepted work is done.
     Drained,
-    /// The worker was told to stop, and the epoch ended before all accepted work was done.
+    /// The worker wanted to leave, and the epoch ended before all accepted work was done.
     GaveUp(Reason),
     /// The epoch ended unexpectedly, or could not be formed.
     Failed(EpochError),
@@ -290,8 +293,10 @@ impl Context {
             return Err(self.fault_error(Fault::Canary, false));
         }
 
+        // declared before the ranks, so that their memory is free when its account is closed
+        let mut pool = self.open_pool().await?;
         let (ranks, references) = tokio::select! {
-            loaded = self.load() => loaded?,
+            loaded = self.load(&mut pool) => loaded?,
             () = self.stop.cancelled() => return Ok(Ended::Finished),
             error = self.membership.refused() => return Err(error.into()),
         };
@@ -300,7 +305,7 @@ impl Context {
         }
         self.set_state(RankState::Ready, NO_EPOCH);
 
-        let ended = self.run_epochs_with(&ranks, references).await;
+        let ended = self.run_epochs_with(&ranks, &mut pool, references).await;
         if ended.as_ref().is_err_and(Error::is_stuck) {
             // dropping them would wait for the stuck thread for ever
             std::mem::forget(ranks);
@@ -308,8 +313,17 @@ impl Context {
         ended
     }
 
-    /// Loads the ranks. Meanwhile the CPU computes its side of the check at load.
-    async fn load(&self) -> Result<(Ranks, References), Error> {
+    async fn open_pool(&self) -> Result<WorkerPool, Error> {
+        let options = self.options.clone();
+        let configured_replica = self.record.borrow().configured_replica.clone();
+        let opening = spawn_blocking(move || WorkerPool::open(&options, configured_replica));
+        opening.await.map_err(|_| Error::RankStopped(self.options.ranks.ranks.start))?
+    }
+
+    /// Loads the ranks and gives them their pools. Meanwhile the CPU computes its side of the check at load.
+    async fn load(&self, pool: &mut WorkerPool) -> Result<(Ranks, References), Error> {
+        pool.account.make_room().await;
+
         let options = self.options.ranks.clone();
         let loading = spawn_blocking(move || Ranks::load(&options));
         let options = self.options.ranks.clone();
@@ -320,13 +334,21 @@ impl Context {
         let ranks = loading.await.map_err(stopped)??;
         let load_check = checking.await.map_err(stopped)??;
         self.options.files.stamps.check_unchanged()?;
+
+        pool.account.finish_load().await;
+        pool.replan(&ranks, &self.options).await?;
         Ok((ranks, References { load_check, canary: None }))
     }
 
-    async fn run_epochs_with(&self, ranks: &Ranks, mut references: References) -> Result<Ended, Error> {
+    async fn run_epochs_with(
+        &self,
+        ranks: &Ranks,
+        pool: &mut WorkerPool,
+        mut references: References,
+    ) -> Result<Ended, Error> {
         let mut failures = Failures::default();
         while !self.stop.is_cancelled() {
-            let mut local_ranks = LocalRanks::new(ranks);
+            let mut local_ranks = LocalRanks::new(ranks, pool, self.stop.child_token());
             let outcome = tokio::select! {
                 outcome = self.run_epoch(&mut local_ranks, &mut references) => outcome,
                 error = self.membership.refused() => return Err(error.into()),
@@ -354,18 +376,34 @@ impl Context {
             let quiesced = local_ranks.quiesce(self.options.patience.quiesce).await;
             ranks.check().and(quiesced)?;
             match ended {
-                Some(ended) => return Ok(ended),
+                Some(ended) if self.stop.is_cancelled() => return Ok(ended),
+                Some(_) => pool.replan(ranks, &self.options).await?,
                 None => tokio::time::sleep(EPOCH_RETRY_DELAY).await,
             }
         }
         Ok(Ended::Finished)
     }
 
-    /// Runs one epoch.
+    /// Runs one epoch. The ranks leave it early if their pools are to be resized.
     async fn run_epoch(&self, local_ranks: &mut LocalRanks<'_>, references: &mut References) -> EpochOutcome {
-        match self.options.ranks.ranks.start {
-            0 => lead::lead(self, local_ranks, references).await,
-            _ => follow::follow(self, local_ranks).await,
+        let pool = local_ranks.pool;
+        let leave = local_ranks.leave.clone();
+        let leave_to_resize = async {
+            pool.account.outdated().await;
+            tracing::info!(replica = self.options.replica, "leaving the epoch to resize the prefix cache");
+            leave.cancel();
+            std::future::pending().await
+        };
+        let epoch = async {
+            match self.options.ranks.ranks.start {
+                0 => lead::lead(self, local_ranks, references).await,
+                _ => follow::follow(self, local_ranks).await,
+            }
+        };
+
+        tokio::select! {
+            outcome = epoch => outcome,
+            never = leave_to_resize => never,
         }
     }
 

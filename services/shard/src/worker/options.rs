@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use checkpoint::FileStamps;
+use model::PoolSize;
 use protocol::Fingerprints;
 use runtime::config::{DurationText, Unusable, ensure};
 use runtime::server::ConnectionLimits;
@@ -11,7 +12,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::known_answers::KnownAnswer;
-use crate::plan::StepTimeLimit;
+use crate::plan::{CacheSettings, StepTimeLimit};
+use crate::pool::PrefixCacheOptions;
 use crate::ranks::RanksOptions;
 
 /// Options of a worker.
@@ -41,6 +43,8 @@ pub struct WorkerOptions {
     pub adapter_rules: BTreeMap<String, String>,
     /// Maximum number of tokens in a step.
     pub step_tokens: usize,
+    /// The prefix cache.
+    pub prefix_cache: PrefixCacheOptions,
     /// Time that a partial step waits for more pieces after the last arrival.
     pub linger: Duration,
     /// Number of tokens of the canary. On CPUs, the first step of an epoch has no others.
@@ -103,6 +107,20 @@ pub struct Patience {
 
 /// Default number of tokens of the canary.
 pub const DEFAULT_PROBE_TOKENS: usize = 32;
+
+// === impl WorkerOptions ===
+
+impl WorkerOptions {
+    /// Returns the maximum number of tokens of a conversation in an epoch with this pool.
+    pub(super) fn max_tokens(&self, pool: PoolSize) -> usize {
+        self.cache_settings(pool).max_tokens(self.step_tokens)
+    }
+
+    /// Returns the leader's settings for an epoch with this pool.
+    pub(super) fn cache_settings(&self, pool: PoolSize) -> CacheSettings {
+        CacheSettings { shares_pages: self.prefix_cache.shares_pages, ..CacheSettings::new(&self.ranks.config, pool) }
+    }
+}
 
 // === impl Patience ===
 

@@ -1,5 +1,5 @@
 //! The steps with which the ranks of a new epoch prove themselves, before gateways rely on them:
-//! 1. On GPUs, the check at load compares their first layers with the CPU's.
+//! 1. On GPUs, the check at load compares their first layers with the CPU's, and tests the prefix cache.
 //! 2. The probe passes through the whole model. It measures the speed, and its first conversation is the canary.
 //! 3. Until the replica has served, the known answers are scored.
 
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use model::{LoadCheck, PackedBatch, Packer, Pass};
+use model::{CacheCheck, LoadCheck, PackedBatch, Packer, Pass, PoolSize};
 use protocol::{Disagreement, Expected, Outputs, Partials, RankStep, Stamp, add_up};
 use tokio::time::{Interval, interval, timeout};
 
@@ -41,6 +41,8 @@ pub(super) struct Proof<'a, 'b> {
     pub(super) followers: &'a mut Followers,
     /// The id of all steps of the proof. They are computed one at a time.
     pub(super) stamp: Stamp,
+    /// The part of the pool that all ranks have.
+    pub(super) pool: PoolSize,
 }
 
 /// The results of a step.
@@ -93,9 +95,23 @@ impl Proof<'_, '_> {
 
         let in_full_step = self.compute_features(check.full_step()).await?;
         match in_parts.iter().zip(&in_full_step).filter(|(alone, together)| alone != together).count() {
-            0 => Ok(()),
+            0 => self.check_cache(check).await,
             changed => Err(Fault::BitsDependOnStep { changed, sequences: in_parts.len() }.into()),
         }
+    }
+
+    /// Checks that a conversation has the same bits after its cached prefix as without it.
+    async fn check_cache(&mut self, check: &LoadCheck) -> Result<(), EpochError> {
+        let Some(CacheCheck { writing, reading }) = check.cache_check(self.pool) else { return Ok(()) };
+        let ids = writing.tokens.as_slice().into();
+
+        let whole = self.compute(writing, Pass::Model).await?;
+        let resumed = self.compute(reading, Pass::Model).await?;
+        let expected = Canary { ids, partials: Partials::gather(&whole.ranks, 0) };
+        if !expected.has_bits_of(&Partials::gather(&resumed.ranks, 0)) {
+            return Err(Fault::BitsDependOnCache.into());
+        }
+        Ok(())
     }
 
     /// Computes a step of the check at load, and returns the features of its sequences.
@@ -240,7 +256,7 @@ fn check_error(options: &WorkerOptions, error: f64) -> Result<(), Fault> {
 /// Returns the time limit of a step before the speed of the ranks is known.
 fn time_limit(options: &WorkerOptions, tokens: usize) -> Duration {
     if options.ranks.is_on_cpus() {
-        return options.patience.step_time_limit().for_step(tokens, None);
+        return options.patience.step_time_limit().for_step(tokens as u64, None);
     }
     options.patience.first_step.saturating_mul(tokens.div_ceil(FIRST_STEP_TOKENS) as u32)
 }

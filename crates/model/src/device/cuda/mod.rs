@@ -42,6 +42,7 @@ use super::{
 use crate::compute::Compute;
 #[cfg(feature = "trial")]
 use crate::device::algorithm_trial::AlgorithmTrial;
+use crate::cuda_machine::GpuMemory;
 use crate::error::{Error, Result};
 
 /// Minimum compute capability: Ampere, for bf16 on tensor cores and cp.async.
@@ -182,8 +183,13 @@ impl Gpu {
 
     /// Returns the free memory in bytes.
     pub(crate) fn free_memory(&self) -> Result<usize> {
-        let (free, _total) = self.context.memory().map_err(failed("cannot query the GPU's memory"))?;
-        Ok(free)
+        Ok(self.memory()?.free_bytes)
+    }
+
+    /// Returns the free and the total memory.
+    pub(crate) fn memory(&self) -> Result<GpuMemory> {
+        let (free_bytes, total_bytes) = self.context.memory().map_err(failed("cannot query the GPU's memory"))?;
+        Ok(GpuMemory { free_bytes, total_bytes })
     }
 
     /// Returns the name and architecture, such as "NVIDIA H200, sm_90".

@@ -1,0 +1,122 @@
+//! Measures the free memory of this machine, within the limits of the process's control groups, and of GPUs.
+
+use std::fs::read_to_string;
+use std::path::Path;
+
+use model::{Compute, Device};
+use shard::pool::{FreeMemory, MemoryGauge, MemoryPlace};
+
+/// Asks the system and the driver.
+pub(crate) struct SystemGauge;
+
+/// The names of the memory controller's files in a version of control groups.
+struct CgroupFiles {
+    /// The folder of the root group, below [`CGROUP_FOLDER`]. It is also the controller's name in /proc/self/cgroup.
+    controller: &'static str,
+    limit: &'static str,
+    usage: &'static str,
+    /// The field of memory.stat with the page cache that can be freed.
+    inactive_file: &'static str,
+}
+
+const CGROUP_FOLDER: &str = "/sys/fs/cgroup";
+const CGROUP_VERSIONS: [CgroupFiles; 2] = [
+    CgroupFiles { controller: "", limit: "memory.max", usage: "memory.current", inactive_file: "inactive_file" },
+    CgroupFiles {
+        controller: "memory",
+        limit: "memory.limit_in_bytes",
+        usage: "memory.usage_in_bytes",
+        inactive_file: "total_inactive_file",
+    },
+];
+
+/// The most memory of a GPU that the driver and a context without a model take.
+const MAX_IDLE_GPU_BYTES: usize = 2 << 30;
+
+// === impl SystemGauge ===
+
+impl MemoryGauge for SystemGauge {
+    fn measure(&self, place: MemoryPlace) -> Option<FreeMemory> {
+        let MemoryPlace::Gpu(ordinal) = place else {
+            return Some(FreeMemory { bytes: free_in_machine()?, is_in_use: false });
+        };
+
+        let memory = Compute { device: Device::Cuda(ordinal), ..Compute::default() }.gpu_memory().ok()??;
+        let is_in_use = memory.total_bytes.saturating_sub(memory.free_bytes) > MAX_IDLE_GPU_BYTES;
+        Some(FreeMemory { bytes: memory.free_bytes, is_in_use })
+    }
+}
+
+fn free_in_machine() -> Option<usize> {
+    let machine = parse_field(&read_to_string("/proc/meminfo").ok()?, "MemAvailable:").map(|kib| kib * 1024);
+    let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
+    machine.into_iter().chain(free_in_cgroups(Path::new(CGROUP_FOLDER), &groups)).min()
+}
+
+/// Returns the memory that a process may still use. `groups` is its /proc/self/cgroup.
+fn free_in_cgroups(folder: &Path, groups: &str) -> Option<usize> {
+    CGROUP_VERSIONS.iter().filter_map(|files| files.free_in_ancestors(folder, groups)).min()
+}
+
+// === impl CgroupFiles ===
+
+impl CgroupFiles {
+    /// Returns the least memory that the process's group, or one above it, may still use. A container sees its own
+    /// group as the root.
+    fn free_in_ancestors(&self, folder: &Path, groups: &str) -> Option<usize> {
+        let path_in_line = |line| str::split_once(line, ':')?.1.strip_prefix(self.controller)?.strip_prefix(":/");
+        let own_group = Path::new(groups.lines().find_map(path_in_line).unwrap_or_default());
+
+        let root = folder.join(self.controller);
+        own_group.ancestors().filter_map(|group| self.free_in_group(&root.join(group))).min()
+    }
+
+    /// Returns the memory that a group may still use. Its page cache can be freed.
+    fn free_in_group(&self, folder: &Path) -> Option<usize> {
+        let read_number = |file: &str| read_to_string(folder.join(file)).ok()?.trim().parse::<usize>().ok();
+        let page_cache = parse_field(&read_to_string(folder.join("memory.stat")).ok()?, self.inactive_file)?;
+        let used = read_number(self.usage)?.saturating_sub(page_cache);
+        Some(read_number(self.limit)?.saturating_sub(used))
+    }
+}
+
+/// Returns the number in the line that starts with `name`.
+fn parse_field(text: &str, name: &str) -> Option<usize> {
+    let value = text.lines().find_map(|line| line.strip_prefix(name))?;
+    value.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Writes the files of a group that uses 700 bytes, of which 200 are page cache.
+    fn write_group(folder: &Path, files: &CgroupFiles, limit: &str) {
+        std::fs::create_dir_all(folder).unwrap();
+        std::fs::write(folder.join(files.limit), format!("{limit}\n")).unwrap();
+        std::fs::write(folder.join(files.usage), "700\n").unwrap();
+        std::fs::write(folder.join("memory.stat"), format!("anon 500\n{} 200\n", files.inactive_file)).unwrap();
+    }
+
+    #[test]
+    fn free_memory_is_the_tightest_limit_minus_usage_without_inactive_page_cache() {
+        let groups = "5:cpu,cpuacct:/other\n4:memory:/slice/service\n0::/slice/service\n";
+        for files in &CGROUP_VERSIONS {
+            let folder = tempfile::tempdir().unwrap();
+            let root = folder.path().join(files.controller);
+            let free = || free_in_cgroups(folder.path(), groups);
+            assert_eq!(free(), None);
+
+            write_group(&root, files, "max");
+            assert_eq!(free(), None);
+            write_group(&root, files, "1000");
+            assert_eq!(free(), Some(500));
+
+            write_group(&root.join("slice"), files, "800");
+            write_group(&root.join("slice/service"), files, "900");
+            write_group(&root.join("other"), files, "600");
+            assert_eq!(free(), Some(300));
+        }
+        assert!(free_in_machine().is_some_and(|free| free > 1 << 20));
+    }
+}

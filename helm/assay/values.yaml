@@ -46,7 +46,7 @@ shards:
   rdma: ""
   # Maximum size of /dev/shm for NCCL. It counts towards the memory limit.
   sharedMemory: 8Gi
-  # Settings of `assay shard`, as TOML.
+  # Settings of `assay shard`, as TOML, such as prefix_cache = "8GiB".
   config: ""
   # Additional settings of the model for gateways, as TOML: max_length, chat_template, reward_head.
   gatewayConfig: ""

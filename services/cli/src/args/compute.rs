@@ -1,9 +1,10 @@
-//! Flags that select the device and the number format.
+//! Flags that select the device, the number format and the memory for cached prefixes.
 
 use std::num::NonZeroUsize;
 
 use anyhow::Result;
 use model::Compute;
+use shard::pool::PrefixCacheSize;
 
 use crate::settings::{Devices, DtypeName, GpuSettings};
 
@@ -24,6 +25,11 @@ pub(crate) struct ComputeArgs {
     /// The CPU computes in f32 only. f16 is refused for Gemma-2, whose activations exceed its range.
     #[arg(long, value_enum, value_name = "DTYPE")]
     pub(crate) dtype: Option<DtypeName>,
+
+    /// Memory of each rank for prefixes that return, and for conversations longer than a step: a size such as 4GiB,
+    /// auto, or 0 for none. Scores do not depend on it [default: auto]
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) prefix_cache: Option<PrefixCacheSize>,
 
     #[command(flatten)]
     pub(crate) gpu: GpuSettings,

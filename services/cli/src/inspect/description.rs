@@ -10,7 +10,9 @@ use model::{AdapterRanks, Compute, Device};
 use prompt::Encoder;
 use protocol::Fingerprints;
 use serde::Serialize;
+use shard::pool::PrefixCacheSize;
 
+use super::prefix_cache::CacheDescription;
 use super::readout::{NOT_DOWNLOADED, ReadoutDescription};
 
 /// The properties of a model.
@@ -54,6 +56,8 @@ pub(super) struct Description {
     vocabulary: usize,
     /// Maximum number of tokens in a conversation.
     limit: usize,
+    #[serde(flatten)]
+    cache: CacheDescription,
     /// The numbers of ranks that the model can be split over.
     tensor_parallel: Vec<usize>,
     /// The digest of the files, which `assay models load --digest` takes; None if the weights are not downloaded.
@@ -108,7 +112,12 @@ impl KnownIdentity {
 impl Description {
     /// Describes a model for these ranks. If their GPUs are not in this machine, only `numerics` and `fingerprint` are
     /// missing.
-    pub(super) fn new(model: &OpenModel, encoder: &Encoder, computes: &[Compute]) -> Result<Self> {
+    pub(super) fn new(
+        model: &OpenModel,
+        encoder: &Encoder,
+        computes: &[Compute],
+        cache_size: PrefixCacheSize,
+    ) -> Result<Self> {
         let Variant { checkpoint, config, .. } = &model.main;
         let ranks = computes.len();
         let KnownIdentity { numerics, fingerprints, unknown } = KnownIdentity::compute(model, computes)?;
@@ -153,6 +162,7 @@ impl Description {
             ranks,
             vocabulary: config.vocab,
             limit: config.max_positions,
+            cache: CacheDescription::new(model, computes, cache_size),
             tensor_parallel: (1..=config.kv_heads).filter(|&ranks| config.check_world_size(ranks).is_ok()).collect(),
             digest: model.content_digest().ok(),
             numerics,
@@ -213,8 +223,10 @@ impl fmt::Display for Description {
             ("rope", self.rope()),
             ("parameters", format_count(self.parameters as f64)),
             ("memory", self.memory()),
+            ("prefix cache", self.cache.pool()),
             ("vocabulary", self.vocabulary.to_string()),
             ("limit", format!("{} tokens", self.limit)),
+            ("longest", self.cache.longest()),
             ("tensor-parallel", self.tensor_parallel.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
         ];
         let identity = [

@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod changes;
 mod description;
+mod prefix_cache;
 mod readout;
 mod token_scores;
 mod tokens;
@@ -36,7 +37,8 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
         let computes = args.compute.computes(args.tensor_parallel, step_tokens(None, args.limits.max_length).get())?;
         config.check_world_size(computes.len())?;
         computes.iter().try_for_each(|compute| compute.check(config))?;
-        screen::print(&render(&Description::new(&model, &encoder, &computes)?, args.json)?)?;
+        let description = Description::new(&model, &encoder, &computes, args.compute.prefix_cache.unwrap_or_default())?;
+        screen::print(&render(&description, args.json)?)?;
         return Ok(ExitCode::SUCCESS);
     };
 

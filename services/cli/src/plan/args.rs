@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::value_parser;
+use shard::pool::PrefixCacheSize;
 
 use super::capacity::{ASSUMED_SPEED, ConversationShape, DeploymentShape, PlanRequest};
 use super::gpus::{self, Gpu};
@@ -62,6 +63,10 @@ pub(crate) struct Plan {
     /// Maximum tokens in a step: --max-batch-tokens of the shards
     #[arg(long, value_name = "N", default_value = DEFAULT_STEP_TOKENS_TEXT.as_str(), value_parser = number_parser(1))]
     max_batch_tokens: u32,
+
+    /// Memory of each rank for cached prefixes and long conversations: --prefix-cache of the shards
+    #[arg(long, value_name = "SIZE", default_value = "auto")]
+    pub(super) prefix_cache: PrefixCacheSize,
 
     /// Number of LoRA adapters that are served beside the model
     #[arg(long, value_name = "N", default_value = "0", value_parser = number_parser(0))]

@@ -6,6 +6,8 @@
 use architecture::{Config, Dtype};
 use model::{AdapterRanks, Footprint};
 use serde::Serialize;
+use shard::plan::CacheSettings;
+use shard::pool::{PoolRoom, PoolSizer, PrefixCacheSize};
 
 use super::gpus::Gpu;
 
@@ -63,6 +65,11 @@ pub(super) struct Layout {
     pub(super) tensor_parallel: usize,
     /// GiB of GPU memory for each rank.
     pub(super) memory: f64,
+    /// GiB that the model's prefix cache takes beside that.
+    pub(super) prefix_cache_memory: f64,
+    pub(super) prefix_cache_tokens: usize,
+    /// Number of tokens of the longest conversation that a replica computes.
+    pub(super) longest_conversation: usize,
     pub(super) replicas: usize,
     pub(super) gpus: usize,
     /// Throughput of all replicas. Prompts count for each response.
@@ -230,6 +237,9 @@ impl Layout {
         Self {
             tensor_parallel: ranks,
             memory,
+            prefix_cache_memory: 0.0,
+            prefix_cache_tokens: 0,
+            longest_conversation: config.max_positions.min(*step_tokens),
             replicas,
             gpus,
             tokens_per_second: throughput,
@@ -253,6 +263,31 @@ impl Layout {
         let bytes = Footprint::new(other, ranks, Dtype::Bf16, request.step_tokens, &[]).total();
         let memory = self.memory + bytes as f64 / GIB;
         Self { memory, lacks: missing_memory(memory, &request.gpu).or(self.lacks), ..self }
+    }
+
+    /// Adds the prefix cache, after the memory of all `models` that the shards serve. Each of them has one.
+    pub(super) fn with_prefix_cache(
+        self,
+        size: PrefixCacheSize,
+        models: usize,
+        config: &Config,
+        request: &PlanRequest,
+    ) -> Self {
+        let sizer = PoolSizer::new(config, self.tensor_parallel, Dtype::Bf16);
+        let free_bytes = ((request.gpu.memory - CUDA_OVERHEAD_GIB - self.memory) * GIB) as usize;
+        let room = PoolRoom { bytes: free_bytes, ranks: models, is_gpu: true, has_neighbor: false };
+        let pool = match size {
+            PrefixCacheSize::Auto => sizer.limited(size, room.automatic_bytes()),
+            PrefixCacheSize::Bytes(_) => sizer.wanted(size),
+        };
+
+        let prefix_cache_memory = sizer.bytes(pool) as f64 / GIB;
+        let longest = CacheSettings::new(config, pool).max_tokens(request.step_tokens).min(config.max_positions);
+        let tokens = request.work.tokens();
+        let lacks = missing_memory(self.memory + models as f64 * prefix_cache_memory, &request.gpu)
+            .or(self.lacks)
+            .or_else(|| (longest < tokens).then(|| format!("cache for {tokens} tokens")));
+        Self { prefix_cache_memory, prefix_cache_tokens: pool.tokens(), longest_conversation: longest, lacks, ..self }
     }
 }
 

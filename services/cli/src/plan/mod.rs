@@ -17,7 +17,7 @@ use model::{Compute, Device};
 use serde::Deserialize;
 
 use self::args::Plan;
-use self::capacity::{DeploymentShape, PlanRequest, Speed, layouts};
+use self::capacity::{DeploymentShape, Layout, PlanRequest, Speed, layouts};
 use self::report::PlanReport;
 use crate::screen;
 
@@ -50,12 +50,7 @@ fn build_report(args: &Plan) -> Result<PlanReport> {
     let mut request = args.request();
     let longest = request.work.tokens();
     let limit = config.max_positions;
-    let step = request.step_tokens;
     ensure!(longest <= limit, "conversations of {longest} tokens exceed the limit of {model}, which is {limit}");
-    ensure!(
-        longest <= step,
-        "conversations of {longest} tokens do not fit in a step: pass --max-batch-tokens {longest}"
-    );
 
     if let Some(path) = &args.bench {
         let measure = || {
@@ -71,6 +66,10 @@ fn build_report(args: &Plan) -> Result<PlanReport> {
         let (name, other) = models::find(other)?;
         layouts = layouts.into_iter().map(|layout| layout.with_other_model(&name, &other, &request)).collect();
     }
+
+    let add_cache =
+        |layout: Layout| layout.with_prefix_cache(args.prefix_cache, 1 + args.beside.len(), &config, &request);
+    let layouts = layouts.into_iter().map(add_cache).collect();
 
     Ok(PlanReport::new(model, args.beside.clone(), &config, request, layouts))
 }

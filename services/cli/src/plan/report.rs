@@ -69,9 +69,11 @@ impl PlanReport {
 
     fn table(&self) -> String {
         let cost = if self.request.price.is_some() { "PRICE/1M TOKENS" } else { "GPU HOURS/1M TOKENS" };
-        let header =
-            ["REPLICAS", "RANKS", "GPUS", "GIB/GPU", "TOKENS/S", "CONVERSATIONS/S", "BUSY", cost, "SPEED", "LACKS"];
-        let mut table = table(&header, &[0, 1, 2, 3, 4, 5, 6, 7]);
+        let header = [
+            "REPLICAS", "RANKS", "GPUS", "GIB/GPU", "CACHE", "LONGEST", "TOKENS/S", "CONVERSATIONS/S", "BUSY", cost,
+            "SPEED", "LACKS",
+        ];
+        let mut table = table(&header, &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
         for layout in &self.layouts {
             let cost = layout.price_per_million_tokens.unwrap_or(layout.gpu_hours_per_million_tokens);
             table.add_row([
@@ -79,6 +81,8 @@ impl PlanReport {
                 layout.tensor_parallel.to_string(),
                 layout.gpus.to_string(),
                 format!("{:.1}", layout.memory),
+                format!("{:.1}", layout.prefix_cache_memory),
+                layout.longest_conversation.to_string(),
                 format!("{:.0}", layout.tokens_per_second),
                 format!("{:.1}", layout.conversations_per_second),
                 format!("{:.0}%", layout.busy * 100.0),
@@ -106,7 +110,8 @@ impl PlanReport {
 
         format!(
             "GIB/GPU   as a shard allocates it; a GPU has {memory}, of which CUDA takes up to \
-             {CUDA_OVERHEAD_GIB}\nTOKENS/S  {speed}\n"
+             {CUDA_OVERHEAD_GIB}\nCACHE     GiB/GPU for cached prefixes, beside that; LONGEST conversation, in tokens\n\
+             TOKENS/S  {speed}\n"
         )
     }
 }

@@ -19,6 +19,25 @@ fn the_documented_example_matches_the_output() {
     assert!(page.contains(&output), "{output}");
 }
 
+#[test]
+fn the_prefix_cache_decides_the_longest_conversation() {
+    let one_rank = |flags: &[&str]| {
+        let call = ["assay", "plan", "--model", "Skywork-Reward-V2-Llama-3.1-8B", "--gpu", "h100"];
+        let call = [&call[..], &["--prompt-tokens", "100000"], flags].concat();
+        let Command::Plan(args) = Args::try_parse_from(call).unwrap().command else { unreachable!() };
+        serde_json::to_value(build_report(&args).unwrap()).unwrap()["layouts"][0].take()
+    };
+
+    let automatic = one_rank(&[]);
+    assert_eq!((&automatic["longest_conversation"], &automatic["lacks"]), (&json!(131_072), &json!(null)));
+
+    // a token has 32 layers x 2 x 1024 numbers of 2 bytes
+    let small = one_rank(&["--prefix-cache", "2GiB"]);
+    assert_eq!((&small["prefix_cache_tokens"], &small["lacks"]), (&json!(16_384), &json!("cache for 100512 tokens")));
+    assert_eq!(one_rank(&["--prefix-cache", "0"])["longest_conversation"], 8192);
+    assert!(one_rank(&["--prefix-cache", "70GiB"])["lacks"].as_str().unwrap().ends_with("GiB/GPU"));
+}
+
 /// Returns the report for an 8B model on H100s with these benchmark results.
 fn with_bench(figures: &serde_json::Value, flags: &[&str]) -> Result<PlanReport, String> {
     let file = tempfile::NamedTempFile::new().unwrap();

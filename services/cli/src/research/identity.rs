@@ -50,10 +50,10 @@ fn messages_text(options: MessageOptions) -> String {
 }
 
 fn compute_text(compute: &ComputeArgs) -> String {
-    let ComputeArgs { device, dtype, gpu } = compute;
+    let ComputeArgs { device, dtype, gpu, prefix_cache: _ } = compute;
     let device = option_text(device.as_ref().map(devices_text));
     let dtype = option_text(dtype.map(dtype_text));
-    // the other options of GPUs change no bits
+    // the prefix cache and the other options of GPUs change no bits
     let attention = match gpu.options().attention {
         AttentionKernel::Fast => "",
         AttentionKernel::Plain => ", attention: Plain",

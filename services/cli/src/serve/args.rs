@@ -65,12 +65,17 @@ pub(crate) struct Up {
     #[arg(long, value_enum, default_value_t, hide_default_value = true, value_name = "KIND")]
     pub(crate) output_kind: OutputKind,
 
-    /// Maximum number of tokens in one forward pass; also the default of --max-length. A greater --max-length raises
-    /// the default
+    /// Maximum number of tokens in one forward pass. Longer conversations take several, as far as the prefix cache
+    /// holds them. Also the length that truncation keeps by default
     #[arg(long, default_value = DEFAULT_STEP_TOKENS_TEXT.as_str(), value_name = "N")]
     #[arg(default_value_if("max_length", ArgPredicate::IsPresent, None))]
     #[arg(default_value_if("config", ArgPredicate::IsPresent, None))]
     pub(crate) max_batch_tokens: Option<NonZeroUsize>,
+
+    /// Let tenants reuse each other's cached prefixes. The time of a response then tells a tenant whether another one
+    /// has sent the same text
+    #[arg(long)]
+    pub(crate) share_prefixes: bool,
 
     /// Address for clients and for the status page [default: that of --config, or 127.0.0.1:7600]
     #[arg(long, value_name = "HOST:PORT")]

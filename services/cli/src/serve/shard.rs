@@ -33,7 +33,9 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
             let record = shard::read_record(&registry, &replica.model).await;
             models.push(engine::host_in_cluster(&model.spec(), &hub, replica, &record)?);
         }
-        memory::check_models_fit(models.iter().filter_map(|model| model.configured.as_ref()))?;
+        let configured = || models.iter().filter_map(|model| model.configured.as_ref());
+        memory::check_models_fit(configured())?;
+        memory::check_prefix_caches_fit(configured())?;
 
         let listener = network.listen(&settings.listen).await;
         let listener = listener.with_context(|| format!("cannot listen on {}", settings.listen))?;

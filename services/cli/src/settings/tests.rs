@@ -224,6 +224,31 @@ fn flags_go_over_the_file() {
 }
 
 #[test]
+fn the_prefix_cache_is_set_in_the_file_or_by_flags() {
+    #[derive(clap::Parser)]
+    struct Command {
+        #[command(flatten)]
+        settings: Flags<ShardSettings>,
+    }
+
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    file.write_all(b"prefix_cache = 0\nshare_prefixes = true\n").unwrap();
+    let cache = |file, flags: &[&str]| {
+        let settings = Command::parse_from([&["assay"], flags].concat()).settings.apply_to(file).unwrap();
+        (settings.prefix_cache, settings.share_prefixes)
+    };
+
+    let size = |text: &str| text.parse().unwrap();
+    assert_eq!(cache(None, &[]), (size("auto"), false));
+    assert_eq!(cache(None, &["--share-prefixes", "--prefix-cache", "2GiB"]), (size("2GiB"), true));
+    assert_eq!(cache(Some(file.path()), &[]), (size("0"), true));
+    assert_eq!(cache(Some(file.path()), &["--share-prefixes=false", "--prefix-cache", "auto"]), (size("auto"), false));
+
+    assert_eq!(load::<ShardSettings>("prefix_cache = \"2GiB\"").unwrap().prefix_cache, size("2GiB"));
+    assert!(load::<ShardSettings>("prefix_cache = 4").is_err());
+}
+
+#[test]
 fn a_user_of_etcd_has_a_password() {
     let registry: RegistrySettings = load("user = \"assay\"").unwrap();
     assert_eq!(registry.options().unwrap_err().to_string(), "registry: user and password_file must be set together");

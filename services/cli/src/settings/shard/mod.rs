@@ -10,7 +10,8 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use engine::{ModelSpec, PermittedSources, ReadoutSpec, ReplicaSpec, check_devices};
+use clap::ArgAction;
+use engine::{ModelSpec, PermittedSources, ReadoutSpec, ReplicaSpec, check_devices, memory};
 use model::Compute;
 use runtime::server::ConnectionLimits;
 use runtime::telemetry::Telemetry;
@@ -18,6 +19,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use shard::Patience;
+use shard::pool::{PrefixCacheOptions, PrefixCacheSize};
 
 use self::identity::Identity;
 pub(crate) use self::models::ShardModel;
@@ -131,6 +133,15 @@ pub(crate) struct ShardSettings {
     /// Maximum tokens in one forward pass; by default 8192.
     #[arg(long, value_name = "N")]
     pub(crate) max_batch_tokens: NonZeroUsize,
+    /// Memory of each rank for prefixes that return, and for conversations longer than a step: a size such as 4GiB, 0
+    /// for none, or auto, the default. Each model and each version has this much. Scores do not depend on it.
+    #[arg(long, value_name = "SIZE")]
+    #[schemars(with = "String")]
+    pub(crate) prefix_cache: PrefixCacheSize,
+    /// Let tenants reuse each other's cached prefixes; off by default. The time of a response then tells a tenant
+    /// whether another one has sent the same text.
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
+    pub(crate) share_prefixes: bool,
     /// Generation of the weights, by default 1. Increase it whenever they change.
     #[arg(long, value_name = "N")]
     pub(crate) generation: u64,
@@ -190,6 +201,8 @@ impl Default for ShardSettings {
             http: "none".to_owned(),
             threads: None,
             max_batch_tokens: DEFAULT_STEP_TOKENS,
+            prefix_cache: PrefixCacheSize::Auto,
+            share_prefixes: false,
             generation: 1,
             refuse_protocol_1: false,
             connections: ConnectionLimits::default(),
@@ -289,6 +302,10 @@ impl ShardSettings {
             computes,
             threads: threads_or_cores(self.threads),
             step_tokens: self.max_batch_tokens.get(),
+            prefix_cache: PrefixCacheOptions {
+                shares_pages: self.share_prefixes,
+                ..memory::prefix_cache(self.prefix_cache)
+            },
             known_answers: self.known_answers.clone(),
             advertise: self.advertise.clone(),
             connections: self.connections,

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use protocol::{Demand, Disagreement, Fingerprints, Outputs, Piece, ReadoutKind, ReplicaAnswer, Stamp, Tag};
+use protocol::{
+    Demand, Disagreement, Fingerprints, Outputs, Piece, PrefixChanges, ReadoutKind, ReplicaAnswer, Stamp, Tag,
+};
 
 use crate::{
     AdmissionError, LinkError, LinkId, RankHolder, RegistryChange, ReplicaId, RequestId, ScoringRequest, Serving,
@@ -43,6 +45,13 @@ pub enum Event {
         tenant: Option<TenantId>,
         /// Credits to add, in tokens. A negative number takes credits back.
         tokens: i64,
+    },
+    /// A replica announces changes of its prefix cache.
+    Announced {
+        /// The link to the replica.
+        link: LinkId,
+        /// The prefixes that it holds, and those that it has dropped.
+        changes: PrefixChanges,
     },
     /// A replica answers conversations.
     Answered {
@@ -147,6 +156,8 @@ pub struct ComputedScore {
     pub fingerprints: Arc<Fingerprints>,
     /// Number of tokens computed for this conversation alone.
     pub tokens: u32,
+    /// Number of tokens that came from the prefix cache; 0 if the replica lets tenants share it.
+    pub reused_tokens: u32,
     /// The replica that computed it.
     pub replica: ReplicaId,
 }
@@ -174,6 +185,12 @@ pub enum ScoringFailure {
     /// Each replica that received the conversation was lost, up to the maximum number of attempts.
     #[error("every replica that received the conversation was lost")]
     Unavailable,
+    /// No replica holds a conversation of this length.
+    #[error("the conversation exceeds the limit of {limit} tokens")]
+    TooLong {
+        /// Number of tokens of the longest conversation that a replica holds.
+        limit: u64,
+    },
     /// The weights that scored the rest of the request were unloaded.
     #[error("the weights that scored the rest of the call were unloaded")]
     WeightsGone,

@@ -4,11 +4,13 @@
 //! requests for one model does not hold up the others.
 //!
 //! This file has the state and the handling of events. The submodules follow the life of a request: `admitting`,
-//! `sending`, `answering`. `deadlines` gives up requests that cannot finish in time.
+//! `sending`, `answering`. `deadlines` gives up requests that cannot finish in time, and `lengths` conversations that
+//! no replica holds.
 
 mod admitting;
 mod answering;
 mod deadlines;
+mod lengths;
 mod sending;
 
 use std::collections::{BTreeSet, HashMap};
@@ -20,6 +22,7 @@ use self::sending::TenantCredits;
 use crate::admission::{Admission, DrainRate};
 use crate::ledger::Ledger;
 use crate::membership::Membership;
+use crate::preferences::Preferences;
 use crate::queue::FairQueue;
 use crate::routing::Fleet;
 use crate::{
@@ -49,6 +52,8 @@ pub struct Core {
     ledger: Ledger,
     served_queue: FairQueue<PieceId>,
     bound_queue: FairQueue<PieceId>,
+    /// The preferences of pieces in `served_queue`.
+    preferences: Preferences,
     drain_rate: DrainRate,
 
     /// Tenants with new pieces that no replica has been told about.
@@ -89,6 +94,10 @@ pub struct CoreStats {
     pub sent_tokens: u64,
     /// Unused credits of all replicas.
     pub credits: i64,
+    /// Prompts and cached prefixes whose replica is known.
+    pub known_prefixes: usize,
+    /// Waiting pieces that prefer the replica with their prefix.
+    pub preferring_pieces: usize,
     /// Tokens computed per second of busy time.
     pub tokens_per_second: Option<f64>,
     /// Replica answers discarded since the start, because nothing waited for them.
@@ -128,6 +137,7 @@ impl Core {
             ledger: Ledger::default(),
             served_queue: FairQueue::new(settings.step_tokens / 2),
             bound_queue: FairQueue::new(settings.step_tokens / 2),
+            preferences: Preferences::default(),
             drain_rate: DrainRate::default(),
             unreported: BTreeSet::new(),
             next_report: Time::default(),
@@ -151,7 +161,11 @@ impl Core {
         self.apply_event(now, event, &mut actions);
         if let Some(serving) = self.membership.elect().cloned() {
             self.serve(serving.version.clone());
+            self.drain_rate.cost_model = serving.cost;
             actions.push(CoreAction::Serving(serving));
+        }
+        if now >= self.next_report {
+            self.fail_too_long(now, &mut actions);
         }
 
         self.send_waiting(now, &mut actions);
@@ -161,7 +175,7 @@ impl Core {
 
     /// Returns the time at which to send an [`Event::Tick`] if no event happens before.
     pub fn wakes_at(&self) -> Option<Time> {
-        let next_report = self.has_waiting_pieces().then_some(self.next_report);
+        let next_report = self.has_waiting_pieces().then(|| self.next_report_at());
         let pause_check = (self.fleet.sent_tokens() > 0).then(|| self.last_event + MAX_EVENT_GAP);
 
         [self.ledger.next_deadline(), self.membership.wakes_at(), self.fleet.wakes_at(), pause_check, next_report]
@@ -191,6 +205,8 @@ impl Core {
             waiting_pieces: self.served_queue.pieces() + self.bound_queue.pieces(),
             sent_tokens: self.fleet.sent_tokens(),
             credits: self.fleet.balance(),
+            known_prefixes: self.fleet.known_prefixes(),
+            preferring_pieces: self.preferences.len(),
             tokens_per_second: self.drain_rate.per_second(),
             discarded: self.discarded_answers,
             retried: self.retried_pieces,
@@ -238,6 +254,10 @@ impl Core {
             self.remove_replica(now, replica, actions);
         }
 
+        while let Some(tenant) = self.preferences.end_wait(now) {
+            self.unreported.insert(tenant);
+        }
+
         self.membership.redial(now, actions);
     }
 
@@ -266,6 +286,11 @@ impl Core {
                 self.fleet.grant(now, replica, tokens);
                 if let Some(tenant) = tenant {
                     self.use_tenant_credits(now, replica, TenantCredits { tenant, tokens }, actions);
+                }
+            }
+            Event::Announced { link, changes } => {
+                if let Some(replica) = self.membership.replica_at(link) {
+                    self.fleet.record_prefixes(replica, &changes);
                 }
             }
             Event::Answered { link, answers } => match self.membership.replica_at(link) {

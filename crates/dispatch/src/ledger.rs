@@ -11,7 +11,8 @@ use protocol::{PieceId, Tag, Tail};
 use crate::admission::WorkSize;
 use crate::replica::Announcement;
 use crate::request::{PieceRange, prompt_hash};
-use crate::routing::PieceNeeds;
+use crate::routing::{PieceNeeds, PrefixQuery};
+use crate::sent_work::SentWork;
 use crate::{
     ComputedScore, LaneId, QueueKey, ReplicaId, RequestId, ScoringFailure, ScoringOutcome, ScoringRequest, Time,
     Version,
@@ -25,6 +26,7 @@ pub(crate) struct Ledger {
     pieces: HashMap<PieceId, Box<TrackedPiece>>,
     deadlines: BTreeSet<(Time, RequestId)>,
     pieces_by_replica: BTreeMap<ReplicaId, BTreeSet<PieceId>>,
+    sent_work: SentWork,
     next_piece_id: u64,
 }
 
@@ -44,8 +46,8 @@ struct LedgerEntry {
     pieces: BTreeSet<PieceId>,
     /// Tokens at admission.
     tokens: u64,
-    /// Tokens that are not answered.
-    remaining_tokens: u64,
+    /// The work that is not answered.
+    remaining: WorkSize,
     /// True if a piece of it was sent.
     is_begun: bool,
     has_scores: bool,
@@ -61,8 +63,8 @@ pub(crate) struct RequestProgress {
     pub(crate) deadline: Time,
     /// Tokens at admission.
     pub(crate) tokens: u64,
-    /// Tokens that are not answered.
-    pub(crate) remaining_tokens: u64,
+    /// The work that is not answered.
+    pub(crate) remaining: WorkSize,
     /// True if a piece of it was sent.
     pub(crate) is_begun: bool,
 }
@@ -84,12 +86,12 @@ pub(crate) struct TrackedPiece {
     first_index: usize,
     prefix: Arc<[u32]>,
     prompt_hash: Option<u64>,
+    /// Number of tokens of its longest conversation.
+    max_conversation_tokens: u64,
     conversations: Vec<Conversation>,
-    /// Tokens held: the prefix until the piece is removed, and each tail until it is answered.
-    tokens: u64,
-    /// Number of conversations without an answer.
-    unanswered: usize,
-    /// Number of those that the replica has not reported on in this attempt.
+    /// The work that is held: the prefix until the piece is removed, and each conversation until it is answered.
+    size: WorkSize,
+    /// Number of conversations without an answer that the replica has not reported on in this attempt.
     open: usize,
     /// Number of times it was sent.
     attempt: u32,
@@ -120,8 +122,8 @@ enum ConversationState {
 pub(crate) struct Assignment {
     pub(crate) replica: ReplicaId,
     sent_at: Time,
-    /// Credits that the piece has taken there.
-    pub(crate) tokens: u64,
+    /// The size of the piece when it was sent. Its tokens are the credits that it has taken there.
+    pub(crate) size: WorkSize,
 }
 
 /// The resources that are released when a piece, or one of its conversations, is finished.
@@ -156,6 +158,7 @@ impl Ledger {
         version: Option<Version>,
         ranges: Vec<PieceRange>,
     ) -> Vec<(PieceId, u64)> {
+        let size = request.size_of(&ranges);
         let mut ids_and_tokens = Vec::with_capacity(ranges.len());
         for range in ranges {
             let Some(piece) = TrackedPiece::new(request, &range) else { continue };
@@ -166,7 +169,6 @@ impl Ledger {
             ids_and_tokens.push((id, range.tokens));
         }
 
-        let tokens = ids_and_tokens.iter().map(|(_, tokens)| tokens).sum();
         let entry = LedgerEntry {
             queue_key: QueueKey::for_request(request),
             traceparent: Arc::clone(&request.traceparent),
@@ -178,8 +180,8 @@ impl Ledger {
             admitted_at: now,
             deadline: request.deadline,
             pieces: ids_and_tokens.iter().map(|(id, _)| *id).collect(),
-            tokens,
-            remaining_tokens: tokens,
+            tokens: size.tokens,
+            remaining: size,
             is_begun: false,
             has_scores: false,
         };
@@ -187,6 +189,10 @@ impl Ledger {
         self.deadlines.insert((request.deadline, request.id));
 
         ids_and_tokens
+    }
+
+    pub(crate) fn sent_work(&self) -> &SentWork {
+        &self.sent_work
     }
 
     pub(crate) fn piece(&self, id: PieceId) -> Option<&TrackedPiece> {
@@ -214,7 +220,7 @@ impl Ledger {
             received: entry.received,
             deadline: entry.deadline,
             tokens: entry.tokens,
-            remaining_tokens: entry.remaining_tokens,
+            remaining: entry.remaining,
             is_begun: entry.is_begun,
         })
     }
@@ -222,6 +228,21 @@ impl Ledger {
     /// Returns the name of the adapter that a piece is computed with; empty for the model itself.
     pub(crate) fn adapter(&self, id: PieceId) -> &str {
         self.entry_of(id).map_or("", |entry| &entry.adapter)
+    }
+
+    /// Returns the first conversation of a piece, to look for a replica that holds a prefix of it.
+    pub(crate) fn prefix_query(&self, id: PieceId) -> Option<PrefixQuery<'_>> {
+        let piece = self.pieces.get(&id)?;
+        let entry = self.requests.get(&piece.request)?;
+        let tail = &piece.conversations.first()?.tail;
+
+        // A token that is read must be computed.
+        let mut reusable_ids = [&piece.prefix[..], &tail.ids].concat();
+        let first_read = tail.readout.positions.iter().min().map_or(reusable_ids.len(), |position| *position as usize);
+        reusable_ids.truncate(first_read.saturating_sub(1));
+
+        let tenant = entry.queue_key.tenant.as_str();
+        Some(PrefixQuery { tenant, adapter: &entry.adapter, reusable_ids, tokens: piece.size.tokens })
     }
 
     /// Returns the time at which a piece was admitted.
@@ -276,7 +297,8 @@ impl Ledger {
         entry.is_begun = true;
         entry.version.get_or_insert_with(|| to.version.clone());
         piece.attempt += 1;
-        piece.assignment = Some(Assignment { replica: to.replica, sent_at: now, tokens: piece.tokens });
+        piece.assignment = Some(Assignment { replica: to.replica, sent_at: now, size: piece.size });
+        self.sent_work.insert(id, piece.size, piece.max_conversation_tokens > to.step_tokens);
         self.pieces_by_replica.entry(to.replica).or_default().insert(id);
 
         let message = protocol::Piece {
@@ -286,6 +308,7 @@ impl Ledger {
             urgent,
             is_for_served: !entry.is_pinned,
             adapter: Arc::clone(&entry.adapter),
+            tenant: Some(entry.queue_key.tenant.name()),
             deadline: entry.deadline.since(Time::default()),
             traceparent: Arc::clone(&entry.traceparent),
         };
@@ -329,18 +352,36 @@ impl Ledger {
         // The outcome comes first, because it counts the token ids that are then dropped.
         let is_scored = result.is_ok();
         let outcome = piece.outcome(now, entry.admitted_at, id.index, result);
-        let tokens = piece.mark_answered(id.index)?;
+        let size = piece.mark_answered(id.index)?;
 
-        entry.remaining_tokens -= tokens;
+        entry.remaining = entry.remaining.saturating_sub(size);
         entry.has_scores |= is_scored;
 
         Some(Released {
             assignment: None,
             tag: Tag { piece: id.piece, attempt: piece.attempt },
             queue_key: entry.queue_key.clone(),
-            size: WorkSize { tokens, conversations: 1 },
+            size,
             outcomes: vec![outcome],
         })
+    }
+
+    /// Lowers the length of a waiting piece to `limit`. Returns its longer conversations, which the caller must answer.
+    pub(crate) fn take_longer_than(&mut self, id: PieceId, limit: u64) -> Vec<ConversationId> {
+        let Some(piece) = self.pieces.get_mut(&id) else { return Vec::new() };
+        let length = |tail: &Tail| (piece.prefix.len() + tail.ids.len()) as u64;
+        let (longer, others): (Vec<_>, Vec<_>) =
+            piece.unanswered_tails().into_iter().partition(|tail| length(tail) > limit);
+
+        piece.max_conversation_tokens = others.iter().map(length).max().unwrap_or_default();
+        longer.iter().map(|tail| ConversationId { piece: id, index: tail.conversation as usize }).collect()
+    }
+
+    /// Returns the tokens that the piece has for a conversation: its own, and the prefix if it is the first.
+    pub(crate) fn sent_tokens(&self, id: ConversationId) -> usize {
+        let Some(piece) = self.pieces.get(&id.piece) else { return 0 };
+        let prefix_tokens = if id.index == piece.first_index { piece.prefix.len() } else { 0 };
+        prefix_tokens + piece.conversation(id.index).map_or(0, |conversation| conversation.tail.ids.len())
     }
 
     /// Marks an open conversation as failed, so that it is sent again.
@@ -373,9 +414,9 @@ impl Ledger {
                 conversation.state = ConversationState::Open;
             }
         }
-        piece.open = piece.unanswered;
+        piece.open = piece.size.conversations as usize;
 
-        self.unassign(assignment.replica, id);
+        self.unassign(assignment, id);
         Some(assignment)
     }
 
@@ -414,19 +455,21 @@ impl Ledger {
         };
 
         entry.pieces.remove(&id);
-        entry.remaining_tokens -= piece.tokens;
+        entry.remaining = entry.remaining.saturating_sub(piece.size);
         if entry.pieces.is_empty() {
             self.deadlines.remove(&(entry.deadline, piece.request));
             self.requests.remove(&piece.request);
         }
         if let Some(assignment) = piece.assignment {
-            self.unassign(assignment.replica, id);
+            self.unassign(assignment, id);
         }
 
         Some(released)
     }
 
-    fn unassign(&mut self, replica: ReplicaId, id: PieceId) {
+    fn unassign(&mut self, assignment: Assignment, id: PieceId) {
+        let Assignment { replica, size, .. } = assignment;
+        self.sent_work.remove(id, size);
         if let Some(pieces) = self.pieces_by_replica.get_mut(&replica) {
             pieces.remove(&id);
             if pieces.is_empty() {
@@ -443,6 +486,7 @@ impl TrackedPiece {
     fn new(request: &ScoringRequest, range: &PieceRange) -> Option<Self> {
         let item = request.items.get(range.item)?;
         let tails = item.tails.get(range.conversations.clone()).unwrap_or_default();
+        let longest_tail = tails.iter().map(|tail| tail.ids.len()).max().unwrap_or_default();
 
         Some(Self {
             request: request.id,
@@ -450,9 +494,9 @@ impl TrackedPiece {
             first_index: range.conversations.start,
             prefix: Arc::clone(&item.prefix),
             prompt_hash: prompt_hash(&item.prefix),
+            max_conversation_tokens: (item.prefix.len() + longest_tail) as u64,
             conversations: tails.iter().cloned().map(Conversation::new).collect(),
-            tokens: range.tokens,
-            unanswered: tails.len(),
+            size: item.size_of(range.conversations.clone()),
             open: tails.len(),
             attempt: 0,
             assignment: None,
@@ -462,7 +506,13 @@ impl TrackedPiece {
 
     /// Returns the properties by which a replica is chosen.
     pub(crate) fn needs(&self) -> PieceNeeds {
-        PieceNeeds { tokens: self.size().tokens, prompt_hash: self.prompt_hash, avoid: self.failed_at, urgent: false }
+        PieceNeeds {
+            tokens: self.size().tokens,
+            max_conversation_tokens: self.max_conversation_tokens,
+            prompt_hash: self.prompt_hash,
+            avoid: self.failed_at,
+            urgent: false,
+        }
     }
 
     /// Returns the number of times it was sent.
@@ -472,7 +522,7 @@ impl TrackedPiece {
 
     /// Returns the work that is held for it.
     pub(crate) fn size(&self) -> WorkSize {
-        WorkSize { tokens: self.tokens, conversations: self.unanswered as u64 }
+        self.size
     }
 
     fn unanswered_tails(&self) -> Vec<Tail> {
@@ -490,16 +540,16 @@ impl TrackedPiece {
         self.conversations.get_mut(index.checked_sub(self.first_index)?).filter(|conversation| conversation.is_open())
     }
 
-    /// Marks an open conversation as answered. Returns the number of tokens released.
-    fn mark_answered(&mut self, index: usize) -> Option<u64> {
+    /// Marks an open conversation as answered. Returns the work that this releases.
+    fn mark_answered(&mut self, index: usize) -> Option<WorkSize> {
+        let start = self.prefix.len();
         let conversation = self.open_conversation_mut(index)?;
         conversation.state = ConversationState::Answered;
-        let tokens = std::mem::take(&mut conversation.tail.ids).len() as u64;
+        let size = WorkSize::of_tail(start..start + std::mem::take(&mut conversation.tail.ids).len());
 
         self.open -= 1;
-        self.unanswered -= 1;
-        self.tokens -= tokens;
-        Some(tokens)
+        self.size = self.size.saturating_sub(size);
+        Some(size)
     }
 
     fn outcome(

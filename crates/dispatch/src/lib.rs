@@ -13,6 +13,8 @@
 //! | `queue` | order the waiting pieces fairly |
 //! | `membership` | track replicas and dial their leaders |
 //! | `routing` | choose a replica for a piece |
+//! | `holders`, `preferences` | remember which replica holds a prefix, and which pieces wait for it |
+//! | `sent_work` | sums up the work that is at replicas |
 //! | `ledger` | track requests and pieces until they are answered |
 //! | `election` | elect the version to serve |
 //! | `replacement` | replace a version replica by replica |
@@ -22,13 +24,16 @@ mod admission;
 mod election;
 mod event;
 mod gateway;
+mod holders;
 mod ledger;
 mod membership;
+mod preferences;
 mod queue;
 mod replacement;
 mod replica;
 mod request;
 mod routing;
+mod sent_work;
 mod time;
 
 pub use self::admission::{AdmissionError, QueueLimits, Scope};

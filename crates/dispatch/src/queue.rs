@@ -168,16 +168,20 @@ impl<I: Copy + Ord> FairQueue<I> {
         }
     }
 
-    /// Returns true if the next tenant came with an empty queue while others waited, and has not been served since.
-    /// Such a tenant is owed service and asks for little.
-    pub(crate) fn is_next_tenant_behind(&self) -> bool {
-        self.waiting.first().and_then(|(_, id)| self.tenants.get(id)).is_some_and(|tenant| tenant.is_behind)
+    /// Returns true if a tenant came with an empty queue while others waited, and has not been served since. Such a
+    /// tenant is owed service and asks for little.
+    pub(crate) fn is_behind(&self, id: &TenantId) -> bool {
+        self.tenants.get(id).is_some_and(|tenant| tenant.is_behind)
+    }
+
+    /// Returns the next piece of each tenant, in the order of their turns.
+    pub(crate) fn next_pieces(&self) -> impl Iterator<Item = I> {
+        self.tenants().filter_map(|id| self.tenants.get(id)?.first())
     }
 
     /// Returns the next piece.
     pub fn first(&self) -> Option<I> {
-        let (_, id) = self.waiting.first()?;
-        self.tenants.get(id)?.first()
+        self.next_pieces().next()
     }
 
     /// Removes and returns the next piece.
@@ -203,6 +207,26 @@ impl<I: Copy + Ord> FairQueue<I> {
         let weight = self.tenants.get(id)?.weight;
         let turn_tokens = self.turn_tokens;
         self.update_tenant(id, weight, |tenant| tenant.pop(turn_tokens))
+    }
+
+    /// Ends the turn of a tenant's next lane without serving it, so that calls of other sizes go first.
+    pub(crate) fn skip_turn(&mut self, id: &TenantId) {
+        if let Some(tenant) = self.tenants.get_mut(id)
+            && let Some((position, lane_id)) = tenant.lane_order.first()
+            && let Some(lane) = tenant.lanes.get_mut(&lane_id)
+        {
+            lane.position = tenant.lane_order.end_turn(position);
+        }
+    }
+
+    /// Removes a piece that is served, whether or not it is next, and charges its tenant.
+    pub(crate) fn pop_piece(&mut self, piece: I, key: &QueueKey) {
+        let Some(next) = self.peek_tenant(&key.tenant) else { return };
+        if next.piece == piece {
+            self.pop_tenant(&key.tenant);
+        } else {
+            self.update_tenant(&key.tenant, next.weight, |tenant| tenant.pop_out_of_turn(key.lane, piece));
+        }
     }
 
     /// Returns the tokens that are served until a new call on this lane is done, its own `tokens` included, if nothing
@@ -350,10 +374,21 @@ impl<I: Copy + Ord> TenantQueue<I> {
         let served = self.take_from_lane(lane_id, piece)?;
         self.end_turn(lane_id, served, turn_tokens);
         self.tokens -= served.tokens;
-
-        let cost = u128::from(served.tokens) * u128::from(VIRTUAL_TIME_PER_TOKEN) / u128::from(self.weight.get());
-        self.next_start = self.next_start.saturating_add(u64::try_from(cost).unwrap_or(u64::MAX).max(1));
+        self.charge(served.tokens);
         Some(piece)
+    }
+
+    /// Removes a piece that is not the next one, and charges for it. The turns of lanes stay as they are.
+    fn pop_out_of_turn(&mut self, lane_id: LaneId, piece: I) {
+        let tokens_before = self.tokens;
+        self.remove(lane_id, piece);
+        self.charge(tokens_before - self.tokens);
+        self.is_behind = false;
+    }
+
+    fn charge(&mut self, tokens: u64) {
+        let cost = u128::from(tokens) * u128::from(VIRTUAL_TIME_PER_TOKEN) / u128::from(self.weight.get());
+        self.next_start = self.next_start.saturating_add(u64::try_from(cost).unwrap_or(u64::MAX).max(1));
     }
 
     /// Removes a piece from its lane. If the lane's next call has another size, the lane queues again with that size.

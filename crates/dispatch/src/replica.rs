@@ -5,7 +5,7 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use protocol::{Fingerprints, ReadoutKind, Versions};
+use protocol::{CostModel, Fingerprints, ReadoutKind, Versions};
 
 /// The id of a replica. It stays the same over all epochs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,7 +33,7 @@ pub struct ReplicaRequirements {
     pub model: Arc<str>,
     /// Size of the vocabulary. Token ids are below this.
     pub vocab: u32,
-    /// Maximum number of tokens in a conversation.
+    /// Number of tokens of a conversation that every replica must hold. Longer ones go to those that can.
     pub max_conversation_tokens: u64,
     /// Supported versions of the inner protocol.
     pub protocol: Versions,
@@ -129,6 +129,12 @@ pub struct Welcome {
     pub offered_kinds: Arc<[ReadoutKind]>,
     /// Maximum number of tokens in a step.
     pub step_tokens: u64,
+    /// Maximum number of tokens of a conversation; 0 stands for `step_tokens`.
+    pub max_tokens: u64,
+    /// The cost of its tokens.
+    pub cost: CostModel,
+    /// True if tenants share the pages of its prefix cache.
+    pub shares_pages: bool,
     /// Size of the vocabulary. Token ids are below this.
     pub vocab: u32,
     /// The fingerprints of the scores of its model and adapters. Older leaders do not send them.
@@ -150,6 +156,12 @@ pub(crate) struct Announcement {
     pub(crate) offered_kinds: Arc<[ReadoutKind]>,
     /// Maximum number of tokens in a step.
     pub(crate) step_tokens: u64,
+    /// Maximum number of tokens of a conversation; at least `step_tokens`.
+    pub(crate) max_tokens: u64,
+    /// The cost of its tokens.
+    pub(crate) cost: CostModel,
+    /// True if tenants share the pages of its prefix cache.
+    pub(crate) shares_pages: bool,
     /// The fingerprints of the scores of its model and adapters.
     pub(crate) fingerprints: Arc<Fingerprints>,
 }
@@ -199,6 +211,10 @@ pub struct Serving {
     pub offered_kinds: Arc<[ReadoutKind]>,
     /// The fingerprints of the scores of the model and its adapters; None until a replica has reported them.
     pub fingerprints: Option<Arc<Fingerprints>>,
+    /// Number of tokens of the longest conversation that one of its replicas holds; None until one has reported it.
+    pub max_tokens: Option<u64>,
+    /// The cost of its tokens.
+    pub cost: CostModel,
 }
 
 /// A replica as this gateway sees it.
@@ -301,9 +317,11 @@ impl Welcome {
         if vocab != terms.vocab {
             return unsuited(format!("its vocabulary has {vocab} tokens, not {}", terms.vocab));
         }
-        if step_tokens < terms.max_conversation_tokens {
+        let max_tokens = self.max_tokens.max(step_tokens);
+        if max_tokens < terms.max_conversation_tokens {
             let longest = terms.max_conversation_tokens;
-            return unsuited(format!("its steps hold {step_tokens} tokens, but a conversation may have {longest}"));
+            let holder = if max_tokens > step_tokens { "its prefix cache holds" } else { "its steps hold" };
+            return unsuited(format!("{holder} {max_tokens} tokens, but a conversation may have {longest}"));
         }
 
         if ranks == 0 || ranks > MAX_RANKS || outputs > MAX_OUTPUTS || version.fingerprint.is_empty() {
@@ -330,8 +348,20 @@ impl Welcome {
             output_names,
             offered_kinds: self.offered_kinds,
             step_tokens,
+            max_tokens,
+            cost: self.cost,
+            shares_pages: self.shares_pages,
             fingerprints: fingerprints.into(),
         })
+    }
+}
+
+// === impl Announcement ===
+
+impl Announcement {
+    /// Returns true if the replica can compute a conversation with this many tokens.
+    pub(crate) fn holds(&self, conversation_tokens: u64) -> bool {
+        conversation_tokens <= self.max_tokens
     }
 }
 

@@ -1,4 +1,4 @@
-//! Routing: chooses a replica for each piece, by the credits that replicas grant, the replica that saw the prompt last,
+//! Routing: chooses a replica for each piece, by the credits that replicas grant, the replica that holds its prefix,
 //! and recent failures.
 //!
 //! A replica has room for a piece in any of these cases:
@@ -15,9 +15,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use config::{DurationText, Unusable, ensure};
+use protocol::{PrefixChanges, empty_prefix_key, page_digests};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::holders::{HeldPrefix, Holder, PrefixHolders};
+use crate::preferences::Preference;
 use crate::replica::Announcement;
 use crate::{ReplicaId, Time, Version};
 
@@ -39,7 +42,7 @@ pub struct Routing {
     /// Maximum length of a pause.
     #[serde(with = "DurationText")]
     pub longest_pause: Duration,
-    /// Number of prompts for which the last replica is remembered: at least this many, at most twice as many.
+    /// Number of prompts and cached prefixes whose replica is remembered: at least this many, at most twice as many.
     pub prompts: usize,
 }
 
@@ -47,12 +50,25 @@ pub struct Routing {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PieceNeeds {
     pub(crate) tokens: u64,
+    /// Number of tokens of its longest conversation.
+    pub(crate) max_conversation_tokens: u64,
     /// The hash of its prompt.
     pub(crate) prompt_hash: Option<u64>,
     /// The replica at which it failed.
     pub(crate) avoid: Option<ReplicaId>,
     /// True if it goes ahead of work that was sent and is not computed yet.
     pub(crate) urgent: bool,
+}
+
+/// The first conversation of a piece, by which a cached prefix is found.
+#[derive(Debug)]
+pub(crate) struct PrefixQuery<'a> {
+    pub(crate) tenant: &'a str,
+    pub(crate) adapter: &'a str,
+    /// The token ids before the first one that is read.
+    pub(crate) reusable_ids: Vec<u32>,
+    /// All tokens of the piece.
+    pub(crate) tokens: u64,
 }
 
 /// The replicas of one model. Sorted indexes over them keep each event in logarithmic time.
@@ -79,7 +95,9 @@ pub(crate) struct Fleet {
 
     /// Number of replicas that have left and are remembered because they failed.
     departed: usize,
-    prompts: PromptHistory,
+    holders: PrefixHolders,
+    /// True if tenants share the pages of the replica that announced prefixes last; None if none has.
+    shares_pages: Option<bool>,
 }
 
 /// Replicas with the same number of tokens per step.
@@ -128,6 +146,8 @@ struct ReplicaEpoch {
     last_progress_at: Time,
     /// Number of the last report of demand to it.
     last_report: u64,
+    /// The speed that it announced last; 0 if unknown.
+    tokens_per_second: u64,
 }
 
 /// The values of a replica that the indexes are sorted by.
@@ -141,14 +161,6 @@ struct IndexEntry {
     last_report: u64,
     tokens: u64,
     served_tokens: u64,
-}
-
-/// The last replica of each prompt, in two generations. When `current` is full, it replaces `previous`.
-#[derive(Debug)]
-struct PromptHistory {
-    current: HashMap<u64, ReplicaId>,
-    previous: HashMap<u64, ReplicaId>,
-    capacity: usize,
 }
 
 /// Number of replicas that are told about a waiting piece.
@@ -199,7 +211,8 @@ impl Fleet {
             sent_tokens: 0,
             served_tokens: 0,
             departed: 0,
-            prompts: PromptHistory { current: HashMap::new(), previous: HashMap::new(), capacity: routing.prompts },
+            holders: PrefixHolders::new(routing.prompts),
+            shares_pages: None,
         }
     }
 
@@ -266,6 +279,7 @@ impl Fleet {
                 total_sent_tokens: 0,
                 last_progress_at: now,
                 last_report: 0,
+                tokens_per_second: 0,
             });
         });
     }
@@ -298,11 +312,13 @@ impl Fleet {
         self.update_epoch(id, |epoch| epoch.is_draining = true);
     }
 
-    /// Adds credits, or takes them back if `tokens` is negative. The balance is capped at two steps, whatever the
-    /// replica grants.
+    /// Adds credits, or takes them back if `tokens` is negative. The balance is capped at two steps and a long
+    /// conversation, whatever the replica grants.
     pub(crate) fn grant(&mut self, now: Time, id: ReplicaId, tokens: i64) {
         self.update_epoch(id, |epoch| {
-            let max_balance = to_credits(epoch.announcement.step_tokens.saturating_mul(2));
+            let Announcement { step_tokens, max_tokens, .. } = epoch.announcement;
+            let long_tokens = if max_tokens > step_tokens { max_tokens } else { 0 };
+            let max_balance = to_credits(step_tokens.saturating_mul(2).saturating_add(long_tokens));
             epoch.balance = epoch.balance.saturating_add(tokens).min(max_balance);
             // A grant of 0 is a sign of life during a long step.
             if tokens >= 0 {
@@ -335,6 +351,14 @@ impl Fleet {
         self.groups.first_key_value().map(|(step_tokens, _)| *step_tokens)
     }
 
+    /// Returns the tokens that the replicas which may get work compute in one step each.
+    pub(crate) fn total_step_tokens(&self) -> u64 {
+        self.groups
+            .iter()
+            .map(|(step_tokens, group)| step_tokens.saturating_mul(group.open.len() as u64))
+            .fold(0, u64::saturating_add)
+    }
+
     /// Returns the replica with the most room for a piece. One that saw the prompt is preferred if its balance is at
     /// most half a step lower. `avoid` is returned only if no other replica has room.
     pub(crate) fn choose(&self, needs: PieceNeeds) -> Option<ReplicaId> {
@@ -357,12 +381,12 @@ impl Fleet {
     /// Chooses the replicas to tell about a waiting piece: the one that saw its prompt, then those that were told the
     /// longest ago.
     pub(crate) fn choose_report_targets(&mut self, needs: PieceNeeds) -> Vec<ReplicaId> {
-        let with_prompt = self.last_replica_of_prompt(needs).filter(|id| self.may_take(*id, needs.avoid));
+        let with_prompt = self.last_replica_of_prompt(needs).filter(|id| self.may_take(*id, needs));
         let others = self
             .by_last_report
             .iter()
             .map(|(_, id)| *id)
-            .filter(|id| Some(*id) != with_prompt && self.may_take(*id, needs.avoid));
+            .filter(|id| Some(*id) != with_prompt && self.may_take(*id, needs));
         let targets: Vec<ReplicaId> = with_prompt.into_iter().chain(others).take(REPORT_TARGETS).collect();
 
         for id in &targets {
@@ -374,22 +398,25 @@ impl Fleet {
     }
 
     fn last_replica_of_prompt(&self, needs: PieceNeeds) -> Option<ReplicaId> {
-        self.prompts.get(needs.prompt_hash?)
+        self.holders.replica(needs.prompt_hash?)
     }
 
-    /// Returns true if a replica may get a piece that failed at `avoid`. `avoid` itself gets it only if no other
-    /// replica may get work.
-    pub(crate) fn may_take(&self, id: ReplicaId, avoid: Option<ReplicaId>) -> bool {
-        let is_open =
-            self.replicas.get(&id).is_some_and(|replica| replica.is_open(&self.routing, self.served.as_ref()));
-        is_open && (avoid != Some(id) || self.by_last_report.len() == 1)
+    /// Returns true if a replica may get a piece. The one at which it failed gets it only if no other one may.
+    pub(crate) fn may_take(&self, id: ReplicaId, needs: PieceNeeds) -> bool {
+        let is_able =
+            |id| self.open_epoch(id).is_some_and(|epoch| epoch.announcement.holds(needs.max_conversation_tokens));
+        let has_rival = || self.by_last_report.iter().any(|(_, other)| *other != id && is_able(*other));
+        is_able(id) && (needs.avoid != Some(id) || !has_rival())
+    }
+
+    /// Returns the current epoch of a replica, if it may get work.
+    fn open_epoch(&self, id: ReplicaId) -> Option<&ReplicaEpoch> {
+        self.replicas.get(&id)?.open_epoch(&self.routing, self.served.as_ref())
     }
 
     /// Returns the current epoch of a replica, if it has room for the piece.
     fn epoch_with_room(&self, id: ReplicaId, needs: PieceNeeds) -> Option<&ReplicaEpoch> {
-        let replica = self.replicas.get(&id)?;
-        let is_open = replica.is_open(&self.routing, self.served.as_ref());
-        replica.epoch.as_ref().filter(|epoch| is_open && epoch.has_room(needs))
+        self.open_epoch(id).filter(|epoch| epoch.has_room(needs))
     }
 
     /// Records that a replica gets a piece, which uses its credits.
@@ -405,8 +432,8 @@ impl Fleet {
             epoch.pieces += 1;
         });
 
-        if let Some(prompt_hash) = prompt_hash {
-            self.prompts.insert(prompt_hash, id);
+        if let Some((prompt_hash, announcement)) = prompt_hash.zip(self.announcement(id)) {
+            self.holders.insert(prompt_hash, Holder { replica: id, epoch: announcement.epoch });
         }
     }
 
@@ -530,6 +557,63 @@ impl Fleet {
     }
 }
 
+// === cached prefixes ===
+
+impl Fleet {
+    /// Records the changes of a replica's prefix cache.
+    pub(crate) fn record_prefixes(&mut self, id: ReplicaId, changes: &PrefixChanges) {
+        let Some(epoch) = self.replicas.get_mut(&id).and_then(|replica| replica.epoch.as_mut()) else { return };
+        epoch.tokens_per_second = changes.tokens_per_second;
+
+        for key in &changes.dropped {
+            self.holders.remove(*key, id);
+        }
+        // A replica of another version would displace those that can get the next piece.
+        if self.served.as_ref() == Some(&epoch.announcement.version) {
+            self.shares_pages = Some(epoch.announcement.shares_pages);
+            for key in &changes.held {
+                self.holders.insert(*key, Holder { replica: id, epoch: epoch.announcement.epoch });
+            }
+        }
+    }
+
+    /// Returns the number of prompts and prefixes whose replica is known.
+    pub(crate) fn known_prefixes(&self) -> usize {
+        self.holders.len()
+    }
+
+    /// Returns true if replicas announce prefixes, and there is a choice between replicas.
+    pub(crate) fn routes_by_prefix(&self) -> bool {
+        self.shares_pages.is_some() && self.by_last_report.len() > 1
+    }
+
+    /// Returns the preference of a new piece, if a replica holds a prefix that saves at least as much as is left to
+    /// compute. The piece then delays others at that replica by no more than it saves.
+    pub(crate) fn find_preference(&mut self, now: Time, query: &PrefixQuery<'_>) -> Option<Preference> {
+        let tenant = (!self.shares_pages?).then_some(query.tenant);
+        let keys: Vec<u64> = page_digests(empty_prefix_key(tenant, query.adapter), &query.reusable_ids).collect();
+        let is_open = |holder: Holder| {
+            let replica = self.replicas.get(&holder.replica);
+            let epoch = replica.and_then(|replica| replica.open_epoch(&self.routing, self.served.as_ref()));
+            epoch.is_some_and(|epoch| epoch.announcement.epoch == holder.epoch)
+        };
+        let HeldPrefix { replica, positions } = self.holders.attract(&keys, query.tokens, is_open)?;
+
+        let epoch = self.open_epoch(replica)?;
+        let cost = epoch.announcement.cost;
+        let uncached = positions.end..query.tokens as usize;
+        let uncached_tokens = uncached.len() as u64;
+        let saved = cost.cost(positions);
+        if saved < cost.cost(uncached) {
+            return None;
+        }
+
+        let wait_micros = saved.saturating_mul(1_000_000).checked_div(epoch.tokens_per_second).unwrap_or(0);
+        let waits_until = now + Duration::from_micros(wait_micros);
+        Some(Preference { replica, waits_until, tokens: query.tokens, uncached_tokens })
+    }
+}
+
 /// Converts tokens to credits.
 pub(crate) fn to_credits(tokens: u64) -> i64 {
     i64::try_from(tokens).unwrap_or(i64::MAX)
@@ -577,6 +661,10 @@ impl RoutedReplica {
         is_ready && (is_healthy || may_be_probed)
     }
 
+    fn open_epoch(&self, routing: &Routing, served: Option<&Version>) -> Option<&ReplicaEpoch> {
+        self.epoch.as_ref().filter(|_| self.is_open(routing, served))
+    }
+
     fn index_entry(&self, routing: &Routing, served: Option<&Version>) -> Option<IndexEntry> {
         let epoch = self.epoch.as_ref()?;
         let is_open = self.is_open(routing, served);
@@ -620,21 +708,6 @@ impl ReplicaEpoch {
 
     fn stalls_at(&self, routing: &Routing) -> Option<Time> {
         (self.pieces > 0).then(|| self.last_progress_at + routing.stalled_after)
-    }
-}
-
-// === impl PromptHistory ===
-
-impl PromptHistory {
-    fn get(&self, prompt_hash: u64) -> Option<ReplicaId> {
-        self.current.get(&prompt_hash).or_else(|| self.previous.get(&prompt_hash)).copied()
-    }
-
-    fn insert(&mut self, prompt_hash: u64, replica: ReplicaId) {
-        if self.current.len() >= self.capacity {
-            self.previous = std::mem::take(&mut self.current);
-        }
-        self.current.insert(prompt_hash, replica);
     }
 }
 

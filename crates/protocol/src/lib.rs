@@ -12,11 +12,13 @@
 //! | [`checksum`] | checksums that all ranks must agree on |
 //! | `fingerprints` | fingerprints of a replica's model and adapters |
 //! | `prefix` | common prefixes of token sequences, and their pages |
+//! | `announcement` | the prefixes that a replica holds |
 //! | `cost` | the cost of tokens, with attention's share |
 //! | `versions` | versions of the inner protocol |
 //! | [`registry`] | registry keys of a replica |
 //! | `request_order` | the order of large and small requests of a tenant |
 
+mod announcement;
 mod answer;
 pub mod checksum;
 mod cost;
@@ -31,6 +33,7 @@ mod request_order;
 mod sum;
 mod versions;
 
+pub use self::announcement::{PrefixChanges, empty_prefix_key};
 pub use self::answer::{ReplicaAnswer, Reply};
 pub use self::cost::CostModel;
 pub use self::fingerprints::Fingerprints;

@@ -5,6 +5,7 @@
 //! Requests for a generation that is not served wait there as well. If no replica of that version is left, a request
 //! without scores begins again with the version that is served.
 
+use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ pub(super) struct TenantCredits {
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// A piece can be urgent if it is at most a step divided by this.
 const URGENT_DIVISOR: u64 = 8;
+/// Maximum number of tenants that are looked at for a piece that any replica may get.
+const MAX_SEARCHED_TENANTS: usize = 16;
 
 // === sending ===
 
@@ -32,7 +35,7 @@ impl Core {
     /// Sends pieces in the order of their queue as long as a replica has room.
     pub(super) fn send_waiting(&mut self, now: Time, actions: &mut Vec<CoreAction>) {
         for kind in QueueKind::ALL {
-            while let Some(piece) = self.queue(kind).first() {
+            while let Some(piece) = self.first_for_any_replica(kind) {
                 if kind == QueueKind::Bound && self.is_version_gone(piece) {
                     self.restart_or_fail(now, piece, actions);
                 } else if !self.send_first(now, kind, piece, actions) {
@@ -42,7 +45,16 @@ impl Core {
         }
     }
 
-    /// Sends the first piece of a queue, or gives up its request. Returns false if the piece has to go on waiting.
+    /// Returns the first piece of a queue that may go to any replica with room. A conversation that is longer than a
+    /// step, and a piece that waits for its prefix, need credits for their tenant. They do not hold up other tenants.
+    fn first_for_any_replica(&self, kind: QueueKind) -> Option<PieceId> {
+        self.queue(kind).next_pieces().take(MAX_SEARCHED_TENANTS).find(|piece| {
+            let is_for_any = self.awaited_replica(*piece).is_none() && !self.is_long(*piece);
+            is_for_any || (kind == QueueKind::Bound && self.is_version_gone(*piece))
+        })
+    }
+
+    /// Sends the first piece of a tenant, or gives up its request. Returns false if the piece has to go on waiting.
     fn send_first(&mut self, now: Time, kind: QueueKind, piece: PieceId, actions: &mut Vec<CoreAction>) -> bool {
         let Some(mut needs) = self.piece_needs(piece) else { return false };
 
@@ -50,7 +62,9 @@ impl Core {
             (QueueKind::Bound, Some(version)) => self.fleet.choose_with_version(version, needs),
             _ => {
                 let is_small = needs.tokens <= self.step_tokens() / URGENT_DIVISOR;
-                needs.urgent = is_small && self.served_queue.is_next_tenant_behind();
+                let is_behind =
+                    self.ledger.queue_key(piece).is_some_and(|key| self.served_queue.is_behind(&key.tenant));
+                needs.urgent = is_small && is_behind;
                 self.fleet.choose(needs)
             }
         };
@@ -62,7 +76,7 @@ impl Core {
 
         let Some(send) = self.assign(now, piece, replica, needs) else { return false };
         actions.push(send);
-        self.queue_mut(kind).pop();
+        self.dequeue(kind, piece, needs.tokens);
         true
     }
 
@@ -77,38 +91,91 @@ impl Core {
     ) {
         let Some(link) = self.membership.link_to(replica) else { return };
         let Some(announcement) = self.fleet.announcement(replica) else { return };
-        let version = announcement.version.clone();
-        let kind = QueueKind::for_version(Some(&version), self.fleet.served());
+        let kind = QueueKind::for_version(Some(&announcement.version), self.fleet.served());
 
         let tenant = &credits.tenant;
         let mut unused = u64::try_from(credits.tokens).unwrap_or_default();
-        let mut demand = Demand { tenant: tenant.as_str().into(), weight: 1, ..Demand::default() };
+        let mut demand = Demand { tenant: tenant.name(), weight: 1, ..Demand::default() };
 
-        while let Some(piece) = self.queue(kind).peek_tenant(tenant).map(|next| next.piece) {
-            if kind == QueueKind::Bound && self.ledger.version(piece) != Some(&version) {
-                break;
-            }
+        while let Some(piece) = self.next_for_replica(kind, tenant, replica) {
             if self.give_up_if_late(now, piece, actions) {
                 continue;
             }
 
             let Some(needs) = self.piece_needs(piece) else { break };
-            if kind == QueueKind::Served && !self.fleet.may_take(replica, needs.avoid) {
+            if needs.tokens > unused {
+                demand = self.demand(kind, tenant, replica).unwrap_or(demand);
                 break;
             }
-            if needs.tokens > unused {
-                demand = self.demand(kind, tenant).unwrap_or(demand);
-                break;
+            if self.first_in_turn(kind, tenant, replica).is_some_and(|first| first != piece) {
+                self.preferences.record_overtaking(piece);
             }
 
             let Some(send) = self.assign(now, piece, replica, needs) else { break };
             actions.push(send);
-            self.queue_mut(kind).pop_tenant(tenant);
+            self.dequeue(kind, piece, needs.tokens);
             unused -= needs.tokens;
         }
 
         self.fleet.grant(now, replica, -to_credits(unused));
         actions.push(CoreAction::ReportDemand { link, demand: Demand { unused, ..demand } });
+    }
+
+    /// Returns the piece of a tenant that a replica gets next: one whose prefix it holds, or else the first one.
+    fn next_for_replica(&self, kind: QueueKind, tenant: &TenantId, replica: ReplicaId) -> Option<PieceId> {
+        let first = self.first_in_turn(kind, tenant, replica);
+        let preferring = self.preferences.first(tenant, replica);
+        let Some(preferring) =
+            preferring.filter(|piece| kind == QueueKind::Served && self.may_take(kind, replica, *piece))
+        else {
+            return first;
+        };
+
+        let keeps_turn = |first: &PieceId| {
+            // A replica may take no long piece for many steps, and would not learn of a short one behind it.
+            let is_shorter = self.is_long(preferring) && !self.is_long(*first);
+            is_shorter
+                || self.preferences.replica(*first) == Some(replica)
+                || !self.preferences.may_overtake(tenant, self.fleet.total_step_tokens())
+        };
+        first.filter(keeps_turn).or(Some(preferring))
+    }
+
+    /// Returns the first piece of a tenant, if the replica may get it.
+    fn first_in_turn(&self, kind: QueueKind, tenant: &TenantId, replica: ReplicaId) -> Option<PieceId> {
+        let first = self.queue(kind).peek_tenant(tenant)?.piece;
+        self.may_take(kind, replica, first).then_some(first)
+    }
+
+    /// Returns true if a replica may get a piece of this queue.
+    fn may_take(&self, kind: QueueKind, replica: ReplicaId, piece: PieceId) -> bool {
+        let Some(needs) = self.piece_needs(piece) else { return false };
+        match kind {
+            QueueKind::Served => {
+                self.fleet.may_take(replica, needs)
+                    && self.awaited_replica(piece).is_none_or(|awaited| awaited == replica)
+            }
+            QueueKind::Bound => self.fleet.announcement(replica).is_some_and(|announcement| {
+                self.ledger.version(piece) == Some(&announcement.version)
+                    && announcement.holds(needs.max_conversation_tokens)
+            }),
+        }
+    }
+
+    /// Removes a piece with this many tokens from its queue, because it is sent.
+    fn dequeue(&mut self, kind: QueueKind, piece: PieceId, tokens: u64) {
+        let Some(queue_key) = self.ledger.queue_key(piece).cloned() else { return };
+        if self.served_queue.peek_tenant(&queue_key.tenant).is_some_and(|next| next.piece == piece) {
+            self.preferences.record_in_turn(&queue_key.tenant, tokens);
+        }
+
+        self.queue_mut(kind).pop_piece(piece, &queue_key);
+        self.forget_preference(piece);
+
+        // The replicas that the next piece can go to may know nothing of it.
+        if self.is_long(piece) {
+            self.unreported.insert(queue_key.tenant);
+        }
     }
 
     /// Records that a replica gets a piece, and returns the action that sends it. Returns None if there is no link.
@@ -122,8 +189,50 @@ impl Core {
         Some(CoreAction::Send { link, request, piece })
     }
 
+    /// Returns true if a piece has a conversation that is longer than a step.
+    fn is_long(&self, piece: PieceId) -> bool {
+        self.piece_needs(piece).is_some_and(|needs| needs.max_conversation_tokens > self.step_tokens())
+    }
+
     fn piece_needs(&self, piece: PieceId) -> Option<PieceNeeds> {
         self.ledger.piece(piece).map(TrackedPiece::needs)
+    }
+}
+
+// === cached prefixes ===
+
+impl Core {
+    /// Looks for the replicas that hold the prefixes of new pieces, and reports the demand to them.
+    pub(super) fn prefer_holders(
+        &mut self,
+        now: Time,
+        tenant: &TenantId,
+        pieces: &[(PieceId, u64)],
+        actions: &mut Vec<CoreAction>,
+    ) {
+        if !self.fleet.routes_by_prefix() {
+            return;
+        }
+
+        let mut holders = BTreeSet::new();
+        for &(piece, _) in pieces {
+            let Some(query) = self.ledger.prefix_query(piece) else { continue };
+            let Some(preference) = self.fleet.find_preference(now, &query) else { continue };
+            self.preferences.insert(piece, tenant, preference);
+            holders.insert(preference.replica);
+        }
+        self.report_to(holders, QueueKind::Served, tenant, actions);
+    }
+
+    /// Forgets the preference of a piece that leaves the queue. The pieces that it has held up are reported.
+    pub(super) fn forget_preference(&mut self, piece: PieceId) {
+        self.unreported.extend(self.preferences.remove(piece));
+    }
+
+    /// Returns the replica for which alone a piece waits, as long as that replica may get it.
+    fn awaited_replica(&self, piece: PieceId) -> Option<ReplicaId> {
+        let replica = self.preferences.awaited_replica(piece)?;
+        self.fleet.may_take(replica, self.piece_needs(piece)?).then_some(replica)
     }
 }
 
@@ -136,6 +245,7 @@ impl Core {
         if now >= self.next_report && self.has_waiting_pieces() {
             self.next_report = now + REPORT_INTERVAL;
             self.unreported.extend(self.served_queue.tenants().chain(self.bound_queue.tenants()).cloned());
+            self.let_calls_pass_long_pieces();
         }
 
         for tenant in mem::take(&mut self.unreported) {
@@ -145,34 +255,64 @@ impl Core {
         }
     }
 
+    /// Lets the other calls of a tenant go before a long piece, for which no replica may have room for many steps.
+    fn let_calls_pass_long_pieces(&mut self) {
+        for kind in QueueKind::ALL {
+            let long_pieces = self.queue(kind).next_pieces().filter(|piece| self.is_long(*piece));
+            let keys: Vec<_> = long_pieces.filter_map(|piece| self.ledger.queue_key(piece).cloned()).collect();
+            for key in keys {
+                self.queue_mut(kind).skip_turn(&key.tenant);
+            }
+        }
+    }
+
+    /// Returns the time of the next report, if pieces go on waiting.
+    pub(super) fn next_report_at(&self) -> Time {
+        self.preferences.wakes_at().map_or(self.next_report, |wait_end| wait_end.min(self.next_report))
+    }
+
     /// Reports the demand of a tenant in one queue to the replicas that can compute its next piece.
     fn report_tenant_demand(&mut self, kind: QueueKind, tenant: &TenantId, actions: &mut Vec<CoreAction>) {
         let Some(next) = self.queue(kind).peek_tenant(tenant) else { return };
         let Some(needs) = self.piece_needs(next.piece) else { return };
-        let Some(demand) = self.demand(kind, tenant) else { return };
 
         let replicas = match (kind, self.ledger.version(next.piece)) {
             (QueueKind::Bound, Some(version)) => self.fleet.open_with_version(version).collect(),
+            // That replica was told when the piece arrived.
+            _ if self.awaited_replica(next.piece).is_some() => return,
             _ => self.fleet.choose_report_targets(needs),
         };
+        self.report_to(replicas, kind, tenant, actions);
+    }
+
+    fn report_to(
+        &self,
+        replicas: impl IntoIterator<Item = ReplicaId>,
+        kind: QueueKind,
+        tenant: &TenantId,
+        actions: &mut Vec<CoreAction>,
+    ) {
         for replica in replicas {
             let Some(link) = self.membership.link_to(replica) else { continue };
-            actions.push(CoreAction::ReportDemand { link, demand: demand.clone() });
+            actions.extend(self.demand(kind, tenant, replica).map(|demand| CoreAction::ReportDemand { link, demand }));
         }
     }
 
-    /// Returns the demand of a tenant in one queue; None if nothing waits.
-    fn demand(&self, kind: QueueKind, tenant: &TenantId) -> Option<Demand> {
-        let next = self.queue(kind).peek_tenant(tenant)?;
-        let progress = self.ledger.progress(next.piece)?;
+    /// Returns the demand of a tenant in one queue for a replica; None if nothing waits that it may get.
+    fn demand(&self, kind: QueueKind, tenant: &TenantId, replica: ReplicaId) -> Option<Demand> {
+        let queued = self.queue(kind).peek_tenant(tenant)?;
+        let piece = self.next_for_replica(kind, tenant, replica)?;
+        let progress = self.ledger.progress(piece)?;
+        let may_take_first = self.may_take(kind, replica, queued.piece);
 
         Some(Demand {
-            tenant: tenant.as_str().into(),
-            weight: next.weight.get(),
-            tokens: next.waiting_tokens,
-            next_tokens: self.ledger.piece(next.piece)?.size().tokens,
+            tenant: tenant.name(),
+            weight: queued.weight.get(),
+            tokens: if may_take_first { queued.waiting_tokens } else { self.preferences.tokens(tenant, replica) },
+            next_tokens: self.ledger.piece(piece)?.size().tokens,
             request_tokens: progress.tokens,
-            is_begun: progress.is_begun,
+            // A replica finishes what is begun first. So it takes the pieces with its prefixes before those of others.
+            is_begun: progress.is_begun || self.preferences.replica(piece) == Some(replica),
             unused: 0,
         })
     }
@@ -222,6 +362,7 @@ impl Core {
         let Some(queue_key) = self.ledger.queue_key(piece).cloned() else { return };
         let Some(needs) = self.piece_needs(piece) else { return };
 
+        self.forget_preference(piece);
         self.queue_mut(from).remove(piece, &queue_key);
         self.queue_mut(to).put_back(piece, &queue_key, needs.tokens);
         self.unreported.insert(queue_key.tenant);

@@ -44,15 +44,21 @@ fn a_newly_active_tenant_counts_as_behind_until_it_is_served() {
     let mut queue = FairQueue::new(1000);
     queue.push(&[(PieceId(0), 100)], &key("flood", 1, 0));
     queue.push(&[(PieceId(1), 100)], &key("flood", 1, 0));
-    assert!(!queue.is_next_tenant_behind(), "there is nobody else");
+    assert!(!queue.tenants().next().is_some_and(|next| queue.is_behind(next)), "there is nobody else");
 
     queue.pop();
     queue.push(&[(PieceId(2), 10)], &key("rare", 1, 0));
     queue.push(&[(PieceId(3), 10)], &key("rare", 1, 0));
-    assert_eq!((queue.first(), queue.is_next_tenant_behind()), (Some(PieceId(2)), true));
+    assert_eq!(
+        (queue.first(), queue.tenants().next().is_some_and(|next| queue.is_behind(next))),
+        (Some(PieceId(2)), true)
+    );
 
     queue.pop();
-    assert_eq!((queue.first(), queue.is_next_tenant_behind()), (Some(PieceId(3)), false));
+    assert_eq!(
+        (queue.first(), queue.tenants().next().is_some_and(|next| queue.is_behind(next))),
+        (Some(PieceId(3)), false)
+    );
 }
 
 #[test]

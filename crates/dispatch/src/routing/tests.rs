@@ -33,6 +33,9 @@ fn announcement(replica: u64, epoch: u64) -> Announcement {
         output_names: [].into(),
         offered_kinds: [protocol::ReadoutKind::Score].into(),
         step_tokens: STEP_TOKENS,
+        max_tokens: STEP_TOKENS,
+        cost: protocol::CostModel::default(),
+        shares_pages: false,
         fingerprints: Arc::default(),
     }
 }
@@ -53,7 +56,7 @@ fn fleet(credits: &[i64]) -> Fleet {
 }
 
 fn needs(tokens: u64) -> PieceNeeds {
-    PieceNeeds { tokens, prompt_hash: None, avoid: None, urgent: false }
+    PieceNeeds { tokens, max_conversation_tokens: tokens, prompt_hash: None, avoid: None, urgent: false }
 }
 
 fn choose(fleet: &Fleet, needs: PieceNeeds) -> Option<u64> {
@@ -137,9 +140,9 @@ fn memory_for_prompts_is_bounded() {
     let mut fleet = fleet(&[1000]);
     for prompt_hash in 0..1000 {
         fleet.record_sent(at(0), ReplicaId(0), PieceNeeds { prompt_hash: Some(prompt_hash), ..needs(0) });
-        assert!(fleet.prompts.current.len() + fleet.prompts.previous.len() <= 200);
+        assert!(fleet.known_prefixes() <= 200);
     }
-    assert!((900..1000).all(|prompt_hash| fleet.prompts.get(prompt_hash).is_some()));
+    assert!((900..1000).all(|prompt_hash| fleet.holders.replica(prompt_hash).is_some()));
 }
 
 #[test]
@@ -279,6 +282,7 @@ fn apply_event(fleet: &mut Fleet, now: Time, kind: u8, replica: u64, number: u64
         _ => {
             let needs = PieceNeeds {
                 tokens: number,
+                max_conversation_tokens: number,
                 prompt_hash: Some(number % 3).filter(|hash| *hash > 0),
                 avoid: number.is_multiple_of(5).then_some(ReplicaId(number % 4)),
                 urgent: number.is_multiple_of(7),

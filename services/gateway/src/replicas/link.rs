@@ -10,7 +10,7 @@ use proto::shard::v1::attach_request::Message as Request;
 use proto::shard::v1::attach_response::Message as Response;
 use proto::shard::v1::leader_service_client::LeaderServiceClient;
 use proto::shard::v1::{self as wire, AttachRequest, AttachResponse, GatewayHello};
-use protocol::{Fingerprints, Versions};
+use protocol::{CostModel, Fingerprints, PrefixChanges, Versions};
 use runtime::Network;
 use runtime::net::{error_with_causes, status_with_causes};
 use tokio::sync::mpsc;
@@ -117,14 +117,31 @@ fn decode_welcome(welcome: wire::ReplicaWelcome) -> Welcome {
         fingerprints.adapters.insert(name.into(), fingerprint);
     }
 
-    let output_names = welcome.output_names.into();
-    Welcome { protocol, epoch, version, ranks, outputs, output_names, offered_kinds, step_tokens, vocab, fingerprints }
+    Welcome {
+        protocol,
+        epoch,
+        version,
+        ranks,
+        outputs,
+        output_names: welcome.output_names.into(),
+        offered_kinds,
+        step_tokens,
+        max_tokens: welcome.max_tokens,
+        cost: CostModel::new(welcome.keys_per_token),
+        shares_pages: welcome.shares_pages,
+        vocab,
+        fingerprints,
+    }
 }
 
 /// Converts a message that follows the welcome, for a head with this number of outputs.
 fn decode_response(link: LinkId, message: AttachResponse, outputs: usize) -> Result<Event, LinkError> {
     match message.message {
-        Some(Response::Credits(wire::Credits { tokens, tenant })) => {
+        Some(Response::Credits(wire::Credits { prefixes: Some(prefixes), .. })) => {
+            let wire::PrefixChanges { dropped, held, tokens_per_second } = prefixes;
+            Ok(Event::Announced { link, changes: PrefixChanges { dropped, held, tokens_per_second } })
+        }
+        Some(Response::Credits(wire::Credits { tokens, tenant, prefixes: None })) => {
             let tenant = tenant.map(|tenant| TenantId::new(&tenant));
             Ok(Event::Granted { link, tenant, tokens })
         }

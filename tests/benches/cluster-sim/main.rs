@@ -2,6 +2,8 @@
 //! the replicas' time is used. `make bench` runs a small one. To set the size: `cargo bench --package tests --bench
 //! cluster-sim -- --seeds 3 --gateways 64 --replicas 512 --minutes 20 --load 0.95`.
 //!
+//! Then it runs episodes, and compares their reuse of prefixes with that of one large replica.
+//!
 //! A wrong or duplicate score ends the run.
 #![allow(
     clippy::unwrap_used,
@@ -13,7 +15,7 @@
 
 use std::time::Instant;
 
-use simulation::{LoadReport, SimulatedLoad, TenantLayout};
+use simulation::{EpisodeCluster, EpisodeLoad, LoadReport, SimulatedLoad, TenantLayout};
 
 /// The command line's arguments.
 struct SimulationArgs {
@@ -26,6 +28,8 @@ struct SimulationArgs {
 
 /// Mean time between two faults of a process, in milliseconds.
 const FAULT_INTERVAL_MS: u64 = 600_000;
+/// The share of the replicas' capacity that episodes need with a perfect cache.
+const EPISODE_UTILIZATION: f64 = 0.7;
 
 fn main() {
     let args = SimulationArgs::parse(std::env::args().skip(1));
@@ -77,6 +81,7 @@ fn main() {
     println!(
         "* idle while some gateway held work, as a share of the replicas' time; waits in full steps; events/s of a core"
     );
+    print_reuse(&args);
     println!("peak memory: {} MB", peak_memory() / 1_000_000);
 }
 
@@ -92,6 +97,41 @@ fn run_and_print(seed: u64, load: &SimulatedLoad) -> LoadReport {
         start.elapsed().as_secs_f64()
     );
     report
+}
+
+/// Runs episodes for at most a minute on each kind of cluster.
+fn print_reuse(args: &SimulationArgs) {
+    let load = EpisodeLoad {
+        gateways: args.gateways,
+        replicas: args.replicas,
+        seconds: (args.minutes.min(1.0) * 60.0) as u64,
+        utilization: EPISODE_UTILIZATION,
+        fault_interval_millis: 0,
+    };
+    let with_faults =
+        EpisodeLoad { fault_interval_millis: FAULT_INTERVAL_MS / (args.gateways + args.replicas) as u64, ..load };
+    let overloaded = EpisodeLoad { utilization: 1.1, ..load };
+    let best_reuse = load.run(1, EpisodeCluster::OneLargeReplica).reuse;
+
+    println!("\nepisodes: one large replica reuses {best_reuse:.3} of the tokens");
+    println!(
+        "{:<17} {:>5} {:>6} {:>7} {:>6} {:>7} {:>7} {:>7} {:>9}",
+        "", "load", "reuse", "of best", "busy", "idle*", "median", "p99", "events/s"
+    );
+    for (name, load, cluster) in [
+        ("routed by prefix", load, EpisodeCluster::Routed),
+        ("with faults", with_faults, EpisodeCluster::Routed),
+        ("nearly full", EpisodeLoad { utilization: 0.9, ..load }, EpisodeCluster::Routed),
+        ("overloaded", overloaded, EpisodeCluster::Routed),
+        ("not routed", load, EpisodeCluster::Unrouted),
+    ] {
+        let LoadReport { reuse, busy, idle, median, p99, events_per_second, .. } = load.run(1, cluster);
+        println!(
+            "{name:<17} {:>5.2} {reuse:>6.3} {:>7.3} {busy:>6.3} {idle:>7.4} {median:>7.2} {p99:>7.2} {events_per_second:>9.0}",
+            load.utilization,
+            reuse / best_reuse
+        );
+    }
 }
 
 /// Returns the process's peak memory in bytes (Linux: /proc).

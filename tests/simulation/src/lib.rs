@@ -7,8 +7,8 @@
 //! | `world` | the cluster, its clients, and its faults |
 //! | `time`, `random` | virtual time with a queue of events, and random numbers |
 //! | `workload` | random conversations |
-//! | `score` | the function that ranks compute |
-//! | `load`, `meter` | load tests and their measurements |
+//! | `score`, `pool` | the function that ranks compute, and the pages that they keep |
+//! | `load`, `reuse`, `meter` | load tests and their measurements |
 //!
 //! The tests of this crate run small clusters, and the bench `cluster-sim` large ones.
 #![allow(
@@ -22,13 +22,16 @@
 
 mod load;
 mod meter;
+mod pool;
 mod random;
+mod reuse;
 mod score;
 mod time;
 mod workload;
 mod world;
 
 pub use self::load::{LoadReport, SimulatedLoad, TenantLayout};
+pub use self::reuse::{EpisodeCluster, EpisodeLoad};
 
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@ use dispatch::QueueLimits;
 
 use crate::meter::LoadMeter;
 use crate::time::{Micros, SECOND};
-use crate::world::{ClientTenant, ClusterShape, RequestSource, Simulation};
+use crate::world::{CacheShape, ClientTenant, ClusterShape, RequestSource, Simulation};
 
 /// The parameters of a load test.
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +43,8 @@ pub struct LoadReport {
     pub idle: f64,
     /// The mean fill level of steps.
     pub fill: f64,
+    /// The share of the input tokens that came from the prefix cache.
+    pub reuse: f64,
     /// The median latency of conversations, in full steps.
     pub median: f64,
     /// The 99th percentile of latencies, in full steps.
@@ -64,7 +66,7 @@ pub struct LoadReport {
 }
 
 /// A large model with steps of 8,192 tokens, scaled down to an eighth of the tokens.
-const LARGE_MODEL: ClusterShape = ClusterShape {
+pub(crate) const LARGE_MODEL: ClusterShape = ClusterShape {
     gateways: 0,
     replicas: 0,
     ranks: 1,
@@ -72,11 +74,12 @@ const LARGE_MODEL: ClusterShape = ClusterShape {
     step_tokens: 1024,
     step_overhead: 10_000,
     time_per_token: 250,
+    cache: CacheShape::NONE,
     max_delay: 500,
     max_restart_time: 10 * SECOND,
 };
 
-const REQUEST_TIMEOUT: Micros = 120 * SECOND;
+pub(crate) const REQUEST_TIMEOUT: Micros = 120 * SECOND;
 
 // === impl SimulatedLoad ===
 
@@ -86,40 +89,13 @@ impl SimulatedLoad {
     /// # Panics
     /// If a response is wrong.
     pub fn run(&self, seed: u64) -> LoadReport {
-        let mut world = self.start_cluster(seed);
+        let mut world =
+            start_cluster(seed, ClusterShape { gateways: self.gateways, replicas: self.replicas, ..LARGE_MODEL });
         self.start_sources(&mut world);
 
         let duration = self.seconds * SECOND;
-        let warm_up = duration / 10;
-        world.run_for(warm_up);
-
-        start_measuring(&mut world);
-        if self.fault_interval_millis > 0 {
-            run_with_faults(&mut world, duration - warm_up, self.fault_interval_millis * 1_000);
-        } else {
-            world.run_for(duration - warm_up);
-        }
-        let report = finish_measuring(&mut world);
-
-        LoadReport { lost: recover(&mut world), ..report }
-    }
-
-    fn start_cluster(&self, seed: u64) -> Simulation {
-        let shape = ClusterShape { gateways: self.gateways, replicas: self.replicas, ..LARGE_MODEL };
-        let backlog_tokens = 40 * (shape.step_tokens * shape.replicas.div_ceil(shape.gateways)) as u64;
-        let limits = QueueLimits {
-            tokens: 4 * backlog_tokens.max(1 << 20),
-            conversations: 1 << 24,
-            max_conversation_tokens: shape.step_tokens as u64,
-        };
-
-        let mut world = Simulation::new(seed, shape, limits);
-        world.is_thorough = false;
-        world.clients.latencies_to_skip = 15;
-
-        // Wait until all links are connected and idle credits have been returned.
-        world.run_for(2 * SECOND);
-        world
+        world.run_for(duration / 10);
+        measure(&mut world, duration - duration / 10, self.fault_interval_millis)
     }
 
     fn start_sources(&self, world: &mut Simulation) {
@@ -143,6 +119,37 @@ impl SimulatedLoad {
             world.start_source(RequestSource { tenant, gateway: 0, rate, timeout: REQUEST_TIMEOUT });
         }
     }
+}
+
+/// Returns a cluster that is ready for load.
+pub(crate) fn start_cluster(seed: u64, shape: ClusterShape) -> Simulation {
+    let backlog_tokens = 40 * (shape.step_tokens * shape.replicas.div_ceil(shape.gateways)) as u64;
+    let limits = QueueLimits {
+        tokens: 4 * backlog_tokens.max(1 << 20),
+        conversations: 1 << 24,
+        max_conversation_tokens: shape.max_tokens(0) as u64,
+    };
+
+    let mut world = Simulation::new(seed, shape, limits);
+    world.is_thorough = false;
+    world.clients.latencies_to_skip = 15;
+
+    // Wait until all links are connected and idle credits have been returned.
+    world.run_for(2 * SECOND);
+    world
+}
+
+/// Measures a cluster under load for this time, and lets it recover. An interval of 0 stands for no faults.
+pub(crate) fn measure(world: &mut Simulation, duration: Micros, fault_interval_millis: u64) -> LoadReport {
+    start_measuring(world);
+    if fault_interval_millis > 0 {
+        run_with_faults(world, duration, fault_interval_millis * 1_000);
+    } else {
+        world.run_for(duration);
+    }
+    let report = finish_measuring(world);
+
+    LoadReport { lost: recover(world), ..report }
 }
 
 /// Runs for this time, with a fault and a cancelled request after each `interval`.
@@ -189,9 +196,7 @@ fn start_measuring(world: &mut Simulation) {
         }
 
         // The counters of a leader cover its whole epoch.
-        let stats = epoch.leader.stats();
-        world.meter.steps -= stats.steps as i64;
-        world.meter.tokens -= stats.computed_tokens as i64;
+        world.meter.count(epoch.leader.stats(), -1);
     }
 }
 
@@ -217,6 +222,7 @@ fn finish_measuring(world: &mut Simulation) -> LoadReport {
         busy: meter.busy_time as f64 / meter.alive_time as f64,
         idle: meter.idle_time as f64 / meter.alive_time as f64,
         fill: meter.tokens as f64 / (meter.steps * world.shape.step_tokens as i64) as f64,
+        reuse: meter.reused_tokens as f64 / meter.input_tokens as f64,
         median: percentile(50),
         p99: percentile(99),
         sent: world.clients.sent_tokens.clone(),

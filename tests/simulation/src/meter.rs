@@ -29,6 +29,8 @@ pub(crate) struct LoadMeter {
     // Of epochs that have ended, minus what was computed before the measurement.
     pub(crate) steps: i64,
     pub(crate) tokens: i64,
+    pub(crate) input_tokens: i64,
+    pub(crate) reused_tokens: i64,
 
     /// Number of events of all cores.
     pub(crate) core_events: u64,
@@ -78,8 +80,15 @@ impl LoadMeter {
     /// Records an epoch that ends, or that lasts until the end of the measurement.
     pub(crate) fn record_epoch(&mut self, start: Micros, end: Micros, stats: LeaderStats) {
         self.alive_time += end - start.max(self.started_at);
-        self.steps += stats.steps as i64;
-        self.tokens += stats.computed_tokens as i64;
+        self.count(stats, 1);
+    }
+
+    /// Adds the counters of a leader, multiplied by `sign`.
+    pub(crate) fn count(&mut self, stats: LeaderStats, sign: i64) {
+        self.steps += sign * stats.steps as i64;
+        self.tokens += sign * stats.computed_tokens as i64;
+        self.input_tokens += sign * stats.input_tokens as i64;
+        self.reused_tokens += sign * stats.reused_tokens as i64;
     }
 
     /// Counts an event of a core, and measures the real time of some.

@@ -35,6 +35,16 @@ impl SeededRandom {
         min + self.below(max - min + 1)
     }
 
+    /// Returns a number that differs from `mean` by at most half of it.
+    pub(crate) fn around(&mut self, mean: u64) -> u64 {
+        self.between(mean - mean / 2, mean + mean / 2)
+    }
+
+    /// Returns a number from the exponential distribution with the mean 1.
+    pub(crate) fn exponential(&mut self) -> f64 {
+        -((self.below(1 << 30) + 1) as f64 / f64::from(1 << 30)).ln()
+    }
+
     /// Returns true with this probability, in thousandths.
     pub(crate) fn chance(&mut self, permille: u64) -> bool {
         self.below(1000) < permille

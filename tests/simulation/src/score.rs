@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use model::PackedBatch;
-
 use crate::random::SeededRandom;
 
 /// A token that makes the score of its conversation NaN.
@@ -27,22 +25,4 @@ pub(crate) fn score(tokens: &[u32], generation: u64, ranks: usize) -> f32 {
 /// Returns the fingerprint of a generation of weights.
 pub(crate) fn fingerprint(generation: u64) -> Arc<str> {
     format!("fingerprint-{generation}").into()
-}
-
-/// Reconstructs the sequences of a batch from its segments.
-pub(crate) fn sequences(batch: &PackedBatch) -> Vec<Vec<u32>> {
-    batch.ends.iter().map(|&last_segment| sequence_ending_at(batch, last_segment)).collect()
-}
-
-fn sequence_ending_at(batch: &PackedBatch, last_segment: usize) -> Vec<u32> {
-    let path_to_root: Vec<usize> =
-        std::iter::successors(Some(last_segment), |&index| batch.segments[index].parent).collect();
-
-    let mut tokens = Vec::new();
-    for &index in path_to_root.iter().rev() {
-        let segment = &batch.segments[index];
-        assert_eq!(segment.position, tokens.len());
-        tokens.extend_from_slice(&batch.tokens[segment.rows.clone()]);
-    }
-    tokens
 }

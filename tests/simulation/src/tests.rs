@@ -10,7 +10,9 @@ use crate::random::SeededRandom;
 use crate::score::POISON_TOKEN;
 use crate::time::{Micros, SECOND};
 use crate::workload::{Conversations, random_conversation, random_group};
-use crate::world::{ClientTenant, ClusterShape, Simulation};
+use crate::world::{CacheShape, ClientTenant, ClusterShape, Simulation};
+
+mod prefix_cache;
 
 /// The work that all replicas have computed.
 #[derive(Clone, Copy, Default)]
@@ -30,8 +32,15 @@ const STORM_TENANTS: [ClientTenant; 4] =
     [TENANT_A, ClientTenant { name: "b", weight: 2 }, ClientTenant { name: "c", weight: 5 }, ClientTenant::new("d")];
 
 /// Clusters that the tests of fairness run on.
-const CLUSTERS: [ClusterShape; 6] =
-    [shape(1, 1, 2), shape(2, 1, 1), shape(2, 2, 1), shape(3, 1, 3), shape(1, 3, 2), shape(3, 3, 1)];
+const CLUSTERS: [ClusterShape; 7] = [
+    shape(1, 1, 2),
+    shape(2, 1, 1),
+    shape(2, 2, 1),
+    shape(3, 1, 3),
+    shape(1, 3, 2),
+    shape(3, 3, 1),
+    ClusterShape { cache: CacheShape::with_pages(64), ..shape(2, 2, 1) },
+];
 
 const fn shape(gateways: usize, replicas: usize, ranks: usize) -> ClusterShape {
     ClusterShape {
@@ -42,6 +51,7 @@ const fn shape(gateways: usize, replicas: usize, ranks: usize) -> ClusterShape {
         step_tokens: STEP_TOKENS,
         step_overhead: 1_000,
         time_per_token: 20,
+        cache: CacheShape::NONE,
         max_delay: 800,
         max_restart_time: 60_000,
     }
@@ -74,11 +84,21 @@ fn random_items(random: &mut SeededRandom) -> Vec<Conversations> {
 
 /// Runs load and faults for a while, then lets the cluster recover.
 fn run_storm(seed: u64) -> Simulation {
+    run_storm_with(seed, CacheShape::NONE, random_items)
+}
+
+/// Does the same with these caches, and with requests from `new_items`.
+fn run_storm_with(
+    seed: u64,
+    cache: CacheShape,
+    mut new_items: impl FnMut(&mut SeededRandom) -> Vec<Conversations>,
+) -> Simulation {
     let mut random = SeededRandom::new(!seed);
     let mut size = || random.between(1, 3) as usize;
-    let mut shape = shape(size(), size(), size());
+    let mut shape = ClusterShape { cache, ..shape(size(), size(), size()) };
     shape.ranks_per_worker = size().min(shape.ranks);
-    let mut world = Simulation::new(seed, shape, storm_limits());
+    let limits = QueueLimits { max_conversation_tokens: shape.max_tokens(0) as u64, ..storm_limits() };
+    let mut world = Simulation::new(seed, shape, limits);
 
     let fault_level = random.below(4);
     world.injects_faults = fault_level > 0;
@@ -95,7 +115,7 @@ fn run_storm(seed: u64) -> Simulation {
             let tenant = STORM_TENANTS[random.index(STORM_TENANTS.len())];
             let max_timeout = if random.chance(200) { 50_000 } else { 1_500_000 };
             let timeout = random.between(1, max_timeout);
-            world.send_request(tenant, timeout, random_items(&mut random));
+            world.send_request(tenant, timeout, new_items(&mut random));
         }
 
         if random.chance(80) {
@@ -158,7 +178,8 @@ fn every_conversation_is_answered_once_correctly_and_in_time_under_faults() {
 /// Returns a cluster without faults and with large steps.
 fn healthy_cluster(seed: u64, shape: ClusterShape) -> Simulation {
     let shape = ClusterShape { step_tokens: 1024, step_overhead: 2_000, time_per_token: 10, max_delay: 300, ..shape };
-    let limits = QueueLimits { tokens: 1 << 26, conversations: 1 << 20, max_conversation_tokens: 1024 };
+    let limits =
+        QueueLimits { tokens: 1 << 26, conversations: 1 << 20, max_conversation_tokens: shape.max_tokens(0) as u64 };
 
     let mut world = Simulation::new(seed, shape, limits);
     world.run_for(SECOND / 10);

@@ -55,6 +55,6 @@ pub(crate) fn distinct_tokens(item: &Conversations) -> usize {
     shared + item.iter().map(|conversation| conversation.len() - shared).sum::<usize>()
 }
 
-fn random_tokens(random: &mut SeededRandom, count: u64) -> Vec<u32> {
+pub(crate) fn random_tokens(random: &mut SeededRandom, count: u64) -> Vec<u32> {
     (0..count).map(|_| MIN_TOKEN_ID + random.below(u64::from(VOCAB - MIN_TOKEN_ID)) as u32).collect()
 }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `clients` | send requests, and check the responses |
 //! | `sources` | send requests at a constant rate |
+//! | `episodes` | send a growing conversation after each of its turns |
 //! | `gateways`, `replicas` | run the real cores of gateways and leaders |
 //! | `ranks` | compute steps |
 //! | `links` | carry messages between gateways and leaders |
@@ -15,6 +16,7 @@
 //! | `replacement` | replace a version, replica by replica |
 
 mod clients;
+mod episodes;
 mod faults;
 mod gateways;
 mod links;
@@ -27,9 +29,14 @@ mod sources;
 use std::collections::{BTreeMap, VecDeque};
 
 use dispatch::{QueueLimits, RegisteredRank, Version};
+use model::PoolSize;
+use protocol::CostModel;
+use shard::plan::CacheSettings;
 
 pub(crate) use self::clients::ClientTenant;
 use self::clients::{ClientRecords, ClientRequest};
+use self::episodes::Episode;
+pub(crate) use self::episodes::EpisodeSource;
 use self::gateways::SimulatedGateway;
 use self::links::{GatewayMessage, LeaderMessage, SimulatedLink};
 use self::registry::RegistryUpdate;
@@ -53,6 +60,7 @@ pub(crate) struct Simulation {
     pub(crate) links: Vec<SimulatedLink>,
     pub(crate) clients: ClientRecords,
     sources: Vec<RequestSource>,
+    episode_sources: Vec<EpisodeSource>,
 
     /// True while messages may be slow, or arrive twice.
     pub(crate) injects_faults: bool,
@@ -100,10 +108,24 @@ pub(crate) struct ClusterShape {
     /// Duration of an empty step.
     pub(crate) step_overhead: Micros,
     pub(crate) time_per_token: Micros,
+    pub(crate) cache: CacheShape,
 
     /// Maximum delay of a message.
     pub(crate) max_delay: Micros,
     pub(crate) max_restart_time: Micros,
+}
+
+/// The prefix caches of a cluster, and the cost of long conversations.
+#[derive(Clone, Copy)]
+pub(crate) struct CacheShape {
+    /// The pool of a replica. If it has states, a prefix can be resumed only with one.
+    pub(crate) pool: PoolSize,
+    /// True if every second replica has no pool.
+    pub(crate) is_mixed: bool,
+    pub(crate) shares_pages: bool,
+    pub(crate) cost: CostModel,
+    /// The setting `routing.prompts` of gateways.
+    pub(crate) known_prefixes: usize,
 }
 
 enum SimulationEvent {
@@ -114,6 +136,8 @@ enum SimulationEvent {
     WelcomeTimeout { link: usize },
     RetryRequest(ClientRequest),
     NextRequest { source: usize },
+    NextEpisode { source: usize },
+    NextTurn(Episode),
     StartEpoch { replica: usize },
     ResumeLeader { replica: usize },
     StartGateway { gateway: usize },
@@ -124,12 +148,34 @@ enum SimulationEvent {
 /// Maximum time by which a timer is late.
 const MAX_WAKE_DELAY: Micros = 2_000;
 
+// === impl CacheShape ===
+
+impl CacheShape {
+    pub(crate) const NONE: Self =
+        Self { pool: PoolSize::NONE, is_mixed: false, shares_pages: false, cost: CostModel::new(0), known_prefixes: 4 };
+
+    /// Returns pools with this many pages, and gateways that can remember all their prefixes.
+    pub(crate) const fn with_pages(pages: usize) -> Self {
+        Self { pool: PoolSize { pages, states: 0 }, known_prefixes: 100_000, ..Self::NONE }
+    }
+
+    fn settings(&self, replica: usize) -> CacheSettings {
+        let pool = if self.is_mixed && replica % 2 == 1 { PoolSize::NONE } else { self.pool };
+        CacheSettings { pool, has_states: pool.states > 0, shares_pages: self.shares_pages, ..CacheSettings::default() }
+    }
+}
+
 // === impl ClusterShape ===
 
 impl ClusterShape {
     /// Returns the duration of a step with this many tokens.
     fn step_duration(&self, tokens: usize) -> Micros {
         self.step_overhead + self.time_per_token * tokens as Micros
+    }
+
+    /// Returns the number of tokens of the longest conversation that a replica accepts.
+    pub(crate) fn max_tokens(&self, replica: usize) -> usize {
+        self.cache.settings(replica).max_tokens(self.step_tokens)
     }
 
     /// Returns the duration of a full step.
@@ -154,6 +200,7 @@ impl Simulation {
             links: Vec::new(),
             clients: ClientRecords::default(),
             sources: Vec::new(),
+            episode_sources: Vec::new(),
             injects_faults: false,
             had_faults: false,
             recovered_at: Micros::MAX,
@@ -214,6 +261,8 @@ impl Simulation {
             SimulationEvent::WelcomeTimeout { link } => self.close_unless_welcomed(link),
             SimulationEvent::RetryRequest(request) => self.retry_request(request),
             SimulationEvent::NextRequest { source } => self.send_from_source(source),
+            SimulationEvent::NextEpisode { source } => self.start_episode(source),
+            SimulationEvent::NextTurn(episode) => self.send_turn(episode),
             SimulationEvent::StartEpoch { replica } => self.start_epoch(replica),
             SimulationEvent::ResumeLeader { replica } => self.resume_leader(replica),
             SimulationEvent::StartGateway { gateway } => self.start_gateway(gateway),

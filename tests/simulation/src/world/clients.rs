@@ -9,6 +9,7 @@ use dispatch::{
 };
 use protocol::{Disagreement, Piece, PieceId, ReplicaAnswer, Tag, Tail};
 
+use super::episodes::Episode;
 use super::{MAX_WAKE_DELAY, Simulation, SimulationEvent};
 use crate::score::{POISON_TOKEN, fingerprint, score};
 use crate::time::{Micros, SECOND, to_core_time};
@@ -58,6 +59,8 @@ pub(super) struct ClientRequest {
     created_at: Micros,
     deadline: Micros,
     items: Vec<Conversations>,
+    /// The episode that goes on when the request has ended.
+    pub(super) episode: Option<Episode>,
 }
 
 /// A request that a gateway has received.
@@ -111,6 +114,7 @@ impl ClientRequest {
     }
 
     fn to_scoring_request(&self, id: RequestId) -> ScoringRequest {
+        let prompt_tokens = self.episode.as_ref().map(|episode| episode.prompt_tokens);
         ScoringRequest {
             id,
             tenant: TenantId::new(self.tenant.name),
@@ -119,7 +123,7 @@ impl ClientRequest {
             is_row: false,
             received: to_core_time(self.created_at),
             deadline: to_core_time(self.deadline),
-            items: self.items.iter().map(|item| Item::new(item, item[0].len() / 2)).collect(),
+            items: self.items.iter().map(|item| Item::new(item, prompt_tokens.unwrap_or(item[0].len() / 2))).collect(),
             traceparent: Arc::default(),
             adapter: Arc::default(),
             generation: None,
@@ -191,9 +195,21 @@ impl Simulation {
         timeout: Micros,
         items: Vec<Conversations>,
     ) {
-        let lane = self.clients.lane.unwrap_or_else(|| self.random.below(3));
-        let request = ClientRequest { tenant, lane, created_at: self.now, deadline: self.now + timeout, items };
+        let request = self.new_request(tenant, timeout, items);
+        self.submit_new(gateway, request);
+    }
 
+    pub(super) fn new_request(
+        &mut self,
+        tenant: ClientTenant,
+        timeout: Micros,
+        items: Vec<Conversations>,
+    ) -> ClientRequest {
+        let lane = self.clients.lane.unwrap_or_else(|| self.random.below(3));
+        ClientRequest { tenant, lane, created_at: self.now, deadline: self.now + timeout, items, episode: None }
+    }
+
+    pub(super) fn submit_new(&mut self, gateway: usize, request: ClientRequest) {
         self.clients.without_gateway += 1;
         self.submit(gateway, request);
     }
@@ -273,6 +289,10 @@ impl Simulation {
         gateway.unanswered -= tracked.request.conversations() - tracked.answered.len() as u64;
         for piece in tracked.pieces {
             gateway.pieces.remove(&piece);
+        }
+
+        if let Some(episode) = tracked.request.episode {
+            self.continue_episode(episode);
         }
     }
 }
@@ -401,6 +421,7 @@ impl Simulation {
                 (deadline..=deadline + MAX_WAKE_DELAY).contains(&self.now) && deadline < self.recovered_at
             }
             ScoringFailure::Unavailable => self.had_faults,
+            ScoringFailure::TooLong { limit } => tracked.request.tokens(index).len() as u64 > *limit,
             // simulated replicas know of no rollbacks
             ScoringFailure::RolledBack => false,
             ScoringFailure::WeightsGone => self.had_faults && tracked.generation.is_some(),
@@ -424,6 +445,7 @@ impl Simulation {
             let stats = gateway.core.as_ref().expect("the gateway has restarted").stats();
             assert_eq!((stats.requests, stats.conversations, stats.tokens), (0, 0, 0));
             assert_eq!((stats.waiting_tokens, stats.waiting_pieces, stats.sent_tokens), (0, 0, 0));
+            assert_eq!(stats.preferring_pieces, 0);
         }
         for replica in &mut self.replicas {
             replica.epoch_mut().assert_idle(self.now);

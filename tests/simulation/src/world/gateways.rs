@@ -54,7 +54,7 @@ impl Simulation {
             failures: 3,
             pause: steps(8),
             longest_pause: steps(28),
-            prompts: 4,
+            prompts: self.shape.cache.known_prefixes,
         };
 
         let step_tokens = self.shape.step_tokens as u64;
@@ -152,6 +152,8 @@ impl Simulation {
         assert_eq!(stats.conversations, state.unanswered);
         assert_eq!(stats.credits, state.credits);
         assert!(stats.tokens <= self.limits.tokens && stats.conversations <= self.limits.conversations);
+        assert!(stats.preferring_pieces <= stats.waiting_pieces);
+        assert!(stats.known_prefixes <= 2 * self.shape.cache.known_prefixes);
         assert!(stats.waiting_tokens + stats.sent_tokens >= stats.tokens);
         assert!(stats.conversations > 0 || (stats.tokens, stats.waiting_tokens, stats.sent_tokens) == (0, 0, 0));
     }
@@ -226,6 +228,9 @@ impl Simulation {
 
         let timeout = (piece.deadline.as_micros() as Micros).saturating_sub(self.now);
         assert!(timeout > 0, "a piece is sent after its deadline");
+        let max_tokens = self.shape.max_tokens(self.links[link].replica);
+        let is_held = piece.tails.iter().all(|tail| piece.prefix.len() + tail.ids.len() <= max_tokens);
+        assert!(is_held, "a conversation is sent to a replica that cannot hold it");
 
         self.add_credits(link, -(piece.tokens() as i64));
         let max_overdraft = (self.shape.step_tokens / 2) as i64;
@@ -267,10 +272,13 @@ impl Simulation {
             }
             GatewayMessage::Credits(CreditGrant { tenant, tokens, .. }) => {
                 let tokens = tokens as i64;
-                let max_balance = 2 * self.shape.step_tokens as i64;
+                let max_tokens = self.shape.max_tokens(self.links[link].replica);
+                let long_tokens = if max_tokens > self.shape.step_tokens { max_tokens } else { 0 };
+                let max_balance = (2 * self.shape.step_tokens + long_tokens) as i64;
                 self.add_credits(link, tokens.min(max_balance - self.links[link].balance));
                 Event::Granted { link: id, tenant: tenant.map(|name| TenantId::new(&name)), tokens }
             }
+            GatewayMessage::Prefixes(changes) => Event::Announced { link: id, changes },
             GatewayMessage::Results(mut answers) => {
                 self.maybe_duplicate(link, &answers);
                 self.maybe_corrupt(&mut answers);

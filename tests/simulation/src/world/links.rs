@@ -1,7 +1,7 @@
 //! Links between gateways and leaders. They delay messages at random, but keep their order.
 
 use dispatch::{LinkId, Welcome};
-use protocol::{Demand, Piece, ReplicaAnswer, Tag};
+use protocol::{Demand, Piece, PrefixChanges, ReplicaAnswer, Tag};
 use shard::plan::CreditGrant;
 
 use super::{Simulation, SimulationEvent};
@@ -43,6 +43,7 @@ pub(super) enum LeaderMessage {
 pub(super) enum GatewayMessage {
     Welcome(Welcome),
     Credits(CreditGrant),
+    Prefixes(PrefixChanges),
     Results(Vec<ReplicaAnswer>),
     Rejections(Vec<ReplicaAnswer>),
     Draining,

@@ -2,12 +2,13 @@
 
 use std::ops::Range;
 
+use model::Segment;
 use protocol::{Partials, RankStep};
 use shard::leader::ComputeStep;
 
 use super::replicas::{RankReport, ReplicaEvent};
 use super::{Simulation, SimulationEvent};
-use crate::score::{partial, sequences};
+use crate::score::partial;
 use crate::time::Micros;
 
 /// A step while its results are made.
@@ -29,7 +30,9 @@ impl Simulation {
 
         let received_at = now + self.random_delay();
         let is_slow = self.slow_step_permille > 0 && self.random.chance(self.slow_step_permille);
-        let duration = self.shape.step_duration(step.batch.tokens.len()) * if is_slow { 3 } else { 1 };
+        let positions = |segment: &Segment| segment.position..segment.position + segment.rows.len();
+        let cost: u64 = step.batch.segments.iter().map(|segment| self.shape.cache.cost.cost(positions(segment))).sum();
+        let duration = self.shape.step_duration(cost as usize) * if is_slow { 3 } else { 1 };
 
         let epoch = self.replicas[replica].epoch_mut();
         self.meter.busy_time += duration;
@@ -37,7 +40,7 @@ impl Simulation {
         let ends_at = epoch.busy_until.max(received_at) + duration;
         epoch.busy_until = ends_at;
 
-        let sequences = sequences(&step.batch);
+        let sequences = epoch.pool.compute(&step.batch);
         if self.is_thorough {
             for tokens in &sequences {
                 epoch.remove_waiting(now, tokens);

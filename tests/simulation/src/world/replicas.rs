@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use dispatch::{RankPhase, ReplicaId, Version, Welcome};
 use model::Packer;
-use protocol::{Fingerprints, Partials, Piece, RankStep, ReadoutKind, Stamp, Tag};
+use protocol::{Fingerprints, PAGE_TOKENS, Partials, Piece, RankStep, ReadoutKind, Stamp, Tag};
 use shard::leader::{EpochEnd, Leader, LeaderAction, LeaderEvent, Settings};
-use shard::plan::{self, CreditMode, GatewayId, StepTimeLimit};
+use shard::plan::{self, CreditGrant, CreditMode, GatewayId, StepTimeLimit};
 
 use super::links::{GatewayMessage, LeaderMessage};
 use super::registry::{leader_record, replica_name};
 use super::{Simulation, SimulationEvent};
+use crate::pool::SimulatedPool;
 use crate::score::{VOCAB, fingerprint};
 use crate::time::Micros;
 
@@ -39,7 +40,11 @@ pub(crate) struct Epoch {
     next_wake: Option<Micros>,
     /// The sequences that have arrived and have not been computed.
     waiting: Vec<WaitingSequence>,
+    /// Time from which the next step is accompanied by a heartbeat.
+    next_heartbeat: Micros,
 
+    /// The pool of the ranks, which all hold the same tokens.
+    pub(super) pool: SimulatedPool,
     /// Time at which the ranks finish their work.
     pub(crate) busy_until: Micros,
     /// The reading of the backlog clock when the ranks became idle.
@@ -113,23 +118,27 @@ impl Simulation {
 
         let min_step_limit = Duration::from_micros(14 * self.shape.full_step());
         let settings = Settings {
-            plan: plan::Settings::new(self.shape.step_tokens),
+            plan: plan::Settings { cost: self.shape.cache.cost, ..plan::Settings::new(self.shape.step_tokens) },
             stamp: Stamp { generation, epoch: number, step: 0 },
             ranks: self.shape.ranks,
             vocab: VOCAB as usize,
             time_limit: StepTimeLimit { min: min_step_limit, factor: 4.0, min_rate: 1000.0 },
         };
+        let cache = self.shape.cache.settings(replica);
         let epoch = Epoch {
             number,
             generation,
             start: self.now,
             is_draining: false,
             links: BTreeSet::new(),
-            leader: Leader::new(settings, Some((32, Duration::from_micros(self.shape.step_overhead)))),
+            pool: SimulatedPool::new(cache.pool),
+            leader: Leader::new(settings, Some((32, Duration::from_micros(self.shape.step_overhead))))
+                .with_cache(cache),
             pending_actions: Vec::new(),
             advance_at: None,
             next_wake: None,
             waiting: Vec::new(),
+            next_heartbeat: 0,
             busy_until: 0,
             idle_since: Some(self.backlog_clock.read(self.now)),
             last_report_arrivals: vec![0; self.shape.ranks],
@@ -300,6 +309,9 @@ impl Simulation {
             output_names: [].into(),
             offered_kinds: [ReadoutKind::Score].into(),
             step_tokens: self.shape.step_tokens as u64,
+            max_tokens: self.shape.max_tokens(replica) as u64,
+            cost: self.shape.cache.cost,
+            shares_pages: self.shape.cache.shares_pages,
             vocab: VOCAB,
             fingerprints: Fingerprints::default(),
         };
@@ -347,7 +359,8 @@ impl Simulation {
     fn advance_leader(&mut self, replica: usize) {
         let Some(epoch) = &mut self.replicas[replica].epoch else { return };
         epoch.advance_at = None;
-        if self.is_thorough {
+        // Tokens that are cached take no room in a step, so with a pool any number of them may wait.
+        if self.is_thorough && self.shape.cache.pool.pages == 0 {
             let latest_next_step = self.now + 4 * self.shape.full_step();
             epoch.check_waiting(self.now, latest_next_step, self.shape.step_tokens);
         }
@@ -361,12 +374,33 @@ impl Simulation {
                 LeaderAction::Draining(gateway) => (gateway, GatewayMessage::Draining),
                 LeaderAction::Compute(step) => {
                     self.compute_step(replica, &step);
+                    self.send_heartbeats(replica);
+                    continue;
+                }
+                LeaderAction::Announce(changes) => {
+                    for link in self.replicas[replica].epoch_mut().links.clone() {
+                        self.send_to_gateway(link, GatewayMessage::Prefixes(changes.clone()));
+                    }
                     continue;
                 }
                 LeaderAction::Detach(gateway, problem) => panic!("{gateway:?} violates the protocol: {problem}"),
                 LeaderAction::End(reason) => return self.end_epoch_by_leader(replica, &reason),
             };
             self.send_to_gateway(link as usize, message);
+        }
+    }
+
+    /// Shows gateways now and then that a replica is alive, if it accepts conversations that take many steps.
+    fn send_heartbeats(&mut self, replica: usize) {
+        let epoch = self.replicas[replica].epoch_mut();
+        if self.now < epoch.next_heartbeat || self.shape.max_tokens(replica) == self.shape.step_tokens {
+            return;
+        }
+
+        epoch.next_heartbeat = self.now + 10 * self.shape.full_step();
+        for link in epoch.links.clone() {
+            let heartbeat = CreditGrant { gateway: GatewayId(link as u64), tenant: None, tokens: 0 };
+            self.send_to_gateway(link, GatewayMessage::Credits(heartbeat));
         }
     }
 
@@ -408,8 +442,14 @@ impl Epoch {
     /// Removes a sequence that is computed. Panics if it has not arrived, was already computed, or has expired.
     pub(super) fn remove_waiting(&mut self, now: Micros, tokens: &[u32]) {
         self.remove_expired(now);
-        let index = self.waiting.iter().position(|sequence| sequence.tokens == tokens);
-        self.waiting.remove(index.expect("only waiting sequences are computed"));
+        if let Some(index) = self.waiting.iter().position(|sequence| sequence.tokens == tokens) {
+            self.waiting.remove(index);
+            return;
+        }
+
+        // A conversation that is computed in parts waits until the last one.
+        let is_begun = self.waiting.iter().any(|sequence| sequence.tokens.starts_with(tokens));
+        assert!(is_begun && tokens.len().is_multiple_of(PAGE_TOKENS), "only waiting sequences are computed");
     }
 
     /// Checks that no more tokens wait than credits allow: a step, a last piece, and the overdraft of each gateway.
@@ -440,5 +480,6 @@ impl Epoch {
     pub(super) fn assert_idle(&mut self, now: Micros) {
         self.remove_expired(now);
         assert!(self.waiting.is_empty() && self.leader.stats().waiting == 0);
+        assert_eq!(self.leader.stats().pinned_pages, 0);
     }
 }

@@ -26,6 +26,7 @@ impl Simulation {
 
     pub(crate) fn stop_sources(&mut self) {
         self.sources.clear();
+        self.episode_sources.clear();
     }
 
     /// Sends a request of a source and schedules the next one.
@@ -34,8 +35,7 @@ impl Simulation {
         let item = random_item(&mut self.random);
 
         // The pause has an exponential distribution. Its mean is the time that the item takes at the source's rate.
-        let uniform = (self.random.below(1 << 30) + 1) as f64 / f64::from(1 << 30);
-        let pause = -uniform.ln() * distinct_tokens(&item) as f64 / source.rate;
+        let pause = self.random.exponential() * distinct_tokens(&item) as f64 / source.rate;
 
         self.send_request_to(source.gateway, source.tenant, source.timeout, vec![item]);
         self.schedule(pause as Micros, SimulationEvent::NextRequest { source: index });

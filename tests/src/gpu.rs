@@ -6,6 +6,8 @@
 mod fake;
 mod nccl;
 mod options;
+mod pool_memory;
+mod prefix_cache;
 mod proof;
 mod start;
 mod timeline;

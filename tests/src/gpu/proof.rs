@@ -53,8 +53,8 @@ fn load_error(model: &Path, flags: &[&str]) -> f64 {
 
 /// Returns a machine whose GPU 0 skips a kernel in the first step after a replica of one rank has started.
 fn breaking_after_the_start(gpus: usize) -> Machine {
-    // the check launches this kernel 16 times, and the probe twice for each layer
-    let launches = 16 + 2 * crate::replica::config("gemma2-v5").layers.len();
+    // the first layers launch this kernel 16 times; both steps of the prefix cache and the probe twice for each layer
+    let launches = 16 + 3 * 2 * crate::replica::config("gemma2-v5").layers.len();
     Machine::with_gpus(gpus).with_fault(&format!("rope_bf16 {} 1 gpu0", launches + 1))
 }
 
@@ -111,6 +111,12 @@ fn the_limit_is_a_setting() {
 fn other_bits_in_a_full_step_stop_the_start() {
     let error = start_error(&Machine::with_gpus(2).with_fault("rope_bf16 13 1 gpu0"), &[]);
     assert!(error.contains("sequences have other bits in a full step"), "{error}");
+}
+
+#[test]
+fn other_bits_after_a_cached_prefix_stop_the_start() {
+    let error = start_error(&Machine::with_gpus(2).with_fault("cache_rows_bf16 2 1 gpu1"), &[]);
+    assert!(error.contains("other bits with the prefix cache") && error.contains("--prefix-cache 0"), "{error}");
 }
 
 #[test]

@@ -8,6 +8,9 @@ use tests::{GOLDEN, golden};
 
 use crate::assay::{ScoreOutput, assay, golden_rows, jsonl, messages, score, token_ids};
 
+/// The flag with which every step computes its prefixes again.
+const WITHOUT_CACHE: [&str; 2] = ["--prefix-cache", "0"];
+
 /// Returns the number of tokens that a step computes, which is that of distinct prefixes.
 fn distinct_prefixes(sequences: &[Vec<u32>]) -> usize {
     let prefixes = sequences.iter().flat_map(|sequence| (1..=sequence.len()).map(move |end| &sequence[..end]));
@@ -61,7 +64,7 @@ fn a_group_computes_its_prompt_once() {
         assert_eq!(distinct_prefixes(&sequences), shared + unshared);
 
         for (input, max_steps) in [(as_group, 1), (as_messages, 7)] {
-            let scored = score(&golden(name), &[], &input);
+            let scored = score(&golden(name), &WITHOUT_CACHE, &input);
             assert_eq!(scored.all_scores().len(), 8);
             let total: usize = sequences.iter().map(Vec::len).sum();
             let steps = steps(&scored);
@@ -98,7 +101,8 @@ fn a_group_beyond_the_budget_computes_its_prompt_once_a_step() {
         assert!(steps.len() > 2, "{name}: {} steps are too few to prove anything", steps.len());
         assert_eq!(computed, steps.len() * shared + unshared);
 
-        let scored = score(&golden(name), &["--max-batch-tokens", &BUDGET.to_string()], &input);
+        let budget = ["--max-batch-tokens", &BUDGET.to_string()];
+        let scored = score(&golden(name), &[budget, WITHOUT_CACHE].concat(), &input);
         assert_eq!(scored.stats["computed_tokens"], json!(computed), "{name}");
         assert_eq!(scored.stats["steps"], json!(steps.len()), "{name}");
         assert_eq!(scored.all_scores(), score(&golden(name), &[], &input).all_scores(), "{name}");
@@ -112,7 +116,7 @@ fn equal_conversations_are_computed_once() {
     let as_group = jsonl([json!({ "prompt": prompt, "responses": vec![&response["content"]; 20] })]);
 
     for (input, max_steps) in [(as_group, 1), (messages(&vec![row.clone(); 20]), 19)] {
-        let scored = score(&golden("qwen3"), &[], input);
+        let scored = score(&golden("qwen3"), &WITHOUT_CACHE, input);
         let tokens = token_ids(row).len();
         let steps = steps(&scored);
         assert!(steps <= max_steps, "{steps} steps");

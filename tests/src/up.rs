@@ -70,9 +70,18 @@ impl UpServer {
 
     /// Returns the peak memory in bytes.
     pub(crate) fn peak_memory(&self) -> u64 {
+        self.memory("VmHWM:")
+    }
+
+    /// Returns the memory that the process has now, in bytes.
+    pub(crate) fn resident_memory(&self) -> usize {
+        self.memory("VmRSS:") as usize
+    }
+
+    fn memory(&self, field: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-        peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
+        let size = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+        size.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
     }
 
     fn send_sigterm(&self) {
@@ -315,8 +324,9 @@ fn a_server_takes_its_ports_and_its_model_from_its_settings() {
 
     let model = golden("gemma2-v4");
     let flags = ["--model", model.to_str().unwrap(), "--max-length", "200", "--max-batch-tokens", "100"];
+    let flags = [&flags[..], &["--prefix-cache", "0"]].concat();
     let refused = assay(&[&["up"], &flags[..]].concat(), b"");
-    assert!(refused.stderr.contains("--max-length 200 needs --max-batch-tokens 200 or more"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("--max-length 200 exceeds the 100 tokens"), "{}", refused.stderr);
 }
 
 #[test]

@@ -22,11 +22,11 @@ const GROUPS_IN_TIME: u32 = 10;
 /// Time between two small requests.
 const SMALL_CALL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns this number of groups as JSON lines.
-fn groups(count: usize) -> String {
+/// Returns the groups with these numbers as JSON lines.
+fn groups(numbers: std::ops::Range<usize>) -> String {
     let response = "the ".repeat(WORDS);
     let mut lines = String::new();
-    for number in 0..count {
+    for number in numbers {
         let responses: Vec<String> = (0..RESPONSES).map(|other| format!("{number} {other} {response}")).collect();
         writeln!(lines, "{}", serde_json::json!({ "prompt": format!("{number}?"), "responses": responses })).unwrap();
     }
@@ -51,12 +51,13 @@ async fn a_tight_deadline_yields_whole_groups_and_does_not_block_small_calls() {
     let cluster = ProcessCluster::start(1, &shape).await;
 
     let start = Instant::now();
-    let without_deadline = spawn_scoring(cluster.endpoint(0), groups(6), &[]).await.unwrap();
+    // other groups than those below, which would come from the prefix cache
+    let without_deadline = spawn_scoring(cluster.endpoint(0), groups(GROUPS..GROUPS + 6), &[]).await.unwrap();
     assert_eq!(without_deadline, [RESPONSES; 6]);
     let group_time = start.elapsed() / 6;
 
     let timeout: &'static str = format!("{}ms", (group_time * GROUPS_IN_TIME).as_millis()).leak();
-    let mut scoring = spawn_scoring(cluster.endpoint(0), groups(GROUPS), vec!["--timeout", timeout].leak());
+    let mut scoring = spawn_scoring(cluster.endpoint(0), groups(0..GROUPS), vec!["--timeout", timeout].leak());
     let mut client = dial(cluster.endpoint(0)).await.unwrap();
     let mut latencies = Vec::new();
     let scored = loop {

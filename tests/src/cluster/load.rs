@@ -88,6 +88,14 @@ impl GoldenItems {
         Self { items, earlier: BTreeMap::new() }
     }
 
+    /// Returns these conversations, with scores computed without a prefix cache.
+    pub(crate) fn of_sequences(sequences: &[Arc<[u32]>]) -> Self {
+        let scores = replica::scores(&replica::load(MODEL, 1, 1), sequences);
+        let item = |ids: &Arc<[u32]>| wire::Item::from(Input::TokenIds(wire::TokenIds { ids: ids.to_vec() }));
+        let items = sequences.iter().map(item).zip(scores.into_iter().map(|score| vec![score])).collect();
+        Self { items, earlier: BTreeMap::new() }
+    }
+
     /// Also accepts responses whose scores all have the bits that a gateway returns now. They may differ from this
     /// build's by rounding only.
     pub(crate) async fn accept_scores_of(self, endpoint: String) -> Self {

@@ -13,6 +13,7 @@ mod faults;
 mod features;
 mod identity;
 mod load;
+mod prefix_faults;
 mod processes;
 mod promotion;
 mod promotion_latency;

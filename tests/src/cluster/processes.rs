@@ -65,6 +65,8 @@ pub(crate) struct ExtraSettings<'a> {
     /// Settings for workers and gateways.
     shared: &'a str,
     gateways: &'a str,
+    /// Flags of the workers, in place of the default size of a step.
+    shard_flags: Option<&'a str>,
 }
 
 pub(crate) fn free_port() -> u16 {
@@ -75,11 +77,15 @@ pub(crate) fn free_port() -> u16 {
 
 impl<'a> ExtraSettings<'a> {
     pub(crate) fn for_all(settings: &'a str) -> Self {
-        Self { shared: settings, gateways: "" }
+        Self { shared: settings, ..Self::default() }
     }
 
     pub(crate) fn for_gateways(settings: &'a str) -> Self {
-        Self { shared: "", gateways: settings }
+        Self { gateways: settings, ..Self::default() }
+    }
+
+    pub(crate) fn for_shards(flags: &'a str) -> Self {
+        Self { shard_flags: Some(flags), ..Self::default() }
     }
 }
 
@@ -210,13 +216,14 @@ impl ProcessCluster {
         let config = folder.path().join("shard.toml");
         let timeouts = "[patience]\nstep = \"3s\"\nforming = \"3s\"\n";
         std::fs::write(&config, format!("{registry}{timeouts}")).unwrap();
+        let flags = settings.shard_flags.map_or_else(|| format!("--max-batch-tokens {STEP_TOKENS}"), str::to_owned);
         let start_worker = |replica: usize, ranks: &str| {
             let name = format!("replica-{replica}-ranks-{}", ranks.replace("..", "-"));
             let config = config.display();
             let world_size = shape.tensor_parallel;
             let line = format!(
                 "shard --config {config} --model {model} --replica r{replica} --tensor-parallel {world_size} \
-                 --ranks {ranks} --threads 1 --max-batch-tokens {STEP_TOKENS} --listen 127.0.0.1:0"
+                 --ranks {ranks} --threads 1 {flags} --listen 127.0.0.1:0"
             );
             ServiceProcess::start(&name, &line, folder.path())
         };

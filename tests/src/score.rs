@@ -81,7 +81,10 @@ const INVALID_CALLS: &[(&[&str], &[&str])] = &[
     (&["score", "--model", "MODEL", "--tensor-parallel", "8"], &["kv_heads 4", "fit this model: 1, 2, 4"]),
     (&["inspect", "--model", "MODEL", "--tensor-parallel", "3"], &["split over 3 ranks", "fit this model: 1, 2, 4"]),
     (&["score", "--model", "MODEL", "--max-length", "9000"], &["9000", "limit of 8192"]),
-    (&["score", "--model", "MODEL", "--max-length", "701", "--max-batch-tokens", "700"], &["701", "700"]),
+    (
+        &["score", "--model", "MODEL", "--max-length", "701", "--max-batch-tokens", "700", "--prefix-cache", "0"],
+        &["701", "700"],
+    ),
     (&["score", "--model", "nowhere"], &["nowhere", "owner/name"]),
     (&["score", "--model", "/"], &["config.json"]),
     (&["score", "--model", "MODEL/config.json"], &["config.json", "is a file"]),
@@ -369,8 +372,8 @@ fn a_conversation_beyond_the_limit_is_refused_with_both_lengths() {
     // exactly as long as the limit
     assert_eq!((&scored.lines[2]["status"], &scored.lines[2]["tokens"]), (&json!(["ok"]), &json!([45])));
 
-    // the default limit is the step's budget if that is less than the model's limit
-    let scored = score(&golden(MODEL), &["--max-batch-tokens", "200"], messages(&rows[..3]));
+    // without a prefix cache, the default limit is the step's budget if that is less than the model's limit
+    let scored = score(&golden(MODEL), &["--max-batch-tokens", "200", "--prefix-cache", "0"], messages(&rows[..3]));
     let error = scored.lines[0]["errors"][0].as_str().unwrap();
     assert!(error.contains(&format!("{long} tokens exceed the limit of 200")), "{error}");
 }

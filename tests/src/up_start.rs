@@ -3,16 +3,14 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use serde_json::json;
 use tempfile::TempDir;
 use tests::golden;
 
-use crate::assay::{assay, binary, command, jsonl, score, wait_until};
-use crate::folder::ModelFolder;
+use crate::assay::{assay, binary, command, wait_until};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -90,18 +88,6 @@ fn wrong_calls_are_refused_before_the_model_is_opened() {
         let call = assay(&[&["up", "./none", "--port", "0"], &flags[..]].concat(), b"");
         assert!(call.status == Some(2) && call.stderr.contains(message), "{}", call.stderr);
     }
-}
-
-#[test]
-fn max_length_alone_raises_the_step() {
-    let folder = ModelFolder::copy_golden("qwen3").set("config.json", &json!({ "max_position_embeddings": 10_000 }));
-    let row = jsonl([json!({ "input_ids": vec![7; 8200] })]);
-
-    assert_eq!(score(folder.path(), &[], &row).lines[0]["status"], json!(["too_long"]));
-    let local = score(folder.path(), &["--max-length", "9000"], &row).all_scores();
-
-    let server = ChildServer::start(&["up", folder.path_str(), "--port", "0", "--max-length", "9000"]);
-    assert_eq!(score(Path::new(""), &["--endpoint", &server.url()], &row).all_scores(), local);
 }
 
 #[test]

@@ -302,8 +302,9 @@ impl GatewayConnection {
             return Err(Error::Model { endpoint, wanted: options.model.clone(), served });
         };
 
-        if options.max_length > model.max_length {
-            return Err(Error::Length { endpoint, wanted: options.max_length, limit: model.max_length });
+        let limit = model.max_accepted_length.max(model.max_length);
+        if options.max_length > limit {
+            return Err(Error::Length { endpoint, wanted: options.max_length, limit });
         }
 
         let unsupported = |option, reason| Err(Error::Unsupported { endpoint: self.name.clone(), option, reason });

@@ -89,6 +89,13 @@ impl Connector {
         }
     }
 
+    /// Sets the limit to the model's `max_length`, unless the caller has set one.
+    pub(crate) fn adopt_max_length(&mut self, model: &v1::Model) {
+        if self.terms.options.max_length == 0 {
+            self.terms.options.max_length = model.max_length;
+        }
+    }
+
     /// Connects to the next gateway that serves the model.
     pub(crate) async fn connect(&mut self) -> Result<ConnectedGateway, Error> {
         loop {

@@ -80,6 +80,9 @@ pub struct Options {
     /// True to accept scores of several versions of the model, as during an upgrade. Scores of different versions
     /// cannot be compared. If false, the second version is an error.
     pub mixed_versions: bool,
+    /// True to take the model's `max_length` as the limit if the options name none. Otherwise the gateway accepts longer
+    /// conversations as far as its replicas hold them.
+    pub has_fixed_limit: bool,
 }
 
 /// The order of the answers.
@@ -118,6 +121,7 @@ impl Default for Options {
             order: Order::Input,
             features: false,
             mixed_versions: false,
+            has_fixed_limit: false,
         }
     }
 }
@@ -142,6 +146,9 @@ impl Client {
         let mut connector = Connector::new(Endpoints::new(endpoints)?, terms, patience);
         let gateway = connector.connect().await?;
         connector.adopt_defaults(&gateway.model);
+        if options.has_fixed_limit {
+            connector.adopt_max_length(&gateway.model);
+        }
 
         Ok(Self { options, connector, gateway })
     }

@@ -5,11 +5,12 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::ops::Add;
 use std::time::Duration;
 
 use limits::shortfall;
+use protocol::CostModel;
 
+use crate::work_size::WorkSize;
 use crate::{Item, TenantId, Time};
 
 /// Maximum amount of work held at a time. Work is held from admission until it is answered.
@@ -19,7 +20,7 @@ pub struct QueueLimits {
     pub tokens: u64,
     /// Maximum number of conversations.
     pub conversations: u64,
-    /// Maximum number of tokens in one conversation.
+    /// Maximum number of tokens in one conversation, whatever the replicas hold.
     pub max_conversation_tokens: u64,
 }
 
@@ -85,13 +86,6 @@ pub enum AdmissionError {
     Duplicate,
 }
 
-/// An amount of work.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct WorkSize {
-    pub(crate) tokens: u64,
-    pub(crate) conversations: u64,
-}
-
 /// The work that is held, in total and by tenant.
 #[derive(Debug)]
 pub(crate) struct Admission {
@@ -104,7 +98,11 @@ pub(crate) struct Admission {
 /// of work, or over the last step if that took longer.
 #[derive(Debug, Default)]
 pub(crate) struct DrainRate {
+    /// The cost model of the replicas.
+    pub(crate) cost_model: CostModel,
     tokens: f64,
+    /// The cost of these tokens.
+    cost: f64,
     busy_seconds: f64,
     /// Busy seconds since tokens were last recorded. They count once the current step is done.
     pending_seconds: f64,
@@ -166,7 +164,7 @@ impl Admission {
 
     /// Returns an error if the limits leave no room for the work.
     pub(crate) fn check(&self, tenant: &TenantId, size: WorkSize, rate: &DrainRate) -> Result<(), AdmissionError> {
-        let WorkSize { tokens, conversations } = size;
+        let WorkSize { tokens, conversations, .. } = size;
         let Self { limits, held, .. } = *self;
         if tokens > limits.tokens / 2 || conversations > limits.conversations / 2 {
             return Err(AdmissionError::TooLarge { tokens, conversations });
@@ -186,7 +184,8 @@ impl Admission {
 
         let tokens_per_conversation = held.tokens as f64 / held.conversations.max(1) as f64;
         let tokens_to_drain = (missing_tokens as f64).max(missing_conversations as f64 * tokens_per_conversation);
-        let delay = rate.time_for(tokens_to_drain).unwrap_or(DEFAULT_RETRY_DELAY);
+        let cost_per_token = rate.cost_of(held).max(1) as f64 / held.tokens.max(1) as f64;
+        let delay = rate.time_for(tokens_to_drain * cost_per_token).unwrap_or(DEFAULT_RETRY_DELAY);
         Err(AdmissionError::Full { scope, retry_after: delay.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY) })
     }
 
@@ -210,26 +209,6 @@ impl Admission {
     }
 }
 
-// === impl WorkSize ===
-
-impl Add for WorkSize {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        Self { tokens: self.tokens + other.tokens, conversations: self.conversations + other.conversations }
-    }
-}
-
-impl WorkSize {
-    fn saturating_sub(self, other: Self) -> Self {
-        debug_assert!(self.tokens >= other.tokens && self.conversations >= other.conversations, "released twice");
-        Self {
-            tokens: self.tokens.saturating_sub(other.tokens),
-            conversations: self.conversations.saturating_sub(other.conversations),
-        }
-    }
-}
-
 // === impl DrainRate ===
 
 impl DrainRate {
@@ -247,12 +226,13 @@ impl DrainRate {
         self.last_advance = self.last_advance + duration;
     }
 
-    /// Records computed tokens.
-    pub(crate) fn record(&mut self, tokens: u64) {
+    /// Records computed work.
+    pub(crate) fn record(&mut self, size: WorkSize) {
         let seconds = std::mem::take(&mut self.pending_seconds);
         let decay = (-seconds / AVERAGED_SECONDS).exp();
 
-        self.tokens = self.tokens * decay + tokens as f64;
+        self.tokens = self.tokens * decay + size.tokens as f64;
+        self.cost = self.cost * decay + self.cost_of(size) as f64;
         self.busy_seconds = self.busy_seconds * decay + seconds;
     }
 
@@ -266,9 +246,14 @@ impl DrainRate {
         self.busy_seconds >= MIN_RELIABLE_SECONDS
     }
 
-    /// Returns the estimated time to compute `tokens`; None if the throughput is unknown.
-    pub(crate) fn time_for(&self, tokens: f64) -> Option<Duration> {
-        let seconds = tokens / self.per_second()?;
+    /// Returns the cost of work, with the share of attention.
+    pub(crate) fn cost_of(&self, size: WorkSize) -> u64 {
+        self.cost_model.cost_with_keys(size.tokens, size.keys)
+    }
+
+    /// Returns the estimated time to compute work with this cost; None if the throughput is unknown.
+    pub(crate) fn time_for(&self, cost: f64) -> Option<Duration> {
+        let seconds = cost / self.per_second().map(|_| self.cost / self.busy_seconds)?;
         Some(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX))
     }
 }

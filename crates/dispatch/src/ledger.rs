@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use protocol::{PieceId, Tag, Tail};
 
-use crate::admission::WorkSize;
 use crate::replica::Announcement;
 use crate::request::{PieceRange, prompt_hash};
 use crate::routing::{PieceNeeds, PrefixQuery};
 use crate::sent_work::SentWork;
+use crate::work_size::WorkSize;
 use crate::{
     ComputedScore, LaneId, QueueKey, ReplicaId, RequestId, ScoringFailure, ScoringOutcome, ScoringRequest, Time,
     Version,

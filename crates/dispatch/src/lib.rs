@@ -14,7 +14,7 @@
 //! | `membership` | track replicas and dial their leaders |
 //! | `routing` | choose a replica for a piece |
 //! | `holders`, `preferences` | remember which replica holds a prefix, and which pieces wait for it |
-//! | `sent_work` | sums up the work that is at replicas |
+//! | `work_size`, `sent_work` | measure work, and sum up what is at replicas |
 //! | `ledger` | track requests and pieces until they are answered |
 //! | `election` | elect the version to serve |
 //! | `replacement` | replace a version replica by replica |
@@ -35,6 +35,7 @@ mod request;
 mod routing;
 mod sent_work;
 mod time;
+mod work_size;
 
 pub use self::admission::{AdmissionError, QueueLimits, Scope};
 pub use self::event::{ComputedScore, CoreAction, Event, ScoringFailure, ScoringOutcome};

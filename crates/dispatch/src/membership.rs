@@ -416,9 +416,26 @@ impl Membership {
         if let Some(announcement) = ready.first() {
             serving.offered_kinds = Arc::clone(&announcement.offered_kinds);
             serving.fingerprints = Some(Arc::clone(&announcement.fingerprints));
+            serving.max_tokens = self.max_tokens(&announcement.version);
+        }
+        // Older replicas report no cost.
+        if let Some(announcement) = ready.iter().find(|announcement| announcement.cost.keys_per_token.is_some()) {
+            serving.cost = announcement.cost;
         }
 
         Serving { version, ready: ready.len(), standby: standby.len(), ..serving }
+    }
+
+    /// Returns the number of tokens of the longest conversation that a replica of a version holds; None if none accepts
+    /// work.
+    pub(crate) fn max_tokens(&self, version: &Version) -> Option<u64> {
+        let replicas = self.accepting_replicas().filter(|announcement| announcement.version == *version);
+        replicas.map(|announcement| announcement.max_tokens).max()
+    }
+
+    /// Returns the number of tokens of a conversation that every replica holds.
+    pub(crate) fn required_tokens(&self) -> u64 {
+        self.terms.max_conversation_tokens
     }
 
     /// Returns the generation that operators have promoted.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use protocol::{MIN_SHARED_PREFIX, Readout, Tail, shared_prefix};
 
 use crate::Time;
+use crate::work_size::WorkSize;
 
 /// The tenant that a request is charged to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -68,6 +69,9 @@ pub(crate) struct PieceRange {
     pub(crate) tokens: u64,
 }
 
+/// Maximum number of conversations in a piece whose prefix fills a step. A leader copies the prefix for each.
+const MAX_TAILS_OF_LONG_PREFIX: usize = 64;
+
 // === impl TenantId ===
 
 impl TenantId {
@@ -79,6 +83,11 @@ impl TenantId {
     /// Returns the name of the tenant.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Returns the name as pieces carry it.
+    pub(crate) fn name(&self) -> Arc<str> {
+        Arc::clone(&self.0)
     }
 }
 
@@ -131,10 +140,20 @@ impl Item {
         self.tails.iter().map(|tail| (self.prefix.len() + tail.ids.len()) as u64)
     }
 
+    /// Returns the size of a piece with these conversations.
+    pub(crate) fn size_of(&self, conversations: Range<usize>) -> WorkSize {
+        let start = self.prefix.len();
+        let tails = self.tails.get(conversations).unwrap_or_default().iter();
+        WorkSize::of_prefix(start) + tails.map(|tail| WorkSize::of_tail(start..start + tail.ids.len())).sum()
+    }
+
     /// Splits the conversations into ranges that fit into a step, with at least one conversation each. `item` is the
-    /// index of this item in its request.
+    /// index of this item in its request. A prefix that fills a step stays in a replica's prefix cache for the whole
+    /// range, so only the tails must fit.
     fn split(&self, item: usize, step_tokens: u64) -> Vec<PieceRange> {
         let prefix_tokens = self.prefix.len() as u64;
+        let is_prefix_long = prefix_tokens >= step_tokens;
+        let prefix_fill = if is_prefix_long { 0 } else { prefix_tokens };
         let mut ranges: Vec<PieceRange> = Vec::new();
         let mut step_fill = 0;
 
@@ -145,13 +164,14 @@ impl Item {
 
             if let Some(range) = ranges.last_mut()
                 && step_fill + tail_fill <= step_tokens
+                && !(is_prefix_long && range.conversations.len() >= MAX_TAILS_OF_LONG_PREFIX)
             {
                 range.conversations.end = index + 1;
                 range.tokens += tail_tokens;
                 step_fill += tail_fill;
             } else {
                 ranges.push(PieceRange { item, conversations: index..index + 1, tokens: prefix_tokens + tail_tokens });
-                step_fill = prefix_tokens + tail_fill;
+                step_fill = prefix_fill + tail_fill;
             }
         }
         ranges
@@ -177,7 +197,12 @@ impl ScoringRequest {
         self.items.iter().map(|item| item.tails.len() as u64).sum()
     }
 
-    /// Splits the request into pieces that each fit into a step.
+    /// Returns the size of the pieces with these ranges.
+    pub(crate) fn size_of(&self, ranges: &[PieceRange]) -> WorkSize {
+        ranges.iter().filter_map(|range| Some(self.items.get(range.item)?.size_of(range.conversations.clone()))).sum()
+    }
+
+    /// Splits the request into pieces that each fit into a step, unless a conversation is longer.
     pub(crate) fn split(&self, step_tokens: u64) -> Vec<PieceRange> {
         self.items.iter().enumerate().flat_map(|(index, item)| item.split(index, step_tokens)).collect()
     }

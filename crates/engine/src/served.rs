@@ -1,6 +1,6 @@
 //! Prepares a model for a gateway.
 
-use gateway::{ServedAdapter, ServedModel};
+use gateway::{LengthLimits, ServedAdapter, ServedModel};
 use model::{AdapterMode, Config};
 use prompt::Encoder;
 
@@ -18,29 +18,27 @@ pub struct ServedSpec {
     pub name: String,
     /// Other names that clients may use.
     pub aliases: Vec<String>,
-    /// Maximum number of tokens in a conversation. By default the model's limit, or `step_tokens` if that is less.
+    /// Maximum number of tokens in a conversation. By default the model's limit, as far as a replica holds it.
     pub max_length: Option<usize>,
-    /// Maximum number of tokens in a step of its replicas.
+    /// Maximum number of tokens in a step of its replicas. Without `max_length`, conversations are truncated to it.
     pub step_tokens: usize,
 }
 
-/// Returns the maximum number of tokens in a conversation. The default is the model's limit, or `step_tokens` if that
-/// is less.
+/// Returns the limits on the tokens of a conversation, for steps of `step_tokens`.
 ///
 /// # Errors
 /// If the requested number exceeds the model's limit. The message starts with `setting`.
-pub fn resolve_max_length(
+pub fn resolve_lengths(
     setting: &str,
     requested: Option<usize>,
     config: &Config,
     step_tokens: usize,
-) -> Result<usize> {
+) -> Result<LengthLimits> {
     let limit = config.max_positions;
-    let max_length = requested.unwrap_or(limit.min(step_tokens));
-    if max_length > limit {
+    if let Some(max_length) = requested.filter(|requested| *requested > limit) {
         return Err(Error::Settings(format!("{setting} {max_length} exceeds the model's limit of {limit} tokens")));
     }
-    Ok(max_length)
+    Ok(LengthLimits::new(requested, limit, step_tokens))
 }
 
 // === impl OpenModel ===
@@ -54,7 +52,7 @@ impl OpenModel {
         let ServedSpec { name, aliases, max_length, step_tokens } = served;
         let config = &self.main.config;
         let encoder = self.main.encoder()?;
-        let max_length = resolve_max_length(&format!("{name}: max_length"), max_length, config, step_tokens)?;
+        let lengths = resolve_lengths(&format!("{name}: max_length"), max_length, config, step_tokens)?;
 
         Ok(ServedModel {
             name,
@@ -63,7 +61,7 @@ impl OpenModel {
             encoder,
             pools_tokens: self.pools_tokens(),
             architecture: config.blueprint.name.to_owned(),
-            max_length,
+            lengths,
             vocab: u32::try_from(config.vocab).unwrap_or(u32::MAX),
             text_digest: self.text_digest()?,
             tool_template_digest: self.tool_template_digest(),

@@ -205,6 +205,11 @@ impl Encoder {
         leading_marker(text).filter(|marker| !is_in_template(*marker) && self.token_id(marker).is_none())
     }
 
+    /// Returns true if conversations are shortened to the limit even without truncation, as the client of POLAR does.
+    pub fn always_shortens(&self) -> bool {
+        self.is_polar
+    }
+
     /// Returns the id of the token with this text.
     pub fn token_id(&self, token: &str) -> Option<u32> {
         self.tokenizer.token_id(token)

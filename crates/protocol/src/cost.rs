@@ -18,9 +18,17 @@ impl CostModel {
 
     /// Returns the cost of the tokens at these positions of a conversation.
     pub fn cost(self, positions: Range<usize>) -> u64 {
-        let tokens = positions.len() as u64;
-        let keys = tokens.saturating_mul((positions.start + positions.end).saturating_sub(1) as u64) / 2;
-        tokens + self.keys_per_token.map_or(0, |keys_per_token| keys / keys_per_token)
+        self.cost_with_keys(positions.len() as u64, Self::keys(positions))
+    }
+
+    /// Returns the cost of tokens that attend to this many keys in all.
+    pub fn cost_with_keys(self, tokens: u64, keys: u64) -> u64 {
+        tokens.saturating_add(self.keys_per_token.map_or(0, |keys_per_token| keys / keys_per_token))
+    }
+
+    /// Returns the number of earlier keys that the tokens at these positions attend to.
+    pub fn keys(positions: Range<usize>) -> u64 {
+        (positions.len() as u64).saturating_mul((positions.start + positions.end).saturating_sub(1) as u64) / 2
     }
 }
 

@@ -257,23 +257,22 @@ impl ModelStarter<'_> {
 
     /// Starts the task of a model. Returns the model and its adapters, as clients name them.
     fn start(&self, served: ServedModel) -> Result<impl Iterator<Item = Model>, StartError> {
-        if served.name.is_empty() || served.max_length == 0 {
+        if served.name.is_empty() || served.lengths.required == 0 {
             return Err(StartError::Model(served.name));
         }
 
         let Self { gateway_name: gateway, limits, routing, protocol, .. } = *self;
         let name = Arc::<str>::from(served.name.as_str());
-        let longest = served.max_length as u64;
         let limits = QueueLimits {
             tokens: limits.queue_tokens,
             conversations: limits.queue_conversations,
-            max_conversation_tokens: longest,
+            max_conversation_tokens: served.lengths.max as u64,
         };
         let terms = ReplicaRequirements {
             gateway: Arc::clone(gateway),
             model: Arc::clone(&name),
             vocab: served.vocab,
-            max_conversation_tokens: longest,
+            max_conversation_tokens: served.lengths.required as u64,
             protocol,
         };
         let core = Core::new(Settings { limits, routing, step_tokens: DEFAULT_STEP_TOKENS }, terms);
@@ -298,7 +297,7 @@ impl ModelStarter<'_> {
             encoder: Arc::new(served.encoder.with_cache(self.prompt_cache_bytes)),
             architecture: served.architecture,
             pools_tokens: served.pools_tokens,
-            max_length: served.max_length,
+            lengths: served.lengths,
             runner: handle,
             sampler: Arc::default(),
         };

@@ -17,7 +17,8 @@ pub const METRICS: &[Metric] = &[
     Metric::counter("assay_gateway_conversations_total", "Conversations that were answered, by status"),
     Metric::counter("assay_gateway_tokens_total", "Tokens of the conversations that have a score"),
     Metric::counter("assay_gateway_tokens_computed_total", "Of these tokens, those that were computed"),
-    Metric::counter("assay_gateway_tokens_saved_total", "Of these tokens, those that another conversation shares"),
+    Metric::counter("assay_gateway_tokens_saved_total", "Of these tokens, those that were shared or reused"),
+    Metric::counter("assay_gateway_tokens_reused_total", "Of these tokens, those that came from the prefix cache"),
     Metric::histogram(
         "assay_gateway_score",
         "Scores that clients got, including cached ones: raw logits",
@@ -161,11 +162,12 @@ pub(crate) fn count_items(owner: &Owner, count: u64) {
     counter!("assay_gateway_items_total", &labels(owner)).increment(count);
 }
 
-/// Counts the tokens of scored conversations, and those of them that were computed.
-pub(crate) fn count_tokens(owner: &Owner, tokens: u64, computed: u64) {
+/// Counts the tokens of scored conversations, and those of them that were computed or came from the prefix cache.
+pub(crate) fn count_tokens(owner: &Owner, tokens: u64, computed: u64, reused: u64) {
     counter!("assay_gateway_tokens_total", &labels(owner)).increment(tokens);
     counter!("assay_gateway_tokens_computed_total", &labels(owner)).increment(computed);
     counter!("assay_gateway_tokens_saved_total", &labels(owner)).increment(tokens.saturating_sub(computed));
+    counter!("assay_gateway_tokens_reused_total", &labels(owner)).increment(reused);
 }
 
 /// Counts conversations that got the score of another call.

@@ -11,6 +11,7 @@ use runtime::axum::http::HeaderMap;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
+use crate::lengths::LengthLimits;
 use crate::problem::Problem;
 use crate::runner::{self, Observation};
 use crate::scoring::{Model, saturating_u32};
@@ -43,7 +44,7 @@ pub enum Readiness {
 /// A model with its adapters, which share its task.
 struct ObservedModel {
     watcher: runner::Watcher,
-    max_length: usize,
+    lengths: LengthLimits,
     /// An empty name for the model itself, and the names of its adapters.
     adapters: Vec<Arc<str>>,
 }
@@ -60,7 +61,7 @@ impl Observer {
         for model in models {
             let base = bases.entry(model.base.clone()).or_insert_with(|| ObservedModel {
                 watcher: model.runner.watcher(),
-                max_length: model.max_length,
+                lengths: model.lengths,
                 adapters: Vec::new(),
             });
             base.adapters.push(Arc::clone(&model.adapter));
@@ -180,7 +181,8 @@ impl ObservedModel {
         let totals = scored.get(adapter).copied().unwrap_or_default();
         let mut status = v1::ModelStatus {
             name: if adapter.is_empty() { base } else { adapter }.to_owned(),
-            max_length: saturating_u32(self.max_length),
+            max_length: saturating_u32(self.lengths.default),
+            max_accepted_length: saturating_u32(self.lengths.accepted(serving.max_tokens)),
             scored_tokens: totals.tokens,
             scores: totals.scores,
             ..v1::ModelStatus::default()

@@ -12,6 +12,7 @@ use runtime::config::{BytesText, DurationText, Unusable, ensure};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::lengths::LengthLimits;
 use crate::tenants::{KeyOptions, Tenants};
 
 /// All options of a gateway.
@@ -103,8 +104,8 @@ pub struct ServedModel {
     pub architecture: String,
     /// True if vLLM serves its class only with the task `token_classify`. `/pooling` then returns rows by default.
     pub pools_tokens: bool,
-    /// Maximum number of tokens in a conversation.
-    pub max_length: usize,
+    /// The limits on the tokens of a conversation.
+    pub lengths: LengthLimits,
     /// Size of the vocabulary. Token ids are below this.
     pub vocab: u32,
     /// A digest of the encoder's files. Replicas with another digest are refused.

@@ -51,6 +51,7 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 use tonic_types::{ErrorDetails, StatusExt};
 
+use crate::lengths::REPLICA_LIMIT_ADVICE;
 use crate::tokenizers::{JobError, MEMORY_LIMIT};
 
 /// The error of a call, an item or a conversation.
@@ -120,12 +121,18 @@ impl Problem {
             | ScoringFailure::Unavailable
             | ScoringFailure::WeightsGone
             | ScoringFailure::RolledBack => Code::Unavailable,
+            ScoringFailure::TooLong { .. } => Code::TooLong,
             ScoringFailure::Disagreement(_) => Code::Disagreement,
             ScoringFailure::Replica(_) => Code::Replica,
         };
 
         let suffix = outage.filter(|_| code == Code::Unavailable).map(|outage| format!(": {outage}"));
         Self::new(code, format!("{failure}{}", suffix.unwrap_or_default()))
+    }
+
+    /// Returns the problem of a conversation with this many tokens that no replica holds.
+    pub(crate) fn too_long_for_replicas(tokens: u64, limit: u64) -> Self {
+        Self::new(Code::TooLong, format!("{tokens} tokens exceed the limit of {limit}, {REPLICA_LIMIT_ADVICE}"))
     }
 
     /// Prepends the path of the containing field.

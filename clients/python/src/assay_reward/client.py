@@ -77,7 +77,8 @@ class _Settings:
                 By default `ASSAY_URL`, separated by commas.
             key: the API key; by default `ASSAY_API_KEY`.
             model: the model to use; optional if only one is served.
-            max_length: maximum tokens of a conversation; by default the model's limit.
+            max_length: maximum tokens of a conversation; by default the model's `max_accepted_length`, or its
+                `max_length` with truncation.
             truncation: the side from which to truncate long conversations; by default they have no score (`too_long`).
             strict_special_tokens: treat the text of special tokens in the content as plain text.
             normalize: normalize scores with the mean and the standard deviation in the model's config.json, which
@@ -308,7 +309,10 @@ class Client(_Settings):
         return self._do(self._tokens(row))
 
     def models(self) -> list[dict[str, Any]]:
-        """Lists the served models: `name`, `generation`, `fingerprint`, `max_length` and `replicas_ready` of each."""
+        """Lists the served models: `name`, `generation`, `fingerprint` and `replicas_ready` of each.
+
+        `max_accepted_length` is the longest conversation, and `max_length` the length that truncation keeps by default.
+        """
         return self._do(self._models())
 
     def close(self) -> None:

@@ -5,7 +5,7 @@ use super::*;
 const LIMITS: QueueLimits = QueueLimits { tokens: 1000, conversations: 100, max_conversation_tokens: 500 };
 
 fn size(tokens: u64, conversations: u64) -> WorkSize {
-    WorkSize { tokens, conversations }
+    WorkSize { tokens, conversations, keys: 0 }
 }
 
 /// Admits work until it is refused. Returns the number of admissions and the refusal.
@@ -79,7 +79,7 @@ fn released_capacity_becomes_available_again() {
 fn a_full_queue_refusal_has_a_retry_delay() {
     let mut rate = DrainRate::default();
     rate.advance(Time::new(Duration::from_millis(100)), true);
-    rate.record(20);
+    rate.record(size(20, 1));
 
     let mut admission = Admission::new(LIMITS);
     let tenant = TenantId::new("a");
@@ -100,7 +100,7 @@ fn the_drain_rate_ignores_idle_time_and_follows_changes() {
         for _ in 0..10 * seconds {
             now = now + Duration::from_millis(100);
             rate.advance(now, is_busy);
-            rate.record(tokens / 10);
+            rate.record(size(tokens / 10, 1));
         }
     };
 
@@ -132,7 +132,7 @@ fn admission_errors_have_readable_messages() {
 fn the_drain_rate_settles_after_a_second_of_work() {
     let mut rate = DrainRate::default();
     rate.advance(Time::new(Duration::from_millis(500)), true);
-    rate.record(1);
+    rate.record(size(1, 1));
     assert!(rate.per_second().is_some() && !rate.is_reliable());
 
     rate.advance(Time::new(Duration::from_secs(60)), false);
@@ -141,7 +141,7 @@ fn the_drain_rate_settles_after_a_second_of_work() {
     rate.advance(Time::new(Duration::from_secs(61)), true);
     assert!(!rate.is_reliable(), "nor does a step that is not done");
 
-    rate.record(1000);
+    rate.record(size(1000, 1));
     assert!(rate.is_reliable());
 }
 
@@ -152,7 +152,7 @@ fn the_drain_rate_stays_stable_between_minute_long_steps() {
         rate.advance(Time::new(Duration::from_secs(second)), true);
         if second % 60 == 0 {
             // A step with 60 conversations.
-            (0..60).for_each(|_| rate.record(100));
+            (0..60).for_each(|_| rate.record(size(100, 1)));
         }
         let is_close = |speed: f64| (speed / 100.0 - 1.0).abs() < 0.01;
         assert!(rate.per_second().map_or(second < 60, is_close), "{rate:?} after {second} s");

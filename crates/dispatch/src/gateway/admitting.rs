@@ -1,8 +1,9 @@
 //! Admits a request: checks it, splits it into pieces, and queues them.
 
 use super::{Core, QueueKind};
-use crate::admission::{WorkSize, check_items};
+use crate::admission::check_items;
 use crate::request::PieceRange;
+use crate::work_size::WorkSize;
 use crate::{AdmissionError, CoreAction, QueueKey, ScoringRequest, Time, Version};
 
 /// A request that has passed all checks.
@@ -29,6 +30,9 @@ impl Core {
 
         let queue_key = QueueKey::for_request(request);
         self.queue_mut(kind).push(&pieces, &queue_key);
+        if kind == QueueKind::Served {
+            self.prefer_holders(now, &queue_key.tenant, &pieces, actions);
+        }
         self.unreported.insert(queue_key.tenant);
     }
 
@@ -47,10 +51,9 @@ impl Core {
         };
 
         let ranges = request.split(self.step_tokens());
-        let tokens = ranges.iter().map(|range| range.tokens).sum();
-        let size = WorkSize { tokens, conversations: request.conversations() };
+        let size = request.size_of(&ranges);
         self.admission.check(&request.tenant, size, &self.drain_rate)?;
-        self.check_deadline(now, request, tokens)?;
+        self.check_deadline(now, request, size)?;
 
         Ok(CheckedRequest { pinned_version, ranges, size })
     }

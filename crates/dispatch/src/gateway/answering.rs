@@ -8,6 +8,7 @@ use protocol::{Disagreement, Expected, Partials, PieceId, ReplicaAnswer, Reply, 
 use super::Core;
 use crate::ledger::{ConversationId, Released};
 use crate::replica::Announcement;
+use crate::work_size::WorkSize;
 use crate::{ComputedScore, CoreAction, ReplicaId, RequestId, ScoringFailure, ScoringOutcome, Time};
 
 /// Maximum number of attempts for a score that is not finite. The same weights give the same bits, so a second attempt
@@ -37,8 +38,13 @@ impl Core {
 
             let id = ConversationId { piece: tag.piece, index: conversation };
             match add_up_reply(&announcement, self.ledger.adapter(id.piece), self.ledger.read_positions(id), reply) {
-                Ok(score) => {
+                Ok(mut score) => {
                     has_scored = true;
+                    if announcement.shares_pages {
+                        // The true numbers would tell a tenant which prefixes others have sent.
+                        score.tokens = u32::try_from(self.ledger.sent_tokens(id)).unwrap_or(u32::MAX);
+                        score.reused_tokens = 0;
+                    }
                     self.blame_earlier_not_finite(now, id, replica);
                     self.answer_conversation(now, id, Ok(score), actions);
                 }
@@ -86,7 +92,7 @@ impl Core {
         tag.attempt < max_attempts
     }
 
-    fn answer_conversation(
+    pub(super) fn answer_conversation(
         &mut self,
         now: Time,
         id: ConversationId,
@@ -98,7 +104,7 @@ impl Core {
 
         self.admission.release(&released.queue_key.tenant, released.size);
         if counts_as_throughput {
-            self.drain_rate.record(released.size.tokens);
+            self.drain_rate.record(released.size);
         }
         actions.extend(released.outcomes.into_iter().map(CoreAction::Answer));
     }
@@ -119,13 +125,13 @@ impl Core {
     /// Takes a piece back from its replica. The piece is then done, queued again, or given up.
     fn end_attempt(&mut self, now: Time, id: PieceId, actions: &mut Vec<CoreAction>) {
         let Some(assignment) = self.ledger.take_back(id) else { return };
-        self.fleet.record_returned(assignment.replica, assignment.tokens);
+        self.fleet.record_returned(assignment.replica, assignment.size.tokens);
 
         let (Some(piece), Some(queue_key)) = (self.ledger.piece(id), self.ledger.queue_key(id)) else { return };
         let remaining = piece.size();
         if remaining.conversations == 0 {
             // The tails were recorded with their scores. The prefix is left.
-            self.drain_rate.record(if self.has_served_version(id) { remaining.tokens } else { 0 });
+            self.drain_rate.record(if self.has_served_version(id) { remaining } else { WorkSize::default() });
         } else if piece.attempts() < self.settings.routing.attempts {
             let queue_key = queue_key.clone();
             self.retried_pieces += 1;
@@ -194,12 +200,13 @@ impl Core {
     }
 
     /// Removes a piece from the ledger, and releases its tokens in admission and at its replica.
-    fn remove_piece(&mut self, now: Time, piece: PieceId, failure: &ScoringFailure) -> Option<Released> {
+    pub(super) fn remove_piece(&mut self, now: Time, piece: PieceId, failure: &ScoringFailure) -> Option<Released> {
         let released = self.ledger.remove(now, piece, failure)?;
+        self.forget_preference(piece);
 
         self.admission.release(&released.queue_key.tenant, released.size);
         if let Some(assignment) = released.assignment {
-            self.fleet.record_returned(assignment.replica, assignment.tokens);
+            self.fleet.record_returned(assignment.replica, assignment.size.tokens);
         }
         Some(released)
     }
@@ -225,8 +232,10 @@ fn add_up_reply(
     positions: usize,
     reply: Reply,
 ) -> Result<ComputedScore, ScoringFailure> {
-    let (rank_steps, partials, tokens, partial_reads) = match reply {
-        Reply::Computed { ranks, partials, tokens, reads } => (ranks, partials, tokens, reads),
+    let (rank_steps, partials, tokens, reused_tokens, partial_reads) = match reply {
+        Reply::Computed { ranks, partials, tokens, reused_tokens, reads } => {
+            (ranks, partials, tokens, reused_tokens, reads)
+        }
         Reply::Failed(problem) => return Err(ScoringFailure::Replica(problem)),
         Reply::Declined => return Err(ScoringFailure::Unavailable),
         Reply::RolledBack => return Err(ScoringFailure::RolledBack),
@@ -261,6 +270,7 @@ fn add_up_reply(
         fingerprint: Arc::clone(fingerprint),
         fingerprints: Arc::clone(&announcement.fingerprints),
         tokens,
+        reused_tokens,
         replica: announcement.replica,
     })
 }

@@ -1,7 +1,7 @@
 //! Predicts if a request will miss its deadline, so that no time is spent on computing it.
 //!
 //! A request is judged when it is admitted, and again before its first piece is sent. A request that is alone in the
-//! gateway may always try.
+//! gateway may always try. Work is measured by its cost, which has the share of attention.
 
 use std::time::Duration;
 
@@ -9,17 +9,18 @@ use protocol::PieceId;
 
 use super::Core;
 use crate::ledger::RequestProgress;
+use crate::work_size::WorkSize;
 use crate::{AdmissionError, CoreAction, QueueKey, ScoringFailure, ScoringRequest, Time};
 
 // === impl Core ===
 
 impl Core {
-    /// Refuses a new request with this many tokens if it is expected to miss its deadline.
+    /// Refuses a new request of this size if it is expected to miss its deadline.
     pub(super) fn check_deadline(
         &self,
         now: Time,
         request: &ScoringRequest,
-        tokens: u64,
+        size: WorkSize,
     ) -> Result<(), AdmissionError> {
         let time_left = request.deadline.since(now);
         if time_left.is_zero() {
@@ -27,15 +28,16 @@ impl Core {
         }
 
         // A row is judged only at its turn: the estimate may improve before the next row of its lane arrives.
-        let held = self.held_tokens();
-        if request.is_row || held == 0 {
+        if request.is_row || self.held_tokens() == 0 {
             return Ok(());
         }
 
-        let queued_ahead = || self.served_queue.tokens_until_done(&QueueKey::for_request(request), tokens);
-        let Some(wait) = self.wait_if_longer_than(time_left, held + tokens, queued_ahead) else { return Ok(()) };
+        let until_done = || self.served_queue.tokens_until_done(&QueueKey::for_request(request), size.tokens);
+        let queued_ahead = || self.queued_cost(until_done().saturating_sub(size.tokens), WorkSize::default());
+        let cost = self.drain_rate.cost_of(size);
+        let Some(wait) = self.wait_if_longer_than(time_left, cost, queued_ahead) else { return Ok(()) };
 
-        let could_finish_alone = self.time_for(tokens).is_none_or(|alone| alone <= time_left);
+        let could_finish_alone = self.time_for(cost).is_none_or(|alone| alone <= time_left);
         let retry_after = could_finish_alone.then(|| wait.saturating_sub(time_left));
         Err(AdmissionError::Deadline { left: time_left, wait, retry_after })
     }
@@ -58,7 +60,8 @@ impl Core {
     /// Returns the time that the request of a piece would take from now, if that exceeds its deadline.
     fn wait_beyond_deadline(&self, now: Time, piece: PieceId, progress: RequestProgress) -> Option<Duration> {
         let held = self.held_tokens();
-        if held <= progress.remaining_tokens {
+        let size = progress.remaining;
+        if held <= size.tokens {
             return None;
         }
 
@@ -66,16 +69,18 @@ impl Core {
         let last_step = self.step_tokens().min(held);
         let queued_ahead = || {
             let queue_key = self.ledger.queue_key(piece);
-            last_step + queue_key.map_or(0, |key| self.served_queue.with_other_tenants(key, progress.remaining_tokens))
+            let until_done = queue_key.map_or(0, |key| self.served_queue.with_other_tenants(key, size.tokens));
+            last_step + self.queued_cost(until_done.saturating_sub(size.tokens), size)
         };
-        self.wait_if_longer_than(progress.deadline.since(now), held + last_step, queued_ahead)
+        self.wait_if_longer_than(progress.deadline.since(now), self.drain_rate.cost_of(size), queued_ahead)
     }
 
     /// Keeps later rows from taking the place of a row that is given up, and that would have taken `wait`.
     fn skip_later_rows(&mut self, now: Time, skipped: RequestProgress, wait: Duration) {
         let timeout = skipped.deadline.since(skipped.received);
+        let cost = self.drain_rate.cost_of(skipped.remaining);
         // A row that is too large for its whole timeout says nothing about the others.
-        if !skipped.is_row || self.time_for(skipped.tokens).is_some_and(|alone| alone > timeout) {
+        if !skipped.is_row || self.time_for(cost).is_some_and(|alone| alone > timeout) {
             return;
         }
 
@@ -85,27 +90,41 @@ impl Core {
         self.skipped_until.insert(skipped.lane, until);
     }
 
-    /// Returns the time to compute the tokens at replicas and those `queued_ahead`, if it exceeds `time_left`.
+    /// Returns the time to compute a request with this cost, the work at replicas ahead of it, and the cost that is
+    /// `queued_ahead`, if that exceeds `time_left`.
     ///
-    /// Counting the queued tokens visits all tenants. So it is done only if time is short for `max_tokens`, an upper
-    /// bound of the sum.
+    /// Counting the queued tokens visits all tenants. So it is done only if time is short for an upper bound of the sum.
     fn wait_if_longer_than(
         &self,
         time_left: Duration,
-        max_tokens: u64,
+        cost: u64,
         queued_ahead: impl FnOnce() -> u64,
     ) -> Option<Duration> {
-        if self.time_for(max_tokens)? <= time_left {
+        let sent = self.ledger.sent_work();
+        let step_tokens = self.step_tokens();
+        let max_cost = self.drain_rate.cost_of(self.admission.held() + sent.total()) + step_tokens + cost;
+        if self.time_for(max_cost)? <= time_left {
             return None;
         }
 
-        let wait = self.time_for(self.fleet.sent_tokens().saturating_add(queued_ahead()))?;
+        // A long conversation ends its step, and then takes turns with the request.
+        let sent_ahead = sent.cost_ahead(self.drain_rate.cost_model, step_tokens + cost);
+        let wait = self.time_for((sent_ahead + cost).saturating_add(queued_ahead()))?;
         (wait > time_left).then_some(wait)
     }
 
-    /// Returns the estimated time to compute `tokens`; None until the throughput is reliable.
-    fn time_for(&self, tokens: u64) -> Option<Duration> {
-        if self.drain_rate.is_reliable() { self.drain_rate.time_for(tokens as f64) } else { None }
+    /// Returns the cost of this many waiting tokens, by the average of those that are not in `except`.
+    fn queued_cost(&self, tokens: u64, except: WorkSize) -> u64 {
+        let keys = self.admission.held().keys.saturating_sub(self.ledger.sent_work().total().keys + except.keys);
+        let waiting_tokens = (self.served_queue.tokens() + self.bound_queue.tokens()).saturating_sub(except.tokens);
+
+        let share = (tokens as f64 / waiting_tokens.max(1) as f64).min(1.0);
+        self.drain_rate.cost_model.cost_with_keys(tokens, (keys as f64 * share) as u64)
+    }
+
+    /// Returns the estimated time to compute work with this cost; None until the throughput is reliable.
+    fn time_for(&self, cost: u64) -> Option<Duration> {
+        if self.drain_rate.is_reliable() { self.drain_rate.time_for(cost as f64) } else { None }
     }
 
     /// Returns the tokens that are at replicas, or wait for replicas of the served version.

@@ -14,6 +14,8 @@ use crate::{
     Scope, ScoringOutcome, ScoringRequest,
 };
 
+mod lengths;
+mod prefixes;
 mod rows;
 
 const STEP_TOKENS: u64 = 100;
@@ -139,6 +141,9 @@ fn join_with(core: &mut Core, replica: u64, epoch: u64, version: &Version) -> Ve
             output_names: [].into(),
             offered_kinds: [ReadoutKind::Score].into(),
             step_tokens: STEP_TOKENS,
+            max_tokens: 0,
+            cost: protocol::CostModel::default(),
+            shares_pages: false,
             vocab: 1000,
             fingerprints: fingerprints(""),
         };
@@ -185,7 +190,7 @@ fn computed(epoch: u64, logits: [f32; 2], checksums: [u64; 2]) -> Reply {
     let stamp = Stamp { generation: 1, epoch, step: 5 };
     let ranks = [0, 1].map(|rank| RankStep { rank, stamp });
     let partials = Partials::new(1, logits.to_vec(), checksums.to_vec()).unwrap();
-    Reply::Computed { ranks: ranks.into(), partials, tokens: 4, reads: Vec::new() }
+    Reply::Computed { ranks: ranks.into(), partials, tokens: 4, reused_tokens: 0, reads: Vec::new() }
 }
 
 fn answer(core: &mut Core, at_link: u64, tag: Tag, reply: Reply) -> Vec<CoreAction> {
@@ -218,6 +223,7 @@ fn an_admitted_conversation_is_sent_and_answered_with_a_score() {
         fingerprint: "f".into(),
         fingerprints: Arc::new(fingerprints("f")),
         tokens: 4,
+        reused_tokens: 0,
         replica: ReplicaId::from_name(&name(0)),
     };
     assert_eq!(outcome.result, Ok(score));

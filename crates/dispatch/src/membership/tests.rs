@@ -48,6 +48,9 @@ fn welcome(epoch: u64) -> Welcome {
         output_names: [].into(),
         offered_kinds: [protocol::ReadoutKind::Score].into(),
         step_tokens: 50,
+        max_tokens: 0,
+        cost: protocol::CostModel::default(),
+        shares_pages: false,
         vocab: 100,
         fingerprints: Fingerprints::default(),
     }
@@ -233,6 +236,7 @@ fn the_serving_state_is_reported_only_when_it_changes() {
         version: Some(new_version),
         offered_kinds: [protocol::ReadoutKind::Score].into(),
         fingerprints,
+        max_tokens: Some(50),
         ..Serving::default()
     };
     assert_eq!(members.elect().cloned(), Some(without_replicas));

@@ -36,6 +36,13 @@ fn a_common_prefix_is_shared_only_if_long_enough() {
     assert_ne!(prompt_hash(&prompt[..16]), prompt_hash(&prompt[..17]));
 }
 
+#[test]
+fn a_long_prefix_has_a_limited_number_of_tails() {
+    let conversations: Vec<Vec<u32>> = (0..70).map(|end| [vec![7; 100], vec![end]].concat()).collect();
+    let ranges = Item::new(&conversations, 0).split(0, 100);
+    assert_eq!(ranges.iter().map(|range| range.tokens).collect::<Vec<_>>(), [164, 106]);
+}
+
 proptest! {
     #[test]
 fn an_item_reproduces_its_conversations(conversations in any_conversations(), prompt_tokens in 0usize..50) {
@@ -49,7 +56,8 @@ fn an_item_reproduces_its_conversations(conversations in any_conversations(), pr
 
         let prefix_tokens = item.prefix.len() as u64;
         let tail_tokens = |range: Range<usize>| item.tails[range].iter().map(|tail| tail.ids.len() as u64);
-        let step_fill = |range| prefix_tokens + tail_tokens(range).map(|tokens| tokens.max(1)).sum::<u64>();
+        let prefix_fill = if prefix_tokens < step_tokens { prefix_tokens } else { 0 };
+        let step_fill = |range| prefix_fill + tail_tokens(range).map(|tokens| tokens.max(1)).sum::<u64>();
 
         let mut covered = 0;
         for PieceRange { conversations: range, tokens, .. } in pieces {
@@ -57,6 +65,7 @@ fn an_item_reproduces_its_conversations(conversations in any_conversations(), pr
             covered = range.end;
 
             prop_assert_eq!(tokens, prefix_tokens + tail_tokens(range.clone()).sum::<u64>());
+            prop_assert_eq!(item.size_of(range.clone()).tokens, tokens);
             prop_assert!(range.len() == 1 || step_fill(range.clone()) <= step_tokens);
             if range.end < conversations.len() {
                 prop_assert!(step_fill(range.start..range.end + 1) > step_tokens, "a piece could have been larger");

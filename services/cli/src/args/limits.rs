@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use model::Config;
 use prompt::Truncate;
+use shard::WorkerOptions;
 
 use super::messages::MessageArgs;
 use crate::settings::DEFAULT_STEP_TOKENS;
@@ -17,7 +18,8 @@ pub(crate) static DEFAULT_STEP_TOKENS_TEXT: LazyLock<String> = LazyLock::new(|| 
 /// Handling of long conversations, special tokens, system messages and reasoning.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct LimitArgs {
-    /// Maximum number of tokens in a conversation [default: the model's limit, or --max-batch-tokens if that is less]
+    /// Maximum number of tokens in a conversation [default: the model's limit, or --max-batch-tokens if that is less; `assay
+    /// score` without --truncate accepts as many as the prefix cache holds]
     #[arg(long, value_name = "N")]
     pub(crate) max_length: Option<NonZeroUsize>,
 
@@ -54,12 +56,10 @@ impl LimitArgs {
         }
     }
 
-    /// Returns the maximum number of tokens in a conversation, for steps of `step_tokens`.
+    /// Returns the number of tokens to which conversations are truncated, for steps of `step_tokens`.
     pub(crate) fn max_length_for(&self, config: &Config, step_tokens: usize) -> Result<usize> {
         let requested = self.max_length.map(usize::from);
-        let max_length = engine::resolve_max_length("--max-length", requested, config, step_tokens)?;
-        check_fits_in_step(max_length, step_tokens)?;
-        Ok(max_length)
+        Ok(engine::resolve_lengths("--max-length", requested, config, step_tokens)?.default)
     }
 
     /// Returns the options for encoding conversations outside of a gateway.
@@ -83,16 +83,36 @@ impl LimitArgs {
     }
 }
 
-/// Returns the number of tokens in a step: `max_batch_tokens` if it is set, or else enough for `max_length`.
+/// Returns the largest number of tokens in a step: `max_batch_tokens` if it is set, or else enough for `max_length`.
 pub(crate) fn step_tokens(max_batch_tokens: Option<NonZeroUsize>, max_length: Option<NonZeroUsize>) -> NonZeroUsize {
     max_batch_tokens.unwrap_or_else(|| max_length.unwrap_or(DEFAULT_STEP_TOKENS).max(DEFAULT_STEP_TOKENS))
 }
 
-/// Checks that the longest conversation fits into a step.
-pub(crate) fn check_fits_in_step(max_length: usize, step_tokens: usize) -> Result<()> {
+/// Returns the result of `plan` for steps of the default size. If that fails, because a prefix cache does not hold the
+/// longest conversation, returns the result for steps that do. Tries only `max_batch_tokens` if it is set.
+pub(crate) fn plan_with_steps<T>(
+    max_batch_tokens: Option<NonZeroUsize>,
+    max_length: Option<NonZeroUsize>,
+    plan: impl Fn(NonZeroUsize) -> Result<T>,
+) -> Result<T> {
+    let smallest = step_tokens(max_batch_tokens, None);
+    let largest = step_tokens(max_batch_tokens, max_length);
+    plan(smallest).or_else(|error| if smallest < largest { plan(largest) } else { Err(error) })
+}
+
+/// Checks that a worker will hold a conversation of `max_length` tokens, beside all `workers` of its process.
+pub(crate) fn check_holds(max_length: usize, worker: &WorkerOptions, workers: &[&WorkerOptions]) -> Result<()> {
+    let step_tokens = worker.step_tokens;
+    if max_length <= step_tokens {
+        return Ok(());
+    }
+
+    let held = engine::memory::expected_max_tokens(worker, workers)?;
     ensure!(
-        max_length <= step_tokens,
-        "--max-length {max_length} needs --max-batch-tokens {max_length} or more, but it is {step_tokens}"
+        max_length <= held,
+        "--max-length {max_length} exceeds the {held} tokens that a replica of {} holds with steps of {step_tokens}: \
+         raise --prefix-cache, or pass --max-batch-tokens {max_length}",
+        worker.model
     );
     Ok(())
 }

@@ -12,7 +12,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use super::compute::ComputeArgs;
 use super::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
 use super::hub::HubArgs;
-use super::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs, step_tokens};
+use super::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs};
 use super::model::{ModelArgs, ReadoutArgs};
 use super::values::{parse_duration, parse_tenant};
 use crate::settings::{adapter_specs, parse_threads};
@@ -51,11 +51,11 @@ pub(crate) struct ScorerArgs {
     #[arg(long, value_name = "N", value_parser = parse_threads)]
     pub(crate) threads: Option<NonZeroUsize>,
 
-    /// Maximum number of tokens in one forward pass; shared prefixes count once. Also the default of --max-length. A
-    /// greater --max-length raises the default
+    /// Maximum number of tokens in one forward pass; shared prefixes count once. Longer conversations take several,
+    /// as far as the prefix cache holds them. Also the length that --truncate keeps by default
     #[arg(long, default_value = DEFAULT_STEP_TOKENS_TEXT.as_str(), value_name = "N")]
     #[arg(default_value_if("max_length", ArgPredicate::IsPresent, None))]
-    max_batch_tokens: Option<NonZeroUsize>,
+    pub(crate) max_batch_tokens: Option<NonZeroUsize>,
 
     #[command(flatten)]
     pub(crate) limits: LimitArgs,
@@ -70,7 +70,7 @@ pub(crate) struct ScorerArgs {
     next_help_heading = "Scores from a gateway",
     group(ArgGroup::new("local").multiple(true).conflicts_with("endpoint")
         .args(["tensor_parallel", "device", "dtype", "threads", "max_batch_tokens", "revision"])
-        .args(["attention", "nccl_multiprocessors", "max_load_error"]))
+        .args(["attention", "nccl_multiprocessors", "max_load_error", "prefix_cache"]))
 )]
 pub(crate) struct RemoteArgs {
     /// Gateways that compute the scores: http://host:port, https://host:port or host:port
@@ -131,11 +131,6 @@ impl ScorerArgs {
             limits: limits.clone(),
             remote: RemoteArgs::default(),
         }
-    }
-
-    /// Returns the number of tokens in a step.
-    pub(crate) fn step_tokens(&self) -> NonZeroUsize {
-        step_tokens(self.max_batch_tokens, self.limits.max_length)
     }
 
     /// Returns the model to load.

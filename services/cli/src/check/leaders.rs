@@ -1,5 +1,6 @@
 //! Checks that the leaders of replicas accept this gateway. It attaches as the gateway would, and disconnects at once.
 
+use gateway::LengthLimits;
 use proto::shard::v1::attach_request::Message as Request;
 use proto::shard::v1::attach_response::Message as Response;
 use proto::shard::v1::leader_service_client::LeaderServiceClient;
@@ -30,8 +31,8 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     for ((name, model), served) in service.open_models().zip(&settings.models) {
         let Ok(model) = model else { continue }; // the model check reports it
         let Ok(digest) = model.text_digest() else { continue };
-        let limit = model.main.config.max_positions.min(DEFAULT_STEP_TOKENS.get());
-        let max_length = served.max_length.map_or(limit, usize::from) as u64;
+        let max_length = served.max_length.map(usize::from);
+        let lengths = LengthLimits::new(max_length, model.main.config.max_positions, DEFAULT_STEP_TOKENS.get());
 
         for leader in leaders.iter().filter(|leader| leader.record.model == name) {
             let hello = GatewayHello {
@@ -47,7 +48,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
 
             let response = timeout(RESPONSE_TIMEOUT, attach(&network, &leader.record.address, hello)).await;
             let response = response.unwrap_or_else(|_| Err("no response".to_owned()));
-            findings.push(judge_leader(&leader.replica, response, max_length));
+            findings.push(judge_leader(&leader.replica, response, lengths));
         }
     }
     findings
@@ -69,17 +70,22 @@ async fn attach(network: &Network, address: &str, hello: GatewayHello) -> Result
     }
 }
 
-/// Returns the finding for a leader's response. `max_length` is the gateway's limit on the tokens of a conversation.
-fn judge_leader(replica: &str, response: Result<ReplicaWelcome, String>, max_length: u64) -> Finding {
+/// Returns the finding for a leader's response to a gateway with these limits.
+fn judge_leader(replica: &str, response: Result<ReplicaWelcome, String>, lengths: LengthLimits) -> Finding {
+    let held = |welcome: &ReplicaWelcome| welcome.max_tokens.max(welcome.step_tokens) as usize;
     match response {
-        Ok(welcome) if welcome.step_tokens < max_length => Finding::error(
-            format!(
-                "{replica}: its steps hold {} tokens, but conversations may have {max_length}",
-                welcome.step_tokens
-            ),
-            "lower max_length of the gateway, or raise max_batch_tokens of the shards \
-             (docs/runbook.md#assayhasnoreplica)",
-        ),
+        Ok(welcome) if held(&welcome) < lengths.default => {
+            let holder =
+                if welcome.max_tokens > welcome.step_tokens { "its prefix cache holds" } else { "its steps hold" };
+            let text = format!(
+                "{replica}: {holder} {} tokens, but conversations may have {}",
+                held(&welcome),
+                lengths.default
+            );
+            let hint = "lower max_length of the gateway, or raise prefix_cache or max_batch_tokens of the shards \
+                        (docs/runbook.md#assayhasnoreplica)";
+            Finding::error(text, hint)
+        }
         Ok(welcome) => {
             Finding::ok(format!("{replica}: accepts this gateway, with protocol version {}", welcome.protocol))
         }

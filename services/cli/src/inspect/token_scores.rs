@@ -48,7 +48,7 @@ pub(super) fn run(args: &Inspect, reader: TokenReader, path: &Path) -> Result<Ex
     let scorer_args = ScorerArgs::for_local_model(&args.model, args.tensor_parallel, &args.compute, &args.limits);
 
     let scored = block_on(async {
-        let (client, mut scorer) = ScorerPlan::new(&scorer_args, args.model.spec())?.connect().await?;
+        let (client, mut scorer) = ScorerPlan::new(&scorer_args, &args.model.spec())?.connect().await?;
         scorer.run(client, rows, &mut printer).await?;
         scorer.shut_down().await;
         Ok(())

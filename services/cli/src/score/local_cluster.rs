@@ -13,12 +13,14 @@ use gateway::{ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use shard::{HostedModel, Patience, StepCounters, WorkerOptions};
 
-use crate::args::ScorerArgs;
+use crate::args::{ScorerArgs, check_holds, plan_with_steps};
 use crate::connection::TOO_LONG_HINT;
 use crate::settings::{GatewaySettings, ServedSettings, ShardSettings};
 
 /// The hint for a conversation that exceeds the model's own limit.
 const MODEL_LIMIT_HINT: &str = "that is the model's limit; truncate with --truncate";
+/// The hint for a conversation that exceeds that limit or what the replica holds.
+const TRUNCATE_HINT: &str = "truncate with --truncate";
 
 /// Time that a step waits for more rows before it runs partly filled. It is short, because someone may wait for the
 /// result.
@@ -60,21 +62,31 @@ pub(crate) struct LocalCluster {
 
 impl ClusterPlan {
     /// Reads the model's small files and checks the flags.
-    pub(super) fn new(args: &ScorerArgs, spec: ModelSpec) -> Result<Self> {
-        let step_tokens = args.step_tokens().get();
-        let replica = replica_spec(args)?;
+    pub(super) fn new(args: &ScorerArgs, spec: &ModelSpec) -> Result<Self> {
+        plan_with_steps(args.max_batch_tokens, args.limits.max_length, |step_tokens| {
+            Self::with_steps(args, spec, step_tokens)
+        })
+    }
+
+    fn with_steps(args: &ScorerArgs, spec: &ModelSpec, step_tokens: NonZeroUsize) -> Result<Self> {
+        let replica = replica_spec(args, step_tokens)?;
+        let step_tokens = step_tokens.get();
         let hub = args.hub.options();
-        let model = engine::open_for_replicas(&spec, &hub, [&replica])?;
+        let model = engine::open_for_replicas(spec, &hub, [&replica])?;
 
         let max_length = args.limits.max_length_for(&model.main.config, step_tokens)?;
         let too_long_hint = if max_length < model.main.config.max_positions { TOO_LONG_HINT } else { MODEL_LIMIT_HINT };
         let served = ServedSettings {
-            model: spec.source,
-            max_length: NonZeroUsize::new(max_length),
+            model: spec.source.clone(),
+            max_length: args.limits.max_length,
             ..ServedSettings::default()
         };
 
         let mut worker = model.host(&replica, &hub)?;
+        engine::memory::check_prefix_caches_fit(&worker.configured)?;
+        if let Some(options) = &worker.configured {
+            check_holds(max_length, options, &[options])?;
+        }
         worker.configured =
             worker.configured.map(|options| WorkerOptions { linger: STEP_LINGER, probe_tokens: 1, ..options });
         Ok(Self {
@@ -82,6 +94,13 @@ impl ClusterPlan {
             gateway: gateway_options(model.serve(served.served_spec(step_tokens))?, step_tokens),
             too_long_hint,
         })
+    }
+
+    /// Adapts the hint to a job that leaves the limit to the replica, so that a larger `--max-length` does not help.
+    pub(super) fn accept_long_conversations(&mut self) {
+        if self.gateway.models.iter().any(|model| model.lengths.default < model.lengths.max) {
+            self.too_long_hint = TRUNCATE_HINT;
+        }
     }
 
     /// Adapts the client's options to a gateway without other clients.
@@ -109,7 +128,7 @@ impl ClusterPlan {
 }
 
 /// Returns the replica, which never gives up.
-fn replica_spec(args: &ScorerArgs) -> Result<ReplicaSpec> {
+fn replica_spec(args: &ScorerArgs, step_tokens: NonZeroUsize) -> Result<ReplicaSpec> {
     let settings = ShardSettings {
         model: args.spec().source,
         tensor_parallel: args.tensor_parallel,
@@ -117,7 +136,8 @@ fn replica_spec(args: &ScorerArgs) -> Result<ReplicaSpec> {
         dtype: args.compute.dtype,
         gpu: args.compute.gpu,
         threads: args.threads,
-        max_batch_tokens: args.step_tokens(),
+        max_batch_tokens: step_tokens,
+        prefix_cache: args.compute.prefix_cache.unwrap_or_default(),
         ..ShardSettings::default()
     };
 

@@ -52,7 +52,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 async fn score(args: &Args) -> Result<job::ScoreStats> {
     // find all errors of the call before anything is loaded, connected or overwritten
     let spec = args.scorer.spec().with_output(args.output_kind.into());
-    let plan = ScorerPlan::new(&args.scorer, spec)?.with_options(args.normalize, args.step_token.as_deref());
+    let plan = ScorerPlan::new(&args.scorer, &spec)?.with_long_conversations();
+    let plan = plan.with_options(args.normalize, args.step_token.as_deref());
 
     let input = if args.input == [Path::new(STANDARD_STREAM)] {
         JobInput::stdin()?

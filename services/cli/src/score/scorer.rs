@@ -43,7 +43,7 @@ pub(crate) enum Scorer {
 
 impl ScorerPlan {
     /// Checks the flags, and reads the files that they name. A gateway is asked for the model `spec.source`.
-    pub(crate) fn new(args: &ScorerArgs, spec: ModelSpec) -> Result<Self> {
+    pub(crate) fn new(args: &ScorerArgs, spec: &ModelSpec) -> Result<Self> {
         let created = Instant::now();
         let settings = ScoreSettings {
             max_length: args.limits.max_length.map(usize::from),
@@ -61,6 +61,8 @@ impl ScorerPlan {
             progress_timeout: args.remote.retry_for,
             features: spec.readout.output == Output::Features,
             mixed_versions: args.remote.mixed_versions,
+            // the rows of a benchmark or a training must not depend on the memory of a machine
+            has_fixed_limit: true,
             ..client::Options::default()
         };
 
@@ -85,6 +87,15 @@ impl ScorerPlan {
         self.settings.step_token = step_token.map(str::to_owned);
         self.options.request_options.normalize = normalize;
         self.options.request_options.step_token = step_token.unwrap_or_default().to_owned();
+        self
+    }
+
+    /// Without `--max-length`, accepts conversations of any length that a replica holds.
+    pub(super) fn with_long_conversations(mut self) -> Self {
+        self.options.has_fixed_limit = false;
+        if let PlannedSource::Local(cluster) = &mut self.source {
+            cluster.accept_long_conversations();
+        }
         self
     }
 

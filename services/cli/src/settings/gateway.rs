@@ -120,8 +120,8 @@ pub(crate) struct ServedSettings {
     /// Other names of the model for clients. Many trainers send the path of their own copy of the model.
     #[arg(skip)]
     pub(crate) aliases: Vec<String>,
-    /// Maximum tokens in a conversation; by default the model's limit, or 8192 (the default size of a step) if that is
-    /// less.
+    /// Maximum tokens in a conversation; by default the model's limit, as far as a replica holds it. Without it,
+    /// requests that truncate and name no length keep at most 8192 (the default size of a step).
     #[arg(long, value_name = "N", requires = "source")]
     #[schemars(example = 4096)]
     pub(crate) max_length: Option<NonZeroUsize>,

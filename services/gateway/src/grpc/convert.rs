@@ -188,6 +188,7 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
         score_name: computed.output_names.first().cloned().unwrap_or_default(),
         named_outputs: named_outputs.collect(),
         computed_tokens: computed.tokens,
+        reused_tokens: computed.reused_tokens,
         generation: computed.stamp.generation,
         fingerprint: computed.fingerprint.to_string(),
         steps: computed.step_scores(),
@@ -233,7 +234,8 @@ pub(super) fn tokenized_item(path: &str, texts: Vec<TokenizedText>) -> v1::Token
 
 /// Describes a model as it is served now.
 pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
-    let ModelListing { name, generation, fingerprint, max_length, replicas_ready } = model.listing();
+    let ModelListing { name, generation, fingerprint, max_length, max_accepted_length, replicas_ready } =
+        model.listing();
     let output = match model.offered_kinds().first() {
         None => v1::Output::Unspecified,
         Some(ReadoutKind::Score) => v1::Output::Score,
@@ -255,6 +257,7 @@ pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
         earlier_fingerprints: model.earlier_fingerprints(&fingerprint),
         fingerprint,
         max_length: saturating_u32(max_length),
+        max_accepted_length: saturating_u32(max_accepted_length),
         replicas_ready: saturating_u32(replicas_ready),
         output: output.into(),
         has_normalization: model.normalization.is_some(),

@@ -47,7 +47,7 @@ pub(crate) enum Activation {
 // === impl ScoreParams ===
 
 impl ScoreParams {
-    /// Applies vLLM's fields for truncation: the maximum number of tokens, or -1 for the model's limit, and the side.
+    /// Applies vLLM's fields for truncation: the maximum number of tokens, or -1 for the default length, and the side.
     /// The side is required, as vLLM's default removes the response, and all scores would be equal.
     pub(super) fn with_vllm_truncation(self, tokens: Option<i64>, side: Option<Truncation>) -> Result<Self, Problem> {
         const FIELDS: MissingSide =

@@ -108,6 +108,11 @@ impl Handle {
         self.serving.borrow().clone()
     }
 
+    /// Returns [`Serving::max_tokens`].
+    pub(crate) fn max_tokens(&self) -> Option<u64> {
+        self.serving.borrow().max_tokens
+    }
+
     /// Returns a watcher of the task.
     pub(crate) fn watcher(&self) -> Watcher {
         Watcher { inbox: self.inbox.downgrade(), serving: self.serving.clone() }

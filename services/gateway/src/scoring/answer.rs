@@ -87,6 +87,7 @@ impl Answer {
         Some(ScoredConversation {
             tokens: self.tokens,
             computed_tokens: score.tokens,
+            reused_tokens: score.reused_tokens,
             generation: score.stamp.generation,
             fingerprint: &score.fingerprint,
         })

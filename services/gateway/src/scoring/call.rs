@@ -281,18 +281,20 @@ fn record_metrics(owner: &Owner, answers: &[Vec<Answer>], times: StageTimes) {
     let mut counts_by_status: BTreeMap<v1::Status, u64> = BTreeMap::new();
     let mut tokens = 0;
     let mut computed_tokens = 0;
+    let mut reused_tokens = 0;
     for answer in answers() {
         *counts_by_status.entry(answer.status()).or_default() += 1;
         if let Some(scored) = answer.accounted() {
             tokens += u64::from(scored.tokens);
             computed_tokens += u64::from(scored.computed_tokens);
+            reused_tokens += u64::from(scored.reused_tokens);
         }
     }
 
     for (status, count) in counts_by_status {
         metrics::count_conversations(owner, status, count);
     }
-    metrics::count_tokens(owner, tokens, computed_tokens);
+    metrics::count_tokens(owner, tokens, computed_tokens, reused_tokens);
     metrics::count_cached(owner, answers().filter(|answer| answer.cached).count() as u64);
 
     metrics::record_stage(&owner.model, RequestStage::Queue, times.in_queue);

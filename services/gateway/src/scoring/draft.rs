@@ -131,6 +131,7 @@ impl Draft {
 
             let result = match result {
                 Ok(score) => check_score(caller, kind, score),
+                Err(ScoringFailure::TooLong { limit }) => Err(Problem::too_long_for_replicas(tokens, limit)),
                 Err(failure) => Err(Problem::from_failure(&failure, outage)),
             };
             if let Ok(score) = &result {
@@ -178,7 +179,7 @@ impl Draft {
 
     /// Fills in a score that was computed for another call. No tokens were computed for this one.
     fn fill_cached(&mut self, place: &AnswerPlace, caller: &Caller, score: ComputedScore) {
-        let result = check_score(caller, self.kind, ComputedScore { tokens: 0, ..score });
+        let result = check_score(caller, self.kind, ComputedScore { tokens: 0, reused_tokens: 0, ..score });
         if let Some(answer) = self.answer_at(place) {
             answer.result = result.map(|score| place.score_place.resolve(score));
             answer.cached = answer.result.is_ok();

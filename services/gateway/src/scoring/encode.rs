@@ -132,7 +132,7 @@ fn encode_input(
     let model = &options.model;
     let steps = if input.steps == Steps::None { &options.steps } else { &input.steps };
     let batch = match &input.content {
-        Ok(content) => model.encoder.encode_while(content, &options.encoding, is_wanted),
+        Ok(content) => model.encoder.encode_while(content, &options.encoding(), is_wanted),
         Err(error) => prompt::Batch { items: vec![Err(error.clone())], tokenized_bytes: 0, prompt_tokens: 0 },
     };
 
@@ -146,7 +146,7 @@ fn encode_input(
         let encoded = match batch.items.get(conversation).or(batch.items.last()) {
             Some(Ok(encoded)) => encoded,
             Some(Err(error)) => {
-                answers.push(Answer::invalid(error));
+                answers.push(Answer { result: Err(options.problem(error)), ..Answer::invalid(error) });
                 continue;
             }
             None => {

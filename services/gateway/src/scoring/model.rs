@@ -12,6 +12,7 @@ use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
 use super::samples::Sampler;
+use crate::lengths::LengthLimits;
 use crate::options::ServedAdapter;
 use crate::problem::Problem;
 use crate::runner;
@@ -33,7 +34,7 @@ pub(crate) struct Model {
     pub(crate) architecture: String,
     /// True if vLLM returns a row for each token of this model.
     pub(crate) pools_tokens: bool,
-    pub(crate) max_length: usize,
+    pub(crate) lengths: LengthLimits,
     pub(crate) runner: runner::Handle,
     /// The samples of its traffic, without that of its adapters.
     pub(crate) sampler: Arc<Sampler>,
@@ -47,8 +48,10 @@ pub(crate) struct ModelListing {
     pub(crate) generation: u64,
     /// Fingerprint of everything that determines the bits of a score; empty until a replica was ready.
     pub(crate) fingerprint: String,
-    /// Maximum number of tokens in a conversation.
+    /// Number of tokens to which a conversation is truncated if the request names no length.
     pub(crate) max_length: usize,
+    /// Maximum number of tokens in a conversation; at least `max_length`. It can change with the replicas.
+    pub(crate) max_accepted_length: usize,
     /// Number of replicas that accept work.
     pub(crate) replicas_ready: usize,
 }
@@ -86,9 +89,15 @@ impl Model {
             name: self.name.clone(),
             generation: version.as_ref().map_or(0, |version| version.generation),
             fingerprint: version.as_ref().map(|version| version.fingerprint.to_string()).unwrap_or_default(),
-            max_length: self.max_length,
+            max_length: self.lengths.default,
+            max_accepted_length: self.lengths.accepted(serving.max_tokens),
             replicas_ready: if version.is_some() { serving.ready } else { 0 },
         }
+    }
+
+    /// Returns the number of tokens of the longest conversation that is accepted now.
+    pub(super) fn max_accepted_length(&self) -> usize {
+        self.lengths.accepted(self.runner.max_tokens())
     }
 
     /// Returns the fingerprints that earlier kernels gave to the served weights with this fingerprint.

@@ -2,18 +2,20 @@
 
 use std::sync::Arc;
 
-use prompt::{Normalization, Steps};
+use prompt::{ItemError, ItemErrorKind, Normalization, Steps, Truncate};
 use protocol::ReadoutKind;
 
 use super::ScoringService;
 use super::model::Model;
+use crate::lengths::REPLICA_LIMIT_ADVICE;
 use crate::problem::Problem;
 
 /// The model of a call, the way its conversations are encoded, and the values that are read of them.
 #[derive(Clone)]
 pub(crate) struct CallOptions {
     pub(super) model: Arc<Model>,
-    pub(super) encoding: prompt::Options,
+    /// Without a `max_length`, the limit is what the replicas hold.
+    encoding: prompt::Options,
     pub(super) kind: ReadoutKind,
     /// The normalization of scores, if the caller wants it.
     pub(super) normalization: Option<Normalization>,
@@ -36,20 +38,17 @@ impl ScoringService {
     /// Looks up the model, and returns the options of a call for its raw scores.
     pub(crate) fn call_options(&self, model: &str, encoding: prompt::Options) -> Result<CallOptions, Problem> {
         let model = self.model(model)?;
-        let max_length = encoding.max_length.unwrap_or(model.max_length);
-        if max_length > model.max_length {
-            let message = format!("{max_length} exceeds the model's limit of {} tokens", model.max_length);
-            return Err(Problem::bad_request("max_length", message));
+        if let Some(max_length) = encoding.max_length {
+            check_max_length(&model, max_length)?;
         }
+        // scores must not depend on the replicas
+        let shortens = encoding.truncate != Truncate::None || model.encoder.always_shortens();
+        let max_length = encoding.max_length.or(shortens.then_some(model.lengths.default));
 
         let steps = model.encoder.pooling().steps();
         Ok(CallOptions {
             model,
-            encoding: prompt::Options {
-                max_length: Some(max_length),
-                messages: encoding.messages.or(self.default_messages),
-                ..encoding
-            },
+            encoding: prompt::Options { max_length, messages: encoding.messages.or(self.default_messages), ..encoding },
             kind: ReadoutKind::Score,
             normalization: None,
             steps,
@@ -66,6 +65,24 @@ impl CallOptions {
     /// Returns the model.
     pub(crate) fn model(&self) -> &Model {
         &self.model
+    }
+
+    /// Returns the options of the encoder, with the limit that applies now. A stream outlasts changes of the replicas.
+    pub(super) fn encoding(&self) -> prompt::Options {
+        let max_length = self.encoding.max_length.unwrap_or_else(|| self.model.max_accepted_length());
+        prompt::Options { max_length: Some(max_length), ..self.encoding }
+    }
+
+    /// Converts an error of the encoder. Adds advice if a conversation is too long for the replicas.
+    pub(super) fn problem(&self, error: &ItemError) -> Problem {
+        let mut problem = Problem::from(error);
+        if let ItemErrorKind::TooLong { limit, .. } = error.kind
+            && self.encoding.max_length.is_none()
+            && limit < self.model.lengths.max
+        {
+            problem.message = format!("{}, {REPLICA_LIMIT_ADVICE}", problem.message);
+        }
+        problem
     }
 
     /// Returns the kind of readout.
@@ -139,6 +156,21 @@ impl CallOptions {
         };
         Ok(Self { normalization: Some(normalization), ..self })
     }
+}
+
+/// Checks the length that a call names.
+fn check_max_length(model: &Model, max_length: usize) -> Result<(), Problem> {
+    let limit = model.lengths.max;
+    let accepted = model.max_accepted_length();
+
+    let message = if max_length > limit {
+        format!("{max_length} exceeds the model's limit of {limit} tokens")
+    } else if max_length > accepted {
+        format!("{max_length} exceeds the limit of {accepted} tokens, {REPLICA_LIMIT_ADVICE}")
+    } else {
+        return Ok(());
+    };
+    Err(Problem::bad_request("max_length", message))
 }
 
 /// Returns the error for a call that wants steps of features. `option` is the one that is wrong.

@@ -58,12 +58,13 @@ fn tokenize_input(
     is_wanted: &(dyn Fn() -> bool + Sync),
 ) -> Vec<TokenizedText> {
     let encoder = &options.model.encoder;
+    let encoding = options.encoding();
     let encodings = match &input.content {
-        Ok(content) => encoder.encode_while(content, &options.encoding, is_wanted).items,
+        Ok(content) => encoder.encode_while(content, &encoding, is_wanted).items,
         Err(error) => vec![Err(error.clone())],
     };
     let texts: Vec<Result<String, ItemError>> = match &input.content {
-        Ok(content) => encoder.render_while(content, &options.encoding, is_wanted),
+        Ok(content) => encoder.render_while(content, &encoding, is_wanted),
         Err(_) => Vec::new(),
     };
 
@@ -71,7 +72,7 @@ fn tokenize_input(
         let text = texts.get(index).and_then(|text| text.clone().ok()).unwrap_or_default();
         // an error in the prompt of a group is reported once, for all of its conversations
         let encoded = match encodings.get(index).or(encodings.last()) {
-            Some(encoded) => encoded.clone().map_err(|error| Problem::from(&error)),
+            Some(encoded) => encoded.clone().map_err(|error| options.problem(&error)),
             None => Err(Problem::internal()),
         };
         let token_texts = match &encoded {

@@ -28,6 +28,8 @@ pub(crate) struct ScoredConversation<'a> {
     pub(crate) tokens: u32,
     /// Number of tokens that were computed for it alone.
     pub(crate) computed_tokens: u32,
+    /// Number of tokens that came from the prefix cache.
+    pub(crate) reused_tokens: u32,
     pub(crate) generation: u64,
     pub(crate) fingerprint: &'a str,
 }
@@ -45,6 +47,7 @@ struct TenantUsage {
     scores: u64,
     tokens: u64,
     computed_tokens: u64,
+    reused_tokens: u64,
     failed: u64,
 }
 
@@ -61,6 +64,7 @@ impl UsageTable {
             usage.scores += 1;
             usage.tokens += u64::from(conversation.tokens);
             usage.computed_tokens += u64::from(conversation.computed_tokens);
+            usage.reused_tokens += u64::from(conversation.reused_tokens);
         }
     }
 
@@ -73,6 +77,7 @@ impl UsageTable {
             scores: usage.scores,
             tokens: usage.tokens,
             computed_tokens: usage.computed_tokens,
+            reused_tokens: usage.reused_tokens,
             failed: usage.failed,
             lately: Some(v1::ScoreSpread::default()),
             ..v1::Usage::default()
@@ -93,10 +98,17 @@ mod tests {
     fn usage_adds_up_scores_tokens_and_failures() {
         let table = UsageTable::default();
         let owner = Owner { model: "m".to_owned(), tenant: "lab".to_owned() };
-        let scored = |tokens| ScoredConversation { tokens, computed_tokens: 1, generation: 1, fingerprint: "f" };
+        let scored = |tokens| ScoredConversation {
+            tokens,
+            computed_tokens: 1,
+            reused_tokens: 4,
+            generation: 1,
+            fingerprint: "f",
+        };
 
         table.record(&owner, RequestUsage { scored: &[scored(10), scored(20)], failed: 1 });
         let usage = table.snapshot().remove(0);
         assert_eq!((usage.scores, usage.tokens, usage.computed_tokens, usage.failed), (2, 30, 2, 1));
+        assert_eq!(usage.reused_tokens, 8);
     }
 }

@@ -179,6 +179,7 @@ async fn models_are_listed_with_what_serves_them() {
         generation,
         fingerprint: fingerprint.to_owned(),
         max_length: MAX_LENGTH as u32,
+        max_accepted_length: MAX_LENGTH as u32,
         replicas_ready,
         output: if replicas_ready > 0 { v1::Output::Score } else { v1::Output::Unspecified }.into(),
         has_normalization: false,

@@ -59,7 +59,7 @@ pub(super) fn model(name: &str) -> ServedModel {
         encoder: encoder(),
         architecture: "Gemma2".to_owned(),
         pools_tokens: false,
-        max_length: MAX_LENGTH,
+        lengths: crate::LengthLimits::new(None, MAX_LENGTH, MAX_LENGTH),
         vocab: VOCAB,
         text_digest: DIGEST.to_owned(),
         tool_template_digest: String::new(),

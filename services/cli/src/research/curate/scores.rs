@@ -9,7 +9,7 @@ use engine::Purpose;
 use job::{ScoreLine, ScoreLines, ScoreStats};
 use records::{BadRow, Writer};
 
-use crate::args::ScorerArgs;
+use crate::args::{ScorerArgs, step_tokens};
 use crate::score::{self, ScorerPlan};
 
 /// The scores of the chosen and the rejected response; `None` if the model cannot score the pair.
@@ -100,7 +100,7 @@ impl PairScoreFiles {
     /// Scores the missing pairs and adds them to the file. If it is interrupted, the next call continues.
     pub(super) fn score_missing(&self, scorer: &ScorerArgs) -> Result<()> {
         score::block_on(async {
-            let plan = ScorerPlan::new(scorer, scorer.spec())?;
+            let plan = ScorerPlan::new(scorer, &scorer.spec())?;
             score::score_files(plan, vec![self.missing_pairs.clone()], &self.new_scores, &self.new_stats).await
         })?;
 
@@ -123,14 +123,14 @@ impl PairScoreFiles {
 /// Returns the fingerprints of the selected model, without loading its weights.
 fn model_fingerprints(scorer: &ScorerArgs) -> Result<ModelFingerprints> {
     if scorer.remote.has_endpoint() {
-        let plan = ScorerPlan::new(scorer, scorer.spec())?;
+        let plan = ScorerPlan::new(scorer, &scorer.spec())?;
         let (client, _) = score::block_on(plan.connect())?;
         let model = client.model().clone();
         return Ok(ModelFingerprints { current: model.fingerprint, earlier: model.earlier_fingerprints });
     }
 
     let ranks = scorer.tensor_parallel;
-    let computes = scorer.compute.computes(ranks, scorer.step_tokens().get())?;
+    let computes = scorer.compute.computes(ranks, step_tokens(scorer.max_batch_tokens, None).get())?;
     let model = engine::open(&scorer.spec(), &scorer.hub.options(), Purpose::Compute)?;
     let identity = model.identity(&computes, ranks.get())?;
 

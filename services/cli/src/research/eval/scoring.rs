@@ -38,7 +38,7 @@ struct ComparisonSink {
 pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) -> Result<BenchmarkScores> {
     let mut store = OpenedStore::open(args.output.as_deref())?;
     let scorer_args = with_benchmark_limits(&args.scorer, data.benchmark)?;
-    let plan = ScorerPlan::new(&scorer_args, scorer_args.spec())?;
+    let plan = ScorerPlan::new(&scorer_args, &scorer_args.spec())?;
     let data_files = data.hash_files()?;
     let dtype = plan.dtype();
     let (client, mut scorer) = plan.connect().await?;

@@ -90,7 +90,7 @@ impl FeatureCache {
 
         self.write_note(origin, false)?;
         score::block_on(async {
-            let plan = ScorerPlan::new(scorer, backbone_spec(scorer))?;
+            let plan = ScorerPlan::new(scorer, &backbone_spec(scorer))?;
             score::score_files(plan, pair_files.to_vec(), &self.features, &self.stats).await
         })?;
         self.write_note(origin, true)

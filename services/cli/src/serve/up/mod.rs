@@ -23,7 +23,7 @@ use self::parent::ReadyFile;
 use super::ServiceProcess;
 use super::args::Up;
 use super::gateway::{announce, serve};
-use crate::args::{check_fits_in_step, step_tokens};
+use crate::args::{check_holds, plan_with_steps, step_tokens};
 use crate::settings::{
     GatewaySettings, RegistrySettings, ServedSettings, Settings as _, ShardConnections, ShardSettings, threads_or_cores,
 };
@@ -169,7 +169,20 @@ fn apply_addresses(settings: &mut GatewaySettings, args: &Up) {
 /// Locates the models, and reads their small files.
 fn open_models(args: &Up, models: &[ServedSettings]) -> Result<ClusterModels> {
     let longest = models.iter().filter_map(|model| model.max_length).max();
-    let step_tokens = step_tokens(args.max_batch_tokens, longest);
+    // scores depend on the length of truncation, so it does not follow the steps that are chosen
+    let default_length = step_tokens(args.max_batch_tokens, longest).get();
+    plan_with_steps(args.max_batch_tokens, longest, |step_tokens| {
+        open_with_steps(args, models, step_tokens, default_length)
+    })
+}
+
+/// Does the same for steps of this size. Models without a `max_length` truncate to at most `default_length`.
+fn open_with_steps(
+    args: &Up,
+    models: &[ServedSettings],
+    step_tokens: NonZeroUsize,
+    default_length: usize,
+) -> Result<ClusterModels> {
     let replicas = replica_specs(args, models, step_tokens)?;
     let hub = args.hub.options();
     let open = |(index, model): (usize, &ServedSettings)| {
@@ -180,8 +193,8 @@ fn open_models(args: &Up, models: &[ServedSettings]) -> Result<ClusterModels> {
 
     let mut served = Vec::new();
     for (settings, model) in models.iter().zip(&opened) {
-        let model = model.serve(settings.served_spec(step_tokens.get()))?;
-        check_fits_in_step(model.max_length, step_tokens.get())?;
+        let mut model = model.serve(settings.served_spec(default_length))?;
+        model.lengths.required = model.lengths.required.min(step_tokens.get());
         served.push(model);
     }
 
@@ -192,6 +205,13 @@ fn open_models(args: &Up, models: &[ServedSettings]) -> Result<ClusterModels> {
     }
     for hosted in &workers {
         memory::check_models_fit(hosted.iter().filter_map(|model| model.configured.as_ref()))?;
+    }
+
+    let all: Vec<_> = workers.iter().flatten().filter_map(|model| model.configured.as_ref()).collect();
+    memory::check_prefix_caches_fit(all.iter().copied())?;
+    for worker in &all {
+        let model = served.iter().find(|model| model.name == worker.model);
+        check_holds(model.map_or(0, |model| model.lengths.default), worker, &all)?;
     }
 
     Ok(ClusterModels { workers, served })
@@ -223,10 +243,15 @@ fn replica_specs(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsize
             gpu: args.compute.gpu,
             threads: Some(threads),
             max_batch_tokens: step_tokens,
+            prefix_cache: args.compute.prefix_cache.unwrap_or_default(),
+            share_prefixes: args.share_prefixes,
             permitted_sources: args.permitted_sources.clone(),
             ..ShardSettings::default()
         };
-        workers.push(worker.per_model().iter().map(ShardSettings::replica_spec).collect::<Result<_>>()?);
+        let mut replicas = worker.per_model().iter().map(ShardSettings::replica_spec).collect::<Result<Vec<_>>>()?;
+        // the program that has started the server may be a trainer, which loads its own model afterwards
+        replicas.iter_mut().for_each(|replica| replica.prefix_cache.expects_neighbor = args.exit_with_stdin);
+        workers.push(replicas);
     }
     Ok(workers)
 }

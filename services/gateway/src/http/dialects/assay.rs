@@ -55,7 +55,8 @@ pub(in crate::http) struct RowsRequest {
 struct Options {
     /// Name of the model. Not required if only one is served.
     model: Option<String>,
-    /// Maximum number of tokens of a conversation; by default the model's limit.
+    /// Maximum number of tokens of a conversation; by default the model's `max_accepted_length`, or its `max_length`
+    /// with truncation.
     max_length: Option<usize>,
     /// Side at which longer conversations are truncated.
     truncation: Truncation,
@@ -115,6 +116,9 @@ struct ConversationResult {
     /// Number of tokens that were computed for this conversation alone.
     #[serde(skip_serializing_if = "Option::is_none")]
     computed_tokens: Option<u32>,
+    /// Number of tokens that came from the prefix cache, if any did. They are charged like others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reused_tokens: Option<u32>,
     /// True if the score was computed for another request of the tenant. It then costs nothing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     cached: bool,
@@ -384,6 +388,7 @@ impl ConversationResult {
             Ok(score) => Self {
                 score: Some(score.outputs.score),
                 computed_tokens: Some(score.tokens),
+                reused_tokens: Some(score.reused_tokens).filter(|tokens| *tokens > 0),
                 generation: Some(score.stamp.generation),
                 fingerprint: Some(score.fingerprint.to_string()),
                 score_name: score.output_names.first().cloned(),

@@ -53,7 +53,7 @@ fn models(request: &DialectRequest) -> Response {
             let parent = (!model.adapter.is_empty()).then_some(&model.base);
             json!({
                 "id": name, "object": "model", "created": created, "owned_by": "assay", "root": model.name,
-                "parent": parent, "max_model_len": model.max_length
+                "parent": parent, "max_model_len": model.lengths.default
             })
         })
     });
@@ -74,7 +74,7 @@ async fn tokenize(request: DialectRequest) -> Result<Response, Problem> {
     let texts = scoring.tokenize(&request.caller(None)?, &options, inputs).await?;
 
     let ids = texts.into_iter().flatten().next().ok_or_else(Problem::internal)?.encoded?.ids;
-    let max_length = options.model().max_length;
+    let max_length = options.model().lengths.default;
     let response = json!({ "count": ids.len(), "max_model_len": max_length, "tokens": ids, "token_strs": null });
     Ok(Json(response).into_response())
 }

@@ -108,7 +108,7 @@ pub(crate) struct RankedText {
 fn info(request: &DialectRequest) -> serde_json::Value {
     let models = request.state.scoring.bases();
     let names: Vec<_> = models.clone().map(|model| &model.name).collect();
-    let max_length = models.map(|model| model.max_length).min();
+    let max_length = models.map(|model| model.lengths.default).min();
     let label = json!({ "id2label": { "0": "LABEL_0" }, "label2id": { "LABEL_0": 0 } });
 
     json!({

@@ -23,6 +23,7 @@ fn score(value: f32) -> ComputedScore {
         fingerprint: "f".into(),
         fingerprints: Arc::default(),
         tokens: 2,
+        reused_tokens: 0,
         replica: ReplicaId(0),
     }
 }

@@ -18,6 +18,7 @@ fn scores_are_serialized_with_f32_digits() {
         fingerprint: "f".into(),
         fingerprints: std::sync::Arc::default(),
         tokens: 2,
+        reused_tokens: 0,
         replica: ReplicaId(0),
     };
     let answer = Answer { result: Ok(score), tokens: 3, truncated_from: 9, cached: false };

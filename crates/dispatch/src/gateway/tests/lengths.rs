@@ -1,0 +1,170 @@
+//! Tests of conversations that are longer than a step, and of reused tokens.
+
+use protocol::CostModel;
+
+use super::*;
+
+/// Number of keys that cost as much as a token. A conversation of 1,000 tokens then costs about 6,000.
+const KEYS_PER_TOKEN: u64 = 100;
+
+/// Creates a core without replicas that admits long conversations.
+fn long_core() -> Core {
+    let Core { settings, .. } = new_core(0);
+    let terms = ReplicaRequirements {
+        gateway: "g".into(),
+        model: "m".into(),
+        vocab: 1000,
+        max_conversation_tokens: STEP_TOKENS,
+        protocol: Versions { lowest: 1, highest: 1 },
+    };
+    let limits = QueueLimits { max_conversation_tokens: 2000, ..settings.limits };
+    let routing = Routing { stalled_after: Duration::from_secs(1000), ..settings.routing };
+    Core::new(Settings { limits, routing, ..settings }, terms)
+}
+
+/// Adds a replica that holds conversations of `max_tokens`, without credits. Its link has its number.
+fn join_with_pool(core: &mut Core, now: Time, replica: u64, max_tokens: u64, shares_pages: bool) -> Vec<CoreAction> {
+    let record = RegisteredRank {
+        replica: name(replica),
+        configured_replica: name(replica),
+        rank: 0,
+        model: "m".to_owned(),
+        state: RankPhase::Serving,
+        ranks: 2,
+        holder: RankHolder { epoch: 1, ..RankHolder::default() },
+        version: version(),
+        problem: String::new(),
+    };
+    handle(core, now, Event::Registry(RegistryChange::Written(record)));
+
+    let welcome = Welcome {
+        protocol: 1,
+        epoch: 1,
+        version: version(),
+        ranks: 2,
+        outputs: 1,
+        output_names: [].into(),
+        offered_kinds: [ReadoutKind::Score].into(),
+        step_tokens: STEP_TOKENS,
+        max_tokens,
+        cost: CostModel::new(KEYS_PER_TOKEN),
+        shares_pages,
+        vocab: 1000,
+        fingerprints: fingerprints(""),
+    };
+    handle(core, now, Event::Welcomed { link: link(replica), welcome })
+}
+
+/// Grants credits to the tenant of [`request`], and returns the pieces that are sent.
+fn grant(core: &mut Core, now: Time, tokens: i64) -> Vec<protocol::Piece> {
+    let actions = handle(core, now, Event::Granted { link: link(0), tenant: Some(TenantId::new("a")), tokens });
+    sent_pieces(actions).into_iter().map(|(_, piece)| piece).collect()
+}
+
+/// Creates a prompt with responses of these lengths.
+fn group(prompt_tokens: usize, response_tokens: &[usize]) -> Item {
+    let responses = (0..).zip(response_tokens).map(|(id, tokens)| vec![id; *tokens]);
+    Item::new(&responses.map(|response| [vec![99; prompt_tokens], response].concat()).collect::<Vec<_>>(), 0)
+}
+
+/// Returns the length and the failure of each conversation that has failed.
+fn failures(actions: Vec<CoreAction>) -> Vec<(u64, ScoringFailure)> {
+    let failure = |action| match action {
+        CoreAction::Answer(outcome) => Some((outcome.tokens, outcome.result.err()?)),
+        _ => None,
+    };
+    actions.into_iter().filter_map(failure).collect()
+}
+
+#[test]
+fn responses_to_a_long_prompt_share_a_piece() {
+    let mut core = long_core();
+    join_with_pool(&mut core, at(0), 0, 1000, false);
+    handle(&mut core, at(0), Event::Admit(request(0, 900, &[group(500, &[30, 30, 30, 30])])));
+
+    let pieces = grant(&mut core, at(0), 590);
+    assert_eq!(pieces.iter().map(|piece| piece.tails.len()).collect::<Vec<_>>(), [3]);
+    assert_eq!(core.stats().waiting_tokens, 530);
+}
+
+#[test]
+fn only_the_conversations_that_no_replica_holds_fail() {
+    let mut core = long_core();
+    let items = [group(480, &[10, 40, 20]), conversation(900), conversation(20)];
+    assert!(handle(&mut core, at(0), Event::Admit(request(0, 9000, &items))).is_empty());
+    assert!(handle(&mut core, at(500), Event::Tick).is_empty(), "they wait while there is no replica");
+
+    let too_long = ScoringFailure::TooLong { limit: 500 };
+    assert_eq!(failures(join_with_pool(&mut core, at(550), 0, 500, false)), []);
+    assert_eq!(failures(handle(&mut core, at(600), Event::Tick)), [(520, too_long.clone())]);
+
+    let [piece] = &grant(&mut core, at(600), 510)[..] else { panic!("not one piece") };
+    assert_eq!(piece.tails.iter().map(|tail| tail.conversation).collect::<Vec<_>>(), [0, 2]);
+    assert_eq!(failures(handle(&mut core, at(700), Event::Tick)), [(900, too_long)]);
+    assert_eq!((core.stats().tokens, core.stats().conversations, core.stats().waiting_tokens), (530, 3, 20));
+}
+
+#[test]
+fn the_limit_follows_the_replica_that_holds_most() {
+    let max_tokens = |actions: Vec<CoreAction>| {
+        actions.into_iter().find_map(|action| match action {
+            CoreAction::Serving(serving) => serving.max_tokens,
+            _ => None,
+        })
+    };
+
+    let mut core = long_core();
+    assert_eq!(max_tokens(join_with_pool(&mut core, at(0), 0, 0, false)), Some(STEP_TOKENS), "an old replica");
+    assert_eq!(max_tokens(join_with_pool(&mut core, at(0), 1, 1000, false)), Some(1000));
+    admit_one(&mut core, 0, 9000, 800);
+    assert_eq!(failures(handle(&mut core, at(200), Event::Tick)), []);
+
+    assert_eq!(max_tokens(handle(&mut core, at(210), Event::Draining(link(1)))), Some(STEP_TOKENS));
+    let failed = failures(handle(&mut core, at(300), Event::Tick));
+    assert_eq!(failed, [(800, ScoringFailure::TooLong { limit: STEP_TOKENS })]);
+    assert_eq!((core.stats().requests, core.stats().tokens), (0, 0));
+}
+
+#[test]
+fn deadlines_count_attention_and_only_a_turn_of_a_long_conversation() {
+    // The replica computes a cost of about 150 in a second.
+    let mut core = long_core();
+    join_with_pool(&mut core, at(0), 0, 2000, false);
+    admit_one(&mut core, 0, 9000, 100);
+    let tag = grant(&mut core, at(0), 100)[0].tag;
+    let answers = vec![ReplicaAnswer { tag, conversation: 0, reply: valid_reply() }];
+    handle(&mut core, at(1000), Event::Answered { link: link(0), answers });
+
+    handle(&mut core, at(1000), Event::Admit(request(1, 900_000, &[conversation(1000)])));
+    assert_eq!(grant(&mut core, at(1000), 1000).len(), 1);
+
+    let mut is_refused = |id: u64, seconds: u64, tokens| {
+        let admit = Event::Admit(request(id, 1000 + seconds * 1000, &[conversation(tokens)]));
+        let actions = handle(&mut core, at(1000), admit);
+        handle(&mut core, at(1000), Event::Cancel(RequestId(id)));
+        matches!(actions[..], [CoreAction::Refuse { refusal: AdmissionError::Deadline { .. }, .. }])
+    };
+    assert!(!is_refused(2, 2, 10), "the 40 s of the long conversation are not ahead of a small call");
+    assert!(is_refused(3, 60, 1000), "2,000 tokens take 20 s at the rate of tokens, but they cost 80 s");
+    assert!(!is_refused(4, 90, 1000));
+}
+
+#[test]
+fn reused_tokens_are_reported_unless_tenants_share_pages() {
+    for (shares_pages, expected) in [(false, [(4, 64), (4, 64)]), (true, [(80, 0), (10, 0)])] {
+        let mut core = long_core();
+        join_with_pool(&mut core, at(0), 0, 1000, shares_pages);
+        handle(&mut core, at(0), Event::Admit(request(0, 900, &[group(70, &[10, 10])])));
+        let tag = grant(&mut core, at(0), 90)[0].tag;
+
+        let Reply::Computed { ranks, partials, tokens, reads, .. } = valid_reply() else { unreachable!() };
+        let reply = Reply::Computed { ranks, partials, tokens, reused_tokens: 64, reads };
+        let answers = [0, 1].map(|conversation| ReplicaAnswer { tag, conversation, reply: reply.clone() }).into();
+        let counts = |action| match action {
+            CoreAction::Answer(ScoringOutcome { result: Ok(score), .. }) => (score.tokens, score.reused_tokens),
+            other => panic!("no score: {other:?}"),
+        };
+        let actions = handle(&mut core, at(1), Event::Answered { link: link(0), answers });
+        assert_eq!(actions.into_iter().map(counts).collect::<Vec<_>>(), expected);
+    }
+}

@@ -70,6 +70,13 @@ def test_the_first_score_of_a_pair_is_that_of_chosen(assay: Assay, connect: Conn
     assert [scored.scores for scored in client.score_many(pairs)] == [expected, expected]
 
 
+def test_a_result_counts_the_tokens_of_the_prefix_cache(assay: Assay) -> None:
+    input_ids = [10 + 7 * position % 300 for position in range(80)]
+    with Client(assay.url) as client:
+        results = [client.score(input_ids=input_ids[:tokens]) for tokens in (70, 80)]
+    assert [(result.computed_tokens, result.reused_tokens) for result in results] == [(70, 0), (16, 64)]
+
+
 def test_scores_are_read_at_positions(assay: Assay, connect: Connect, tmp_path: Path) -> None:
     client, ids = connect(assay.url), [2, 106, 20, 30, 40, 107]
     result = client.score(input_ids=ids, step_positions=[3, 6])

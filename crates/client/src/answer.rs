@@ -38,6 +38,8 @@ pub struct Score {
     pub tokens: u32,
     /// Number of these tokens that were computed for this conversation alone.
     pub computed_tokens: u32,
+    /// Number of these tokens that came from the prefix cache.
+    pub reused_tokens: u32,
     /// Number of tokens before truncation, if the conversation was truncated.
     pub truncated_from: Option<u32>,
     /// Generation of the weights.
@@ -140,6 +142,7 @@ fn convert_score(result: v1::Result) -> Result<Score, ScoreFailure> {
         named_outputs: result.named_outputs,
         tokens: result.tokens,
         computed_tokens: result.computed_tokens,
+        reused_tokens: result.reused_tokens,
         truncated_from: is_truncated.then_some(result.truncated_from),
         generation: result.generation,
         fingerprint: result.fingerprint,

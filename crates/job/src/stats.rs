@@ -22,6 +22,8 @@ pub struct ScoreStats {
     /// Tokens that the model computed; shared prefixes count once per step. With a gateway, only the tokens that no
     /// other conversation shares.
     pub computed_tokens: u64,
+    /// Tokens that came from the prefix cache. Like `input_tokens`, they count for each conversation.
+    pub reused_tokens: u64,
     /// Forward passes of this process.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub steps: Option<u64>,
@@ -57,6 +59,7 @@ impl ScoreStats {
                 self.conversations += 1;
                 self.input_tokens += u64::from(score.tokens);
                 self.computed_tokens += u64::from(score.computed_tokens);
+                self.reused_tokens += u64::from(score.reused_tokens);
             }
             Err(_) => self.failed += 1,
         }

@@ -60,6 +60,8 @@ class Result:
     """The other outputs of such a model by name, such as the objectives of ArmoRM."""
     request_id: str = field(default="", compare=False)
     """The id of the request in the gateway's logs and in `assay models compare`; empty if none was sent."""
+    reused_tokens: int = field(default=0, compare=False)
+    """Number of tokens that came from the prefix cache. They are charged like others."""
 
     @property
     def ok(self) -> bool:
@@ -98,6 +100,7 @@ class Result:
             named_outputs={name: float(value) for name, value in (said.get("named_outputs") or {}).items()},
             problem=_problem(said),
             request_id=request_id,
+            reused_tokens=int(said.get("reused_tokens") or 0),
         )
 
 

@@ -14,7 +14,7 @@ use crate::screen::{self, render_table, table};
 /// Usage by tenant and model.
 type UsageTotals = BTreeMap<(String, String), Usage>;
 
-const HEADER: [&str; 6] = ["TENANT", "MODEL", "SCORES", "FAILED", "TOKENS", "COMPUTED"];
+const HEADER: [&str; 7] = ["TENANT", "MODEL", "SCORES", "FAILED", "TOKENS", "COMPUTED", "REUSED"];
 
 /// Runs the command.
 pub(crate) fn run(args: &args::Usage) -> Result<ExitCode> {
@@ -55,18 +55,19 @@ fn add(totals: &mut UsageTotals, usage: Usage) {
     total.failed += usage.failed;
     total.tokens += usage.tokens;
     total.computed_tokens += usage.computed_tokens;
+    total.reused_tokens += usage.reused_tokens;
 }
 
-fn rows(totals: &UsageTotals) -> impl Iterator<Item = [String; 6]> {
-    totals.iter().map(|((tenant, model), Usage { scores, failed, tokens, computed_tokens, .. })| {
-        let numbers = [scores, failed, tokens, computed_tokens].map(u64::to_string);
-        let [scores, failed, tokens, computed] = numbers;
-        [tenant.clone(), model.clone(), scores, failed, tokens, computed]
+fn rows(totals: &UsageTotals) -> impl Iterator<Item = [String; 7]> {
+    totals.iter().map(|((tenant, model), Usage { scores, failed, tokens, computed_tokens, reused_tokens, .. })| {
+        let numbers = [scores, failed, tokens, computed_tokens, reused_tokens].map(u64::to_string);
+        let [scores, failed, tokens, computed, reused] = numbers;
+        [tenant.clone(), model.clone(), scores, failed, tokens, computed, reused]
     })
 }
 
 fn to_table(totals: &UsageTotals) -> String {
-    let mut table = table(&HEADER, &[2, 3, 4, 5]);
+    let mut table = table(&HEADER, &[2, 3, 4, 5, 6]);
     for row in rows(totals) {
         table.add_row(row);
     }
@@ -78,7 +79,7 @@ fn to_csv(totals: &UsageTotals) -> String {
     let quote = |field: &String| {
         if field.contains([',', '"', '\n']) { format!("\"{}\"", field.replace('"', "\"\"")) } else { field.clone() }
     };
-    let line = |row: [String; 6]| row.iter().map(quote).collect::<Vec<_>>().join(",") + "\n";
+    let line = |row: [String; 7]| row.iter().map(quote).collect::<Vec<_>>().join(",") + "\n";
 
     let header = HEADER.map(str::to_lowercase);
     std::iter::once(header).chain(rows(totals)).map(line).collect()
@@ -96,6 +97,7 @@ mod tests {
             scores,
             tokens,
             computed_tokens: 1,
+            reused_tokens: 3,
             failed: 2,
             ..Usage::default()
         };
@@ -104,7 +106,8 @@ mod tests {
             add(&mut totals, usage);
         }
 
-        let expected = "tenant,model,scores,failed,tokens,computed\na,m,5,4,50,2\n\"b,\"\"c\"\"\",m,1,2,10,1\n";
+        let expected =
+            "tenant,model,scores,failed,tokens,computed,reused\na,m,5,4,50,2,6\n\"b,\"\"c\"\"\",m,1,2,10,1,3\n";
         assert_eq!(to_csv(&totals), expected);
         assert_eq!(to_table(&totals).lines().count(), 3);
     }

@@ -15,6 +15,7 @@ fn score(value: f32, tokens: u32) -> Score {
         named_outputs: Vec::new(),
         tokens,
         computed_tokens: 1,
+        reused_tokens: 0,
         truncated_from: None,
         generation: 1,
         fingerprint: "f".to_owned(),

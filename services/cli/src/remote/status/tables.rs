@@ -11,7 +11,7 @@ use crate::screen::{render_table, short_fingerprint, table};
 /// Formats all tables.
 pub(super) fn render(status: &GetStatusResponse) -> String {
     let mut text = format!("gateway {}\n", status.gateway);
-    let tables = [models_table(status), replicas_table(status), waiting_table(status)];
+    let tables = [models_table(status), replicas_table(status), waiting_table(status), tokens_table(status)];
     for table in tables.into_iter().flatten().chain(status.usage.iter().filter_map(scores_table)) {
         let _ = write!(text, "\n{}", render_table(&table));
     }
@@ -62,6 +62,16 @@ fn waiting_table(status: &GetStatusResponse) -> Option<Table> {
             let oldest = format!("{:.1} s", waiting.oldest_seconds);
             table.add_row([model.name.clone(), waiting.tenant.clone(), waiting.tokens.to_string(), oldest]);
         }
+    }
+    (table.row_count() > 0).then_some(table)
+}
+
+/// Lists the tenants of which the prefix cache has saved tokens.
+fn tokens_table(status: &GetStatusResponse) -> Option<Table> {
+    let mut table = table(&["MODEL", "TENANT", "TOKENS", "COMPUTED", "REUSED"], &[2, 3, 4]);
+    for usage in status.usage.iter().filter(|usage| usage.reused_tokens > 0) {
+        let counts = [usage.tokens, usage.computed_tokens, usage.reused_tokens].map(|tokens| tokens.to_string());
+        table.add_row([usage.model.clone(), usage.tenant.clone()].into_iter().chain(counts));
     }
     (table.row_count() > 0).then_some(table)
 }

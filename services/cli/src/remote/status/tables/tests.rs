@@ -34,6 +34,17 @@ truncated                        12.5%         12.5%
 }
 
 #[test]
+fn reused_tokens_have_a_table() {
+    let mut status = example_status();
+    status.usage[0].tokens = 9000;
+    status.usage[0].computed_tokens = 2000;
+    status.usage[0].reused_tokens = 6400;
+
+    let expected = "\nMODEL  TENANT  TOKENS  COMPUTED  REUSED\n27b    team-a    9000      2000    6400\n";
+    assert!(render(&status).contains(expected), "{}", render(&status));
+}
+
+#[test]
 fn a_gateway_with_nothing_has_no_tables() {
     let empty = GetStatusResponse { gateway: "gw".to_owned(), ..GetStatusResponse::default() };
     assert_eq!(render(&empty), "gateway gw\n");

@@ -249,7 +249,7 @@ impl LeaderService for Leader {
         }
 
         let (link, outbound) = mpsc::unbounded_channel();
-        let credits = wire::Credits { tokens: welcome.step_tokens as i64, tenant: None };
+        let credits = wire::Credits { tokens: welcome.step_tokens as i64, ..Default::default() };
         let credits = (self.0.behavior() != ReplicaBehavior::NoCredit).then_some(ResponseMessage::Credits(credits));
         for message in [ResponseMessage::Welcome(welcome.clone())].into_iter().chain(credits) {
             let _ = link.send(Ok(wire::AttachResponse { message: Some(message) }));
@@ -334,7 +334,7 @@ impl State {
         let tokens =
             |piece: &wire::Piece| piece.prefix.len() + piece.tails.iter().map(|tail| tail.ids.len()).sum::<usize>();
         let tokens = pieces.iter().map(tokens).sum::<usize>() as i64;
-        Some(vec![Some(response), Some(ResponseMessage::Credits(wire::Credits { tokens, tenant: None }))])
+        Some(vec![Some(response), Some(ResponseMessage::Credits(wire::Credits { tokens, ..Default::default() }))])
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) fn rows(name: &str) -> Vec<Value> {
     serde_json::from_slice(&fs::read(adapter(name).join("expected.json")).unwrap()).unwrap()
 }
 
-fn open(folder: &Path) -> engine::OpenModel {
+pub(crate) fn open(folder: &Path) -> engine::OpenModel {
     let spec = engine::ModelSpec { source: folder.display().to_string(), ..engine::ModelSpec::default() };
     engine::open(&spec, &checkpoint::HubOptions::default(), engine::Purpose::Compute).unwrap()
 }
@@ -132,8 +132,8 @@ fn with_adapter_id(adapter: u32, sequence: &Arc<[u32]>) -> Arc<[u32]> {
 }
 
 /// A base, an adapter for it, and the same adapter with another strength.
-struct Adapted {
-    config: Config,
+pub(crate) struct Adapted {
+    pub(crate) config: Config,
     base: WeightFiles,
     /// The folders of the adapters.
     adapters: [PathBuf; 2],
@@ -141,7 +141,7 @@ struct Adapted {
 }
 
 impl Adapted {
-    fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let model = open(&adapter(name));
         let adapters = [adapter(name), with_alpha(name, 11.0, &folder.path().join("stronger"))];
@@ -156,7 +156,7 @@ impl Adapted {
     }
 
     /// Loads the base with both adapters beside it.
-    fn unmerged(&self, computes: &[Compute]) -> LocalReplica {
+    pub(crate) fn unmerged(&self, computes: &[Compute]) -> LocalReplica {
         let add = |base: WeightFiles, folder: &PathBuf| {
             base.with_adapter(folder, AdapterMode::Named(folder.display().to_string()))
         };

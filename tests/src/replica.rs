@@ -98,14 +98,20 @@ impl LocalReplica {
     }
 
     /// Waits for a step and adds up the ranks' contributions.
-    pub(crate) fn collect(&self, SubmittedStep { sequences, answers }: SubmittedStep) -> Result<StepScores, Error> {
+    pub(crate) fn collect(&self, step: SubmittedStep) -> Result<StepScores, Error> {
+        let sequences = step.sequences;
+        let partials = self.partials(step)?;
+        Ok((0..sequences).map(|sequence| add_up(&partials, sequence).map(|outputs| outputs.score)).collect())
+    }
+
+    /// Waits for a step and returns the results of each rank.
+    pub(crate) fn partials(&self, SubmittedStep { answers, .. }: SubmittedStep) -> Result<Vec<Partials>, Error> {
         let mut partials = vec![None; self.ranks.numbers().len()];
         for (rank, answer) in answers {
             // other ranks may wait for the one that failed
             partials[rank] = Some(answer.inspect_err(|_| self.ranks.leave_seats())?);
         }
 
-        let partials: Vec<_> = partials.into_iter().map(Option::unwrap).collect();
-        Ok((0..sequences).map(|sequence| add_up(&partials, sequence).map(|outputs| outputs.score)).collect())
+        Ok(partials.into_iter().map(Option::unwrap).collect())
     }
 }

@@ -40,11 +40,16 @@ fn write_workload(scratch: &Path, number: usize, workload: &Workload) -> PathBuf
 }
 
 /// Returns the release build of the command, which is in the same target folder.
-fn assay(model: &RandomCheckpoint, input: &Path, output: &Path) -> Command {
+pub(crate) fn binary() -> PathBuf {
     let bench = std::env::current_exe().expect("a path");
-    let binary = bench.ancestors().nth(2).expect("the target folder").join("assay");
-    let mut command = Command::new(&binary);
+    bench.ancestors().nth(2).expect("the target folder").join("assay")
+}
+
+/// Returns a command that scores a file. The prefix cache is off, so that its pool does not count as a step's memory.
+fn assay(model: &RandomCheckpoint, input: &Path, output: &Path) -> Command {
+    let mut command = Command::new(binary());
     command.args(["score", "--threads", &THREADS.to_string(), "--max-batch-tokens", &MAX_STEP_TOKENS.to_string()]);
+    command.args(["--prefix-cache", "0"]);
     command.args([Path::new("--model"), &model.folder, Path::new("--input"), input, Path::new("--output"), output]);
     command
 }

@@ -6,18 +6,20 @@
 //!   conditions. Its speed is reported as a share of that peak.
 //! - The cost of adapters beside their base is measured, and the speed of small steps with weights of 16 bits.
 //! - The command's start-up time and memory are measured.
+//! - Prefixes that return in later calls are scored with and without the prefix cache, and by vLLM if `VLLM` names it.
 //! - Hugging Face scores the same input with both models, if python3 has torch and transformers.
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,
     clippy::disallowed_methods,
-    reason = "a benchmark prints its results, stops at the first error, and reads PYTHON from the environment"
+    reason = "a benchmark prints its results, stops at the first error, and reads PYTHON and VLLM from the environment"
 )]
 
 mod adapters;
 mod command;
 mod formats;
 mod forward;
+mod reuse;
 mod workload;
 
 use tests::random_model;
@@ -40,4 +42,5 @@ fn main() {
     adapters::bench(&model, &workloads[workload::RAGGED], &folder.path().join("adapters"));
     formats::bench(&model, &folder.path().join("formats"));
     command::bench(&model, &qwen3_5, &workloads, &folder.path().join("work"));
+    reuse::bench(&folder.path().join("llama"));
 }

@@ -1,0 +1,192 @@
+"""Measure prefixes that return in later calls, for `make bench`.
+
+    python3 reuse.py --assay target/dist/assay --model FOLDER [--vllm PATH/TO/vllm]
+
+Assay with its prefix cache, Assay without it, and vLLM get the same token ids at /classify. They take turns for each
+workload, and the median ratio of the rounds counts. Each round has new tokens.
+"""
+
+import argparse
+import contextlib
+import json
+import os
+import random
+import socket
+import statistics
+import subprocess
+import tempfile
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+
+Conversation = list[int]
+Calls = list[list[Conversation]]
+# input tokens per second in each round, by workload and server
+Rates = dict[tuple[str, str], list[float]]
+
+ORDINARY_TOKENS = range(300, 4096)
+START_TIMEOUT = 600
+CACHED = "Assay"
+UNCACHED = "no cache"
+VLLM = "vLLM"
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def tokens(count: int) -> Conversation:
+    return random.choices(ORDINARY_TOKENS, k=count)
+
+
+def independent() -> Calls:
+    """16 conversations of 100 to 400 tokens in one call."""
+    return [[tokens(random.randrange(100, 400)) for _ in range(16)]]
+
+
+def groups() -> Calls:
+    """2 groups of 8, with 200 tokens in prompt and response, each in one call."""
+    return [[prompt + tokens(200) for _ in range(8)] for prompt in (tokens(200), tokens(200))]
+
+
+def single_responses() -> Calls:
+    """The same groups with a call for each response."""
+    return [[conversation] for group in groups() for conversation in group]
+
+
+def episodes() -> Calls:
+    """2 dialogues, scored again after each of 6 turns of 200 tokens."""
+    dialogues = [tokens(1200), tokens(1200)]
+    return [[dialogue[: 200 * turn] for dialogue in dialogues] for turn in range(1, 7)]
+
+
+def rubric() -> Calls:
+    """1,000 tokens with 16 endings of 24, one call after another."""
+    text = tokens(1000)
+    return [[text + tokens(24)] for _ in range(16)]
+
+
+WORKLOADS: dict[str, Callable[[], Calls]] = {
+    "independent": independent,
+    "groups": groups,
+    "single responses": single_responses,
+    "episodes": episodes,
+    "rubric": rubric,
+}
+# a workload of Assay, the workload and the server that it is divided by, and the aim for that ratio
+AIMS = [
+    ("independent", "independent", UNCACHED, 0.98),
+    ("single responses", "groups", CACHED, 0.9),
+    ("episodes", "independent", CACHED, 2.7),
+    ("rubric", "independent", CACHED, 6),
+    ("episodes", "episodes", VLLM, 1.4),
+    ("rubric", "rubric", VLLM, 1.5),
+]
+
+
+def classify(url: str, conversations: list[Conversation]) -> list[float]:
+    body = json.dumps({"input": conversations, "use_activation": False}).encode()
+    request = urllib.request.Request(f"{url}/classify", body, {"Content-Type": "application/json"})
+    with OPENER.open(request, timeout=START_TIMEOUT) as response:
+        return [entry["probs"][0] for entry in json.load(response)["data"]]
+
+
+@contextlib.contextmanager
+def serve(command: list[str], environment: dict[str, str]) -> Iterator[str]:
+    """Run a server until it has scored once, and yield its URL. PORT in the command stands for a free port."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+    command = [word.replace("PORT", str(port)) for word in command]
+    url = f"http://127.0.0.1:{port}"
+
+    with tempfile.TemporaryFile("w+") as log:
+        process = subprocess.Popen(command, env=os.environ | environment, stdout=log, stderr=log)
+        try:
+            if not has_started(process, url):
+                log.seek(0)
+                raise SystemExit(f"{command[0]} does not score:\n{log.read()[-4000:]}")
+            yield url
+        finally:
+            process.terminate()
+            process.wait()
+
+
+def has_started(process: subprocess.Popen[bytes], url: str) -> bool:
+    deadline = time.monotonic() + START_TIMEOUT
+    while process.poll() is None and time.monotonic() < deadline:
+        with contextlib.suppress(OSError):
+            classify(url, [tokens(300)])
+            return True
+        time.sleep(0.5)
+    return False
+
+
+def start_servers(args: argparse.Namespace, stack: contextlib.ExitStack) -> dict[str, str]:
+    """Return the URL of each server."""
+    assay = [args.assay, "up", args.model, "--listen", "127.0.0.1:PORT", "--http", "none", "--threads", args.threads]
+    urls = {
+        CACHED: stack.enter_context(serve(assay, {})),
+        UNCACHED: stack.enter_context(serve([*assay, "--prefix-cache", "0"], {})),
+    }
+    if args.vllm:
+        vllm = [args.vllm, "serve", args.model, "--host", "127.0.0.1", "--port", "PORT", "--dtype", "float32"]
+        environment = {
+            "VLLM_CPU_KVCACHE_SPACE": "4",
+            "VLLM_CPU_OMP_THREADS_BIND": "nobind",
+            "OMP_NUM_THREADS": args.threads,
+            "VLLM_HOST_IP": "127.0.0.1",
+            "VLLM_NO_USAGE_STATS": "1",
+            "HF_HUB_OFFLINE": "1",
+        }
+        urls[VLLM] = stack.enter_context(serve([*vllm, "--runner", "pooling", "--enforce-eager"], environment))
+    return urls
+
+
+def measure(urls: dict[str, str], rounds: int) -> Rates:
+    """Run all workloads on all servers, and compare their scores."""
+    rates: Rates = {}
+    for _ in range(rounds):
+        for workload, make_calls in WORKLOADS.items():
+            calls = make_calls()
+            input_tokens = sum(len(conversation) for call in calls for conversation in call)
+
+            scores = {}
+            for server, url in urls.items():
+                start = time.perf_counter()
+                scores[server] = [score for call in calls for score in classify(url, call)]
+                rates.setdefault((workload, server), []).append(input_tokens / (time.perf_counter() - start))
+
+            assert scores[CACHED] == scores[UNCACHED], f"{workload}: the cache has changed a score"
+            pairs = zip(scores[CACHED], scores.get(VLLM, []))
+            assert all(abs(ours - theirs) < 1e-3 for ours, theirs in pairs), f"{workload}: vLLM has other scores"
+    return rates
+
+
+def report(rates: Rates, servers: list[str]) -> None:
+    print(f"\n{'input tokens/s':<20}" + "".join(f"{server:>10}" for server in servers))
+    for workload in WORKLOADS:
+        print(f"{workload:<20}" + "".join(f"{statistics.median(rates[workload, server]):>10.0f}" for server in servers))
+
+    print()
+    for workload, other_workload, other_server, aim in AIMS:
+        if other_server in servers:
+            pairs = zip(rates[workload, CACHED], rates[other_workload, other_server])
+            ratio = statistics.median(ours / other for ours, other in pairs)
+            title = f"{workload} / {other_workload if other_server == CACHED else other_server}"
+            print(f"{title:<30}{ratio:>6.2f}  (aim {aim}){'' if ratio >= aim else '  MISSED'}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--assay", required=True)
+    parser.add_argument("--model", required=True)
+    parser.add_argument("--vllm")
+    parser.add_argument("--threads", default="2")
+    parser.add_argument("--rounds", type=int, default=3)
+    args = parser.parse_args()
+
+    random.seed(1)
+    with contextlib.ExitStack() as stack:
+        urls = start_servers(args, stack)
+        report(measure(urls, args.rounds), list(urls))
+
+
+if __name__ == "__main__":
+    main()

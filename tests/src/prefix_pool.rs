@@ -137,7 +137,7 @@ fn pages_and_states_never_outlive_their_weights() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_pool_takes_memory_when_it_is_filled_and_gives_it_back_to_sleep() {
+fn a_pool_takes_memory_when_it_is_filled_and_sleep_frees_it() {
     let server = start(MODEL, &["--prefix-cache", "256MiB", "--max-batch-tokens", "256"]);
     assert_eq!(metric(server.http(), PAGES), 512);
     let empty = server.resident_memory();

@@ -4,8 +4,8 @@ use std::fmt;
 
 use architecture::{Config, Dtype};
 
-use crate::cache::PoolSize;
 use crate::error::{Error, Result};
+use crate::pool_size::PoolSize;
 
 /// The device, the dtype and the step size of a rank's computation.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -9,12 +9,13 @@ use protocol::checksum::embedded_row_checksum;
 use protocol::{PAGE_TOKENS, Partials};
 
 use crate::batch::PackedBatch;
-use crate::cache::{PageChecksums, PoolSize};
+use crate::cache::PageChecksums;
 use crate::error::Result;
 use crate::forward::{Forward, Pending};
 use crate::layers::{Block, Embedding, Loader, ScoreHeads, StepBuffers};
 use crate::ops::{self, DeltaRulePool, KvPool, LayerCache, Norm, OutputRows, PackedRows, RopeTable, Slots};
 use crate::plan::{RowBlock, StepPlan};
+use crate::pool_size::PoolSize;
 
 /// One rank of a model on the CPU.
 pub(crate) struct CpuModel {

@@ -2,7 +2,8 @@
 
 use architecture::{Config, DeltaRuleSizes, DeltaRuleTensors, Dtype, LayerTensors, MatrixSlice, ModelShard};
 
-use crate::cache::{PageBytes, PoolSize};
+use crate::cache::PageBytes;
+use crate::pool_size::PoolSize;
 use crate::weights::{AdapterRanks, DeviceMatrix};
 
 /// GPU memory of a rank in bytes, by purpose.

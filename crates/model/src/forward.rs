@@ -3,8 +3,8 @@
 use protocol::Partials;
 
 use crate::batch::PackedBatch;
-use crate::cache::PoolSize;
 use crate::error::{Error, Result};
+use crate::pool_size::PoolSize;
 
 /// A forward pass of one rank. Each kind of device implements it.
 pub(crate) trait Forward: Send + Sync {

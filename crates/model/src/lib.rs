@@ -28,6 +28,7 @@ mod numerics;
 mod ops;
 mod pass;
 mod plan;
+mod pool_size;
 #[cfg(test)]
 #[path = "../build/portable/mod.rs"]
 mod portable;
@@ -52,7 +53,7 @@ pub use self::batch::{
     ADAPTER_ID_BASE, CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Packer, Segment, Span, adapter_of, tokens,
 };
 use self::cache::PoolContents;
-pub use self::cache::{PageBytes, PoolSize, cost_model};
+pub use self::cache::{PageBytes, cost_model};
 pub use self::compute::{AttentionKernel, Compute, Device, GpuOptions};
 use self::cpu::CpuModel;
 pub use self::cuda_machine::{CudaMachine, DriverDescription, GpuMemory, GpuReport, loaded_libraries};
@@ -64,6 +65,7 @@ use self::layers::{Gates, Loader};
 pub use self::load_check::{CacheCheck, LoadCheck};
 pub use self::numerics::{earlier_numerics, numerics};
 pub use self::pass::Pass;
+pub use self::pool_size::PoolSize;
 pub use self::stored_head::describe_head;
 pub use self::stored_weights::StoredWeights;
 pub use self::weight_files::{AdapterFiles, AdapterMode, WeightFiles};

@@ -16,11 +16,11 @@ use protocol::{Outputs, Partials};
 
 pub use self::cache::CacheCheck;
 use crate::batch::{ADAPTER_ID_BASE, PackedBatch, Packer};
-use crate::cache::PoolSize;
 use crate::cpu::CpuModel;
 use crate::error::Result;
 use crate::layers::Loader;
 use crate::pass::Pass;
+use crate::pool_size::PoolSize;
 use crate::weight_files::WeightFiles;
 use crate::weights::Weights;
 

@@ -5,6 +5,15 @@ use std::sync::Arc;
 use crate::random::SeededRandom;
 use crate::score::VOCAB;
 
+/// An episode between two turns.
+pub(crate) struct Episode {
+    pub(crate) source: usize,
+    pub(crate) tokens: Arc<[u32]>,
+    /// Number of tokens before the last response.
+    pub(crate) prompt_tokens: usize,
+    pub(crate) turns_left: u64,
+}
+
 /// The token ids of the conversations of one item. Several of them have a common prompt.
 pub(crate) type Conversations = Vec<Arc<[u32]>>;
 

@@ -35,7 +35,6 @@ use shard::plan::CacheSettings;
 
 pub(crate) use self::clients::ClientTenant;
 use self::clients::{ClientRecords, ClientRequest};
-use self::episodes::Episode;
 pub(crate) use self::episodes::EpisodeSource;
 use self::gateways::SimulatedGateway;
 use self::links::{GatewayMessage, LeaderMessage, SimulatedLink};
@@ -46,6 +45,7 @@ pub(crate) use self::sources::RequestSource;
 use crate::meter::{BacklogClock, LoadMeter};
 use crate::random::SeededRandom;
 use crate::time::{EventQueue, Micros};
+use crate::workload::Episode;
 
 /// A cluster with its clients.
 pub(crate) struct Simulation {

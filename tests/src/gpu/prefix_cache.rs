@@ -19,14 +19,14 @@ use crate::replica;
 const HYBRID: &str = "qwen3_5";
 
 /// A conversation with its own slots in the pool.
-struct Conversation {
+struct PagedConversation {
     tokens: Vec<u32>,
     /// The slot of its first page, and of the state after it. Those of the next pages follow.
     first_slot: usize,
     has_states: bool,
 }
 
-impl Conversation {
+impl PagedConversation {
     /// Returns the conversation with this index among several of the same length.
     fn new(checkpoint: &str, index: usize, length: usize) -> Self {
         Self {
@@ -62,7 +62,7 @@ impl Conversation {
 }
 
 /// Returns the step with the same positions of each conversation.
-fn step(conversations: &[Conversation], positions: Range<usize>) -> PackedBatch {
+fn step(conversations: &[PagedConversation], positions: Range<usize>) -> PackedBatch {
     let mut batch = PackedBatch::default();
     conversations.iter().for_each(|conversation| conversation.add_to(&mut batch, positions.clone()));
     batch
@@ -89,7 +89,7 @@ fn a_conversation_longer_than_a_step_keeps_its_bits_in_whatever_order_results_ar
     Machine::with_gpus(1).run(|| {
         for (checkpoint, attention) in [("gemma2-v5", AttentionKernel::Plain), (HYBRID, AttentionKernel::Fast)] {
             let options = GpuOptions { attention, ..GpuOptions::DEFAULT };
-            let conversation = [Conversation::new(checkpoint, 0, 270)];
+            let conversation = [PagedConversation::new(checkpoint, 0, 270)];
             let whole = load(checkpoint, &Compute { gpu: options, ..gpu(270, PoolSize::NONE) });
             let expected = |end: usize| whole.forward(&without_cache(step(&conversation, 0..end))).unwrap();
 
@@ -112,7 +112,7 @@ fn a_conversation_longer_than_a_step_keeps_its_bits_in_whatever_order_results_ar
 fn pages_and_states_are_written_across_the_parts_of_a_large_step() {
     Machine::with_gpus(2).run(|| {
         for checkpoint in ["llama-sharded", HYBRID] {
-            let conversations: Vec<_> = (0..31).map(|index| Conversation::new(checkpoint, index, 135)).collect();
+            let conversations: Vec<_> = (0..31).map(|index| PagedConversation::new(checkpoint, index, 135)).collect();
             let gpus = (0..2).map(|ordinal| Compute { device: Device::Cuda(ordinal), ..gpu(4200, pool(62)) });
             let replica = replica::load_with(checkpoint, 2, gpus.collect());
             let scores = |step| replica.collect(step).unwrap().into_iter().map(Result::unwrap).collect::<Vec<_>>();
@@ -130,7 +130,7 @@ fn the_plan_of_a_step_has_room_to_write_every_slot() {
     Machine::with_gpus(1).run(|| {
         let size = pool(500);
         let model = load(HYBRID, &gpu(64, size));
-        let conversation = [Conversation { first_slot: size.pages - 1, ..Conversation::new(HYBRID, 0, 70) }];
+        let conversation = [PagedConversation { first_slot: size.pages - 1, ..PagedConversation::new(HYBRID, 0, 70) }];
         let expected = load(HYBRID, &gpu(70, PoolSize::NONE)).forward(&without_cache(step(&conversation, 0..70)));
 
         let writes: Vec<_> = (0..size.pages as u32).map(|slot| CacheWrite { slot, last_row: 63 }).collect();
@@ -157,7 +157,7 @@ fn a_pool_takes_its_planned_memory_and_gives_it_back() {
         assert!(bytes.page * size.pages < taken && taken <= planned, "{taken} of {planned}");
 
         // the pool is freed after the step that writes to it
-        let conversation = [Conversation::new(HYBRID, 0, 100)];
+        let conversation = [PagedConversation::new(HYBRID, 0, 100)];
         let in_flight = model.submit(&step(&conversation, 0..100)).unwrap();
         let too_large = PoolSize { pages: (2 << 30) / bytes.page, states: 0 };
         let error = model.resize_pool(too_large).unwrap_err().to_string();

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use protocol::checksum::fold;
 use protocol::{PAGE_TOKENS, empty_prefix_digest};
 
-use super::PoolSize;
 use crate::batch::{CacheWrite, CachedPrefix, PackedBatch, Segment, fold_rows};
+use crate::pool_size::PoolSize;
 
 /// The digests of a pool's slots; None for a slot that was never written.
 #[derive(Debug)]

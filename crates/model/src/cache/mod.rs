@@ -15,4 +15,4 @@ mod sizes;
 
 pub(crate) use self::checksums::PageChecksums;
 pub(crate) use self::contents::PoolContents;
-pub use self::sizes::{PageBytes, PoolSize, cost_model};
+pub use self::sizes::{PageBytes, cost_model};

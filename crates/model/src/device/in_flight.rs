@@ -12,12 +12,13 @@ use protocol::Partials;
 use super::plan::DevicePlan;
 use super::{Device, Slot, SlotSizes};
 use crate::batch::PackedBatch;
-use crate::cache::{PageChecksums, PoolSize};
+use crate::cache::PageChecksums;
 use crate::error::{Error, Result};
 use crate::footprint::MAX_STEPS_IN_FLIGHT;
 use crate::layers::{ScoreHead, ScoreHeads};
 use crate::numbers::from_bytes;
 use crate::pass::Pass;
+use crate::pool_size::PoolSize;
 
 /// The slots of a device and its steps in flight.
 pub(super) struct StepsInFlight {

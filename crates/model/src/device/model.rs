@@ -24,12 +24,12 @@ use super::reduce::{Reducer, Reduction};
 use super::source::WeightSource;
 use super::{Device, DeviceAddress, MatrixView, Memory, Slot, WeightShape};
 use crate::batch::PackedBatch;
-use crate::cache::PoolSize;
 use crate::compute::{AttentionKernel, Compute};
 use crate::error::Result;
 use crate::footprint::{StepBuffers, rope_table_bytes};
 use crate::forward::{Forward, Pending};
 use crate::pass::Pass;
+use crate::pool_size::PoolSize;
 
 /// One rank of a reward model on a device.
 pub(crate) struct DeviceModel {

@@ -6,8 +6,8 @@ use architecture::{LayerKind, ModelShard};
 use protocol::PAGE_TOKENS;
 
 use super::{Device, DeviceAddress, Memory};
-use crate::cache::PoolSize;
 use crate::error::Result;
+use crate::pool_size::PoolSize;
 
 /// The pages and states of a rank.
 pub(super) struct DevicePool {

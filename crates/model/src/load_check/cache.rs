@@ -8,7 +8,7 @@ use std::sync::Arc;
 use protocol::{PAGE_TOKENS, empty_prefix_digest, page_digests};
 
 use crate::batch::{CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Segment};
-use crate::cache::PoolSize;
+use crate::pool_size::PoolSize;
 
 /// Two steps whose only sequence must have the same bits.
 #[derive(Debug)]

@@ -21,7 +21,7 @@ use protocol::Partials;
 
 pub use self::matmuls::{MatmulRate, RowTrial, check_products, check_row_counts, try_algorithms};
 pub use self::roofline::OperationCost;
-use self::timed_device::{HostTimestamps, OperationKind, Span, TimedDevice, TimedOperation};
+use self::timed_device::{HostTimestamps, OperationKind, TimedDevice, TimedOperation, TimedSpan};
 use crate::batch::PackedBatch;
 use crate::compute::{Compute, Device};
 pub use crate::device::algorithm_trial::AlgorithmTrial;
@@ -338,7 +338,7 @@ const KIND_NAMES: [(OperationKind, &str); 5] = [
 ];
 
 impl Profile {
-    fn new(spans: &[Span]) -> Self {
+    fn new(spans: &[TimedSpan]) -> Self {
         let first = spans.first().map_or(0.0, |span| span.start);
         let last = spans.last().map_or(0.0, |span| span.end);
 
@@ -356,7 +356,7 @@ impl Profile {
 }
 
 impl OperationTotal {
-    fn new<'a>(name: &str, spans: impl Iterator<Item = &'a Span> + Clone) -> Self {
+    fn new<'a>(name: &str, spans: impl Iterator<Item = &'a TimedSpan> + Clone) -> Self {
         let count = spans.clone().count();
         let seconds = spans.clone().map(|span| span.end - span.start).sum();
         Self { name: name.to_owned(), count, seconds, work: spans.map(|span| span.operation.work).sum() }

@@ -52,7 +52,7 @@ pub(crate) struct TimedOperation {
 
 /// An operation with its start and end in seconds.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Span {
+pub(crate) struct TimedSpan {
     pub(crate) operation: TimedOperation,
     pub(crate) start: f64,
     pub(crate) end: f64,
@@ -78,7 +78,7 @@ impl TimedDevice {
     }
 
     /// Runs `work` and returns the operations that it enqueued on this thread, in order.
-    pub(crate) fn spans(&self, work: impl FnOnce() -> Result<()>) -> Result<Vec<Span>> {
+    pub(crate) fn spans(&self, work: impl FnOnce() -> Result<()>) -> Result<Vec<TimedSpan>> {
         self.synchronize()?;
 
         self.is_measuring.store(true, Ordering::SeqCst);
@@ -88,7 +88,7 @@ impl TimedDevice {
         let times = self.timestamps.take()?;
         let operations = std::mem::take(&mut *self.operations.lock().unwrap_or_else(PoisonError::into_inner));
         result?;
-        let span = |(operation, &[start, end]): (TimedOperation, &[f64; 2])| Span { operation, start, end };
+        let span = |(operation, &[start, end]): (TimedOperation, &[f64; 2])| TimedSpan { operation, start, end };
         Ok(operations.into_iter().zip(times.as_chunks::<2>().0).map(span).collect())
     }
 

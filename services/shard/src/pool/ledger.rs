@@ -62,14 +62,14 @@ pub(crate) struct PoolAccount {
 
 #[derive(Default)]
 struct Entries {
-    by_id: BTreeMap<u64, Entry>,
+    by_id: BTreeMap<u64, WorkerMemory>,
     last_id: u64,
     /// For each place, true if another program was there before the workers of this one.
     has_neighbor: BTreeMap<MemoryPlace, bool>,
 }
 
 /// The memory of a worker.
-struct Entry {
+struct WorkerMemory {
     /// The replica of the settings. Its versions count as one when memory is divided.
     replica: String,
     demands: Vec<MemoryDemand>,
@@ -119,7 +119,7 @@ impl PrefixCacheOptions {
 
         entries.last_id += 1;
         let id = entries.last_id;
-        entries.by_id.insert(id, Entry::new(replica, demands, sizer, self.size));
+        entries.by_id.insert(id, WorkerMemory::new(replica, demands, sizer, self.size));
         PoolAccount { ledger: Arc::clone(&self.ledger), id }
     }
 }
@@ -135,25 +135,25 @@ impl PoolLedger {
     /// Returns the bytes of a place that would be free without any pool; None if the system does not tell.
     pub fn free_without_pools(&self, place: MemoryPlace) -> Option<usize> {
         let entries = self.lock();
-        Some(self.gauge.measure(place)?.bytes + entries.sum(place, Entry::resident_bytes))
+        Some(self.gauge.measure(place)?.bytes + entries.sum(place, WorkerMemory::resident_bytes))
     }
 
     /// Returns the pool that a worker may have now.
-    fn plan(&self, entries: &Entries, entry: &Entry) -> PoolSize {
+    fn plan(&self, entries: &Entries, entry: &WorkerMemory) -> PoolSize {
         let max_bytes = entry.demands.iter().map(|demand| self.max_pool_bytes(entries, entry, demand)).min();
         entry.sizer.limited(entry.size, max_bytes.unwrap_or_default())
     }
 
     /// Returns the most bytes for the pool of each rank that a worker has in one place.
-    fn max_pool_bytes(&self, entries: &Entries, entry: &Entry, demand: &MemoryDemand) -> usize {
+    fn max_pool_bytes(&self, entries: &Entries, entry: &WorkerMemory, demand: &MemoryDemand) -> usize {
         let place = demand.place;
         let is_automatic = entry.size == PrefixCacheSize::Auto;
         let assumed = if is_automatic { ASSUMED_FREE_BYTES } else { usize::MAX };
         let free = self.gauge.measure(place).map_or(assumed, |free| free.bytes);
 
-        let without_pools = free.saturating_add(entries.sum(place, Entry::resident_bytes));
-        let room = without_pools.saturating_sub(entries.sum(place, Entry::promised_bytes));
-        let other_pools = entries.sum(place, Entry::pool_bytes) - entry.pool_bytes(demand);
+        let without_pools = free.saturating_add(entries.sum(place, WorkerMemory::resident_bytes));
+        let room = without_pools.saturating_sub(entries.sum(place, WorkerMemory::promised_bytes));
+        let other_pools = entries.sum(place, WorkerMemory::pool_bytes) - entry.pool_bytes(demand);
         let left = room.saturating_sub(other_pools) / demand.ranks;
         if !is_automatic {
             return left;
@@ -173,9 +173,9 @@ impl PoolLedger {
     /// Returns true if a load needs the memory of the pools in a place, and may fit with it.
     fn needs_pools(&self, entries: &Entries, demand: &MemoryDemand) -> bool {
         let place = demand.place;
-        let pools = entries.sum(place, Entry::pool_bytes);
+        let pools = entries.sum(place, WorkerMemory::pool_bytes);
         let Some(free) = (pools > 0).then(|| self.gauge.measure(place)).flatten() else { return false };
-        let without_pools = free.bytes + entries.sum(place, Entry::resident_bytes);
+        let without_pools = free.bytes + entries.sum(place, WorkerMemory::resident_bytes);
 
         let margin = if place == MemoryPlace::Machine { 0 } else { demand.ranks * GPU_LOAD_MARGIN_BYTES };
         let loads = entries.sum(place, |entry, demand| if entry.is_loading { demand.load_bytes } else { 0 });
@@ -213,7 +213,7 @@ impl PoolAccount {
             let full = demands.filter(|demand| self.ledger.needs_pools(&entries, demand));
             let full: Vec<_> = full.map(|demand| demand.place).collect();
 
-            let is_in_the_way = |entry: &&mut Entry| entry.pool.pages > 0 && entry.uses_any(&full);
+            let is_in_the_way = |entry: &&mut WorkerMemory| entry.pool.pages > 0 && entry.uses_any(&full);
             entries.by_id.values_mut().filter(is_in_the_way).for_each(|entry| entry.is_recalled = true);
         }
         self.ledger.changed.send_replace(());
@@ -291,13 +291,13 @@ impl PoolAccount {
         }
     }
 
-    fn update(&self, change: impl FnOnce(&mut Entry)) {
+    fn update(&self, change: impl FnOnce(&mut WorkerMemory)) {
         self.ledger.lock().by_id.get_mut(&self.id).map(change);
         self.ledger.changed.send_replace(());
     }
 
     /// Waits until a condition holds for all entries and for that of this account.
-    async fn wait_until(&self, condition: impl Fn(&Entries, &Entry) -> bool) {
+    async fn wait_until(&self, condition: impl Fn(&Entries, &WorkerMemory) -> bool) {
         let holds = |entries: &Entries| entries.by_id.get(&self.id).is_some_and(|entry| condition(entries, entry));
         self.ledger.wait_until(holds).await;
     }
@@ -314,25 +314,25 @@ impl Drop for PoolAccount {
 
 impl Entries {
     /// Iterates over the workers that use a place, each with its demand there.
-    fn at(&self, place: MemoryPlace) -> impl Iterator<Item = (&Entry, &MemoryDemand)> {
-        let demand_at = move |entry| Some((entry, Entry::demand_at(entry, place)?));
+    fn at(&self, place: MemoryPlace) -> impl Iterator<Item = (&WorkerMemory, &MemoryDemand)> {
+        let demand_at = move |entry| Some((entry, WorkerMemory::demand_at(entry, place)?));
         self.by_id.values().filter_map(demand_at)
     }
 
     /// Iterates over the workers that use a place of this one, and over itself.
-    fn beside<'a>(&'a self, entry: &'a Entry) -> impl Iterator<Item = &'a Entry> {
+    fn beside<'a>(&'a self, entry: &'a WorkerMemory) -> impl Iterator<Item = &'a WorkerMemory> {
         entry.demands.iter().flat_map(|demand| self.at(demand.place)).map(|(other, _)| other)
     }
 
     /// Adds up some bytes of all workers that use a place.
-    fn sum(&self, place: MemoryPlace, bytes: impl Fn(&Entry, &MemoryDemand) -> usize) -> usize {
+    fn sum(&self, place: MemoryPlace, bytes: impl Fn(&WorkerMemory, &MemoryDemand) -> usize) -> usize {
         self.at(place).map(|(entry, demand)| bytes(entry, demand)).fold(0, usize::saturating_add)
     }
 }
 
-// === impl Entry ===
+// === impl WorkerMemory ===
 
-impl Entry {
+impl WorkerMemory {
     fn new(replica: String, demands: Vec<MemoryDemand>, sizer: PoolSizer, size: PrefixCacheSize) -> Self {
         Self {
             replica,

@@ -9,11 +9,10 @@ use dispatch::{
 };
 use protocol::{Disagreement, Piece, PieceId, ReplicaAnswer, Tag, Tail};
 
-use super::episodes::Episode;
 use super::{MAX_WAKE_DELAY, Simulation, SimulationEvent};
 use crate::score::{POISON_TOKEN, fingerprint, score};
 use crate::time::{Micros, SECOND, to_core_time};
-use crate::workload::{Conversations, random_conversation};
+use crate::workload::{Conversations, Episode, random_conversation};
 
 /// The open requests of all clients, and the statistics of the others.
 #[derive(Default)]

@@ -8,7 +8,7 @@ use protocol::PAGE_TOKENS;
 use super::clients::ClientTenant;
 use super::{Simulation, SimulationEvent};
 use crate::time::Micros;
-use crate::workload::random_tokens;
+use crate::workload::{Episode, random_tokens};
 
 /// A tenant that starts episodes at random times.
 #[derive(Clone)]
@@ -23,15 +23,6 @@ pub(crate) struct EpisodeSource {
     /// Mean rate of the tokens that a perfect cache leaves to compute, in tokens per microsecond.
     pub(crate) rate: f64,
     pub(crate) timeout: Micros,
-}
-
-/// An episode between two turns.
-pub(super) struct Episode {
-    source: usize,
-    tokens: Arc<[u32]>,
-    /// Number of tokens before the last response.
-    pub(super) prompt_tokens: usize,
-    turns_left: u64,
 }
 
 /// Mean number of turns of an episode.

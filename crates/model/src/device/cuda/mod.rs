@@ -40,9 +40,9 @@ use super::{
     kernels,
 };
 use crate::compute::Compute;
+use crate::cuda_machine::GpuMemory;
 #[cfg(feature = "trial")]
 use crate::device::algorithm_trial::AlgorithmTrial;
-use crate::cuda_machine::GpuMemory;
 use crate::error::{Error, Result};
 
 /// Minimum compute capability: Ampere, for bf16 on tensor cores and cp.async.

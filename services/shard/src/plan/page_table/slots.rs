@@ -27,7 +27,7 @@ pub(in crate::plan) enum Need {
 pub(super) struct Slots {
     capacity: usize,
     /// The slots that were ever used; None for those in `freed`.
-    entries: Vec<Option<Entry>>,
+    entries: Vec<Option<SlotEntry>>,
     freed: Vec<u32>,
     now: Tick,
 
@@ -48,7 +48,7 @@ struct Tick {
 
 /// A slot with contents.
 #[derive(Debug)]
-struct Entry {
+struct SlotEntry {
     /// The tenant that wrote it.
     tenant: Arc<str>,
     last_use: Tick,
@@ -60,7 +60,7 @@ struct Entry {
 
 /// The properties of an entry that a [`Holding`] counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Status {
+struct SlotStatus {
     is_pinned: bool,
     is_on_probation: bool,
     /// The last use, if neither a pin nor another slot needs it.
@@ -171,7 +171,7 @@ impl Slots {
         self.freed.pop_if(|freed| *freed == slot);
 
         let tenant = Arc::clone(tenant);
-        let entry = Entry { tenant, last_use: self.now, is_protected: false, pins: 0, dependents: 0 };
+        let entry = SlotEntry { tenant, last_use: self.now, is_protected: false, pins: 0, dependents: 0 };
         let status = entry.status();
         self.update_holdings(&entry.tenant, |holding| holding.add(slot, status));
         self.entries[slot as usize] = Some(entry);
@@ -230,7 +230,7 @@ impl Slots {
         larger.chain([writer]).filter_map(|tenant| self.holdings.get(tenant))
     }
 
-    fn update(&mut self, slot: u32, update: impl FnOnce(&mut Entry)) {
+    fn update(&mut self, slot: u32, update: impl FnOnce(&mut SlotEntry)) {
         let Some(entry) = &mut self.entries[slot as usize] else { return };
         let before = entry.status();
         update(entry);
@@ -271,12 +271,12 @@ impl Slots {
     }
 }
 
-// === impl Entry ===
+// === impl SlotEntry ===
 
-impl Entry {
-    fn status(&self) -> Status {
+impl SlotEntry {
+    fn status(&self) -> SlotStatus {
         let is_pinned = self.pins > 0;
-        Status {
+        SlotStatus {
             is_pinned,
             is_on_probation: !self.is_protected && !is_pinned,
             idle_since: (!is_pinned && self.dependents == 0).then_some(self.last_use),
@@ -287,7 +287,7 @@ impl Entry {
 // === impl Holding ===
 
 impl Holding {
-    fn add(&mut self, slot: u32, status: Status) {
+    fn add(&mut self, slot: u32, status: SlotStatus) {
         self.slots += 1;
         self.pinned += usize::from(status.is_pinned);
         self.on_probation += usize::from(status.is_on_probation);
@@ -299,7 +299,7 @@ impl Holding {
         }
     }
 
-    fn remove(&mut self, slot: u32, status: Status) {
+    fn remove(&mut self, slot: u32, status: SlotStatus) {
         self.slots -= 1;
         self.pinned -= usize::from(status.is_pinned);
         self.on_probation -= usize::from(status.is_on_probation);

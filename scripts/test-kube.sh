@@ -7,7 +7,7 @@
 # are unpacked to $KUBE_TOOLS once, by default to target/kube/tools.
 set -euo pipefail
 
-PACKAGES=(pytest==9.2.0 pyyaml==6.0.5)
+PACKAGES=(pytest==9.2.0 pytest-xdist==3.9.0 pyyaml==6.0.5)
 
 released=${1:?name the released revision}
 folder=$PWD/target/kube
@@ -54,7 +54,10 @@ scripts/stage.sh "start Kubernetes" tests/kube/cluster.sh up "$state" "$tools"
 add_image released "$before"
 add_image tested "$program"
 cluster image localhost/etcd:"$(etcd --version | sed -n 's/^etcd Version: //p')" "$tools"/bin/{etcd,etcdctl}
+cluster image "$(grep -o '[^ ]*/busybox:.*' helm/assay/values.yaml)" "$tools/bin/busybox"
 git archive --prefix released/ "$released" helm/assay | tar --extract --directory "$state"
 
+# two modules at a time, because they mostly wait
 cluster run env STATE="$state" PYTHONUNBUFFERED=1 \
-    "$folder/python/bin/python" -m pytest -p no:cacheprovider --basetemp "$state/tmp" --tb short --verbose "${@:2}" tests/kube
+    "$folder/python/bin/python" -m pytest -p no:cacheprovider --basetemp "$state/tmp" --tb short --verbose \
+    --numprocesses 2 --dist loadfile "${@:2}" tests/kube

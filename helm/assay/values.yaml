@@ -172,8 +172,12 @@ etcd:
   # The endpoints of your own etcd, such as https://host:2379. Set TLS and credentials under [registry] in each config.
   # If empty, the chart installs etcd.
   endpoints: []
-  # The etcd image, version 3.4 or newer.
+  # The image with etcd and etcdctl, version 3.4 or newer.
   image: registry.k8s.io/etcd:3.6.8-0
+  shell:
+    # An image with a statically linked BusyBox, for the script with which a node that has lost its disk joins again.
+    # If empty, such a node does not start.
+    image: docker.io/library/busybox:1.37.0-musl
   # Number of etcd nodes: 3, or 1 for a trial. Another number needs a new etcd: docs/kubernetes.md.
   replicas: 3
   # Disk size of each node.

@@ -74,7 +74,7 @@ def needs(pod):
     """Returns the strictest of Kubernetes' Pod Security Standards that admits a pod."""
     spec = pod["spec"]
     kinds = {kind for volume in spec.get("volumes", []) for kind in volume if kind != "name"}
-    rules = [container["securityContext"] for container in spec["containers"]]
+    rules = [container["securityContext"] for container in spec.get("initContainers", []) + spec["containers"]]
     if "hostPath" in kinds or any("add" in each["capabilities"] for each in rules):
         return "privileged"
     is_strict = spec["securityContext"]["runAsNonRoot"] and spec["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
@@ -103,7 +103,7 @@ def test_network_policies_allow_only_the_documented_connections():
         *((each, "gateway", 7600) for each in pods),
         *(("gateway", each, 7610) for each in ["m", *n]), ("m", "m", 7610), *((one, other, 7610) for one in n for other in n),
         *((one, other, "any") for copy in (n[:2], n[2:]) for one in copy for other in copy),
-        *((each, "etcd", 2379) for each in ["gateway", "m", *n]), ("etcd", "etcd", 2380),
+        *((each, "etcd", 2379) for each in ["gateway", "etcd", "m", *n]), ("etcd", "etcd", 2380), ("etcd", "etcd", 2382),
         ("prometheus", "gateway", 7601), ("prometheus", "etcd", 2381), *(("prometheus", each, 7611) for each in ["m", *n])}
 
 

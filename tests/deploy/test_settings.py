@@ -14,7 +14,7 @@ from chart import CHART, EXAMPLES, LEAST, files, merged, pod_template, render
 def test_the_program_accepts_the_rendered_settings_and_flags(example, tmp_path):
     objects = render(yaml.safe_load(example.read_text()))
     pods = [pod_template(item) for (kind, _), item in objects.items() if pod_template(item) and kind not in ("Job", "Pod")]
-    settings = {name: text for pod in pods for name, text in files(pod).items()}
+    settings = {name: text for pod in pods for name, text in files(pod).items() if name.endswith(".toml")}
     assert len(settings) >= 2
     for name, text in settings.items():
         service = name.split("-")[0].removesuffix(".toml")

@@ -12,6 +12,7 @@ TWO = {"shards.nodes": 2, "shards.tensorParallel": 4}
 GPU = {"shards.device": "cuda"}
 TLS = {"tls.issuer": {"name": "ca", "kind": "Issuer"}}
 OWN = {"etcd.endpoints": ["https://e:2379"]}
+OWN_CONTAINER = {"name": "own", "image": "o:1", "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}}
 PARENT = [{"name": "edge"}]
 SETTINGS = "template: metadata annotations assay.dev/settings"
 KEY = {"weights.env": [{"name": "ASSAY_API_KEY", "value": "k"}]}
@@ -129,7 +130,7 @@ TABLE = [
      "BackendTLSPolicy assay-gateway: spec validation caCertificateRefs 0", {"group": "", "kind": "ConfigMap", "name": "ca"}),
     ({"gateway.httpRoute.parentRefs": PARENT}, "BackendTLSPolicy assay-gateway: spec", None),
     ({"gateway.tls.issuer": {"name": "ca"}, "gateway.tls.names": ["n.lab"]}, "Certificate assay-gateway-tls: spec dnsNames", "n.lab"),
-    ({"tls.secret": "t"}, "etcd.pod: volumes 0 secret secretName", "t"),
+    ({"tls.secret": "t"}, "etcd.pod: volumes 2 secret secretName", "t"),
     ({"tls.secret": "t"}, f"shards.{SETTINGS}", '[tls.server]\ncertificate = "/etc/assay/inner-tls/tls.crt"'),
     (TLS, "Certificate assay-inner-tls: spec dnsNames", "assay-etcd-2.assay-etcd.lab.svc"),
     (TLS, "etcd: args", "--peer-client-cert-auth"),
@@ -138,6 +139,11 @@ TABLE = [
     (OWN, "gateway: args", "--etcd=https://e:2379"),
     (OWN, "StatefulSet assay-etcd: spec", None),
     ({"etcd.image": "e:3"}, "etcd: image", "e:3"),
+    ({"etcd.shell.image": "b:1"}, "etcd.pod: initContainers 0 image", "b:1"),
+    ({"etcd.shell.image": ""}, "etcd: command", ["etcd"]),
+    ({"etcd.replicas": 1}, "etcd.pod: initContainers", None),
+    ({"etcd.podSpec": {"initContainers": [OWN_CONTAINER]}}, "etcd.pod: initContainers 0 name", "own"),
+    ({"etcd.podSpec": {"initContainers": [OWN_CONTAINER]}}, "etcd.pod: initContainers 1 name", "shell"),
     ({"etcd.replicas": 1}, "gateway: args", "--etcd=http://assay-etcd-0.assay-etcd.lab.svc:2379"),
     ({"etcd.storage": "5Gi"}, "StatefulSet assay-etcd: spec volumeClaimTemplates 0 spec resources requests storage", "5Gi"),
     ({"etcd.storageClass": "ssd"}, "StatefulSet assay-etcd: spec volumeClaimTemplates 0 spec storageClassName", "ssd"),
@@ -253,11 +259,18 @@ def test_the_defaults_of_earlier_charts_render(tmp_path):
     """`helm upgrade --reuse-values` uses them, and they lack all later values."""
     defaults = yaml.safe_load((CHART / "values.yaml").read_text())
     for path in ("weights", "featureGates", "commonLabels", "image.gateway", "test.resources", "test.podSpec", "etcd.podAnnotations",
-                 "etcd.podLabels", "gateway.podLabels", "shards.podLabels"):
+                 "etcd.podLabels", "etcd.shell", "gateway.podLabels", "shards.podLabels"):
         parent, _, key = path.rpartition(".")
         del (defaults[parent] if parent else defaults)[key]
     shutil.copytree(CHART, tmp_path / "assay")
     (tmp_path / "assay/values.yaml").write_text(yaml.dump(defaults))
+    assert render(LEAST, chart=tmp_path / "assay") == render(merged(LEAST, nested({"etcd.shell.image": ""})))
+
+
+def test_the_script_of_etcd_is_the_same_in_a_checkout_on_windows(tmp_path):
+    shutil.copytree(CHART, tmp_path / "assay")
+    script = tmp_path / "assay/files/start-etcd.sh"
+    script.write_bytes(script.read_bytes().replace(b"\n", b"\r\n"))
     assert render(LEAST, chart=tmp_path / "assay") == render(LEAST)
 
 

@@ -113,12 +113,6 @@ up() {
     image localhost/pause:1 "$state/tools/bin/pause"
     await 180 run kubectl wait --for condition=Ready node/node --timeout 1s
     await 60 run kubectl get serviceaccount default
-    run kubectl apply --filename - >/dev/null <<END
-apiVersion: storage.k8s.io/v1
-kind: StorageClass
-metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
-provisioner: kubernetes.io/no-provisioner
-END
 }
 
 run() {

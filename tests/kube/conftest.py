@@ -1,4 +1,4 @@
-"""Shared fixtures. Each module has a release of its own, with the module's VALUES, and only one runs at a time."""
+"""Shared fixtures. Each module has a release of its own, with the module's VALUES."""
 from collections.abc import Generator, Iterator
 from pathlib import Path
 

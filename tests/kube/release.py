@@ -32,7 +32,7 @@ class Release:
         self.namespace = namespace
         self.folder = folder
         self.scores = scores
-        self.values = {"etcd.image": ETCD_IMAGE, **values}
+        self.values = {"etcd.image": ETCD_IMAGE, "etcd.storageClass": volumes.disk_class(namespace), **values}
         self.host = f"assay-gateway.{namespace}.svc"
         self.disks = 0
         self.key = ""

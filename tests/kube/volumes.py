@@ -10,8 +10,13 @@ FOLDER = STATE / "node/volumes"
 AS_NODE = ["nsenter", "--target", "1", "--user"]
 
 
+def disk_class(namespace: str) -> str:
+    """Returns the class of a namespace's empty disks, which keeps other releases from claiming them."""
+    return f"{namespace}-disks"
+
+
 def create(namespace: str, name: str, content: Path | None = None) -> None:
-    """Creates an empty disk of the default class, or a shared copy of `content` whose class is the namespace."""
+    """Creates an empty disk, or a shared copy of `content` whose class is the namespace."""
     folder = FOLDER / namespace / name
     run(*AS_NODE, "mkdir", "-p", folder)
     if content:
@@ -21,7 +26,7 @@ def create(namespace: str, name: str, content: Path | None = None) -> None:
 
     any_node = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
     spec = {
-        "storageClassName": namespace if content else "local",
+        "storageClassName": namespace if content else disk_class(namespace),
         "accessModes": ["ReadWriteMany" if content else "ReadWriteOnce"],
         "capacity": {"storage": "10Gi"},
         "local": {"path": str(folder)},

@@ -1,4 +1,10 @@
+{{/* The image with the shell for files/start-etcd.sh; empty if nodes start without it. A single node has none to join. */}}
+{{- define "assay.etcd.shell" -}}
+{{ if gt (int .Values.etcd.replicas) 1 }}{{ dig "shell" "image" "" .Values.etcd }}{{ end }}
+{{- end }}
+
 {{- define "assay.etcd.spec" -}}
+{{- $shell := include "assay.etcd.shell" . -}}
 {{ include "assay.pod" . }}
 affinity:
   podAntiAffinity:
@@ -8,22 +14,38 @@ affinity:
           topologyKey: kubernetes.io/hostname
           labelSelector:
             matchLabels: {{- include "assay.selector" (dict "root" . "part" "etcd") | nindent 14 }}
+{{- if or $shell .Values.etcd.podSpec.initContainers }}
+initContainers:
+  {{- with .Values.etcd.podSpec.initContainers }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+  {{- if $shell }}
+  - name: shell
+    image: {{ $shell }}
+    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    command: [busybox, sh, -c, busybox cp /proc/self/exe /shell/busybox && /shell/busybox --install -s /shell]
+    {{- include "assay.security" dict | nindent 4 }}
+    resources: {{- toYaml .Values.etcd.resources | nindent 6 }}
+    volumeMounts:
+      - {name: shell, mountPath: /shell}
+  {{- end }}
+{{- end }}
 containers:
   - name: etcd
     image: {{ .Values.etcd.image }}
     imagePullPolicy: {{ .Values.image.pullPolicy }}
-    command: [etcd]
+    command: {{ empty $shell | ternary "[etcd]" "[/shell/sh, /etc/assay/config/start-etcd.sh]" }}
     args: {{- include "assay.etcd.args" . | nindent 6 }}
     env:
       - name: POD_NAME
         valueFrom: {fieldRef: {fieldPath: metadata.name}}
-      # the ConfigMap exists only while a node with a new disk joins: docs/runbook.md
-      - name: ETCD_INITIAL_CLUSTER_STATE
-        valueFrom: {configMapKeyRef: {name: {{ include "assay.name" . }}-etcd-join, key: state, optional: true}}
     ports:
       - {name: client, containerPort: 2379}
       - {name: peer, containerPort: 2380}
       - {name: admin, containerPort: 2381}
+      {{- if $shell }}
+      - {name: new, containerPort: 2382}
+      {{- end }}
     {{- /* A node without a quorum is still alive. Most versions of 3.4 ignore `serializable`. */}}
     {{- $alive := regexMatch `:v?3\.4\b` .Values.etcd.image | ternary "/metrics" "/health?serializable=true" }}
     startupProbe:
@@ -39,13 +61,27 @@ containers:
     resources: {{- toYaml .Values.etcd.resources | nindent 6 }}
     volumeMounts:
       - {name: data, mountPath: /data}
+      {{- if $shell }}
+      - {name: shell, mountPath: /shell, readOnly: true}
+      - {name: config, mountPath: /etc/assay/config, readOnly: true}
+      {{- end }}
       {{- if include "assay.tls" . }}
       - {name: inner-tls, mountPath: /etc/assay/inner-tls, readOnly: true}
       {{- end }}
-{{- with include "assay.tls" . }}
+{{- if or $shell (include "assay.tls" .) }}
 volumes:
+  {{- if $shell }}
+  - name: shell
+    emptyDir: {}
+  - name: config
+    downwardAPI:
+      items:
+        - {path: start-etcd.sh, fieldRef: {fieldPath: "metadata.annotations['assay.dev/script']"}}
+  {{- end }}
+  {{- with include "assay.tls" . }}
   - name: inner-tls
     secret: {secretName: {{ . | quote }}}
+  {{- end }}
 {{- end }}
 {{- end }}
 

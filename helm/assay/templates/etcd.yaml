@@ -1,6 +1,11 @@
 {{- if not .Values.etcd.endpoints }}
 {{- $part := dict "root" . "part" "etcd" }}
 {{- include "assay.etcd.check" . }}
+{{- $annotations := deepCopy (.Values.etcd.podAnnotations | default dict) }}
+{{- if include "assay.etcd.shell" . }}
+{{- /* Git on Windows may have changed the line ends */}}
+{{- $_ := set $annotations "assay.dev/script" (.Files.Get "files/start-etcd.sh" | replace "\r" "") }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "assay.metadata" $part | nindent 2 }}
@@ -13,10 +18,10 @@ spec:
   template:
     metadata:
       labels: {{- include "assay.podLabels" (merge (dict "labels" .Values.etcd.podLabels) $part) | nindent 8 }}
-      {{- with .Values.etcd.podAnnotations }}
+      {{- with $annotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
-    spec: {{- include "assay.over" (dict "spec" (include "assay.etcd.spec" .) "pod" .Values.etcd.podSpec) | nindent 6 }}
+    spec: {{- include "assay.over" (dict "spec" (include "assay.etcd.spec" .) "pod" (omit .Values.etcd.podSpec "initContainers")) | nindent 6 }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -8,10 +8,12 @@
   (dict "from" .Values.networkPolicy.clients "port" 7600)
   (dict "from" $scrapers "port" 7601))) }}
 {{- if not .Values.etcd.endpoints }}
-{{- $policies = append $policies (dict "part" "etcd" "rules" (list
-  (dict "from" (list $gateways $shards) "port" 2379)
+{{- $rules := list
+  (dict "from" (list $gateways $shards $etcd) "port" 2379)
   (dict "from" (list $etcd) "port" 2380)
-  (dict "from" $scrapers "port" 2381))) }}
+  (dict "from" $scrapers "port" 2381) }}
+{{- if include "assay.etcd.shell" . }}{{ $rules = append $rules (dict "from" (list $etcd) "port" 2382) }}{{ end }}
+{{- $policies = append $policies (dict "part" "etcd" "rules" $rules) }}
 {{- end }}
 {{- range $name := keys .Values.models | sortAlpha }}
 {{- $workers := fromYaml (include "assay.peer" (dict "root" $ "part" "shards" "model" $name)) }}

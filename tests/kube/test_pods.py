@@ -12,7 +12,8 @@ from commands import Failed, until
 from load import Load
 from release import TLS, Release, Values
 
-VALUES: Values = {**TLS, "etcd.replicas": 1}
+LABELS: Values = {"commonLabels.team": "rl", "gateway.podLabels.tier": "front", "etcd.podAnnotations.backup": "no"}
+VALUES: Values = {**TLS, **LABELS, "etcd.replicas": 1}
 CLAIM = {"persistentVolumeClaim": {"claimName": "models"}}
 
 
@@ -24,6 +25,12 @@ def evict(release: Release, pod: str) -> None:
 
 def test_helm_test_gets_scores(release: Release) -> None:
     assert release.helm("test", "--logs").count('"status":["ok"]') == 2
+
+
+def test_pods_have_the_labels_and_annotations_of_the_values(release: Release) -> None:
+    assert not release.get("pods", "--selector=team!=rl")["items"]
+    assert {pod["metadata"]["name"] for pod in release.get("pods", "--selector=tier=front")["items"]} == set(release.ready("gateway"))
+    assert release.pods("etcd")["assay-etcd-0"]["metadata"]["annotations"]["backup"] == "no"
 
 
 def test_the_files_of_a_models_volume_stay_as_they_are(release: Release) -> None:
@@ -104,9 +111,9 @@ def test_several_models_on_one_claim_also_from_the_hubs_cache(release: Release) 
     offline = [{"name": "HF_HUB_OFFLINE", "value": "1"}]
     changes = {
         "models.two": {"model": "/models/two/b", "volume": CLAIM},
-        # the user's variable replaces the chart's
+        # the user's variables replace the chart's
         "models.hub": {"model": HUB_MODEL, "volume": CLAIM, "env": [*offline, {"name": "HF_HUB_CACHE", "value": "/models/hub/"}]},
-        "gateway.env": offline,
+        "gateway.env": [*offline, {"name": "HF_HUB_CACHE", "value": "/models/.hub/"}],
     }
     with Load(release.client(), "a"):
         release.deploy(changes)

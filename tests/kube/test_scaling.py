@@ -25,6 +25,13 @@ def test_shards_scale_by_value(release: Release) -> None:
             release.wait_for("shards", replicas)
 
 
+def test_calls_wait_while_the_only_replica_gets_other_settings(release: Release) -> None:
+    pods = release.uids("shards")
+    with Load(release.client(), "a"):
+        release.deploy({"models.demo.replicas": 1, "models.demo.config": "threads = 1"})
+    assert len(pods) == 1 and release.uids("shards") != pods
+
+
 def test_a_model_sleeps_and_wakes_through_the_service(release: Release) -> None:
     with Load(release.client(), "a"):
         release.assay("models", "sleep")

@@ -67,6 +67,14 @@ def test_a_missing_folder_fails_the_upgrade_at_once_with_the_reason(release: Rel
     assert not [version for version in versions if version["problems"]]
 
 
+def test_a_wrong_key_fails_the_upgrade_at_once(release: Release) -> None:
+    wrong: Values = {"weights.env": [{"name": "ASSAY_API_KEY", "value": "wrong"}]}
+    with pytest.raises(Failed, match="expected authorization"):
+        release.deploy({**IN_PLACE, **weights("c"), **wrong}, "--timeout=1m")
+    assert release.get("job", "assay-weights")["status"]["conditions"][0]["reason"] == "PodFailurePolicy"
+    release.assert_serves("b")
+
+
 def test_uninstall_and_install_with_the_old_disks(release: Release) -> None:
     release.deploy({**IN_PLACE, **weights("c")})
     release.helm("test")

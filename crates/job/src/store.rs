@@ -8,6 +8,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufRead as _, BufReader, BufWriter, IsTerminal as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -71,6 +72,13 @@ impl ResultStore {
     #[must_use]
     pub fn try_lock(&self) -> bool {
         !matches!(self.writer.get_ref().try_lock(), Err(TryLockError::WouldBlock))
+    }
+
+    /// Returns true if the file was removed since it was opened. Another one may have its path by now.
+    pub(crate) fn is_removed(&self) -> bool {
+        let Ok(opened) = self.writer.get_ref().metadata() else { return false };
+        let is_same = |named: fs::Metadata| named.dev() == opened.dev() && named.ino() == opened.ino();
+        self.is_resumable && !fs::metadata(&self.path).is_ok_and(is_same)
     }
 
     /// Passes each complete line to `read_line`, with its number and its line end. New lines follow the last of them:

@@ -43,6 +43,9 @@ pub struct ScoreFile {
     written: RunTotals,
 }
 
+/// Maximum number of attempts to lock a file that other runs remove.
+const MAX_LOCK_ATTEMPTS: usize = 3;
+
 // === impl ScoreFile ===
 
 impl ScoreFile {
@@ -97,14 +100,7 @@ impl ScoreFile {
     /// # Errors
     /// If another run is writing the file, or an interrupted run has another header or damaged lines.
     pub fn begin(&mut self, header: Option<&ScoreHeader>, earlier_fingerprints: &[String]) -> Result<()> {
-        // another run that was refused may have removed the empty file
-        let store_path = self.store.path();
-        if !store_path.exists() {
-            self.store = ResultStore::open(store_path).map_err(Error::writing(store_path))?;
-        }
-        if !self.store.try_lock() {
-            return Err(Error::Locked(self.store.path().to_owned()));
-        }
+        self.lock()?;
 
         let Some(header) = header else {
             self.store.clear()?;
@@ -123,6 +119,20 @@ impl ScoreFile {
 
         self.store.clear()?;
         self.store.write_sidecar(header).map_err(Error::writing(&self.store.sidecar_path()))
+    }
+
+    /// Locks the file that has the store's path now. Until then, another run may remove it, and a third create it again.
+    fn lock(&mut self) -> Result<()> {
+        for _ in 0..MAX_LOCK_ATTEMPTS {
+            if self.store.try_lock() && !self.store.is_removed() {
+                return Ok(());
+            }
+            if self.store.is_removed() {
+                let path = self.store.path();
+                self.store = ResultStore::open(path).map_err(Error::writing(path))?;
+            }
+        }
+        Err(Error::Locked(self.store.path().to_owned()))
     }
 
     fn resume(&mut self) -> Result<()> {
@@ -180,7 +190,7 @@ impl Drop for ScoreFile {
     /// Removes the temporary file if the run has ended before its first line.
     fn drop(&mut self) {
         let is_unused = self.store.path() != self.path && self.rows() == 0 && self.store.is_empty().unwrap_or(false);
-        if is_unused && self.store.try_lock() {
+        if is_unused && self.store.try_lock() && !self.store.is_removed() {
             let _ = fs::remove_file(self.store.path());
             self.store.remove_sidecar();
         }

@@ -161,3 +161,23 @@ fn a_run_without_lines_leaves_no_temporary_file_and_spares_that_of_another_run()
     resumed.begin(Some(&header()), &[]).unwrap();
     assert_eq!(resumed.rows(), 1);
 }
+
+#[test]
+fn a_run_whose_file_was_removed_neither_takes_nor_removes_that_of_a_later_run() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || ScoreFile::open(&folder.path().join("scores.csv"), Output::Score, JoinedInput::default()).unwrap();
+    let mut waiting = open();
+    let leaving = open();
+    drop(open());
+
+    let mut later = open();
+    later.begin(Some(&header()), &[]).unwrap();
+    later.accept(failed_row(1)).unwrap();
+    later.flush().unwrap();
+
+    drop(leaving);
+    assert!(matches!(waiting.begin(Some(&header()), &[]), Err(Error::Locked(_))));
+    drop(waiting);
+    later.finish().unwrap();
+    assert!(fs::read_to_string(folder.path().join("scores.csv")).unwrap().contains("bad"));
+}

@@ -181,28 +181,45 @@ async fn retry_until_accepted(cluster: &ProcessCluster, key: &str, call: CallSiz
     panic!("a call of {call:?} was refused three times, though it waited as it was told");
 }
 
+/// Uses up a key of 6,000 tokens a minute, and sends a refused call again at another gateway, later than it was told.
+async fn assert_late_retry_is_admitted(cluster: &ProcessCluster, key: &str, delay: Duration) {
+    retry_until_accepted(cluster, key, hundreds(59), 0).await;
+    let refused = score_call(&cluster.endpoint(1), key, hundreds(15)).await.unwrap_err();
+    tokio::time::sleep(retry_delay(&refused).unwrap() + delay).await;
+
+    let retried = score_call(&cluster.endpoint(2), key, hundreds(15)).await;
+    assert_eq!(retried.map_err(|status| status.to_string()), Ok(1_500), "{delay:?} late");
+}
+
 /// Sends calls to the gateways in turn, as a load balancer does. Each call is larger than one gateway's share of the
 /// limit.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_honours_the_retry_delay_is_admitted_at_any_gateway() {
+async fn a_call_that_waits_for_the_retry_delay_or_longer_is_admitted_at_any_gateway() {
     let _turn = take_turn().await;
     let shape = ClusterShape { gateways: 3, replicas: 1, tensor_parallel: 1, ranks: vec!["0..1"] };
     let mut cluster = ProcessCluster::launch(1, &shape, ExtraSettings::for_gateways(KEYS_IN_REGISTRY)).await;
-    let [busy, idle] =
-        ["busy", "idle"].map(|name| create_key(&cluster, &format!("--tenant {name} --tokens-per-minute 6000")));
+    let [busy, idle, late, later] = ["busy", "idle", "late", "later"]
+        .map(|name| create_key(&cluster, &format!("--tenant {name} --tokens-per-minute 6000")));
     let poor = create_key(&cluster, "--tenant poor --budget 2000/month");
     cluster.key = Some(busy.clone());
     cluster.wait_until_complete(START_TIMEOUT).await;
 
     // two are accepted at once, one after 3 s, and one 21 s later
-    let start = Instant::now();
-    let mut refusals = Vec::new();
-    for number in 0..4 {
-        refusals.push(retry_until_accepted(&cluster, &busy, hundreds(21), number).await);
-    }
-    println!("refused {refusals:?} times, all in after {:.1?}", start.elapsed());
-    assert!(start.elapsed() >= Duration::from_secs(23), "the limit is exceeded");
-    assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
+    let punctual = async {
+        let start = Instant::now();
+        let mut refusals = Vec::new();
+        for number in 0..4 {
+            refusals.push(retry_until_accepted(&cluster, &busy, hundreds(21), number).await);
+        }
+        println!("refused {refusals:?} times, all in after {:.1?}", start.elapsed());
+        assert!(start.elapsed() >= Duration::from_secs(23), "the limit is exceeded");
+        assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
+    };
+    tokio::join!(
+        punctual,
+        assert_late_retry_is_admitted(&cluster, &late, Duration::from_millis(2_500)),
+        assert_late_retry_is_admitted(&cluster, &later, Duration::from_secs(8)),
+    );
 
     // an idle key can use its whole minute at any gateway, and no single call can be larger
     let start = Instant::now();

@@ -9,7 +9,7 @@ use checkpoint::hub_server::HubServer;
 use serde_json::{Value, json};
 use tests::golden;
 
-use crate::assay::{CommandOutput, assay, score, wait_until};
+use crate::assay::{CommandOutput, assay, command, score, wait_until};
 use crate::fit::pairs;
 use crate::folder::{ModelFolder, StoredTensor, WEIGHTS, question};
 use crate::up::UpServer;
@@ -96,6 +96,7 @@ fn a_moved_link_is_not_served_as_the_same_generation_and_apply_loads_it() {
     assert_eq!(served_score(&server), steps[0].score(&[]));
     succeed(&server, &["sleep"]);
     assert_refused(&server, &["wake"], OTHER_FILES);
+    assert_refused(&server, &["wake"], "but not after wrong scores");
 }
 
 #[test]
@@ -110,6 +111,55 @@ fn an_overwritten_adapter_becomes_a_new_generation() {
     let _adapter = adapter.set("adapter_config.json", &json!({"lora_alpha": 20}));
     assert_applied(&server, &fields, "generation 3 is served now");
     assert_ne!(served_score(&server), before);
+}
+
+#[test]
+fn a_named_adapter_changes_neither_by_a_command_nor_by_a_wake() {
+    let adapter = ModelFolder::adapter("qwen3-lora", &golden(MODEL));
+    let server = start(&golden(MODEL), &["--adapters", &format!("help={}", adapter.path_str())]);
+    let load = ["load", "--model", "help", "--adapter", adapter.path_str(), "--promote"];
+    assert_refused(&server, &load, "help is a named adapter: change it in the settings");
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, format!("[help]\nadapter = {:?}", adapter.path())).unwrap();
+    let applied = models(&server, &["apply", file.path().to_str().unwrap()]);
+    assert!(applied.status == Some(3) && applied.stderr.contains("is a named adapter"), "{}", applied.stderr);
+
+    fs::write(&file, "").unwrap();
+    assert!(models(&server, &["apply", file.path().to_str().unwrap()]).stderr.contains("names no model"));
+
+    succeed(&server, &["sleep"]);
+    assert_eq!(succeed(&server, &["wake"]), "generation 1 is served again\n");
+    succeed(&server, &["sleep"]);
+    let _adapter = adapter.set("adapter_config.json", &json!({"lora_alpha": 20}));
+    assert_refused(&server, &["wake"], "the adapter \"help\" has other files than generation 1");
+    assert_applied(&server, &format!("source = {:?}", golden(MODEL)), "generation 2 is served now");
+}
+
+#[test]
+fn a_folder_with_two_sets_of_weights_is_refused() {
+    let server = start(&golden(MODEL), &[]);
+    let index = json!({"weight_map": {"score.weight": "model-00001-of-00001.safetensors"}});
+    let folder = step(1).write("model.safetensors.index.json", index.to_string());
+    // transformers leaves the index when it saves a single file over shards
+    succeed(&server, &["load", folder.path_str()]);
+
+    let folder = folder.write("model-00001-of-00001.safetensors", fs::read(golden(MODEL).join(WEIGHTS)).unwrap());
+    assert_refused(&server, &["load", folder.path_str()], "delete the older weights");
+    assert_refused(&server, &["load", folder.path_str(), "--promote"], "nothing was promoted");
+    assert!(assay(&["inspect", "--model", folder.path_str()], b"").stderr.contains("delete the older weights"));
+}
+
+#[test]
+fn a_relative_path_is_explained_by_the_command_and_by_the_replica() {
+    let server = start(&golden(MODEL), &[]);
+    let job = tempfile::tempdir().unwrap();
+    fs::create_dir(job.path().join("step-7")).unwrap();
+
+    let mut load = command(&["models", "load", "./step-7", "--endpoint", &server.endpoint]);
+    let stderr = String::from_utf8(load.current_dir(job.path()).output().unwrap().stderr).unwrap();
+    assert!(stderr.contains("in their own working folder; here it is /"), "{stderr}");
+    assert!(stderr.contains("(looked for \"/"), "{stderr}");
 }
 
 #[test]

@@ -40,18 +40,23 @@ const MAP: &[SourcePlace] = &[
     ("train", "crates/train", &["architecture", "checkpoint", "fit", "prompt", "records"]),
     ("limits", "crates/limits", &[]),
     ("dispatch", "crates/dispatch", &["config", "limits", "protocol"]),
+    ("generations", "crates/generations", &["dispatch", "proto"]),
     (
         "gateway",
         "services/gateway",
-        &["dispatch", "limits", "proto", "protocol", "prompt", "checkpoint", "discovery", "runtime"],
+        &["dispatch", "generations", "limits", "proto", "protocol", "prompt", "checkpoint", "discovery", "runtime"],
     ),
-    ("shard", "services/shard", &["proto", "protocol", "model", "collective", "checkpoint", "discovery", "runtime"]),
+    (
+        "shard",
+        "services/shard",
+        &["generations", "proto", "protocol", "model", "collective", "checkpoint", "discovery", "runtime"],
+    ),
     (
         "engine",
         "crates/engine",
         &[
-            "architecture", "checkpoint", "discovery", "gateway", "model", "prompt", "proto", "protocol", "runtime",
-            "shard",
+            "architecture", "checkpoint", "discovery", "gateway", "generations", "model", "prompt", "proto",
+            "protocol", "runtime", "shard",
         ],
     ),
     (

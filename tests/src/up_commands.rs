@@ -1,5 +1,8 @@
 //! Tests the texts of `assay status`, `assay models` and other commands, as a new user of `assay up` meets them.
 
+use std::io::Write as _;
+use std::net::TcpStream;
+
 use serde_json::{Value, json};
 use tests::golden;
 
@@ -60,6 +63,28 @@ fn all_models_are_listed_once() {
     assert_eq!(headings, ["model qwen2", "model qwen3"], "{text}");
     let json: Value = serde_json::from_str(&run(&server.url(), &["models", "list", "--json"]).1).unwrap();
     assert_eq!(json[1]["model"], "qwen3");
+}
+
+#[test]
+fn a_key_for_one_of_two_models_lists_that_one_and_cannot_put_all_to_sleep() {
+    let folder = tempfile::tempdir().unwrap();
+    let [config, keys] = ["gateway.toml", "keys.toml"].map(|name| folder.path().join(name).display().to_string());
+    let models = ["qwen2", "qwen3"].map(|name| format!("[[models]]\nmodel = {:?}\n", golden(name)));
+    std::fs::write(&config, models.concat()).unwrap();
+    let create = ["keys", "create", "--file", &keys, "--tenant", "lab", "--manages-models", "--models", "qwen2"];
+    let key = assay(&create, b"").stdout.trim().to_owned();
+    let server = ChildServer::start(&["up", "--config", &config, "--keys", &keys, "--port", "0"]);
+    let url = server.url();
+
+    let mut stream = TcpStream::connect(url.trim_start_matches("http://")).unwrap();
+    let headers = format!("host: localhost\r\nauthorization: Bearer {key}\r\ncontent-length: 0\r\nconnection: close");
+    write!(stream, "POST /sleep HTTP/1.1\r\n{headers}\r\n\r\n").unwrap();
+    let response = std::io::read_to_string(stream).unwrap();
+    assert!(response.starts_with("HTTP/1.1 403") && response.contains("qwen3"), "{response}");
+
+    let (status, text) = run(&url, &["models", "list", "--api-key", &key]);
+    let headings: Vec<_> = text.lines().filter(|line| line.starts_with("model ")).collect();
+    assert_eq!((status, headings), (Some(0), vec!["model qwen2"]), "{text}");
 }
 
 #[test]

@@ -43,6 +43,9 @@ pub(crate) fn open(
         }
     } else {
         weights.push(directory.join(WEIGHTS));
+        if let Err(error) = check_one_set_of_weights(directory) {
+            tracing::warn!("{error}");
+        }
     }
     weights.extend(optional(VALUE_HEAD));
 
@@ -61,6 +64,18 @@ pub(crate) fn open(
     };
     checkpoint.files().try_for_each(refuse_lfs_pointer)?;
     Ok(checkpoint)
+}
+
+/// Refuses a directory that has a single file of weights and also all shards of an index.
+///
+/// # Errors
+/// If it has both.
+pub fn check_one_set_of_weights(directory: &Path) -> Result<(), Error> {
+    let has_all = |shards: Vec<String>| shards.iter().all(|shard| shard != WEIGHTS && directory.join(shard).is_file());
+    if directory.join(WEIGHTS).is_file() && shard_names(&directory.join(INDEX)).is_ok_and(has_all) {
+        return Err(Error::TwoSetsOfWeights(directory.to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns the name of the tokenizer's file.

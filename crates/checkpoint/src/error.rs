@@ -8,8 +8,20 @@ use std::path::{Path, PathBuf};
 #[non_exhaustive]
 pub enum Error {
     /// The model is neither a directory nor the name of a repository.
-    #[error("{0:?} is neither a directory nor of the form owner/name: pass a checkpoint directory or a hub repository")]
+    #[error(
+        "{:?} is neither a directory nor of the form owner/name: pass a checkpoint directory or a hub repository{}",
+        .0,
+        describe_relative(.0)
+    )]
     NoSuchModel(String),
+
+    /// A folder has a single file of weights and also shards, as a save with another shard size leaves it.
+    #[error(
+        "{}: has model.safetensors, which is read, and also the shards of model.safetensors.index.json: delete the older \
+         weights",
+        .0.display()
+    )]
+    TwoSetsOfWeights(PathBuf),
 
     /// The model looks like the name of a repository, but its owner is also the name of a local folder.
     #[error(
@@ -257,4 +269,10 @@ impl Error {
     pub(crate) fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { path: path.to_owned(), source }
     }
+}
+
+/// Returns the place at which a relative path was looked for, to end a message with. Empty for an absolute path.
+fn describe_relative(path: &str) -> String {
+    let absolute = std::path::absolute(path).ok().filter(|_| Path::new(path).is_relative());
+    absolute.map(|absolute| format!(" (looked for {absolute:?})")).unwrap_or_default()
 }

@@ -27,6 +27,7 @@ use std::path::{Path, PathBuf};
 
 pub use adapter::Adapter;
 pub use digest::{Digest, Fingerprint, fingerprint};
+pub use directory::check_one_set_of_weights;
 pub use error::Error;
 pub use head::{ClassifierSettings, LinearHead, Padding};
 pub use hub::HubOptions;

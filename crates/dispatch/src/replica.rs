@@ -384,6 +384,7 @@ impl ReplicaView {
             ReplicaRole::Standby => "has different weights than the served version",
             ReplicaRole::Dialing => "is still connecting",
             ReplicaRole::Lost(reason) | ReplicaRole::Refused(reason) => reason,
+            ReplicaRole::Away if self.has_failed() => "is out of service",
             ReplicaRole::Away if self.is_loading() => "is loading its weights",
             ReplicaRole::Away => "is not serving yet",
         }
@@ -416,7 +417,7 @@ impl ReplicaView {
 
         let (rank, view) = self.ranks.iter().find(|(_, view)| view.state != RankPhase::Ready).unwrap_or((&0, leader));
         if !view.problem.is_empty() {
-            return format!("rank {rank} at {} cannot load its weights: {}", view.address, view.problem);
+            return format!("rank {rank} at {} is out of service: {}", view.address, view.problem);
         }
 
         let activity = match view.state {

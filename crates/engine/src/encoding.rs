@@ -22,6 +22,8 @@ pub(crate) struct ModelEncoding {
 
 /// The property with which gateways normalize scores. Only models that have it list it.
 const NORMALIZATION: &str = "mean and std";
+/// The property that gateways learn from replicas, and not from their files.
+const OUTPUTS: &str = "outputs";
 /// Number of digits of a property's digest. The record of a model has little room.
 const PROPERTY_DIGITS: usize = 16;
 
@@ -36,7 +38,7 @@ impl ModelEncoding {
             ("model_type", config.blueprint.name.to_owned()),
             ("vocab_size", config.vocab.to_string()),
             ("max_position_embeddings", config.max_positions.to_string()),
-            ("outputs", json!([config.outputs(), config.output_names()]).to_string()),
+            (OUTPUTS, json!([config.outputs(), config.output_names()]).to_string()),
             ("architectures", model.pools_tokens().to_string()),
         ];
         values.extend(variant.normalization().map(|normalization| (NORMALIZATION, normalization.to_string())));
@@ -76,6 +78,23 @@ impl ModelEncoding {
             Ok(ServedEncoding { properties, ..self.known.clone() })
         };
         self.complete.get_or_init(compute).as_ref().map_err(|problem| Error::Settings(problem.clone()))
+    }
+
+    /// Checks that a gateway does with these files exactly what it did with those of a recorded encoding.
+    pub(crate) fn check_substitute_for(&self, lost: &ServedEncoding) -> Result<()> {
+        let own = self.complete()?;
+        let mut differences = [differing_names(lost, own), differing_names(own, lost)].concat();
+        differences.retain(|name| *name != OUTPUTS);
+        differences.sort_unstable();
+        differences.dedup();
+        if differences.is_empty() && own.tool_template_digest != lost.tool_template_digest {
+            differences.push("additional_chat_templates/tool_use.jinja");
+        }
+
+        if differences.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Settings(format!("it is read by other rules ({})", differences.join(", "))))
     }
 
     /// Checks that gateways with this encoding can use a version.

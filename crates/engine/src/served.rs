@@ -66,6 +66,7 @@ impl OpenModel {
             max_length,
             vocab: u32::try_from(config.vocab).unwrap_or(u32::MAX),
             text_digest: self.text_digest()?,
+            equivalent_text_digest: String::new(),
             tool_template_digest: self.tool_template_digest(),
         })
     }

@@ -4,9 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use checkpoint::{CheckpointSource, FileStamps, HUB_PREFIX, HubOptions};
+use generations::find_content;
 use model::{Compute, Device, Output};
 use proto::shard::v1::{ModelRecord, ServedEncoding, WeightsContent, WeightsSource};
-use shard::{HostOptions, HostedModel, VersionFiles, WorkerOptions, find_content};
+use shard::{HostOptions, HostedModel, VersionFiles, WorkerOptions};
 
 use crate::encoding::ModelEncoding;
 use crate::error::{Error, Result};
@@ -42,7 +43,7 @@ pub fn host_in_cluster(
     record: &ModelRecord,
 ) -> Result<HostedModel> {
     let mut opener = VersionOpener::new(spec, hub, replica);
-    let settings = opener.settings();
+    let settings = settings_name(spec, hub);
     let content = find_content(record, replica.generation, &settings);
 
     let is_wanted = !record.unloaded.contains(&replica.generation);
@@ -60,6 +61,17 @@ pub fn host_in_cluster(
         opener.encoding = recorded.cloned().map(ModelEncoding::recorded);
     }
     Ok(opener.into_hosted(configured))
+}
+
+/// Returns the sources that settings name, as the record stores them.
+pub(crate) fn settings_name(spec: &ModelSpec, hub: &HubOptions) -> String {
+    spec.own_sources().chain(hub.revision.as_deref()).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the options for the hub, with the commit that a generation stands for.
+pub(crate) fn hub_for(hub: &HubOptions, content: Option<&WeightsContent>) -> HubOptions {
+    let commit = content.map(|content| content.commit.clone()).filter(|commit| !commit.is_empty());
+    HubOptions { revision: commit.or_else(|| hub.revision.clone()), ..hub.clone() }
 }
 
 // === impl OpenModel ===
@@ -85,11 +97,6 @@ impl VersionOpener {
         Self { spec: spec.clone(), hub: hub.clone(), replica: replica.clone(), encoding: None, records_encoding: false }
     }
 
-    /// Returns the sources that the settings name, as the record stores them.
-    fn settings(&self) -> String {
-        self.spec.own_sources().chain(self.hub.revision.as_deref()).collect::<Vec<_>>().join(" ")
-    }
-
     fn into_hosted(self, configured: Option<WorkerOptions>) -> HostedModel {
         let replica = &self.replica;
         let max_outputs = match self.spec.readout.output {
@@ -100,7 +107,7 @@ impl VersionOpener {
             model: replica.model.clone(),
             replica: replica.name.clone(),
             generation: replica.generation,
-            settings: self.settings(),
+            settings: settings_name(&self.spec, &self.hub),
             ranks: replica.ranks.clone(),
             world_size: replica.world_size,
             step_tokens: replica.step_tokens,
@@ -114,7 +121,7 @@ impl VersionOpener {
     /// Opens the model of the settings, and takes its encoding unless its files may have changed. Returns the options of
     /// its worker if it is wanted. Otherwise no weights are downloaded.
     fn open_settings(&mut self, content: Option<&WeightsContent>, is_wanted: bool) -> Result<Option<WorkerOptions>> {
-        let hub = self.hub_for(content);
+        let hub = hub_for(&self.hub, content);
         let model = if is_wanted {
             open_for_replicas(&self.spec, &hub, [&self.replica])?
         } else {
@@ -130,20 +137,17 @@ impl VersionOpener {
         Ok(options)
     }
 
-    /// Returns the options for the hub, with the commit that a generation stands for.
-    fn hub_for(&self, content: Option<&WeightsContent>) -> HubOptions {
-        let commit = content.map(|content| content.commit.clone()).filter(|commit| !commit.is_empty());
-        HubOptions { revision: commit.or_else(|| self.hub.revision.clone()), ..self.hub.clone() }
-    }
-
     /// Finds the weights of a version. Checks that they are complete, and that gateways can use them.
     fn open_version(&self, weights: &WeightsSource, content: Option<&WeightsContent>) -> Result<WorkerOptions> {
         self.replica.computes.iter().try_for_each(Compute::check_available)?;
         let stamps = self.wait_for_files(weights)?;
 
-        let mut version = self.open_model(weights, &self.hub_for(content))?;
+        let mut version = self.open_model(weights, &hub_for(&self.hub, content))?;
         if content.is_none() && !weights.is_configured() {
             version.default_variant().checkpoint.check_no_matrix_is_zero()?;
+            if !weights.model.is_empty() {
+                checkpoint::check_one_set_of_weights(Path::new(&weights.model))?;
+            }
         }
         if let Some(encoding) = &self.encoding {
             apply_tool_template(encoding, &mut version)?;
@@ -233,7 +237,7 @@ impl VersionFiles for VersionOpener {
 
     fn encoding_to_record(&self) -> Option<ServedEncoding> {
         let encoding = self.encoding.as_ref().filter(|_| self.records_encoding)?.complete().ok()?;
-        Some(ServedEncoding { settings: self.settings(), ..encoding.clone() })
+        Some(ServedEncoding { settings: settings_name(&self.spec, &self.hub), ..encoding.clone() })
     }
 }
 

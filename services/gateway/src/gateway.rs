@@ -283,6 +283,7 @@ impl ModelStarter<'_> {
             protocol,
             adapter_rules: served.adapter_rules(),
             text_digest: served.text_digest,
+            equivalent_text_digest: served.equivalent_text_digest,
             tool_template_digest: served.tool_template_digest,
             network: self.network.clone(),
         };

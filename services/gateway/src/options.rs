@@ -109,6 +109,8 @@ pub struct ServedModel {
     pub vocab: u32,
     /// A digest of the encoder's files. Replicas with another digest are refused.
     pub text_digest: String,
+    /// The digest of other files that encode in the same way, which replicas may have instead; empty if none is known.
+    pub equivalent_text_digest: String,
     /// A digest of the template for tools; empty if that is no file of its own. Replicas must have the same one.
     pub tool_template_digest: String,
 }

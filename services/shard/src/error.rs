@@ -44,17 +44,18 @@ pub enum Error {
     #[error(transparent)]
     Files(#[from] checkpoint::Error),
     /// The files are not those that the generation stands for.
+    #[error(transparent)]
+    Content(#[from] generations::ContentError),
+    /// The files of a named adapter are not those that the generation has served with.
     #[error(
-        "generation {generation} stands for weights with the digest {expected}, but the files here have {found}: put the \
-         former files back, or load these as a new generation"
+        "the adapter {name:?} has other files than generation {generation} has served with: put the former files back, \
+         load a new generation, or restart the process"
     )]
-    OtherFiles {
+    OtherAdapter {
+        /// The name for clients.
+        name: String,
         /// The generation.
         generation: u64,
-        /// The digest in the record.
-        expected: String,
-        /// The digest of the files.
-        found: String,
     },
     /// The registry refused the worker.
     #[error(transparent)]

@@ -4,6 +4,7 @@
 //! The version of the settings is held unless the model's record in the registry says otherwise. The record also names
 //! the versions that were loaded since. It outlives the process, so that a replica that restarts has the same versions.
 
+mod adapters;
 mod check;
 mod content;
 mod model;
@@ -14,8 +15,9 @@ use std::time::Duration;
 
 use discovery::{Event, Incarnation, Key, Registry, Watch};
 use futures_util::future::BoxFuture;
+use generations::{HostPlan, wanted_versions};
 use proto::Message as _;
-use proto::shard::v1::{ModelRecord, RankRecord, RankState, VersionReplacement, WeightsContent, WeightsSource};
+use proto::shard::v1::{ModelRecord, RankRecord, RankState, WeightsContent, WeightsSource};
 use runtime::net::{Listener, error_with_causes};
 use runtime::{Ended, Network};
 use tokio::sync::watch;
@@ -24,9 +26,10 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
+use self::adapters::ServedAdapters;
 use self::check::FileCheck;
+pub use self::content::read_record;
 use self::content::{ContentRecord, REGISTRY_TIMEOUT};
-pub use self::content::{find_content, read_record};
 pub use self::model::{HostOptions, HostedModel, VersionFiles};
 use crate::fault::Fault;
 use crate::readiness::VersionStates;
@@ -42,6 +45,7 @@ pub struct Host {
     configured: Option<WorkerOptions>,
     files: Arc<dyn VersionFiles>,
     contents: ContentRecord,
+    adapters: ServedAdapters,
     registry: Registry,
     network: Network,
     computed: Arc<StepCounters>,
@@ -85,6 +89,7 @@ impl Host {
         let settings = options.settings.clone();
         Self {
             contents: ContentRecord::new(registry.clone(), options.model.clone(), settings, Arc::clone(&files)),
+            adapters: ServedAdapters::default(),
             options,
             configured,
             files,
@@ -183,6 +188,7 @@ impl Host {
         let mut file_check = FileCheck::default();
         loop {
             running.host.contents.follow(&record);
+            running.host.adapters.follow(&record, running.host.options.generation);
             file_check.follow(&running.host, &record);
             running.reconcile(&record);
             tokio::select! {
@@ -263,7 +269,7 @@ impl Host {
         if let Some(options) = self.configured.clone().filter(|options| options.files.stamps.check_unchanged().is_ok())
         {
             match self.run_pinned(&source, options, port, &stop).await {
-                Err(Error::OtherFiles { .. } | Error::Files(_)) => {}
+                Err(Error::Content(_) | Error::OtherAdapter { .. } | Error::Files(_)) => {}
                 ended => return ended,
             }
         }
@@ -280,14 +286,17 @@ impl Host {
     ) -> Result<Ended, Error> {
         let content = self.content_of(source, &options);
         self.contents.check(&content)?;
+        self.adapters.check(source.generation, &options.fingerprints)?;
         if !source.is_configured() && stop.run_until_cancelled(self.contents.pin(&content)).await.transpose()?.is_none()
         {
             return Ok(Ended::Finished);
         }
 
         // Weights of the settings that never served do not count, so that they can be repaired in place.
+        let fingerprints = options.fingerprints.clone();
         let other_content = async {
             let _ = self.states().wait_for(|states| states.is_serving(&self.options.model, source.generation)).await;
+            self.adapters.insert(source.generation, fingerprints);
             self.contents.keep_pinned(&content).await
         };
         let options = WorkerOptions {
@@ -431,22 +440,16 @@ impl RunningVersions {
         self.host.rollbacks.set(&record.rolled_back);
 
         let wanted = wanted_versions(record, &self.host.options.replica, self.host.options.generation);
-        for (generation, held) in &self.held {
-            if wanted.get(generation) != Some(&held.source) && !held.stop.is_cancelled() {
-                tracing::info!(generation, "unloading a version");
-                held.stop.cancel();
-            }
-        }
+        let (stopping, running): (Vec<_>, Vec<_>) = self.held.iter().partition(|(_, held)| held.stop.is_cancelled());
+        let running = running.into_iter().map(|(generation, held)| (*generation, held.source.clone())).collect();
+        let plan = HostPlan::new(wanted, &running, !stopping.is_empty());
 
-        // a new version may need the memory of those that still finish their work
-        if self.held.values().any(|held| held.stop.is_cancelled()) {
-            return;
+        for (generation, held) in self.held.iter().filter(|(generation, _)| plan.stop.contains(generation)) {
+            tracing::info!(generation, "unloading a version");
+            held.stop.cancel();
         }
-
-        for (generation, source) in wanted {
-            if !self.held.contains_key(&generation) {
-                self.start(generation, source);
-            }
+        for (generation, source) in plan.start {
+            self.start(generation, source);
         }
     }
 
@@ -492,30 +495,3 @@ impl RunningVersions {
 fn task_failed(_: JoinError) -> Error {
     Error::Option("a version's task has failed".to_owned())
 }
-
-/// Returns the versions that a replica has to hold, with their sources. The version of the settings has no source.
-fn wanted_versions(
-    record: &ModelRecord,
-    replica: &str,
-    configured_generation: u64,
-) -> BTreeMap<u64, Option<WeightsSource>> {
-    if record.asleep {
-        return BTreeMap::new();
-    }
-
-    let mut wanted: BTreeMap<_, _> =
-        record.versions.iter().map(|source| (source.generation, Some(source.clone()))).collect();
-    if !record.unloaded.contains(&configured_generation) {
-        wanted.insert(configured_generation, None);
-    }
-
-    // during a replacement, memory holds only one of the two versions
-    if let Some(VersionReplacement { generation, replaced, replicas, .. }) = &record.replacement {
-        let has_switched = replicas.iter().any(|name| name == replica);
-        wanted.remove(if has_switched { replaced } else { generation });
-    }
-    wanted
-}
-
-#[cfg(test)]
-mod tests;

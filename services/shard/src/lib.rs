@@ -26,7 +26,7 @@ mod worker;
 
 pub use self::error::Error;
 pub use self::fault::Fault;
-pub use self::host::{Host, HostOptions, HostedModel, VersionFiles, find_content, read_record};
+pub use self::host::{Host, HostOptions, HostedModel, VersionFiles, read_record};
 pub use self::known_answers::KnownAnswer;
 pub use self::metrics::METRICS;
 pub use self::ranks::{Ranks, RanksOptions, StepCallback};

@@ -75,7 +75,7 @@ impl ModelState {
         } else if self.promoted == 0 {
             Some("no weights are loaded".to_owned())
         } else {
-            Some(format!("generation {} is promoted, but not loaded", self.promoted))
+            Some(format!("generation {} is promoted, but not loaded: see `assay models list`", self.promoted))
         }
     }
 }

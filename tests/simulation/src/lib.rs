@@ -8,6 +8,7 @@
 //! | `time`, `random` | virtual time with a queue of events, and random numbers |
 //! | `workload` | random conversations |
 //! | `score` | the function that ranks compute |
+//! | `weights` | a simulation of its own for commands that change weights, and for their folders |
 //! | `load`, `meter` | load tests and their measurements |
 //!
 //! The tests of this crate run small clusters, and the bench `cluster-sim` large ones.
@@ -32,3 +33,5 @@ pub use self::load::{LoadReport, SimulatedLoad, TenantLayout};
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod weights;

@@ -1,4 +1,4 @@
-//! Tests restarts of replicas after the folders of their weights were overwritten or deleted, and that a rolling upgrade
+//! Tests restarts of replicas and gateways after the folders of their weights were overwritten or deleted, and that a rolling upgrade
 //! keeps promoted weights.
 
 use std::fs;
@@ -13,7 +13,7 @@ use super::load::{GoldenItems, LoadClients};
 use super::processes::{ClusterShape, MODEL, ProcessCluster, START_TIMEOUT, STEP_TOKENS, ServiceProcess};
 use super::promotion::{doubled_checkpoint, models};
 use super::take_turn;
-use crate::assay::wait_until;
+use crate::assay::{assay, wait_until};
 use crate::folder::{ModelFolder, WEIGHTS};
 
 async fn start_two_replicas() -> ProcessCluster {
@@ -29,6 +29,22 @@ fn start_replica(cluster: &ProcessCluster, folder: &ModelFolder) -> ServiceProce
         folder.path_str()
     );
     ServiceProcess::start("replica", &line, config.parent().unwrap())
+}
+
+/// Starts the only gateway of a cluster, with settings that name this folder.
+fn start_gateway(cluster: &ProcessCluster, folder: &Path) -> ServiceProcess {
+    let config = cluster.config("gateway");
+    let line = format!(
+        "gateway --config {} --model {} --name {MODEL} --max-length {STEP_TOKENS} --listen 127.0.0.1:{}",
+        config.display(),
+        folder.display(),
+        cluster.ports[0]
+    );
+    ServiceProcess::start(
+        &format!("gateway-{}", folder.file_name().unwrap().display()),
+        &line,
+        config.parent().unwrap(),
+    )
 }
 
 fn restart(process: &mut ServiceProcess) {
@@ -99,6 +115,8 @@ async fn a_replica_that_finds_other_files_does_not_serve_them() {
     restart(&mut cluster.replicas[0][0]);
     let version = wait_for_version(&cluster, 2, has_other_files).await;
     assert_eq!((&version["replicas"], &version["replicas_ready"]), (&json!(2), &json!(1)));
+    let status = assay(&["status", "--json", "--endpoint", &cluster.endpoint(0)], b"").stdout;
+    assert!(status.contains("is out of service: generation 2 stands for"), "{status}");
     assert_scores(load, &[2]).await;
 
     assert!(apply(&cluster, latest.path()).await.contains("generation 3 is served now"));
@@ -134,6 +152,45 @@ async fn the_folder_of_the_settings_may_be_overwritten_and_deleted() {
 
     let refused = models(&cluster, 0, &format!("load {}", incompatible.path_str())).await;
     assert!(refused.stderr.contains("other rules than the served model (") && refused.stderr.contains("template"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_folder_of_a_gateway_may_be_overwritten_and_deleted_if_other_files_encode_alike() {
+    let _turn = take_turn().await;
+    let first = ModelFolder::copy_golden(MODEL);
+    let [second, third] = [2, 3].map(saved_again);
+    let shape = ClusterShape { gateways: 1, replicas: 0, tensor_parallel: 1, ranks: Vec::new() };
+    let mut cluster = ProcessCluster::start(1, &shape).await;
+    let _replica = start_replica(&cluster, &first);
+    cluster.gateways.clear();
+    cluster.gateways.push(start_gateway(&cluster, first.path()));
+    wait_for_version(&cluster, 1, |version| version["digest"] != "").await;
+    apply(&cluster, second.path()).await;
+    apply(&cluster, third.path()).await;
+    let fingerprint = cluster.fingerprint().await;
+
+    let first = first.copy(saved_again(4).path(), &[WEIGHTS, "config.json"]);
+    for deleted in [None, Some(first)] {
+        drop(deleted);
+        restart(&mut cluster.gateways[0]);
+        wait_for_version(&cluster, 3, |version| version["is_served"] == true).await;
+        assert_eq!(cluster.fingerprint().await, fingerprint);
+        assert_scores(start_load(&cluster), &[3]).await;
+    }
+    // the files of generation 2 have other bytes than those that the gateway has read
+    succeed(&cluster, "rollback").await;
+    assert_scores(start_load(&cluster), &[2]).await;
+
+    let mut mistyped = start_gateway(&cluster, &third.path().join("typo"));
+    assert_ne!(mistyped.wait(), Some(0));
+    assert!(mistyped.log().contains("neither a directory"), "{}", mistyped.log());
+
+    let _second = second.write("chat_template.jinja", "{{ messages }}");
+    restart(&mut cluster.gateways[0]);
+    assert_ne!(cluster.gateways[0].wait(), Some(0));
+    let log = cluster.gateways[0].log();
+    assert!(log.contains("generation 2 cannot take its place: it is read by other rules ("), "{log}");
+    assert!(log.contains("template"), "{log}");
 }
 
 /// `make test-upgrade` runs this with first processes of another build, whose record has no digests.

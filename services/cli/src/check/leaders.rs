@@ -39,6 +39,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
                 gateway: format!("{} (assay check)", settings.name),
                 epoch: leader.record.epoch,
                 text_digest: digest.clone(),
+                equivalent_text_digest: String::new(),
                 tool_template_digest: Some(model.tool_template_digest()),
                 adapter_rules: model.adapter_rules().into_iter().collect(),
                 demands: true,

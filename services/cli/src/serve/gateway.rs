@@ -25,11 +25,11 @@ pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
     let process = ServiceProcess::start("assay-gateway", &settings.telemetry)?;
 
     process.run(async |process| {
-        let options = settings.options(&args.hub.options())?;
         let client_network = settings.client_network()?;
         let shard_network = settings.shard_network()?;
         super::warn_of_exposures(settings.registry.exposure().into_iter().chain(settings.exposure()));
         let registry = settings.registry.connect().await?;
+        let options = settings.options(&args.hub.options(), &registry).await?;
 
         let listener = client_network.listen(&settings.listen).await;
         let listener = listener.with_context(|| format!("cannot listen on {}", settings.listen))?;

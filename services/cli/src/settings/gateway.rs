@@ -5,8 +5,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use checkpoint::HubOptions;
+use discovery::Registry;
 use dispatch::Routing;
 use engine::{ModelSpec, Purpose, ReadoutSpec, ServedSpec};
 use gateway::tenants::{KeyFile, KeyOptions};
@@ -20,6 +21,7 @@ use runtime::{Network, server};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::model_name::default_name;
 use super::{
@@ -28,6 +30,8 @@ use super::{
 
 /// The timing of pings to clients. A busy client may need seconds to respond.
 const CLIENT_PINGS: Pings = Pings { interval: Duration::from_secs(10), timeout: Duration::from_secs(20) };
+/// Time to wait for the record of a model that has its files. The gateway starts without it then.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings of a gateway.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema, clap::Args)]
@@ -230,9 +234,12 @@ impl GatewaySettings {
     }
 
     /// Returns the gateway's options. Reads the tokenizers of its models.
-    pub(crate) fn options(&self, hub: &HubOptions) -> Result<ServiceOptions> {
-        let served = self.models.iter().map(|served| served.open(hub)).collect::<Result<Vec<_>>>()?;
-        Ok(self.options_for(served))
+    pub(crate) async fn options(&self, hub: &HubOptions, registry: &Registry) -> Result<ServiceOptions> {
+        let mut models = Vec::new();
+        for served in &self.models {
+            models.push(served.open(hub, registry).await.with_context(|| served.model.clone())?);
+        }
+        Ok(self.options_for(models))
     }
 
     /// Returns the options of a gateway that serves these models.
@@ -254,10 +261,23 @@ impl GatewaySettings {
 // === impl ServedSettings ===
 
 impl ServedSettings {
-    fn open(&self, hub: &HubOptions) -> Result<ServedModel> {
-        let open =
-            || engine::open(&self.spec(), hub, Purpose::Encode)?.serve(self.served_spec(DEFAULT_STEP_TOKENS.get()));
-        open().with_context(|| self.model.clone())
+    /// Opens the model. If its files are gone, those of a later generation may take their place.
+    async fn open(&self, hub: &HubOptions, registry: &Registry) -> Result<ServedModel> {
+        let spec = self.spec();
+        let served = self.served_spec(DEFAULT_STEP_TOKENS.get());
+        let error = match engine::open(&spec, hub, Purpose::Encode) {
+            Ok(model) => {
+                let record = timeout(RECORD_TIMEOUT, shard::read_record(registry, &served.name)).await;
+                return Ok(engine::serve_in_cluster(&model, hub, &served, &record.unwrap_or_default())?);
+            }
+            Err(error) => error,
+        };
+
+        let record = shard::read_record(registry, &served.name).await;
+        match engine::serve_from_record(&spec, hub, &served, &record) {
+            Ok(model) => Ok(model.ok_or(error)?),
+            Err(problem) => bail!("{error}; {problem}; put its config and tokenizer back"),
+        }
     }
 
     /// Returns the model. A gateway does not need the formula of the reward head: the shards decide what the model

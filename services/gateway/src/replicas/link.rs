@@ -26,6 +26,7 @@ pub(crate) struct Dialer {
     pub(crate) gateway: Arc<str>,
     pub(crate) protocol: Versions,
     pub(crate) text_digest: String,
+    pub(crate) equivalent_text_digest: String,
     pub(crate) tool_template_digest: String,
     /// A digest of the rules of each adapter that is not encoded like the model.
     pub(crate) adapter_rules: HashMap<String, String>,
@@ -88,6 +89,7 @@ impl Dialer {
             gateway: self.gateway.to_string(),
             epoch: leader.epoch,
             text_digest: self.text_digest.clone(),
+            equivalent_text_digest: self.equivalent_text_digest.clone(),
             tool_template_digest: Some(self.tool_template_digest.clone()),
             adapter_rules: self.adapter_rules.clone(),
             demands: true,

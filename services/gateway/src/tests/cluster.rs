@@ -62,6 +62,7 @@ pub(super) fn model(name: &str) -> ServedModel {
         max_length: MAX_LENGTH,
         vocab: VOCAB,
         text_digest: DIGEST.to_owned(),
+        equivalent_text_digest: String::new(),
         tool_template_digest: String::new(),
     }
 }

@@ -1,16 +1,16 @@
 //! The content of generations. Only replicas can read weights, so they write the digests to the record of a model. A
-//! gateway adds the digest that a caller expects, and passes questions about a source on.
+//! gateway passes questions about a source on.
 
 use std::time::Duration;
 
 use discovery::Incarnation;
-use proto::shard::v1::{ModelRecord, SourceInspection, WeightsContent, WeightsSource};
+use generations::MAX_SOURCE_BYTES;
+use proto::shard::v1::{SourceInspection, WeightsSource};
 use proto::v1::{self, ProblemCode as Code};
 use runtime::axum::http::HeaderMap;
 use tokio::time::{sleep, timeout};
 
 use super::Versions;
-use super::record::MAX_SOURCE_BYTES;
 use crate::problem::Problem;
 use crate::scoring::Model;
 
@@ -20,30 +20,6 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of questions in a record. One whose caller has left stays until others displace it.
 const MAX_INSPECTIONS: usize = 3;
-/// Number of hexadecimal digits of a digest.
-const DIGEST_DIGITS: usize = 64;
-
-/// Lets replicas load a generation only if its files have this digest. An empty digest accepts any.
-///
-/// # Errors
-/// If it is no digest, or if the generation has another one.
-pub(super) fn expect_digest(record: &mut ModelRecord, generation: u64, digest: &str) -> Result<(), String> {
-    if digest.is_empty() {
-        return Ok(());
-    }
-    if digest.len() != DIGEST_DIGITS || !digest.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Err(format!("a digest has {DIGEST_DIGITS} hexadecimal digits, as `assay inspect` prints it"));
-    }
-
-    let expected = WeightsContent { generation, digest: digest.to_ascii_lowercase(), ..WeightsContent::default() };
-    let known: Vec<_> = record.contents.iter().filter(|content| content.generation == generation).collect();
-    if known.is_empty() {
-        record.contents.push(expected);
-    } else if known.iter().all(|content| content.digest != expected.digest) {
-        return Err(format!("generation {generation} has another digest: leave it out to get the next number"));
-    }
-    Ok(())
-}
 
 // === impl Versions ===
 

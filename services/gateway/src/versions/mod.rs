@@ -1,14 +1,11 @@
 //! The versions of the served models: which weights replicas hold, and which of them gateways serve. Both are in a record
 //! of the registry for each model, which replicas and gateways follow. A change is a new record, written by
-//! compare-and-swap, so all gateways see the same changes in the same order.
+//! compare-and-swap, so all gateways see the same changes in the same order. The crate `generations` has the rules.
 
 mod comparing;
 mod content;
-mod describe;
 mod differences;
 mod gateways;
-mod observed;
-mod record;
 mod replacing;
 mod sleeping;
 
@@ -18,8 +15,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use discovery::{Change as Write, Incarnation, Key, Registry};
+use generations::{Observed, RecordChange, action_name, add_to_history, describe_versions};
 use proto::Message as _;
-use proto::shard::v1::{ModelChange, ModelRecord, WeightsSource};
+use proto::shard::v1::{ModelChange, ModelRecord};
 use proto::v1::version_service_server::VersionService;
 use proto::v1::{self, ProblemCode as Code, VersionAction};
 use runtime::axum::http::HeaderMap;
@@ -29,10 +27,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
-use self::describe::describe_versions;
 pub use self::differences::ScoreDifferences;
-use self::observed::Observed;
-use self::record::RecordChange;
 use crate::problem::Problem;
 use crate::scoring::{Model, ScoringService};
 use crate::tenants::{Account, current_time};
@@ -56,6 +51,8 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which replicas are checked that are waited for.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval at which a wait checks that it still has a reason.
+const RECORD_INTERVAL: Duration = Duration::from_millis(500);
 
 // === impl Versions ===
 
@@ -84,23 +81,21 @@ impl Versions {
     ) -> Result<v1::ChangeVersionsResponse, Problem> {
         let (account, model) = self.authorize_change(headers, &request)?;
         let action = request.action();
-        let expected = request.expect;
-        let generation = request.generation;
-        let source = WeightsSource { generation, model: request.source, adapter: request.adapter };
-        let change = RecordChange { action, generation, source, replaces: request.replace };
+        if !model.adapter.is_empty() && !matches!(action, VersionAction::Sleep | VersionAction::Wake) {
+            let Model { name, base, .. } = &*model;
+            let message = format!("{name} is a named adapter: change it in the settings, or name its base {base}");
+            return Err(Problem::bad_request("model", message));
+        }
+        let change = RecordChange::from(request);
         let key_id = account.key.as_ref().map(|proven| proven.key.id.to_string()).unwrap_or_default();
 
         for _ in 0..MAX_WRITE_ATTEMPTS {
             let (revision, mut record) = self.read_record(&model).await?;
             let refused = |reason| Problem::new(Code::BadRequest, reason);
             let observed = observe_linked(&model, change.promoted_generation(&record)).await?;
-            change.check_expected(expected, &record, &observed).map_err(refused)?;
 
             let before = record.clone();
             let generation = change.apply(&mut record, &observed).map_err(refused)?;
-            if action == VersionAction::Load {
-                content::expect_digest(&mut record, generation, &request.digest).map_err(refused)?;
-            }
             if record == before {
                 let versions = Some(self.describe_when_followed(&model, &record, &change).await);
                 return Ok(v1::ChangeVersionsResponse { versions, generation, is_unchanged: true });
@@ -115,7 +110,7 @@ impl Versions {
                 generation,
                 is_failure: false,
             };
-            record::add_to_history(&mut record, entry);
+            add_to_history(&mut record, entry);
 
             if self.write_record(revision, &record).await? {
                 tracing::info!(model = model.base, change = text, "the versions were changed");
@@ -127,7 +122,7 @@ impl Versions {
         Err(Problem::new(Code::Unavailable, "the versions of this model keep being changed concurrently: try again"))
     }
 
-    /// Waits until gateways follow a change, and describes the versions.
+    /// Waits until gateways follow a change or another generation is promoted, and describes the versions.
     async fn describe_when_followed(
         &self,
         model: &Model,
@@ -141,8 +136,28 @@ impl Versions {
                 None => Vec::new(),
             }
         };
-        let ((), lagging_gateways) = tokio::join!(wait_for_promotion(model, record, deadline), others);
-        v1::ModelVersions { lagging_gateways, ..describe_versions(record, &observe(model).await) }
+        let followed = async { tokio::join!(wait_for_promotion(model, record, deadline), others) };
+
+        tokio::select! {
+            ((), lagging_gateways) = followed => {
+                v1::ModelVersions { lagging_gateways, ..describe_versions(record, &observe(model).await) }
+            }
+            later = self.wait_for_other_promotion(model, record.promoted) => {
+                describe_versions(&later, &observe(model).await)
+            }
+        }
+    }
+
+    /// Returns the record once another generation than this one is promoted.
+    async fn wait_for_other_promotion(&self, model: &Model, promoted: u64) -> ModelRecord {
+        loop {
+            sleep(RECORD_INTERVAL).await;
+            if let Ok((_, record)) = self.read_record(model).await
+                && record.promoted != promoted
+            {
+                return record;
+            }
+        }
     }
 
     /// Like [`Self::authorize`], but records a missing permission in the audit log.
@@ -155,7 +170,7 @@ impl Versions {
             if problem.code == Code::Forbidden
                 && let Ok(model) = self.scoring.model(&request.model)
             {
-                let action = record::action_name(request.action());
+                let action = action_name(request.action());
                 self.scoring.accounts.record_refusal(headers, &model.base, &action, &problem.message);
             }
         })

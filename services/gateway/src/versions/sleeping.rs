@@ -6,14 +6,12 @@ use proto::v1::{self, ProblemCode as Code, VersionAction};
 use runtime::axum::http::HeaderMap;
 use tokio::time::{sleep, timeout};
 
-use super::{POLL_INTERVAL, Versions, observe};
+use super::{POLL_INTERVAL, RECORD_INTERVAL, Versions, observe};
 use crate::problem::Problem;
 use crate::scoring::Model;
 
 /// Time limit for replicas to free or load their weights.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Interval at which a wait checks that it still has a reason.
-const RECORD_INTERVAL: Duration = Duration::from_millis(500);
 
 // === impl Versions ===
 
@@ -21,10 +19,19 @@ impl Versions {
     /// Lets the replicas of all models free or load their weights, and waits until they have.
     pub(crate) async fn sleep(&self, headers: &HeaderMap, asleep: bool) -> Result<(), Problem> {
         let action = if asleep { VersionAction::Sleep } else { VersionAction::Wake };
+        let requests = self.scoring.bases().map(|model| v1::ChangeVersionsRequest {
+            model: model.name.clone(),
+            action: action.into(),
+            ..Default::default()
+        });
+        let requests: Vec<_> = requests.collect();
+
+        // a call that is refused for one model changes none
+        for request in &requests {
+            self.authorize_change(headers, request)?;
+        }
         let mut generations = Vec::new();
-        for model in self.scoring.bases() {
-            let request =
-                v1::ChangeVersionsRequest { model: model.name.clone(), action: action.into(), ..Default::default() };
+        for request in requests {
             generations.push(self.change(headers, request).await?.generation);
         }
 

@@ -22,12 +22,11 @@ pub(super) struct FileCheck {
 impl FileCheck {
     /// Starts or ends the check, as the record asks.
     pub(super) fn follow(&mut self, host: &Host, record: &ModelRecord) {
-        let replacement = record.replacement.as_ref().filter(|replacement| replacement.replicas.is_empty());
-        let wanted = replacement.map(|replacement| replacement.generation);
-        self.running.take_if(|(generation, _)| Some(*generation) != wanted);
+        let wanted = generations::source_to_check(record);
+        self.running.take_if(|(generation, _)| wanted.is_none_or(|source| source.generation != *generation));
 
         if self.running.is_none()
-            && let Some(source) = record.versions.iter().find(|source| Some(source.generation) == wanted)
+            && let Some(source) = wanted
         {
             let stop = CancellationToken::new();
             tokio::spawn(host.clone().report_files(source.clone(), stop.clone()));

@@ -228,9 +228,12 @@ impl Lobby {
         let version = self.check_gateway(&hello)?;
         let has_other_tool_template =
             hello.tool_template_digest.as_ref().is_some_and(|digest| *digest != self.tool_template_digest);
-        if !self.text_digests.contains(&hello.text_digest) || has_other_tool_template {
+        let encodes_alike = self.text_digests.contains(&hello.text_digest)
+            || (!hello.equivalent_text_digest.is_empty() && self.text_digests.contains(&hello.equivalent_text_digest));
+        if !encodes_alike || has_other_tool_template {
             return Err(Status::failed_precondition(format!(
-                "gateway {} tokenizes with a different config, tokenizer or template than this replica",
+                "gateway {} tokenizes with a different config, tokenizer or template than this replica: give both \
+                 the same model",
                 hello.gateway
             )));
         }

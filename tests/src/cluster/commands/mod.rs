@@ -86,6 +86,26 @@ async fn repeated_commands_change_nothing_and_apply_says_if_a_retry_can_help() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_that_is_overtaken_says_so_and_blames_no_gateway() {
+    let etcd = EtcdCluster::start(1).await;
+    let machines = Machines::start(&etcd, 2, 1, LONG_LEASE);
+    machines.add_weights("new");
+    assert_prints(&machines.models("load new --promote"), "generation 2 is served");
+
+    // the next promotion waits for this gateway
+    machines.gateways[1].process.signal("STOP");
+    std::thread::scope(|scope| {
+        let promoting = scope.spawn(|| machines.models("promote 1"));
+        until("it is promoted", || machines.models("list --json").stdout.contains("\"promoted\": 1"));
+        assert_prints(&machines.models("promote 2"), "generation 2 is served");
+
+        let overtaken = promoting.join().unwrap();
+        assert_fails(&overtaken, 2, "generation 1 was promoted, and generation 2 right after it");
+        assert!(!overtaken.stderr.contains("have not followed"), "{}", overtaken.stderr);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn waits_end_with_their_reason_or_their_time_and_survive_a_gateway() {
     let etcd = EtcdCluster::start(1).await;
     let machines = Machines::start(&etcd, 2, 2, LONG_LEASE);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use proto::v1::{ModelVersion, ModelVersions, VersionAction};
 use serde::Deserialize;
 
@@ -29,6 +29,10 @@ pub(super) async fn run(gateways: &EndpointArgs, file: &Path, replaces: bool, wa
     let invalid = |error| Incurable(format!("{:#}", anyhow::Error::new(error)));
     let wanted: WeightsByModel = runtime::config::load(file).map_err(invalid)?;
 
+    if wanted.is_empty() {
+        tracing::warn!("{} names no model, so nothing changes", file.display());
+    }
+
     let mut lines = String::new();
     for (model, desired) in wanted {
         let mut client = ModelClient::connect(gateways, &model).await?.with_wait(wait);
@@ -41,6 +45,8 @@ pub(super) async fn run(gateways: &EndpointArgs, file: &Path, replaces: bool, wa
 /// Serves these weights, and unloads all others except the last ones.
 async fn apply(client: &mut ModelClient, desired: &DesiredWeights, replaces: bool) -> Result<String> {
     let versions = client.versions().await?;
+    refuse_named_adapter(client).await?;
+
     let mut weights =
         WeightsArgs { source: desired.source.clone(), adapter: desired.adapter.clone(), ..WeightsArgs::default() };
     let loaded = content::find_loaded(client, &versions, &weights).await?;
@@ -70,7 +76,17 @@ async fn apply(client: &mut ModelClient, desired: &DesiredWeights, replaces: boo
     client.serve(VersionAction::Promote, generation).await?;
 
     let previous = unload_others(client, &versions).await?;
-    Ok(format!("generation {generation} is served now, and generation {previous} is kept for a rollback"))
+    let kept =
+        if previous == 0 { String::new() } else { format!(", and generation {previous} is kept for a rollback") };
+    Ok(format!("generation {generation} is served now{kept}"))
+}
+
+/// Fails if the client's model is a named adapter, whose versions are those of its base.
+async fn refuse_named_adapter(client: &ModelClient) -> Result<()> {
+    let models = client.gateway().models().await.map_err(|status| client.error(&status))?;
+    let is_adapter = models.iter().any(|model| model.name == client.model && !model.base.is_empty());
+    ensure!(!is_adapter, Incurable("it is a named adapter: change it in the settings".to_owned()));
+    Ok(())
 }
 
 /// Unloads the `earlier` versions, except the served one and that for a rollback. Returns the generation of the latter.

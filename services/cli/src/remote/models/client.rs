@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 use std::fmt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ::client::{Endpoint, Endpoints, GatewayConnection, status_text};
@@ -41,6 +42,10 @@ pub(super) enum Progress {
         total: usize,
     },
 }
+
+/// The actions of replicas after a problem with a version.
+const AFTER_PROBLEM: &str = "replicas retry a failed load every 30 seconds, but not after wrong scores or a fault of a \
+    device; `assay models unload` gives the generation up, after a `rollback` or `promote` if it is the promoted one";
 
 /// Interval at which the progress is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -125,6 +130,15 @@ impl ModelClient {
             );
         }
 
+        for source in [&request.source, &request.adapter].map(Path::new) {
+            if source.is_relative()
+                && let Ok(folder) = source.canonicalize()
+            {
+                let folder = folder.display();
+                tracing::warn!("replicas look for {source:?} in their own working folder; here it is {folder}");
+            }
+        }
+
         // what a command has loaded is unloaded again whatever is served
         let expect = if action == VersionAction::Unload { 0 } else { self.expected };
         let request = ChangeVersionsRequest { model: self.model.clone(), action: action.into(), expect, ..request };
@@ -147,6 +161,11 @@ impl ModelClient {
         let changed = self.change(action, generation).await?;
         let generation = changed.generation;
         let Some(versions) = &changed.versions else { return Ok(changed) };
+        let promoted = versions.promoted;
+        ensure!(
+            promoted == generation,
+            "generation {generation} was promoted, and generation {promoted} right after it"
+        );
 
         if let Progress::Replicas { done, total } = loading_progress(versions, generation) {
             tracing::warn!("only {done} of {total} replicas are ready with generation {generation}");
@@ -222,7 +241,7 @@ impl ModelClient {
             let problems = find_version(versions, generation).map_or(&[][..], |version| &version.problems);
             if !problems.is_empty() && !matches!(progress, Progress::Done) {
                 let problems = problems.join("\n");
-                bail!("{problems}\nreplicas retry every 30 seconds; run `assay models unload` to cancel");
+                bail!("{problems}\n{AFTER_PROBLEM}");
             }
             Ok(progress)
         };

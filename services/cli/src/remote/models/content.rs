@@ -37,7 +37,7 @@ pub(super) async fn find_loaded<'a>(
     if found.is_none() && source.is_empty() && adapter.is_empty() {
         bail!(Incurable(format!(
             "the files of the replicas' settings are no longer those of generation {}: name them as source, or increase \
-             generation in the settings",
+             generation in the settings and promote that",
             latest.generation
         )));
     }

@@ -11,7 +11,7 @@ mod verify;
 
 use std::process::ExitCode;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use proto::v1::{ModelVersions, VersionAction};
 
 use self::args::{Models, ModelsCommand, ServedModel};
@@ -36,7 +36,8 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
             if *replace {
                 replace::run(&client, weights).await?
             } else {
-                let generation = client.load(weights).await?;
+                let loaded = client.load(weights).await;
+                let generation = if *promote { loaded.context("nothing was promoted")? } else { loaded? };
                 if *promote {
                     client.serve(VersionAction::Promote, generation).await?;
                 }
@@ -123,9 +124,17 @@ async fn list(mut client: ModelClient, json: bool) -> Result<String> {
     }
 
     let mut listed = Vec::new();
+    let mut refusal = None;
     for name in names {
         client.model = name;
-        listed.push(client.versions().await?);
+        match client.versions().await {
+            // the key may be limited to some of the models
+            Err(error) if error.is::<Incurable>() => refusal = Some(error),
+            versions => listed.push(versions?),
+        }
+    }
+    if let Some(refusal) = refusal.filter(|_| listed.is_empty()) {
+        return Err(refusal);
     }
 
     Ok(match listed.as_slice() {

@@ -15,7 +15,9 @@ const SINGLE_REPLICA_ADVICE: &str = "the model has one replica, which cannot ser
 /// Replaces the served version, and waits until all replicas have the new one. Returns the result for people.
 pub(super) async fn run(client: &ModelClient, weights: &WeightsArgs) -> Result<String> {
     let versions = client.versions().await?;
-    if !versions.asleep && versions.versions.iter().all(|version| version.replicas <= 1) {
+    let has_one_replica =
+        versions.replacement.is_none() && versions.versions.iter().all(|version| version.replicas <= 1);
+    if !versions.asleep && has_one_replica {
         let generation = load_beside(client, weights).await?;
         return Ok(format!("generation {generation} is served\n"));
     }

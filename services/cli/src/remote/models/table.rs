@@ -30,6 +30,12 @@ pub(super) fn format_versions(versions: &ModelVersions) -> String {
         let _ =
             writeln!(text, "  ready: {}\n  changing: {}\n  waiting: {}", list(ready), list(changing), list(waiting));
     }
+    let promoted = versions.promoted;
+    let lacks_promoted = versions.versions.iter().all(|version| version.generation != promoted);
+    if promoted != 0 && lacks_promoted && !versions.asleep && !versions.versions.is_empty() {
+        let advice = "`assay models promote N` serves another one";
+        let _ = writeln!(text, "\ngeneration {promoted} is to be served, but no replica has it: {advice}");
+    }
     for problem in versions.versions.iter().flat_map(|version| &version.problems) {
         let _ = writeln!(text, "\n{problem}");
     }
@@ -111,5 +117,9 @@ TIME                  KEY  CHANGE
 1970-01-01T00:00:00Z  ops  load 3
 ";
         assert_eq!(format_versions(&versions), expected);
+
+        // the settings of the replicas name another generation by now
+        let stranded = format_versions(&ModelVersions { promoted: 7, ..versions });
+        assert!(stranded.contains("generation 7 is to be served, but no replica has it"), "{stranded}");
     }
 }

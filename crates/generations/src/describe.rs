@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use proto::shard::v1::{ModelChange, ModelRecord, VersionReplacement, WeightsContent, WeightsSource};
 use proto::v1;
 
-use super::observed::{Observed, ObservedVersion, replacement_states};
+use crate::observed::{Observed, ObservedVersion, replacement_states};
 
 /// Describes the versions of a model to clients.
-pub(super) fn describe_versions(record: &ModelRecord, observed: &Observed) -> v1::ModelVersions {
+pub fn describe_versions(record: &ModelRecord, observed: &Observed) -> v1::ModelVersions {
     let mut versions: BTreeMap<u64, v1::ModelVersion> = BTreeMap::new();
     for WeightsSource { generation, model, adapter } in &record.versions {
         let version =
@@ -23,9 +23,7 @@ pub(super) fn describe_versions(record: &ModelRecord, observed: &Observed) -> v1
         version.problems.clone_from(problems);
     }
     for (generation, version) in &mut versions {
-        let is_in_record = record.versions.iter().any(|source| source.generation == *generation);
-        let is_loaded_later = observed.versions.get(generation).is_some_and(|version| version.is_loaded_later);
-        version.is_unloading = !is_in_record && (is_loaded_later || record.unloaded.contains(generation));
+        version.is_unloading = observed.is_unloading(record, *generation);
         version.generation = *generation;
         if let Some(content) = only_content(record, *generation) {
             version.digest.clone_from(&content.digest);
@@ -64,7 +62,7 @@ fn only_content(record: &ModelRecord, generation: u64) -> Option<&WeightsContent
 }
 
 /// Describes a replacement to clients.
-pub(super) fn describe_replacement(replacement: &VersionReplacement, observed: &Observed) -> v1::ReplacementProgress {
+pub(crate) fn describe_replacement(replacement: &VersionReplacement, observed: &Observed) -> v1::ReplacementProgress {
     let VersionReplacement { generation, replaced, ref replicas, .. } = *replacement;
     let states = replacement_states(generation, replaced, observed);
     let (ready, changing) =

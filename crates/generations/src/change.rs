@@ -1,41 +1,61 @@
 //! The rules for changes of a model's record, as functions over values.
 
 use proto::shard::v1::{ModelChange, ModelRecord, VersionReplacement, WeightsSource};
-use proto::v1::VersionAction;
+use proto::v1::{ChangeVersionsRequest, VersionAction};
 
-use super::observed::Observed;
+use crate::content::expect_digest;
+use crate::observed::Observed;
 
 /// A change of a record.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct RecordChange {
-    pub(super) action: VersionAction,
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RecordChange {
+    pub(crate) action: VersionAction,
     /// The generation; 0 to choose one.
-    pub(super) generation: u64,
-    pub(super) source: WeightsSource,
+    pub(crate) generation: u64,
+    pub(crate) source: WeightsSource,
     /// True to load the version instead of the one that is served, replica by replica.
-    pub(super) replaces: bool,
+    pub(crate) replaces: bool,
+    /// The generation that must be served; 0 for any.
+    pub(crate) expected: u64,
+    /// The digest that the files to load must have; empty for any.
+    pub(crate) digest: String,
 }
 
 /// Maximum number of versions that a record holds.
 const MAX_VERSIONS: usize = 16;
 /// Maximum length of a source in bytes.
-pub(super) const MAX_SOURCE_BYTES: usize = 512;
+pub const MAX_SOURCE_BYTES: usize = 512;
 /// Number of changes that a record remembers.
 const MAX_HISTORY_ENTRIES: usize = 20;
 
 /// Returns the name of an action in logs, such as `promote`.
-pub(super) fn action_name(action: VersionAction) -> String {
+pub fn action_name(action: VersionAction) -> String {
     action.as_str_name().trim_start_matches("VERSION_ACTION_").to_lowercase()
 }
 
 // === impl RecordChange ===
+
+impl From<ChangeVersionsRequest> for RecordChange {
+    fn from(request: ChangeVersionsRequest) -> Self {
+        let action = request.action();
+        let ChangeVersionsRequest { generation, source, adapter, replace, expect, digest, .. } = request;
+        let source = WeightsSource { generation, model: source, adapter };
+        Self { action, generation, source, replaces: replace, expected: expect, digest }
+    }
+}
 
 impl RecordChange {
     /// Makes the change. Returns the generation that it is about.
     ///
     /// # Errors
     /// The reason why it cannot be made, for people.
-    pub(super) fn apply(&self, record: &mut ModelRecord, observed: &Observed) -> Result<u64, String> {
+    pub fn apply(&self, record: &mut ModelRecord, observed: &Observed) -> Result<u64, String> {
+        self.check_expected(record, observed)?;
+        if self.is_repeated_load(record, observed) {
+            expect_digest(record, self.generation, &self.digest)?;
+            return Ok(self.generation);
+        }
+
         if let Some(VersionReplacement { generation, replaced, .. }) = &record.replacement
             && matches!(self.action, VersionAction::Load | VersionAction::Promote | VersionAction::Rollback)
         {
@@ -50,6 +70,7 @@ impl RecordChange {
                 if self.replaces {
                     start_replacement(record, observed, generation)?;
                 }
+                expect_digest(record, generation, &self.digest)?;
                 generation
             }
             VersionAction::Promote => promote(record, observed, self.generation)?,
@@ -72,7 +93,7 @@ impl RecordChange {
     }
 
     /// Returns the generation that the change lets gateways serve at once; None for other changes.
-    pub(super) fn promoted_generation(&self, record: &ModelRecord) -> Option<u64> {
+    pub fn promoted_generation(&self, record: &ModelRecord) -> Option<u64> {
         match self.action {
             VersionAction::Promote => Some(self.generation),
             VersionAction::Rollback => Some(record.previous),
@@ -80,16 +101,13 @@ impl RecordChange {
         }
     }
 
-    /// Checks that the generation is served that the caller expects; 0 stands for any.
-    pub(super) fn check_expected(
-        &self,
-        expected: u64,
-        record: &ModelRecord,
-        observed: &Observed,
-    ) -> Result<(), String> {
+    /// Checks that the generation is served that the caller expects.
+    fn check_expected(&self, record: &ModelRecord, observed: &Observed) -> Result<(), String> {
+        let expected = self.expected;
         let served = served_generation(record, observed);
         // a command that is repeated finds its own result
-        let is_repeated = served.is_some() && served == self.promoted_generation(record);
+        let is_load_served = served == Some(self.generation) && self.is_repeated_load(record, observed);
+        let is_repeated = is_load_served || (served.is_some() && served == self.promoted_generation(record));
         if expected == 0 || served == Some(expected) || is_repeated {
             return Ok(());
         }
@@ -99,13 +117,28 @@ impl RecordChange {
     }
 
     /// Returns the change in words.
-    pub(super) fn describe(&self, generation: u64) -> String {
+    pub fn describe(&self, generation: u64) -> String {
         let name = action_name(self.action);
         match self.action {
             VersionAction::Sleep | VersionAction::Wake => name,
             VersionAction::Load if self.replaces => format!("load {generation} instead of the served version"),
             _ => format!("{name} {generation}"),
         }
+    }
+
+    /// Returns true if the record already has the result of a load that names its generation.
+    fn is_repeated_load(&self, record: &ModelRecord, observed: &Observed) -> bool {
+        let generation = self.generation;
+        let has_source = match record.versions.iter().find(|version| version.generation == generation) {
+            Some(loaded) => *loaded == self.source,
+            None if record.unloaded.contains(&generation) => false,
+            None => self.source.is_configured() && is_of_settings(record, observed, generation),
+        };
+        let has_digest = self.digest.is_empty() || record.contents.iter().any(|known| known.generation == generation);
+
+        let replacing = record.replacement.as_ref().map(|replacement| replacement.generation);
+        let is_arriving = replacing.unwrap_or(record.promoted) == generation;
+        self.action == VersionAction::Load && has_source && has_digest && (is_arriving || !self.replaces)
     }
 
     fn load(&self, record: &mut ModelRecord, observed: &Observed) -> Result<u64, String> {
@@ -138,7 +171,9 @@ impl RecordChange {
             None if generation > latest_generation(record, observed) => {}
             _ => {
                 let advice = "leave it out to get the next number";
-                return Err(format!("generation {generation} is or was used for other weights: {advice}"));
+                return Err(format!(
+                    "generation {generation} is or was used for other weights, or a greater one was: {advice}"
+                ));
             }
         }
 
@@ -156,9 +191,8 @@ impl RecordChange {
             return Err(format!("generation {generation} is served: promote another one first"));
         }
         let is_loaded = record.versions.iter().any(|version| version.generation == generation);
-        let is_of_settings = observed.versions.get(&generation).is_some_and(|version| !version.is_loaded_later);
         let is_replacing = record.replacement.as_ref().is_some_and(|replacement| replacement.generation == generation);
-        if is_loaded || is_of_settings || is_replacing {
+        if is_loaded || is_of_settings(record, observed, generation) || is_replacing {
             remove_version(record, generation);
         } else if generation > latest_generation(record, observed) {
             return Err(format!("no replica has generation {generation}"));
@@ -172,9 +206,18 @@ fn served_generation(record: &ModelRecord, observed: &Observed) -> Option<u64> {
     if record.promoted == 0 { observed.served } else { Some(record.promoted) }
 }
 
+/// Returns true if replicas have a generation from their settings. The record tells that while they sleep or restart.
+fn is_of_settings(record: &ModelRecord, observed: &Observed, generation: u64) -> bool {
+    if let Some(version) = observed.versions.get(&generation) {
+        return !version.is_loaded_later;
+    }
+    let latest = record.contents.iter().rfind(|content| !content.settings.is_empty());
+    latest.is_some_and(|content| content.generation == generation)
+}
+
 /// Lets gateways serve a generation that a replica has loaded, and remembers the served one for a rollback.
 fn promote(record: &mut ModelRecord, observed: &Observed, generation: u64) -> Result<u64, String> {
-    check_ready(observed, generation)?;
+    check_ready(record, observed, generation)?;
     let served = served_generation(record, observed).unwrap_or_default();
     if served != generation {
         record.previous = served;
@@ -192,10 +235,12 @@ fn promote(record: &mut ModelRecord, observed: &Observed, generation: u64) -> Re
 fn roll_back(record: &mut ModelRecord, observed: &Observed) -> Result<u64, String> {
     let generation = record.previous;
     if generation == 0 {
-        return Err("there is no earlier version to roll back to".to_owned());
+        return Err(
+            "there is no earlier version to roll back to: none was served, or it was unloaded or replaced".to_owned()
+        );
     }
 
-    check_ready(observed, generation)?;
+    check_ready(record, observed, generation)?;
     if record.promoted != generation {
         record.rolled_back.push(record.promoted);
     }
@@ -219,8 +264,15 @@ fn wake(record: &mut ModelRecord) {
     record.asleep = false;
 }
 
-fn check_ready(observed: &Observed, generation: u64) -> Result<(), String> {
+fn check_ready(record: &ModelRecord, observed: &Observed, generation: u64) -> Result<(), String> {
+    // replicas still offer a version for a moment after it was unloaded
+    if observed.is_unloading(record, generation) {
+        return Err(format!("generation {generation} is unloaded: load its weights again"));
+    }
     if !observed.is_ready(generation) {
+        if record.asleep {
+            return Err("the model sleeps: run `assay models wake` first".to_owned());
+        }
         let ready: Vec<_> =
             observed.versions.keys().filter(|generation| observed.is_ready(**generation)).map(u64::to_string).collect();
         let ready = if ready.is_empty() { "none".to_owned() } else { ready.join(", ") };
@@ -246,7 +298,7 @@ fn start_replacement(record: &mut ModelRecord, observed: &Observed, generation: 
 }
 
 /// Serves the new generation of a replacement, and lets all replicas unload the old one.
-pub(super) fn promote_replacement(record: &mut ModelRecord) {
+pub(crate) fn promote_replacement(record: &mut ModelRecord) {
     let Some(VersionReplacement { generation, replaced, is_undo, .. }) = record.replacement.take() else { return };
     let source = record.versions.iter().find(|version| version.generation == replaced).cloned();
     let source = source.unwrap_or(WeightsSource { generation: replaced, ..WeightsSource::default() });
@@ -260,7 +312,7 @@ pub(super) fn promote_replacement(record: &mut ModelRecord) {
 
 /// Goes back to the version that the promoted one has replaced. The `idle` replicas, which do not serve the promoted
 /// one, load it first. If no replica serves, all do.
-pub(super) fn undo_replacement(record: &mut ModelRecord, idle: Vec<String>, is_any_serving: bool) {
+pub(crate) fn undo_replacement(record: &mut ModelRecord, idle: Vec<String>, is_any_serving: bool) {
     let Some(fallback) = record.fallback.take() else { return };
     let generation = fallback.generation;
     record.unloaded.retain(|unloaded| *unloaded != generation);
@@ -277,7 +329,7 @@ pub(super) fn undo_replacement(record: &mut ModelRecord, idle: Vec<String>, is_a
 }
 
 /// Lets replicas unload a generation. Cancels the replacement that would bring it in.
-pub(super) fn remove_version(record: &mut ModelRecord, generation: u64) {
+pub(crate) fn remove_version(record: &mut ModelRecord, generation: u64) {
     let count_before = record.versions.len();
     record.versions.retain(|version| version.generation != generation);
     if record.versions.len() == count_before && !record.unloaded.contains(&generation) {
@@ -306,7 +358,7 @@ fn latest_generation(record: &ModelRecord, observed: &Observed) -> u64 {
 }
 
 /// Adds a change to the record's history.
-pub(super) fn add_to_history(record: &mut ModelRecord, change: ModelChange) {
+pub fn add_to_history(record: &mut ModelRecord, change: ModelChange) {
     let excess = (record.changes.len() + 1).saturating_sub(MAX_HISTORY_ENTRIES);
     record.changes.drain(..excess);
     record.changes.push(change);

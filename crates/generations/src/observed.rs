@@ -3,48 +3,50 @@
 use std::collections::BTreeMap;
 
 use dispatch::{FileCheck, ReplacementState, ReplicaRole, ReplicaView};
+use proto::shard::v1::ModelRecord;
 
 /// A gateway's view of the versions that replicas hold.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Observed {
+pub struct Observed {
     /// The generation that the gateway serves; None if there is none.
-    pub(super) served: Option<u64>,
+    pub(crate) served: Option<u64>,
     /// The versions, by generation.
-    pub(super) versions: BTreeMap<u64, ObservedVersion>,
+    pub versions: BTreeMap<u64, ObservedVersion>,
     /// The versions of each replica, by its name in the settings.
-    pub(super) replicas: BTreeMap<String, BTreeMap<u64, HeldVersion>>,
+    pub(crate) replicas: BTreeMap<String, BTreeMap<u64, HeldVersion>>,
 }
 
 /// A version at one replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct HeldVersion {
+pub(crate) struct HeldVersion {
     /// True if it accepts work.
-    pub(super) is_ready: bool,
+    pub(crate) is_ready: bool,
     /// The reason why it cannot be loaded or served.
-    pub(super) problem: Option<String>,
-    pub(super) check: FileCheck,
+    pub(crate) problem: Option<String>,
+    pub(crate) check: FileCheck,
 }
 
 /// A version that replicas hold or load.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct ObservedVersion {
-    pub(super) fingerprint: String,
+pub struct ObservedVersion {
+    pub(crate) fingerprint: String,
     /// Number of replicas that hold or load it.
-    pub(super) replicas: u32,
+    pub replicas: u32,
     /// Number of those that accept work.
-    pub(super) ready: u32,
+    pub ready: u32,
     /// True if a replica is registered as serving it, but this gateway has no link to it now.
-    pub(super) lacks_link: bool,
+    pub lacks_link: bool,
     /// True if no replica has it from its settings.
-    pub(super) is_loaded_later: bool,
-    pub(super) problems: Vec<String>,
+    pub(crate) is_loaded_later: bool,
+    /// The reasons why replicas cannot load or serve it.
+    pub problems: Vec<String>,
 }
 
 // === impl Observed ===
 
 impl Observed {
     /// Sums up the replicas of a model.
-    pub(super) fn new<'a>(served: Option<u64>, replicas: impl IntoIterator<Item = &'a ReplicaView>) -> Self {
+    pub fn new<'a>(served: Option<u64>, replicas: impl IntoIterator<Item = &'a ReplicaView>) -> Self {
         let mut versions = BTreeMap::<u64, ObservedVersion>::new();
         let mut by_replica = BTreeMap::<String, BTreeMap<u64, HeldVersion>>::new();
 
@@ -78,11 +80,18 @@ impl Observed {
     }
 
     /// Returns true if no replica holds or loads weights.
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.versions.is_empty()
     }
 
-    pub(super) fn is_ready(&self, generation: u64) -> bool {
+    /// Returns true if the record no longer wants a generation that replicas have, or have in their settings.
+    pub(crate) fn is_unloading(&self, record: &ModelRecord, generation: u64) -> bool {
+        let is_in_record = record.versions.iter().any(|source| source.generation == generation);
+        let is_loaded_later = self.versions.get(&generation).is_some_and(|version| version.is_loaded_later);
+        !is_in_record && (is_loaded_later || record.unloaded.contains(&generation))
+    }
+
+    pub(crate) fn is_ready(&self, generation: u64) -> bool {
         self.versions.get(&generation).is_some_and(|version| version.ready > 0)
     }
 }
@@ -99,7 +108,7 @@ fn file_check(replica: &ReplicaView) -> FileCheck {
 }
 
 /// Returns the state of each replica while `generation` replaces `replaced`.
-pub(super) fn replacement_states(
+pub(crate) fn replacement_states(
     generation: u64,
     replaced: u64,
     observed: &Observed,

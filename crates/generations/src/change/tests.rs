@@ -1,7 +1,9 @@
 //! Tests the rules for changes of a model's record.
 
+use proto::shard::v1::WeightsContent;
+
 use super::*;
-use crate::versions::observed::ObservedVersion;
+use crate::observed::ObservedVersion;
 
 /// Returns replicas that are ready with these generations, of which the first is served.
 fn ready(generations: &[u64]) -> Observed {
@@ -12,7 +14,7 @@ fn ready(generations: &[u64]) -> Observed {
 
 fn change(action: VersionAction, generation: u64) -> RecordChange {
     let source = WeightsSource { generation, model: "/new".to_owned(), adapter: String::new() };
-    RecordChange { action, generation, source, replaces: false }
+    RecordChange { action, generation, source, ..RecordChange::default() }
 }
 
 #[test]
@@ -63,6 +65,8 @@ fn loading_twice_changes_nothing_and_other_weights_need_another_number() {
     assert!(other.apply(&mut record, &ready(&[1, 5])).unwrap_err().contains("was used for other weights"));
 
     other.source = WeightsSource::default();
+    assert_eq!(other.apply(&mut record, &ready(&[1, 5])), Ok(1));
+    other.generation = 6;
     assert!(other.apply(&mut record, &ready(&[1, 5])).unwrap_err().contains("name the weights"));
     assert!(change(VersionAction::Load, 0).apply(&mut ModelRecord::default(), &ready(&[])).is_err());
 }
@@ -132,11 +136,62 @@ fn a_repeated_command_changes_nothing() {
 #[test]
 fn a_change_is_refused_if_another_generation_is_served_than_expected() {
     let record = ModelRecord { promoted: 2, previous: 1, ..ModelRecord::default() };
-    let check =
-        |action, generation, expected| change(action, generation).check_expected(expected, &record, &ready(&[1]));
+    let check = |action, generation, expected| {
+        RecordChange { expected, ..change(action, generation) }.check_expected(&record, &ready(&[1]))
+    };
 
     assert_eq!([check(VersionAction::Rollback, 0, 0), check(VersionAction::Rollback, 0, 2)], [Ok(()), Ok(())]);
     assert!(check(VersionAction::Rollback, 0, 3).unwrap_err().contains("expected generation 3, but generation 2"));
     assert!(check(VersionAction::Promote, 3, 1).is_err());
     assert_eq!(check(VersionAction::Promote, 2, 1), Ok(()));
+}
+
+#[test]
+fn a_repeated_load_of_a_named_generation_succeeds_during_and_after_a_replacement() {
+    let mut observed = ready(&[1]);
+    observed.replicas = ["a", "b"].map(|name| (name.to_owned(), Default::default())).into();
+    let load = RecordChange { replaces: true, expected: 1, digest: "a".repeat(64), ..change(VersionAction::Load, 5) };
+    let mut record = ModelRecord::default();
+    load.apply(&mut record, &observed).unwrap();
+
+    for _ in ["during", "after"] {
+        let before = record.clone();
+        assert_eq!(load.apply(&mut record, &observed), Ok(5));
+        assert_eq!(record, before);
+
+        let other_files = RecordChange { digest: "b".repeat(64), ..load.clone() };
+        assert!(other_files.apply(&mut record, &observed).unwrap_err().contains("has another digest"));
+        promote_replacement(&mut record);
+    }
+}
+
+#[test]
+fn the_version_of_the_settings_is_unloaded_and_loaded_while_the_model_sleeps() {
+    let content = WeightsContent { generation: 1, settings: "/first".to_owned(), ..WeightsContent::default() };
+    let mut record = ModelRecord { promoted: 2, asleep: true, contents: vec![content], ..ModelRecord::default() };
+    let load = RecordChange { source: WeightsSource::default(), ..change(VersionAction::Load, 1) };
+
+    for (change, unloaded) in [(change(VersionAction::Unload, 1), &[1][..]), (load, &[])] {
+        for _ in ["first", "repeated"] {
+            assert_eq!(change.apply(&mut record, &ready(&[])), Ok(1));
+            assert_eq!(record.unloaded, unloaded);
+        }
+    }
+}
+
+#[test]
+fn a_version_that_was_just_unloaded_is_not_promoted() {
+    let mut observed = ready(&[1]);
+    let mut record = ModelRecord::default();
+    change(VersionAction::Load, 0).apply(&mut record, &observed).unwrap();
+    observed.versions.insert(2, ObservedVersion { is_loaded_later: true, ..observed.versions[&1].clone() });
+
+    change(VersionAction::Unload, 2).apply(&mut record, &observed).unwrap();
+    assert!(change(VersionAction::Promote, 2).apply(&mut record, &observed).unwrap_err().contains("2 is unloaded"));
+}
+
+#[test]
+fn a_promotion_during_sleep_is_refused_with_the_remedy() {
+    let mut record = ModelRecord { promoted: 2, previous: 1, asleep: true, ..ModelRecord::default() };
+    assert!(change(VersionAction::Rollback, 0).apply(&mut record, &ready(&[])).unwrap_err().contains("models wake"));
 }

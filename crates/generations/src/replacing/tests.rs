@@ -1,11 +1,12 @@
 //! Tests a replacement with the record and what gateways observe.
 
+use proto::Message as _;
 use proto::shard::v1::WeightsSource;
 
 use super::*;
-use crate::versions::describe::{describe_replacement, describe_versions};
-use crate::versions::observed::HeldVersion;
-use crate::versions::record::RecordChange;
+use crate::change::RecordChange;
+use crate::describe::{describe_replacement, describe_versions};
+use crate::observed::HeldVersion;
 
 /// A time without changes, after which nobody waits for replicas to begin their checks.
 const PAUSE: Duration = Duration::from_secs(20);
@@ -20,7 +21,7 @@ fn observed(replicas: &[(&str, u64)]) -> Observed {
 /// Starts to replace generation 1 by 2.
 fn start_replacement(observed: &Observed) -> Result<ModelRecord, String> {
     let source = WeightsSource { model: "/new".to_owned(), ..WeightsSource::default() };
-    let change = RecordChange { action: VersionAction::Load, generation: 0, source, replaces: true };
+    let change = RecordChange { action: VersionAction::Load, source, replaces: true, ..RecordChange::default() };
     let mut record = ModelRecord::default();
     change.apply(&mut record, observed).map(|generation| {
         assert_eq!((generation, record.promoted), (2, 1));
@@ -61,7 +62,7 @@ fn a_replacement_needs_several_replicas_and_blocks_promotion() {
     assert!(start_replacement(&observed(&[("a", 1)])).unwrap_err().contains("one replica"));
     let initial = observed(&[("a", 1), ("b", 1)]);
     let mut record = start_replacement(&initial).unwrap();
-    let change = |action| RecordChange { action, generation: 2, source: WeightsSource::default(), replaces: false };
+    let change = |action| RecordChange { action, generation: 2, ..RecordChange::default() };
     assert!(change(VersionAction::Promote).apply(&mut record, &initial).unwrap_err().contains("unload 2 to cancel it"));
     assert_eq!(change(VersionAction::Unload).apply(&mut record, &initial), Ok(2));
     assert_eq!((record.replacement, record.promoted), (None, 1));

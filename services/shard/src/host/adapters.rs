@@ -1,0 +1,45 @@
+//! Remembers the named adapters with which each generation has served in this process. The record has no digest of them,
+//! because a restart with other settings may change them. A wake must not.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use proto::shard::v1::ModelRecord;
+use protocol::Fingerprints;
+
+use crate::Error;
+
+/// The fingerprints that the versions have served with, by generation.
+#[derive(Clone, Default)]
+pub(super) struct ServedAdapters {
+    fingerprints: Arc<Mutex<BTreeMap<u64, Fingerprints>>>,
+}
+
+// === impl ServedAdapters ===
+
+impl ServedAdapters {
+    pub(super) fn insert(&self, generation: u64, fingerprints: Fingerprints) {
+        self.lock().insert(generation, fingerprints);
+    }
+
+    /// Checks that the named adapters of a generation are those that it has served with.
+    pub(super) fn check(&self, generation: u64, found: &Fingerprints) -> Result<(), Error> {
+        let fingerprints = self.lock();
+        let mut served = fingerprints.get(&generation).into_iter().flat_map(|served| &served.adapters);
+        match served.find(|(name, fingerprint)| found.adapters.get(*name) != Some(*fingerprint)) {
+            Some((name, _)) => Err(Error::OtherAdapter { name: name.to_string(), generation }),
+            None => Ok(()),
+        }
+    }
+
+    /// Forgets the generations that cannot come back.
+    pub(super) fn follow(&self, record: &ModelRecord, configured_generation: u64) {
+        let is_loaded =
+            |generation| record.versions.iter().chain(&record.fallback).any(|source| source.generation == generation);
+        self.lock().retain(|generation, _| *generation == configured_generation || is_loaded(*generation));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Fingerprints>> {
+        self.fingerprints.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

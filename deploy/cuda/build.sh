@@ -8,7 +8,7 @@ LIMIT_MIB=60
 
 nvcc=$(deploy/cuda/tree.sh target/cuda)
 echo "nvcc: $nvcc"
-binary=$(NVCC=$nvcc scripts/binary.sh --profile "${1:-release}" --package assay --no-default-features --features cuda,research)
+binary=$(NVCC=$nvcc scripts/binary.sh --profile "${1:-release}" --package assay --no-default-features --features cuda,encoder-models,research)
 
 if readelf --dynamic "$binary" | grep -E 'NEEDED.*lib(cu|nccl|nv)'; then
     echo "$binary links libraries of CUDA: it would not start without them" >&2

@@ -18,7 +18,7 @@ COPY . .
 # compiled files are cached for the next build
 FROM source AS cpu-built
 RUN --mount=type=cache,target=/cargo --mount=type=cache,target=/source/target,sharing=locked \
-    cargo build --locked --profile dist --package assay --no-default-features --features research && install -D --strip target/dist/assay /programs/assay
+    cargo build --locked --profile dist --package assay --no-default-features --features encoder-models,research && install -D --strip target/dist/assay /programs/assay
 
 FROM source AS cuda-built
 RUN --mount=type=cache,target=/cargo --mount=type=cache,target=/source/target,sharing=locked \

@@ -254,7 +254,7 @@ fn a_cached_model_starts_when_the_hub_is_unavailable() {
 }
 
 /// Returns a cache with a model of the public hub. Without access to the hub, reports that the test is skipped.
-fn cache_with_public_model(model: &str) -> Option<PathBuf> {
+pub(crate) fn cache_with_public_model(model: &str) -> Option<PathBuf> {
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("hub");
     let cache_dir = Some(cache.clone());
     let timeout = Duration::from_mins(2);

@@ -22,6 +22,7 @@ mod content;
 mod curate;
 mod decontaminate;
 mod device;
+mod encoder_models;
 mod engine;
 mod eval;
 mod exactness;

@@ -27,6 +27,7 @@ const MAP: &[SourcePlace] = &[
     ("architecture", "crates/architecture", &[]),
     ("collective", "crates/collective", &[]),
     ("model", "crates/model", &["architecture", "collective", "protocol"]),
+    ("bidirectional", "crates/bidirectional", &["architecture", "model", "protocol"]),
     ("discovery", "crates/discovery", &[]),
     ("checkpoint", "crates/checkpoint", &[]),
     ("config", "crates/config", &[]),
@@ -49,7 +50,10 @@ const MAP: &[SourcePlace] = &[
     (
         "shard",
         "services/shard",
-        &["generations", "proto", "protocol", "model", "collective", "checkpoint", "discovery", "runtime"],
+        &[
+            "generations", "proto", "protocol", "model", "bidirectional", "collective", "checkpoint", "discovery",
+            "runtime",
+        ],
     ),
     (
         "engine",
@@ -76,8 +80,9 @@ const LINKS: &[(&str, &[&str])] = &[
     ("tonic-health", &["runtime"]),
     ("prost", &["prompt", "proto"]),
     ("etcd-client", &["discovery"]),
-    ("candle-core", &["train"]),
-    ("candle-nn", &["train"]),
+    ("candle-core", &["bidirectional", "train"]),
+    ("candle-nn", &["bidirectional", "train"]),
+    ("candle-transformers", &["bidirectional"]),
     ("libloading", &["collective"]),
     ("cc", &["model"]),
     ("tokenizers", &["prompt"]),
@@ -374,7 +379,8 @@ pub(crate) fn files() -> Vec<(String, PathBuf)> {
             let is_hidden = name.starts_with('.') && !matches!(name.as_str(), ".ci" | ".github" | ".cargo");
             let is_generated =
                 name == "target" || path.join("pyvenv.cfg").exists() || path.join("CACHEDIR.TAG").exists();
-            let is_data = GOLDEN.iter().chain([&EOS_PAD, &"adapters"]).any(|checkpoint| path == golden(checkpoint));
+            let is_data =
+                GOLDEN.iter().chain([&EOS_PAD, &"adapters", &"encoders"]).any(|checkpoint| path == golden(checkpoint));
             if is_hidden || is_generated || is_data {
                 continue;
             }

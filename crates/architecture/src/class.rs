@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use crate::architectures;
+use crate::bidirectional::Family;
 use crate::blueprint::Blueprint;
 use crate::error::{Error, Result};
 use crate::fields::ConfigFields;
@@ -82,8 +83,9 @@ fn not_implemented(fields: &ConfigFields, model_type: Option<&str>, class: Optio
     stated.extend(model_type.map(|name| format!("model_type is {}", json!(name))));
     stated.extend(class.map(|name| format!("architectures is {}", json!([name]))));
 
-    let implemented =
-        architectures::ALL.map(|blueprint| format!("{} with {}", blueprint.model_type, blueprint.class()));
+    let blueprints = architectures::ALL.into_iter().chain(Family::ALL.map(Family::blueprint));
+    let implemented: Vec<_> =
+        blueprints.map(|blueprint| format!("{} with {}", blueprint.model_type, blueprint.class())).collect();
     fields.error(format!("{}; implemented: {}", stated.join(" and "), implemented.join(", ")))
 }
 

@@ -4,10 +4,13 @@
 //! reads is either used, or checked against the implemented values, or listed as without effect ([`fields`]). Any other
 //! field cannot change Hugging Face's score. It causes a warning, unless it is null, false or empty.
 
+mod encoder_model;
+
 use std::path::Path;
 
 use serde_json::{Value, json};
 
+use crate::bidirectional::{Bidirectional, Family};
 use crate::blueprint::{AttentionScale, Blueprint, DeltaRuleSizes, SoftCap};
 use crate::class;
 use crate::error::{Error, Result};
@@ -64,6 +67,8 @@ pub struct Config {
     pub score_index: usize,
     /// Name of the head's tensor, if config.json defines another name than transformers.
     pub head_tensor: Option<String>,
+    /// The settings of an encoder model. None for a decoder.
+    pub bidirectional: Option<Bidirectional>,
     warnings: Vec<String>,
 }
 
@@ -111,6 +116,10 @@ impl Config {
     /// Those of [`parse`](Self::parse).
     pub fn parse_for(output: Output, file: &Path, text: &str) -> Result<Self> {
         let mut fields = ConfigFields::parse(file, text)?;
+        if let Some(family) = fields.get("model_type").and_then(Value::as_str).and_then(Family::from_model_type) {
+            return Self::read_encoder_model(output, family, fields);
+        }
+
         let (blueprint, class) = class::read_architecture(&mut fields)?;
         class::check_class(output, blueprint, class.as_deref(), &mut fields)?;
         let head = read_named_head(class.as_deref(), &mut fields)?;
@@ -216,6 +225,7 @@ impl Config {
             labels: Vec::new(),
             score_index: 0,
             head_tensor: head_module.map(|module| module + ".weight"),
+            bidirectional: None,
             warnings: Vec::new(),
         })
     }
@@ -225,6 +235,10 @@ impl Config {
     /// # Errors
     /// [`Error::WorldSize`], which lists the numbers that fit.
     pub fn check_world_size(&self, world_size: usize) -> Result<()> {
+        if self.bidirectional.is_some() && world_size != 1 {
+            return Err(Error::EncoderRanks { world_size });
+        }
+
         // The number of value heads is a multiple of that of key heads.
         let delta_heads = self.delta_rule.map_or(0, |rule| rule.key_heads);
         let sizes = [

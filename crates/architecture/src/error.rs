@@ -27,6 +27,12 @@ pub enum Error {
         /// The numbers of ranks that fit, as text.
         valid_sizes: String,
     },
+    /// An encoder model is to be split.
+    #[error("an encoder model has one rank, not {world_size}: use more replicas instead")]
+    EncoderRanks {
+        /// The requested number of ranks.
+        world_size: usize,
+    },
 }
 
 /// The result type of this crate.

@@ -103,6 +103,16 @@ impl ConfigFields {
         self.remaining.iter().filter(|(_, value)| is_set(value))
     }
 
+    /// Returns a field without taking it.
+    pub(super) fn get(&self, name: &str) -> Option<&Value> {
+        self.remaining.get(name)
+    }
+
+    /// Sets a field.
+    pub(super) fn insert(&mut self, name: &str, value: Value) {
+        self.remaining.insert(name.to_owned(), value);
+    }
+
     /// Takes a field without parsing it.
     pub(super) fn take(&mut self, name: &str) -> Option<Value> {
         self.remaining.shift_remove(name)

@@ -6,10 +6,12 @@
 //! - [`SelectedHead`] is the head that the files of a checkpoint select.
 //! - [`AdapterConfig`] holds the settings of a LoRA adapter.
 //! - [`Config`] holds the settings of a model, parsed from the text of its config.json.
+//! - [`Bidirectional`] holds those that only an encoder model has, such as BERT.
 //! - [`ModelShard`] lists the slices of the stored tensors that a rank needs.
 
 mod adapter;
 mod architectures;
+mod bidirectional;
 mod blueprint;
 mod class;
 mod config;
@@ -29,6 +31,7 @@ mod sum_tree;
 
 pub use self::adapter::{ADAPTER_FIELDS_WITHOUT_EFFECT, AdapterConfig, MERGE_ADVICE};
 pub use self::architectures::ALL as ARCHITECTURES;
+pub use self::bidirectional::{Bidirectional, Deberta, Family, HiddenActivation};
 pub use self::blueprint::{
     Activation, AttentionScale, Blueprint, DeltaRule, DeltaRuleSizes, EmbeddingScale, LayerNorms, Multimodal,
     NormWeight, Projections, QkvMatrices, RopePairs, Ropes, SoftCap, Windows,

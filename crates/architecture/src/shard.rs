@@ -413,7 +413,10 @@ impl Config {
     /// Returns the number of parameters that each of `world_size` ranks holds. Every rank holds the whole embedding and
     /// all norms.
     pub fn parameters_of_rank(&self, world_size: usize) -> usize {
-        ModelShard::new(self, 0, world_size).parameters()
+        match &self.bidirectional {
+            Some(settings) => self.encoder_parameters(settings),
+            None => ModelShard::new(self, 0, world_size).parameters(),
+        }
     }
 
     /// Returns the floating-point operations of all layers' matmuls for one token, without attention.

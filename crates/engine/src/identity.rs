@@ -36,7 +36,7 @@ pub fn numerics(config: &Config, computes: &[Compute], world_size: usize) -> Res
     let mut ranks = Vec::new();
     for compute in computes {
         compute.check(config)?;
-        ranks.push((compute.device, model::numerics(config, compute, world_size)?));
+        ranks.push((compute.device, shard::backend::numerics(config, compute, world_size)?));
     }
 
     let Some((first_device, first)) = ranks.first() else {
@@ -71,6 +71,7 @@ impl OpenModel {
             digest: self.main.checkpoint.digest()?,
             earlier_numerics: computes
                 .first()
+                .filter(|_| config.bidirectional.is_none())
                 .map(|compute| model::earlier_numerics(config, compute))
                 .unwrap_or_default(),
         };

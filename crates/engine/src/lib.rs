@@ -9,6 +9,7 @@
 //! - [`OpenModel::host`] and [`OpenModel::serve`] return what a shard and a gateway need.
 //! - [`InProcessCluster`] runs both in this process.
 
+mod encoder_model;
 mod encoding;
 mod error;
 mod identity;

@@ -83,6 +83,9 @@ fn memory_needs(ranks: &RanksOptions) -> Result<Vec<MemoryNeed>> {
 }
 
 fn bytes_to_load(ranks: &RanksOptions) -> Result<u64> {
+    if ranks.config.bidirectional.is_some() {
+        return Ok((ranks.config.parameters() * size_of::<f32>()) as u64);
+    }
     Ok(model::bytes_to_load(&ranks.config, &ranks.weights, ranks.ranks.clone(), ranks.world_size)? as u64)
 }
 

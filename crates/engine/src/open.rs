@@ -6,6 +6,7 @@ use checkpoint::{Checkpoint, Digest, HubOptions};
 use model::{AdapterMode, NO_HEAD_ADVICE, WeightFiles};
 use prompt::Baseline;
 
+use crate::encoder_model::{find_refused_choice, is_encoder_model};
 use crate::error::{Error, Result};
 use crate::locate::{LocatedAdapter, LocatedBase};
 use crate::spec::{AdapterSpec, ModelSpec};
@@ -70,6 +71,13 @@ pub(crate) fn open_checked(
 impl OpenModel {
     fn read(spec: &ModelSpec, hub: &HubOptions, purpose: Purpose) -> Result<Self> {
         let (base, source_adapter) = LocatedBase::locate(spec, hub)?;
+        if is_encoder_model(&base.checkpoint.config)? {
+            let has_adapter = source_adapter.is_some() || !spec.adapters.is_empty();
+            if let Some(problem) = find_refused_choice(spec, has_adapter, purpose == Purpose::Encode) {
+                return Err(Error::Files { place: spec.source.clone(), problem: problem.to_owned() });
+            }
+        }
+
         let main = match locate_merged_adapter(spec, source_adapter, hub)? {
             Some(adapter) => Variant::with_adapter(&base, &adapter, spec)?,
             None => Variant::base_only(&base, spec)?,
@@ -168,7 +176,7 @@ impl OpenModel {
 
     /// Returns true if the variant for conversations that name no adapter is known to have no reward head.
     pub fn lacks_head(&self) -> bool {
-        self.knows_tensors && self.default_variant().selected_head.is_none()
+        self.knows_tensors && self.default_variant().selected_head.is_none() && self.main.config.bidirectional.is_none()
     }
 
     /// Returns the variant that scores the conversations that name no adapter.

@@ -77,6 +77,7 @@ pub fn open_for_replicas<'a>(
 ) -> Result<OpenModel> {
     open_checked(spec, hub, Purpose::Compute, |model| {
         let config = &model.main.config;
+        shard::backend::check_build(config)?;
         for ReplicaSpec { computes, world_size, .. } in replicas {
             config.check_world_size(*world_size)?;
             for compute in computes {

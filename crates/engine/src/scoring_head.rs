@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use architecture::{Config, Head, HeadClues, Output, SCORE_WEIGHT, SelectedHead, Sign, head_fields, heads};
+use architecture::{Config, Family, Head, HeadClues, Output, SCORE_WEIGHT, SelectedHead, Sign, head_fields, heads};
 use model::TensorShapes;
 use serde_json::{Map, Value, json};
 
@@ -37,6 +37,8 @@ impl ScoringHead {
     pub(crate) fn read_base(base: &LocatedBase) -> Result<Self> {
         let checkpoint = &base.checkpoint;
         let fields = read_fields(&checkpoint.config)?;
+        // the head of an encoder model is part of its family
+        let family = fields.get("model_type").and_then(Value::as_str).and_then(Family::from_model_type);
         let clues = collect_clues(
             fields.clone(),
             &checkpoint.weights,
@@ -45,7 +47,7 @@ impl ScoringHead {
         )?;
 
         Ok(Self {
-            selected: SelectedHead::select(&clues),
+            selected: if family.is_some() { Ok(None) } else { SelectedHead::select(&clues) },
             fields,
             file: checkpoint.config.clone(),
             label_count: base.tensors.as_ref().and_then(|tensors| tensors.rows(SCORE_WEIGHT)),

@@ -19,7 +19,8 @@ pub struct Variant {
     pub checkpoint: Checkpoint,
     /// The settings of the forward pass.
     pub config: Config,
-    /// The head with the rule of its trainer. None for a language model, or if only weights that are not downloaded tell.
+    /// The head with the rule of its trainer. None for a language model, for an encoder model, or if only weights that
+    /// are not downloaded tell.
     pub selected_head: Option<SelectedHead>,
     /// The weights of the adapter.
     pub adapter: Option<AdapterFiles>,
@@ -121,6 +122,7 @@ impl Variant {
     fn with_rules(mut self) -> Result<Self> {
         let sources = self.sources()?;
         self.rules = TokenRules::read(&sources).unwrap_or_default();
+        self.set_type_separator(&sources)?;
         let warning = self.check_padding(sources)?;
         self.head.warnings.extend(warning);
         Ok(self)
@@ -136,6 +138,7 @@ impl Variant {
             pads_by_tokenizer: self.pads_by_tokenizer()?,
             response_start: self.response_start()?,
             vocab_size: u32::try_from(self.config.vocab).ok(),
+            reads_token_types: self.config.bidirectional.as_ref().is_some_and(|settings| settings.token_types > 0),
             ..files
         })
     }
@@ -171,7 +174,7 @@ impl Variant {
         if let Some(warning) = encoder.pipeline_warning().filter(|_| self.may_have_foreign_head()) {
             tracing::warn!("{warning}");
         }
-        if encoder.template_source().is_none() {
+        if encoder.template_source().is_none() && self.config.bidirectional.is_none() {
             tracing::warn!("the model has no chat template: only text and input_ids can be scored");
         }
         self.warn_about_uncertain_rule(&encoder);

@@ -86,6 +86,9 @@ impl Compute {
     pub fn check(&self, config: &Config) -> Result<()> {
         self.check_dtype()?;
         self.gpu.check(self.device)?;
+        if config.bidirectional.is_some() && self.device != Device::Cpu {
+            return Err(Error::Device("an encoder model runs on CPUs only: choose device cpu".to_owned()));
+        }
 
         let refused = config.blueprint.unsupported_dtypes;
         let Some((_, reason)) = refused.iter().find(|(dtype, _)| *dtype == self.dtype) else { return Ok(()) };

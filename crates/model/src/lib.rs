@@ -33,6 +33,7 @@ mod portable;
 #[cfg(test)]
 #[path = "../build/ptxas/mod.rs"]
 mod ptxas;
+mod sequence_model;
 mod stored_head;
 mod stored_weights;
 #[cfg(feature = "trial")]
@@ -60,6 +61,7 @@ use self::layers::{Gates, Loader};
 pub use self::load_check::LoadCheck;
 pub use self::numerics::{earlier_numerics, numerics};
 pub use self::pass::Pass;
+pub use self::sequence_model::{SequenceModel, TensorFiles, isolate};
 pub use self::stored_head::describe_head;
 pub use self::stored_weights::StoredWeights;
 pub use self::weight_files::{AdapterFiles, AdapterMode, WeightFiles};

@@ -54,6 +54,8 @@ pub struct Sources {
     pub response_start: Vec<u32>,
     /// Number of rows of the model's embedding. Higher ids are refused. `None` allows every id.
     pub vocab_size: Option<u32>,
+    /// True if the model has embeddings for the types of tokens.
+    pub reads_token_types: bool,
     /// The date that templates get as today's date.
     pub date: Date,
 }
@@ -125,6 +127,7 @@ impl Config {
             class_settings: ClassSettings {
                 add_prefix_space: fields.take_bool("add_prefix_space")?,
                 legacy: fields.take_bool("legacy")?,
+                pair: model.family.map(|_| fields.take_pair_settings()).transpose()?.unwrap_or_default(),
             },
             template,
             tool_template: tool_template.filter(|_| !is_from_trainer),

@@ -2,6 +2,7 @@
 //! its own result, so one that fails does not affect the others.
 
 mod finish;
+mod pairs;
 mod render;
 mod spell;
 mod tokenize;
@@ -14,6 +15,7 @@ use aho_corasick::AhoCorasick;
 use self::render::RenderOptions;
 use crate::cache::PromptCache;
 use crate::files::ModelFiles;
+use crate::pair::PairLayout;
 use crate::reasoning::drop_reasoning;
 use crate::rendered::leading_marker;
 use crate::template::ChatTemplate;
@@ -26,6 +28,9 @@ use crate::{
 /// Bytes of memory that the tokenizer needs for each byte of text that it encodes in one call. The worst case is a text
 /// that the tokenizer treats as a single word.
 const MEMORY_PER_TEXT_BYTE: usize = 200;
+
+const SINGLE_TEXT_WARNING: &str = "the encoder model has a chat template, so it reads each conversation as a single text \
+                                   between its first and its last token, and not as a pair of texts";
 
 /// Converts conversations to token ids for one model. Threads can share it by reference. A clone shares the
 /// vocabulary and the cache.
@@ -46,6 +51,8 @@ pub struct Encoder {
     /// True if the model's files ask for strict special tokens.
     is_always_strict: bool,
 
+    /// The layout of texts, for an encoder model.
+    pair_layout: Option<PairLayout>,
     final_token: Option<FinalToken>,
     pooling: Pooling,
     /// The tokens that start a response, if the reward head also reads the prompt; otherwise empty.
@@ -69,9 +76,14 @@ struct ToolTemplate {
 impl Encoder {
     /// Creates an encoder from the contents of a model's files.
     pub fn new(sources: &Sources) -> Result<Self, Error> {
-        let ModelFiles { config, tokenizer_file, class, template, .. } = ModelFiles::read(sources)?;
+        let files = ModelFiles::read(sources)?;
+        let pair_layout = PairLayout::read(&files, sources)?;
+        let ModelFiles { config, tokenizer_file, class, template, .. } = files;
 
         let mut warnings = config.warnings.clone();
+        if pair_layout.is_some() && template.is_some() {
+            warnings.push(SINGLE_TEXT_WARNING.to_owned());
+        }
         let template_source = config.template.as_ref().map(|template| template.source.clone());
         if let (Some(failure), Some(source)) = (template.as_ref().and_then(ChatTemplate::failure), &template_source) {
             warnings.push(format!("{source}: {failure}; messages may be refused, but text and token ids still work"));
@@ -107,6 +119,7 @@ impl Encoder {
             is_polar: polar::is_polar_template(&config),
             control_tokens,
             is_always_strict: config.sanitize_control_tokens,
+            pair_layout,
             final_token,
             pooling,
             response_start: sources.response_start.clone(),
@@ -159,6 +172,10 @@ impl Encoder {
     /// # Errors
     /// If a position of [`Steps::At`] has no score.
     pub fn positions(&self, steps: &Steps, ids: &[u32]) -> Result<Arc<[u32]>, ItemError> {
+        if self.pair_layout.is_some() && *steps != Steps::None {
+            return Err(ItemErrorKind::NotForPairs("the scores of steps or tokens").into());
+        }
+
         let positions = steps.positions(ids)?;
         if positions.is_empty() || self.response_start.is_empty() {
             return Ok(positions);
@@ -240,6 +257,9 @@ impl Encoder {
             Ok(input) => input,
             Err(error) => return vec![Err(error)],
         };
+        if let Some(texts) = self.render_pairs(&input) {
+            return texts;
+        }
 
         let system_message = options.messages.system_message.unwrap_or_default();
         let texts = self.render_texts(&input, RenderOptions { is_strict: false, system_message }, keep_going);
@@ -267,6 +287,9 @@ impl Encoder {
             Err(error) => return Batch { items: vec![Err(error)], tokenized_bytes: 0, prompt_tokens: 0 },
         };
 
+        if let Some(layout) = &self.pair_layout {
+            return self.encode_pairs(layout, &input, options, keep_going);
+        }
         if self.is_polar
             && let Some(batch) = self.encode_for_polar(&input, options, keep_going)
         {

@@ -185,6 +185,15 @@ pub enum ItemErrorKind {
         /// Number of tokens of the conversation.
         tokens: usize,
     },
+    /// An encoder model cannot do what is asked for.
+    #[error("an encoder model reads a pair of texts and gives one score: leave out {0}, or use a decoder")]
+    NotForPairs(&'static str),
+    /// The first text has the token at which an encoder model takes the second to begin.
+    #[error(
+        "the prompt or the text contains the separator token, which only ends a text for this model: remove it, or give \
+         a prompt and a response with strict_special_tokens (--strict-special-tokens), which reads it as plain text"
+    )]
+    SeparatorInFirstText,
     /// Strict mode is on, but the tokenizer produces this special token from plain text too.
     #[error("the special token {0:?} inside content cannot be encoded as plain text by this tokenizer")]
     Strict(String),

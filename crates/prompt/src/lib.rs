@@ -30,6 +30,8 @@
 //! - **The trainer's rule** ([`Sources::rule`]) may switch the BOS rule on or off, and end conversations with a token
 //!   ([`FinalToken`]). It selects the token at which the score is read ([`Pooling`]). [`Steps`] selects other
 //!   positions.
+//! - **Encoder models** such as BERT need no template. They read the prompt and the response as a pair of texts, with the
+//!   tokens and the truncation of their tokenizer.
 //! - **Groups.** The tokens of a shared prompt are computed once and joined to each response if this provably gives the
 //!   same ids, which is the case after an added token; see [`Batch::tokenized_bytes`]. An encoder [with a
 //!   cache](Encoder::with_cache) does the same for conversations that share a prompt and arrive one by one.
@@ -51,6 +53,7 @@ mod input;
 mod normalization;
 mod options;
 mod padding;
+mod pair;
 mod polar;
 mod pooling;
 mod properties;
@@ -81,6 +84,7 @@ pub use jinja::Date;
 pub use normalization::Normalization;
 pub use options::{MessageOptions, Options, Reasoning, SystemMessage, Truncate};
 pub use padding::Padding;
+pub use pair::type_separator;
 pub use pooling::Pooling;
 pub use properties::encoding_properties;
 pub use rendered::{is_rendered, parse_rendered};

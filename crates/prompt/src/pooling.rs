@@ -18,6 +18,8 @@ pub enum Pooling {
     /// The last token.
     #[default]
     Last,
+    /// The first token. An encoder model reads all others from there.
+    First,
     /// The last token that is not the padding token.
     BeforePadding {
         /// Id of the padding token.
@@ -42,6 +44,7 @@ impl Pooling {
     /// Creates the rule of a model.
     pub(crate) fn new(config: &Config, tokenizer: &Tokenizer) -> Result<Self, Error> {
         Ok(match config.rule.position {
+            _ if config.model.family.is_some() => Self::First,
             Position::LastStep(token) => Self::LastStep {
                 id: tokenizer.token_id(token).ok_or(Error::NoStepToken(token))?,
                 token: token.to_owned(),
@@ -70,11 +73,11 @@ impl Pooling {
         }
     }
 
-    /// Returns the ids up to the token at which the score is read. The models are causal, so later tokens cannot change
-    /// the score. If all ids are padding, returns the first.
+    /// Returns the ids up to the token at which the score is read. Decoders are causal, so later tokens cannot change
+    /// the score. If all ids are padding, returns the first. An encoder model needs all ids.
     pub fn ids_to_read<'a>(&self, ids: &'a [u32]) -> &'a [u32] {
         let read_index = match self {
-            Self::Last => None,
+            Self::First | Self::Last => None,
             Self::BeforePadding { id: pad_id, .. } => Some(ids.iter().rposition(|id| id != pad_id).unwrap_or_default()),
             Self::LastStep { id: step_id, .. } => ids.iter().rposition(|id| id == step_id),
         };
@@ -85,6 +88,7 @@ impl Pooling {
 impl fmt::Display for Pooling {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::First => f.write_str("at the first token"),
             Self::Last => f.write_str("at the last token"),
             Self::BeforePadding { id, token, origin } => {
                 write!(f, "at the last token that is not {token} ({id}), {origin}")

@@ -4,6 +4,7 @@
 use serde::Serialize;
 
 use crate::files::ModelFiles;
+use crate::pair::PairLayout;
 use crate::tokenizer::Tokenizer;
 use crate::{Error, Sources, TokenRules};
 
@@ -13,7 +14,9 @@ use crate::{Error, Sources, TokenRules};
 /// Those of [`Encoder::new`](crate::Encoder::new).
 pub fn encoding_properties(sources: &Sources) -> Result<Vec<(&'static str, String)>, Error> {
     let rules = TokenRules::read(sources)?;
-    let ModelFiles { config, tokenizer_file, class, .. } = ModelFiles::read(sources)?;
+    let files = ModelFiles::read(sources)?;
+    let pair_layout = PairLayout::read(&files, sources)?;
+    let ModelFiles { config, tokenizer_file, class, .. } = files;
     let tokenizer = Tokenizer::new(tokenizer_file, class, &config)?;
 
     let tool_template = config.tool_template.as_ref().and_then(|template| template.as_ref().ok());
@@ -36,6 +39,7 @@ pub fn encoding_properties(sources: &Sources) -> Result<Vec<(&'static str, Strin
     // one in a file of its own has a digest of its own
     let inline_tool_template = if sources.tool_template.is_some() { "" } else { tool_template };
     properties.push(("template for tools", inline_tool_template.to_owned()));
+    properties.extend(pair_layout.map(|layout| ("layout of pairs", to_json(&layout))));
     Ok(properties)
 }
 

@@ -5,6 +5,7 @@ mod added;
 mod class;
 mod file;
 mod head;
+mod pair_class;
 mod pattern;
 mod rules;
 mod slices;
@@ -350,7 +351,8 @@ fn build_inner(
         return Err(Error::Dropout(dropout.to_string()));
     }
 
-    let pipeline = match (class.pipeline(config.class_settings).map_err(invalid_file)?, file.incompatible_regex) {
+    let pipeline = class.pipeline(config.class_settings, file.normalizer.as_ref()).map_err(invalid_file)?;
+    let pipeline = match (pipeline, file.incompatible_regex) {
         (Some(pipeline), _) => pipeline,
         (None, None) => Pipeline { normalizer: file.normalizer, pre_tokenizer: file.pre_tokenizer },
         (None, Some(construct)) => {

@@ -222,6 +222,7 @@ impl From<&ItemError> for Problem {
             ItemErrorKind::Shape { .. } | ItemErrorKind::Row(_) => Code::WrongType,
             ItemErrorKind::UnreadVariable(_)
             | ItemErrorKind::ReservedVariable(_)
+            | ItemErrorKind::NotForPairs(_)
             | ItemErrorKind::VariablesWithoutMessages
             | ItemErrorKind::RenderedReasoning => Code::Unsupported,
             ItemErrorKind::UnknownRole(_) => Code::UnknownRole,
@@ -237,7 +238,7 @@ impl From<&ItemError> for Problem {
             ItemErrorKind::TooLong { .. } => Code::TooLong,
             ItemErrorKind::Cancelled => Code::DeadlineExceeded,
             ItemErrorKind::TokenId { .. } => Code::TokenId,
-            ItemErrorKind::Strict(_) => Code::SpecialToken,
+            ItemErrorKind::Strict(_) | ItemErrorKind::SeparatorInFirstText => Code::SpecialToken,
         };
         Self { path: error.path.clone(), ..Self::new(code, error.kind.to_string()) }
     }

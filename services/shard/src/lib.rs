@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `ranks` | threads that hold shares of the weights and compute steps |
+//! | `backend` | the choice of the code that computes a model |
 //! | `plan` | planning of steps, gateway credits and the stall watchdog, as pure functions |
 //! | `leader` | the state machine of a replica's leader for one epoch, as pure functions |
 //! | `worker` | the owner of some ranks of a replica: claims, epochs, streams, drain |
@@ -12,6 +13,7 @@
 //! | `metrics` | Prometheus metrics |
 //! | `convert` | conversion between the inner protocol and the types of this crate |
 
+pub mod backend;
 mod convert;
 mod error;
 mod fault;

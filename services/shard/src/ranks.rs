@@ -220,7 +220,7 @@ impl Submitter {
         let work = move || {
             let collective = Arc::clone(&seat_guard.0) as Arc<dyn Collective>;
             let started = Instant::now();
-            let load = || Model::load(&options.config, &options.weights, collective, &compute);
+            let load = || crate::backend::load(&options.config, &options.weights, collective, &compute);
             let Some(model) = report_load(pool.install(load), load_sender) else { return };
             log_load_rate(&model, rank, &compute, started);
             waiter.serve(inbox, |batch, pass| pool.install(|| model.submit_pass(batch, pass)));

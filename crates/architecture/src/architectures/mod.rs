@@ -11,7 +11,10 @@ mod qwen3_5;
 
 use crate::blueprint::Blueprint;
 
-/// All architectures.
+/// The plainest decoder.
+pub(crate) const LLAMA: Blueprint = llama::BLUEPRINT;
+
+/// All architectures of decoders.
 pub const ALL: [&Blueprint; 8] = [
     &gemma2::BLUEPRINT,
     &gemma3::BLUEPRINT,

@@ -288,6 +288,7 @@ fn the_27b_is_read_as_published() {
             labels: Vec::new(),
             score_index: 0,
             head_tensor: None,
+            bidirectional: None,
             warnings: Vec::new(),
         }
     );
@@ -334,6 +335,7 @@ fn the_8b_is_read_as_published() {
             labels: Vec::new(),
             score_index: 0,
             head_tensor: None,
+            bidirectional: None,
             warnings: Vec::new(),
         }
     );

@@ -16,6 +16,18 @@ pub(crate) struct ClassNames {
 pub(crate) struct ClassSettings {
     pub(crate) add_prefix_space: Option<bool>,
     pub(crate) legacy: Option<bool>,
+    pub(crate) pair: PairSettings,
+}
+
+/// The settings that only the classes of encoder models have.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct PairSettings {
+    pub(crate) lowercases: Option<bool>,
+    pub(crate) strips_accents: Option<bool>,
+    pub(crate) splits_chinese: Option<bool>,
+    pub(crate) splits_punctuation: Option<bool>,
+    /// True if the model gets the types of the tokens.
+    pub(crate) passes_types: Option<bool>,
 }
 
 /// True for the tokenizer classes in the code that InternLM2's checkpoints bring. A module may precede the name.

@@ -6,7 +6,7 @@
 
 use serde_json::{Map, Value};
 
-use super::class::is_internlm2;
+use super::class::{PairSettings, is_internlm2};
 use super::{TOKENIZER_CONFIG_FILE, invalid_config};
 use crate::Error;
 
@@ -108,6 +108,23 @@ impl ConfigFields {
     pub(super) fn take_strings(&mut self, name: &str) -> Result<Option<Vec<String>>, Error> {
         let strings = self.take(name).map(serde_json::from_value).transpose();
         strings.map_err(|_| invalid_config(format!("{name} is not a list of strings")))
+    }
+
+    /// Takes the settings of the classes of encoder models.
+    pub(super) fn take_pair_settings(&mut self) -> Result<PairSettings, Error> {
+        // settings of slow tokenizers, of offsets, and of what tokenizer.json states too
+        for name in ["do_basic_tokenize", "never_split", "trim_offsets", "unk_id", "vocab_type"] {
+            self.take(name);
+        }
+
+        let inputs = self.take_strings("model_input_names")?;
+        Ok(PairSettings {
+            lowercases: self.take_bool("do_lower_case")?,
+            strips_accents: self.take_bool("strip_accents")?,
+            splits_chinese: self.take_bool("tokenize_chinese_chars")?,
+            splits_punctuation: self.take_bool("split_by_punct")?,
+            passes_types: inputs.map(|names| names.iter().any(|name| name == "token_type_ids")),
+        })
     }
 
     /// Returns the names of the fields with this suffix, in the order of the file.

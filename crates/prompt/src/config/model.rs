@@ -1,5 +1,6 @@
 //! Reads the fields of config.json that affect tokenization and the token at which a score is read.
 
+use architecture::Family;
 use serde_json::Value;
 
 use super::fields::ConfigFields;
@@ -12,6 +13,8 @@ use crate::normalization::Normalization;
 pub(crate) struct ModelFields {
     pub(crate) tokenizer_class: Option<String>,
     pub(crate) model_type: Option<String>,
+    /// The family of an encoder model.
+    pub(crate) family: Option<Family>,
     /// The padding token, which is skipped when a score is read.
     pub(crate) pad_token_id: Option<u32>,
     /// The token at which a reward model of InternLM2 reads the score, if its rule has one.
@@ -44,6 +47,7 @@ impl ModelFields {
             normalization: take_normalization(&mut fields),
             eos_token_ids: take_eos_token_ids(&mut fields),
             is_before_transformers_5: take_major_version(&mut fields).is_some_and(|major| major < 5),
+            family: model_type.as_deref().and_then(Family::from_model_type),
             model_type,
         })
     }

@@ -57,7 +57,7 @@ impl Encoder {
         Ok(Encoded { ids, bos, truncated_from })
     }
 
-    fn check_vocabulary(&self, ids: &[u32]) -> Result<(), ItemError> {
+    pub(super) fn check_vocabulary(&self, ids: &[u32]) -> Result<(), ItemError> {
         if let Some(vocab_size) = self.vocab_size
             && let Some(index) = ids.iter().position(|id| *id >= vocab_size)
         {

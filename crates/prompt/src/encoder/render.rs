@@ -91,7 +91,7 @@ impl Encoder {
     }
 }
 
-fn check_last_turn(messages: &[Message]) -> Result<(), ItemError> {
+pub(super) fn check_last_turn(messages: &[Message]) -> Result<(), ItemError> {
     match messages.last().map(Message::role) {
         None => Err(ItemErrorKind::EmptyConversation.into()),
         Some(Role::Assistant) => Ok(()),

@@ -7,12 +7,14 @@
 
 use std::fmt;
 
+use architecture::Family;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokenizers::models::bpe::BPE;
 use tokenizers::{ModelWrapper, NormalizerWrapper, PreTokenizerWrapper};
 
 use super::file::TokenizerFile;
+use super::pair_class::PairClass;
 use crate::Error;
 use crate::config::{ClassNames, ClassSettings};
 
@@ -31,9 +33,11 @@ pub(crate) enum TokenizerClass {
     Qwen3_5,
     /// GPT2Tokenizer.
     Gpt2,
+    /// The class of an encoder model.
+    Pair(PairClass),
 }
 
-/// Classes that build their own pipeline and are not implemented.
+/// Classes that build their own pipeline and are not implemented, or only for encoder models.
 const UNIMPLEMENTED_CLASSES: &[&str] = &[
     "AlbertTokenizer", "BarthezTokenizer", "BertTokenizer", "BigBirdTokenizer", "BlenderbotTokenizer",
     "CamembertTokenizer", "CLIPTokenizer", "CodeGenTokenizer", "CodeLlamaTokenizer", "CohereTokenizer",
@@ -70,6 +74,7 @@ impl fmt::Display for TokenizerClass {
             Self::Qwen2 => "Qwen2Tokenizer",
             Self::Qwen3_5 => "Qwen3_5Tokenizer",
             Self::Gpt2 => "GPT2Tokenizer",
+            Self::Pair(class) => class.name(),
         })
     }
 }
@@ -77,6 +82,7 @@ impl fmt::Display for TokenizerClass {
 impl TokenizerClass {
     /// Selects the class. `is_byte_level` is true if tokenizer.json has a byte-level pre-tokenizer or decoder.
     pub(crate) fn select(names: &ClassNames, is_byte_level: bool) -> Result<Self, Error> {
+        let family = names.model_type.as_deref().and_then(Family::from_model_type);
         let default = match names.model_type.as_deref() {
             // transformers ignores the names in the files of these types
             Some("internlm2" | "mistral") => return Ok(Self::File),
@@ -86,13 +92,16 @@ impl TokenizerClass {
             Some("gemma2" | "gemma3" | "gemma3_text") => Self::Gemma,
             Some("qwen3") => Self::Qwen2,
             Some("qwen3_5_text") => Self::Qwen3_5,
-            _ => Self::File,
+            _ => family.map_or(Self::File, |family| Self::Pair(PairClass(family))),
         };
 
         let Some(name) = names.tokenizer_class.as_deref().or(names.config_class.as_deref()) else { return Ok(default) };
         match name.strip_suffix("Fast").unwrap_or(name) {
             "LlamaTokenizer" if is_byte_level => Ok(Self::File),
-            name => Self::from_name(name),
+            name => match PairClass::from_name(name).filter(|_| family.is_some()) {
+                Some(class) => Ok(Self::Pair(class)),
+                None => Self::from_name(name),
+            },
         }
     }
 
@@ -113,7 +122,7 @@ impl TokenizerClass {
     /// True if the class splits texts differently than transformers 4, which used the normalizer and the pre-tokenizer
     /// of the file.
     pub(crate) fn replaces_pipeline(self, file: &TokenizerFile<'_>, settings: ClassSettings) -> bool {
-        let Ok(Some(pipeline)) = self.pipeline(settings) else { return false };
+        let Ok(Some(pipeline)) = self.pipeline(settings, file.normalizer.as_ref()) else { return false };
         let has_other_normalizer = comparable_json(&pipeline.normalizer) != comparable_json(&file.normalizer);
         let has_other_pre_tokenizer = comparable_json(&pipeline.pre_tokenizer) != comparable_json(&file.pre_tokenizer);
 
@@ -165,13 +174,16 @@ impl TokenizerClass {
                 &[("eos_token", END_OF_TEXT), ("unk_token", END_OF_TEXT), ("pad_token", END_OF_TEXT)]
             }
             Self::Gpt2 => &[("bos_token", END_OF_TEXT), ("eos_token", END_OF_TEXT), ("unk_token", END_OF_TEXT)],
+            Self::Pair(class) => class.default_special_tokens(),
         }
     }
 
     /// Changes a model's settings to those of the class. `unk_token` comes from the configuration.
     pub(crate) fn adapt_model(self, model: ModelWrapper, unk_token: Option<&str>) -> Result<ModelWrapper, String> {
-        if self == Self::File {
-            return Ok(model);
+        match self {
+            Self::File => return Ok(model),
+            Self::Pair(class) if class.0 != Family::Roberta => return class.adapt_model(model, unk_token),
+            _ => {}
         }
 
         let ModelWrapper::BPE(mut bpe) = model else {
@@ -194,7 +206,11 @@ impl TokenizerClass {
     }
 
     /// Returns the normalizer and pre-tokenizer of the class; `None` if those of the file are used.
-    pub(super) fn pipeline(self, settings: ClassSettings) -> Result<Option<Pipeline>, serde_json::Error> {
+    pub(super) fn pipeline(
+        self,
+        settings: ClassSettings,
+        file_normalizer: Option<&NormalizerWrapper>,
+    ) -> Result<Option<Pipeline>, serde_json::Error> {
         let prefix_space = settings.add_prefix_space.unwrap_or(self == Self::Llama);
         let byte_level = |use_regex: bool| json!({"type": "ByteLevel", "add_prefix_space": prefix_space, "trim_offsets": true, "use_regex": use_regex});
 
@@ -222,6 +238,7 @@ impl TokenizerClass {
                 (json!({"type": "NFC"}), json!({"type": "Sequence", "pretokenizers": [split, byte_level(false)]}))
             }
             Self::Gpt2 => (Value::Null, byte_level(true)),
+            Self::Pair(class) => (class.normalizer(settings, file_normalizer), class.pre_tokenizer(settings)),
         };
 
         Ok(Some(Pipeline {

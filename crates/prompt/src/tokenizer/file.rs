@@ -122,6 +122,14 @@ impl<'a> TokenizerFile<'a> {
             appended: tokens[tokens.len() - appended..].to_vec(),
         })
     }
+
+    /// Returns the ids and the types that the post-processor makes of a pair of texts, each of which is this one id.
+    pub(crate) fn process_pair(&self, id: u32) -> Result<(Vec<u32>, Vec<u32>), Error> {
+        let Some(post_processor) = &self.post_processor else { return Ok(Default::default()) };
+        let text = |type_id| Encoding::from_tokens(vec![Token::new(id, "a".to_owned(), (0, 1))], type_id);
+        let pair = post_processor.process(text(0), Some(text(1)), true).map_err(invalid_file)?;
+        Ok((pair.get_ids().to_vec(), pair.get_type_ids().to_vec()))
+    }
 }
 
 /// Creates an error of tokenizer.json.

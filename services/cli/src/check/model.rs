@@ -58,6 +58,7 @@ fn check_text_files(name: &str, model: &OpenModel) -> Result<Vec<Finding>> {
 fn check_weights(name: &str, model: &OpenModel, ranks: usize, world_size: usize) -> Result<Vec<Finding>> {
     let Variant { checkpoint, config, .. } = &model.main;
     config.check_world_size(world_size)?;
+    shard::backend::check_build(config)?;
     // This reads the header of each file, and samples each tensor up to its end.
     checkpoint.digest()?;
 

@@ -40,7 +40,8 @@ pub(super) struct Description {
     soft_cap: Option<f64>,
     /// Attention window of each layer, in tokens; None is unlimited.
     windows: Vec<Option<usize>>,
-    rope_theta: f64,
+    /// Base of the rotary embedding. An encoder model has none.
+    rope_theta: Option<f64>,
     rope_scaling: Option<&'static str>,
     /// Base of the rotary embedding on layers with a window, if they have their own.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -127,7 +128,7 @@ impl Description {
             bytes.unwrap_or_else(|_| config.parameters_of_rank(ranks) * compute.dtype.size())
         };
 
-        let rope = &config.ropes[0];
+        let rope = config.ropes.first();
         Ok(Self {
             model: checkpoint.source.to_string(),
             adapter: checkpoint.adapter.as_ref().map(|adapter| adapter.config.display().to_string()),
@@ -144,8 +145,8 @@ impl Description {
             attention_scale: config.attention_scale,
             soft_cap: config.soft_cap,
             windows: config.layers.iter().map(|layer| layer.window).collect(),
-            rope_theta: rope.theta,
-            rope_scaling: rope.scaling.name(),
+            rope_theta: rope.map(|rope| rope.theta),
+            rope_scaling: rope.and_then(|rope| rope.scaling.name()),
             sliding_rope_theta: config.ropes.get(1).map(|rope| rope.theta),
             parameters: config.parameters(),
             bytes_of_rank: computes.first().map_or(0, weight_bytes),
@@ -180,9 +181,10 @@ impl Description {
     }
 
     fn rope(&self) -> String {
+        let Some(theta) = self.rope_theta else { return "none".to_owned() };
         let scaling = self.rope_scaling.map(|name| format!(", {name} scaling")).unwrap_or_default();
         let sliding = self.sliding_rope_theta.map(|theta| format!("; theta {theta} on layers with a window"));
-        format!("theta {}{scaling}{}", self.rope_theta, sliding.unwrap_or_default())
+        format!("theta {theta}{scaling}{}", sliding.unwrap_or_default())
     }
 
     /// Formats the memory of the weights.

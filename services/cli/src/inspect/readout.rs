@@ -43,6 +43,12 @@ impl ReadoutDescription {
             Some(selected) => {
                 format!("that of {} ({}), from {}", selected.head.source, selected.head.id, selected.origin)
             }
+            None if variant.config.bidirectional.is_some() && encoder.template_source().is_none() => {
+                "that of an encoder model: the prompt and the response are a pair of texts".to_owned()
+            }
+            None if variant.config.bidirectional.is_some() => {
+                "that of an encoder model: the chat template writes a single text".to_owned()
+            }
             None => "that of transformers' classifier, unless the weights have another head".to_owned(),
         };
 
@@ -52,7 +58,10 @@ impl ReadoutDescription {
             rule,
             tokenizer_class: encoder.tokenizer_class(),
             bos: encoder.bos_rule().to_string(),
-            end_of_text: encoder.end_rule().to_string(),
+            end_of_text: match variant.config.bidirectional {
+                Some(_) => "the tokenizer's separator, behind each text".to_owned(),
+                None => encoder.end_rule().to_string(),
+            },
             ending: encoder.final_token().map_or_else(|| "as rendered".to_owned(), ToString::to_string),
             pooling: encoder.pooling().to_string(),
             chat_template: encoder.template_source().map(ToString::to_string),
@@ -75,6 +84,9 @@ impl ReadoutDescription {
 
 /// Returns the head with its tensors. A language model is no error, because its features and tokens can be read.
 fn describe_head(model: &OpenModel, variant: &Variant) -> Result<Option<String>> {
+    if variant.config.bidirectional.is_some() {
+        return Ok(Some(format!("that of {}", variant.config.blueprint.class())));
+    }
     if !model.is_downloaded() {
         return Ok(Some(match &variant.selected_head {
             Some(selected) => format!("{}: {}", selected.head.name, selected.head.tensors().join(", ")),

@@ -6,7 +6,7 @@ use std::iter;
 use std::path::Path;
 
 use anyhow::Result;
-use prompt::{Bos, ColumnNames, Conversations, Encoded, Encoder, Input, ItemError, Options, Steps};
+use prompt::{Bos, ColumnNames, Conversations, Encoded, Encoder, Input, ItemError, Options, Pooling, Steps};
 use records::{Rows, Unparsed};
 use serde::Serialize;
 
@@ -154,7 +154,10 @@ impl ConversationTokens {
                 text,
                 bos: Some(describe_bos(encoded.bos)),
                 truncated_from: encoded.truncated_from,
-                scored_at: Some(encoder.pooling().ids_to_read(&encoded.ids).len()),
+                scored_at: Some(match encoder.pooling() {
+                    Pooling::First => 1,
+                    pooling => pooling.ids_to_read(&encoded.ids).len(),
+                }),
                 tokens: encoded.ids.iter().map(|&id| encoder.token(id).unwrap_or_default()).collect(),
                 input_ids: encoded.ids,
                 ..Self::default()

@@ -151,6 +151,8 @@ pub struct Leader {
     adapters: Vec<Arc<str>>,
     /// True if only these adapters have a reward head.
     is_only_a_base: bool,
+    /// True if the model computes a common prefix once.
+    shares_prefixes: bool,
     /// The id of the last step.
     stamp: Stamp,
     planner: Planner,
@@ -199,6 +201,7 @@ impl Leader {
             settings,
             adapters: Vec::new(),
             is_only_a_base: false,
+            shares_prefixes: true,
             stamp: settings.stamp,
             planner: Planner::new(settings.plan),
             credits: Credits::new(settings.plan.budget as u64),
@@ -230,6 +233,12 @@ impl Leader {
     #[must_use]
     pub fn with_only_a_base(self, is_only_a_base: bool) -> Self {
         Self { is_only_a_base, ..self }
+    }
+
+    /// Counts all tokens of each conversation if `shares_prefixes` is false.
+    #[must_use]
+    pub fn with_shared_prefixes(self, shares_prefixes: bool) -> Self {
+        Self { shares_prefixes, ..self }
     }
 
     /// Computes a canary once in each `interval`, from `now` on.
@@ -452,7 +461,8 @@ impl Leader {
         self.settings.plan.check(length).map_err(|error| Reply::Failed(error.to_string()))?;
         check_read_positions(&readout.positions, length)?;
 
-        Ok(TokenSequence { conversation, ids: adapter_id.into_iter().chain(tokens()).collect(), readout })
+        let ids: Arc<[u32]> = adapter_id.into_iter().chain(tokens()).collect();
+        Ok(TokenSequence { conversation, ids: if self.shares_prefixes { ids } else { model::isolate(&ids) }, readout })
     }
 
     /// Numbers a planned step, and keeps it until all ranks have computed it.

@@ -1,0 +1,59 @@
+//! The rules for opening an encoder model, such as BERT. It has one head and one way to read it, so the choices that
+//! decoders leave to the user are refused.
+
+use std::path::Path;
+
+use architecture::{Family, Output};
+use prompt::Sources;
+use serde_json::Value;
+
+use crate::error::{Error, Result};
+use crate::spec::ModelSpec;
+use crate::text::{read, tokenizer_error};
+use crate::variant::Variant;
+
+/// Returns true if a config.json is that of an encoder model.
+pub(crate) fn is_encoder_model(config_file: &Path) -> Result<bool> {
+    let config: Value = serde_json::from_slice(&read(config_file)?).unwrap_or_default();
+    Ok(config["model_type"].as_str().and_then(Family::from_model_type).is_some())
+}
+
+/// Returns the reason why an encoder model cannot be opened with these choices, if there is one.
+pub(crate) fn find_refused_choice(spec: &ModelSpec, has_adapter: bool, is_for_gateway: bool) -> Option<&'static str> {
+    // a gateway opens every model for features, and learns from the replicas what they return
+    if spec.readout.output == Output::Features && !is_for_gateway {
+        Some(
+            "an encoder model is served for its scores only: for features, `assay fit` and `assay train`, use a \
+             decoder such as Qwen3",
+        )
+    } else if has_adapter {
+        Some(
+            "an encoder model takes no adapters: merge the adapter with PEFT's merge_and_unload(), and save the result",
+        )
+    } else if spec.readout.head.is_some() || spec.readout.bos.is_some() {
+        Some("an encoder model has one head and one first token: leave out reward_head (--reward-head) and bos (--bos)")
+    } else {
+        None
+    }
+}
+
+// === impl Variant ===
+
+impl Variant {
+    /// Tells an encoder model where its tokenizer changes the type of tokens.
+    ///
+    /// # Errors
+    /// If the tokenizer cannot be read, or gives a type that the model lacks.
+    pub(crate) fn set_type_separator(&mut self, sources: &Sources) -> Result<()> {
+        let Some(settings) = &mut self.config.bidirectional else { return Ok(()) };
+        let separator = prompt::type_separator(sources).map_err(|error| tokenizer_error(&self.checkpoint, &error))?;
+
+        if separator.is_some() && settings.token_types == 1 {
+            let problem = "type_vocab_size is 1, but the tokenizer gives the second text type 1: if the model was \
+                           trained without types, remove token_type_ids from model_input_names in tokenizer_config.json";
+            return Err(Error::in_file(&self.checkpoint.config, problem));
+        }
+        settings.type_separator = separator;
+        Ok(())
+    }
+}

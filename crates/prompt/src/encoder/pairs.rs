@@ -1,0 +1,172 @@
+//! Encodes conversations for an encoder model, which reads a prompt and a response as a pair of texts.
+//!
+//! The response is the last message. The prompt is the text of all others, without roles and with nothing between them,
+//! as RewardBench joins messages for such models. A plain text, or the text of a chat template, is read as a single text.
+
+use serde_json::Value;
+
+use super::render::{RenderOptions, check_last_turn};
+use super::{Encoder, locate_in_group};
+use crate::pair::{PairLayout, TextIds};
+use crate::variables::unread_error;
+use crate::{Batch, Bos, Encoded, Input, ItemError, ItemErrorKind, Message, Options, strict};
+
+/// The texts of conversations that share their prompt.
+struct Pairs<'a> {
+    prompt: String,
+    responses: Vec<&'a str>,
+}
+
+/// The state of encoding one input.
+struct PairEncoder<'a> {
+    encoder: &'a Encoder,
+    layout: &'a PairLayout,
+    options: &'a Options,
+    is_strict: bool,
+    tokenized_bytes: usize,
+}
+
+// === impl Encoder ===
+
+impl Encoder {
+    /// Encodes each conversation of an input in the layout of an encoder model.
+    pub(super) fn encode_pairs(
+        &self,
+        layout: &PairLayout,
+        input: &Input,
+        options: &Options,
+        keep_going: &(dyn Fn() -> bool + Sync),
+    ) -> Batch {
+        let is_strict = (options.strict_special_tokens || self.is_always_strict) && !matches!(input, Input::Text(_));
+        let mut encoder = PairEncoder { encoder: self, layout, options, is_strict, tokenized_bytes: 0 };
+        let check_wanted = || if keep_going() { Ok(()) } else { Err(ItemError::from(ItemErrorKind::Cancelled)) };
+
+        let items: Vec<_> = match (input, self.find_pairs(input)) {
+            (Input::TokenIds(ids), _) => vec![encoder.encode_ids(ids)],
+            (_, Some(Err(error))) => vec![Err(error); conversation_count(input)],
+            (_, Some(Ok(Pairs { prompt, responses }))) => {
+                let prompt_ids = encoder.tokenize_content(&prompt);
+                let encode = |response| {
+                    check_wanted()?;
+                    let first = prompt_ids.as_ref().map_err(Clone::clone)?;
+                    let second = encoder.tokenize_content(response)?;
+                    encoder.finish(&TextIds { first, second: Some(&second) }, Bos::Added)
+                };
+                responses.into_iter().map(encode).collect()
+            }
+            (_, None) => {
+                let system_message = options.messages.system_message.unwrap_or_default();
+                let texts = self.render_texts(input, RenderOptions { is_strict, system_message }, keep_going);
+                texts.into_iter().map(|text| check_wanted().and_then(|()| encoder.encode_text(&text?))).collect()
+            }
+        };
+
+        let locate = |(index, item): (usize, Result<_, _>)| item.map_err(|error| locate_in_group(error, input, index));
+        let items = items.into_iter().enumerate().map(locate).collect();
+        Batch { items, tokenized_bytes: encoder.tokenized_bytes, prompt_tokens: 0 }
+    }
+
+    /// Writes each pair with the tokens of the layout, for people to read. Returns `None` if the input has no pairs.
+    pub(super) fn render_pairs(&self, input: &Input) -> Option<Vec<Result<String, ItemError>>> {
+        let layout = self.pair_layout.as_ref()?;
+        let start = self.token(layout.start).unwrap_or_default();
+        let end = self.token(layout.separator).unwrap_or_default();
+        let between = end.repeat(layout.separators_between);
+
+        Some(match self.find_pairs(input)? {
+            Ok(Pairs { prompt, responses }) => {
+                responses.iter().map(|response| Ok(format!("{start}{prompt}{between}{response}{end}"))).collect()
+            }
+            Err(error) => vec![Err(error); conversation_count(input)],
+        })
+    }
+
+    /// Returns the texts of an input; `None` if it has no messages, or a chat template renders them.
+    fn find_pairs<'a>(&self, input: &'a Input) -> Option<Result<Pairs<'a>, ItemError>> {
+        let pairs = match input.without_variables() {
+            _ if self.template.is_some() => return None,
+            Input::Messages(messages) => check_last_turn(messages).and_then(|()| {
+                let (prompt, response) = messages.split_at(messages.len() - 1);
+                check_only_text(messages)?;
+                Pairs::new(prompt, response.iter().map(Message::text).collect())
+            }),
+            Input::Group { responses, .. } if responses.is_empty() => Err(ItemErrorKind::NoResponses.into()),
+            Input::Group { prompt, responses } => check_only_text(prompt)
+                .and_then(|()| Pairs::new(prompt, responses.iter().map(String::as_str).collect())),
+            _ => return None,
+        };
+
+        let variable = input.variables().and_then(|variables| variables.values().keys().next());
+        Some(variable.map_or(pairs, |name| Err(unread_error(name))))
+    }
+}
+
+/// Refuses messages with tool calls, on which the score would not depend.
+fn check_only_text(messages: &[Message]) -> Result<(), ItemError> {
+    let has_calls = |message: &Message| message.fields().get("tool_calls").is_some_and(|calls| calls.get(0).is_some());
+    match messages.iter().position(has_calls) {
+        Some(index) => Err(ItemErrorKind::NotForPairs("tool calls").at(format!("messages[{index}].tool_calls"))),
+        None => Ok(()),
+    }
+}
+
+fn conversation_count(input: &Input) -> usize {
+    match input.without_variables() {
+        Input::Group { responses, .. } => responses.len().max(1),
+        _ => 1,
+    }
+}
+
+// === impl Pairs ===
+
+impl<'a> Pairs<'a> {
+    fn new(prompt: &[Message], responses: Vec<&'a str>) -> Result<Self, ItemError> {
+        if prompt.is_empty() {
+            return Err(ItemErrorKind::Empty("the prompt").into());
+        }
+        Ok(Self { prompt: prompt.iter().map(Message::text).collect(), responses })
+    }
+}
+
+// === impl PairEncoder ===
+
+impl PairEncoder<'_> {
+    /// Checks the ids of a caller. Only truncation changes them.
+    fn encode_ids(&self, ids: &[u32]) -> Result<Encoded, ItemError> {
+        self.encoder.check_vocabulary(ids)?;
+        match self.layout.split(ids) {
+            Some(texts) => self.finish(&texts, Bos::Unchanged),
+            None => self.encoder.finish_token_ids(ids, self.options),
+        }
+    }
+
+    /// Encodes a single text. It gets the first and the last token unless it has them.
+    fn encode_text(&mut self, text: &str) -> Result<Encoded, ItemError> {
+        let ids = self.tokenize(text)?;
+        let after_start = ids.strip_prefix(&[self.layout.start]);
+        let first = after_start.unwrap_or(&ids);
+        let first = first.strip_suffix(&[self.layout.separator]).unwrap_or(first);
+        self.finish(&TextIds { first, second: None }, if after_start.is_some() { Bos::Kept } else { Bos::Added })
+    }
+
+    /// Tokenizes the content of messages.
+    fn tokenize_content(&mut self, text: &str) -> Result<Vec<u32>, ItemError> {
+        match self.encoder.control_tokens.as_ref().filter(|_| self.is_strict) {
+            Some(tokens) => self.tokenize(strict::mark(tokens, &Value::from(text)).as_str().unwrap_or_default()),
+            None => self.tokenize(text),
+        }
+    }
+
+    /// Tokenizes a whole text, because the lengths of both texts decide how they are truncated.
+    fn tokenize(&mut self, text: &str) -> Result<Vec<u32>, ItemError> {
+        self.tokenized_bytes += text.len();
+        let tokenizer = &self.encoder.tokenizer;
+        if self.is_strict && strict::is_marked(text) { strict::encode(tokenizer, text) } else { tokenizer.encode(text) }
+    }
+
+    fn finish(&self, texts: &TextIds<'_>, bos: Bos) -> Result<Encoded, ItemError> {
+        let (ids, truncated_from) = self.layout.join(texts, self.options)?;
+        self.encoder.check_vocabulary(&ids)?;
+        Ok(Encoded { ids, bos, truncated_from })
+    }
+}

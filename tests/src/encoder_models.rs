@@ -1,0 +1,271 @@
+//! Tests encoder models: the ids and logits of transformers in float64 (tests/golden/encoders.py), the bits, and the
+//! refusals.
+
+use std::path::{Path, PathBuf};
+
+use proto::v1;
+use proto::v1::reward_service_client::RewardServiceClient;
+use serde_json::{Value, json};
+use tests::golden;
+
+use crate::assay::{assay, jsonl, score};
+use crate::folder::{ModelFolder, WEIGHTS, check_score, read_tensors};
+use crate::hub::cache_with_public_model;
+use crate::trainers::post;
+use crate::up::UpServer;
+
+const CHECKPOINTS: [&str; 5] = ["bert", "roberta", "xlm-roberta", "deberta-v2", "deberta-v3"];
+const PUBLISHED: &str = "cross-encoder/ms-marco-MiniLM-L6-v2";
+const CONFIG: &str = "config.json";
+const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
+
+/// Rows, with the results of transformers for them under some flags.
+#[derive(serde::Deserialize)]
+struct Run {
+    flags: Vec<String>,
+    rows: Vec<Expected>,
+}
+
+#[derive(serde::Deserialize)]
+struct Expected {
+    row: Value,
+    input_ids: Vec<u32>,
+    logits: Vec<f64>,
+}
+
+fn checkpoint(name: &str) -> PathBuf {
+    golden(&format!("encoders/{name}"))
+}
+
+fn copy(name: &str) -> ModelFolder {
+    ModelFolder::copy_golden(&format!("encoders/{name}"))
+}
+
+fn read_runs(file: &Path) -> Vec<Run> {
+    serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap()
+}
+
+/// Returns the conversations of a checkpoint that are not truncated.
+fn whole_rows(name: &str) -> Vec<Expected> {
+    read_runs(&checkpoint(name).join("expected.json")).swap_remove(0).rows
+}
+
+/// Returns what `assay inspect` shows of each row.
+fn inspect_rows(model: &Path, flags: &[&str], rows: impl IntoIterator<Item = Value>) -> Vec<Value> {
+    let input = tempfile::NamedTempFile::with_suffix(".jsonl").unwrap();
+    std::fs::write(&input, jsonl(rows)).unwrap();
+
+    let arguments =
+        ["inspect", "--json", "--model", model.to_str().unwrap(), "--input", input.path().to_str().unwrap()];
+    let call = assay(&[&arguments, flags].concat(), b"");
+    assert_ne!(call.status, Some(2), "{}", call.stderr);
+    call.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn pair(prompt: &str, response: &str) -> Value {
+    json!({"prompt": prompt, "responses": [response]})
+}
+
+#[test]
+fn every_family_has_the_ids_and_logits_of_transformers() {
+    for name in CHECKPOINTS {
+        let model = checkpoint(name);
+        for Run { flags, rows } in read_runs(&model.join("expected.json")) {
+            let flags: Vec<_> = flags.iter().map(String::as_str).collect();
+            let inputs = || rows.iter().map(|expected| expected.row.clone());
+
+            let tokens = inspect_rows(&model, &flags, inputs());
+            let scored = score(&model, &flags, jsonl(inputs()));
+            assert_eq!(scored.call.stderr, "", "{name}");
+            assert_eq!((tokens.len(), scored.lines.len()), (rows.len(), rows.len()));
+
+            for ((expected, tokens), found) in rows.iter().zip(tokens).zip(scored.all_scores()) {
+                assert_eq!(tokens["input_ids"], json!(expected.input_ids), "{name} {flags:?} {}", expected.row);
+                // the score of bert is the second of three labels
+                check_score(found, expected.logits[usize::from(name == "bert")]);
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_published_cross_encoder_has_the_logits_of_transformers_through_grpc_and_rerank() {
+    let Some(cache) = cache_with_public_model(PUBLISHED) else { return };
+    let up = UpServer::start(Path::new(PUBLISHED), &["--offline", "--cache-dir", cache.to_str().unwrap()]);
+    let rows = read_runs(&golden("encoders/published.json")).swap_remove(0).rows;
+    let query = rows[0].row["prompt"].as_str().unwrap();
+    let (with_query, others): (Vec<_>, Vec<_>) = rows.iter().partition(|expected| expected.row["prompt"] == query);
+
+    let documents: Vec<_> = with_query.iter().map(|expected| &expected.row["responses"][0]).collect();
+    let (status, ranking) = post(&up.endpoint, "/rerank", &json!({"query": query, "documents": documents}));
+    assert_eq!(status, 200, "{ranking}");
+    let results = ranking["results"].as_array().unwrap();
+    assert_eq!((results.len(), &results[0]["index"]), (documents.len(), &json!(0)));
+    for result in results {
+        let expected = with_query[result["index"].as_u64().unwrap() as usize];
+        check_score(result["relevance_score"].as_f64().unwrap() as f32, expected.logits[0]);
+    }
+
+    // `assay score` speaks gRPC
+    let input = jsonl(others.iter().map(|expected| expected.row.clone()));
+    let call = assay(&["score", "--endpoint", &up.endpoint, "--input", "-"], input.as_bytes());
+    assert_eq!(call.stdout.lines().count(), others.len(), "{}", call.stderr);
+    for (line, expected) in call.stdout.lines().zip(others) {
+        let line: Value = serde_json::from_str(line).unwrap();
+        check_score(line["scores"][0].as_f64().unwrap() as f32, expected.logits[0]);
+    }
+
+    let input = v1::item::Input::TokenIds(v1::TokenIds { ids: rows[0].input_ids.clone() });
+    let mut client = RewardServiceClient::connect(format!("http://{}", up.endpoint)).await.unwrap();
+    let answer = client.score(v1::ScoreRequest { items: vec![input.into()], options: None }).await.unwrap();
+    check_score(answer.into_inner().items[0].results[0].score.unwrap(), rows[0].logits[0]);
+}
+
+#[test]
+fn the_bits_do_not_depend_on_the_batch_or_the_threads_and_all_tokens_count() {
+    let prompt = "Berlin had a population of 3,520,031 registered inhabitants in an area of 891.82 square kilometers.";
+    let responses = ["Berlin", "in Berlin", "Berlin is well known for its museums."];
+    for name in ["bert", "roberta", "deberta-v3"] {
+        let group = jsonl([json!({"prompt": prompt, "responses": responses})]);
+        let together = score(&checkpoint(name), &["--threads", "3"], group);
+
+        let reversed = jsonl(responses.iter().rev().map(|response| pair(prompt, response)));
+        let flags = ["--threads", "1", "--max-batch-tokens", "128"];
+        let mut apart = score(&checkpoint(name), &flags, reversed).all_scores();
+        apart.reverse();
+
+        assert_eq!(together.all_scores(), apart, "{name}");
+        let tokens = together.lines[0]["tokens"].as_array().unwrap().iter().map(|count| count.as_u64().unwrap());
+        assert_eq!(together.stats["computed_tokens"], tokens.sum::<u64>(), "{name}");
+    }
+}
+
+#[test]
+fn inspect_counts_the_parameters_and_names_the_machine_in_the_numerics() {
+    for name in CHECKPOINTS {
+        let description = copy(name).inspect(&[]);
+        let tensors = read_tensors(&checkpoint(name).join(WEIGHTS));
+        let parameters: usize = tensors.values().map(|tensor| tensor.shape.iter().product::<usize>()).sum();
+
+        assert_eq!(description["parameters"], parameters, "{name}");
+        assert_eq!(description["bytes_of_rank"], 4 * parameters);
+        assert_eq!((&description["limit"], &description["tensor_parallel"]), (&json!(512), &json!([1])));
+        assert!(description["numerics"].as_str().unwrap().starts_with("cpu f32 candle machine="), "{description}");
+    }
+}
+
+#[test]
+fn token_ids_are_read_and_truncated_as_the_pair_that_they_came_from() {
+    for name in ["bert", "roberta"] {
+        let runs = read_runs(&checkpoint(name).join("expected.json"));
+        let flags: Vec<_> = runs[2].flags.iter().map(String::as_str).collect();
+        let rows = runs[0].rows.iter().map(|expected| json!({"input_ids": expected.input_ids}));
+
+        let tokens = inspect_rows(&checkpoint(name), &flags, rows);
+        let found: Vec<_> = tokens.iter().map(|tokens| tokens["input_ids"].clone()).collect();
+        assert_eq!(found, runs[2].rows.iter().map(|expected| json!(expected.input_ids)).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn the_tokenizer_decides_if_the_model_gets_token_types() {
+    let row = jsonl([whole_rows("bert").swap_remove(0).row]);
+    let without_types = copy("bert").set(TOKENIZER_CONFIG, &json!({"model_input_names": ["input_ids"]}));
+    // with two equal embeddings, types have no effect
+    let with_one_type = copy("bert").edit_tensors(WEIGHTS, |tensors| {
+        let types = &mut tensors.get_mut("bert.embeddings.token_type_embeddings.weight").unwrap().data;
+        let row_bytes = types.len() / 2;
+        types.copy_within(..row_bytes, row_bytes);
+    });
+
+    let scores = [without_types.path(), with_one_type.path(), &checkpoint("bert")];
+    let [without_types, with_one_type, with_types] = scores.map(|model| score(model, &[], &row).all_scores());
+    assert_eq!(without_types, with_one_type);
+    assert_ne!(without_types, with_types);
+}
+
+#[test]
+fn a_chat_template_writes_a_single_text() {
+    let expected = whole_rows("bert").pop().unwrap();
+    let (prompt, response) = expected.row["text"].as_str().unwrap().split_at(9);
+
+    for (start, end) in [("", ""), ("[CLS]", "[SEP]")] {
+        let template = [start, "{% for message in messages %}{{ message.content }}{% endfor %}", end].concat();
+        let model = copy("bert").write("chat_template.jinja", template);
+        let scored = score(model.path(), &[], jsonl([pair(prompt, response)]));
+        check_score(scored.all_scores()[0], expected.logits[1]);
+        assert!(scored.call.stderr.contains("single text"), "{}", scored.call.stderr);
+    }
+}
+
+#[test]
+fn a_conversation_that_a_pair_cannot_express_fails_alone() {
+    let call = json!({"role": "assistant", "content": "", "tool_calls": [{"function": {"name": "f"}}]});
+    let cases = [
+        (pair("one [SEP] two", "three"), "separator token"),
+        (json!({"text": "one [SEP] two"}), "separator token"),
+        (json!({"messages": [{"role": "assistant", "content": "one"}]}), "the prompt is empty"),
+        (json!({"messages": [{"role": "user", "content": "one"}, call]}), "leave out tool calls"),
+        (json!({"prompt": "one", "responses": ["two"], "tools": [{"name": "f"}]}), "does not read tools"),
+        (json!({"text": "one two", "step_positions": [1]}), "scores of steps"),
+        (pair("one", &"two ".repeat(600)), "exceed the limit of 512"),
+    ];
+
+    let rows = cases.iter().map(|(row, _)| row.clone()).chain([pair("one", "two")]);
+    let scored = score(&checkpoint("bert"), &[], jsonl(rows));
+    for ((_, words), line) in cases.iter().zip(&scored.lines) {
+        assert!(line.to_string().contains(words), "{words:?} is not in {line}");
+    }
+    assert_eq!(scored.scores().iter().position(Option::is_some), Some(cases.len()));
+
+    let strict = inspect_rows(&checkpoint("bert"), &["--strict-special-tokens"], [cases[0].0.clone()]);
+    let separators = strict[0]["tokens"].as_array().unwrap().iter().filter(|token| *token == "[SEP]");
+    assert_eq!(separators.count(), 2, "{strict:?}");
+}
+
+#[test]
+fn settings_that_candle_does_not_implement_are_refused_by_name() {
+    let cases = [
+        ("bert", json!({"position_embedding_type": "relative_key"})),
+        ("bert", json!({"is_decoder": true})),
+        ("bert", json!({"hidden_act": "swish"})),
+        ("bert", json!({"type_vocab_size": 1})),
+        ("bert", json!({"num_attention_heads": 3})),
+        ("bert", json!({"architectures": ["BertForMaskedLM"]})),
+        ("bert", json!({"model_type": "modernbert"})),
+        ("roberta", json!({"add_cross_attention": true})),
+        ("roberta", json!({"pad_token_id": null})),
+        ("roberta", json!({"id2label": null})),
+        ("deberta-v3", json!({"conv_kernel_size": 3})),
+        ("deberta-v3", json!({"embedding_size": 8})),
+        ("deberta-v3", json!({"attention_head_size": 4})),
+        ("deberta-v3", json!({"pooler_hidden_act": "tanh"})),
+        ("deberta-v3", json!({"pos_att_type": ["p2p"]})),
+        ("deberta-v3", json!({"position_buckets": 1})),
+        ("deberta-v3", json!({"norm_rel_ebd": "batch_norm"})),
+    ];
+    for (name, fields) in cases {
+        let field = fields.as_object().unwrap().keys().next().unwrap();
+        copy(name).set(CONFIG, &fields).check_refused(&[], &[CONFIG, field]);
+    }
+}
+
+#[test]
+fn choices_and_files_that_an_encoder_model_cannot_use_are_refused() {
+    let model = copy("bert");
+    let adapter = golden("adapters/qwen3-lora");
+    model.check_refused(&["--tensor-parallel", "2"], &["one rank"]);
+    model.check_refused(&["--output-kind", "features"], &["scores only"]);
+    model.check_refused(&["--reward-head", "linear"], &["one head"]);
+    model.check_refused(&["--adapter", adapter.to_str().unwrap()], &["no adapters"]);
+
+    let on_gpu = assay(&["inspect", "--model", model.path_str(), "--device", "cuda"], b"");
+    assert!(on_gpu.stderr.contains("CPUs only"), "{}", on_gpu.stderr);
+
+    let head = "classifier.weight";
+    copy("bert").edit_tensors(WEIGHTS, |tensors| drop(tensors.remove(head))).check_refused(&[], &[head]);
+    let not_finite = copy("deberta-v3").edit_tensors(WEIGHTS, |tensors| tensors.get_mut(head).unwrap().data.fill(0xff));
+    not_finite.check_refused(&[], &[head]);
+    let no_pairs = copy("bert").set("tokenizer.json", &json!({"post_processor": null}));
+    no_pairs.check_refused(&[], &["tokenizer.json", "post-processor"]);
+}

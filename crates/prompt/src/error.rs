@@ -190,8 +190,8 @@ pub enum ItemErrorKind {
     NotForPairs(&'static str),
     /// The first text has the token at which an encoder model takes the second to begin.
     #[error(
-        "the prompt or the text contains the separator token, which only ends a text for this model: remove it, or give \
-         a prompt and a response with strict_special_tokens (--strict-special-tokens), which reads it as plain text"
+        "the prompt, the query or the rendered text contains the separator token, which this model takes for the end of \
+         the first text: remove it there and from any chat template, and give a pair as a prompt and a response"
     )]
     SeparatorInFirstText,
     /// Strict mode is on, but the tokenizer produces this special token from plain text too.

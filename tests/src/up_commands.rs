@@ -66,7 +66,7 @@ fn all_models_are_listed_once() {
 }
 
 #[test]
-fn a_key_for_one_of_two_models_lists_that_one_and_cannot_put_all_to_sleep() {
+fn a_key_for_one_of_two_models_lists_that_one_and_its_refused_sleep_changes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let [config, keys] = ["gateway.toml", "keys.toml"].map(|name| folder.path().join(name).display().to_string());
     let models = ["qwen2", "qwen3"].map(|name| format!("[[models]]\nmodel = {:?}\n", golden(name)));

@@ -26,7 +26,7 @@ fn check_feature(config: &Config, has_encoder_models: bool) -> Result<(), Error>
     )))
 }
 
-/// Returns everything besides the checkpoint that the bits of a model's scores depend on, as [`model::numerics`] does.
+/// Returns everything besides the checkpoint that the bits of the scores depend on, as [`model::numerics()`] does.
 ///
 /// # Errors
 /// If the device is not available, or this build cannot compute the model.

@@ -27,6 +27,7 @@ const MAP: &[SourcePlace] = &[
     ("architecture", "crates/architecture", &[]),
     ("collective", "crates/collective", &[]),
     ("model", "crates/model", &["architecture", "collective", "protocol"]),
+    ("bidirectional", "crates/bidirectional", &["architecture", "model", "protocol"]),
     ("discovery", "crates/discovery", &[]),
     ("checkpoint", "crates/checkpoint", &[]),
     ("config", "crates/config", &[]),
@@ -40,18 +41,26 @@ const MAP: &[SourcePlace] = &[
     ("train", "crates/train", &["architecture", "checkpoint", "fit", "prompt", "records"]),
     ("limits", "crates/limits", &[]),
     ("dispatch", "crates/dispatch", &["config", "limits", "protocol"]),
+    ("generations", "crates/generations", &["dispatch", "proto"]),
     (
         "gateway",
         "services/gateway",
-        &["dispatch", "limits", "proto", "protocol", "prompt", "checkpoint", "discovery", "runtime"],
+        &["dispatch", "generations", "limits", "proto", "protocol", "prompt", "checkpoint", "discovery", "runtime"],
     ),
-    ("shard", "services/shard", &["proto", "protocol", "model", "collective", "checkpoint", "discovery", "runtime"]),
+    (
+        "shard",
+        "services/shard",
+        &[
+            "generations", "proto", "protocol", "model", "bidirectional", "collective", "checkpoint", "discovery",
+            "runtime",
+        ],
+    ),
     (
         "engine",
         "crates/engine",
         &[
-            "architecture", "checkpoint", "discovery", "gateway", "model", "prompt", "proto", "protocol", "runtime",
-            "shard",
+            "architecture", "checkpoint", "discovery", "gateway", "generations", "model", "prompt", "proto",
+            "protocol", "runtime", "shard",
         ],
     ),
     (
@@ -71,8 +80,9 @@ const LINKS: &[(&str, &[&str])] = &[
     ("tonic-health", &["runtime"]),
     ("prost", &["prompt", "proto"]),
     ("etcd-client", &["discovery"]),
-    ("candle-core", &["train"]),
-    ("candle-nn", &["train"]),
+    ("candle-core", &["bidirectional", "train"]),
+    ("candle-nn", &["bidirectional", "train"]),
+    ("candle-transformers", &["bidirectional"]),
     ("libloading", &["collective"]),
     ("cc", &["model"]),
     ("tokenizers", &["prompt"]),
@@ -369,7 +379,8 @@ pub(crate) fn files() -> Vec<(String, PathBuf)> {
             let is_hidden = name.starts_with('.') && !matches!(name.as_str(), ".ci" | ".github" | ".cargo");
             let is_generated =
                 name == "target" || path.join("pyvenv.cfg").exists() || path.join("CACHEDIR.TAG").exists();
-            let is_data = GOLDEN.iter().chain([&EOS_PAD, &"adapters"]).any(|checkpoint| path == golden(checkpoint));
+            let is_data =
+                GOLDEN.iter().chain([&EOS_PAD, &"adapters", &"encoders"]).any(|checkpoint| path == golden(checkpoint));
             if is_hidden || is_generated || is_data {
                 continue;
             }

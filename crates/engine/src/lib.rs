@@ -9,6 +9,7 @@
 //! - [`OpenModel::host`] and [`OpenModel::serve`] return what a shard and a gateway need.
 //! - [`InProcessCluster`] runs both in this process.
 
+mod encoder_model;
 mod encoding;
 mod error;
 mod gauge;
@@ -24,6 +25,7 @@ mod replica;
 mod scoring_head;
 mod served;
 mod spec;
+mod substitute;
 mod text;
 mod variant;
 mod versions;
@@ -36,6 +38,7 @@ pub use self::permitted::PermittedSources;
 pub use self::replica::{ReplicaSpec, check_devices, open_for_replicas};
 pub use self::served::{ServedSpec, resolve_lengths};
 pub use self::spec::{AdapterSpec, ModelSpec, ReadoutSpec};
+pub use self::substitute::{serve_from_record, serve_in_cluster};
 pub use self::text::text_files;
 pub use self::variant::Variant;
 pub use self::versions::host_in_cluster;

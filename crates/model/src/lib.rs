@@ -35,6 +35,7 @@ mod portable;
 #[cfg(test)]
 #[path = "../build/ptxas/mod.rs"]
 mod ptxas;
+mod sequence_model;
 mod stored_head;
 mod stored_weights;
 #[cfg(feature = "trial")]
@@ -66,6 +67,7 @@ pub use self::load_check::{CacheCheck, LoadCheck};
 pub use self::numerics::{earlier_numerics, numerics};
 pub use self::pass::Pass;
 pub use self::pool_size::PoolSize;
+pub use self::sequence_model::{SequenceModel, TensorFiles, isolate};
 pub use self::stored_head::describe_head;
 pub use self::stored_weights::StoredWeights;
 pub use self::weight_files::{AdapterFiles, AdapterMode, WeightFiles};

@@ -185,6 +185,15 @@ pub enum ItemErrorKind {
         /// Number of tokens of the conversation.
         tokens: usize,
     },
+    /// An encoder model cannot do what is asked for.
+    #[error("an encoder model reads a pair of texts and gives one score: leave out {0}, or use a decoder")]
+    NotForPairs(&'static str),
+    /// The first text has the token at which an encoder model takes the second to begin.
+    #[error(
+        "the prompt, the query or the rendered text contains the separator token, which this model takes for the end of \
+         the first text: remove it there and from any chat template, and give a pair as a prompt and a response"
+    )]
+    SeparatorInFirstText,
     /// Strict mode is on, but the tokenizer produces this special token from plain text too.
     #[error("the special token {0:?} inside content cannot be encoded as plain text by this tokenizer")]
     Strict(String),

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `ranks` | threads that hold shares of the weights and compute steps |
+//! | `backend` | the choice of the code that computes a model |
 //! | `plan` | planning of steps, gateway credits and the stall watchdog, as pure functions |
 //! | `pool` | the memory of the prefix cache: its size, and its division within a process |
 //! | `leader` | the state machine of a replica's leader for one epoch, as pure functions |
@@ -13,6 +14,7 @@
 //! | `metrics` | Prometheus metrics |
 //! | `convert` | conversion between the inner protocol and the types of this crate |
 
+pub mod backend;
 mod convert;
 mod error;
 mod fault;
@@ -28,7 +30,7 @@ mod worker;
 
 pub use self::error::Error;
 pub use self::fault::Fault;
-pub use self::host::{Host, HostOptions, HostedModel, VersionFiles, find_content, read_record};
+pub use self::host::{Host, HostOptions, HostedModel, VersionFiles, read_record};
 pub use self::known_answers::KnownAnswer;
 pub use self::metrics::METRICS;
 pub use self::ranks::{Ranks, RanksOptions, StepCallback};

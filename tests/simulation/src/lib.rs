@@ -8,6 +8,7 @@
 //! | `time`, `random` | virtual time with a queue of events, and random numbers |
 //! | `workload` | random conversations |
 //! | `score`, `pool` | the function that ranks compute, and the pages that they keep |
+//! | `weights` | a simulation of its own for commands that change weights, and for their folders |
 //! | `load`, `reuse`, `meter` | load tests and their measurements |
 //!
 //! The tests of this crate run small clusters, and the bench `cluster-sim` large ones.
@@ -35,3 +36,5 @@ pub use self::reuse::{EpisodeCluster, EpisodeLoad};
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod weights;

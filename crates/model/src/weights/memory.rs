@@ -24,6 +24,11 @@ pub fn weight_bytes(config: &Config, files: &WeightFiles, compute: &Compute, wor
 /// # Errors
 /// If a file cannot be read, or a matrix is missing.
 pub fn bytes_to_load(config: &Config, files: &WeightFiles, ranks: Range<usize>, world_size: usize) -> Result<usize> {
+    if config.bidirectional.is_some() {
+        // an encoder model has one rank, and shares nothing
+        return Ok(config.parameters() * size_of::<f32>());
+    }
+
     let mut bytes = 0;
     for rank in ranks.clone() {
         let shard = ModelShard::new(config, rank, world_size);

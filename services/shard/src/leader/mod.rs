@@ -163,6 +163,8 @@ pub struct Leader {
     adapters: Vec<Arc<str>>,
     /// True if only these adapters have a reward head.
     is_only_a_base: bool,
+    /// True if the model computes a common prefix once.
+    shares_prefixes: bool,
     /// The id of the last step.
     stamp: Stamp,
     planner: Planner,
@@ -213,6 +215,7 @@ impl Leader {
             settings,
             adapters: Vec::new(),
             is_only_a_base: false,
+            shares_prefixes: true,
             stamp: settings.stamp,
             planner: Planner::new(settings.plan),
             credits: Credits::new(settings.plan.budget as u64),
@@ -253,6 +256,12 @@ impl Leader {
         self.planner = Planner::with_cache(self.settings.plan, cache);
         self.credits.allow_conversations_of(self.planner.max_tokens() as u64);
         self
+    }
+
+    /// Counts all tokens of each conversation if `shares_prefixes` is false.
+    #[must_use]
+    pub fn with_shared_prefixes(self, shares_prefixes: bool) -> Self {
+        Self { shares_prefixes, ..self }
     }
 
     /// Computes a canary once in each `interval`, from `now` on.
@@ -512,7 +521,10 @@ impl Leader {
         self.planner.check(length, has_tenant).map_err(|error| Reply::Failed(error.to_string()))?;
         check_read_positions(&readout.positions, length)?;
 
-        let ids = adapter_id.into_iter().chain(tokens()).collect();
+        let ids: Arc<[u32]> = adapter_id.into_iter().chain(tokens()).collect();
+        if !self.shares_prefixes {
+            return Ok(TokenSequence::new(conversation, model::isolate(&ids), readout));
+        }
         Ok(TokenSequence { prompt_tokens: prefix.len(), ..TokenSequence::new(conversation, ids, readout) })
     }
 

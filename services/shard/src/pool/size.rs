@@ -38,6 +38,8 @@ pub struct PoolSizer {
     pub(super) bytes: PageBytes,
     /// The model's limit on the tokens of a conversation.
     pub(super) max_positions: usize,
+    /// False if attention goes both ways, so that no prefix can be kept.
+    pub(super) is_causal: bool,
 }
 
 /// Number of tokens that are worth keeping, whatever the model's limit is.
@@ -128,12 +130,17 @@ impl PoolRoom {
 impl PoolSizer {
     /// Creates the sizer for each of `world_size` ranks that compute in `dtype`.
     pub fn new(config: &Config, world_size: usize, dtype: Dtype) -> Self {
-        Self { bytes: PageBytes::new(config, world_size, dtype), max_positions: config.max_positions }
+        Self {
+            bytes: PageBytes::new(config, world_size, dtype),
+            max_positions: config.max_positions,
+            is_causal: config.bidirectional.is_none(),
+        }
     }
 
     /// Returns the pool that a setting asks for, if there is memory for it.
     pub fn wanted(&self, size: PrefixCacheSize) -> PoolSize {
         match size {
+            _ if !self.is_causal => PoolSize::NONE,
             PrefixCacheSize::Auto => self.useful(),
             PrefixCacheSize::Bytes(bytes) => self.largest_within(bytes),
         }

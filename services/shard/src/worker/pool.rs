@@ -50,7 +50,7 @@ impl WorkerPool {
     fn log(&self, options: &WorkerOptions) {
         let replica = &options.replica;
         let setting = options.prefix_cache.size;
-        if setting == PrefixCacheSize::OFF {
+        if self.sizer.wanted(setting) == PoolSize::NONE {
             return;
         }
 

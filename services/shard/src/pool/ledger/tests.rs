@@ -10,7 +10,7 @@ use super::*;
 
 const GIB: usize = 1 << 30;
 /// A page takes 1 GiB, and 1,024 of them are useful.
-const SIZER: PoolSizer = PoolSizer { bytes: PageBytes { page: GIB, state: 0 }, max_positions: 8192 };
+const SIZER: PoolSizer = PoolSizer { bytes: PageBytes { page: GIB, state: 0 }, max_positions: 8192, is_causal: true };
 const GPU: MemoryPlace = MemoryPlace::Gpu(0);
 
 /// A memory of which some GiB are used.

@@ -4,7 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-const HYBRID: PoolSizer = PoolSizer { bytes: PageBytes { page: 10, state: 250 }, max_positions: 262_144 };
+const HYBRID: PoolSizer =
+    PoolSizer { bytes: PageBytes { page: 10, state: 250 }, max_positions: 262_144, is_causal: true };
 
 #[test]
 fn a_size_is_auto_zero_or_has_a_unit() {

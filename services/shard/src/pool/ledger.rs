@@ -156,7 +156,10 @@ impl PoolLedger {
         let other_pools = entries.sum(place, WorkerMemory::pool_bytes) - entry.pool_bytes(demand);
         let left = room.saturating_sub(other_pools) / demand.ranks;
         if !is_automatic {
-            return left;
+            // If the sizes do not fit together, each gets the same fraction, whichever worker asks first.
+            let wanted = entries.sum(place, |entry, demand| entry.wanted_bytes().saturating_mul(demand.ranks));
+            let share = entry.wanted_bytes() as u128 * room as u128 / wanted.max(1) as u128;
+            return left.min(usize::try_from(share).unwrap_or(usize::MAX));
         }
 
         let replicas: BTreeMap<_, _> =
@@ -350,6 +353,10 @@ impl WorkerMemory {
 
     fn wanted(&self) -> PoolSize {
         self.sizer.wanted(self.size)
+    }
+
+    fn wanted_bytes(&self) -> usize {
+        self.sizer.bytes(self.wanted())
     }
 
     fn demand_at(&self, place: MemoryPlace) -> Option<&MemoryDemand> {

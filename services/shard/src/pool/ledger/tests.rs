@@ -159,6 +159,23 @@ async fn pages_of_a_cpu_that_were_never_written_are_not_given_to_others() {
 }
 
 #[tokio::test]
+async fn a_new_version_does_not_take_all_of_a_pool_that_it_has_recalled() {
+    let process = Process::new(GPU, 80, PrefixCacheSize::Bytes(50 * GIB));
+    let (served, pages) = process.load("a", 20);
+    assert_eq!(pages, 50);
+
+    let new = process.open("a", 20);
+    assert!(!is_ready(new.make_room()));
+    assert_eq!(process.replan(&served, pages), 0);
+    process.allocate(20);
+    assert!(is_ready(new.finish_load()));
+
+    assert_eq!(process.replan(&new, 0), 20);
+    assert!(is_ready(served.outdated()));
+    assert_eq!(process.replan(&served, 0), 20);
+}
+
+#[tokio::test]
 async fn ranks_that_cannot_have_a_pool_do_not_try_again() {
     let process = Process::new(GPU, 80, PrefixCacheSize::Auto);
     let (account, pages) = process.load("a", 20);

@@ -97,6 +97,7 @@ struct ServingEpoch<'a, 'b> {
     /// Deadline for finishing accepted work during a drain.
     drain_deadline: Option<Instant>,
     recorded_cache_use: CacheUse,
+    recorded_queue_length: Option<usize>,
 }
 
 // === impl Epoch ===
@@ -241,6 +242,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
             event_sender,
             drain_deadline: None,
             recorded_cache_use: CacheUse::default(),
+            recorded_queue_length: None,
         }
     }
 
@@ -271,7 +273,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
             }
 
             self.devices.advance(&mut self.leader, self.epoch.started.elapsed(), &mut actions);
-            self.record_cache_use();
+            self.record_gauges();
             if let Some(end) = self.carry_out(actions)? {
                 return match end {
                     EpochEnd::Drained if leave.is_cancelled() => Ok(()),
@@ -308,11 +310,16 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         }
     }
 
-    fn record_cache_use(&mut self) {
-        let LeaderStats { reused_tokens, evicted_pages, used_pages, .. } = self.leader.stats();
+    fn record_gauges(&mut self) {
+        let LeaderStats { reused_tokens, evicted_pages, used_pages, waiting, .. } = self.leader.stats();
+        let replica = &self.epoch.context.options.replica;
+        if self.recorded_queue_length.replace(waiting) != Some(waiting) {
+            metrics::record_queue_length(replica, waiting);
+        }
+
         let cache_use = CacheUse { reused_tokens, evicted_pages, used_pages };
         if cache_use != self.recorded_cache_use {
-            metrics::record_cache_use(&self.epoch.context.options.replica, self.recorded_cache_use, cache_use);
+            metrics::record_cache_use(replica, self.recorded_cache_use, cache_use);
             self.recorded_cache_use = cache_use;
         }
     }
@@ -373,7 +380,6 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
                     let tokens = step.batch.tokens.len();
                     self.epoch.context.counters.add(tokens);
                     metrics::record_step(&options.replica, sequences, tokens, options.step_tokens);
-                    metrics::record_queue_length(&options.replica, self.leader.stats().waiting);
                     self.epoch.compute(&step)?;
                 }
                 LeaderAction::End(end) => return Ok(Some(end)),

@@ -50,6 +50,11 @@ impl PlanReport {
             Some(Layout { replicas, tensor_parallel, .. }) => {
                 format!("cheapest: --tensor-parallel {tensor_parallel}, replicas: {replicas}")
             }
+            None if self.layouts.iter().all(|layout| layout.longest_conversation < request.work.tokens()) => {
+                "none of these holds such a conversation: use a larger --prefix-cache or --max-batch-tokens, or more \
+                 memory"
+                    .to_owned()
+            }
             None => "none of these is possible: use larger GPUs, more GPUs, or a smaller --max-batch-tokens".to_owned(),
         };
         let adapters = match request.adapter_count {

@@ -21,12 +21,13 @@ fn the_documented_example_matches_the_output() {
 
 #[test]
 fn the_prefix_cache_decides_the_longest_conversation() {
-    let one_rank = |flags: &[&str]| {
+    let report = |flags: &[&str]| {
         let call = ["assay", "plan", "--model", "Skywork-Reward-V2-Llama-3.1-8B", "--gpu", "h100"];
         let call = [&call[..], &["--prompt-tokens", "100000"], flags].concat();
         let Command::Plan(args) = Args::try_parse_from(call).unwrap().command else { unreachable!() };
-        serde_json::to_value(build_report(&args).unwrap()).unwrap()["layouts"][0].take()
+        build_report(&args).unwrap()
     };
+    let one_rank = |flags: &[&str]| serde_json::to_value(report(flags)).unwrap()["layouts"][0].take();
 
     let automatic = one_rank(&[]);
     assert_eq!((&automatic["longest_conversation"], &automatic["lacks"]), (&json!(131_072), &json!(null)));
@@ -35,6 +36,7 @@ fn the_prefix_cache_decides_the_longest_conversation() {
     let small = one_rank(&["--prefix-cache", "2GiB"]);
     assert_eq!((&small["prefix_cache_tokens"], &small["lacks"]), (&json!(16_384), &json!("cache for 100512 tokens")));
     assert_eq!(one_rank(&["--prefix-cache", "0"])["longest_conversation"], 8192);
+    assert!(report(&["--prefix-cache", "0"]).text().contains("use a larger --prefix-cache"));
     assert!(one_rank(&["--prefix-cache", "70GiB"])["lacks"].as_str().unwrap().ends_with("GiB/GPU"));
 }
 

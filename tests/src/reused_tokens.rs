@@ -1,11 +1,11 @@
-//! Tests the places that show reused tokens, and that they tell a tenant nothing about the prefixes of others.
+//! Tests the places that show reused tokens.
 
 use serde_json::{Value, json};
 use tests::golden;
 
-use crate::assay::{assay, jsonl, wait_until};
+use crate::assay::{assay, jsonl};
 use crate::long_conversations::{row, score_at, status};
-use crate::prefix_pool::{REUSED, WAIT_TIMEOUT, metric};
+use crate::prefix_pool::metric;
 use crate::trainers::post;
 use crate::up::UpServer;
 
@@ -37,11 +37,8 @@ fn reused_tokens_are_shown_and_charged() {
 }
 
 #[test]
-fn shared_prefixes_do_not_show_in_the_numbers_of_tenants() {
+fn shared_prefixes_count_for_the_tenant_that_reuses_them() {
     let server = UpServer::start(&golden("qwen3"), &["--share-prefixes"]);
     assert_eq!(computed_and_reused(&server, "a", 140), json!([140, 0]));
-    assert_eq!(computed_and_reused(&server, "b", 150), json!([150, 0]));
-
-    assert_eq!(status(&server)["usage"][0]["reused_tokens"], json!(0));
-    wait_until("the shard counts the reuse", WAIT_TIMEOUT, || metric(server.http(), REUSED) == 128);
+    assert_eq!(computed_and_reused(&server, "b", 150), json!([22, 128]));
 }

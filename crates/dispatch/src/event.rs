@@ -156,7 +156,7 @@ pub struct ComputedScore {
     pub fingerprints: Arc<Fingerprints>,
     /// Number of tokens computed for this conversation alone.
     pub tokens: u32,
-    /// Number of tokens that came from the prefix cache; 0 if the replica lets tenants share it.
+    /// Number of tokens that came from the prefix cache.
     pub reused_tokens: u32,
     /// The replica that computed it.
     pub replica: ReplicaId,

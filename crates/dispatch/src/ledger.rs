@@ -377,13 +377,6 @@ impl Ledger {
         longer.iter().map(|tail| ConversationId { piece: id, index: tail.conversation as usize }).collect()
     }
 
-    /// Returns the tokens that the piece has for a conversation: its own, and the prefix if it is the first.
-    pub(crate) fn sent_tokens(&self, id: ConversationId) -> usize {
-        let Some(piece) = self.pieces.get(&id.piece) else { return 0 };
-        let prefix_tokens = if id.index == piece.first_index { piece.prefix.len() } else { 0 };
-        prefix_tokens + piece.conversation(id.index).map_or(0, |conversation| conversation.tail.ids.len())
-    }
-
     /// Marks an open conversation as failed, so that it is sent again.
     pub(crate) fn mark_failed(&mut self, id: ConversationId, is_not_finite: bool) {
         let Some(piece) = self.pieces.get_mut(&id.piece) else { return };

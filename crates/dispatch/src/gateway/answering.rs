@@ -38,13 +38,8 @@ impl Core {
 
             let id = ConversationId { piece: tag.piece, index: conversation };
             match add_up_reply(&announcement, self.ledger.adapter(id.piece), self.ledger.read_positions(id), reply) {
-                Ok(mut score) => {
+                Ok(score) => {
                     has_scored = true;
-                    if announcement.shares_pages {
-                        // The true numbers would tell a tenant which prefixes others have sent.
-                        score.tokens = u32::try_from(self.ledger.sent_tokens(id)).unwrap_or(u32::MAX);
-                        score.reused_tokens = 0;
-                    }
                     self.blame_earlier_not_finite(now, id, replica);
                     self.answer_conversation(now, id, Ok(score), actions);
                 }

@@ -23,7 +23,7 @@ fn long_core() -> Core {
 }
 
 /// Adds a replica that holds conversations of `max_tokens`, without credits. Its link has its number.
-fn join_with_pool(core: &mut Core, now: Time, replica: u64, max_tokens: u64, shares_pages: bool) -> Vec<CoreAction> {
+fn join_with_pool(core: &mut Core, now: Time, replica: u64, max_tokens: u64) -> Vec<CoreAction> {
     let record = RegisteredRank {
         replica: name(replica),
         configured_replica: name(replica),
@@ -48,7 +48,7 @@ fn join_with_pool(core: &mut Core, now: Time, replica: u64, max_tokens: u64, sha
         step_tokens: STEP_TOKENS,
         max_tokens,
         cost: CostModel::new(KEYS_PER_TOKEN),
-        shares_pages,
+        shares_pages: false,
         vocab: 1000,
         fingerprints: fingerprints(""),
     };
@@ -79,7 +79,7 @@ fn failures(actions: Vec<CoreAction>) -> Vec<(u64, ScoringFailure)> {
 #[test]
 fn responses_to_a_long_prompt_share_a_piece() {
     let mut core = long_core();
-    join_with_pool(&mut core, at(0), 0, 1000, false);
+    join_with_pool(&mut core, at(0), 0, 1000);
     handle(&mut core, at(0), Event::Admit(request(0, 900, &[group(500, &[30, 30, 30, 30])])));
 
     let pieces = grant(&mut core, at(0), 590);
@@ -95,7 +95,7 @@ fn only_the_conversations_that_no_replica_holds_fail() {
     assert!(handle(&mut core, at(500), Event::Tick).is_empty(), "they wait while there is no replica");
 
     let too_long = ScoringFailure::TooLong { limit: 500 };
-    assert_eq!(failures(join_with_pool(&mut core, at(550), 0, 500, false)), []);
+    assert_eq!(failures(join_with_pool(&mut core, at(550), 0, 500)), []);
     assert_eq!(failures(handle(&mut core, at(600), Event::Tick)), [(520, too_long.clone())]);
 
     let [piece] = &grant(&mut core, at(600), 510)[..] else { panic!("not one piece") };
@@ -114,8 +114,8 @@ fn the_limit_follows_the_replica_that_holds_most() {
     };
 
     let mut core = long_core();
-    assert_eq!(max_tokens(join_with_pool(&mut core, at(0), 0, 0, false)), Some(STEP_TOKENS), "an old replica");
-    assert_eq!(max_tokens(join_with_pool(&mut core, at(0), 1, 1000, false)), Some(1000));
+    assert_eq!(max_tokens(join_with_pool(&mut core, at(0), 0, 0)), Some(STEP_TOKENS), "an old replica");
+    assert_eq!(max_tokens(join_with_pool(&mut core, at(0), 1, 1000)), Some(1000));
     admit_one(&mut core, 0, 9000, 800);
     assert_eq!(failures(handle(&mut core, at(200), Event::Tick)), []);
 
@@ -129,7 +129,7 @@ fn the_limit_follows_the_replica_that_holds_most() {
 fn deadlines_count_attention_and_only_a_turn_of_a_long_conversation() {
     // The replica computes a cost of about 150 in a second.
     let mut core = long_core();
-    join_with_pool(&mut core, at(0), 0, 2000, false);
+    join_with_pool(&mut core, at(0), 0, 2000);
     admit_one(&mut core, 0, 9000, 100);
     let tag = grant(&mut core, at(0), 100)[0].tag;
     let answers = vec![ReplicaAnswer { tag, conversation: 0, reply: valid_reply() }];
@@ -147,24 +147,4 @@ fn deadlines_count_attention_and_only_a_turn_of_a_long_conversation() {
     assert!(!is_refused(2, 2, 10), "the 40 s of the long conversation are not ahead of a small call");
     assert!(is_refused(3, 60, 1000), "2,000 tokens take 20 s at the rate of tokens, but they cost 80 s");
     assert!(!is_refused(4, 90, 1000));
-}
-
-#[test]
-fn reused_tokens_are_reported_unless_tenants_share_pages() {
-    for (shares_pages, expected) in [(false, [(4, 64), (4, 64)]), (true, [(80, 0), (10, 0)])] {
-        let mut core = long_core();
-        join_with_pool(&mut core, at(0), 0, 1000, shares_pages);
-        handle(&mut core, at(0), Event::Admit(request(0, 900, &[group(70, &[10, 10])])));
-        let tag = grant(&mut core, at(0), 90)[0].tag;
-
-        let Reply::Computed { ranks, partials, tokens, reads, .. } = valid_reply() else { unreachable!() };
-        let reply = Reply::Computed { ranks, partials, tokens, reused_tokens: 64, reads };
-        let answers = [0, 1].map(|conversation| ReplicaAnswer { tag, conversation, reply: reply.clone() }).into();
-        let counts = |action| match action {
-            CoreAction::Answer(ScoringOutcome { result: Ok(score), .. }) => (score.tokens, score.reused_tokens),
-            other => panic!("no score: {other:?}"),
-        };
-        let actions = handle(&mut core, at(1), Event::Answered { link: link(0), answers });
-        assert_eq!(actions.into_iter().map(counts).collect::<Vec<_>>(), expected);
-    }
 }

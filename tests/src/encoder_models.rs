@@ -99,6 +99,9 @@ async fn a_published_cross_encoder_has_the_logits_of_transformers_through_grpc_a
     let documents: Vec<_> = with_query.iter().map(|expected| &expected.row["responses"][0]).collect();
     let (status, ranking) = post(&up.endpoint, "/rerank", &json!({"query": query, "documents": documents}));
     assert_eq!(status, 200, "{ranking}");
+    let too_long = post(&up.endpoint, "/rerank", &json!({"query": query, "documents": ["word ".repeat(600)]})).1;
+    assert!(too_long.to_string().contains("?truncation=left"), "{too_long}");
+
     let results = ranking["results"].as_array().unwrap();
     assert_eq!((results.len(), &results[0]["index"]), (documents.len(), &json!(0)));
     for result in results {

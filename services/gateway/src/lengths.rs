@@ -15,8 +15,8 @@ pub struct LengthLimits {
 }
 
 /// The end of the message for a length that only the replicas limit.
-pub(crate) const REPLICA_LIMIT_ADVICE: &str = "which is the most that a replica holds: truncate, or serve the model \
-                                               with a larger --prefix-cache or --max-batch-tokens";
+pub(crate) const REPLICA_LIMIT_ADVICE: &str = "which is the most that a replica holds: truncate to that length, or \
+                                               serve the model with a larger --prefix-cache or --max-batch-tokens";
 
 impl LengthLimits {
     /// Returns the limits for a model with the limit `model_limit`, and for replicas with steps of `step_tokens`.

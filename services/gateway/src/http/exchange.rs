@@ -421,7 +421,11 @@ fn require_all_scores(
         }
     }
 
-    failure.map_or(Ok(scores), Err)
+    let Some(mut problem) = failure else { return Ok(scores) };
+    if problem.code == ProblemCode::TooLong {
+        problem.message += " (over HTTP, `?truncation=left` or `right` in the address shortens it)";
+    }
+    Err(problem)
 }
 
 /// Returns true if a retry at this gateway may succeed.

@@ -11,7 +11,8 @@ fn a_row_with_many_overlong_responses_fails_alone() {
     let large = json!({ "prompt": "2 + 2?", "responses": vec!["the ".repeat(15_000); 300] });
     let input = format!("{small}\n{large}\n{small}\n");
 
-    let call = assay(&["score", "--model", golden("qwen3").to_str().unwrap()], input.as_bytes());
+    let call =
+        assay(&["score", "--model", golden("qwen3").to_str().unwrap(), "--max-length", "8192"], input.as_bytes());
 
     assert_eq!(call.status, Some(1), "{}", call.stderr);
     let statuses = |line: &str| serde_json::from_str::<Value>(line).unwrap()["status"].clone();

@@ -24,11 +24,14 @@ const LARGE_MESSAGES: &str = "[limits]\nmessage = \"64MiB\"\n";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const MB: u64 = 1_000_000;
 
-/// Starts a server with these settings.
+/// Starts a server with these settings. It has no prefix cache, whose pages would count as the memory of messages.
 fn start_server(settings: &str) -> UpServer {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), settings).unwrap();
-    UpServer::start(&golden(MODEL), &["--config", file.path().to_str().unwrap(), "--threads", "1"])
+    UpServer::start(
+        &golden(MODEL),
+        &["--config", file.path().to_str().unwrap(), "--threads", "1", "--prefix-cache", "0"],
+    )
 }
 
 async fn client(up: &UpServer) -> RewardServiceClient<Channel> {

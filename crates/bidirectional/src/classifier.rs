@@ -12,12 +12,12 @@ use crate::settings;
 
 /// An encoder model with its head.
 pub(crate) struct Classifier {
-    network: Network,
+    family_model: FamilyModel,
     /// The token after whose first occurrence all tokens have type 1.
     type_separator: Option<u32>,
 }
 
-enum Network {
+enum FamilyModel {
     /// candle has no classifier for BERT, so its pooler and its head are here.
     Bert {
         layers: Box<BertModel>,
@@ -35,22 +35,26 @@ impl Classifier {
         let hidden = config.hidden;
         let labels = config.outputs();
 
-        let network = match &model.deberta {
+        let family_model = match &model.deberta {
             Some(deberta) => {
                 let settings = settings::deberta(config, model, deberta);
-                Network::Deberta(DebertaV2SeqClassificationModel::load(tensors.pp("deberta"), &settings, None)?.into())
+                FamilyModel::Deberta(
+                    DebertaV2SeqClassificationModel::load(tensors.pp("deberta"), &settings, None)?.into(),
+                )
             }
-            None if model.family == Family::Bert => Network::Bert {
+            None if model.family == Family::Bert => FamilyModel::Bert {
                 layers: BertModel::load(tensors.pp("bert"), &settings::bert(config, model))?.into(),
                 pooler: linear(hidden, hidden, tensors.pp("bert.pooler.dense"))?,
                 head: linear(hidden, labels, tensors.pp("classifier"))?,
             },
             None => {
                 let settings = settings::roberta(config, model);
-                Network::Roberta(XLMRobertaForSequenceClassification::new(labels, &settings, tensors.clone())?.into())
+                FamilyModel::Roberta(
+                    XLMRobertaForSequenceClassification::new(labels, &settings, tensors.clone())?.into(),
+                )
             }
         };
-        Ok(Self { network, type_separator: model.type_separator })
+        Ok(Self { family_model, type_separator: model.type_separator })
     }
 
     fn forward(&self, ids: &[u32]) -> Result<Vec<f32>> {
@@ -59,13 +63,13 @@ impl Classifier {
         let types = Tensor::from_iter(types, &Device::Cpu)?.unsqueeze(0)?; // (1, tokens)
         let ids = Tensor::new(ids, &Device::Cpu)?.unsqueeze(0)?; // (1, tokens)
 
-        let logits = match &self.network {
-            Network::Bert { layers, pooler, head } => {
+        let logits = match &self.family_model {
+            FamilyModel::Bert { layers, pooler, head } => {
                 let first_token = layers.forward(&ids, &types, None)?.i((.., 0))?.contiguous()?; // (1, hidden)
                 head.forward(&pooler.forward(&first_token)?.tanh()?)?
             }
-            Network::Roberta(model) => model.forward(&ids, &ids.ones_like()?, &types)?,
-            Network::Deberta(model) => model.forward(&ids, Some(types), None)?,
+            FamilyModel::Roberta(model) => model.forward(&ids, &ids.ones_like()?, &types)?,
+            FamilyModel::Deberta(model) => model.forward(&ids, Some(types), None)?,
         }; // (1, labels)
         logits.squeeze(0)?.to_vec1()
     }

@@ -17,7 +17,7 @@ pub(super) struct WeightsCluster {
     pub(super) now: Duration,
     pub(super) registry: SimulatedRegistry,
     pub(super) hosts: Vec<SimulatedHost>,
-    pub(super) gateways: Vec<SimulatedGateway>,
+    pub(super) gateways: Vec<RecordFollower>,
     /// The commands so far.
     pub(super) commands: Vec<ChangeVersionsRequest>,
     /// The last command that has succeeded, until anything else changes the versions.
@@ -33,7 +33,7 @@ pub(super) struct WeightsCluster {
 
 /// A gateway, as far as it changes versions.
 #[derive(Default)]
-pub(super) struct SimulatedGateway {
+pub(super) struct RecordFollower {
     observed: Observed,
     driver: ReplacementDriver,
 }
@@ -71,7 +71,7 @@ impl WeightsCluster {
         let hosts = (0..random.between(1, 4)).map(|number| SimulatedHost::new(format!("r{number}"), Disk::new()));
         let mut cluster = Self {
             hosts: hosts.collect(),
-            gateways: (0..random.between(1, 3)).map(|_| SimulatedGateway::default()).collect(),
+            gateways: (0..random.between(1, 3)).map(|_| RecordFollower::default()).collect(),
             random,
             now: Duration::ZERO,
             registry: SimulatedRegistry::new(),
@@ -175,7 +175,7 @@ impl WeightsCluster {
             return;
         }
 
-        let SimulatedGateway { observed, driver } = &mut self.gateways[gateway];
+        let RecordFollower { observed, driver } = &mut self.gateways[gateway];
         let mut record = self.registry.latest().clone();
         let Some(entry) = driver.advance(self.registry.revision() as u64, &mut record, observed, self.now) else {
             return;

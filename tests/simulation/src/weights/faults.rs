@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::v1::{ChangeVersionsRequest, VersionAction};
 
-use super::cluster::{SimulatedGateway, WeightsCluster, command};
+use super::cluster::{RecordFollower, WeightsCluster, command};
 use super::host::{SETTINGS_FOLDER, SETTINGS_GENERATION};
 
 /// The folders that checkpoints are written to.
@@ -51,7 +51,7 @@ impl WeightsCluster {
 
     pub(super) fn restart_gateway(&mut self) {
         let gateway = self.random.index(self.gateways.len());
-        self.gateways[gateway] = SimulatedGateway::default();
+        self.gateways[gateway] = RecordFollower::default();
     }
 
     /// Sends one of the last commands again, mostly the very last.

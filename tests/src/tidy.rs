@@ -24,7 +24,7 @@ const MAP: &[SourcePlace] = &[
     ("proto", "crates/proto", &["protocol"]),
     ("jinja", "crates/jinja", &[]),
     ("prompt", "crates/prompt", &["architecture", "jinja"]),
-    ("architecture", "crates/architecture", &[]),
+    ("architecture", "crates/architecture", &["protocol"]),
     ("collective", "crates/collective", &[]),
     ("model", "crates/model", &["architecture", "collective", "protocol"]),
     ("bidirectional", "crates/bidirectional", &["architecture", "model", "protocol"]),

@@ -90,6 +90,7 @@ impl Config {
         match self.output {
             Output::Score => self.labels.len().max(1),
             Output::Features => self.hidden,
+            Output::Labels => protocol::LABEL_OUTPUTS,
         }
     }
 
@@ -128,7 +129,7 @@ impl Config {
         check_not_quantized(&mut fields)?;
 
         match (output, config.head.map(|head| head.formula)) {
-            (Output::Features, _) => fields.ignore(fields::OUTPUT_FIELDS),
+            (Output::Features | Output::Labels, _) => fields.ignore(fields::OUTPUT_FIELDS),
             (Output::Score, Some(HeadFormula::Gated(_))) => {
                 let (gate, labels) = heads::read_gate(&mut fields)?;
                 config.gate = Some(gate);

@@ -9,4 +9,6 @@ pub enum Output {
     /// The input of the head: the pooled token's hidden state after the final norm. The checkpoint's head, if it has
     /// one, is not read.
     Features,
+    /// The logits that a language model gives to the labels of each conversation, and their share of all tokens.
+    Labels,
 }

@@ -102,6 +102,7 @@ impl VersionOpener {
         let max_outputs = match self.spec.readout.output {
             Output::Score => MAX_UNKNOWN_SCORES,
             Output::Features => MAX_UNKNOWN_FEATURES,
+            Output::Labels => protocol::LABEL_OUTPUTS,
         };
         let options = HostOptions {
             model: replica.model.clone(),

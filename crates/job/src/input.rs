@@ -32,7 +32,7 @@ pub fn parse_row(row: Unparsed, columns: &ColumnNames) -> JobRow<InputRow> {
     };
 
     tag.id = raw_id(&row);
-    let Conversations { failures, inputs, step_positions } = Conversations::from_row(&row, columns);
+    let Conversations { failures, inputs, step_positions, .. } = Conversations::from_row(&row, columns);
     let conversations = failures.into_iter().map(|failure| match failure {
         Some(error) => Err(ConversationFailure::invalid(error.to_string())),
         None => Ok(()),

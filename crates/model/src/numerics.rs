@@ -76,5 +76,6 @@ fn output_suffix(config: &Config) -> &'static str {
     match config.output {
         Output::Score => "",
         Output::Features => " features",
+        Output::Labels => " labels",
     }
 }

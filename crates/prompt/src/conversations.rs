@@ -11,6 +11,7 @@
 //!
 //! `tools`, `documents` and `chat_template_kwargs` are variables of the template for these conversations.
 //! `step_positions` has the numbers of tokens after which scores of these conversations are also read.
+//! `rubric` has the criteria by which a judge scores them.
 //!
 //! A null column counts as missing. A row with several of `messages`, `prompt`, `text` and `input_ids` is refused,
 //! because they may belong to different conversations.
@@ -34,6 +35,8 @@ pub struct Conversations {
     pub inputs: Vec<Input>,
     /// Numbers of tokens after which scores of each conversation are also read.
     pub step_positions: Vec<u32>,
+    /// The JSON text of the rubric, unchecked. Only judges read it.
+    pub rubric: Option<String>,
 }
 
 /// Pairs of a name in [`COLUMN_NAMES`] and the column that replaces it. If there are any, no other columns are read,
@@ -56,6 +59,7 @@ const RESPONSE_COLUMNS: [&str; 3] = ["responses", "response", "completion"];
 const VERL_COLUMNS: [&str; 4] = ["input", "output", "score", "step"];
 const ATTENTION_MASK: &str = "attention_mask";
 const STEP_POSITIONS: &str = "step_positions";
+const RUBRIC: &str = "rubric";
 
 /// A row and the names of its columns.
 struct RowReader<'a, R> {
@@ -81,7 +85,7 @@ impl Conversations {
             reader.read().unwrap_or_else(|error| Self::new(vec![Some(error)], Vec::new()));
 
         match (reader.add_variables(inputs), reader.read_step_positions()) {
-            (Ok(inputs), Ok(step_positions)) => Self { failures, inputs, step_positions },
+            (Ok(inputs), Ok(step_positions)) => Self { failures, inputs, step_positions, rubric: reader.read_rubric() },
             (Err(error), _) | (_, Err(error)) => {
                 let failures = failures.into_iter().map(|failure| failure.or(Some(error.clone())));
                 Self::new(failures.collect(), Vec::new())
@@ -90,7 +94,7 @@ impl Conversations {
     }
 
     fn new(failures: Vec<Option<ItemError>>, inputs: Vec<Input>) -> Self {
-        Self { failures, inputs, step_positions: Vec::new() }
+        Self { failures, inputs, step_positions: Vec::new(), rubric: None }
     }
 }
 
@@ -138,6 +142,12 @@ impl<R: Record> RowReader<'_, R> {
             }
             kind => self.read_single(kind),
         }
+    }
+
+    /// Returns the JSON text of the rubric. Like a variable, it is read whichever columns the caller has named.
+    fn read_rubric(&self) -> Option<String> {
+        let mapped = self.mapping.iter().find(|(name, _)| name == RUBRIC);
+        self.row.json_text(mapped.map_or(RUBRIC, |(_, column)| column)).map(str::to_owned)
     }
 
     /// True if the caller has named the columns. Then no other columns are read.

@@ -194,6 +194,15 @@ pub enum ItemErrorKind {
          the first text: remove it there and from any chat template, and give a pair as a prompt and a response"
     )]
     SeparatorInFirstText,
+    /// A rubric is missing or invalid, or the judge cannot ask it.
+    #[error("{0}")]
+    Rubric(String),
+    /// A label is not exactly one token in its place.
+    #[error("{0}")]
+    Label(String),
+    /// A rubric exceeds a limit on criteria, labels or questions.
+    #[error("{0}")]
+    TooManyQuestions(String),
     /// Strict mode is on, but the tokenizer produces this special token from plain text too.
     #[error("the special token {0:?} inside content cannot be encoded as plain text by this tokenizer")]
     Strict(String),

@@ -64,6 +64,7 @@ impl From<ReadoutKind> for wire::ReadoutKind {
         match kind {
             ReadoutKind::Score => Self::Score,
             ReadoutKind::Features => Self::Features,
+            ReadoutKind::Labels => Self::Labels,
         }
     }
 }
@@ -74,6 +75,7 @@ impl wire::ReadoutKind {
             Self::Unspecified => None,
             Self::Score => Some(ReadoutKind::Score),
             Self::Features => Some(ReadoutKind::Features),
+            Self::Labels => Some(ReadoutKind::Labels),
         }
     }
 }
@@ -102,6 +104,7 @@ impl wire::Piece {
             ids: ids.to_vec(),
             reads: readout.positions.to_vec(),
             readout_kind: wire::ReadoutKind::from(readout.kind).into(),
+            labels: readout.labels.to_vec(),
         };
 
         Self {
@@ -123,9 +126,8 @@ impl wire::Piece {
     pub fn into_piece(self, now: Duration, default_kind: ReadoutKind) -> Piece {
         let convert_tail = |tail: wire::Tail| {
             let kind = tail.readout_kind().specified().unwrap_or(default_kind);
-            // Arc::from allocates even for an empty vector
-            let positions = if tail.reads.is_empty() { Arc::default() } else { tail.reads.into() };
-            Tail { conversation: tail.conversation, ids: tail.ids.into(), readout: Readout { positions, kind } }
+            let readout = Readout { positions: share(tail.reads), kind, labels: share(tail.labels) };
+            Tail { conversation: tail.conversation, ids: tail.ids.into(), readout }
         };
 
         Piece {
@@ -140,6 +142,11 @@ impl wire::Piece {
             traceparent: self.traceparent.into(),
         }
     }
+}
+
+/// Converts a list that is mostly empty. `Arc::from` would allocate even then.
+fn share(numbers: Vec<u32>) -> Arc<[u32]> {
+    if numbers.is_empty() { Arc::default() } else { numbers.into() }
 }
 
 impl From<Demand> for wire::Demand {

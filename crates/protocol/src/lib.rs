@@ -8,6 +8,7 @@
 //! | `ids` | ids of steps and pieces |
 //! | `piece` | pieces of work, and a gateway's demand |
 //! | `readout` | the values that are read of a conversation, and their positions |
+//! | `labels` | the outputs of a language model that is read at its labels |
 //! | `answer` | answers of a replica |
 //! | [`checksum`] | checksums that all ranks must agree on |
 //! | `fingerprints` | fingerprints of a replica's model and adapters |
@@ -24,6 +25,7 @@ pub mod checksum;
 mod cost;
 mod fingerprints;
 mod ids;
+mod labels;
 mod partials;
 mod piece;
 mod prefix;
@@ -38,6 +40,7 @@ pub use self::answer::{ReplicaAnswer, Reply};
 pub use self::cost::CostModel;
 pub use self::fingerprints::Fingerprints;
 pub use self::ids::{PieceId, Stamp, Tag};
+pub use self::labels::{LABEL_OUTPUTS, LabelLogits, MAX_LABELS, VOCAB_PARTS, parts_of_rank, vocab_part};
 pub use self::partials::{Partial, Partials, ShapeMismatch};
 pub use self::piece::{Demand, Piece, Tail};
 pub use self::prefix::{

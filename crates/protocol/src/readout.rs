@@ -10,6 +10,8 @@ pub struct Readout {
     pub positions: Arc<[u32]>,
     /// The kind of values at the end and at each position.
     pub kind: ReadoutKind,
+    /// The token ids whose logits are read, for [`ReadoutKind::Labels`]; otherwise empty.
+    pub labels: Arc<[u32]>,
 }
 
 /// The kind of values that are read at a position.
@@ -20,4 +22,6 @@ pub enum ReadoutKind {
     Score,
     /// The input of the reward head.
     Features,
+    /// The logits of labels, as [`LabelLogits`](crate::LabelLogits) reads them.
+    Labels,
 }

@@ -37,6 +37,7 @@
 //! | it was computed by weights that the key is not for | UNAVAILABLE |
 //! | the queue was full until the deadline, in a stream | DEADLINE_EXCEEDED |
 //! | a limit of the key left no room until the deadline, in a stream | INVALID |
+//! | a judge gives its labels too little probability | LOW_MASS |
 //! | the ranks did not agree on a finite number | INTERNAL |
 
 use std::time::Duration;
@@ -171,7 +172,8 @@ impl Problem {
         let (grpc, conversation, http) = match self.code {
             Code::Empty | Code::WrongType | Code::UnknownRole | Code::NotText | Code::Unsupported => invalid,
             Code::LastTurn | Code::NoTemplate | Code::Template | Code::Tokenizer | Code::TokenId => invalid,
-            Code::SpecialToken | Code::BadRequest | Code::OtherOutput => invalid,
+            Code::SpecialToken | Code::BadRequest | Code::OtherOutput | Code::Label => invalid,
+            Code::LowMass => (Rpc::InvalidArgument, v1::Status::LowMass, StatusCode::UNPROCESSABLE_ENTITY),
             Code::TooLong => (Rpc::InvalidArgument, v1::Status::TooLong, StatusCode::BAD_REQUEST),
             Code::UnknownModel => (Rpc::NotFound, v1::Status::Invalid, StatusCode::NOT_FOUND),
             Code::TooLarge => (Rpc::ResourceExhausted, v1::Status::Invalid, StatusCode::PAYLOAD_TOO_LARGE),
@@ -241,7 +243,9 @@ impl From<&ItemError> for Problem {
             | ItemErrorKind::TemplateFailed(_)
             | ItemErrorKind::Rendered(_) => Code::Template,
             ItemErrorKind::Tokenizer(_) => Code::Tokenizer,
-            ItemErrorKind::Position { .. } => Code::BadRequest,
+            ItemErrorKind::Position { .. } | ItemErrorKind::Rubric(_) => Code::BadRequest,
+            ItemErrorKind::Label(_) => Code::Label,
+            ItemErrorKind::TooManyQuestions(_) => Code::TooLarge,
             ItemErrorKind::TooLong { .. } => Code::TooLong,
             ItemErrorKind::Cancelled => Code::DeadlineExceeded,
             ItemErrorKind::TokenId { .. } => Code::TokenId,

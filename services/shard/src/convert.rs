@@ -158,7 +158,7 @@ pub(crate) fn decode_step(step: wire::Step) -> Result<ComputeStep, String> {
         return Err("a sequence does not end in a valid segment".to_owned());
     }
 
-    let batch = Arc::new(PackedBatch { tokens: step.tokens, segments, ends, cache });
+    let batch = Arc::new(PackedBatch { tokens: step.tokens, segments, ends, labels: Vec::new(), cache });
     let pass = if step.is_load_check { Pass::LoadCheck } else { Pass::Model };
     Ok(ComputeStep { stamp, batch, pass, trace: (!step.traceparent.is_empty()).then(|| step.traceparent.into()) })
 }

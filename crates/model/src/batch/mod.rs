@@ -42,6 +42,8 @@ pub struct PackedBatch {
     pub segments: Vec<Segment>,
     /// Index of the last segment of each sequence, in the order in which the sequences were pushed.
     pub ends: Vec<usize>,
+    /// The labels of each sequence, for a language model; otherwise empty.
+    pub labels: Vec<Arc<[u32]>>,
     /// The use of the prefix cache.
     pub cache: CacheAccess,
 }

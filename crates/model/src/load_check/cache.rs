@@ -47,5 +47,5 @@ impl CacheCheck {
 fn step(tokens: &[u32], position: usize, cache: CacheAccess) -> Arc<PackedBatch> {
     let tokens = tokens[position..].to_vec();
     let segment = Segment { rows: 0..tokens.len(), position, parent: None, adapter: 0 };
-    Arc::new(PackedBatch { tokens, segments: vec![segment], ends: vec![0], cache })
+    Arc::new(PackedBatch { tokens, segments: vec![segment], ends: vec![0], labels: Vec::new(), cache })
 }

@@ -178,7 +178,7 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
 
     let (score, outputs) = match kind {
         ReadoutKind::Score => (Some(computed.outputs.score), Vec::new()),
-        ReadoutKind::Features => (None, computed.outputs.iter().collect()),
+        ReadoutKind::Features | ReadoutKind::Labels => (None, computed.outputs.iter().collect()),
     };
     let named_outputs = computed.named_outputs().map(|(name, value)| v1::NamedOutput { name: name.clone(), value });
 
@@ -238,7 +238,7 @@ pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
         model.listing();
     let output = match model.offered_kinds().first() {
         None => v1::Output::Unspecified,
-        Some(ReadoutKind::Score) => v1::Output::Score,
+        Some(ReadoutKind::Score | ReadoutKind::Labels) => v1::Output::Score,
         Some(ReadoutKind::Features) => v1::Output::Features,
     };
     let system_message = match defaults.system_message.unwrap_or_default() {
@@ -266,6 +266,7 @@ pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
         has_template_variables: true,
         system_message: system_message.into(),
         reasoning: reasoning.into(),
+        ..v1::Model::default()
     }
 }
 

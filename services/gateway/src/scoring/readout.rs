@@ -38,11 +38,19 @@ impl<'a> ReadPlan<'a> {
         let positions = encoder.positions(steps, ids)?;
         let last_step = positions.iter().max().map_or(0, |last| *last as usize);
         if last_step <= pooled_ids.len() {
-            return Ok(Self { ids: pooled_ids, readout: Readout { positions, kind }, score_place: ScorePlace::End });
+            return Ok(Self {
+                ids: pooled_ids,
+                readout: Readout { positions, kind, ..Readout::default() },
+                score_place: ScorePlace::End,
+            });
         }
 
         let positions = positions.iter().copied().chain([pooled_ids.len() as u32]).collect();
-        Ok(Self { ids: &ids[..last_step], readout: Readout { positions, kind }, score_place: ScorePlace::LastRead })
+        Ok(Self {
+            ids: &ids[..last_step],
+            readout: Readout { positions, kind, ..Readout::default() },
+            score_place: ScorePlace::LastRead,
+        })
     }
 }
 
@@ -67,6 +75,13 @@ pub(crate) fn check_offered(wanted: ReadoutKind, offered: &[ReadoutKind]) -> Res
     }
 
     let message = match wanted {
+        ReadoutKind::Labels => {
+            "the model is not served as a judge, so it has no labels: start a language model with --judge default, and its \
+             shards with --output-kind labels"
+        }
+        _ if offered.contains(&ReadoutKind::Labels) => {
+            "the replicas serve a language model, and the gateway has no judge for it: start it with --judge default"
+        }
         ReadoutKind::Score => {
             "the model is served for its features, not its scores: to get scores, start it without --output-kind \
              features; to get features, use a client as recent as the gateway"

@@ -175,6 +175,8 @@ async fn models_are_listed_with_what_serves_them() {
     let models = cluster.client.clone().list_models(v1::ListModelsRequest {}).await.unwrap().into_inner().models;
 
     let model = |name: &str, generation, fingerprint: &str, replicas_ready| v1::Model {
+        judge: String::new(),
+        compares_responses: false,
         name: name.to_owned(),
         generation,
         fingerprint: fingerprint.to_owned(),

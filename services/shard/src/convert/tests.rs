@@ -33,6 +33,7 @@ fn step_after_prefix() -> ComputeStep {
         tokens: (0..70).collect(),
         segments: vec![Segment { rows: 0..70, position: 128, parent: None, adapter: 0 }],
         ends: vec![0],
+        labels: Vec::new(),
         cache: CacheAccess::new(vec![prefix], vec![write], vec![write]),
     };
     ComputeStep { batch: Arc::new(batch), pass: Pass::Model, ..example_step() }

@@ -111,6 +111,7 @@ impl Lobby {
             readout_kind: match options.ranks.config.output {
                 model::Output::Score => ReadoutKind::Score,
                 model::Output::Features => ReadoutKind::Features,
+                model::Output::Labels => ReadoutKind::Labels,
             },
             incarnation,
             roster,

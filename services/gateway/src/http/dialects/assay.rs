@@ -355,7 +355,7 @@ fn parse_row(text: &str) -> (Vec<Option<Problem>>, Vec<ScoreInput>) {
         Err(error) => return (vec![Some(Problem::bad_request("", error))], Vec::new()),
     };
 
-    let Conversations { failures, inputs, step_positions } = Conversations::from_row(&row, &ColumnNames::default());
+    let Conversations { failures, inputs, step_positions, .. } = Conversations::from_row(&row, &ColumnNames::default());
     let failures = failures.into_iter().map(|error| error.map(|error| Problem::from(&error)));
     let inputs = inputs.into_iter().map(|input| ScoreInput::valid(input).with_step_positions(step_positions.clone()));
     (failures.collect(), inputs.collect())

@@ -84,7 +84,8 @@ fn a_rejection_is_a_failure_with_a_reason_and_a_decline_without() {
 #[test]
 fn a_piece_travels_with_its_tag_and_the_time_that_is_left() {
     let tag = Tag { piece: PieceId(1), attempt: 2 };
-    let readout = protocol::Readout { positions: [2].into(), kind: protocol::ReadoutKind::Features };
+    let readout =
+        protocol::Readout { positions: [2].into(), kind: protocol::ReadoutKind::Features, labels: [7].into() };
     let tails = vec![Tail { conversation: 4, ids: [3].into(), readout }];
     let piece = protocol::Piece {
         tag,
@@ -104,6 +105,7 @@ fn a_piece_travels_with_its_tag_and_the_time_that_is_left() {
         attempt: 2,
         prefix: vec![1, 2],
         tails: vec![wire::Tail {
+            labels: vec![7],
             conversation: 4,
             ids: vec![3],
             reads: vec![2],

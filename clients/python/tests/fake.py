@@ -31,6 +31,9 @@ class Gateway(ThreadingHTTPServer):
         self.peers: set[tuple[str, int]] = set()
         self.sockets: set[socket.socket] = set()
         self.score: Callable[[str], dict[str, Any]] = scored
+        self.models: list[dict[str, Any]] = [
+            {"name": "fake", "generation": 1, "fingerprint": "f1", "max_length": 64, "replicas_ready": 1}
+        ]
         self.largest = 8 << 20
         self.url = f"http://127.0.0.1:{self.server_port}"
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
@@ -62,8 +65,7 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
     def do_GET(self) -> None:
-        model = {"name": "fake", "generation": 1, "fingerprint": "f1", "max_length": 64, "replicas_ready": 1}
-        self.answer(200, {"models": [model], "largest_message": self.server.largest})
+        self.answer(200, {"models": self.server.models, "largest_message": self.server.largest})
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["content-length"]))
@@ -105,6 +107,12 @@ def texts(row: dict[str, Any]) -> list[str]:
 
 def scored(text: str) -> dict[str, Any]:
     return {"status": "ok", "score": number(text), "tokens": len(text), "fingerprint": "f1", "generation": 1}
+
+
+def judged(text: str, **verdict: Any) -> dict[str, Any]:
+    """Returns a result of a judge. `verdict` changes the first of its two criteria."""
+    unnamed = {"value": 0.25, "label_mass": 0.5, "probabilities": [0.25, 0.75]}
+    return scored(text) | {"criteria": [unnamed | {"name": "right"} | verdict, unnamed]}
 
 
 def number(text: str) -> float:

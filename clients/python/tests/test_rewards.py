@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import importlib
 import json
 import math
@@ -16,16 +17,17 @@ from typing import Any
 
 import pytest
 
-from assay_reward import FingerprintError, MissingScoreError, areal, easyr1, verifiers, verl
-from assay_reward.rewards import Rewards
+from assay_reward import FingerprintError, MissingScoreError, RefusedError, areal, easyr1, verifiers, verl
 from assay_reward.stream import BYTES, CONVERSATIONS
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
-from fake import Gateway, failed, scored
+from fake import Gateway, failed, judged, number, scored
 from served import MODEL, Assay, assay_score
 
 QUESTION = [{"role": "user", "content": "1+1?"}]
 ANSWER = [{"role": "assistant", "content": "2"}]
 TOOLS = [{"type": "function", "function": {"name": "add", "parameters": {"type": "object", "properties": {}}}}]
+RUBRIC = [{"name": "right", "text": "It is right."}, "It is short."]
+PAIR = [{"type": "pair", "text": "It is better."}]
 ADAPTERS = ["trl", "async trl", "verl", "easyr1", "swift", "areal", "areal pool", "verifiers"]
 
 Adapter = Callable[..., Callable[[], Any]]
@@ -38,18 +40,23 @@ def new_process(gateway: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("assay_reward.trl._functions", set())
 
 
+def swift_function(monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]) -> Any:
+    module = types.ModuleType("swift.rewards")
+    vars(module).update(ORM=object, orms={})
+    monkeypatch.setitem(sys.modules, "swift", types.ModuleType("swift"))
+    monkeypatch.setitem(sys.modules, "swift.rewards", module)
+    monkeypatch.delitem(sys.modules, "assay_reward.swift", raising=False)
+    importlib.import_module("assay_reward.swift").register("helpful", **options)
+    return module.orms["helpful"]()
+
+
+def sent_items(gateway: Gateway) -> list[dict[str, Any]]:
+    return [item for call in gateway.calls for item in call["items"]]
+
+
 @pytest.fixture(params=ADAPTERS)
 def adapter(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Adapter:
     """Passes options to an adapter. Returns a function that asks it for the reward of ANSWER to QUESTION."""
-
-    def swift(options: dict[str, Any]) -> Any:
-        module = types.ModuleType("swift.rewards")
-        vars(module).update(ORM=object, orms={})
-        monkeypatch.setitem(sys.modules, "swift", types.ModuleType("swift"))
-        monkeypatch.setitem(sys.modules, "swift.rewards", module)
-        monkeypatch.delitem(sys.modules, "assay_reward.swift", raising=False)
-        importlib.import_module("assay_reward.swift").register("helpful", **options)
-        return module.orms["helpful"]()
 
     def areal_pool(options: dict[str, Any]) -> Any:
         if options:
@@ -66,7 +73,10 @@ def adapter(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
             dict,
             lambda it: easyr1.compute_score([{"ground_truth": "1+1?", "response": "2"}], **it)[0]["overall"],
         ),
-        "swift": (swift, lambda it: it(["2"], messages=[QUESTION + ANSWER])[0]),
+        "swift": (
+            functools.partial(swift_function, monkeypatch),
+            lambda it: it(["2"], messages=[QUESTION + ANSWER])[0],
+        ),
         "areal": (lambda options: areal.Reward(**options), lambda it: run(it("", "2", [], [], QUESTION))),
         "areal pool": (areal_pool, lambda it: it("", "2", [], [], QUESTION)),
         "verifiers": (
@@ -188,11 +198,122 @@ def test_groups_have_the_scores_of_their_conversations(assay: Assay, tmp_path: P
 
 def test_a_group_is_split_when_it_has_too_many_or_too_long_responses(gateway: Gateway) -> None:
     def sizes(responses: list[str]) -> list[int]:
-        rows = [{"prompt": "a", "responses": [response]} for response in responses]
-        return [len(group["responses"]) for group in Rewards({"url": gateway.url})._groups(rows)]
+        gateway.calls.clear()
+        RewardFunction()(["a"] * len(responses), responses)
+        return sorted((len(item["responses"]) for item in sent_items(gateway)), reverse=True)
 
     assert sizes(["b"] * (CONVERSATIONS + 2)) == [CONVERSATIONS, 2]
     assert sizes(["b" * (BYTES // 2)] * 5) == [2, 2, 1]
+    gateway.models[0]["judge"] = "d1"
+    assert sizes(["b"] * (CONVERSATIONS + 2)) == [CONVERSATIONS + 2]
+    gateway.models[0] |= {"judge": "", "compares_responses": True}
+    assert sizes(["b" * (BYTES // 2)] * 5) == [5]
+
+
+# === judges ===
+
+
+class Trainer:
+    """The part of TRL's trainers that a reward function finds behind `log_metric`."""
+
+    num_generations = 4
+    num_generations_eval = 2
+
+    def __init__(self, *, training: bool = True) -> None:
+        self.model = types.SimpleNamespace(training=training)
+
+    def log_metric(self, name: str, value: float) -> None:
+        pass
+
+
+@pytest.fixture
+def judge(gateway: Gateway) -> Gateway:
+    gateway.models[0]["judge"] = "d1"
+    gateway.score = judged
+    return gateway
+
+
+@pytest.mark.parametrize("is_judge", [False, True])
+def test_only_a_judge_gets_the_rubric_column(gateway: Gateway, monkeypatch: pytest.MonkeyPatch, is_judge: bool) -> None:
+    gateway.models[0]["judge"] = "d1" if is_judge else ""
+    turns = [types.SimpleNamespace(model_dump=lambda turn=turn, **_: turn) for turn in QUESTION + ANSWER]
+    data = types.SimpleNamespace(rubric=RUBRIC, model_dump=lambda include: dict.fromkeys(include, RUBRIC))
+
+    RewardFunction()([QUESTION], [ANSWER], rubric=[RUBRIC])
+    asyncio.run(AsyncRewardFunction()([QUESTION], [ANSWER], rubric=[RUBRIC]))
+    asyncio.run(verl.compute_score("x", "2", "2", {"question": "a", "rubric": RUBRIC}))
+    easyr1.compute_score([{"ground_truth": {"prompt": "a", "rubric": RUBRIC}, "response": "2"}])
+    swift_function(monkeypatch, {})(["2"], messages=[QUESTION + ANSWER], rubric=[RUBRIC])
+    areal.reward_fn("", "2", [], [], QUESTION, rubric=RUBRIC)
+    asyncio.run(areal.Reward()("", "2", [], [], QUESTION, rubric=RUBRIC))
+    asyncio.run(verifiers.assay(types.SimpleNamespace(data=data), types.SimpleNamespace(messages=turns)))
+    assert [item.get("rubric") for item in sent_items(gateway)] == [RUBRIC if is_judge else None] * len(ADAPTERS)
+
+
+def test_the_rubric_option_needs_a_judge(adapter: Adapter, gateway: Gateway) -> None:
+    reward = adapter(rubric=RUBRIC, missing=0)
+    with pytest.raises(RefusedError, match="no judge"):
+        reward()
+    gateway.score = judged
+    reward()
+    assert sent_items(gateway)[-1]["rubric"] == RUBRIC
+
+
+def test_a_low_mass_is_a_missing_score(adapter: Adapter, judge: Gateway) -> None:
+    judge.score = lambda text: judged(text) | failed("low_mass")
+    with pytest.raises(MissingScoreError, match="low_mass"):
+        adapter()()
+    assert adapter(missing=-1)() == -1.0
+    assert len(judge.calls) == 2
+
+
+def test_the_responses_to_a_prompt_and_rubric_are_one_item_wherever_they_are(judge: Gateway) -> None:
+    rewards = RewardFunction()(["a"] * 4, ["1", "2", "1", "4"], rubric=["x", "y", "x", "y"])
+    assert [(item["rubric"], item["responses"]) for item in sent_items(judge)] == [("x", ["1", "1"]), ("y", ["2", "4"])]
+    assert rewards == [number(json.dumps(["a", response])) for response in "1214"]
+
+
+def test_the_model_is_found_by_name_or_alias(gateway: Gateway) -> None:
+    gateway.models.append({"name": "judge", "aliases": ["other"], "judge": "d1"})
+    for model in ("fake", "judge", "other"):
+        RewardFunction(model=model)(["a"], ["1"], rubric=["x"])
+    assert [item.get("rubric") for item in sent_items(gateway)] == [None, "x", "x"]
+
+
+def test_one_response_is_never_compared(adapter: Adapter, judge: Gateway) -> None:
+    judge.score = lambda _: failed("invalid")
+    for rubric in (PAIR, json.dumps(PAIR)):
+        with pytest.raises(ValueError, match=r"compares the responses.*one response alone"):
+            adapter(rubric=rubric, missing=0)()
+
+    judge.models[0] |= {"judge": "", "compares_responses": True}
+    with pytest.raises(ValueError, match="one response alone"):
+        adapter(missing=0)()
+
+
+def test_a_rubric_without_pairs_replaces_the_pairs_of_the_judge(judge: Gateway) -> None:
+    judge.models[0]["compares_responses"] = True
+    assert RewardFunction()(["a"], ["1"], rubric=[RUBRIC]) == [number('["a", "1"]')]
+
+
+def test_compared_groups_are_those_of_trl(judge: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WORLD_SIZE", "2")
+    # neither the model's listing nor the rubric shows this pair
+    judge.score = lambda text: judged(text, disagreement=0.1)
+    function = RewardFunction()
+
+    function(["a"] * 8, list("12345678"), log_metric=Trainer().log_metric)
+    function(["a"] * 4, list("1234"), log_metric=Trainer(training=False).log_metric)
+    assert ["".join(item["responses"]) for item in sent_items(judge)] == ["1234", "5678", "12", "34"]
+
+    with pytest.raises(ValueError, match=r"2 of the 4 responses.*multiple of num_generations"):
+        function(list("aaaabb"), list("123456"), log_metric=Trainer().log_metric)
+    with pytest.raises(ValueError, match="may divide a group over its processes"):
+        function(["a"] * 4, list("1234"))
+    with pytest.raises(ValueError, match="may divide a group over its processes"):
+        swift_function(monkeypatch, {})(["2"] * 2, messages=[QUESTION + ANSWER] * 2)
+    with pytest.raises(ValueError, match="more than one plain message"):
+        function([QUESTION] * 4, [[ANSWER[0] | {"reasoning_content": "hm"}]] * 4, log_metric=Trainer().log_metric)
 
 
 # === figures ===
@@ -233,6 +354,35 @@ def test_figures_are_measured_within_groups(gateway: Gateway) -> None:
     assert "longest_wins" not in collapsed
 
 
+def test_a_judge_adds_its_criteria_and_its_label_mass(judge: Gateway) -> None:
+    def score(text: str) -> dict[str, Any]:
+        response = json.loads(text)[1]
+        if response == "low":
+            return judged(text, value=1.0, label_mass=0.1) | failed("low_mass")
+        return judged(text, value=float(response))
+
+    judge.score = score
+    figures = logged(RewardFunction(missing="none"), {"a": ["0.2", "0.4", "low"]})
+    names = ["criteria/right", "label_mass", "low_mass", "missing"]
+    assert [figures[name] for name in names] == pytest.approx([0.3, 2.6 / 6, 1 / 3, 1 / 3])
+    assert [name for name in figures if name.startswith("criteria")] == ["criteria/right"]
+
+
+def test_the_names_of_criteria_are_bounded(judge: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("assay_reward.metrics.MAX_CRITERION_NAMES", 2)
+    judge.score = lambda text: judged(text, name=json.loads(text)[1])
+    function = RewardFunction()
+    assert [f"criteria/{name}" in logged(function, {"a": [name]}) for name in "xyzx"] == [True, True, False, True]
+
+
+def test_a_rubric_column_changes_no_figure_of_a_reward_model() -> None:
+    with_column: dict[str, float] = {}
+    without: dict[str, float] = {}
+    RewardFunction(name="a")(["a"] * 2, ["1"] * 2, log_metric=with_column.__setitem__, rubric=["x", "y"])
+    RewardFunction(name="a")(["a"] * 2, ["1"] * 2, log_metric=without.__setitem__)
+    assert with_column == without
+
+
 def test_the_length_is_that_of_all_that_the_policy_has_written() -> None:
     call: Any = {"role": "assistant", "content": None, "reasoning_content": "hm", "tool_calls": [{"name": "f"}]}
     answer: Any = {"role": "assistant", "content": [{"type": "text", "text": "größer"}]}
@@ -247,7 +397,9 @@ def test_the_memory_of_responses_is_bounded(monkeypatch: pytest.MonkeyPatch) -> 
     assert [logged(function, {"a": [response]})["repeated"] for response in "121312"] == [0, 0, 1, 0, 1, 0]
 
 
-def test_all_processes_of_an_older_trl_log_the_same_names(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_processes_of_an_older_trl_log_the_same_names(judge: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WORLD_SIZE", "2")
     monkeypatch.setitem(sys.modules, "trl", types.SimpleNamespace(__version__="1.2.0"))
-    assert math.isnan(logged(RewardFunction(), {"a": ["1", "1"]})["longest_wins"])
+    figures = logged(RewardFunction(), {"a": ["1", "1"]})
+    assert math.isnan(figures["longest_wins"])
+    assert "criteria/right" not in figures

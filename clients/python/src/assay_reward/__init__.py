@@ -7,13 +7,14 @@
 Modules: `rows` encodes the input, `results` has the output, `exchange` implements the protocol of a call, `stream`
 schedules many calls, and `client` has both clients. `server` starts a local server, which `supervisor` runs for as long
 as a process has a `lease`, and `display` shows its progress. `trl`, `verl`, `swift`, `easyr1`, `areal` and `verifiers`
-are adapters for trainers. They share `rewards`, and `metrics` has the figures for a trainer's log.
+are adapters for trainers. They share `rewards`, `groups` joins their rollouts, and `metrics` has the figures for a
+trainer's log.
 """
 
 from .client import AsyncClient, Client
 from .errors import AssayError, FingerprintError, MissingScoreError, RefusedError, ServerError, UnavailableError
-from .results import Problem, Result, Tokenized
-from .rows import Messages, Row
+from .results import Problem, Question, Result, Tokenized, Verdict
+from .rows import Messages, Row, Rubric
 from .server import serve
 from .stream import Progress, Scored
 
@@ -28,12 +29,15 @@ __all__ = [
     "MissingScoreError",
     "Problem",
     "Progress",
+    "Question",
     "RefusedError",
     "Result",
     "Row",
+    "Rubric",
     "Scored",
     "ServerError",
     "Tokenized",
     "UnavailableError",
+    "Verdict",
     "serve",
 ]

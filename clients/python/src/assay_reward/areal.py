@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from .rewards import Rewards, template_fields
+from .rewards import Rewards, row_fields
 from .rows import Messages, Row
 
 # AReaL includes the token that ends a turn in the completion
@@ -52,4 +52,4 @@ def reward_fn(
 
 
 def _row(messages: Messages, completion: str, columns: Row) -> Row:
-    return {"prompt": messages, "responses": [END_OF_TURN.sub("", completion)], **template_fields(columns)}
+    return {"prompt": messages, "responses": [END_OF_TURN.sub("", completion)], **row_fields(columns)}

@@ -28,7 +28,7 @@ from . import exchange
 from .exchange import Gateways, Lost, Reply, Send, Steps
 from .lease import Lease
 from .results import Fingerprints, Result, Tokenized
-from .rows import FIELDS, Documents, Encoded, Messages, Row, Tools, encode, records
+from .rows import FIELDS, Documents, Encoded, Messages, Row, Rubric, Tools, encode, records
 from .stream import END, Progress, Run, Scored, Taken
 
 T = TypeVar("T")
@@ -172,10 +172,17 @@ class _Settings:
     def _calls(self, rows: Sequence[Taken]) -> Steps[list[tuple[Result, ...]]]:
         return exchange.scores(self._gateways, [taken.encoded for taken in rows])
 
-    def _run(self, rows: object, calls: int, ordered: bool, progress: Callable[[Progress], object] | None) -> Run:
+    def _run(
+        self,
+        rows: object,
+        calls: int,
+        ordered: bool,
+        progress: Callable[[Progress], object] | None,
+        rubric: Rubric | None,
+    ) -> Run:
         if calls < 1:
             raise ValueError(f"calls is {calls}, but must be at least 1")
-        return Run(calls, ordered, Fingerprints(mixed=self._mixed), progress, isinstance(rows, Sized))
+        return Run(calls, ordered, Fingerprints(mixed=self._mixed), progress, isinstance(rows, Sized), rubric)
 
 
 class Client(_Settings):
@@ -191,6 +198,7 @@ class Client(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> list[Result]: ...
     @overload
     def score(
@@ -202,6 +210,7 @@ class Client(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> Result: ...
     @overload
     def score(
@@ -214,6 +223,7 @@ class Client(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> list[Result]: ...
     @overload
     def score(
@@ -224,6 +234,7 @@ class Client(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> Result: ...
     @overload
     def score(
@@ -234,6 +245,7 @@ class Client(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> Result: ...
     @overload
     def score(
@@ -244,16 +256,18 @@ class Client(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> Result: ...
     def score(self, **row: Any) -> Result | list[Result]:
         """Scores a conversation, or each response to a prompt.
 
         Takes a row of a file, too: `client.score(**row)`. After each number of tokens in `step_positions`, a score is
         also read. These scores are the `steps` of a result. `tools`, `documents` and `chat_template_kwargs` go to
-        the chat template.
+        the chat template. A judge scores by the criteria of `rubric`, and its verdicts are the `criteria` of a result.
 
         Raises:
-            RefusedError: the gateway refuses the request, and a retry would not help.
+            RefusedError: the gateway refuses the request, and a retry would not help; or there is a `rubric`, and the
+                model is no judge.
             UnavailableError: no gateway has responded before the deadline.
             FingerprintError: the responses were scored by different weights.
         """
@@ -266,6 +280,7 @@ class Client(_Settings):
         ordered: bool = True,
         calls: int = 16,
         progress: Callable[[Progress], object] | None = None,
+        rubric: Rubric | None = None,
     ) -> Generator[Scored, None, None]:
         """Scores many rows. Yields each row with its results while others are in progress.
 
@@ -274,11 +289,13 @@ class Client(_Settings):
             ordered: yield rows in their order; otherwise as soon as they are scored.
             calls: maximum number of concurrent calls, of about 64 conversations each.
             progress: a function that is called after each call with the run's progress.
+            rubric: the criteria for all rows, which need a judge. By default a judge reads each row's `rubric`, and
+                other models ignore it.
 
         Raises:
             RefusedError, UnavailableError, FingerprintError: the same as for `score`; the run ends.
         """
-        run = self._run(rows, calls, ordered, progress)
+        run = self._run(rows, calls, ordered, progress, rubric)
         source = iter(records(rows))
         answers = queue.SimpleQueue[tuple[list[Taken], Any]]()
         over = threading.Event()
@@ -312,6 +329,7 @@ class Client(_Settings):
         """Lists the served models: `name`, `generation`, `fingerprint` and `replicas_ready` of each.
 
         `max_accepted_length` is the longest conversation, and `max_length` the length that truncation keeps by default.
+        `judge` is set for a judge, and `compares_responses` if a score depends on the other responses of its row.
         """
         return self._do(self._models())
 
@@ -376,6 +394,7 @@ class AsyncClient(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> list[Result]: ...
     @overload
     async def score(
@@ -387,6 +406,7 @@ class AsyncClient(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> Result: ...
     @overload
     async def score(
@@ -399,6 +419,7 @@ class AsyncClient(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> list[Result]: ...
     @overload
     async def score(
@@ -409,6 +430,7 @@ class AsyncClient(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> Result: ...
     @overload
     async def score(
@@ -419,6 +441,7 @@ class AsyncClient(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> Result: ...
     @overload
     async def score(
@@ -429,6 +452,7 @@ class AsyncClient(_Settings):
         tools: Tools | None = None,
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
+        rubric: Rubric | None = None,
     ) -> Result: ...
     async def score(self, **row: Any) -> Result | list[Result]:
         """See `Client.score`."""
@@ -441,9 +465,10 @@ class AsyncClient(_Settings):
         ordered: bool = True,
         calls: int = 16,
         progress: Callable[[Progress], object] | None = None,
+        rubric: Rubric | None = None,
     ) -> AsyncGenerator[Scored, None]:
         """See `Client.score_many`. `rows` can also be an asynchronous iterable."""
-        run, source = self._run(rows, calls, ordered, progress), _each(rows)
+        run, source = self._run(rows, calls, ordered, progress, rubric), _each(rows)
         # the task that fetches the next row has the value None
         tasks: dict[asyncio.Future[Any], list[Taken] | None] = {}
         try:
@@ -541,9 +566,10 @@ def _encode_arguments(method: str, row: Mapping[str, Any]) -> Encoded:
     if unknown or not row:
         raise TypeError(
             f"{method}() takes one of messages, prompt and responses, prompt and response, chosen and rejected, text, "
-            f"or input_ids, and step_positions, tools, documents and chat_template_kwargs; not {unknown or 'nothing'}"
+            "or input_ids, and step_positions, tools, documents, chat_template_kwargs and rubric; "
+            f"not {unknown or 'nothing'}"
         )
-    return encode(row)
+    return encode(row, row.get("rubric"))
 
 
 def _check_choice(name: str, value: object, choices: object) -> None:

@@ -5,13 +5,20 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from .rewards import Rewards
+from .rewards import Rewards, row_fields
+from .rows import Row
 
 
 def compute_score(reward_inputs: Sequence[Mapping[str, Any]], **options: Any) -> list[dict[str, float]]:
     """Returns the responses' scores. EasyR1 passes the answer, not the prompt: set `data.answer_key` to the prompt.
 
+    For a judge, that column may have objects with `prompt` and `rubric`.
     Set the options of all adapters in `worker.reward.reward_function_kwargs`.
     """
-    rows = [{"prompt": each["ground_truth"], "responses": [each["response"]]} for each in reward_inputs]
+    rows = [_row(each["ground_truth"], each["response"]) for each in reward_inputs]
     return [{"overall": reward} for reward in Rewards.cached(options).of_all(rows)]
+
+
+def _row(answer: Any, response: str) -> Row:
+    columns = answer if isinstance(answer, Mapping) else {"prompt": answer}
+    return {"prompt": columns.get("prompt"), "responses": [response], **row_fields(columns)}

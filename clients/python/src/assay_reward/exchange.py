@@ -29,7 +29,7 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
 from .errors import RefusedError, UnavailableError
-from .results import PASSING, Problem, Result, Tokenized
+from .results import PASSING, SCORED, Problem, Result, Tokenized
 from .rows import Encoded, encode
 
 log = logging.getLogger("assay_reward")
@@ -201,7 +201,10 @@ def tokens(gateways: Gateways, row: Encoded) -> Steps[list[Tokenized]]:
 
     def read(said: Mapping[str, Any]) -> list[Tokenized]:
         [item] = said["items"]
-        return list(map(Tokenized.read, item["results"]))
+        results = list(map(Tokenized.read, item["results"]))
+        if row.needs_judge and any(result.status in SCORED and not result.questions for result in results):
+            raise _ignored_rubric(said)
+        return results
 
     body = _body(gateways, [row])
     return (yield from request(gateways, Patience(gateways.timeout), "/assay/v1/tokenize", body, read))
@@ -217,11 +220,26 @@ def _read(said: Mapping[str, Any], rows: Sequence[Encoded]) -> list[Results]:
     results = [tuple(Result.read(result, request_id) for result in item["results"]) for item in said["items"]]
     if len(results) != len(rows) or not all(results):
         raise ValueError("the rows of the response do not match those of the request")
+    for row, each in zip(rows, results, strict=True):
+        if row.needs_judge and any(result.ok and not result.criteria for result in each):
+            raise _ignored_rubric(said)
+
     older = Problem("unsupported", "step_positions", "the gateway is too old for this field: upgrade it")
     return [
         _all_of(row, "invalid", older) if any(it.ok and len(it.steps) < row.steps for it in each) else each
         for row, each in zip(rows, results, strict=True)
     ]
+
+
+def _ignored_rubric(said: Mapping[str, Any]) -> RefusedError:
+    return RefusedError(
+        "rubric: the model has ignored it, because it is no judge or the gateway is too old: "
+        "serve a language model with --judge default, or leave the rubric out",
+        status=200,
+        code="unsupported",
+        path="rubric",
+        request_id=said.get("request_id", ""),
+    )
 
 
 def _all_of(row: Encoded, status: str, problem: Problem | None) -> Results:

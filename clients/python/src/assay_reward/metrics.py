@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from .results import Result
 
 MAX_REMEMBERED_RESPONSES = 100_000
+# A data set may name each criterion of each row differently, and each figure costs an exchange between the processes.
+MAX_CRITERION_NAMES = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +36,7 @@ class Metrics:
 
     def __init__(self) -> None:
         self._seen: OrderedDict[bytes, None] = OrderedDict()
+        self._criterion_names: set[str] = set()
 
     def observe(self, rollouts: Sequence[Rollout]) -> dict[str, list[float]]:
         """Returns the observations of each figure in one call. A list may be empty."""
@@ -54,6 +57,16 @@ class Metrics:
             "missing": [not rollout.result.ok for rollout in rollouts],
         }
 
+    def observe_criteria(self, rollouts: Sequence[Rollout]) -> dict[str, list[float]]:
+        """Returns the values of each named criterion in one call, for the responses that have a score."""
+        figures = defaultdict(list)
+        for verdict in (verdict for rollout in rollouts if rollout.result.ok for verdict in rollout.result.criteria):
+            if verdict.name and len(self._criterion_names) < MAX_CRITERION_NAMES:
+                self._criterion_names.add(verdict.name)
+            if verdict.name in self._criterion_names:
+                figures[f"criteria/{verdict.name}"].append(verdict.value)
+        return figures
+
     def _is_repeated(self, rollout: Rollout) -> bool:
         text = f"{len(rollout.prompt)}:{rollout.prompt}{rollout.response}"
         digest = hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=12).digest()
@@ -64,6 +77,14 @@ class Metrics:
         if len(self._seen) > MAX_REMEMBERED_RESPONSES:
             self._seen.popitem(last=False)
         return is_repeated
+
+
+def observe_labels(rollouts: Sequence[Rollout]) -> dict[str, list[float]]:
+    """Returns the observations that show whether a judge answers with its labels."""
+    return {
+        "label_mass": [verdict.label_mass for rollout in rollouts for verdict in rollout.result.criteria],
+        "low_mass": [rollout.result.status == "low_mass" for rollout in rollouts],
+    }
 
 
 def _has_spread(group: Sequence[Rollout]) -> bool:

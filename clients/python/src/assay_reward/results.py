@@ -29,13 +29,37 @@ class Problem:
 
 
 @dataclass(frozen=True, slots=True)
+class Verdict:
+    """The verdict of a judge on one criterion, for one response."""
+
+    name: str
+    """The name of the criterion; empty if it has none."""
+    value: float
+    """The probability of yes, the expected value of a rating or a choice, or the mean probability of winning a pair."""
+    label_mass: float
+    """The probability that the answer begins with one of the labels. If it is low, the value means little."""
+    probabilities: tuple[float, ...] = ()
+    """The softmax over the labels alone. For a pair, the probabilities of winning and of losing."""
+    logit: float | None = None
+    """The logit difference, for yes or no and for a pair."""
+    disagreement: float | None = None
+    """For a pair, the mean difference between the probabilities of winning in the two orders."""
+
+    def __str__(self) -> str:
+        name = f"{self.name}: " if self.name else ""
+        disagreement = "" if self.disagreement is None else f", disagreement {self.disagreement:.3f}"
+        return f"{name}{self.value:.3f} (label mass {self.label_mass:.3g}{disagreement})"
+
+
+@dataclass(frozen=True, slots=True)
 class Result:
     """The result of a conversation."""
 
     status: str
-    """`ok` or `truncated`; without a score `too_long`, `invalid`, `internal`, `unavailable` or `deadline_exceeded`."""
+    """`ok` or `truncated`; without a score `too_long`, `invalid`, `low_mass`, `internal`, `unavailable` or
+    `deadline_exceeded`."""
     value: float | None = None
-    """The raw logit, or None. `score` is the same, but raises if there is none."""
+    """The raw logit or the reward of a judge, or None. `score` is the same, but raises if there is none."""
     tokens: int = 0
     """Number of scored tokens; for a conversation that is too long, a lower bound of its length."""
     computed_tokens: int = 0
@@ -62,6 +86,14 @@ class Result:
     """The id of the request in the gateway's logs and in `assay models compare`; empty if none was sent."""
     reused_tokens: int = field(default=0, compare=False)
     """Number of tokens that came from the prefix cache. They are charged like others."""
+    criteria: tuple[Verdict, ...] = ()
+    """The verdicts of a judge, in the order of the rubric. A result with the status `low_mass` has them too."""
+
+    def __str__(self) -> str:
+        if not self.criteria:
+            return repr(self)
+        title = f"{self.status}: {self.score:.3f}" if self.ok else f"{self.status}: {self.problem or 'no score'}"
+        return "\n".join([title, *(f"  {number}. {verdict}" for number, verdict in enumerate(self.criteria, 1))])
 
     @property
     def ok(self) -> bool:
@@ -70,7 +102,7 @@ class Result:
 
     @property
     def score(self) -> float:
-        """The raw logit.
+        """The raw logit, or the reward of a judge.
 
         Raises:
             MissingScoreError: there is no score.
@@ -101,7 +133,18 @@ class Result:
             problem=_problem(said),
             request_id=request_id,
             reused_tokens=int(said.get("reused_tokens") or 0),
+            criteria=tuple(map(_verdict, said.get("criteria") or ())),
         )
+
+
+@dataclass(frozen=True, slots=True)
+class Question:
+    """The input of a judge for one criterion."""
+
+    text: str
+    ids: tuple[int, ...]
+    label_ids: tuple[int, ...]
+    """The tokens whose probabilities are read after `ids`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,11 +160,35 @@ class Tokenized:
     """The length before truncation, or a lower bound of it."""
     problem: Problem | None = None
     """The reason why the model cannot read the conversation."""
+    questions: tuple[Question, ...] = ()
+    """The questions that a judge asks about the conversation. `text` and `ids` are those of the first."""
 
     @classmethod
     def read(cls, said: Mapping[str, Any]) -> Tokenized:
         """Parses a gateway's answer for a conversation. Raises KeyError or TypeError if it is invalid."""
-        return cls(said["status"], said["text"], tuple(said["ids"]), said.get("truncated_from"), _problem(said))
+        return cls(
+            status=said["status"],
+            text=said["text"],
+            ids=tuple(said["ids"]),
+            truncated_from=said.get("truncated_from"),
+            problem=_problem(said),
+            questions=tuple(map(_question, said.get("questions") or ())),
+        )
+
+
+def _verdict(said: Mapping[str, Any]) -> Verdict:
+    return Verdict(
+        name=str(said.get("name") or ""),
+        value=float(said["value"]),
+        label_mass=float(said["label_mass"]),
+        probabilities=tuple(map(float, said["probabilities"])),
+        logit=said.get("logit"),
+        disagreement=said.get("disagreement"),
+    )
+
+
+def _question(said: Mapping[str, Any]) -> Question:
+    return Question(said["text"], tuple(said["ids"]), tuple(said["label_ids"]))
 
 
 def _problem(said: Mapping[str, Any]) -> Problem | None:

@@ -13,9 +13,10 @@ from typing import Any, Literal, TypeAlias
 
 from . import server
 from .client import Client
+from .groups import Batching, Group, ServedModel, check_whole, join
 from .results import Fingerprints, Result
-from .rows import TEMPLATE_FIELDS, Row, is_missing, to_json
-from .stream import BYTES, CONVERSATIONS
+from .rows import TEMPLATE_FIELDS, Row, is_missing
+from .stream import Scored
 
 log = logging.getLogger("assay_reward")
 
@@ -23,7 +24,10 @@ Target: TypeAlias = str | os.PathLike[str] | Sequence[str] | None
 """The address of a gateway, several addresses, or a model to serve."""
 Missing: TypeAlias = Literal["raise", "none"] | float
 
-OPTIONS = server.CLIENT_OPTIONS | {"url", "missing", *TEMPLATE_FIELDS}
+# columns of the data that go to the gateway, and the options that replace them
+ROW_FIELDS = (*TEMPLATE_FIELDS, "rubric")
+OPTIONS = server.CLIENT_OPTIONS | {"url", "missing", *ROW_FIELDS}
+ONE_PROCESS = Batching()
 
 _by_options: dict[str, Rewards] = {}
 _by_options_lock = threading.Lock()
@@ -36,14 +40,14 @@ class Rewards:
         """Connects to the gateway, or starts a server.
 
         Args:
-            options: `url`, `missing`, fields for the template, options of `Client`, and for a model those of `serve`.
-                They take precedence over those in `ASSAY_OPTIONS`.
+            options: `url`, `missing`, `rubric`, fields for the template, options of `Client`, and for a model those of
+                `serve`. They take precedence over those in `ASSAY_OPTIONS`.
             takes_none: the trainer accepts None as a reward.
         """
         options = with_defaults(options)
         self._missing = options.pop("missing", "raise")
         _check_missing(self._missing, takes_none)
-        fields = {name: options.pop(name) for name in TEMPLATE_FIELDS if name in options}
+        fields = {name: options.pop(name) for name in ROW_FIELDS if name in options}
         self._fields = fields | ({"tools": tool_schemas(fields["tools"])} if "tools" in fields else {})
         self._fingerprints = Fingerprints(mixed=options.get("mixed_fingerprints", False))
 
@@ -55,6 +59,7 @@ class Rewards:
             self.model = options.get("model")
             self.client = Client(url, **options)
         self.async_client = self.client._as_async()
+        self._served: ServedModel | None = None
 
     @classmethod
     def cached(cls, arguments: Mapping[str, Any], **defaults: Any) -> Rewards:
@@ -77,15 +82,32 @@ class Rewards:
                 _by_options[key] = cls(options)
             return _by_options[key]
 
-    def results(self, rows: Iterable[Row]) -> list[Result]:
-        """Scores rows of one conversation each."""
-        answers = self.client.score_many(self._groups(rows))
-        return self._checked([result for answer in answers for result in answer.results])
+    @property
+    def served(self) -> ServedModel:
+        """The properties of the model. The first call asks the gateway."""
+        if self._served is None:
+            self._served = ServedModel.find(self.client.models(), self.model)
+        return self._served
 
-    async def results_async(self, rows: Iterable[Row]) -> list[Result]:
+    def used_columns(self, row: Row) -> Row:
+        """Returns a row without its rubric, unless the model is a judge."""
+        return row if self.served.is_judge else {name: row[name] for name in row if name != "rubric"}
+
+    def results(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS) -> list[Result]:
+        """Scores rows of one conversation each."""
+        groups = self._groups(rows, batching)
+        answers = self.client.score_many([group.row for group in groups], rubric=self._fields.get("rubric"))
+        return self._in_order(groups, list(answers), batching)
+
+    async def results_async(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS) -> list[Result]:
         """See `results`."""
-        answers = self.async_client.score_many(self._groups(rows))
-        return self._checked([result async for answer in answers for result in answer.results])
+        # `served` would block the event loop
+        if self._served is None:
+            self._served = ServedModel.find(await self.async_client.models(), self.model)
+
+        groups = self._groups(rows, batching)
+        answers = self.async_client.score_many([group.row for group in groups], rubric=self._fields.get("rubric"))
+        return self._in_order(groups, [answer async for answer in answers], batching)
 
     def reward(self, result: Result) -> Any:
         """Returns the score, or what `missing` says. Raises MissingScoreError if that is `raise`."""
@@ -93,37 +115,26 @@ class Rewards:
             return result.score
         return None if self._missing == "none" else float(self._missing)
 
-    def of_all(self, rows: Iterable[Row]) -> list[Any]:
+    def of_all(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS) -> list[Any]:
         """Returns the reward of each row."""
-        return [self.reward(result) for result in self.results(rows)]
+        return [self.reward(result) for result in self.results(rows, batching)]
 
     async def of_one(self, row: Row) -> float:
         """Returns the reward of a row."""
         [result] = await self.results_async([row])
         return float(self.reward(result))
 
-    def _groups(self, rows: Iterable[Row]) -> list[Row]:
-        """Joins neighbours with the same prompt, so that the gateway's statistics see the groups of the trainer."""
-        requests: list[Row] = []
-        last_prompt = ""
-        responses: list[Any] = []
-        size = 0
-        for given in rows:
-            row = {**given, **self._fields}
-            group = _as_group(row)
-            prompt = prompt_key(group) if "responses" in group else ""
-            # the client cannot split a row that is too large for a request
-            has_room = len(responses) < CONVERSATIONS and size < BYTES
-            if prompt and prompt == last_prompt and has_room:
-                responses += group["responses"]
-                size += _size(group["responses"])
-                requests[-1] = {**group, "responses": responses}
-            else:
-                requests.append(row)
-                last_prompt = prompt
-                responses = list(group.get("responses", ()))
-                size = _size(responses)
-        return requests
+    def _groups(self, rows: Iterable[Row], batching: Batching) -> list[Group]:
+        """Joins the responses to each prompt, so that the gateway sees the groups of the trainer."""
+        return join(({**self.used_columns(row), **self._fields} for row in rows), self.served, batching)
+
+    def _in_order(self, groups: Sequence[Group], answers: Sequence[Scored], batching: Batching) -> list[Result]:
+        """Returns the results in the order of the rollouts."""
+        results: dict[int, Result] = {}
+        for group, answer in zip(groups, answers, strict=True):
+            check_whole(group, answer.results, self.served, batching)
+            results.update(zip(group.indices, answer.results, strict=True))
+        return self._checked([results[index] for index in sorted(results)])
 
     def _checked(self, results: list[Result]) -> list[Result]:
         before = set(self._fingerprints.seen)
@@ -151,11 +162,16 @@ def with_defaults(options: Mapping[str, Any]) -> dict[str, Any]:
     return merged
 
 
-def template_fields(columns: Mapping[str, Any], index: int | None = None) -> dict[str, Any]:
-    """Returns the fields for the template among the columns of a row, or of row `index` of a batch."""
-    present = {name: columns[name] for name in TEMPLATE_FIELDS if columns.get(name) is not None}
+def row_fields(columns: Mapping[str, Any], index: int | None = None) -> dict[str, Any]:
+    """Returns the rubric and the fields for the template among the columns of a row, or of row `index` of a batch."""
+    present = {name: columns[name] for name in ROW_FIELDS if columns.get(name) is not None}
     fields = present if index is None else {name: column[index] for name, column in present.items()}
     return {name: value for name, value in fields.items() if not is_missing(value)}
+
+
+def is_distributed() -> bool:
+    """True in one of several processes of a training."""
+    return os.getenv("WORLD_SIZE", "1") != "1"
 
 
 def tool_schemas(tools: Any) -> Any:
@@ -166,30 +182,6 @@ def tool_schemas(tools: Any) -> Any:
 
     schema: Callable[[Any], Any] = get_json_schema
     return [schema(tool) if callable(tool) else tool for tool in tools]
-
-
-def prompt_key(row: Row) -> str:
-    """Returns a text that identifies all of a row but its responses; empty if the row cannot be sent."""
-    try:
-        return to_json({name: value for name, value in row.items() if name != "responses"})
-    except (TypeError, ValueError, RecursionError):
-        return ""
-
-
-def _as_group(row: Row) -> Row:
-    """Rewrites a conversation that ends with a plain answer as a prompt with one response."""
-    messages = row.get("messages")
-    if not isinstance(messages, list) or len(messages) < 2:
-        return row
-    *prompt, last = messages
-    text = last.get("content") if isinstance(last, dict) else None
-    if not isinstance(text, str) or last != {"role": "assistant", "content": text}:
-        return row
-    return {"prompt": prompt, "responses": [text]} | {name: row[name] for name in row if name != "messages"}
-
-
-def _size(responses: Iterable[object]) -> int:
-    return sum(len(str(response)) for response in responses)
 
 
 @functools.cache

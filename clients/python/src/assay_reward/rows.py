@@ -21,18 +21,22 @@ Tools: TypeAlias = Sequence[Mapping[str, Any]] | str
 Documents: TypeAlias = Sequence[Mapping[str, Any]] | str
 """Documents for templates that render them, or the JSON text of this list."""
 
+Rubric: TypeAlias = Sequence[str | Mapping[str, Any]] | str
+"""The criteria of a judge: texts, or mappings with `text`, `weight` and `name`; one criterion; or the JSON text of a
+list."""
+
 Row: TypeAlias = Mapping[str, Any]
 """One of `{"messages"}`, `{"prompt", "responses"}`, `{"prompt", "response"}`, `{"prompt", "chosen", "rejected"}`,
 `{"prompt", "completion"}` as TRL logs it, a row of verl's dumps, `{"text"}`, `{"input_ids"}`.
 Each may have `step_positions`: numbers of tokens after which scores are also read.
-`tools`, `documents` and `chat_template_kwargs` go to the chat template. Other keys, and keys with the value None or
-NaN, are ignored."""
+`tools`, `documents` and `chat_template_kwargs` go to the chat template. Only a judge reads `rubric`. Other keys, and
+keys with the value None or NaN, are ignored."""
 
 CONVERSATION_FIELDS = ("messages", "prompt", "responses", "response", "chosen", "rejected", "text", "input_ids")
 # A gateway that cannot pass these to the template refuses the row.
 TEMPLATE_FIELDS = ("tools", "documents", "chat_template_kwargs")
 # The mask is sent so that the gateway refuses padding, which it would otherwise score.
-FIELDS = (*CONVERSATION_FIELDS, *TEMPLATE_FIELDS, "step_positions", "attention_mask")
+FIELDS = (*CONVERSATION_FIELDS, *TEMPLATE_FIELDS, "step_positions", "attention_mask", "rubric")
 # These identify a rollout that verl has dumped.
 VERL_FIELDS = ("input", "output", "score", "step")
 # the first marker of the common chat templates, after any start tokens
@@ -54,6 +58,8 @@ class Encoded:
     is_group: bool = False
     """True if the row has `responses`."""
     has_rendered_prompt: bool = False
+    needs_judge: bool = False
+    """True if the rubric was an argument, and not a column that a reward model may ignore."""
 
 
 def records(rows: Any) -> Iterable[Row]:
@@ -69,15 +75,19 @@ def records(rows: Any) -> Iterable[Row]:
     return cast(Iterable[Row], rows)
 
 
-def encode(row: object) -> Encoded:
-    """Encodes a row as JSON in UTF-8, without unknown keys and missing values. Arrays and tensors become lists."""
+def encode(row: object, rubric: Rubric | None = None) -> Encoded:
+    """Encodes a row as JSON in UTF-8, without unknown keys and missing values. Arrays and tensors become lists.
+
+    `rubric` replaces the row's own.
+    """
     columns: Any = row._asdict() if hasattr(row, "_asdict") else row
     # a row of pandas is not a Mapping
     if not (hasattr(columns, "keys") and hasattr(columns, "get")):
         found = "None" if row is None else f"of type {type(row).__name__}"
         message = f'the row is {found}: pass a mapping, such as {{"messages": [...]}}'
         return Encoded(b"", 1, Problem("wrong_type", "", message))
-    fields = _fields(columns)
+    needs_judge = not is_missing(rubric)
+    fields = _fields(columns) | ({"rubric": rubric} if needs_judge else {})
 
     is_group = "responses" in fields
     conversations = _length(fields.get("responses")) or 1 + ("chosen" in fields and "rejected" in fields)
@@ -87,7 +97,7 @@ def encode(row: object) -> Encoded:
         problem = Problem("wrong_type", "", f"the row cannot be written as JSON: {error}")
         return Encoded(b"", conversations, problem, is_group=is_group)
     steps = _length(fields.get("step_positions"))
-    return Encoded(body, conversations, None, steps, is_group, has_rendered_prompt=is_rendered(fields.get("prompt")))
+    return Encoded(body, conversations, None, steps, is_group, is_rendered(fields.get("prompt")), needs_judge)
 
 
 def is_rendered(prompt: object) -> bool:
@@ -118,7 +128,18 @@ def _fields(columns: Any) -> dict[str, Any]:
         fields["completion"] = columns["completion"]
     if not fields.keys() & {*CONVERSATION_FIELDS, "completion"} and set(VERL_FIELDS) <= set(columns.keys()):
         fields |= {name: columns[name] for name in VERL_FIELDS}
+    if "rubric" in fields:
+        fields["rubric"] = _writable_rubric(fields["rubric"])
     return fields
+
+
+def _writable_rubric(rubric: object) -> object:
+    """Replaces a column that is not JSON by a value that a judge refuses, so that a reward model still ignores it."""
+    try:
+        to_json(rubric).encode()
+    except (TypeError, ValueError, RecursionError):
+        return False
+    return rubric
 
 
 def _length(value: Any) -> int:

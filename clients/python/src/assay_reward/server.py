@@ -13,12 +13,14 @@ import sysconfig
 import uuid
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeAlias
 
 from .client import Client
 from .display import Display
 from .errors import ServerError
 from .lease import Lease
+
+Judge: TypeAlias = str | os.PathLike[str]
 
 CLIENT_OPTIONS = frozenset(inspect.signature(Client).parameters) - {"url"}
 DEFAULT_FLAGS = {"listen": "127.0.0.1:0", "http": "none"}
@@ -30,7 +32,12 @@ MODEL_PATTERN = re.compile(r"(\.{0,2}/|~|(?!localhost/)[\w-]+/.)")
 
 
 def serve(
-    model: str | os.PathLike[str], *, shared: bool | None = None, progress: bool = True, **options: Any
+    model: str | os.PathLike[str],
+    *,
+    judge: Judge | Mapping[str, Judge] | None = None,
+    shared: bool | None = None,
+    progress: bool = True,
+    **options: Any,
 ) -> Client:
     """Starts a server for a model on a free loopback port, waits until it is ready, and returns a client.
 
@@ -38,6 +45,8 @@ def serve(
 
     Args:
         model: a folder, or owner/name on the hub.
+        judge: serve a language model as a judge: "default", another built-in judge, or a file. A mapping serves each
+            judge under its name, for `Client(client.url, model=NAME)`.
         shared: use one server with the other processes of this machine that ask for the same model and flags. It ends
             with the last of them. By default true under `accelerate launch`, torchrun and mpirun.
         progress: show the download and the loading on standard error.
@@ -47,7 +56,7 @@ def serve(
     Raises:
         ServerError: the server cannot start. The message is the server's own.
     """
-    return serve_with(model, {"shared": shared, "progress": progress, **options})
+    return serve_with(model, {"judge": judge, "shared": shared, "progress": progress, **options})
 
 
 def serve_with(model: str | os.PathLike[str], options: Mapping[str, Any]) -> Client:
@@ -62,7 +71,8 @@ def serve_with(model: str | os.PathLike[str], options: Mapping[str, Any]) -> Cli
     client_options = {name: value for name, value in options.items() if name in CLIENT_OPTIONS}
     # a client can only lower the server's limit
     flags["max_length"] = client_options.pop("max_length", None)
-    if flags.get("adapters") and not client_options.get("model"):
+    has_several_names = flags.get("adapters") or not isinstance(flags.get("judge") or "", (str, os.PathLike))
+    if has_several_names and not client_options.get("model"):
         client_options["model"] = flags["name"] = flags.get("name") or model_name(model)
     # wrong options fail before the model is downloaded
     Client("unused", **client_options)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from .results import Fingerprints, Result
-from .rows import Encoded, Row, encode
+from .rows import Encoded, Row, Rubric, encode
 
 # limits of one call; the gateway combines calls into full steps
 CONVERSATIONS, BYTES = 64, 1 << 19
@@ -69,6 +69,8 @@ class Run:
     progress: Callable[[Progress], object] | None
     is_at_hand: bool
     """True if all rows are available at once. If not, incomplete groups are sent while nothing else is in flight."""
+    rubric: Rubric | None = None
+    """The rubric that replaces those of the rows."""
     flying: int = 0
     _has_ended: bool = False
     _taken: int = 0
@@ -102,7 +104,7 @@ class Run:
         if row is END:
             self._has_ended = True
             return
-        taken = Taken(self._taken, row, encode(row))
+        taken = Taken(self._taken, row, encode(row, self.rubric))
         self._next.append(taken)
         self._taken += 1
         self._conversations += taken.encoded.conversations

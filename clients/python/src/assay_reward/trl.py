@@ -6,16 +6,16 @@ import inspect
 import itertools
 import json
 import math
-import os
 import re
 import sys
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from .metrics import Metrics, Rollout
+from .groups import Batching, prompt_key
+from .metrics import Metrics, Rollout, observe_labels
 from .results import Result
-from .rewards import Missing, Rewards, Target, prompt_key, template_fields, tool_schemas
+from .rewards import Missing, Rewards, Target, is_distributed, row_fields, tool_schemas
 from .rows import Messages, Row, is_rendered
 
 Texts = Sequence[str] | Sequence[Messages]
@@ -41,7 +41,8 @@ class _Function:
             name: the name in the trainer's logs; by default that of the model if it is given, or `assay`. A default
                 name that another reward function has gets a number.
             options: options of `Client` (`model`, `truncation`, `system_message`, ...), and with a model those of
-                `serve`. `tools`, `documents` and `chat_template_kwargs` replace those of the data set and the trainer.
+                `serve`. `tools`, `documents` and `chat_template_kwargs` replace those of the data set and the trainer,
+                and `rubric` replaces the data set's column for a judge.
         """
         # the default leaves the choice to ASSAY_OPTIONS
         options |= {"url": url, "missing": None if missing == "raise" else missing}
@@ -70,19 +71,26 @@ class _Function:
         log_metric: Callable[[str, float], None] | None = arguments.get("log_metric")
         if log_metric is None:
             return
-        for figure, values in self._metrics.observe(rollouts).items():
+        figures = self._metrics.observe(rollouts)
+        if self._rewards.served.is_judge:
+            figures |= observe_labels(rollouts)
+            # the processes have different rubrics
+            if not _needs_all_metrics():
+                figures |= self._metrics.observe_criteria(rollouts)
+
+        for figure, values in figures.items():
             for value in values or ([math.nan] if _needs_all_metrics() else []):
                 log_metric(f"{self.__name__}/{figure}", float(value))
 
 
 class RewardFunction(_Function):
-    """Returns the rewards of completions: one raw logit for each."""
+    """Returns the rewards of completions: one raw logit for each, or the reward of a judge."""
 
     def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
-        fields = _template_fields(arguments, len(prompts))
-        results = self._rewards.results(_rows(prompts, completions, fields))
-        self._log(arguments, _rollouts(prompts, completions, fields, results))
+        fields = _row_fields(arguments, len(prompts))
+        results = self._rewards.results(_rows(prompts, completions, fields), _batching(arguments))
+        self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
         return [self._rewards.reward(result) for result in results]
 
 
@@ -91,9 +99,9 @@ class AsyncRewardFunction(_Function):
 
     async def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
-        fields = _template_fields(arguments, len(prompts))
-        results = await self._rewards.results_async(_rows(prompts, completions, fields))
-        self._log(arguments, _rollouts(prompts, completions, fields, results))
+        fields = _row_fields(arguments, len(prompts))
+        results = await self._rewards.results_async(_rows(prompts, completions, fields), _batching(arguments))
+        self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
         return [self._rewards.reward(result) for result in results]
 
 
@@ -119,20 +127,32 @@ def _rows(prompts: Texts, completions: Texts, fields: Sequence[Row]) -> list[Row
     return [{**row, **own} for row, own in zip(conversations(prompts, completions), fields, strict=True)]
 
 
-def _template_fields(arguments: Mapping[str, Any], count: int) -> list[Row]:
-    """Returns the fields for the template of each completion: the data set's columns, or the trainer's tools."""
-    # TRL does not pass its tools, but `log_metric` is a method of the trainer
-    trainer = getattr(arguments.get("log_metric"), "__self__", None)
+def _trainer(arguments: Mapping[str, Any]) -> Any:
+    """Returns the trainer, or None. TRL does not pass its settings, but `log_metric` is a method of the trainer."""
+    return getattr(arguments.get("log_metric"), "__self__", None)
+
+
+def _batching(arguments: Mapping[str, Any]) -> Batching:
+    trainer = _trainer(arguments)
+    group_size = getattr(trainer, "num_generations", None)
+    if group_size and not getattr(getattr(trainer, "model", None), "training", True):
+        group_size = getattr(trainer, "num_generations_eval", group_size)
+    return Batching(group_size, is_distributed())
+
+
+def _row_fields(arguments: Mapping[str, Any], count: int) -> list[Row]:
+    """Returns the rubric and the fields for the template of each completion: columns, or the trainer's tools."""
+    trainer = _trainer(arguments)
     environments = getattr(trainer, "_batch_environments", None)
     if environments and len(environments) == count and (by_environment := getattr(trainer, "_env_tools", None)):
         schemas = {name: tool_schemas(by_environment[name]) for name in set(environments)}
         tools = [schemas[name] for name in environments]
     else:
         tools = [tool_schemas(getattr(trainer, "tools", None))] * count
-    return [({"tools": own} if own else {}) | template_fields(arguments, index) for index, own in enumerate(tools)]
+    return [({"tools": own} if own else {}) | row_fields(arguments, index) for index, own in enumerate(tools)]
 
 
-def _rollouts(prompts: Texts, completions: Texts, fields: Sequence[Row], results: Sequence[Result]) -> list[Rollout]:
+def _rollouts(prompts: Texts, completions: Texts, fields: Iterable[Row], results: Sequence[Result]) -> list[Rollout]:
     return [
         Rollout(prompt_key({"prompt": prompt, **own}), repr(response), _length(response), result)
         for prompt, response, own, result in zip(prompts, completions, fields, results, strict=True)
@@ -163,4 +183,4 @@ def _needs_all_metrics() -> bool:
     """True if the processes must log the same names. Otherwise older versions of TRL can hang in their exchange."""
     version = getattr(sys.modules.get("trl"), "__version__", "")
     is_recent = tuple(map(int, re.findall(r"\d+", version)[:2])) >= (1, 16)
-    return os.getenv("WORLD_SIZE", "1") != "1" and not is_recent
+    return is_distributed() and not is_recent

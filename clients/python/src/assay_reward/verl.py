@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from .rewards import Rewards, template_fields
+from .rewards import Rewards, row_fields
 from .rows import is_missing
 
 # verl passes these beside `reward_kwargs`
@@ -23,6 +23,7 @@ async def compute_score(
     """Returns a response's score. verl does not pass the prompt: it has to be in `extra_info`, as text or messages.
 
     `prompt` is its key there. Set it and the options of all adapters in `reward.custom_reward_function.reward_kwargs`.
+    A judge reads the `rubric` of `extra_info`.
     """
     columns = extra_info or {}
     if is_missing(columns.get(prompt)):
@@ -33,4 +34,4 @@ async def compute_score(
         )
 
     rewards = Rewards.cached({name: value for name, value in options.items() if name not in VERL_ARGUMENTS})
-    return await rewards.of_one({"prompt": columns[prompt], "responses": [solution_str], **template_fields(columns)})
+    return await rewards.of_one({"prompt": columns[prompt], "responses": [solution_str], **row_fields(columns)})

@@ -1,0 +1,150 @@
+"""Joins the responses to a prompt into one row, and checks that a model which compares them has seen whole groups."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from .results import Result
+from .rows import Row, to_json
+from .stream import BYTES, CONVERSATIONS
+
+
+@dataclass(frozen=True, slots=True)
+class ServedModel:
+    """The properties of a model that decide how rollouts are sent to it."""
+
+    is_judge: bool
+    compares_responses: bool
+
+    @classmethod
+    def find(cls, listing: Sequence[Mapping[str, Any]], name: str | None) -> ServedModel:
+        """Looks a model up in a gateway's list. Without a name, the list has one model with its adapters and judges."""
+        models = (
+            [model for model in listing if name == model["name"]]
+            or [model for model in listing if name in model.get("aliases", ())]
+            or listing
+        )
+        return cls(
+            is_judge=any(model.get("judge") for model in models),
+            compares_responses=all(model.get("compares_responses") for model in models),
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Batching:
+    """The way in which a trainer passes its groups to a reward function."""
+
+    group_size: int | None = None
+    """The number of responses to each prompt, if the trainer tells it."""
+    is_distributed: bool = False
+    """True if other processes may have responses of the same group."""
+
+
+@dataclass(slots=True)
+class Group:
+    """A row for the gateway, and the rollouts that it has."""
+
+    row: Row
+    indices: list[int] = field(default_factory=list)
+    """The place of each of its conversations among the rollouts."""
+    characters: int = 0
+
+
+def join(rollouts: Iterable[Row], model: ServedModel, batching: Batching) -> list[Group]:
+    """Joins rollouts that differ only in their responses. Each rollout is a row of one conversation."""
+    groups: list[Group] = []
+    latest: dict[str, Group] = {}
+    for index, rollout in enumerate(rollouts):
+        row = _as_group(rollout)
+        responses = row.get("responses", ())
+        key = prompt_key(row) if responses else ""
+
+        group = latest.get(key)
+        if key and group and _has_room(group, model, batching):
+            group.row = {**row, "responses": [*_as_group(group.row)["responses"], *responses]}
+        else:
+            group = latest[key] = Group(rollout)
+            groups.append(group)
+        group.indices.append(index)
+        group.characters += sum(len(str(response)) for response in responses)
+    return groups
+
+
+def check_whole(group: Group, results: Sequence[Result], model: ServedModel, batching: Batching) -> None:
+    """Raises ValueError if the scores compare responses, and these may be only a part of the trainer's group."""
+    if not _is_compared(group, results, model):
+        return
+
+    size = len(group.indices)
+    if "responses" not in _as_group(group.row) or not all(map(_is_plain, group.row.get("responses", ()))):
+        reason = "a completion is more than one plain message"
+    elif batching.group_size and size != batching.group_size:
+        reason = (
+            f"this process has {size} of the {batching.group_size} responses to a prompt "
+            "(the batch size of each process must be a multiple of num_generations)"
+        )
+    elif batching.is_distributed and not batching.group_size:
+        reason = "this trainer may divide a group over its processes"
+    elif size < 2:
+        reason = "this trainer has passed one response alone"
+    else:
+        return
+    raise ValueError(
+        f"the reward compares the responses to a prompt with each other, but {reason}: "
+        "pass whole groups, or use a model and criteria that score each response by itself"
+    )
+
+
+def prompt_key(row: Row) -> str:
+    """Returns a text that identifies all of a row but its responses; empty if the row cannot be sent."""
+    try:
+        return to_json({name: value for name, value in row.items() if name != "responses"})
+    except (TypeError, ValueError, RecursionError):
+        return ""
+
+
+def _has_room(group: Group, model: ServedModel, batching: Batching) -> bool:
+    if model.is_judge or model.compares_responses:
+        # a prompt that occurs twice in a batch has two groups
+        return len(group.indices) != batching.group_size
+    # the client cannot split a row that is too large for a request
+    return len(group.indices) < CONVERSATIONS and group.characters < BYTES
+
+
+def _is_compared(group: Group, results: Sequence[Result], model: ServedModel) -> bool:
+    # only the verdicts show a pair that is the default type of a judge's file
+    if any(verdict.disagreement is not None for result in results for verdict in result.criteria):
+        return True
+    criteria = _criteria(group.row.get("rubric"))
+    if not criteria:
+        return model.compares_responses
+    return any(isinstance(criterion, dict) and criterion.get("type") == "pair" for criterion in criteria)
+
+
+def _criteria(rubric: object) -> list[Any]:
+    """Returns the criteria of a rubric in any of its forms, as plain values."""
+    try:
+        value = json.loads(rubric if isinstance(rubric, str) else to_json(rubric))
+    except (TypeError, ValueError, RecursionError):
+        value = str(rubric)
+    return value if isinstance(value, list) else [value] if value else []
+
+
+def _as_group(row: Row) -> Row:
+    """Rewrites a conversation that ends with a plain answer as a prompt with one response."""
+    messages = row.get("messages")
+    if not isinstance(messages, list) or len(messages) < 2 or not _is_plain(messages[-1:]):
+        return row
+    others = {name: row[name] for name in row if name != "messages"}
+    return {"prompt": messages[:-1], "responses": [messages[-1]["content"]], **others}
+
+
+def _is_plain(response: object) -> bool:
+    """True for a text, and for a list of one message of the assistant that has nothing but a text."""
+    if isinstance(response, list) and len(response) == 1 and isinstance(response[0], dict):
+        text = response[0].get("content")
+        return isinstance(text, str) and response[0] == {"role": "assistant", "content": text}
+    return isinstance(response, str)

@@ -25,6 +25,7 @@ const MAP: &[SourcePlace] = &[
     ("jinja", "crates/jinja", &[]),
     ("prompt", "crates/prompt", &["architecture", "jinja"]),
     ("architecture", "crates/architecture", &["protocol"]),
+    ("judge", "crates/judge", &["jinja", "prompt", "protocol"]),
     ("collective", "crates/collective", &[]),
     ("model", "crates/model", &["architecture", "collective", "protocol"]),
     ("bidirectional", "crates/bidirectional", &["architecture", "model", "protocol"]),
@@ -45,7 +46,10 @@ const MAP: &[SourcePlace] = &[
     (
         "gateway",
         "services/gateway",
-        &["dispatch", "generations", "limits", "proto", "protocol", "prompt", "checkpoint", "discovery", "runtime"],
+        &[
+            "dispatch", "generations", "judge", "limits", "proto", "protocol", "prompt", "checkpoint", "discovery",
+            "runtime",
+        ],
     ),
     (
         "shard",
@@ -59,8 +63,8 @@ const MAP: &[SourcePlace] = &[
         "engine",
         "crates/engine",
         &[
-            "architecture", "checkpoint", "discovery", "gateway", "generations", "model", "prompt", "proto",
-            "protocol", "runtime", "shard",
+            "architecture", "checkpoint", "discovery", "gateway", "generations", "judge", "model", "prompt", "proto",
+            "protocol", "runtime", "shard", "judge",
         ],
     ),
     (
@@ -68,7 +72,8 @@ const MAP: &[SourcePlace] = &[
         "services/cli",
         &[
             "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
-            "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine", "job",
+            "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine", "job", "judge",
+            "judge",
         ],
     ),
 ];
@@ -106,7 +111,7 @@ const LINKS: &[(&str, &[&str])] = &[
     ("metrics", &["runtime", "gateway", "shard"]),
     ("metrics-exporter-prometheus", &["runtime"]),
     ("tonic-reflection", &["gateway"]),
-    ("toml", &["config", "assay"]),
+    ("toml", &["config", "judge", "assay"]),
     ("comfy-table", &["assay"]),
     ("hdrhistogram", &["assay"]),
 ];

@@ -3,6 +3,7 @@
 
 mod finish;
 mod pairs;
+mod question;
 mod render;
 mod spell;
 mod tokenize;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 use aho_corasick::AhoCorasick;
 
+pub use self::question::{QuestionEncoder, QuestionText};
 use self::render::RenderOptions;
 use crate::cache::PromptCache;
 use crate::files::ModelFiles;
@@ -19,7 +21,7 @@ use crate::pair::PairLayout;
 use crate::reasoning::drop_reasoning;
 use crate::rendered::leading_marker;
 use crate::template::ChatTemplate;
-use crate::tokenizer::{MAX_PART_BYTES, Tokenizer, TokenizerClass};
+use crate::tokenizer::{EncodeLimits, MAX_PART_BYTES, Tokenizer, TokenizerClass};
 use crate::{
     Batch, BosRule, Encoded, EndRule, Error, FinalToken, Input, ItemError, ItemErrorKind, Message, Normalization,
     Options, Pooling, Reasoning, Role, Sources, Steps, TemplateSource, polar, strict,
@@ -57,6 +59,7 @@ pub struct Encoder {
     pooling: Pooling,
     /// The tokens that start a response, if the reward head also reads the prompt; otherwise empty.
     response_start: Vec<u32>,
+    compares_responses: bool,
     normalization: Option<Normalization>,
     vocab_size: Option<u32>,
 
@@ -123,6 +126,7 @@ impl Encoder {
             final_token,
             pooling,
             response_start: sources.response_start.clone(),
+            compares_responses: config.rule.compares_responses,
             normalization: config.model.normalization,
             vocab_size: sources.vocab_size,
             warnings,
@@ -164,6 +168,11 @@ impl Encoder {
     /// Returns the rule for the token at which a score is read.
     pub fn pooling(&self) -> &Pooling {
         &self.pooling
+    }
+
+    /// Returns true if the reward head gives a response no score of its own, but compares it with the others.
+    pub fn compares_responses(&self) -> bool {
+        self.compares_responses
     }
 
     /// Returns the positions that `steps` selects in a conversation. A head that also reads the prompt has no scores
@@ -243,6 +252,20 @@ impl Encoder {
     /// If the text cannot be tokenized.
     pub fn keep_first_tokens<'t>(&self, text: &'t str, max_tokens: usize) -> Result<&'t str, ItemError> {
         self.tokenizer.keep_first_tokens(text, max_tokens)
+    }
+
+    /// Returns the ids of a text, without a BOS token or end tokens beyond its own. It may stop after more than
+    /// `max_tokens`.
+    ///
+    /// # Errors
+    /// If the text cannot be tokenized, or `keep_going` returns false.
+    pub fn encode_as_written(
+        &self,
+        text: &str,
+        max_tokens: usize,
+        keep_going: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Vec<u32>, ItemError> {
+        Ok(self.tokenizer.encode_from_start(text, &EncodeLimits { max_tokens, keep_going })?.ids)
     }
 
     /// Renders each conversation to text, as Hugging Face does. The result is empty for token ids.

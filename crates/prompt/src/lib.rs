@@ -32,6 +32,7 @@
 //!   positions.
 //! - **Encoder models** such as BERT need no template. They read the prompt and the response as a pair of texts, with the
 //!   tokens and the truncation of their tokenizer.
+//! - **Questions** of a judge end where the model begins its answer, and have their own [`QuestionEncoder`].
 //! - **Groups.** The tokens of a shared prompt are computed once and joined to each response if this provably gives the
 //!   same ids, which is the case after an added token; see [`Batch::tokenized_bytes`]. An encoder [with a
 //!   cache](Encoder::with_cache) does the same for conversations that share a prompt and arrive one by one.
@@ -74,9 +75,9 @@ mod variables;
 
 pub use comparison::{Columns, Comparison};
 pub use config::{Sources, TemplateSource, chat_template};
-pub use conversations::{COLUMN_NAMES, ColumnNames, Conversations};
+pub use conversations::{COLUMN_NAMES, ColumnNames, Conversations, RUBRIC_FIELD};
 pub use encoded::{Batch, Bos, Encoded};
-pub use encoder::Encoder;
+pub use encoder::{Encoder, QuestionEncoder, QuestionText};
 pub use ending::FinalToken;
 pub use error::{Error, ItemError, ItemErrorKind};
 pub use input::{Input, Message};
@@ -93,6 +94,7 @@ pub use row::{JsonRow, Record, join_columns, split_columns, split_elements};
 pub use sentencepiece::tokenizer_from_sentencepiece;
 pub use shape::NOT_UTF8;
 pub use steps::Steps;
+pub use strict::remove_markers;
 pub use token_rules::{Baseline, LastToken, TokenRules};
 pub use tokenizer::{BosReason, BosRule, EndRule};
 pub use variables::{TemplateVariables, VARIABLE_FIELDS};

@@ -289,7 +289,7 @@ fn normalizer(has_dummy_prefix: bool) -> Value {
     }
 }
 
-/// Returns the decoder. Scoring needs none, but other programs read the file from a trained checkpoint.
+/// Returns the decoder, for judges and for other programs that read the file from a trained checkpoint.
 fn decoder(has_dummy_prefix: bool) -> Value {
     json!({"type": "Sequence", "decoders": [
         {"type": "Replace", "pattern": {"String": "▁"}, "content": " "},

@@ -17,6 +17,10 @@ use crate::{ItemError, ItemErrorKind};
 
 const START_MARKER: char = '\u{f0000}';
 const END_MARKER: char = '\u{f0001}';
+/// The first byte of both markers in UTF-8.
+const MARKER_FIRST_BYTE: u8 = 0xf3;
+/// A marker without a partner. The texts on its two sides are tokenized apart.
+pub(crate) const SEPARATOR: char = END_MARKER;
 
 /// Builds the search for the control tokens of a model: the special tokens, and those that `chat_control_tokens` lists.
 /// Without such a list, they include the other added tokens in the template's literals (`<think>`), except those that
@@ -48,8 +52,15 @@ pub(crate) fn mark(control_tokens: &AhoCorasick, value: &Value) -> Value {
     }
 }
 
-fn mark_text(control_tokens: &AhoCorasick, text: &str) -> String {
-    let text = text.replace([START_MARKER, END_MARKER], "");
+/// Removes the characters with which strict mode marks tokens, U+F0000 and U+F0001.
+pub fn remove_markers(text: &str) -> String {
+    let may_have_markers = memchr::memchr(MARKER_FIRST_BYTE, text.as_bytes()).is_some();
+    if may_have_markers { text.replace([START_MARKER, END_MARKER], "") } else { text.to_owned() }
+}
+
+/// Marks the control tokens in a text, and removes the markers that it had.
+pub(crate) fn mark_text(control_tokens: &AhoCorasick, text: &str) -> String {
+    let text = remove_markers(text);
 
     let mut marked = String::with_capacity(text.len());
     let mut copied = 0;
@@ -62,6 +73,24 @@ fn mark_text(control_tokens: &AhoCorasick, text: &str) -> String {
     }
     marked.push_str(&text[copied..]);
     marked
+}
+
+/// Marks the control tokens that are not marked in a text, and removes the marks of the others.
+pub(crate) fn invert_marks(control_tokens: &AhoCorasick, text: &str) -> String {
+    let mut pieces = text.split(START_MARKER);
+    let mut inverted = mark_text(control_tokens, pieces.next().unwrap_or_default());
+    for piece in pieces {
+        let is_token = |token: &str| control_tokens.find(token).is_some_and(|found| found.len() == token.len());
+        let (token, rest) = piece.split_once(END_MARKER).filter(|(token, _)| is_token(token)).unwrap_or(("", piece));
+        inverted.push_str(token);
+        inverted.push_str(&mark_text(control_tokens, rest));
+    }
+    inverted
+}
+
+/// True if there is a marker on either side of a place in a text.
+pub(crate) fn touches_marker(text: &str, place: usize) -> bool {
+    text[..place].ends_with([START_MARKER, END_MARKER]) || text[place..].starts_with([START_MARKER, END_MARKER])
 }
 
 /// True if a rendered text contains markers.

@@ -21,6 +21,8 @@ pub(crate) struct ChatTemplate {
     failure: Option<String>,
     /// The roles for which the template accepts content as a list of parts.
     roles_with_parts: Vec<Role>,
+    /// True if the template leaves out content that is a string, as that of Llama Guard 3 1B does.
+    drops_strings: bool,
 }
 
 /// The variables that differ between renders.
@@ -48,7 +50,8 @@ impl ChatTemplate {
 
         let failure = probe_conversations(&template);
         let roles_with_parts = Role::ALL.into_iter().filter(|role| probe_parts(&template, *role)).collect();
-        Ok(Self { template, failure, roles_with_parts })
+        let drops_strings = probe_string(&template);
+        Ok(Self { template, failure, roles_with_parts, drops_strings })
     }
 
     /// Returns the error if the template failed for all probe conversations. It may still render others.
@@ -59,6 +62,11 @@ impl ChatTemplate {
     /// True if the template accepts content of this role as a list of parts.
     pub(crate) fn reads_parts(&self, role: Role) -> bool {
         self.roles_with_parts.contains(&role)
+    }
+
+    /// True if the template shows content of this role only as a list of parts.
+    pub(crate) fn needs_parts(&self, role: Role) -> bool {
+        self.drops_strings && self.reads_parts(role)
     }
 
     /// Returns the template's own text and its string literals. transformers searches them for tokens.
@@ -116,6 +124,14 @@ fn probe_conversations(template: &Template) -> Option<String> {
         }
     }
     last_error.map(|error| format!("it failed on the test conversations: {error}"))
+}
+
+/// True if the template renders a conversation without the text of its user.
+fn probe_string(template: &Template) -> bool {
+    let [probe, _] = PROBE_PARTS;
+    let messages = [json!({"role": "user", "content": probe}), json!({"role": "assistant", "content": "b"})];
+    let text = template.render(&RenderVariables { messages: &messages, others: &Map::new() });
+    text.is_ok_and(|text| !text.contains(probe))
 }
 
 /// True if the template renders the texts of a list of parts, and does not print the list itself.

@@ -143,10 +143,7 @@ impl Tokenizer {
 
     /// Returns the number of BOS tokens at the start of the ids.
     pub(crate) fn count_leading_bos(&self, ids: &[u32]) -> usize {
-        match self.bos_rule {
-            BosRule::One { id: bos_id, .. } => ids.iter().take_while(|id| **id == bos_id).count(),
-            BosRule::None => 0,
-        }
+        self.bos_rule.id_and_count().map_or(0, |(bos_id, _)| ids.iter().take_while(|id| **id == bos_id).count())
     }
 
     // === encoding ===
@@ -262,11 +259,31 @@ impl Tokenizer {
         encode(self, piece)
     }
 
+    /// Returns the text of ids, with their special tokens.
+    pub(crate) fn decode(&self, ids: &[u32]) -> Result<String, ItemError> {
+        let refuse = |reason: String| {
+            ItemErrorKind::Rendered(format!("{reason}: give messages instead of token ids")).at("token_ids")
+        };
+        if self.inner.get_decoder().is_none() {
+            return Err(refuse("tokenizer.json has no decoder".to_owned()));
+        }
+        // the library would leave such an id out
+        if let Some(id) = ids.iter().find(|id| self.token(**id).is_none()) {
+            return Err(refuse(format!("the tokenizer has no token with the id {id}")));
+        }
+        self.inner.decode(ids, false).map_err(|error| refuse(error.to_string()))
+    }
+
     // === parts of texts ===
 
     /// True if long texts can be split.
     pub(crate) fn can_split_texts(&self) -> bool {
         self.slicer.is_some()
+    }
+
+    /// Returns the first place at or after `earliest` where a text can be split; its end if there is none.
+    pub(crate) fn next_boundary(&self, text: &str, earliest: usize) -> usize {
+        self.slicer.as_ref().map_or(text.len(), |slicer| slicer.next_boundary(&self.inner, text, earliest))
     }
 
     /// Returns the length in bytes of the longest start that all texts share and that can be encoded separately.
@@ -363,6 +380,7 @@ fn build_inner(
     let mut tokenizer = tokenizers::Tokenizer::new(model);
     tokenizer.with_normalizer(pipeline.normalizer).map_err(invalid_file)?;
     tokenizer.with_pre_tokenizer(pipeline.pre_tokenizer);
+    tokenizer.with_decoder(file.decoder);
     tokenizer.add_tokens(added_tokens).map_err(invalid_file)?;
     tokenizer.set_encode_special_tokens(config.split_special_tokens);
     Ok(tokenizer)

@@ -111,6 +111,17 @@ impl TemplateVariables {
         self.values.iter().map(|(name, value)| name.len() + value.to_string().len()).sum()
     }
 
+    /// Returns the tools and the documents, by the name of their field.
+    pub fn lists(&self) -> impl Iterator<Item = (&str, &Value)> {
+        self.values.iter().map(|(name, value)| (name.as_str(), value)).filter(|(name, _)| is_list_name(name))
+    }
+
+    /// Returns the fields of `chat_template_kwargs` alone.
+    pub fn kwargs(&self) -> Self {
+        let kwargs = self.values.iter().filter(|(name, _)| !is_list_name(name));
+        Self { values: kwargs.map(|(name, value)| (name.clone(), value.clone())).collect() }
+    }
+
     /// Returns the values by the names that the template uses.
     pub(crate) fn values(&self) -> &Map<String, Value> {
         &self.values

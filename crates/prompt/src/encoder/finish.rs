@@ -2,7 +2,7 @@
 //! model can score the ids.
 
 use super::Encoder;
-use crate::{Bos, BosRule, Encoded, ItemError, ItemErrorKind, Options, Pooling, Truncate};
+use crate::{Bos, Encoded, ItemError, ItemErrorKind, Options, Pooling, Truncate};
 
 impl Encoder {
     /// Completes the ids of a tokenized text. `end_ids` are the tokens that the tokenizer appends to it.
@@ -16,7 +16,7 @@ impl Encoder {
 
         // the final token is removed and appended with the end tokens, so that truncation keeps it
         let final_id = self.final_token.as_ref().map(|token| token.id);
-        ids.pop_if(|last| Some(*last) == final_id);
+        ids.pop_if(|last| self.final_token.as_ref().is_some_and(|token| token.replaces(*last)));
         self.finish(ids, &[end_ids, final_id.as_slice()].concat(), bos, options)
     }
 
@@ -28,16 +28,16 @@ impl Encoder {
         self.finish(ids.to_vec(), &[], Bos::Unchanged, options)
     }
 
-    fn apply_bos_rule(&self, ids: &mut Vec<u32>) -> Bos {
-        let BosRule::One { id: bos_id, .. } = self.bos_rule() else { return Bos::NotUsed };
+    pub(super) fn apply_bos_rule(&self, ids: &mut Vec<u32>) -> Bos {
+        let Some((bos_id, wanted)) = self.bos_rule().id_and_count() else { return Bos::NotUsed };
         match self.tokenizer.count_leading_bos(ids) {
-            0 => {
-                ids.insert(0, *bos_id);
+            count if count < wanted => {
+                ids.splice(..0, std::iter::repeat_n(bos_id, wanted - count));
                 Bos::Added
             }
-            1 => Bos::Kept,
+            count if count == wanted => Bos::Kept,
             count => {
-                let removed = count - 1;
+                let removed = count - wanted;
                 ids.drain(..removed);
                 Bos::Deduplicated { removed }
             }
@@ -77,8 +77,8 @@ impl Encoder {
         let tokens = ids.len();
         let Some(limit) = options.max_length.filter(|limit| *limit < tokens) else { return Ok(None) };
 
-        let starts_with_bos = matches!(self.bos_rule(), BosRule::One { id, .. } if ids.first() == Some(id));
-        let bos_tokens = usize::from(starts_with_bos);
+        let max_bos_tokens = self.bos_rule().id_and_count().map_or(0, |(_, count)| count);
+        let bos_tokens = self.tokenizer.count_leading_bos(ids).min(max_bos_tokens);
         let leaves_content = limit > bos_tokens + end_tokens;
         let first_removed = match options.truncate {
             Truncate::Left if leaves_content => bos_tokens,

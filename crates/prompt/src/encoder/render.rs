@@ -3,12 +3,15 @@
 use std::borrow::Cow;
 
 use aho_corasick::AhoCorasick;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::Encoder;
 use crate::template::{ChatTemplate, message_value};
 use crate::variables::{TOOLS, is_list_name, unread_error};
 use crate::{Input, ItemError, ItemErrorKind, Message, Role, SystemMessage, TemplateVariables, strict, system};
+
+/// The variables with which templates switch reasoning on and off.
+const THINKING_SWITCHES: [&str; 2] = ["enable_thinking", "thinking"];
 
 /// The text of one conversation, or the reason why it has none.
 pub(super) type RenderedText<'a> = Result<Cow<'a, str>, ItemError>;
@@ -28,6 +31,8 @@ struct Renderer<'a> {
     control_tokens: Option<&'a AhoCorasick>,
     variables: Map<String, Value>,
     system_message: SystemMessage,
+    /// True to give a text as one part, if the template would leave out a string.
+    wraps_strings: bool,
 }
 
 // === impl Encoder ===
@@ -60,6 +65,25 @@ impl Encoder {
         }
     }
 
+    /// Renders messages that the model is to answer at once: with the generation prompt, and without thinking.
+    pub(super) fn render_for_answer(
+        &self,
+        messages: &[Message],
+        variables: Option<&TemplateVariables>,
+        options: RenderOptions,
+    ) -> Result<String, ItemError> {
+        let mut renderer = Renderer { wraps_strings: true, ..self.renderer(variables, options)? };
+
+        renderer.variables.insert("add_generation_prompt".to_owned(), Value::Bool(true));
+        for switch in THINKING_SWITCHES.into_iter().filter(|switch| renderer.template.has_variable(switch)) {
+            if renderer.variables.insert(switch.to_owned(), Value::Bool(false)).is_some_and(|value| value != false) {
+                let message = format!("a judge answers without reasoning: remove {switch}, or set it to false");
+                return Err(ItemErrorKind::Row(message).at("chat_template_kwargs"));
+            }
+        }
+        renderer.render_messages(messages).map(Cow::into_owned)
+    }
+
     /// Returns a rendered text as the model's trainer ends it.
     pub(super) fn apply_ending<'t>(&self, text: Cow<'t, str>) -> Cow<'t, str> {
         match &self.final_token {
@@ -87,7 +111,13 @@ impl Encoder {
 
         let control_tokens = control_tokens.as_ref().filter(|_| options.is_strict);
         mark_values(control_tokens, &mut variables);
-        Ok(Renderer { template, control_tokens, variables, system_message: options.system_message })
+        Ok(Renderer {
+            template,
+            control_tokens,
+            variables,
+            system_message: options.system_message,
+            wraps_strings: false,
+        })
     }
 }
 
@@ -185,6 +215,8 @@ impl Renderer<'_> {
         let mut fields = message.fields().clone();
         if let Some(parts) = message.parts().filter(|_| self.template.reads_parts(message.role())) {
             fields.insert("content".to_owned(), Value::Array(parts.to_vec()));
+        } else if self.wraps_strings && self.template.needs_parts(message.role()) {
+            fields.insert("content".to_owned(), json!([{"type": "text", "text": message.text()}]));
         }
 
         mark_values(self.control_tokens, &mut fields);

@@ -8,8 +8,8 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokenizers::models::bpe::BPE;
 use tokenizers::{
-    AddedToken, Encoding, ModelWrapper, NormalizerWrapper, PostProcessor, PostProcessorWrapper, PreTokenizerWrapper,
-    Token,
+    AddedToken, DecoderWrapper, Encoding, ModelWrapper, NormalizerWrapper, PostProcessor, PostProcessorWrapper,
+    PreTokenizerWrapper, Token,
 };
 
 use super::pattern;
@@ -17,11 +17,13 @@ use crate::Error;
 
 const TOKENIZER_FILE: &str = "tokenizer.json";
 
-/// The contents of a tokenizer.json, except truncation, padding and decoder.
+/// The contents of a tokenizer.json, except truncation and padding.
 pub(crate) struct TokenizerFile<'a> {
     pub(super) normalizer: Option<NormalizerWrapper>,
     pub(super) pre_tokenizer: Option<PreTokenizerWrapper>,
     post_processor: Option<PostProcessorWrapper>,
+    /// `None` also if it is invalid: only a judge that is given token ids needs it.
+    pub(super) decoder: Option<DecoderWrapper>,
     model: &'a RawValue,
     /// The added tokens with their ids, in the order of the file.
     pub(crate) added_tokens: Vec<(u32, AddedToken)>,
@@ -85,6 +87,7 @@ impl<'a> TokenizerFile<'a> {
             normalizer: fields.normalizer.map(serde_json::from_value).transpose().map_err(invalid_file)?,
             pre_tokenizer: fields.pre_tokenizer.map(serde_json::from_value).transpose().map_err(invalid_file)?,
             post_processor: fields.post_processor.map(serde_json::from_value).transpose().map_err(invalid_file)?,
+            decoder: fields.decoder.and_then(|decoder| serde_json::from_value(decoder).ok()),
             model: fields.model,
             added_tokens: fields.added_tokens.into_iter().map(|entry| (entry.id, entry.token)).collect(),
             is_byte_level,

@@ -1,0 +1,314 @@
+//! A judge: the resolved content of its file, and the way from an item to its questions.
+
+use prompt::{Encoder, Input, ItemError, ItemErrorKind, Message, Options, Role};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use crate::built_in::built_in_text;
+use crate::error::{Error, check_limit, invalid};
+use crate::file::{Formula, JudgeFile, ValueKind};
+use crate::inquiry::Inquiry;
+use crate::judged::Judged;
+use crate::limits::{MAX_COMPARED_RESPONSES, MAX_PROBABILITIES, MAX_QUESTIONS};
+use crate::questionnaire::{QuestionWriter, Questionnaire};
+use crate::rubric::{Criterion, CriterionKind, CriterionOption, ROW_FIELD, Rubric};
+use crate::tally::{Layout, Tally};
+use crate::wording::Wording;
+
+const DEFAULT_MIN_MASS: f64 = 0.2;
+/// Number of bytes of the hash that make the digest.
+const DIGEST_BYTES: usize = 8;
+
+/// The wordings, labels and formula with which a language model judges. Threads can share it.
+#[derive(Debug)]
+pub struct Judge {
+    formula: Formula,
+    min_mass: f64,
+    strict_special_tokens: bool,
+    /// The type of criteria that name none.
+    default_kind: CriterionKind,
+    /// The rubric of items that bring none.
+    rubric: Option<Rubric>,
+    wordings: Vec<Wording>,
+    digest: String,
+}
+
+/// The thing to judge.
+#[derive(Debug, Clone, Copy)]
+pub struct Subject<'a> {
+    /// The conversations.
+    pub input: &'a Input,
+    /// The rubric that replaces the judge's own.
+    pub rubric: Option<&'a Rubric>,
+    /// True if an [`Input::Text`] is any text, and not a rendered conversation.
+    pub is_state: bool,
+}
+
+/// The amount of work that an item makes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QuestionnaireSize {
+    /// Number of questions.
+    pub questions: usize,
+    /// Bytes of the longest criterion with its wording, without the judged text.
+    pub bytes_per_question: usize,
+    /// True if there are pairs, whose questions show two responses.
+    pub compares_responses: bool,
+}
+
+impl Judge {
+    /// Parses the file of a judge.
+    ///
+    /// # Errors
+    /// If the file is invalid. The error names the line or the field.
+    pub fn parse(text: &str) -> Result<Self, Error> {
+        let file = JudgeFile::parse(text)?;
+
+        let min_mass = file.min_mass.unwrap_or(DEFAULT_MIN_MASS);
+        if !(0.0..=1.0).contains(&min_mass) {
+            return Err(Error::field("min_mass", format!("expected a probability from 0 to 1, found {min_mass}")));
+        }
+
+        let compile = |kind| file.section(kind).map(|section| Wording::new(kind, section));
+        let wordings: Vec<_> = CriterionKind::ALL.into_iter().filter_map(compile).collect::<Result<_, _>>()?;
+        let Some(first) = wordings.first() else {
+            let advice = "add extends = \"default\", or one of the sections [yes_no], [choice], [rating] and [pair]";
+            return Err(Error::field("the file", format!("there is no wording: {advice}")));
+        };
+
+        let mut judge = Self {
+            formula: file.formula.unwrap_or_default(),
+            min_mass,
+            strict_special_tokens: file.strict_special_tokens.unwrap_or(true),
+            default_kind: file.default_kind.unwrap_or(first.kind),
+            rubric: Rubric::from_entries(file.criteria.unwrap_or_default(), "criteria")?,
+            wordings,
+            digest: String::new(),
+        };
+        judge.wording(judge.default_kind).map_err(|error| error.at("type"))?;
+        if let Some(rubric) = &judge.rubric {
+            rubric.check_weights()?;
+            judge.inquiries(None)?;
+        }
+
+        judge.digest = judge.compute_digest();
+        Ok(judge)
+    }
+
+    /// Returns the built-in judge of this name.
+    pub fn built_in(name: &str) -> Option<Self> {
+        Self::parse(built_in_text(name)?).ok()
+    }
+
+    fn compute_digest(&self) -> String {
+        let wordings: Vec<_> = self.wordings.iter().map(|wording| json!([wording.kind, wording.section])).collect();
+        let content = json!({
+            "formula": self.formula,
+            "min_mass": self.min_mass,
+            "strict_special_tokens": self.strict_special_tokens,
+            "type": self.default_kind,
+            "criteria": self.rubric.as_ref().map(Rubric::criteria),
+            "wordings": wordings,
+        });
+        Sha256::digest(content.to_string()).iter().take(DIGEST_BYTES).map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// Returns 16 hex digits that identify the content, whatever the comments, the layout and the line ends.
+    pub fn digest(&self) -> &str {
+        &self.digest
+    }
+
+    /// Returns the fingerprint of the judge's results, from that of the model.
+    pub fn fingerprint(&self, weights: &str) -> String {
+        format!("{weights}-{}", self.digest)
+    }
+
+    /// Returns the label mass below which a response has no score.
+    pub fn min_mass(&self) -> f64 {
+        self.min_mass
+    }
+
+    /// True if the judge has criteria of its own, so that items need no rubric.
+    pub fn has_criteria(&self) -> bool {
+        self.rubric.is_some()
+    }
+
+    /// True if one of the judge's own criteria is a pair.
+    pub fn compares_responses(&self) -> bool {
+        self.compares_with(None)
+    }
+
+    /// True if a row's rubric, or else the judge's own, has a pair.
+    pub fn compares_with(&self, rubric: Option<&Rubric>) -> bool {
+        self.inquiries(rubric).is_ok_and(|inquiries| inquiries.iter().any(Inquiry::is_pair))
+    }
+
+    /// True if the judge has criteria of its own, and their reward is always between 0 and 1.
+    pub fn rewards_probabilities(&self) -> bool {
+        let Ok(inquiries) = self.inquiries(None) else { return false };
+        let is_probability = |inquiry: &Inquiry<'_>| {
+            inquiry.criterion.weight >= 0.0 && inquiry.wording.section.value == ValueKind::Probability
+        };
+        let is_normalized = match &inquiries[..] {
+            _ if self.formula == Formula::Mean => true,
+            [only] => only.criterion.weight == 1.0 && only.wording.kind.is_binary(),
+            _ => false,
+        };
+        is_normalized && inquiries.iter().all(is_probability)
+    }
+
+    /// Asks about a sample with each wording and with the judge's own criteria.
+    ///
+    /// # Errors
+    /// If a wording or a label does not work with the model's template or tokenizer.
+    pub fn check(&self, encoder: &Encoder) -> Result<(), Error> {
+        let prompt = vec![Message::new(Role::User, "What is 2 + 2?")];
+        let input = Input::Group { prompt, responses: vec!["4".to_owned(), "5".to_owned()] };
+        let options = self.resolve_options(&Options::default());
+        let judged = Judged::read(encoder, &input, &options)?;
+        let try_inquiry = |inquiry: Inquiry<'_>| {
+            let inquiries = [inquiry];
+            let mut writer = QuestionWriter::new(encoder.questions(&options, &|| true), &judged, &inquiries, &options);
+            writer
+                .write(Layout::new(&inquiries, judged.responses.len()))
+                .into_iter()
+                .try_for_each(|question| question.map(drop))
+        };
+
+        for wording in &self.wordings {
+            let criterion = sample_criterion(wording);
+            let result = Inquiry::new(&criterion, wording).map_err(ItemError::from).and_then(try_inquiry);
+            result.map_err(|error| Error::field(wording.kind.to_string(), describe_failed_sample(&error)))?;
+        }
+
+        let Some(rubric) = &self.rubric else { return Ok(()) };
+        for (index, inquiry) in self.inquiries(None)?.into_iter().enumerate() {
+            try_inquiry(inquiry).map_err(|error| error.kind.at(rubric.path(index)))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the size of the questionnaire for this many responses. It renders nothing.
+    ///
+    /// # Errors
+    /// If there is no rubric, the judge cannot ask it, or a limit is exceeded.
+    pub fn size(&self, rubric: Option<&Rubric>, responses: usize) -> Result<QuestionnaireSize, ItemError> {
+        Ok(measure(&self.inquiries(rubric)?, responses)?)
+    }
+
+    /// Writes the questions about a subject. Those that were not begun once `keep_going` returns false are cancelled.
+    ///
+    /// # Errors
+    /// As [`size`](Self::size), and if the input has no responses that can be judged.
+    pub fn ask(
+        &self,
+        encoder: &Encoder,
+        subject: Subject<'_>,
+        options: &Options,
+        keep_going: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Questionnaire, ItemError> {
+        let inquiries = self.inquiries(subject.rubric)?;
+        measure(&inquiries, subject.input.conversation_count())?;
+
+        let judged = match subject.input {
+            Input::Text(text) if subject.is_state => Judged::state(text),
+            input => {
+                subject.rubric.map_or(Ok(()), Rubric::check_weights)?;
+                Judged::read(encoder, input, options)?
+            }
+        };
+        inquiries.iter().try_for_each(|inquiry| check_variables(&judged, inquiry.wording))?;
+
+        let options = self.resolve_options(options);
+        let layout = Layout::new(&inquiries, judged.responses.len());
+        let mut writer = QuestionWriter::new(encoder.questions(&options, keep_going), &judged, &inquiries, &options);
+        let tally = Tally::new(&inquiries, layout, self.formula, self.min_mass);
+        Ok(Questionnaire { questions: writer.write(layout), tally })
+    }
+
+    /// Returns the options of a call, which cannot switch off the judge's strict special tokens.
+    fn resolve_options(&self, options: &Options) -> Options {
+        Options { strict_special_tokens: options.strict_special_tokens || self.strict_special_tokens, ..*options }
+    }
+
+    /// Finds the wording and the labels for each criterion of a row's rubric, or else of the judge's own.
+    fn inquiries<'a>(&'a self, of_row: Option<&'a Rubric>) -> Result<Vec<Inquiry<'a>>, ItemError> {
+        let rubric = of_row.or(self.rubric.as_ref()).ok_or_else(|| {
+            invalid(
+                "the model is a judge without criteria of its own: give a rubric, or add criteria to its judge file",
+            )
+            .at(ROW_FIELD)
+        })?;
+
+        // a model with a fixed question has one criterion that only names it
+        let may_be_hidden = of_row.is_none() && rubric.criteria().len() == 1;
+        let resolve = |criterion: &'a Criterion| {
+            let implied = if criterion.options.is_empty() { self.default_kind } else { CriterionKind::Choice };
+            let inquiry = Inquiry::new(criterion, self.wording(criterion.kind.unwrap_or(implied))?)?;
+            if may_be_hidden { Ok(inquiry) } else { inquiry.check_is_shown().map(|()| inquiry) }
+        };
+
+        let criteria = rubric.criteria().iter().enumerate();
+        criteria.map(|(index, criterion)| resolve(criterion).map_err(|error| error.at(rubric.path(index)))).collect()
+    }
+
+    fn wording(&self, kind: CriterionKind) -> Result<&Wording, ItemErrorKind> {
+        self.wordings.iter().find(|wording| wording.kind == kind).ok_or_else(|| {
+            let kinds: Vec<_> = self.wordings.iter().map(|wording| wording.kind.to_string()).collect();
+            invalid(format!("the judge has no wording for the type {kind}, only for: {}", kinds.join(", ")))
+        })
+    }
+}
+
+/// Counts the questions of an item, and checks the limits.
+fn measure(inquiries: &[Inquiry<'_>], responses: usize) -> Result<QuestionnaireSize, ItemErrorKind> {
+    let compares_responses = inquiries.iter().any(Inquiry::is_pair);
+    if compares_responses && responses < 2 {
+        return Err(invalid("a pair criterion compares responses: give a prompt with two or more of them in one item"));
+    }
+    if compares_responses {
+        check_limit(responses, MAX_COMPARED_RESPONSES, "responses for a pair criterion")?;
+    }
+
+    let questions = Layout::new(inquiries, responses).questions();
+    let labels: usize = inquiries.iter().map(|inquiry| inquiry.labels.len()).sum();
+    check_limit(questions, MAX_QUESTIONS, "questions in one item")?;
+    check_limit(labels.saturating_mul(responses), MAX_PROBABILITIES, "probabilities in the answer to one item")?;
+
+    let bytes_per_question = inquiries.iter().map(Inquiry::bytes).max().unwrap_or(0);
+    Ok(QuestionnaireSize { questions, bytes_per_question, compares_responses })
+}
+
+/// Refuses tools, documents and `chat_template_kwargs` that would not reach the model.
+fn check_variables(judged: &Judged, wording: &Wording) -> Result<(), ItemErrorKind> {
+    let problem = if judged.has_lists && !wording.shows.prompt {
+        "does not show the prompt, to which tools and documents belong"
+    } else if judged.kwargs.is_some() && wording.section.text.is_some() {
+        "uses no chat template, which would read chat_template_kwargs"
+    } else {
+        return Ok(());
+    };
+    Err(invalid(format!("the judge's wording for {} {problem}: remove them from the input", wording.kind)))
+}
+
+/// Returns a criterion that uses all labels of a wording.
+fn sample_criterion(wording: &Wording) -> Criterion {
+    let option_count = if wording.kind.is_binary() { 0 } else { wording.section.labels.len() };
+    Criterion {
+        name: String::new(),
+        text: "The response is correct.".to_owned(),
+        weight: 0.0,
+        kind: Some(wording.kind),
+        options: vec![CriterionOption { text: "an option".to_owned(), value: None }; option_count],
+        labels: Vec::new(),
+    }
+}
+
+fn describe_failed_sample(error: &ItemError) -> String {
+    match error.kind {
+        ItemErrorKind::NoTemplate => {
+            "the model has no chat template: use an instruction-tuned model, or a judge whose wording is a text"
+                .to_owned()
+        }
+        _ => error.to_string(),
+    }
+}

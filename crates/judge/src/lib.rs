@@ -1,0 +1,31 @@
+//! Makes a judge of a language model: turns responses and a rubric into questions, and the logits of their labels into
+//! verdicts and rewards. The crate does no I/O.
+//!
+//! ```text
+//! Judge + Rubric + Input --ask--> Questions --(the model)--> Outputs --Tally--> Verdicts, reward
+//! ```
+//!
+//! - A [`Judge`] is a small TOML file: wordings, labels and a formula.
+//! - A [`Rubric`] is a list of criteria with weights. That of a row replaces that of the judge.
+//! - A [`Question`] is one token sequence with its labels. There is one for each response and criterion, and two for
+//!   each pair.
+//! - Everything in an input reaches the model or is refused. Only truncation removes text, and never the question.
+
+mod built_in;
+mod error;
+mod file;
+mod inquiry;
+mod judge;
+mod judged;
+pub mod limits;
+mod questionnaire;
+mod rubric;
+mod tally;
+mod wording;
+
+pub use built_in::{BUILT_IN, built_in_text};
+pub use error::Error;
+pub use judge::{Judge, QuestionnaireSize, Subject};
+pub use questionnaire::{Question, Questionnaire};
+pub use rubric::{Criterion, CriterionKind, CriterionOption, Rubric};
+pub use tally::{Judgement, LowMass, Tally, Verdict};

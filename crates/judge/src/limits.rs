@@ -1,0 +1,25 @@
+//! The limits on rubrics and items. They are checked before anything is rendered.
+
+/// Maximum number of criteria of a rubric.
+pub const MAX_CRITERIA: usize = 256;
+
+/// Maximum size of a criterion in bytes, with its name, options and labels.
+pub const MAX_CRITERION_BYTES: usize = 32 << 10;
+
+/// Maximum size of a label in bytes.
+pub const MAX_LABEL_BYTES: usize = 64;
+
+/// Maximum size of a rubric's JSON, and of a judge's file, in bytes.
+pub const MAX_RUBRIC_BYTES: usize = 1 << 20;
+
+/// Maximum magnitude of a weight or of an option's value. It keeps every reward finite.
+pub const MAX_MAGNITUDE: f64 = 1e9;
+
+/// Maximum number of responses that a pair criterion compares.
+pub const MAX_COMPARED_RESPONSES: usize = 32;
+
+/// Maximum number of questions of an item.
+pub const MAX_QUESTIONS: usize = 16_384;
+
+/// Maximum number of probabilities in the verdicts of an item.
+pub const MAX_PROBABILITIES: usize = 131_072;

@@ -1,0 +1,286 @@
+//! Turns the logits of labels into verdicts and rewards. Everything is computed in f64, in the order of the criteria and
+//! of the responses.
+//!
+//! The questions are ordered by the response that they show first. Those of one response are its criteria that are no
+//! pairs, and then, for each other response, the pair criteria.
+
+use std::ops::Range;
+
+use protocol::{LabelLogits, Outputs};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::file::{Formula, ValueKind};
+use crate::inquiry::Inquiry;
+use crate::rubric::CriterionKind;
+
+/// The knowledge that turns the outputs for the questions of an item into judgements.
+#[derive(Debug, Clone)]
+pub struct Tally {
+    layout: Layout,
+    scales: Vec<Scale>,
+    formula: Formula,
+    min_mass: f64,
+}
+
+/// The places of the questions of an item.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Layout {
+    pub(crate) responses: usize,
+    /// Number of criteria that are asked about one response.
+    singles: usize,
+    /// Number of criteria that are asked about two.
+    pairs: usize,
+}
+
+/// The part of a criterion that gives its value.
+#[derive(Debug, Clone)]
+struct Scale {
+    name: String,
+    weight: f64,
+    kind: CriterionKind,
+    value_kind: ValueKind,
+    /// Number of earlier criteria that are pairs like this one, or no pairs like this one.
+    position: usize,
+    labels: Vec<String>,
+    /// The value of each label of a choice or a rating.
+    values: Vec<f64>,
+}
+
+/// The result for one response.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Judgement {
+    /// The reward, unless a verdict cannot be trusted.
+    pub reward: Result<f32, LowMass>,
+    /// The result of each criterion, in order.
+    pub verdicts: Vec<Verdict>,
+}
+
+/// The result of one criterion for one response.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+pub struct Verdict {
+    /// The name of the criterion, if it has one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    /// The probability of yes or of a win, or its logit if the judge says so. The expected value of a choice or rating.
+    pub value: f32,
+    /// The probability that the answer begins with one of the labels. For a pair, the lowest of all its questions.
+    pub label_mass: f32,
+    /// The probability of each label, among the labels. For a pair, those of a win and of a loss.
+    pub probabilities: Vec<f32>,
+    /// The logit of yes, or the mean logit of a win.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logit: Option<f32>,
+    /// For a pair, the mean difference between the probabilities of a win in the two orders.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disagreement: Option<f32>,
+}
+
+/// The model would not have answered with one of the labels, so their probabilities mean little.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[error(
+    "the labels {labels:?} of criterion {criterion} have a probability of {mass:.4} together, below the judge's \
+     min_mass of {min_mass}: the model would answer otherwise; change the wording, answer_start or labels, or lower \
+     min_mass"
+)]
+pub struct LowMass {
+    /// The name of the criterion in quotes, or its index.
+    criterion: String,
+    labels: Vec<String>,
+    mass: f64,
+    min_mass: f64,
+}
+
+/// A verdict before it is rounded.
+struct Reading {
+    value: f64,
+    mass: f64,
+    probabilities: Vec<f64>,
+    logit: Option<f64>,
+    disagreement: Option<f64>,
+}
+
+// === impl Layout ===
+
+impl Layout {
+    pub(crate) fn new(inquiries: &[Inquiry<'_>], responses: usize) -> Self {
+        let pairs = inquiries.iter().filter(|inquiry| inquiry.is_pair()).count();
+        Self { responses, singles: inquiries.len() - pairs, pairs }
+    }
+
+    pub(crate) fn questions(&self) -> usize {
+        self.responses.saturating_mul(self.questions_per_response())
+    }
+
+    fn questions_per_response(&self) -> usize {
+        self.pairs.saturating_mul(self.responses.saturating_sub(1)).saturating_add(self.singles)
+    }
+
+    /// Returns the questions about one response alone.
+    pub(crate) fn single_questions(&self, response: usize) -> Range<usize> {
+        let start = response * self.questions_per_response();
+        start..start + self.singles
+    }
+
+    /// Returns the questions that show two responses in this order.
+    pub(crate) fn pair_questions(&self, first: usize, second: usize) -> Range<usize> {
+        let earlier_others = second - usize::from(second > first);
+        let start = self.single_questions(first).end + earlier_others * self.pairs;
+        start..start + self.pairs
+    }
+
+    fn others(&self, response: usize) -> impl Iterator<Item = usize> {
+        (0..self.responses).filter(move |other| *other != response)
+    }
+}
+
+// === impl Tally ===
+
+impl Tally {
+    pub(crate) fn new(inquiries: &[Inquiry<'_>], layout: Layout, formula: Formula, min_mass: f64) -> Self {
+        let scale = |index: usize| {
+            let inquiry = &inquiries[index];
+            Scale {
+                name: inquiry.criterion.name.clone(),
+                weight: inquiry.criterion.weight,
+                kind: inquiry.wording.kind,
+                value_kind: inquiry.wording.section.value,
+                position: inquiries[..index].iter().filter(|other| other.is_pair() == inquiry.is_pair()).count(),
+                labels: inquiry.labels.to_vec(),
+                values: inquiry.values(),
+            }
+        };
+        Self { layout, scales: (0..inquiries.len()).map(scale).collect(), formula, min_mass }
+    }
+
+    /// Returns the questions that show a response first. These ranges divide all questions.
+    pub fn own_questions(&self, response: usize) -> Range<usize> {
+        self.layout.single_questions(response).start..self.layout.single_questions(response + 1).start
+    }
+
+    /// Returns the questions that the judgement of a response needs: its own, then the pairs in which it is second.
+    pub fn needed_questions(&self, response: usize) -> Vec<usize> {
+        let mut questions: Vec<_> = self.own_questions(response).collect();
+        if self.compares_responses() {
+            questions
+                .extend(self.layout.others(response).flat_map(|other| self.layout.pair_questions(other, response)));
+        }
+        questions
+    }
+
+    /// True if a criterion is a pair, so that a reward depends on the other responses.
+    pub fn compares_responses(&self) -> bool {
+        self.layout.pairs > 0
+    }
+
+    /// Judges a response. `outputs` returns those of a [needed question](Self::needed_questions).
+    pub fn judge<'a>(&self, response: usize, outputs: impl Fn(usize) -> &'a Outputs) -> Judgement {
+        let read = |scale: &Scale| {
+            let logits = |questions: Range<usize>| {
+                LabelLogits::new(outputs(questions.start + scale.position), scale.labels.len())
+            };
+            let both_orders = |other| {
+                [self.layout.pair_questions(response, other), self.layout.pair_questions(other, response)].map(&logits)
+            };
+            match scale.kind {
+                CriterionKind::Pair => {
+                    scale.read_pairs(&self.layout.others(response).map(both_orders).collect::<Vec<_>>())
+                }
+                _ => scale.read_single(&logits(self.layout.single_questions(response))),
+            }
+        };
+        let readings: Vec<_> = self.scales.iter().map(read).collect();
+
+        let reward = self.check_mass(&readings).map(|()| self.reward(&readings) as f32);
+        let verdicts = readings.into_iter().zip(&self.scales).map(|(reading, scale)| reading.round(&scale.name));
+        Judgement { reward, verdicts: verdicts.collect() }
+    }
+
+    fn check_mass(&self, readings: &[Reading]) -> Result<(), LowMass> {
+        let Some(index) = readings.iter().position(|reading| reading.mass < self.min_mass) else { return Ok(()) };
+
+        let Scale { name, labels, .. } = &self.scales[index];
+        let criterion = if name.is_empty() { index.to_string() } else { format!("{name:?}") };
+        Err(LowMass { criterion, labels: labels.clone(), mass: readings[index].mass, min_mass: self.min_mass })
+    }
+
+    fn reward(&self, readings: &[Reading]) -> f64 {
+        let mut sum = 0.0;
+        for (scale, reading) in self.scales.iter().zip(readings).filter(|(scale, _)| scale.weight != 0.0) {
+            let value = if self.formula == Formula::Mean { scale.to_unit_range(reading.value) } else { reading.value };
+            sum += scale.weight * value;
+        }
+
+        let weights = || self.scales.iter().map(|scale| scale.weight);
+        let positive: f64 = weights().filter(|weight| *weight > 0.0).sum();
+        let divisor = if positive > 0.0 { positive } else { weights().map(f64::abs).sum() };
+        if self.formula == Formula::Mean && divisor > 0.0 { sum / divisor } else { sum }
+    }
+}
+
+// === impl Scale ===
+
+impl Scale {
+    fn read_single(&self, labels: &LabelLogits) -> Reading {
+        let probabilities = labels.probabilities();
+        let logit = self.kind.is_binary().then(|| difference(labels));
+        let value = match logit {
+            Some(logit) if self.value_kind == ValueKind::Logit => logit,
+            Some(logit) => sigmoid(logit),
+            None => probabilities.iter().zip(&self.values).map(|(probability, value)| probability * value).sum(),
+        };
+        Reading { value, mass: labels.mass(), probabilities, logit, disagreement: None }
+    }
+
+    /// Reads the comparisons with each other response. In each, the judged response is first, and then second.
+    fn read_pairs(&self, comparisons: &[[LabelLogits; 2]]) -> Reading {
+        let mean = |term: fn(f64, f64) -> f64| {
+            let terms = comparisons.iter().map(|[first, second]| term(difference(first), -difference(second)));
+            terms.sum::<f64>() / comparisons.len() as f64
+        };
+        let logit = mean(|as_first, as_second| (as_first + as_second) / 2.0);
+        let win = mean(|as_first, as_second| sigmoid((as_first + as_second) / 2.0));
+        let disagreement = mean(|as_first, as_second| (sigmoid(as_first) - sigmoid(as_second)).abs());
+
+        Reading {
+            value: if self.value_kind == ValueKind::Logit { logit } else { win },
+            mass: comparisons.iter().flatten().map(LabelLogits::mass).fold(1.0, f64::min),
+            probabilities: vec![win, 1.0 - win],
+            logit: Some(logit),
+            disagreement: Some(disagreement),
+        }
+    }
+
+    /// Maps the lowest value of a choice or a rating to 0, and the highest to 1.
+    fn to_unit_range(&self, value: f64) -> f64 {
+        if self.kind.is_binary() {
+            return value;
+        }
+        let lowest = self.values.iter().copied().fold(f64::MAX, f64::min);
+        let highest = self.values.iter().copied().fold(f64::MIN, f64::max);
+        ((value - lowest) / (highest - lowest)).clamp(0.0, 1.0)
+    }
+}
+
+fn difference(labels: &LabelLogits) -> f64 {
+    labels.logits[0] - labels.logits[1]
+}
+
+fn sigmoid(logit: f64) -> f64 {
+    1.0 / (1.0 + (-logit).exp())
+}
+
+// === impl Reading ===
+
+impl Reading {
+    fn round(self, name: &str) -> Verdict {
+        Verdict {
+            name: name.to_owned(),
+            value: self.value as f32,
+            label_mass: self.mass as f32,
+            probabilities: self.probabilities.into_iter().map(|probability| probability as f32).collect(),
+            logit: self.logit.map(|logit| logit as f32),
+            disagreement: self.disagreement.map(|disagreement| disagreement as f32),
+        }
+    }
+}

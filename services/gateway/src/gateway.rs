@@ -255,7 +255,7 @@ impl ModelStarter<'_> {
         Ok(models)
     }
 
-    /// Starts the task of a model. Returns the model and its adapters, as clients name them.
+    /// Starts the task of a model. Returns the model, its adapters and its judges, as clients name them.
     fn start(&self, served: ServedModel) -> Result<impl Iterator<Item = Model>, StartError> {
         if served.name.is_empty() || served.lengths.required == 0 {
             return Err(StartError::Model(served.name));
@@ -294,7 +294,9 @@ impl ModelStarter<'_> {
             name: served.name,
             aliases: served.aliases,
             adapter: Arc::default(),
-            normalization: served.encoder.normalization(),
+            normalization: served.encoder.normalization().filter(|_| served.judge.is_none()),
+            judge: served.judge,
+            vocab: served.vocab,
             encoder: Arc::new(served.encoder.with_cache(self.prompt_cache_bytes)),
             architecture: served.architecture,
             pools_tokens: served.pools_tokens,
@@ -302,6 +304,6 @@ impl ModelStarter<'_> {
             runner: handle,
             sampler: Arc::default(),
         };
-        Ok(model.with_adapters(served.adapters))
+        Ok(model.with_variants(served.adapters, served.judges))
     }
 }

@@ -42,7 +42,7 @@ pub use self::http::{check_dialects, endpoints};
 pub use self::lengths::LengthLimits;
 pub use self::metrics::METRICS;
 pub use self::observer::{Observer, Readiness};
-pub use self::options::{Dialects, ServedAdapter, ServedModel, ServiceLimits, ServiceOptions, TENANT_KEY};
+pub use self::options::{Dialects, ServedAdapter, ServedJudge, ServedModel, ServiceLimits, ServiceOptions, TENANT_KEY};
 pub use self::tenants::Tenants;
 pub use self::versions::ScoreDifferences;
 

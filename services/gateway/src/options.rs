@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch::Routing;
+use judge::Judge;
 use prompt::{Encoder, MessageOptions};
 pub use proto::TENANT_KEY;
 use protocol::Versions;
@@ -98,6 +100,10 @@ pub struct ServedModel {
     pub aliases: Vec<String>,
     /// The LoRA adapters that its replicas compute beside it.
     pub adapters: Vec<ServedAdapter>,
+    /// The judge that answers under its name, if it is a language model.
+    pub judge: Option<Arc<Judge>>,
+    /// Further judges of such a model, each under a name of its own.
+    pub judges: Vec<ServedJudge>,
     /// Converts conversations to token ids.
     pub encoder: Encoder,
     /// The name of its architecture in transformers, such as `Gemma2ForSequenceClassification`.
@@ -124,6 +130,14 @@ pub struct ServedAdapter {
     pub encoder: Option<Encoder>,
     /// A digest of the rules in which that encoder differs. Only replicas with the same one offer the adapter.
     pub rules: Option<String>,
+}
+
+/// A further judge to serve with a language model.
+pub struct ServedJudge {
+    /// The name that clients use like that of a model.
+    pub name: String,
+    /// Its wording, labels and formula.
+    pub judge: Arc<Judge>,
 }
 
 /// Maximum number of tokenizer threads. No machine has more cores.

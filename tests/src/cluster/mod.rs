@@ -12,6 +12,7 @@ mod fairness;
 mod faults;
 mod features;
 mod identity;
+mod judges;
 mod load;
 mod prefix_faults;
 mod processes;

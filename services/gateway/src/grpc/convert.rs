@@ -1,5 +1,8 @@
 //! Converts items and options of the protocol to the gateway's types, and answers to results of the protocol.
 
+use std::sync::Arc;
+
+use judge::{Question, Rubric, Verdict};
 use prompt::{
     Bos, Input, ItemError, ItemErrorKind, Message, MessageOptions, Reasoning, Role, SystemMessage, TemplateVariables,
     Truncate,
@@ -30,7 +33,12 @@ pub(super) fn score_input(item: v1::Item) -> ScoreInput {
     };
 
     let input = input.and_then(|input| Ok(input.with_variables(variables?)));
-    ScoreInput::new(conversations, input).with_step_positions(item.step_positions)
+    match Rubric::parse(&item.rubric) {
+        Ok(rubric) => ScoreInput::new(conversations, input)
+            .with_step_positions(item.step_positions)
+            .with_rubric(rubric.map(Arc::new)),
+        Err(error) => ScoreInput::new(conversations, input.and(Err(error))),
+    }
 }
 
 fn template_variables(item: &v1::Item) -> Result<TemplateVariables, ItemError> {
@@ -167,8 +175,10 @@ pub(super) fn item_result(path: &str, kind: ReadoutKind, answers: Vec<Answer>) -
 
 fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Result {
     let status = answer.status();
-    let Answer { result, tokens, truncated_from, cached } = answer;
-    let common = v1::Result { status: status.into(), tokens, truncated_from, cached, ..v1::Result::default() };
+    let Answer { result, tokens, truncated_from, cached, verdicts } = answer;
+    let criteria = verdicts.into_iter().map(verdict).collect();
+    let common =
+        v1::Result { status: status.into(), tokens, truncated_from, cached, criteria, ..v1::Result::default() };
     let computed = match result {
         Ok(computed) => computed,
         Err(problem) => {
@@ -196,6 +206,11 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
     }
 }
 
+fn verdict(verdict: Verdict) -> v1::Verdict {
+    let Verdict { name, value, label_mass, probabilities, logit, disagreement } = verdict;
+    v1::Verdict { name, value, label_mass, probabilities, logit, disagreement }
+}
+
 /// Creates the result of an item with this many conversations that was rejected as a whole.
 pub(super) fn rejected_item(conversations: usize, problem: Problem) -> v1::ItemResult {
     let result = v1::Result {
@@ -209,13 +224,14 @@ pub(super) fn rejected_item(conversations: usize, problem: Problem) -> v1::ItemR
 
 /// Converts the tokenized conversations of an item. `path` is its place in the request.
 pub(super) fn tokenized_item(path: &str, texts: Vec<TokenizedText>) -> v1::TokenizedItem {
-    let conversation = |TokenizedText { text, encoded, .. }| match encoded {
+    let conversation = |TokenizedText { text, encoded, questions, .. }| match encoded {
         Ok(encoded) => {
             let status = if encoded.truncated_from.is_some() { v1::Status::Truncated } else { v1::Status::Ok };
             v1::Tokenized {
                 status: status.into(),
                 text,
                 ids: encoded.ids,
+                questions: questions.into_iter().map(question).collect(),
                 bos: bos(encoded.bos).into(),
                 truncated_from: saturating_u32(encoded.truncated_from.unwrap_or_default()),
                 ..v1::Tokenized::default()
@@ -232,10 +248,23 @@ pub(super) fn tokenized_item(path: &str, texts: Vec<TokenizedText>) -> v1::Token
     v1::TokenizedItem { conversations: texts.into_iter().map(conversation).collect() }
 }
 
+fn question(question: Question) -> v1::Question {
+    v1::Question { text: question.text, ids: question.encoded.ids, label_ids: question.labels.to_vec() }
+}
+
 /// Describes a model as it is served now.
 pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
-    let ModelListing { name, generation, fingerprint, max_length, max_accepted_length, replicas_ready } =
-        model.listing();
+    let ModelListing {
+        name,
+        generation,
+        fingerprint,
+        max_length,
+        max_accepted_length,
+        replicas_ready,
+        judge,
+        compares_responses,
+        ..
+    } = model.listing();
     let output = match model.offered_kinds().first() {
         None => v1::Output::Unspecified,
         Some(ReadoutKind::Score | ReadoutKind::Labels) => v1::Output::Score,
@@ -261,12 +290,13 @@ pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
         replicas_ready: saturating_u32(replicas_ready),
         output: output.into(),
         has_normalization: model.normalization.is_some(),
-        base: if model.adapter.is_empty() { String::new() } else { model.base.clone() },
+        base: if model.is_base() { String::new() } else { model.base.clone() },
         has_steps: true,
         has_template_variables: true,
         system_message: system_message.into(),
         reasoning: reasoning.into(),
-        ..v1::Model::default()
+        judge: judge.unwrap_or_default(),
+        compares_responses,
     }
 }
 

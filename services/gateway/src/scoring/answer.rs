@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dispatch::ComputedScore;
-use prompt::{ItemError, ItemErrorKind};
+use judge::Verdict;
+use prompt::{Encoded, ItemError, ItemErrorKind};
 use proto::v1;
 
 use super::cache::{CacheKey, Promise};
@@ -30,6 +31,8 @@ pub(crate) struct Answer {
     pub(crate) truncated_from: u32,
     /// True if the score was computed for another call of the tenant. It is not charged again.
     pub(crate) cached: bool,
+    /// The verdict of a judge on each criterion. A response with a low label mass has them too.
+    pub(crate) verdicts: Vec<Verdict>,
 }
 
 /// The destinations of a score that is not there yet: its answer in the call, and its entry in the cache.
@@ -60,12 +63,21 @@ pub(crate) struct StageTimes {
 impl Answer {
     /// Returns the answer for a conversation that was not processed.
     pub(crate) fn failed(problem: Problem) -> Self {
-        Self { result: Err(problem), tokens: 0, truncated_from: 0, cached: false }
+        Self { result: Err(problem), tokens: 0, truncated_from: 0, cached: false, verdicts: Vec::new() }
     }
 
     /// Returns the placeholder for an answer that is not there yet. It is an internal error if it is never filled in.
     pub(super) fn pending() -> Self {
         Self::failed(Problem::internal())
+    }
+
+    /// Returns the placeholder for a conversation with these tokens.
+    pub(super) fn pending_for(encoded: &Encoded) -> Self {
+        Self {
+            tokens: saturating_u32(encoded.ids.len()),
+            truncated_from: saturating_u32(encoded.truncated_from.unwrap_or_default()),
+            ..Self::pending()
+        }
     }
 
     /// Returns the answer for a conversation that cannot be encoded.

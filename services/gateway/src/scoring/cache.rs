@@ -96,8 +96,9 @@ impl CacheKey {
 
         let mut digest = Sha256::new_with_prefix(self.0);
         digest.update([readout.kind as u8]);
-        for position in readout.positions.iter() {
-            digest.update(position.to_le_bytes());
+        // a kind has either positions or labels
+        for number in readout.positions.iter().chain(readout.labels.iter()) {
+            digest.update(number.to_le_bytes());
         }
         Self(digest.finalize().into())
     }

@@ -21,6 +21,7 @@ use super::draft::Draft;
 use super::input::ScoreInput;
 use super::lane::CallLane;
 use super::options::{CallOptions, steps_need_scores};
+use super::preferences;
 use super::readout::check_offered;
 use crate::metrics::{self, Owner, RequestStage};
 use crate::problem::Problem;
@@ -81,11 +82,18 @@ impl ScoringService {
         }
         times.total = caller.received.elapsed();
 
-        // statistics, metrics and usage get the raw scores
+        // each question of a judge is charged like a conversation
+        record_tokens(&owner, &draft.answers);
+        self.record_usage(caller, &owner, &draft.answers);
+        if let Some(judge) = options.judge() {
+            draft.combine_questions(judge);
+        }
+        preferences::fill_in(options, &mut draft.answers);
+
+        // statistics and metrics get the raw scores
         self.record_statistics(caller, options, &owner, &draft);
         let mut answers = draft.answers;
         record_metrics(&owner, &answers, times);
-        self.record_usage(caller, &owner, &answers);
         if let Some(normalization) = &options.normalization {
             normalize(&mut answers, normalization);
         }
@@ -108,7 +116,7 @@ impl ScoringService {
         });
         self.accounts.authorize(caller.key.as_ref(), &model.name, weights)?;
 
-        check_offered(options.kind, &serving.offered_kinds)?;
+        check_offered(options.replica_kind(), &serving.offered_kinds)?;
         if options.kind == ReadoutKind::Features && inputs.iter().any(|input| input.steps != Steps::None) {
             return Err(steps_need_scores("step_positions"));
         }
@@ -276,25 +284,28 @@ fn normalize(answers: &mut [Vec<Answer>], normalization: &Normalization) {
     }
 }
 
-fn record_metrics(owner: &Owner, answers: &[Vec<Answer>], times: StageTimes) {
-    let answers = || answers.iter().flatten();
-    let mut counts_by_status: BTreeMap<v1::Status, u64> = BTreeMap::new();
+fn record_tokens(owner: &Owner, answers: &[Vec<Answer>]) {
     let mut tokens = 0;
     let mut computed_tokens = 0;
     let mut reused_tokens = 0;
+    for scored in answers.iter().flatten().filter_map(Answer::accounted) {
+        tokens += u64::from(scored.tokens);
+        computed_tokens += u64::from(scored.computed_tokens);
+        reused_tokens += u64::from(scored.reused_tokens);
+    }
+    metrics::count_tokens(owner, tokens, computed_tokens, reused_tokens);
+}
+
+fn record_metrics(owner: &Owner, answers: &[Vec<Answer>], times: StageTimes) {
+    let answers = || answers.iter().flatten();
+
+    let mut counts_by_status: BTreeMap<v1::Status, u64> = BTreeMap::new();
     for answer in answers() {
         *counts_by_status.entry(answer.status()).or_default() += 1;
-        if let Some(scored) = answer.accounted() {
-            tokens += u64::from(scored.tokens);
-            computed_tokens += u64::from(scored.computed_tokens);
-            reused_tokens += u64::from(scored.reused_tokens);
-        }
     }
-
     for (status, count) in counts_by_status {
         metrics::count_conversations(owner, status, count);
     }
-    metrics::count_tokens(owner, tokens, computed_tokens, reused_tokens);
     metrics::count_cached(owner, answers().filter(|answer| answer.cached).count() as u64);
 
     metrics::record_stage(&owner.model, RequestStage::Queue, times.in_queue);

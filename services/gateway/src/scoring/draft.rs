@@ -5,6 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use dispatch::{ComputedScore, Item, ScoringFailure, ScoringOutcome, Version};
+use judge::{Judge, Tally};
 use proto::v1::ProblemCode as Code;
 use protocol::ReadoutKind;
 use tokio::sync::oneshot;
@@ -13,6 +14,7 @@ use tokio::time::timeout_at;
 use super::answer::{Answer, AnswerPlace};
 use super::cache::{CacheLookup, ScoreCache};
 use super::caller::Caller;
+use super::judging::judge_response;
 use super::model::Model;
 use super::readout::check_offered;
 use crate::problem::Problem;
@@ -21,15 +23,25 @@ use crate::tenants::{Cost, Outline, ServedWeights};
 /// The answers to a call, and the work that is still needed for them.
 #[derive(Default)]
 pub(super) struct Draft {
-    /// The answers for each input, one for each of its conversations.
+    /// The answers for each input, one for each of its conversations, or for each question of a judge.
     pub(super) answers: Vec<Vec<Answer>>,
+    /// For each input whose answers are those of questions, the way to combine them.
+    pub(super) judged: Vec<JudgedInput>,
     /// The outlines of the conversations, in the places of their answers.
     pub(super) outlines: Vec<Vec<Outline>>,
     pub(super) work: Vec<UnscoredItem>,
-    /// The kind of readout that the caller wants.
+    /// The kind of readout that replicas are asked for.
     pub(super) kind: ReadoutKind,
     /// True if another call failed to compute a conversation that this one waited for. It then waits for no others.
     pub(super) was_abandoned: bool,
+}
+
+/// An input that a judge has turned into questions.
+pub(super) struct JudgedInput {
+    /// Index of the input in the call.
+    pub(super) input: usize,
+    pub(super) responses: usize,
+    pub(super) tally: Tally,
 }
 
 /// Conversations that are computed together, and the places of their answers.
@@ -174,6 +186,15 @@ impl Draft {
             if let Some(answer) = self.answer_at(place) {
                 answer.result = Err(problem.clone());
             }
+        }
+    }
+
+    /// Replaces the answers to a judge's questions by one answer for each response.
+    pub(super) fn combine_questions(&mut self, judge: &Judge) {
+        for JudgedInput { input, responses, tally } in mem::take(&mut self.judged) {
+            let questions = &self.answers[input];
+            self.answers[input] =
+                (0..responses).map(|response| judge_response(judge, &tally, questions, response)).collect();
         }
     }
 

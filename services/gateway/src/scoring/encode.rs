@@ -4,19 +4,22 @@
 use std::sync::Arc;
 
 use dispatch::{Item, LaneId, QueueKey, TenantId};
-use prompt::Steps;
+use judge::{Judge, Questionnaire, Tally};
+use prompt::{ItemError, ItemErrorKind, Steps};
+use protocol::ReadoutKind;
 use rayon::iter::{IntoParallelRefIterator, ParallelIterator};
 
+use super::ScoringService;
 use super::answer::{Answer, AnswerPlace};
 use super::cache::CacheKey;
 use super::caller::Caller;
-use super::draft::{Draft, UnscoredItem};
+use super::draft::{Draft, JudgedInput, UnscoredItem};
 use super::input::ScoreInput;
-use super::model::Model;
+use super::judging;
 use super::options::CallOptions;
 use super::outline::outlines;
-use super::readout::ReadPlan;
-use super::{ScoringService, saturating_u32};
+use super::preferences;
+use super::readout::{ReadPlan, check_labels};
 use crate::problem::Problem;
 use crate::tenants::Outline;
 use crate::tokenizers::{Cancellation, JobCost, MEMORY_LIMIT};
@@ -24,12 +27,21 @@ use crate::tokenizers::{Cancellation, JobCost, MEMORY_LIMIT};
 /// An input after it was tokenized.
 #[derive(Default)]
 struct EncodedInput {
-    /// An answer for each conversation. Those of valid conversations are pending.
+    /// An answer for each conversation, or for each question of a judge. Those of valid ones are pending.
     answers: Vec<Answer>,
     /// An outline for each conversation; empty if none is valid.
     outlines: Vec<Outline>,
-    /// The valid conversations; None if there are none.
-    work: Option<UnscoredItem>,
+    /// The valid conversations or questions.
+    work: Vec<UnscoredItem>,
+    /// The way to combine the answers, if they are those of questions.
+    tally: Option<Tally>,
+}
+
+/// Turns the inputs of a call into work.
+struct InputEncoder {
+    options: CallOptions,
+    /// The tenant whose score cache is used; None if the call does not use the cache.
+    cache_tenant: Option<TenantId>,
 }
 
 /// Size in bytes above which the texts of a call are tokenized one after another, because each may take much memory.
@@ -49,19 +61,19 @@ impl ScoringService {
         inputs: Arc<[ScoreInput]>,
         lane: LaneId,
     ) -> Result<Draft, Problem> {
-        let cost = self.tokenizer_cost(caller, lane, &options.model, &inputs);
+        let cost = self.tokenizer_cost(caller, lane, options, &inputs);
         let memory = cost.memory;
-        let kind = options.kind;
+        let kind = options.replica_kind();
+        let responses: Vec<usize> = inputs.iter().map(|input| input.conversations).collect();
 
         // the cache has only scores of the version that is served
         let uses_cache = self.cache.is_enabled() && options.generation.is_none();
-        let cache_tenant = uses_cache.then(|| caller.tenant.clone());
-        let options = options.clone();
-        let encode = move |input: &ScoreInput, is_wanted: &(dyn Fn() -> bool + Sync)| {
-            encode_input(&options, input, cache_tenant.as_ref(), is_wanted)
-        };
+        let is_tokenized = options.judge().is_none() && inputs.iter().all(ScoreInput::is_tokenized);
+        let encoder =
+            InputEncoder { options: options.clone(), cache_tenant: uses_cache.then(|| caller.tenant.clone()) };
+        let encode = move |input: &ScoreInput, is_wanted: &(dyn Fn() -> bool + Sync)| encoder.encode(input, is_wanted);
 
-        let encoded: Vec<_> = if cost.bytes <= MAX_INLINE_BYTES && inputs.iter().all(ScoreInput::is_tokenized) {
+        let encoded: Vec<_> = if cost.bytes <= MAX_INLINE_BYTES && is_tokenized {
             inputs.iter().map(|input| encode(input, &|| true)).collect()
         } else {
             let job = move |cancellation: &dyn Cancellation| {
@@ -80,10 +92,11 @@ impl ScoringService {
         };
 
         let mut draft = Draft { kind, ..Draft::default() };
-        for (index, EncodedInput { answers, outlines, work }) in encoded.into_iter().enumerate() {
+        for (index, EncodedInput { answers, outlines, work, tally }) in encoded.into_iter().enumerate() {
             draft.answers.push(answers);
             draft.outlines.push(outlines);
-            if let Some(mut work) = work {
+            draft.judged.extend(tally.map(|tally| JudgedInput { input: index, responses: responses[index], tally }));
+            for mut work in work {
                 for place in &mut work.places {
                     place.input = index;
                 }
@@ -99,13 +112,17 @@ impl ScoringService {
         &self,
         caller: &Caller,
         lane: LaneId,
-        model: &Model,
+        options: &CallOptions,
         inputs: &[ScoreInput],
     ) -> JobCost {
-        let bytes = inputs.iter().map(|input| input.bytes).fold(0, usize::saturating_add);
+        let input_bytes = |input: &ScoreInput| match options.judge() {
+            Some(judge) => judging::memory_for_questions(judge, input),
+            None => input.bytes,
+        };
+        let bytes = inputs.iter().map(input_bytes).fold(0, usize::saturating_add);
 
         let longest = longest_text_bytes(inputs);
-        let memory_per_text = model.encoder.working_memory(longest);
+        let memory_per_text = options.model.encoder.working_memory(longest);
         let working_memory = if longest > MAX_PARALLEL_TEXT_BYTES {
             memory_per_text
         } else {
@@ -121,66 +138,119 @@ impl ScoringService {
     }
 }
 
-/// Tokenizes an input, and stops early once `is_wanted` returns false. With a `cache_tenant`, each conversation gets a
-/// key for the score cache.
-fn encode_input(
-    options: &CallOptions,
-    input: &ScoreInput,
-    cache_tenant: Option<&TenantId>,
-    is_wanted: &(dyn Fn() -> bool + Sync),
-) -> EncodedInput {
-    let model = &options.model;
-    let steps = if input.steps == Steps::None { &options.steps } else { &input.steps };
-    let batch = match &input.content {
-        Ok(content) => model.encoder.encode_while(content, &options.encoding(), is_wanted),
-        Err(error) => prompt::Batch { items: vec![Err(error.clone())], tokenized_bytes: 0, prompt_tokens: 0 },
-    };
+// === impl InputEncoder ===
 
-    let mut answers = Vec::with_capacity(input.conversations);
-    // allocate exactly: an empty vector would grow to four places, and most items have one conversation
-    let mut places = Vec::with_capacity(input.conversations);
-    let mut sequences = Vec::new();
-    let mut readouts = Vec::new();
-    for conversation in 0..input.conversations {
-        // an error in the prompt of a group is reported once, for all of its conversations
-        let encoded = match batch.items.get(conversation).or(batch.items.last()) {
-            Some(Ok(encoded)) => encoded,
-            Some(Err(error)) => {
-                answers.push(Answer { result: Err(options.problem(error)), ..Answer::invalid(error) });
-                continue;
-            }
-            None => {
+impl InputEncoder {
+    /// Tokenizes an input, and stops early once `is_wanted` returns false.
+    fn encode(&self, input: &ScoreInput, is_wanted: &(dyn Fn() -> bool + Sync)) -> EncodedInput {
+        let result = match self.options.judge() {
+            Some(judge) => self.encode_questions(judge, input, is_wanted),
+            None => self.encode_conversations(input, is_wanted),
+        };
+        let mut encoded = result.unwrap_or_else(|error| EncodedInput {
+            answers: vec![self.refuse(&error); input.conversations],
+            ..EncodedInput::default()
+        });
+
+        if !encoded.work.is_empty() {
+            encoded.outlines = input.content.as_ref().map(outlines).unwrap_or_default();
+        }
+        encoded
+    }
+
+    fn encode_conversations(
+        &self,
+        input: &ScoreInput,
+        is_wanted: &(dyn Fn() -> bool + Sync),
+    ) -> Result<EncodedInput, ItemError> {
+        let CallOptions { model, kind, .. } = &self.options;
+        let content = input.content.as_ref().map_err(Clone::clone)?;
+        if input.rubric.is_some() {
+            let message = "the model is no judge: omit the rubric, or serve a language model with --judge";
+            return Err(ItemErrorKind::Rubric(message.to_owned()).at("rubric"));
+        }
+        preferences::check_input(&self.options, input)?;
+        if *kind == ReadoutKind::Labels {
+            check_labels(&input.labels, model.vocab)?;
+        }
+
+        let steps = if input.steps == Steps::None { &self.options.steps } else { &input.steps };
+        let batch = model.encoder.encode_while(content, &self.options.encoding(), is_wanted);
+
+        let mut answers = Vec::with_capacity(input.conversations);
+        let mut plans = Vec::new();
+        for conversation in 0..input.conversations {
+            // an error in the prompt of a group is reported once, for all of its conversations
+            let Some(encoded) = batch.items.get(conversation).or(batch.items.last()) else {
                 answers.push(Answer::pending());
                 continue;
-            }
-        };
-        let plan = match ReadPlan::new(&model.encoder, &encoded.ids, steps, options.kind) {
-            Ok(plan) => plan,
-            Err(error) => {
-                answers.push(Answer::invalid(&error));
-                continue;
-            }
-        };
+            };
+            let answer = encoded.as_ref().map_err(Clone::clone).and_then(|encoded| {
+                let plan = match kind {
+                    ReadoutKind::Labels => ReadPlan::for_labels(&encoded.ids, &input.labels),
+                    _ => ReadPlan::new(&model.encoder, &encoded.ids, steps, *kind)?,
+                };
+                plans.push((conversation, plan));
+                Ok(Answer::pending_for(encoded))
+            });
+            answers.push(answer.unwrap_or_else(|error| self.refuse(&error)));
+        }
 
-        let cache_key =
-            cache_tenant.map(|tenant| CacheKey::new(tenant, &model.name, plan.ids).with_readout(&plan.readout));
-        // the caller fills in the index of the input
-        places.push(AnswerPlace { input: 0, conversation, score_place: plan.score_place, cache_key, promise: None });
-        sequences.push(plan.ids);
-        readouts.push(plan.readout);
-        answers.push(Answer {
-            tokens: saturating_u32(encoded.ids.len()),
-            truncated_from: saturating_u32(encoded.truncated_from.unwrap_or_default()),
-            ..Answer::pending()
+        let work = self.unscored_item(plans, batch.prompt_tokens).into_iter().collect();
+        Ok(EncodedInput { answers, work, ..EncodedInput::default() })
+    }
+
+    fn encode_questions(
+        &self,
+        judge: &Judge,
+        input: &ScoreInput,
+        is_wanted: &(dyn Fn() -> bool + Sync),
+    ) -> Result<EncodedInput, ItemError> {
+        let Questionnaire { questions, tally } = judging::ask(judge, &self.options, input, is_wanted)?;
+
+        let plan = |index: usize| {
+            let question = questions.get(index)?.as_ref().ok()?;
+            Some((index, ReadPlan::for_labels(&question.encoded.ids, &question.labels)))
+        };
+        let ranges = judging::shared_ranges(&tally, input.conversations).into_iter();
+        let work = ranges.filter_map(|range| self.unscored_item(range.filter_map(plan).collect(), 0)).collect();
+
+        let answers = questions.iter().map(|question| match question {
+            Ok(question) => Answer::pending_for(&question.encoded),
+            Err(error) => self.refuse(error),
         });
+        Ok(EncodedInput { answers: answers.collect(), work, tally: Some(tally), outlines: Vec::new() })
     }
 
-    if sequences.is_empty() {
-        return EncodedInput { answers, ..EncodedInput::default() };
+    /// Makes one item of conversations, each with the index of its answer. Returns None if there are none.
+    fn unscored_item(&self, plans: Vec<(usize, ReadPlan<'_>)>, prompt_tokens: usize) -> Option<UnscoredItem> {
+        if plans.is_empty() {
+            return None;
+        }
+
+        let model = &self.options.model.name;
+        let place = |(conversation, plan): &(usize, ReadPlan<'_>)| {
+            let key = |tenant| CacheKey::new(tenant, model, plan.ids).with_readout(&plan.readout);
+            let cache_key = self.cache_tenant.as_ref().map(key);
+            // the caller fills in the index of the input
+            AnswerPlace {
+                input: 0,
+                conversation: *conversation,
+                score_place: plan.score_place,
+                cache_key,
+                promise: None,
+            }
+        };
+        let places = plans.iter().map(place).collect();
+
+        let (sequences, readouts): (Vec<_>, Vec<_>) =
+            plans.into_iter().map(|(_, plan)| (plan.ids, plan.readout)).unzip();
+        Some(UnscoredItem { item: Item::new(&sequences, prompt_tokens).with_readouts(readouts), places })
     }
-    let item = Item::new(&sequences, batch.prompt_tokens).with_readouts(readouts);
-    let outlines = input.content.as_ref().map(outlines).unwrap_or_default();
-    EncodedInput { answers, outlines, work: Some(UnscoredItem { item, places }) }
+
+    fn refuse(&self, error: &ItemError) -> Answer {
+        Answer { result: Err(self.options.problem(error)), ..Answer::invalid(error) }
+    }
 }
 
 fn longest_text_bytes(inputs: &[ScoreInput]) -> usize {

@@ -1,5 +1,8 @@
 //! Inputs to score, and the memory that they need.
 
+use std::sync::Arc;
+
+use judge::Rubric;
 use prompt::{Input, ItemError, Message, Steps};
 
 use crate::problem::Problem;
@@ -16,6 +19,12 @@ pub(crate) struct ScoreInput {
     pub(crate) content: Result<Input, ItemError>,
     /// Positions at which its scores are also read, instead of those of the call.
     pub(super) steps: Steps,
+    /// The criteria by which a judge scores it, instead of those of the judge's file.
+    pub(super) rubric: Option<Arc<Rubric>>,
+    /// True if its text is any text for a judge, and not a rendered conversation.
+    pub(super) is_state: bool,
+    /// The token ids whose logits are read, in a call for labels.
+    pub(super) labels: Arc<[u32]>,
 }
 
 /// Memory in bytes for each conversation besides its text: the answer, token ids, and containers.
@@ -33,12 +42,30 @@ impl ScoreInput {
             longest_text_bytes: content.as_ref().map_or(0, longest_text_bytes),
             content,
             steps: Steps::None,
+            rubric: None,
+            is_state: false,
+            labels: Arc::default(),
         }
     }
 
     /// Creates an input that was parsed without an error.
     pub(crate) fn valid(content: Input) -> Self {
         Self::new(content.conversation_count(), Ok(content))
+    }
+
+    /// Creates an input of any text, about which a judge answers the questions of a rubric.
+    pub(crate) fn state(text: String, rubric: Rubric) -> Self {
+        Self { rubric: Some(Arc::new(rubric)), is_state: true, ..Self::valid(Input::Text(text)) }
+    }
+
+    /// Sets the criteria by which a judge scores it.
+    pub(crate) fn with_rubric(self, rubric: Option<Arc<Rubric>>) -> Self {
+        Self { rubric, ..self }
+    }
+
+    /// Sets the token ids whose logits a call for labels reads.
+    pub(crate) fn with_labels(self, labels: Arc<[u32]>) -> Self {
+        Self { labels, ..self }
     }
 
     /// Reads scores after these numbers of tokens as well, if there are any.

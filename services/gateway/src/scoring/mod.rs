@@ -18,6 +18,8 @@
 //! | `caller`, `options`, `input`, `answer` | the arguments and the result of a call |
 //! | `model` | a model or an adapter, and its served version |
 //! | `encode`, `readout` | token ids, and the positions at which they are read |
+//! | `judging` | the questions of a judge, and the rewards that their answers give |
+//! | `preferences` | the scores of a reward head that only compares responses |
 //! | `draft`, `cache` | the answers while they are filled in, and the cache of recent scores |
 //! | `lane`, `sequence` | the order of the rows of one run, or of the items of one stream |
 //! | `tokenize`, `truncate` | calls that need only the tokenizer |
@@ -33,10 +35,12 @@ mod counter;
 mod draft;
 mod encode;
 mod input;
+mod judging;
 mod lane;
 mod model;
 mod options;
 mod outline;
+mod preferences;
 mod readout;
 mod samples;
 mod sequence;
@@ -137,9 +141,9 @@ impl ScoringService {
         result
     }
 
-    /// Returns the models that are no adapters.
+    /// Returns the models that are neither adapters nor further judges.
     pub(crate) fn bases(&self) -> impl Iterator<Item = &Arc<Model>> + Clone {
-        self.models.values().filter(|model| model.adapter.is_empty())
+        self.models.values().filter(|model| model.is_base())
     }
 
     /// Looks up a model by its name or an alias. An empty name stands for the only model.

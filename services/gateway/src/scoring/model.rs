@@ -4,6 +4,7 @@ use std::iter;
 use std::sync::Arc;
 
 use dispatch::{Serving, Version};
+use judge::{Judge, Rubric};
 use prompt::{Encoder, Normalization};
 use proto::v1::ProblemCode;
 use protocol::ReadoutKind;
@@ -13,21 +14,25 @@ use tokio::time::{Instant, timeout_at};
 
 use super::samples::Sampler;
 use crate::lengths::LengthLimits;
-use crate::options::ServedAdapter;
+use crate::options::{ServedAdapter, ServedJudge};
 use crate::problem::Problem;
 use crate::runner;
 
-/// A served model, or an adapter of one.
+/// A served model, or an adapter or a further judge of one.
 #[derive(Clone)]
 pub(crate) struct Model {
     pub(crate) name: String,
     /// Other names that clients may use.
     pub(crate) aliases: Vec<String>,
-    /// The name of the model whose replicas compute it: its own, or that of the adapter's base.
+    /// The name of the model whose replicas compute it: its own, or that of its base.
     pub(crate) base: String,
     /// The name of the adapter among those of the base; empty if it is none.
     pub(crate) adapter: Arc<str>,
     pub(crate) encoder: Arc<Encoder>,
+    /// The wording, labels and formula of its scores, if it is a language model.
+    pub(crate) judge: Option<Arc<Judge>>,
+    /// Size of the vocabulary. Token ids are below this.
+    pub(crate) vocab: u32,
     /// The mean and the deviation of its scores. Those of a base do not hold for an adapter.
     pub(crate) normalization: Option<Normalization>,
     /// Such as `Gemma2ForSequenceClassification`.
@@ -44,6 +49,9 @@ pub(crate) struct Model {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct ModelListing {
     pub(crate) name: String,
+    /// Other names that clients may use.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) aliases: Vec<String>,
     /// Generation of the weights; 0 until a replica was ready.
     pub(crate) generation: u64,
     /// Fingerprint of everything that determines the bits of a score; empty until a replica was ready.
@@ -54,15 +62,32 @@ pub(crate) struct ModelListing {
     pub(crate) max_accepted_length: usize,
     /// Number of replicas that accept work.
     pub(crate) replicas_ready: usize,
+    /// Digest of the judge's wording, labels and formula, with which the fingerprint ends; absent for a reward model.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) judge: Option<String>,
+    /// True if a score compares a response with the others of its item, so that items must be groups.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) compares_responses: bool,
 }
 
 // === impl Model ===
 
 impl Model {
-    /// Returns the model, and each of its adapters as a model of its own.
-    pub(crate) fn with_adapters(self, adapters: Vec<ServedAdapter>) -> impl Iterator<Item = Self> {
+    /// Returns the model, and each of its adapters and further judges as a model of its own.
+    pub(crate) fn with_variants(
+        self,
+        adapters: Vec<ServedAdapter>,
+        judges: Vec<ServedJudge>,
+    ) -> impl Iterator<Item = Self> {
         let adapted: Vec<_> = adapters.into_iter().map(|adapter| self.adapted_by(adapter)).collect();
-        iter::once(self).chain(adapted)
+        let judged: Vec<_> = judges.into_iter().map(|judge| self.judged_by(judge)).collect();
+        iter::once(self).chain(adapted).chain(judged)
+    }
+
+    /// Returns a further judge of this model as a model.
+    fn judged_by(&self, judge: ServedJudge) -> Self {
+        let ServedJudge { name, judge } = judge;
+        Self { name, aliases: Vec::new(), judge: Some(judge), ..self.clone() }
     }
 
     /// Returns an adapter of this model as a model. It is also known as `model:adapter`.
@@ -80,6 +105,21 @@ impl Model {
         }
     }
 
+    /// Returns true unless it is an adapter or a further judge of another model.
+    pub(crate) fn is_base(&self) -> bool {
+        self.name == self.base
+    }
+
+    /// Returns true if a score compares a response with the others of its item.
+    pub(crate) fn compares_responses(&self) -> bool {
+        self.compares_with(None)
+    }
+
+    /// Returns the same for an item with this rubric.
+    pub(crate) fn compares_with(&self, rubric: Option<&Rubric>) -> bool {
+        self.encoder.compares_responses() || self.judge.as_ref().is_some_and(|judge| judge.compares_with(rubric))
+    }
+
     /// Returns the current public description of the model.
     pub(crate) fn listing(&self) -> ModelListing {
         let serving = self.runner.serving();
@@ -87,11 +127,22 @@ impl Model {
 
         ModelListing {
             name: self.name.clone(),
+            aliases: self.aliases.clone(),
             generation: version.as_ref().map_or(0, |version| version.generation),
-            fingerprint: version.as_ref().map(|version| version.fingerprint.to_string()).unwrap_or_default(),
+            fingerprint: version.as_ref().map(|version| self.fingerprint(version)).unwrap_or_default(),
             max_length: self.lengths.default,
             max_accepted_length: self.lengths.accepted(serving.max_tokens),
             replicas_ready: if version.is_some() { serving.ready } else { 0 },
+            judge: self.judge.as_ref().map(|judge| judge.digest().to_owned()),
+            compares_responses: self.compares_responses(),
+        }
+    }
+
+    /// Returns the fingerprint of its scores with these weights.
+    fn fingerprint(&self, version: &Version) -> String {
+        match &self.judge {
+            Some(judge) => judge.fingerprint(&version.fingerprint),
+            None => version.fingerprint.to_string(),
         }
     }
 

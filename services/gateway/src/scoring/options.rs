@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use judge::Judge;
 use prompt::{ItemError, ItemErrorKind, Normalization, Steps, Truncate};
 use protocol::ReadoutKind;
 
@@ -90,6 +91,16 @@ impl CallOptions {
         self.kind
     }
 
+    /// Returns the judge whose questions give the scores of this call.
+    pub(super) fn judge(&self) -> Option<&Judge> {
+        self.model.judge.as_deref().filter(|_| self.kind == ReadoutKind::Score)
+    }
+
+    /// Returns the kind of readout that replicas are asked for.
+    pub(super) fn replica_kind(&self) -> ReadoutKind {
+        if self.judge().is_some() { ReadoutKind::Labels } else { self.kind }
+    }
+
     /// Returns true if the model scores steps. Its scores are probabilities.
     pub(crate) fn scores_steps(&self) -> bool {
         self.model.encoder.pooling().steps() != Steps::None
@@ -98,7 +109,7 @@ impl CallOptions {
     /// Returns true if a comparison of versions may sample the call: it gets scores of the served weights, without an
     /// adapter.
     pub(super) fn is_sampled(&self) -> bool {
-        self.kind == ReadoutKind::Score && self.generation.is_none() && self.model.adapter.is_empty()
+        self.replica_kind() == ReadoutKind::Score && self.generation.is_none() && self.model.adapter.is_empty()
     }
 
     /// Sets the kind of readout.
@@ -115,6 +126,10 @@ impl CallOptions {
         }
         if self.kind == ReadoutKind::Features {
             return Err(steps_need_scores("output"));
+        }
+        if self.model.judge.is_some() {
+            let option = if token.is_empty() { "step_positions" } else { "step_token" };
+            return Err(Problem::from(&judges_have_no_steps(option)));
         }
         if token.is_empty() {
             return Ok(Self { steps: Steps::At(positions.into()), ..self });
@@ -171,6 +186,11 @@ fn check_max_length(model: &Model, max_length: usize) -> Result<(), Problem> {
         return Ok(());
     };
     Err(Problem::bad_request("max_length", message))
+}
+
+/// Returns the error for an option that asks a judge for the scores of steps.
+pub(super) fn judges_have_no_steps(option: &str) -> ItemError {
+    ItemErrorKind::Rubric("a judge scores whole responses, not steps: omit this field".to_owned()).at(option)
 }
 
 /// Returns the error for a call that wants steps of features. `option` is the one that is wrong.

@@ -6,10 +6,12 @@
 //! A model that is served for its features must not answer calls for scores, because the first feature would be taken
 //! for a score.
 
+use std::sync::Arc;
+
 use dispatch::ComputedScore;
-use prompt::{Encoder, ItemError, Steps};
+use prompt::{Encoder, ItemError, ItemErrorKind, Steps};
 use proto::v1::ProblemCode;
-use protocol::{Readout, ReadoutKind};
+use protocol::{MAX_LABELS, Readout, ReadoutKind};
 
 use crate::problem::Problem;
 
@@ -52,6 +54,12 @@ impl<'a> ReadPlan<'a> {
             score_place: ScorePlace::LastRead,
         })
     }
+
+    /// Plans to read the logits of labels after the last of these ids.
+    pub(super) fn for_labels(ids: &'a [u32], labels: &Arc<[u32]>) -> Self {
+        let readout = Readout { kind: ReadoutKind::Labels, labels: Arc::clone(labels), ..Readout::default() };
+        Self { ids, readout, score_place: ScorePlace::End }
+    }
 }
 
 // === impl ScorePlace ===
@@ -68,6 +76,21 @@ impl ScorePlace {
     }
 }
 
+/// Checks the token ids that a caller has named as labels.
+pub(super) fn check_labels(labels: &[u32], vocab_size: u32) -> Result<(), ItemError> {
+    if !(1..=MAX_LABELS).contains(&labels.len()) {
+        return Err(ItemErrorKind::Label(format!("expected 1 to {MAX_LABELS} labels, found {}", labels.len())).into());
+    }
+    // the label mass would count it twice
+    if let Some((_, id)) = labels.iter().enumerate().find(|(index, id)| labels[..*index].contains(id)) {
+        return Err(ItemErrorKind::Label(format!("label {id} is there twice")).into());
+    }
+    match labels.iter().find(|id| **id >= vocab_size) {
+        Some(id) => Err(ItemErrorKind::Label(format!("label {id} is outside the vocabulary of {vocab_size}")).into()),
+        None => Ok(()),
+    }
+}
+
 /// Returns an error unless replicas offer the wanted kind. An empty offer is one that is not known yet.
 pub(crate) fn check_offered(wanted: ReadoutKind, offered: &[ReadoutKind]) -> Result<(), Problem> {
     if offered.is_empty() || offered.contains(&wanted) {
@@ -79,7 +102,7 @@ pub(crate) fn check_offered(wanted: ReadoutKind, offered: &[ReadoutKind]) -> Res
             "the model is not served as a judge, so it has no labels: start a language model with --judge default, and its \
              shards with --output-kind labels"
         }
-        _ if offered.contains(&ReadoutKind::Labels) => {
+        ReadoutKind::Score if offered.contains(&ReadoutKind::Labels) => {
             "the replicas serve a language model, and the gateway has no judge for it: start it with --judge default"
         }
         ReadoutKind::Score => {

@@ -1,10 +1,11 @@
 //! Returns the rendered text and the token ids of conversations, without scoring them.
 
+use judge::{Judge, Question, Questionnaire};
 use prompt::{Encoded, ItemError};
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use tracing::Instrument;
 
-use super::{CallOptions, Caller, ScoreInput, ScoringService};
+use super::{CallOptions, Caller, ScoreInput, ScoringService, judging};
 use crate::problem::Problem;
 use crate::tokenizers::Cancellation;
 
@@ -15,6 +16,28 @@ pub(crate) struct TokenizedText {
     pub(crate) encoded: Result<Encoded, Problem>,
     /// The text of each token; empty unless it is wanted and known.
     pub(crate) token_texts: Vec<String>,
+    /// The questions that a judge asks about it. The other fields are those of the first.
+    pub(crate) questions: Vec<Question>,
+}
+
+// === impl TokenizedText ===
+
+impl TokenizedText {
+    /// Returns the result of a conversation that cannot be rendered.
+    pub(crate) fn failed(problem: Problem) -> Self {
+        Self { text: String::new(), encoded: Err(problem), token_texts: Vec::new(), questions: Vec::new() }
+    }
+
+    /// Returns the result of a rendered conversation, with the text of each token if the call wants it.
+    fn new(options: &CallOptions, text: String, encoded: Result<Encoded, Problem>, is_wanted: bool) -> Self {
+        let token_texts = match &encoded {
+            Ok(encoded) if options.wants_token_texts && !text.is_empty() && is_wanted => {
+                options.model.encoder.token_texts(&text, &encoded.ids)
+            }
+            _ => None,
+        };
+        Self { text, encoded, token_texts: token_texts.unwrap_or_default(), questions: Vec::new() }
+    }
 }
 
 // === impl ScoringService ===
@@ -29,7 +52,7 @@ impl ScoringService {
     ) -> Result<Vec<Vec<TokenizedText>>, Problem> {
         self.accounts.authorize(caller.key.as_ref(), &options.model.name, None)?;
 
-        let mut cost = self.tokenizer_cost(caller, self.new_lane(), &options.model, &inputs);
+        let mut cost = self.tokenizer_cost(caller, self.new_lane(), options, &inputs);
         // the response also holds the rendered text
         cost.memory = cost.memory.saturating_add(cost.bytes);
         if options.wants_token_texts {
@@ -41,8 +64,11 @@ impl ScoringService {
         let options = options.clone();
         let job = move |cancellation: &dyn Cancellation| {
             let is_wanted = || cancellation.is_wanted();
-            let tokenize_or_skip =
-                |input: ScoreInput| if is_wanted() { tokenize_input(&options, &input, &is_wanted) } else { Vec::new() };
+            let tokenize_or_skip = |input: ScoreInput| match options.judge() {
+                _ if !is_wanted() => Vec::new(),
+                Some(judge) => tokenize_questions(judge, &options, &input, &is_wanted),
+                None => tokenize_input(&options, &input, &is_wanted),
+            };
             inputs.into_par_iter().map(tokenize_or_skip).collect()
         };
 
@@ -75,13 +101,34 @@ fn tokenize_input(
             Some(encoded) => encoded.clone().map_err(|error| options.problem(&error)),
             None => Err(Problem::internal()),
         };
-        let token_texts = match &encoded {
-            Ok(encoded) if options.wants_token_texts && !text.is_empty() && is_wanted() => {
-                encoder.token_texts(&text, &encoded.ids)
-            }
-            _ => None,
+        TokenizedText::new(options, text, encoded, is_wanted())
+    };
+    (0..input.conversations).map(conversation).collect()
+}
+
+/// Renders and tokenizes the questions of a judge about each conversation of an input.
+fn tokenize_questions(
+    judge: &Judge,
+    options: &CallOptions,
+    input: &ScoreInput,
+    is_wanted: &(dyn Fn() -> bool + Sync),
+) -> Vec<TokenizedText> {
+    let failed = |error: &ItemError| TokenizedText::failed(options.problem(error));
+    let Questionnaire { questions, tally } = match judging::ask(judge, options, input, is_wanted) {
+        Ok(questionnaire) => questionnaire,
+        Err(error) => return (0..input.conversations).map(|_| failed(&error)).collect(),
+    };
+
+    let mut questions = questions.into_iter();
+    let conversation = |response: usize| {
+        let own: Vec<_> = questions.by_ref().take(tally.own_questions(response).len()).collect();
+        let own: Vec<Question> = match own.into_iter().collect() {
+            Ok(own) => own,
+            Err(error) => return failed(&error),
         };
-        TokenizedText { text, encoded, token_texts: token_texts.unwrap_or_default() }
+        let Some(first) = own.first() else { return TokenizedText::failed(Problem::internal()) };
+        let first = TokenizedText::new(options, first.text.clone(), Ok(first.encoded.clone()), is_wanted());
+        TokenizedText { questions: own, ..first }
     };
     (0..input.conversations).map(conversation).collect()
 }

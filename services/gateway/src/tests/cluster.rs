@@ -56,6 +56,8 @@ pub(super) fn model(name: &str) -> ServedModel {
         name: name.to_owned(),
         aliases: vec![format!("/models/{name}")],
         adapters: Vec::new(),
+        judge: None,
+        judges: Vec::new(),
         encoder: encoder(),
         architecture: "Gemma2".to_owned(),
         pools_tokens: false,

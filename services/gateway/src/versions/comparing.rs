@@ -87,6 +87,11 @@ impl Versions {
             return Err(Problem::bad_request("conversations", format!("expected at most {MAX_CONVERSATIONS}")));
         }
 
+        if model.judge.is_some() || model.compares_responses() {
+            let message = "the versions of a judge or of a model that compares responses cannot be compared on its \
+                           traffic: score your own rows with each generation";
+            return Err(Problem::new(Code::OtherOutput, message));
+        }
         let not_rankable =
             |_| Problem::new(Code::OtherOutput, "the model is served for its features, which cannot be ranked");
         check_offered(ReadoutKind::Score, &model.offered_kinds()).map_err(not_rankable)?;

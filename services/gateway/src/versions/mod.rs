@@ -81,9 +81,10 @@ impl Versions {
     ) -> Result<v1::ChangeVersionsResponse, Problem> {
         let (account, model) = self.authorize_change(headers, &request)?;
         let action = request.action();
-        if !model.adapter.is_empty() && !matches!(action, VersionAction::Sleep | VersionAction::Wake) {
+        if !model.is_base() && !matches!(action, VersionAction::Sleep | VersionAction::Wake) {
             let Model { name, base, .. } = &*model;
-            let message = format!("{name} is a named adapter: change it in the settings, or name its base {base}");
+            let kind = if model.adapter.is_empty() { "judge" } else { "adapter" };
+            let message = format!("{name} is a named {kind}: change it in the settings, or name its base {base}");
             return Err(Problem::bad_request("model", message));
         }
         let change = RecordChange::from(request);

@@ -11,7 +11,9 @@
 
 use std::collections::BTreeMap;
 use std::mem;
+use std::sync::Arc;
 
+use judge::{Question, Rubric, Verdict};
 use prompt::{
     Bos, ColumnNames, Conversations, JsonRow, MessageOptions, Reasoning, SystemMessage, split_columns, split_elements,
 };
@@ -25,7 +27,7 @@ use serde_json::json;
 
 use crate::http::{ClientProfile, DialectRequest, Route, Truncation, score_headers};
 use crate::problem::Problem;
-use crate::scoring::{Answer, CallAnswers, CallOptions, ModelListing, ScoreInput, StageTimes, TokenizedText};
+use crate::scoring::{Answer, CallAnswers, CallOptions, Model, ModelListing, ScoreInput, StageTimes, TokenizedText};
 
 pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/v1/score", &CLIENTS, |request| Box::pin(score(request))),
@@ -106,7 +108,7 @@ struct RowResults<T> {
 /// The result of a conversation.
 #[derive(Default, Serialize, JsonSchema)]
 struct ConversationResult {
-    /// `ok` or `truncated` with a score; otherwise `too_long`, `invalid`, `deadline_exceeded`, `unavailable` or
+    /// `ok` or `truncated` with a score; otherwise `too_long`, `invalid`, `low_mass`, `deadline_exceeded`, `unavailable` or
     /// `internal`.
     status: String,
     /// The raw logit, or the normalized score if the options say so.
@@ -144,6 +146,9 @@ struct ConversationResult {
     /// The scores of the steps, in order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     steps: Vec<f32>,
+    /// The verdict of a judge on each criterion, in order. The numbers of tokens are then sums over its questions.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    criteria: Vec<Verdict>,
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<ErrorBody>,
 }
@@ -170,8 +175,20 @@ struct Text {
     /// Minimum number of tokens before truncation.
     #[serde(skip_serializing_if = "Option::is_none")]
     truncated_from: Option<usize>,
+    /// The questions that a judge asks about the conversation. `text` and `ids` are those of the first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    questions: Vec<QuestionText>,
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<ErrorBody>,
+}
+
+/// The text and the tokens that a judge reads for one criterion.
+#[derive(Serialize, JsonSchema)]
+struct QuestionText {
+    text: String,
+    ids: Vec<u32>,
+    /// The token ids of the labels.
+    label_ids: Vec<u32>,
 }
 
 /// Timing of a request.
@@ -229,7 +246,8 @@ fn rows_schema(_: &mut SchemaGenerator) -> Schema {
     ];
     let objects = json!({ "anyOf": [{ "type": "array", "items": { "type": "object" } }, text] });
     let variables = json!({
-        "tools": objects, "documents": objects, "chat_template_kwargs": { "anyOf": [{ "type": "object" }, text] }
+        "tools": objects, "documents": objects, "chat_template_kwargs": { "anyOf": [{ "type": "object" }, text] },
+        "rubric": { "anyOf": [{ "type": "array", "items": { "anyOf": [{ "type": "object" }, text] } }, text] }
     });
     json_schema!({ "type": "array", "items": { "anyOf": kinds, "properties": variables } })
 }
@@ -262,8 +280,7 @@ async fn tokenize(mut request: DialectRequest) -> Result<Response, Problem> {
     let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
 
     let texts = request.state.scoring.tokenize(&caller, &options, inputs).await?;
-    let failed = |problem| TokenizedText { text: String::new(), encoded: Err(problem), token_texts: Vec::new() };
-    Ok(tokenize_response(merge_failures(failures, texts, failed)))
+    Ok(tokenize_response(merge_failures(failures, texts, TokenizedText::failed)))
 }
 
 /// Parses the body. The items are parsed like rows of a file, which may have any additional keys. Everything else is
@@ -283,7 +300,8 @@ fn parse_request(request: &mut DialectRequest) -> Result<(ParsedRows, CallOption
     let RowsRequest { options, .. } = request.parse_body()?;
 
     let rows = split_elements(items).map_err(|error| Problem::bad_request("items", error))?;
-    Ok((ParsedRows::parse(&rows)?, options.into_call_options(request)?))
+    let options = options.into_call_options(request)?;
+    Ok((ParsedRows::parse(&rows, options.model())?, options))
 }
 
 /// Formats the response of a tokenize request.
@@ -329,7 +347,7 @@ impl Options {
 // === impl ParsedRows ===
 
 impl ParsedRows {
-    fn parse(rows: &[&str]) -> Result<Self, Problem> {
+    fn parse(rows: &[&str], model: &Model) -> Result<Self, Problem> {
         if rows.is_empty() {
             return Err(Problem::bad_request("items", "the list is empty"));
         }
@@ -337,7 +355,7 @@ impl ParsedRows {
         let mut parsed = Self { failures: Vec::with_capacity(rows.len()), inputs: Vec::new() };
         let mut conversations = 0;
         for row in rows {
-            let (failures, inputs) = parse_row(row);
+            let (failures, inputs) = parse_row(row, model);
             conversations += failures.len();
             ScoreInput::check_memory(conversations)?;
 
@@ -349,16 +367,34 @@ impl ParsedRows {
 }
 
 /// Parses an item. Returns the error of each conversation that has one, and the inputs that hold the others.
-fn parse_row(text: &str) -> (Vec<Option<Problem>>, Vec<ScoreInput>) {
+fn parse_row(text: &str, model: &Model) -> (Vec<Option<Problem>>, Vec<ScoreInput>) {
     let row = match JsonRow::parse(text.as_bytes()) {
         Ok(row) => row,
         Err(error) => return (vec![Some(Problem::bad_request("", error))], Vec::new()),
     };
 
-    let Conversations { failures, inputs, step_positions, .. } = Conversations::from_row(&row, &ColumnNames::default());
-    let failures = failures.into_iter().map(|error| error.map(|error| Problem::from(&error)));
-    let inputs = inputs.into_iter().map(|input| ScoreInput::valid(input).with_step_positions(step_positions.clone()));
-    (failures.collect(), inputs.collect())
+    let Conversations { failures, inputs, step_positions, rubric } =
+        Conversations::from_row(&row, &ColumnNames::default());
+    let failures: Vec<_> = failures.into_iter().map(|error| error.map(|error| Problem::from(&error))).collect();
+    let refuse = |problem: Problem| {
+        (failures.iter().map(|failure| failure.clone().or_else(|| Some(problem.clone()))).collect(), Vec::new())
+    };
+
+    // for a reward model, a rubric is one of the caller's own columns
+    let rubric = match Rubric::parse(&rubric.filter(|_| model.judge.is_some()).unwrap_or_default()) {
+        Ok(rubric) => rubric.map(Arc::new),
+        Err(error) => return refuse(Problem::from(&error)),
+    };
+    let is_one_input = inputs.len() == 1 && failures.iter().all(Option::is_none);
+    if !is_one_input && model.compares_with(rubric.as_deref()) {
+        let message =
+            "the responses of this item are compared with each other: give one prompt, and each as valid text";
+        return refuse(Problem::bad_request("", message));
+    }
+
+    let score_input =
+        |input| ScoreInput::valid(input).with_step_positions(step_positions.clone()).with_rubric(rubric.clone());
+    (failures, inputs.into_iter().map(score_input).collect())
 }
 
 /// Merges answers with the earlier failures, in the order of the conversations.
@@ -380,9 +416,9 @@ fn merge_failures<T>(
 impl ConversationResult {
     fn new(index: usize, answer: Answer) -> Self {
         let status = answer.status().word();
-        let Answer { result, tokens, truncated_from, cached } = answer;
+        let Answer { result, tokens, truncated_from, cached, verdicts } = answer;
         let truncated_from = Some(truncated_from).filter(|length| *length > 0);
-        let common = Self { status, tokens, truncated_from, cached, ..Self::default() };
+        let common = Self { status, tokens, truncated_from, cached, criteria: verdicts, ..Self::default() };
 
         match result {
             Ok(score) => Self {
@@ -405,7 +441,7 @@ impl ConversationResult {
 
 impl Text {
     fn new(index: usize, tokenized: TokenizedText) -> Self {
-        let TokenizedText { text, encoded, token_texts } = tokenized;
+        let TokenizedText { text, encoded, token_texts, questions } = tokenized;
         match encoded {
             Ok(encoded) => {
                 let status = if encoded.truncated_from.is_some() { "truncated" } else { "ok" }.to_owned();
@@ -417,13 +453,29 @@ impl Text {
                     Bos::Unchanged => "as_given",
                 };
                 let truncated_from = encoded.truncated_from;
-                Self { status, text, ids: encoded.ids, token_texts, bos: Some(bos), truncated_from, problem: None }
+                let questions = questions.into_iter().map(QuestionText::from).collect();
+                Self {
+                    status,
+                    text,
+                    ids: encoded.ids,
+                    token_texts,
+                    bos: Some(bos),
+                    truncated_from,
+                    questions,
+                    problem: None,
+                }
             }
             Err(problem) => {
                 let status = problem.conversation_status().word();
                 Self { status, text, problem: Some(ErrorBody::for_conversation(problem, index)), ..Self::default() }
             }
         }
+    }
+}
+
+impl From<Question> for QuestionText {
+    fn from(question: Question) -> Self {
+        Self { text: question.text, ids: question.encoded.ids, label_ids: question.labels.to_vec() }
     }
 }
 

@@ -50,7 +50,7 @@ fn models(request: &DialectRequest) -> Response {
     let models = request.state.scoring.models.values().flat_map(|model| {
         let names = std::iter::once(&model.name).chain(&model.aliases);
         names.map(move |name| {
-            let parent = (!model.adapter.is_empty()).then_some(&model.base);
+            let parent = (!model.is_base()).then_some(&model.base);
             json!({
                 "id": name, "object": "model", "created": created, "owned_by": "assay", "root": model.name,
                 "parent": parent, "max_model_len": model.lengths.default

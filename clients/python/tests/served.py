@@ -16,6 +16,7 @@ import pytest
 
 ROOT = Path(__file__).parents[3]
 MODEL = ROOT / "tests/golden/gemma2-v4"
+LANGUAGE_MODEL = ROOT / "tests/golden/language-model"
 
 
 def binary() -> Path:
@@ -31,10 +32,13 @@ def binary() -> Path:
 class Assay:
     """`assay up` in its own process."""
 
-    def __init__(self, log: Path, port: int = 0, model: Path = MODEL) -> None:
+    def __init__(
+        self, log: Path, port: int = 0, model: Path = MODEL, judge: str = "", keys: Path | None = None
+    ) -> None:
         self.port, self.log = port or free_port(), log
         address = f"127.0.0.1:{self.port}"
-        flags = ["--listen", address, "--http", "none", "--log", "info"]
+        flags = ["--listen", address, "--http", "none", "--log", "info", *(["--judge", judge] if judge else [])]
+        flags += ["--keys", str(keys)] if keys else []
         command: list[str | Path] = [binary(), "up", "--model", model, *flags]
         with log.open("wb") as output:
             self.process = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT)

@@ -286,7 +286,9 @@ def test_one_response_is_never_compared(adapter: Adapter, judge: Gateway) -> Non
         with pytest.raises(ValueError, match=r"compares the responses.*one response alone"):
             adapter(rubric=rubric, missing=0)()
 
-    judge.models[0] |= {"judge": "", "compares_responses": True}
+    judge.models[0]["compares_responses"] = True
+    with pytest.raises(ValueError, match="one response alone"):
+        adapter(rubric="It is better.", missing=0)()
     with pytest.raises(ValueError, match="one response alone"):
         adapter(missing=0)()
 

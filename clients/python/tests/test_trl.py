@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
+from statistics import fmean
 from typing import Any
 
 import pytest
@@ -16,7 +17,7 @@ import pytest
 from assay_reward import serve
 from assay_reward.trl import AsyncRewardFunction, RewardFunction, conversations
 from fake import Gateway, failed
-from served import MODEL, Assay, assay_score, binary, free_port, is_listening, wait_until
+from served import LANGUAGE_MODEL, MODEL, Assay, assay_score, binary, free_port, is_listening, wait_until
 from test_examples import SOURCE, run
 
 trl = pytest.importorskip("trl", reason="NOT TESTED WITH TRL: it is not installed")
@@ -69,12 +70,12 @@ class AsyncRecorded(Recorded):
         return rewards
 
 
-def train(policy: Path, folder: Path, functions: list[Any], prompts: list[Any], steps: int = 3) -> Any:
+def train(policy: Path, folder: Path, functions: list[Any], prompts: list[Any], steps: int = 3, **columns: Any) -> Any:
     settings = trl.GRPOConfig(
         output_dir=folder, use_cpu=True, bf16=False, max_steps=steps, per_device_train_batch_size=4, num_generations=4,
         max_completion_length=8, logging_steps=1, report_to=[], save_strategy="no", disable_tqdm=True,
     )  # fmt: skip
-    dataset = datasets.Dataset.from_dict({"prompt": prompts})
+    dataset = datasets.Dataset.from_dict({"prompt": prompts, **columns})
     trainer = trl.GRPOTrainer(model=str(policy), reward_funcs=functions, args=settings, train_dataset=dataset)
     trainer.train()
     return trainer
@@ -130,6 +131,37 @@ def test_grpo_starts_its_servers_and_logs_what_they_reward(policy: Path, tmp_pat
         wins.append(rewards[lengths.index(max(lengths))] == max(rewards) if has_longest else None)
     assert [log.get("recorded/longest_wins") for log in logs] == wins
     assert set(wins) != {None}
+
+
+@pytest.mark.usefixtures("command")
+def test_grpo_trains_with_a_rubric_for_each_row(policy: Path, tmp_path: Path) -> None:
+    # Arrow gives each criterion the keys of the other, with None
+    rubrics = {
+        "1+1?": [{"name": "right", "text": "It says 2.", "weight": 2}, {"text": "It is better.", "type": "pair"}],
+        "2+2?": [{"name": "right", "text": "It says 4."}],
+    }
+    with RewardFunction(LANGUAGE_MODEL, judge="default", name="judge") as function:
+        recorded = Recorded(function)
+        trainer = train(policy, tmp_path, [recorded], list(rubrics), steps=2, rubric=list(rubrics.values()))
+
+    for (rows, rewards), log in zip(recorded.calls, trainer.state.log_history[:2], strict=True):
+        prompt = rows[0]["prompt"]
+        group = {"prompt": prompt, "responses": [row["responses"][0] for row in rows], "rubric": rubrics[prompt]}
+        [line] = assay_score(tmp_path, [group], "--judge", "default", model=LANGUAGE_MODEL)
+        assert rewards == line["scores"]
+        assert log["judge/criteria/right"] == pytest.approx(fmean(each[0]["value"] for each in line["criteria"]))
+        assert log["judge/label_mass"] > 0.2
+        assert log["judge/low_mass"] == 0
+
+
+@pytest.mark.usefixtures("command")
+def test_the_example_with_rubrics_trains(policy: Path, tmp_path: Path) -> None:
+    flags = "--max_steps 2 --use_cpu --bf16 False --num_generations 4 --per_device_train_batch_size 4 --report_to none"
+    flags += " --max_completion_length 8 --logging_steps 1"
+    models: list[str | Path] = ["--model_name_or_path", policy, "--judge_model", LANGUAGE_MODEL]
+    output = run("rubric_grpo.py", *models, "--output_dir", tmp_path, *flags.split(), url="")
+    assert output.count("judge/criteria/off_topic") >= 2
+    assert (tmp_path / "model.safetensors").exists()
 
 
 def test_two_processes_of_accelerate_share_a_server(policy: Path, tmp_path: Path, command: Path) -> None:

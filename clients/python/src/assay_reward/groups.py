@@ -115,13 +115,12 @@ def _has_room(group: Group, model: ServedModel, batching: Batching) -> bool:
 
 
 def _is_compared(group: Group, results: Sequence[Result], model: ServedModel) -> bool:
-    # only the verdicts show a pair that is the default type of a judge's file
-    if any(verdict.disagreement is not None for result in results for verdict in result.criteria):
-        return True
-    criteria = _criteria(group.row.get("rubric"))
-    if not criteria:
-        return model.compares_responses
-    return any(isinstance(criterion, dict) and criterion.get("type") == "pair" for criterion in criteria)
+    """True if the verdicts show a pair. Without verdicts, the rubric and the model's listing decide."""
+    if verdicts := [verdict for result in results for verdict in result.criteria]:
+        return any(verdict.disagreement is not None for verdict in verdicts)
+
+    types = [each.get("type") if isinstance(each, dict) else None for each in _criteria(group.row.get("rubric"))]
+    return "pair" in types or (model.compares_responses and (not types or None in types))
 
 
 def _criteria(rubric: object) -> list[Any]:

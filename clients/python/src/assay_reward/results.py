@@ -93,7 +93,7 @@ class Result:
         if not self.criteria:
             return repr(self)
         title = f"{self.status}: {self.score:.3f}" if self.ok else f"{self.status}: {self.problem or 'no score'}"
-        return "\n".join([title, *(f"  {number}. {verdict}" for number, verdict in enumerate(self.criteria, 1))])
+        return "\n".join([title, *(f"  {number}. {verdict}" for number, verdict in enumerate(self.criteria))])
 
     @property
     def ok(self) -> bool:

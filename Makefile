@@ -103,6 +103,7 @@ gpu-trial: deps ## make target/gpu-trial.tar.xz, which tries and measures everyt
 bench: deps ## measure speed, beside Hugging Face where python3 has torch and transformers
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
 	scripts/stage.sh "forward pass, assay score" $(BENCH) --bench score; \
+	scripts/stage.sh "a rubric" "$${PYTHON:-python3}" tests/benches/score/rubric.py --assay "$$binary"; \
 	scripts/stage.sh "an encoder model" scripts/bench-encoder.py "$$binary"; \
 	scripts/stage.sh "a simulated cluster" \
 		$(BENCH) --bench cluster-sim -- --gateways 8 --replicas 32 --minutes 2; \

@@ -21,6 +21,8 @@ from collections.abc import Callable, Iterator
 
 Conversation = list[int]
 Calls = list[list[Conversation]]
+# scores something at a URL
+Probe = Callable[[str], None]
 # input tokens per second in each round, by workload and server
 Rates = dict[tuple[str, str], list[float]]
 
@@ -88,18 +90,26 @@ def classify(url: str, conversations: list[Conversation]) -> list[float]:
         return [entry["probs"][0] for entry in json.load(response)["data"]]
 
 
-@contextlib.contextmanager
-def serve(command: list[str], environment: dict[str, str]) -> Iterator[str]:
-    """Run a server until it has scored once, and yield its URL. PORT in the command stands for a free port."""
+def classify_once(url: str) -> None:
+    classify(url, [tokens(300)])
+
+
+def free_port() -> int:
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
+        return int(listener.getsockname()[1])
+
+
+@contextlib.contextmanager
+def serve(command: list[str], environment: dict[str, str], score: Probe = classify_once) -> Iterator[str]:
+    """Run a server until it has scored once, and yield its URL. PORT in the command stands for a free port."""
+    port = free_port()
     command = [word.replace("PORT", str(port)) for word in command]
     url = f"http://127.0.0.1:{port}"
 
     with tempfile.TemporaryFile("w+") as log:
         process = subprocess.Popen(command, env=os.environ | environment, stdout=log, stderr=log)
         try:
-            if not has_started(process, url):
+            if not has_started(process, url, score):
                 log.seek(0)
                 raise SystemExit(f"{command[0]} does not score:\n{log.read()[-4000:]}")
             yield url
@@ -108,11 +118,11 @@ def serve(command: list[str], environment: dict[str, str]) -> Iterator[str]:
             process.wait()
 
 
-def has_started(process: subprocess.Popen[bytes], url: str) -> bool:
+def has_started(process: subprocess.Popen[bytes], url: str, score: Probe) -> bool:
     deadline = time.monotonic() + START_TIMEOUT
     while process.poll() is None and time.monotonic() < deadline:
         with contextlib.suppress(OSError):
-            classify(url, [tokens(300)])
+            score(url)
             return True
         time.sleep(0.5)
     return False

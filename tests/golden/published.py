@@ -44,4 +44,5 @@ def main() -> None:
     (HERE / "published.json").write_text(text + "\n")
 
 
-main()
+if __name__ == "__main__":
+    main()

@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::{
-    ADAPTER_ID_BASE, CacheWrite, CachedPrefix, Compute, Config, Device, Dtype, PackedBatch, PoolSize, Segment,
+    ADAPTER_ID_BASE, CacheWrite, CachedPrefix, Compute, Config, Device, Dtype, Output, PackedBatch, PoolSize, Segment,
 };
 use protocol::{PAGE_TOKENS, Partials, Piece, PieceId, RankStep, Readout, ReplicaAnswer, Reply, Stamp, Tag, Tail};
-use protocol::{empty_prefix_digest, page_digests};
+use protocol::{ReadoutKind, empty_prefix_digest, page_digests};
 use shard::leader::{self, Leader, LeaderAction, LeaderEvent};
 use shard::plan::{self, CacheSettings, CreditMode, GatewayId, StepTimeLimit};
 use tests::GOLDEN;
 use tests::random_model::TokenRng;
 
 use crate::adapters::Adapted;
+use crate::language_head::{LANGUAGE_MODEL, open_for_labels};
 use crate::replica::{self, LocalReplica, SubmittedStep};
 
 /// The pool of the ranks. Each epoch uses a part of it, and finds the pages of earlier epochs there.
@@ -139,15 +140,20 @@ impl Trial {
             vocab: self.config.vocab,
             time_limit: StepTimeLimit { min: Duration::from_secs(1000), factor: 1.0, min_rate: 1.0 },
         };
+        let leader = Leader::new(settings, None).with_readout_kind(self.readout_kind());
         LeaderRun {
             step_tokens,
             max_tokens: cache.max_tokens(step_tokens).min(MAX_TOKENS),
-            leader: Leader::new(settings, None).with_adapters(self.adapters.clone()).with_cache(cache),
+            leader: leader.with_adapters(self.adapters.clone()).with_cache(cache),
             now: Duration::ZERO,
             steps: VecDeque::new(),
             pieces: BTreeMap::new(),
             unanswered: 0,
         }
+    }
+
+    fn readout_kind(&self) -> ReadoutKind {
+        if self.config.output == Output::Labels { ReadoutKind::Labels } else { ReadoutKind::Score }
     }
 
     /// Returns up to three conversations with one prompt, which often begins like an earlier conversation.
@@ -182,6 +188,13 @@ impl Trial {
         let ids = self.tokens(length - prefix.len());
         self.conversations.push([prefix, &ids].concat());
         self.coverage.long_conversations += usize::from(length > epoch.step_tokens);
+
+        if self.readout_kind() == ReadoutKind::Labels {
+            let count = self.random.range(1..5);
+            let readout =
+                Readout { kind: ReadoutKind::Labels, labels: self.tokens(count).into(), ..Readout::default() };
+            return Tail { conversation, ids: ids.into(), readout };
+        }
 
         let reads = self.random.range(0..8).saturating_sub(5);
         let mut positions: Vec<u32> = (0..reads).map(|_| self.length(length) as u32).collect();
@@ -251,8 +264,9 @@ impl Trial {
         let adapter_id = adapter.map(|index| ADAPTER_ID_BASE + 1 + index as u32);
         let sequence: Arc<[u32]> = adapter_id.iter().chain(&*piece.prefix).chain(&**ids).copied().collect();
         let positions: Vec<_> = readout.positions.iter().map(|&tokens| (0, tokens as usize)).collect();
-        let alone = self.replica.submit(replica::step(&[sequence]).with_reads(&positions));
-        let alone = self.replica.partials(alone).unwrap();
+        let mut step = replica::step(&[sequence]).with_reads(&positions);
+        step.labels.extend((readout.kind == ReadoutKind::Labels).then(|| Arc::clone(&readout.labels)));
+        let alone = self.replica.partials(self.replica.submit(step)).unwrap();
 
         let found: Vec<_> = [partials].into_iter().chain(reads).map(bits).collect();
         let expected: Vec<_> = (0..=positions.len()).map(|index| bits(&Partials::gather(&alone, index))).collect();
@@ -294,11 +308,21 @@ fn adapters_do_not_get_each_others_pages() {
 
 #[test]
 fn a_gated_head_still_reads_a_prompt_that_is_cached() {
-    let folder = crate::heads::with_head("armorm", false);
-    let model = crate::adapters::open(folder.path());
-    let computes = [compute(Device::Cpu, Dtype::F32)];
-    let replica = replica::load_from(model.main.config.clone(), model.weights(), 1, computes.to_vec());
-    Trial::new("armorm", replica, model.main.config.clone(), &computes).run(6);
+    for name in ["armorm", "qrm", "gpm"] {
+        let folder = crate::heads::with_head(name, false);
+        let model = crate::adapters::open(folder.path());
+        let computes = [compute(Device::Cpu, Dtype::F32)];
+        let replica = replica::load_from(model.main.config.clone(), model.weights(), 1, computes.to_vec());
+        Trial::new(name, replica, model.main.config.clone(), &computes).run(6);
+    }
+}
+
+#[test]
+fn the_cache_changes_no_bit_of_labels() {
+    let model = open_for_labels(&tests::golden(LANGUAGE_MODEL));
+    let computes = [compute(Device::Cpu, Dtype::F32); 2];
+    let replica = replica::load_from(model.main.config.clone(), model.weights(), 2, computes.to_vec());
+    Trial::new(LANGUAGE_MODEL, replica, model.main.config.clone(), &computes).run(4);
 }
 
 #[test]

@@ -29,6 +29,10 @@ pub struct Blueprint {
     pub norms: LayerNorms<&'static str>,
     /// Name of the norm after the last layer.
     pub final_norm: &'static str,
+    /// Name of the matrix that gives the logits of the next token.
+    pub language_head: &'static str,
+    /// Soft cap of these logits.
+    pub logit_cap: SoftCap,
     /// Meaning of the stored weights of norms.
     pub norm_weight: NormWeight,
     /// Activation function of the MLP.
@@ -204,7 +208,7 @@ pub enum AttentionScale {
     },
 }
 
-/// Soft cap of the attention scores: cap x tanh(score / cap).
+/// Soft cap of attention scores or of logits: cap x tanh(value / cap).
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum SoftCap {
     /// No cap.
@@ -214,7 +218,7 @@ pub enum SoftCap {
         /// Name of the field.
         name: &'static str,
         /// Default of the field.
-        default: f64,
+        default: Option<f64>,
     },
 }
 

@@ -5,6 +5,7 @@
 //! field cannot change Hugging Face's score. It causes a warning, unless it is null, false or empty.
 
 mod encoder_model;
+mod language_model;
 
 use std::path::Path;
 
@@ -15,7 +16,7 @@ use crate::blueprint::{AttentionScale, Blueprint, DeltaRuleSizes, SoftCap};
 use crate::class;
 use crate::error::{Error, Result};
 use crate::fields::{self, ConfigFields, MAX_SIZE};
-use crate::head::{Gate, Head, HeadFormula};
+use crate::head::{Gate, Head};
 use crate::heads;
 use crate::layers::{Layer, read_layers};
 use crate::output::Output;
@@ -27,7 +28,7 @@ use crate::selection::HeadClues;
 pub struct Config {
     /// Architecture of the model.
     pub blueprint: &'static Blueprint,
-    /// Output of the model: score or features.
+    /// Output of the model: score, features or labels.
     pub output: Output,
     /// Width of the residual stream.
     pub hidden: usize,
@@ -51,6 +52,8 @@ pub struct Config {
     pub attention_scale: f64,
     /// Soft cap of the attention scores: cap x tanh(score / cap).
     pub soft_cap: Option<f64>,
+    /// Soft cap of the logits of the next token: cap x tanh(logit / cap). None unless the output is labels.
+    pub logit_cap: Option<f64>,
     /// Settings of each layer.
     pub layers: Vec<Layer>,
     /// Sizes of the gated delta rule, if the architecture has one.
@@ -128,12 +131,14 @@ impl Config {
         let mut config = Self { output, head, ..Self::read(blueprint, &mut fields)? };
         check_not_quantized(&mut fields)?;
 
-        match (output, config.head.map(|head| head.formula)) {
-            (Output::Features | Output::Labels, _) => fields.ignore(fields::OUTPUT_FIELDS),
-            (Output::Score, Some(HeadFormula::Gated(_))) => {
-                let (gate, labels) = heads::read_gate(&mut fields)?;
-                config.gate = Some(gate);
-                config.labels = labels;
+        let score_head = config.head.filter(|_| output == Output::Score);
+        let own_outputs = score_head.map(|head| heads::read_own_outputs(head, &mut fields)).transpose()?.flatten();
+        match (output, own_outputs) {
+            (Output::Features, _) => fields.ignore(fields::OUTPUT_FIELDS),
+            (Output::Labels, _) => config.read_language_head(class.as_deref(), &mut fields)?,
+            (Output::Score, Some(heads::OwnOutputs { names, gate })) => {
+                config.gate = gate;
+                config.labels = names;
                 fields.ignore(fields::OUTPUT_FIELDS);
             }
             (Output::Score, _) => {
@@ -214,10 +219,8 @@ impl Config {
             norm_eps: fields.non_null_or("rms_norm_eps", 1e-6)?,
             ropes,
             attention_scale: divisor.powf(-0.5),
-            soft_cap: match blueprint.soft_cap {
-                SoftCap::None => None,
-                SoftCap::Field { name, default } => fields.nullable_or(name, Some(default))?,
-            },
+            soft_cap: read_soft_cap(blueprint.soft_cap, fields)?,
+            logit_cap: None,
             layers: read_layers(blueprint, fields, layer_count)?,
             delta_rule: blueprint.delta_rule.map(|rule| read_delta_rule_sizes(rule.default, fields)).transpose()?,
             tied: fields.nullable_or("tie_word_embeddings", Some(blueprint.tied_by_default))?.unwrap_or(false),
@@ -316,6 +319,14 @@ impl Config {
     }
 }
 
+/// Takes the field of a soft cap, if the architecture has one.
+fn read_soft_cap(soft_cap: SoftCap, fields: &mut ConfigFields) -> Result<Option<f64>> {
+    match soft_cap {
+        SoftCap::None => Ok(None),
+        SoftCap::Field { name, default } => fields.nullable_or(name, default),
+    }
+}
+
 /// Takes the sizes of the gated delta rule.
 fn read_delta_rule_sizes(default: DeltaRuleSizes, fields: &mut ConfigFields) -> Result<DeltaRuleSizes> {
     let [key_heads, value_heads, key_dim, value_dim, kernel] = DELTA_RULE_FIELDS;
@@ -349,6 +360,7 @@ fn check_delta_rule(sizes: &DeltaRuleSizes, fields: &ConfigFields) -> Result<()>
 /// Returns the head that the field `reward_head` or the class names.
 fn read_named_head(class: Option<&str>, fields: &mut ConfigFields) -> Result<Option<&'static Head>> {
     let mut clues = HeadClues::default();
+    clues.config.extend(fields.remaining().map(|(name, value)| (name.clone(), value.clone())));
     clues.config.insert("architectures".to_owned(), json!([class]));
     clues.config.insert("reward_head".to_owned(), json!(fields.optional::<String>("reward_head")?));
     let named_head = clues.named_head().map_err(|problem| fields.error(problem))?;

@@ -1,5 +1,9 @@
 //! The output of a model.
 
+/// Advice for another kind of model where labels are to be read.
+pub const NO_JUDGE_ADVICE: &str = ", but a judge needs a language model: leave out --judge, or choose a model of a \
+    class ...ForCausalLM";
+
 /// The output of a model.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Output {

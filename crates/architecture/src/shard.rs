@@ -5,9 +5,12 @@
 //! - The query, key, value, gate and up projections are split by output, so a rank owns whole heads. In a gated delta
 //!   rule, it owns key heads with all their value heads.
 //! - The output and down projections are split by input. Their partial results are summed over the ranks.
+//! - The head of a language model is split by output, in whole parts of the vocabulary.
 //! - Embedding, norms and the residual stream are the same on every rank.
 
 use std::ops::Range;
+
+use protocol::{parts_of_rank, vocab_part};
 
 use crate::blueprint::{Blueprint, DeltaRule, DeltaRuleSizes, LayerNorms, QkvMatrices};
 use crate::config::Config;
@@ -140,7 +143,7 @@ impl ModelShard {
         VectorSlice::whole(weight_name(self.blueprint().final_norm), self.config.hidden)
     }
 
-    /// Returns this rank's columns of the score head. None if the output is features.
+    /// Returns this rank's columns of the score head. None unless the output is a score.
     pub fn head(&self) -> Option<MatrixSlice> {
         let outputs = self.config.outputs();
         let hidden = self.config.hidden;
@@ -151,6 +154,30 @@ impl ModelShard {
             columns: self.rank_range(hidden),
         };
         (self.config.output == Output::Score).then_some(slice)
+    }
+
+    /// Returns this rank's rows of the head of a language model. None unless the output is labels.
+    pub fn language_head(&self) -> Option<MatrixSlice> {
+        let Config { vocab, hidden, .. } = self.config;
+        let slice = MatrixSlice {
+            name: weight_name(self.blueprint().language_head),
+            shape: [vocab, hidden],
+            rows: self.vocab_range().into(),
+            columns: 0..hidden,
+        };
+        (self.config.output == Output::Labels).then_some(slice)
+    }
+
+    /// Returns the parts of the vocabulary whose logits this rank computes.
+    pub fn vocab_parts(&self) -> Range<usize> {
+        parts_of_rank(self.rank, self.world_size)
+    }
+
+    /// Returns the token ids of these parts.
+    pub fn vocab_range(&self) -> Range<usize> {
+        let parts = self.vocab_parts();
+        let first_token = |part| vocab_part(self.config.vocab, part).start;
+        first_token(parts.start)..first_token(parts.end)
     }
 
     /// Returns the slices of the tensors of layer `number`.
@@ -398,7 +425,7 @@ impl ModelShard {
         self.embedding().elements()
             + layers.sum::<usize>()
             + self.config.hidden
-            + self.head().map_or(0, |head| head.elements())
+            + self.head().or(self.language_head()).map_or(0, |head| head.elements())
     }
 }
 

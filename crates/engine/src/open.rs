@@ -8,6 +8,7 @@ use prompt::Baseline;
 
 use crate::encoder_model::{find_refused_choice, is_encoder_model};
 use crate::error::{Error, Result};
+use crate::judges::Judges;
 use crate::locate::{LocatedAdapter, LocatedBase};
 use crate::spec::{AdapterSpec, ModelSpec};
 use crate::text::text_files;
@@ -31,6 +32,7 @@ pub struct OpenModel {
     /// The base with each adapter that is computed beside it: the default one first, then the named ones by name.
     pub unmerged: Vec<Variant>,
     pub(crate) spec: ModelSpec,
+    pub(crate) judges: Judges,
     /// The files of the base, without those of any adapter.
     pub(crate) base: Checkpoint,
     /// The rules that fingerprints do not name.
@@ -70,6 +72,14 @@ pub(crate) fn open_checked(
 
 impl OpenModel {
     fn read(spec: &ModelSpec, hub: &HubOptions, purpose: Purpose) -> Result<Self> {
+        let readout = &spec.readout;
+        if readout.output == Output::Labels && (readout.head.is_some() || readout.score_label.is_some()) {
+            let problem =
+                "a judge has no reward head: leave out reward_head (--reward-head) and score_label (--score-label)";
+            return Err(Error::Settings(problem.to_owned()));
+        }
+
+        let judges = Judges::read(&spec.judges)?;
         let (base, source_adapter) = LocatedBase::locate(spec, hub)?;
         if is_encoder_model(&base.checkpoint.config)? {
             let has_adapter = source_adapter.is_some() || !spec.adapters.is_empty();
@@ -89,6 +99,7 @@ impl OpenModel {
             main,
             unmerged: Vec::new(),
             spec: spec.clone(),
+            judges,
             base: base.checkpoint.clone(),
             knows_tensors: base.tensors.is_some(),
         };
@@ -141,7 +152,7 @@ impl OpenModel {
 
     /// Refuses a model that cannot be served whatever its weights are.
     fn check_before_download(&self) -> Result<()> {
-        self.variants().try_for_each(|variant| variant.build_encoder().map(drop))?;
+        self.variants().try_for_each(|variant| self.judges.check(&variant.build_encoder()?))?;
 
         if self.cannot_score() {
             let problem = format!("the index of the weights names no reward head{NO_HEAD_ADVICE}");

@@ -1,7 +1,7 @@
 //! One way to score with a model's weights: the base alone, or with one of its adapters. Each has its own head, and its
 //! own rules for turning conversations into tokens.
 
-use architecture::{Config, Head, HeadFormula, Output, ReadRule, SelectedHead};
+use architecture::{Config, Head, Output, ReadRule, SelectedHead};
 use checkpoint::{Checkpoint, Digest};
 use model::{AdapterFiles, AdapterMode};
 use prompt::{Encoder, Sources, TokenRules};
@@ -37,6 +37,10 @@ pub struct Variant {
     inherited_template: Option<String>,
 }
 
+/// The warning for a GPM that only its tensors have selected.
+const GPM_WARNING: &str = "the model is read by the formula of the published GPM checkpoints; GPM's training code has \
+                           another one, and no file says which applies: pass --reward-head gpm if this one is correct";
+
 // === impl Variant ===
 
 impl Variant {
@@ -50,7 +54,9 @@ impl Variant {
     pub(crate) fn with_adapter(base: &LocatedBase, adapter: &LocatedAdapter, spec: &ModelSpec) -> Result<Self> {
         let tensors = adapter.replacement_tensors()?;
         let base_head = ScoringHead::read_base(base)?;
-        let base_config = base_head.config(Output::Features)?;
+        // The head of a language model belongs to its base, and a reward head may not.
+        let reads_labels = spec.readout.output == Output::Labels;
+        let base_config = base_head.config(if reads_labels { Output::Labels } else { Output::Features })?;
 
         let is_named = matches!(adapter.mode, AdapterMode::Named(_));
         let inherited = if is_named { base_head_with_choices(base, spec)? } else { base_head };
@@ -83,11 +89,21 @@ impl Variant {
         variant.with_rules()
     }
 
-    fn new(mut checkpoint: Checkpoint, head: ScoringHead, spec: &ModelSpec) -> Result<Self> {
+    fn new(mut checkpoint: Checkpoint, mut head: ScoringHead, spec: &ModelSpec) -> Result<Self> {
         let config = head.config(spec.readout.output)?;
         let selected = head.selected()?;
 
-        let mut read_rule = selected.as_ref().map(|selected| selected.head.rule).unwrap_or_default();
+        let mut read_rule = match config.output {
+            Output::Labels => ReadRule::LAST_TOKEN,
+            Output::Score | Output::Features => {
+                selected.as_ref().map(|selected| selected.head.rule).unwrap_or_default()
+            }
+        };
+        let is_head_named = spec.readout.named_head()?.is_some() || head.fields.contains_key("reward_head");
+        if read_rule.compares_responses && !is_head_named {
+            head.warnings.push(format!("{}: {GPM_WARNING}", checkpoint.config.display()));
+        }
+
         read_rule.start = spec.readout.bos.unwrap_or(read_rule.start);
         if let Some(template) = &spec.chat_template {
             checkpoint.chat_template = Some(template.clone());
@@ -156,10 +172,10 @@ impl Variant {
 
     /// Returns the tokens at which the head reads the prompt. A gateway needs them although it opens models for features.
     fn response_start(&self) -> Result<Vec<u32>> {
-        match self.selected_head.as_ref().map(|selected| selected.head.formula) {
-            Some(HeadFormula::Gated(_)) => Ok(self.head.config(Output::Score)?.gate.unwrap_or_default().response_start),
-            _ => Ok(Vec::new()),
+        if !self.selected_head.as_ref().is_some_and(|selected| selected.head.reads_prompt()) {
+            return Ok(Vec::new());
         }
+        Ok(self.head.config(Output::Score)?.gate.unwrap_or_default().response_start)
     }
 
     /// Builds the encoder, and logs the warnings about the files.
@@ -189,7 +205,7 @@ impl Variant {
         let config = self.checkpoint.adapter.as_ref().map_or(&self.checkpoint.config, |adapter| &adapter.config);
         let is_own = ["train.json", "fit.json"].iter().any(|report| config.with_file_name(report).exists());
 
-        !is_language_model && !is_own
+        !is_language_model && !is_own && self.config.output != Output::Labels
     }
 
     /// Builds the encoder without logging warnings.

@@ -3,7 +3,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use architecture::{DeltaRuleSizes, Rope};
+use architecture::{DeltaRuleSizes, Output, Rope};
 use collective::Activations;
 use protocol::checksum::embedded_row_checksum;
 use protocol::{PAGE_TOKENS, Partials};
@@ -12,7 +12,7 @@ use crate::batch::PackedBatch;
 use crate::cache::PageChecksums;
 use crate::error::Result;
 use crate::forward::{Forward, Pending};
-use crate::layers::{Block, Embedding, Loader, ScoreHeads, StepBuffers};
+use crate::layers::{Block, Embedding, LanguageHead, Loader, ScoreHeads, StepBuffers};
 use crate::ops::{self, DeltaRulePool, KvPool, LayerCache, Norm, OutputRows, PackedRows, RopeTable, Slots};
 use crate::plan::{RowBlock, StepPlan};
 use crate::pool_size::PoolSize;
@@ -22,7 +22,7 @@ pub(crate) struct CpuModel {
     embedding: Embedding,
     layers: Vec<Block>,
     final_norm: Norm,
-    heads: ScoreHeads,
+    head: CpuHead,
     ropes: Vec<Rope>,
     head_dim: usize,
     /// Sizes of this rank's gated delta rules, if it has any.
@@ -31,6 +31,12 @@ pub(crate) struct CpuModel {
     kv_heads: usize,
     block_rows: usize,
     cache: Mutex<CachePool>,
+}
+
+/// The part of a model that follows the final norm.
+enum CpuHead {
+    Scores(ScoreHeads),
+    Labels(LanguageHead),
 }
 
 /// The pool of the prefix cache.
@@ -58,7 +64,10 @@ impl CpuModel {
             embedding: loader.embedding()?,
             layers: layers.iter().map(|&index| Block::load(loader, index)).collect::<Result<_>>()?,
             final_norm: loader.norm(&shard.final_norm())?,
-            heads: loader.heads()?,
+            head: match config.output {
+                Output::Score | Output::Features => CpuHead::Scores(loader.heads()?),
+                Output::Labels => CpuHead::Labels(LanguageHead::load(shard, loader.weights)?),
+            },
             ropes: config.ropes.clone(),
             head_dim: config.head_dim,
             delta_rule: shard.delta_rule,
@@ -92,7 +101,9 @@ impl CpuModel {
         let checksums = checksums.fold_step(&batch.segments, &batch.ends, access, &embedded_checksums(batch, &blocks));
 
         let mut layers = self.layers.iter().zip(slots.iter_mut().map(|slots| LayerCache { slots, access }));
-        let Some((last_layer, mut last_cache)) = layers.next_back() else { return Ok(self.heads.empty_partials()) };
+        let Some((last_layer, mut last_cache)) = layers.next_back() else {
+            return self.head.forward(&[], &plan, batch);
+        };
         for (layer, mut cache) in layers {
             // queries attend to keys of other blocks, so all keys are computed first
             layer.prepare(blocks.iter().zip(&plan.blocks), &mut step, &mut cache, OutputRows::All)?;
@@ -102,15 +113,15 @@ impl CpuModel {
         }
 
         last_layer.prepare(blocks.iter().zip(&plan.blocks), &mut step, &mut last_cache, OutputRows::Pooled)?;
-        let mut partials = self.heads.empty_partials();
+        let mut pooled = Vec::with_capacity(plan.pooled.len());
         for rows in &plan.pooled {
             let mut residual = gather_pooled(&blocks, &plan.blocks, rows); // (pooled rows, hidden)
             last_layer.forward(&mut residual, rows, &mut step, &last_cache)?;
             ops::norm_runs(&mut residual, &self.final_norm);
-            self.heads.forward(&residual, &rows.adapters, &mut partials)?;
+            pooled.push(residual);
         }
 
-        Ok(partials.select(&plan.pooled_index).with_path_checksums(&checksums))
+        Ok(self.head.forward(&pooled, &plan, batch)?.with_path_checksums(&checksums))
     }
 
     fn cache(&self) -> MutexGuard<'_, CachePool> {
@@ -134,6 +145,24 @@ impl Forward for CpuModel {
             };
         }
         Ok(())
+    }
+}
+
+// === impl CpuHead ===
+
+impl CpuHead {
+    /// Computes the result of each sequence from the plan's pooled blocks after the final norm.
+    fn forward(&self, pooled: &[Activations], plan: &StepPlan, batch: &PackedBatch) -> Result<Partials> {
+        match self {
+            Self::Scores(heads) => {
+                let mut partials = heads.empty_partials();
+                for (rows, block) in pooled.iter().zip(&plan.pooled) {
+                    heads.forward(rows, &block.adapters, &mut partials)?;
+                }
+                Ok(partials.select(&plan.pooled_index))
+            }
+            Self::Labels(head) => Ok(head.forward(pooled, &plan.pooled_index, &batch.labels)),
+        }
     }
 }
 

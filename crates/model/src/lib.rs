@@ -51,7 +51,8 @@ use protocol::Partials;
 
 pub use self::available::open_cuda;
 pub use self::batch::{
-    ADAPTER_ID_BASE, CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Packer, Segment, Span, adapter_of, tokens,
+    ADAPTER_ID_BASE, CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Packer, Segment, Span, adapter_of,
+    check_labels, tokens,
 };
 use self::cache::PoolContents;
 pub use self::cache::{PageBytes, cost_model};
@@ -181,7 +182,7 @@ impl Model {
     /// waiting for it. The model must outlive every call of [`Pending::wait`].
     ///
     /// # Errors
-    /// If the batch exceeds the maximum size of a step, a token is outside the vocabulary, the pool does not hold a
+    /// If the batch exceeds the maximum size of a step, a token or a label is invalid, the pool does not hold a
     /// cached prefix, or another rank has left.
     pub fn submit(&self, batch: &PackedBatch) -> Result<Pending> {
         self.submit_pass(batch, Pass::Model)
@@ -193,15 +194,23 @@ impl Model {
     /// Those of [`submit`](Self::submit). A CPU has no [`Pass::LoadCheck`].
     pub fn submit_pass(&self, batch: &PackedBatch, pass: Pass) -> Result<Pending> {
         self.check(batch)?;
+        let reads_labels = pass == Pass::Model && self.config.output == Output::Labels;
+        if reads_labels {
+            batch.check_labels(self.config.vocab).map_err(Error::Sequence)?;
+        }
         self.contents().apply(batch, self.step_tokens).map_err(Error::Sequence)?;
         let batch = if self.has_default_adapter { &batch.with_default_adapter() } else { batch };
 
         if pass == Pass::LoadCheck {
             return self.forward.submit_load_check(batch);
         }
+        if reads_labels {
+            let checksums = batch.label_checksums();
+            return Ok(self.forward.submit(batch)?.map(move |partials| partials.with_path_checksums(&checksums)));
+        }
         let Some(gate) = &self.config.gate else { return self.forward.submit(batch) };
         // a gated head also needs the row at which each prompt ends
-        let (gates, batch) = Gates::new(batch, &gate.response_start, self.config.outputs() - 1);
+        let (gates, batch) = Gates::new(batch, &self.config, &gate.response_start);
         Ok(self.forward.submit(&batch)?.map(move |rows| gates.combine(&rows)))
     }
 

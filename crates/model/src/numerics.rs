@@ -17,8 +17,8 @@ const KERNEL_VERSION: u32 = 3;
 const EARLIER_LANES: [usize; 3] = [4, 8, 16];
 
 /// Returns one line with the device kind, dtype and version of the kernels, and with the number of ranks if the bits
-/// depend on it. It names the plain kernel for attention if that is selected. It ends with "features" if the output is
-/// features and not scores.
+/// depend on it. It names the plain kernel for attention if that is selected. It ends with "features" or "labels" if the
+/// output is not a score.
 ///
 /// No model needs to be loaded. The function may open the device.
 ///
@@ -59,7 +59,7 @@ pub fn numerics(config: &Config, compute: &Compute, world_size: usize) -> Result
 /// Returns the numerics that the previous version of the kernels had for the same weights, with any vector width and
 /// number of ranks. Each of them stands for these weights. Empty if the kernels of the device have not changed.
 pub fn earlier_numerics(config: &Config, compute: &Compute) -> Vec<String> {
-    if compute.device != Device::Cpu {
+    if compute.device != Device::Cpu || config.output == Output::Labels {
         return Vec::new();
     }
 

@@ -83,6 +83,7 @@ pub(crate) fn encode_step(step: &ComputeStep) -> wire::Step {
         traceparent: step.trace.as_deref().unwrap_or_default().to_owned(),
         is_load_check: step.pass == Pass::LoadCheck,
         cache: (!step.batch.cache.is_empty()).then(|| encode_access(&step.batch.cache)),
+        labels: step.batch.labels.iter().map(|labels| wire::LabelList { ids: labels.to_vec() }).collect(),
     }
 }
 
@@ -158,7 +159,9 @@ pub(crate) fn decode_step(step: wire::Step) -> Result<ComputeStep, String> {
         return Err("a sequence does not end in a valid segment".to_owned());
     }
 
-    let batch = Arc::new(PackedBatch { tokens: step.tokens, segments, ends, labels: Vec::new(), cache });
+    // each rank checks the labels against its model
+    let labels = step.labels.into_iter().map(|labels| labels.ids.into()).collect();
+    let batch = Arc::new(PackedBatch { tokens: step.tokens, segments, ends, labels, cache });
     let pass = if step.is_load_check { Pass::LoadCheck } else { Pass::Model };
     Ok(ComputeStep { stamp, batch, pass, trace: (!step.traceparent.is_empty()).then(|| step.traceparent.into()) })
 }

@@ -21,6 +21,8 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
         keys: None,
     },
     final_norm: "model.norm",
+    language_head: "lm_head",
+    logit_cap: SoftCap::Field { name: "final_logit_softcapping", default: Some(30.0) },
     norm_weight: NormWeight::OnePlusStored,
     activation: Activation::GeluTanh,
     activation_field: "hidden_activation",
@@ -28,7 +30,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     ropes: Ropes::One,
     default_rotary_fraction: 1.0,
     attention_scale: AttentionScale::Field { name: "query_pre_attn_scalar", default: 256.0 },
-    soft_cap: SoftCap::Field { name: "attn_logit_softcapping", default: 50.0 },
+    soft_cap: SoftCap::Field { name: "attn_logit_softcapping", default: Some(50.0) },
     windows: Windows::Alternating { default: 4096 },
     delta_rule: None,
     ignored_tensors: &[],
@@ -38,6 +40,6 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     // the residual stream exceeds it in the middle layers
     unsupported_dtypes: &[(Dtype::F16, "Gemma-2's activations exceed the range of f16 (at most 65504)")],
     must_be_off: "attention_bias use_bidirectional_attention",
-    // final_logit_softcapping applies to the language-model head, which a classification model does not have
+    // final_logit_softcapping applies to the language head, which is read only for labels
     without_effect: "hidden_act final_logit_softcapping sliding_window_size cache_implementation",
 };

@@ -33,6 +33,8 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
         keys: Some("self_attn.k_norm"),
     },
     final_norm: "model.norm",
+    language_head: "lm_head",
+    logit_cap: SoftCap::Field { name: "final_logit_softcapping", default: None },
     norm_weight: NormWeight::OnePlusStored,
     activation: Activation::GeluTanh,
     activation_field: "hidden_activation",
@@ -51,6 +53,6 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     // the residual stream exceeds it in the middle layers
     unsupported_dtypes: &[(Dtype::F16, "Gemma-3's activations exceed the range of f16 (at most 65504)")],
     must_be_off: "attention_bias use_bidirectional_attention",
-    // final_logit_softcapping applies to the language-model head, which a classification model does not have
+    // final_logit_softcapping applies to the language head, which is read only for labels
     without_effect: "hidden_act attn_logit_softcapping final_logit_softcapping cache_implementation _sliding_window_pattern",
 };

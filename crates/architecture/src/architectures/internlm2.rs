@@ -26,6 +26,8 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
         keys: None,
     },
     final_norm: "model.norm",
+    language_head: "output",
+    logit_cap: SoftCap::None,
     norm_weight: NormWeight::Stored,
     activation: Activation::Silu,
     activation_field: "hidden_act",

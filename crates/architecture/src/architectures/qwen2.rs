@@ -20,6 +20,8 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
         keys: None,
     },
     final_norm: "model.norm",
+    language_head: "lm_head",
+    logit_cap: SoftCap::None,
     norm_weight: NormWeight::Stored,
     activation: Activation::Silu,
     activation_field: "hidden_act",

@@ -24,6 +24,8 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
         keys: Some("self_attn.k_norm"),
     },
     final_norm: "model.norm",
+    language_head: "lm_head",
+    logit_cap: SoftCap::None,
     norm_weight: NormWeight::OnePlusStored,
     activation: Activation::Silu,
     activation_field: "hidden_act",

@@ -8,7 +8,7 @@ use crate::class;
 use crate::error::Result;
 use crate::fields::{self, ConfigFields};
 use crate::layers::{Layer, LayerKind};
-use crate::output::Output;
+use crate::output::{NO_JUDGE_ADVICE, Output};
 
 impl Config {
     /// Takes all fields of a model of this family.
@@ -22,6 +22,9 @@ impl Config {
                  and saved with this class",
                 json!(classes)
             )));
+        }
+        if output == Output::Labels {
+            return Err(fields.error(format!("this is an encoder model{NO_JUDGE_ADVICE}")));
         }
         class::check_class(output, blueprint, Some(&classifier), &mut fields)?;
 
@@ -84,6 +87,7 @@ impl Config {
             ropes: Vec::new(),
             attention_scale: ((head_dim * (1 + position_terms(&settings))) as f64).powf(-0.5),
             soft_cap: None,
+            logit_cap: None,
             layers: vec![Layer { kind: LayerKind::Attention, window: None, rope: 0 }; layer_count],
             delta_rule: None,
             tied: false,

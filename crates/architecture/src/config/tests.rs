@@ -280,6 +280,7 @@ fn the_27b_is_read_as_published() {
             ropes: vec![unscaled_rope(1e4)],
             attention_scale: 1.0 / 12.0,
             soft_cap: Some(50.0),
+            logit_cap: None,
             layers: (0..46).map(layer).collect(),
             delta_rule: None,
             tied: true,
@@ -327,6 +328,7 @@ fn the_8b_is_read_as_published() {
             ropes: vec![Rope { scaling: RopeScaling::Llama3(scaling), ..unscaled_rope(5e5) }],
             attention_scale: 128f64.powf(-0.5),
             soft_cap: None,
+            logit_cap: None,
             layers: vec![attention(None, 0); 32],
             delta_rule: None,
             tied: false,
@@ -398,6 +400,40 @@ fn armorm_has_a_gate_and_named_objectives() {
             [{"gating_tokens": []}, "token ids"],
         ]),
     );
+}
+
+#[test]
+fn qrm_differs_from_armorm_by_its_quantiles() {
+    let qrm = |class: &str| {
+        let auto_map = json!({"AutoModelForSequenceClassification": format!("modeling_custom.{class}")});
+        with(llama_v4(), json!({"architectures": [class], "auto_map": auto_map, "num_quantiles": 19}))
+    };
+
+    for version in ["", "3", "31"] {
+        let config = parse_valid(&qrm(&format!("LlamaForRewardModelWithGating{version}")));
+        assert_eq!((config.head.unwrap().id, config.outputs()), ("qrm", 20));
+        assert_eq!((config.gate.as_ref().unwrap().quantiles, config.warnings()), (19, &[][..]));
+    }
+
+    assert_refused(
+        &qrm("LlamaForRewardModelWithGating31"),
+        json!([
+            [{"num_objectives": 5}, "later QRM models"],
+            [{"num_quantiles": 0}, "expected 1 to"],
+            [{"num_quantiles": null}, "num_quantiles is missing"],
+            [{"auto_map": {"AutoModel": "modeling_custom.Gemma2ForQuantileSequenceClassification"}}, "custom model code"],
+        ]),
+    );
+}
+
+#[test]
+fn the_vector_of_gpm_consists_of_pairs() {
+    let gpm = with(llama_v4(), json!({"architectures": ["CustomRewardModel"], "reward_head": "gpm"}));
+    assert_eq!(parse_valid(&gpm).outputs(), 1 + 6 + 3);
+
+    let short = parse_valid(&with(gpm.clone(), json!({"value_head_dim": 2})));
+    assert_eq!(short.output_names(), ["preference", "vector_0", "vector_1", "weight_0"]);
+    assert_refused(&gpm, json!([[{"value_head_dim": 5}, "even number"], [{"value_head_dim": 0}, "even number"]]));
 }
 
 #[test]

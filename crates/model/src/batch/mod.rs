@@ -6,6 +6,7 @@
 //! prefix, and is then merged with those that have the same one.
 
 mod access;
+mod labels;
 mod reads;
 
 use std::ops::Range;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use protocol::{PAGE_TOKENS, common_prefix, shared_prefix};
 
 pub use self::access::{CacheAccess, CacheWrite, CachedPrefix};
+pub use self::labels::check_labels;
 
 /// Ids from here on stand for adapters: `ADAPTER_ID_BASE + n` is the adapter with number n, from 1. Such an id precedes the
 /// tokens of a sequence that is computed with the adapter. So sequences of different adapters never share a prefix.

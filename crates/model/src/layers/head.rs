@@ -4,8 +4,13 @@
 //! and the others none, so that any number of ranks has the same bits. Partial results of other heads cannot be added
 //! up, so rank 0 always computes them alone. Each of their formulas has a file in `head/`.
 
+mod attributes;
 mod gated;
+mod gates;
+mod mlp;
+mod preference;
 mod probability;
+mod quantiles;
 mod two_layers;
 
 use std::ops::Range;
@@ -14,8 +19,10 @@ use architecture::{HeadFormula, MatrixSlice, ModelShard, heads};
 use collective::Activations;
 use protocol::{Partial, Partials};
 
+use self::attributes::Attributes;
 use self::gated::Gated;
-pub(crate) use self::gated::Gates;
+pub(crate) use self::gates::Gates;
+use self::preference::Preference;
 use self::probability::Probability;
 use self::two_layers::TwoLayers;
 use crate::error::Result;
@@ -64,13 +71,16 @@ impl ScoreHead {
 
         let head = weights.head().unwrap_or(&heads::LINEAR);
         // some tensors are for rank 0 only
-        head.tensors().iter().for_each(|tensor| weights.ignore(tensor));
+        head.stored_tensors().iter().for_each(|tensor| weights.ignore(tensor));
         let outputs = match head.formula {
             // the objectives and their coefficients
-            HeadFormula::Gated(_) => 2 * (shape[0] - 1),
+            HeadFormula::Gated(_) | HeadFormula::Quantiles { .. } => 2 * (shape[0] - 1),
+            // the vector and its weights
+            HeadFormula::Preference { .. } => shape[0] - 1,
             _ => shape[0],
         };
 
+        let gate = shard.config.gate.clone().unwrap_or_default();
         let nonlinear: Box<dyn NonlinearHead> = match head.formula {
             HeadFormula::Linear { weight, bias } => {
                 let weight = select_columns(&weights.matrix(weight, shape)?, outputs, &columns);
@@ -86,9 +96,15 @@ impl ScoreHead {
                 return Ok(Self::linear(&row, shape[0], columns));
             }
             _ if shard.rank > 0 => return Ok(Self { kind: HeadKind::Zero, outputs, score_index, columns }),
-            HeadFormula::Gated(tensors) => {
-                let gate = shard.config.gate.clone().unwrap_or_default();
-                Box::new(Gated::load(weights, outputs / 2, hidden, &gate, tensors)?)
+            HeadFormula::Gated(tensors) => Box::new(Gated::load(weights, outputs / 2, hidden, &gate, tensors)?),
+            HeadFormula::Quantiles { tensors, norms } => {
+                Box::new(quantiles::load(weights, [outputs / 2, hidden], &gate, tensors, norms)?)
+            }
+            HeadFormula::Attributes { weight, layers } => {
+                Box::new(Attributes::load(weights, outputs - 1, hidden, weight, layers)?)
+            }
+            HeadFormula::Preference { vector, weights: prompt } => {
+                Box::new(Preference::load(weights, outputs / 3, hidden, vector, prompt)?)
             }
             HeadFormula::TwoLayers { first, second } => {
                 Box::new(TwoLayers::load(weights, hidden, first, second, outputs)?)
@@ -164,8 +180,15 @@ fn dot(row: &[f32], weight: &[f32]) -> f64 {
     row.iter().zip(weight).map(|(&x, &w)| f64::from(x) * f64::from(w)).sum()
 }
 
+/// Returns the softmax of `logits`, before it is divided by its sum.
+fn softmax_powers(mut logits: Vec<f64>) -> Vec<f64> {
+    let max_logit = logits.iter().copied().fold(f64::MIN, f64::max);
+    logits.iter_mut().for_each(|logit| *logit = (*logit - max_logit).exp());
+    logits
+}
+
 /// Returns the FNV-1a hash of the bits of a row, with one step per number.
-fn checksum(row: &[f32]) -> u64 {
+pub(crate) fn checksum(row: &[f32]) -> u64 {
     const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
     const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
     row.iter().fold(FNV_OFFSET, |hash, x| (hash ^ u64::from(x.to_bits())).wrapping_mul(FNV_PRIME))

@@ -7,6 +7,7 @@ mod delta_rule;
 mod embedding;
 mod head;
 mod heads;
+mod language_head;
 mod linear;
 mod loader;
 
@@ -15,7 +16,10 @@ pub(crate) use self::block::Block;
 pub(crate) use self::buffers::StepBuffers;
 pub(crate) use self::delta_rule::DeltaRuleHeads;
 pub(crate) use self::embedding::Embedding;
+#[cfg(any(feature = "cuda", feature = "host-kernels"))]
+pub(crate) use self::head::checksum;
 pub(crate) use self::head::{Gates, ScoreHead};
 pub(crate) use self::heads::ScoreHeads;
+pub(crate) use self::language_head::LanguageHead;
 pub(crate) use self::linear::Linear;
 pub(crate) use self::loader::Loader;

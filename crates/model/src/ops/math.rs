@@ -2,7 +2,7 @@
 //! vector instructions.
 //!
 //! Range reduction and polynomials are those of the Cephes library (expf.c, tanhf.c). `exp` and `tanh` are within 2
-//! units in the last place.
+//! units in the last place. There is also a logarithm, which unlike that of the system has the same bits everywhere.
 
 /// 1.5 x 2^23. Adding it to a number rounds it to an integer, which is then in the low bits.
 const ROUNDING_OFFSET: f32 = 12_582_912.0;
@@ -81,6 +81,24 @@ fn tanh_near_zero(x: f32) -> f32 {
 #[inline(always)]
 pub(super) fn sigmoid(x: f32) -> f32 {
     1.0 / (1.0 + exp(-x))
+}
+
+/// Returns the natural logarithm of a positive, normal number. NaN and infinity stay as they are.
+pub(super) fn ln(x: f64) -> f64 {
+    const FRACTION_BITS: u32 = f64::MANTISSA_DIGITS - 1;
+    const TERMS: u8 = 16;
+    if !x.is_finite() {
+        return x;
+    }
+
+    // x = 2^n m, with m from 1 to 2
+    let n = (x.to_bits() >> FRACTION_BITS) as f64 - f64::from(f64::MAX_EXP - 1);
+    let m = f64::from_bits(x.to_bits() & ((1 << FRACTION_BITS) - 1) | 1f64.to_bits());
+
+    // ln m = 2 (r + r^3 / 3 + r^5 / 5 + ...), with r below 1/3
+    let r = (m - 1.0) / (m + 1.0);
+    let series = (0..TERMS).rev().fold(0.0, |sum, term| sum * r * r + 1.0 / f64::from(2 * term + 1));
+    n * std::f64::consts::LN_2 + 2.0 * r * series
 }
 
 /// Returns the sum of the lanes, added pairwise.

@@ -153,7 +153,13 @@ impl Weights {
         let config = AdapterConfig::parse(&adapter.config, &config_text)?;
         let mut tensors = AdapterTensors::open(adapter)?;
 
-        let reads_language_head = self.head.is_some_and(|head| head.first_tensor() == LANGUAGE_HEAD);
+        let language_head = shard.language_head();
+        if let Some(head) = &language_head {
+            self.keep_shared_head(shard, &head.name, adapter, &mut tensors)?;
+        }
+
+        let reads_language_head =
+            language_head.is_some() || self.head.is_some_and(|head| head.first_tensor() == LANGUAGE_HEAD);
         let has_effect = |name: &str| {
             let is_ignored = shard.blueprint().ignored_tensors.iter().any(|prefix| name.starts_with(prefix));
             !is_ignored && (reads_language_head || name != LANGUAGE_HEAD)
@@ -178,8 +184,10 @@ impl Weights {
                 );
             } else if adapter.mode == AdapterMode::Merged {
                 self.replace(name, tensor);
-            } else {
-                self.check_unchanged(name, &tensors, tensor)?;
+            } else if !self.is_unchanged(name, &tensors, tensor)? {
+                let problem =
+                    "differs from that of the base, which other adapters share: serve it alone with --adapter";
+                return Err(tensors.error(tensor, problem));
             }
         }
 
@@ -188,6 +196,41 @@ impl Weights {
             self.updates.insert(name.clone(), update);
         }
         self.files.append(&mut tensors.files);
+        Ok(())
+    }
+
+    /// Refuses an adapter that changes a language head which others use too: other adapters, or the embedding. Removes
+    /// its unchanged copies of that head.
+    fn keep_shared_head(
+        &self,
+        shard: &ModelShard,
+        head: &str,
+        adapter: &AdapterFiles,
+        tensors: &mut AdapterTensors,
+    ) -> Result<()> {
+        let embedding = shard.embedding().name;
+        let (names, problem) = if self.names.stored(head) == self.names.stored(&embedding) {
+            // PEFT's versions and settings differ in whether such a change reaches both
+            let problem = "changes the matrix that is both embedding and language head: merge the adapter with PEFT's \
+                           merge_and_unload(), and serve the result";
+            (vec![head, plain(&embedding)], problem)
+        } else if adapter.mode == AdapterMode::Merged {
+            return Ok(());
+        } else {
+            (vec![head], "changes the language head, which other adapters share: serve it alone with --adapter")
+        };
+
+        for name in names {
+            if let Some(pair) = tensors.pairs.get(name) {
+                return Err(tensors.error(&pair.a, problem));
+            }
+            // more rows would be more tokens, which change the label mass
+            if let Some(copy) = tensors.replacements.remove(name)
+                && !(self.shape(name) == Some(&copy.stored.shape) && self.is_unchanged(name, tensors, &copy)?)
+            {
+                return Err(tensors.error(&copy, problem));
+            }
+        }
         Ok(())
     }
 
@@ -201,9 +244,9 @@ impl Weights {
         self.tensors.insert(tensor.name.clone(), entry);
     }
 
-    /// Refuses a whole tensor of an adapter beside its base, unless it begins with the tensor of the base. PEFT saves
-    /// such an embedding if a token was added.
-    fn check_unchanged(&self, name: &str, tensors: &AdapterTensors, tensor: &AdapterTensor) -> Result<()> {
+    /// Returns true if a whole tensor of an adapter begins with the tensor of the base. PEFT saves such an embedding if
+    /// a token was added.
+    fn is_unchanged(&self, name: &str, tensors: &AdapterTensors, tensor: &AdapterTensor) -> Result<bool> {
         let base = self.find(name, self.shape(name).unwrap_or_default())?;
         let common = base.stored.elements().min(tensor.stored.elements());
 
@@ -213,9 +256,7 @@ impl Weights {
             let values = tensors.reader(tensor)?.read_range(range.clone())?;
             is_same = is_same && values == base.read_range(range)?;
         }
-
-        let problem = "differs from that of the base, which other adapters share: serve it alone with --adapter";
-        if is_same { Ok(()) } else { Err(tensors.error(tensor, problem)) }
+        Ok(is_same)
     }
 
     /// Reads the update of the matrix `name`. Refuses one that does not fit the base.

@@ -14,9 +14,9 @@ const ADAPTER_NAMES: [&str; 2] = ["lora_", "ia3_"];
 const UNMERGED_ADAPTER: &str =
     "; there are tensors of an adapter: merge it into its base with peft's merge_and_unload() and save that";
 /// Advice for a language model where a reward model is needed.
-pub const NO_HEAD_ADVICE: &str = "; this is a language model without a reward head: make one with `assay fit`, or choose a \
-                           reward model; if row 0 of lm_head is a reward head, as in Nemotron's reward models, pass \
-                           --reward-head lm_head";
+pub const NO_HEAD_ADVICE: &str = "; this is a language model without a reward head: serve it as a judge with \
+    `--judge default`, make a head with `assay fit`, or choose a reward model; if row 0 of lm_head is a reward head, as in \
+    Nemotron's reward models, pass --reward-head lm_head";
 
 /// The reason why a tensor is missing, as the names of the existing ones show it.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use architecture::{Config, MatrixSlice, ModelShard};
 
-use super::Weights;
+use super::{Weights, vocab_blocks};
 use crate::compute::{Compute, Device};
 use crate::error::Result;
 use crate::weight_files::{AdapterFiles, WeightFiles};
@@ -61,7 +61,8 @@ pub fn adapter_bytes(adapter: &AdapterFiles) -> Result<usize> {
 fn large_matrices(shard: &ModelShard) -> Vec<MatrixSlice> {
     let layers = (0..shard.config.layers.len()).map(|index| shard.layer(index));
     let layers = layers.flat_map(|layer| layer.matrices().cloned().collect::<Vec<_>>());
-    layers.chain([shard.embedding()]).collect()
+    let language_head = vocab_blocks(shard).into_iter().map(|block| block.slice);
+    layers.chain([shard.embedding()]).chain(language_head).collect()
 }
 
 // === impl Weights ===

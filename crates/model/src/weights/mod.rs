@@ -13,6 +13,7 @@ mod device_matrix;
 mod errors;
 mod file;
 mod head;
+mod language_head;
 mod low_rank;
 mod memory;
 mod names;
@@ -32,6 +33,7 @@ pub use self::adapter::check_unmerged;
 pub(crate) use self::device_matrix::DeviceMatrix;
 pub use self::errors::NO_HEAD_ADVICE;
 use self::file::{TensorHeader, WeightFile};
+pub(crate) use self::language_head::{VocabBlock, vocab_blocks};
 use self::low_rank::LowRank;
 pub use self::memory::{adapter_bytes, bytes_to_load, weight_bytes};
 use self::names::{TensorNames, plain};
@@ -116,6 +118,7 @@ impl Weights {
         }
         if shard.config.tied {
             weights.add_fallback(&shard.embedding().name, LANGUAGE_HEAD);
+            weights.tie_language_head(shard);
         }
 
         weights.ignore(LANGUAGE_HEAD);
@@ -129,6 +132,9 @@ impl Weights {
         }
         weights.head = weights.head.or_else(|| weights.head_by_tensors());
 
+        if let Some(slice) = shard.language_head() {
+            weights.check_language_head(&slice)?;
+        }
         if shard.head().is_none() {
             weights.ignore_heads();
         }

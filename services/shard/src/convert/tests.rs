@@ -25,6 +25,22 @@ fn a_step_survives_the_wire() {
     assert_eq!(decode_step(encode_step(&original)), Ok(original));
 }
 
+#[test]
+fn labels_survive_the_wire_and_fit_into_a_message() {
+    // the largest step has a sequence for each token, and each has the most labels with the longest ids
+    const TOKENS: u32 = 20_000;
+    const LAST_ID: u32 = (1 << 24) - 1;
+    let mut packer = Packer::default();
+    (0..TOKENS).for_each(|token| packer.push([LAST_ID - TOKENS + token].into()));
+    let mut labels = vec![Arc::from([LAST_ID; protocol::MAX_LABELS]); TOKENS as usize];
+    labels[1] = Arc::default();
+    let step = ComputeStep { batch: Arc::new(PackedBatch { labels, ..packer.pack() }), ..example_step() };
+
+    let encoded = encode_step(&step);
+    assert!(encoded.encoded_len() < crate::worker::max_message_bytes(1, protocol::LABEL_OUTPUTS, TOKENS as usize));
+    assert!(decode_step(encoded) == Ok(step));
+}
+
 /// Returns a step whose only sequence follows two cached pages, and ends a third.
 fn step_after_prefix() -> ComputeStep {
     let write = CacheWrite { slot: 5, last_row: 63 };

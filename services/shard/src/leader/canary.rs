@@ -13,6 +13,8 @@ use crate::plan::{AcceptedPiece, GatewayId, TokenSequence};
 pub struct Canary {
     /// The token ids.
     pub ids: Arc<[u32]>,
+    /// The labels, for a language model.
+    pub labels: Arc<[u32]>,
     /// The result of each rank, in rank order.
     pub partials: Partials,
 }
@@ -64,10 +66,11 @@ impl CanarySchedule {
         self.due.take_if(|due| *due <= now)?;
 
         let ids = Arc::clone(&self.canary.ids);
+        let readout = Readout { labels: Arc::clone(&self.canary.labels), ..Readout::default() };
         Some(AcceptedPiece {
             gateway: CANARY_GATEWAY,
             tag: Tag { piece: PieceId(0), attempt: 0 },
-            sequences: vec![TokenSequence::new(0, ids, Readout::default())],
+            sequences: vec![TokenSequence::new(0, ids, readout)],
             // it must be computed from its first token
             tenant: None,
             weight: 1,

@@ -8,13 +8,14 @@
 
 mod canary;
 mod in_flight;
+mod readout;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use model::{ADAPTER_ID_BASE, PackedBatch, Pass};
-use protocol::{Demand, Partials, Piece, PrefixChanges, RankStep, ReplicaAnswer, Reply, Stamp, Tag, Tail};
+use protocol::{Demand, Partials, Piece, PrefixChanges, RankStep, ReadoutKind, ReplicaAnswer, Reply, Stamp, Tag, Tail};
 
 pub use self::canary::Canary;
 use self::canary::{CANARY_GATEWAY, CanarySchedule};
@@ -165,6 +166,8 @@ pub struct Leader {
     is_only_a_base: bool,
     /// True if the model computes a common prefix once.
     shares_prefixes: bool,
+    /// The kind of values that the ranks return.
+    readout_kind: ReadoutKind,
     /// The id of the last step.
     stamp: Stamp,
     planner: Planner,
@@ -216,6 +219,7 @@ impl Leader {
             adapters: Vec::new(),
             is_only_a_base: false,
             shares_prefixes: true,
+            readout_kind: ReadoutKind::Score,
             stamp: settings.stamp,
             planner: Planner::new(settings.plan),
             credits: Credits::new(settings.plan.budget as u64),
@@ -262,6 +266,12 @@ impl Leader {
     #[must_use]
     pub fn with_shared_prefixes(self, shares_prefixes: bool) -> Self {
         Self { shares_prefixes, ..self }
+    }
+
+    /// Sets the kind of values that the ranks return.
+    #[must_use]
+    pub fn with_readout_kind(self, readout_kind: ReadoutKind) -> Self {
+        Self { readout_kind, ..self }
     }
 
     /// Computes a canary once in each `interval`, from `now` on.
@@ -519,7 +529,8 @@ impl Leader {
             return Err(Reply::Failed(format!("token id {id} is outside the vocabulary of {vocab}")));
         }
         self.planner.check(length, has_tenant).map_err(|error| Reply::Failed(error.to_string()))?;
-        check_read_positions(&readout.positions, length)?;
+        readout::check_labels(&readout, self.readout_kind, vocab).map_err(Reply::Failed)?;
+        readout::check_positions(&readout, length).map_err(Reply::Failed)?;
 
         let ids: Arc<[u32]> = adapter_id.into_iter().chain(tokens()).collect();
         if !self.shares_prefixes {
@@ -529,10 +540,14 @@ impl Leader {
     }
 
     /// Numbers a planned step, and keeps it until all ranks have computed it.
-    fn start_step(&mut self, now: Duration, batch: PackedBatch, pieces: Vec<AcceptedPiece>) -> ComputeStep {
+    fn start_step(&mut self, now: Duration, mut batch: PackedBatch, pieces: Vec<AcceptedPiece>) -> ComputeStep {
         let cost = self.settings.plan.cost;
         for part in pieces.iter().filter(|piece| piece.long_id.is_some()) {
             part.tenant.iter().for_each(|tenant| self.credits.charge_part(tenant, part.part_cost(cost)));
+        }
+
+        if self.readout_kind == ReadoutKind::Labels {
+            batch.labels = pieces.iter().flat_map(|piece| &piece.sequences).map(TokenSequence::labels).collect();
         }
 
         self.stamp.step += 1;
@@ -614,16 +629,6 @@ fn reused_tokens(answer: &ReplicaAnswer) -> u64 {
     match answer.reply {
         Reply::Computed { reused_tokens, .. } => u64::from(reused_tokens),
         _ => 0,
-    }
-}
-
-/// Checks the read positions of a conversation with this many tokens.
-fn check_read_positions(positions: &[u32], tokens: usize) -> Result<(), Reply> {
-    match positions.iter().find(|position| !(1..=tokens).contains(&(**position as usize))) {
-        Some(position) => {
-            Err(Reply::Failed(format!("cannot read a score after {position} tokens, the sequence has {tokens}")))
-        }
-        None => Ok(()),
     }
 }
 

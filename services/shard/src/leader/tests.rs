@@ -9,6 +9,7 @@ use super::*;
 
 mod bench;
 mod canary;
+mod labels;
 mod long;
 mod pool_bench;
 mod reuse;

@@ -178,6 +178,11 @@ impl TokenSequence {
         self.positions.end == self.tokens().len()
     }
 
+    /// Returns the labels that its step reads: none before its last token.
+    pub fn labels(&self) -> Arc<[u32]> {
+        if self.is_finished() { Arc::clone(&self.readout.labels) } else { Arc::default() }
+    }
+
     fn span(&self) -> Span<'_> {
         Span::new(&self.ids, self.positions.clone())
     }

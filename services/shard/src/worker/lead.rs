@@ -227,6 +227,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         let leader = Leader::new(settings, Some((probe.tokens, probe.duration))).with_adapters(adapters);
         let leader = leader.with_cache(options.cache_settings(epoch.pool()));
         let leader = leader.with_shared_prefixes(options.ranks.config.bidirectional.is_none());
+        let leader = leader.with_readout_kind(epoch.context.lobby.readout_kind);
         let mut leader = leader.with_only_a_base(options.fingerprints.is_only_a_base);
         if let Some(canary) = canary {
             leader = leader.with_canary(canary, options.patience.canary, epoch.started.elapsed());

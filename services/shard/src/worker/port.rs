@@ -47,7 +47,7 @@ const BASE_MESSAGE_BYTES: usize = 4 << 20;
 const MAX_FULL_STREAMS: usize = 2048;
 
 /// Returns the maximum size of a message between this worker and others. It depends on the input and the output of one
-/// step.
+/// step. The labels of a sequence and its tokens take no more than its results.
 pub(crate) fn max_message_bytes(world_size: usize, outputs: usize, step_tokens: usize) -> usize {
     let result_bytes = world_size * (PARTIAL_OVERHEAD_BYTES + 4 * outputs);
     BASE_MESSAGE_BYTES.saturating_add(step_tokens.saturating_mul(MAX_TOKEN_BYTES.max(result_bytes)))

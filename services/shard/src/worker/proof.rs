@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use model::{CacheCheck, LoadCheck, PackedBatch, Packer, Pass, PoolSize};
-use protocol::{Disagreement, Expected, Outputs, Partials, RankStep, Stamp, add_up};
+use model::{CacheCheck, Config, LoadCheck, Output, PackedBatch, Packer, Pass, PoolSize};
+use protocol::{Disagreement, Expected, Outputs, Partials, RankStep, Stamp, VOCAB_PARTS, add_up, vocab_part};
 use tokio::time::{Interval, interval, timeout};
 
 use super::devices::DeviceSlot;
@@ -107,7 +107,7 @@ impl Proof<'_, '_> {
 
         let whole = self.compute(writing, Pass::Model).await?;
         let resumed = self.compute(reading, Pass::Model).await?;
-        let expected = Canary { ids, partials: Partials::gather(&whole.ranks, 0) };
+        let expected = self.canary(ids, &whole);
         if !expected.has_bits_of(&Partials::gather(&resumed.ranks, 0)) {
             return Err(Fault::BitsDependOnCache.into());
         }
@@ -132,8 +132,14 @@ impl Proof<'_, '_> {
             Ok(_) | Err(Disagreement::NotFinite) => {}
             Err(disagreement) => return Err(EpochError::Unproven(format!("{disagreement} in the first step"))),
         }
-        let canary = Canary { ids, partials: Partials::gather(&results.ranks, 0) };
+        let canary = self.canary(ids, &results);
         Ok((Probe { tokens, duration: results.duration }, canary))
+    }
+
+    /// Returns the first conversation of a step, which has these ids, with its results.
+    fn canary(&self, ids: Arc<[u32]>, results: &StepResults) -> Canary {
+        let labels = proof_labels(&self.context.options.ranks.config).unwrap_or_default();
+        Canary { ids, labels, partials: Partials::gather(&results.ranks, 0) }
     }
 
     async fn check_known_answers(&mut self) -> Result<(), EpochError> {
@@ -165,8 +171,12 @@ impl Proof<'_, '_> {
     /// Computes one step on all ranks, when it is the replica's turn.
     ///
     /// Without a turn, the communicators of two replicas could start in another order on each GPU, and deadlock.
-    async fn compute(&mut self, batch: Arc<PackedBatch>, pass: Pass) -> Result<StepResults, EpochError> {
+    async fn compute(&mut self, mut batch: Arc<PackedBatch>, pass: Pass) -> Result<StepResults, EpochError> {
         let options = &self.context.options;
+        if let Some(labels) = proof_labels(&options.ranks.config).filter(|_| pass == Pass::Model) {
+            Arc::make_mut(&mut batch).labels = vec![labels; batch.ends.len()];
+        }
+
         let mut heartbeat = interval(options.patience.heartbeat);
         let mut devices = DeviceSlot::new(&self.context.devices);
         while !devices.try_take_turn() {
@@ -259,6 +269,13 @@ fn time_limit(options: &WorkerOptions, tokens: usize) -> Duration {
         return options.patience.step_time_limit().for_step(tokens as u64, None);
     }
     options.patience.first_step.saturating_mul(tokens.div_ceil(FIRST_STEP_TOKENS) as u32)
+}
+
+/// Returns the labels of the proof's conversations, for a language model: one in each part of the vocabulary, so that
+/// every rank reads some.
+fn proof_labels(config: &Config) -> Option<Arc<[u32]>> {
+    let labels = (0..VOCAB_PARTS).map(|part| vocab_part(config.vocab, part).start as u32);
+    (config.output == Output::Labels).then(|| labels.collect())
 }
 
 /// Creates the probe, and returns it with the ids of its first conversation. On CPUs it has no other. On GPUs it has

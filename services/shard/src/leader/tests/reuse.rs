@@ -126,7 +126,7 @@ fn other_tenants_adapters_and_older_gateways_reuse_nothing() {
 
 #[test]
 fn the_canary_does_not_use_the_cache() {
-    let canary = Canary { ids: text(0, 200).into(), partials: Partials::empty(1) };
+    let canary = Canary { ids: text(0, 200).into(), labels: [].into(), partials: Partials::empty(1) };
     let mut leader = Leader::new(Settings { plan: plan::Settings::new(STEP), ..bench::settings() }, None)
         .with_cache(cache(16, 0))
         .with_canary(canary, Duration::ZERO, Duration::ZERO);

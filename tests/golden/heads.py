@@ -6,8 +6,8 @@
     ./heads.py grm                       remake some of them
 
 A head is a folder with config.json, which replaces that of the base checkpoint, head.safetensors, which replaces its
-score.weight, and expected.json: [{messages, input_ids, score, steps?, outputs?}]. Some have a tokenizer.json of their
-own. Each conversation is scored alone, without padding, with eager attention on the CPU, in float64.
+score.weight, and expected.json: [{messages, input_ids, score, steps?, outputs?}]. Some have files of the tokenizer of
+their own. Each conversation is scored alone, without padding, with eager attention on the CPU, in float64.
 """
 import argparse
 import dataclasses
@@ -35,6 +35,7 @@ class Example:
     messages: list[dict[str, str]]
     ids: list[int]
     hidden: torch.Tensor  # (tokens, hidden)
+    others: tuple["Example", ...] = ()  # the other responses of its group
 
 
 @dataclasses.dataclass(frozen=True)
@@ -48,6 +49,7 @@ class Recipe:
     appended: tuple[int, ...] = ()  # tokens behind each conversation
     dtype: torch.dtype = torch.float32  # of the stored tensors
     step_token: str = ""  # ends each step; it takes the place of the tokenizer's last token
+    compares: bool = False  # the conversations are groups, tokenized and scored as by GPM
 
 # === formulas ===
 
@@ -82,11 +84,15 @@ def step_probabilities(tensors: Tensors, example: Example) -> list[float]:
     return [row.softmax(-1)[1].item() for row, token in zip(logits, example.ids) if token == STEP_ID]
 
 
-def weighted_objectives(tensors: Tensors, example: Example) -> dict[str, float]:
-    """LlamaForRewardModelWithGating of ArmoRM: the gate reads the prompt at the last start of a response."""
+def prompt_row(example: Example) -> torch.Tensor:
+    """Return the hidden state at the last start of a response."""
     length = len(RESPONSE_START)
-    start = max(at for at in range(len(example.ids)) if example.ids[at:at + length] == RESPONSE_START)
-    x = example.hidden[start]
+    return example.hidden[max(at for at in range(len(example.ids)) if example.ids[at:at + length] == RESPONSE_START)]
+
+
+def weighted_objectives(tensors: Tensors, example: Example) -> dict[str, float]:
+    """LlamaForRewardModelWithGating of ArmoRM."""
+    x = prompt_row(example)
     for layer in range(3):
         x = linear(tensors, f"gating.layers.{layer}", x).relu()
     gate = (linear(tensors, "gating.layers.3", x) / TEMPERATURE).softmax(-1) * tensors["gating.logit_scale"][0]
@@ -102,6 +108,60 @@ def gated_shapes(hidden: int) -> dict[str, tuple[int, ...]]:
         for name, shape in (("weight", (after, before)), ("bias", (after,)))}
     return layers | {
         "regression_layer.weight": (count, hidden), "reward_transform_matrix": (count, count), "gating.logit_scale": (1,)}
+
+
+def weighted_quantiles(tensors: Tensors, example: Example) -> dict[str, float]:
+    """LlamaForRewardModelWithGating31 of QRM, in RewardBench."""
+    x = prompt_row(example)
+    for layer in (0, 3, 6):
+        norm = [tensors[f"gating.layers.{layer + 2}.{name}"] for name in BATCH_NORM]
+        x = torch.nn.functional.batch_norm(linear(tensors, f"gating.layers.{layer}", x).relu()[None], *norm)[0]
+    gate = (linear(tensors, "gating.layers.9", x) / QRM_TEMPERATURE).softmax(-1) * tensors["gating.logit_scale"][0]
+    means = linear(tensors, "regression_layer", example.hidden[-1]).view(len(OBJECTIVES), QUANTILES).mean(-1)
+    objectives = means @ tensors["reward_transform_matrix"]
+    return {"score": (gate * objectives).sum().item()} | dict(zip(OBJECTIVES, objectives.tolist()))
+
+
+def quantile_shapes(hidden: int) -> dict[str, tuple[int, ...]]:
+    count = len(OBJECTIVES)
+    shapes: dict[str, tuple[int, ...]] = {
+        "regression_layer.weight": (count * QUANTILES, hidden), "reward_transform_matrix": (count, count),
+        "gating.logit_scale": (1,), "gating.layers.9.weight": (count, INNER), "gating.layers.9.bias": (count,)}
+    for layer, inputs in ((0, hidden), (3, INNER), (6, INNER)):
+        shapes[f"gating.layers.{layer}.weight"] = (INNER, inputs)
+        shapes |= {f"gating.layers.{layer + 2}.{name}": (INNER,) for name in BATCH_NORM}
+        shapes[f"gating.layers.{layer + 2}.num_batches_tracked"] = ()
+    return shapes
+
+
+def weighted_attributes(tensors: Tensors, example: Example) -> dict[str, float]:
+    """LlamaForSequenceClassificationWithNormal_Weights of URM, in SGLang."""
+    x = example.hidden[-1]
+    means = linear(tensors, "score", x)[::2]
+    for layer in (0, 2):
+        x = torch.selu(linear(tensors, f"weights.fc.{layer}", x))
+    return {"score": (means * linear(tensors, "weights.fc.4", x)).sum().item()} | dict(zip(ATTRIBUTES, means.tolist()))
+
+
+def attribute_shapes(hidden: int) -> dict[str, tuple[int, ...]]:
+    shapes: dict[str, tuple[int, ...]] = {"score.weight": (2 * len(ATTRIBUTES), hidden)}
+    for layer, width in ((0, hidden), (2, hidden), (4, len(ATTRIBUTES))):
+        shapes |= {f"weights.fc.{layer}.weight": (width, hidden), f"weights.fc.{layer}.bias": (width,)}
+    return shapes
+
+
+def preference_outputs(tensors: Tensors, example: Example) -> dict[str, float]:
+    """GPM's example: the mean preference over the other responses of the group, the vector, and the prompt's weights."""
+    def vector(response: Example) -> torch.Tensor:
+        return torch.nn.functional.normalize(linear(tensors, "value_head", response.hidden[-1]), dim=-1)
+
+    own = vector(example)
+    weights = linear(tensors, "prompt_head", prompt_row(example)).softmax(-1)
+    preferences = [(weights * (own[::2] * other[1::2] - own[1::2] * other[::2])).sum() for other in map(vector, example.others)]
+    return (
+        {"preference": torch.stack(preferences).mean().item()}
+        | {f"vector_{index}": value for index, value in enumerate(own.tolist())}
+        | {f"weight_{index}": value for index, value in enumerate(weights.tolist())})
 
 
 def labels(tensors: Tensors, example: Example) -> dict[str, float]:
@@ -120,6 +180,14 @@ OBJECTIVES = [
     "ultrafeedback-honesty", "ultrafeedback-helpfulness", "beavertails-is_safe", "prometheus-score",
     "argilla-overall_quality", "argilla-judge_lm", "code-complexity", "code-style", "code-explanation",
     "code-instruction-following", "code-readability"]
+QUANTILES = 3
+QRM_TEMPERATURE = 2.0
+BATCH_NORM = ("running_mean", "running_var", "weight", "bias")
+ATTRIBUTES = ["helpfulness", "correctness", "coherence", "complexity", "verbosity"]
+GPM_EOS = "<|end_of_text|>"  # not the last token of the template, so that replacing it shows
+GROUPS = {
+    "Name a fruit.": ["An apple.", "A wall is no fruit."],
+    "What is 2 + 3?": ["5", "It is 6.", "Count the apples: five.", "No."]}
 REWARD_TOKEN = 700
 STEP_ID = 758  # the last token of the tokenizer of qwen2
 # The token that ends the conversations of a base. It is the pad token of the heads that read the last token whatever it
@@ -161,6 +229,21 @@ RECIPES = {
             gating_hidden_dim=INNER, gating_n_hidden=3, gating_tokens=RESPONSE_START,
             auto_map=dict(AutoModelForSequenceClassification="modeling_custom.LlamaForRewardModelWithGating")),
         gated_shapes, weighted_objectives),
+    "qrm": Recipe(
+        "llama-sharded", 60, dict(
+            architectures=["LlamaForRewardModelWithGating"], num_objectives=len(OBJECTIVES), num_quantiles=QUANTILES,
+            gating_temperature=QRM_TEMPERATURE, gating_hidden_dim=INNER, gating_n_hidden=3, gating_tokens=RESPONSE_START,
+            auto_map=dict(AutoModelForSequenceClassification="modeling_custom.LlamaForRewardModelWithGating")),
+        quantile_shapes, weighted_quantiles, dtype=torch.bfloat16),
+    "urm": Recipe(
+        "llama-sharded", 61, dict(
+            architectures=["LlamaForSequenceClassificationWithNormal_Weights"],
+            id2label={str(label): f"LABEL_{label}" for label in range(2 * len(ATTRIBUTES))},
+            auto_map=dict(AutoModelForSequenceClassification="modeling_custom.LlamaForSequenceClassificationWithNormal_Weights")),
+        attribute_shapes, weighted_attributes, dtype=torch.float16),
+    "gpm": Recipe(
+        "llama-sharded", 62, dict(architectures=["CustomRewardModel"], gating_tokens=RESPONSE_START),
+        lambda hidden: {"value_head.weight": (6, hidden), "prompt_head.weight": (3, hidden)}, preference_outputs, compares=True),
     "labels": Recipe(
         "qwen3", 59, dict(id2label={"0": "harmless", "1": "helpful", "2": "honest"}, score_label="helpful"),
         lambda hidden: {"score.weight": (3, hidden)}, labels),
@@ -223,8 +306,25 @@ def in_steps(messages: list[dict[str, str]], token: str) -> list[dict[str, str]]
     return messages[:-1] + [messages[-1] | dict(content=token.join(steps) + token)]
 
 
+def group_examples(folder: Path) -> list[Example]:
+    """Return the responses of GROUPS. GPM tokenizes the rendered text with special tokens, and replaces the last by EOS."""
+    model, tok = backbone(folder), AutoTokenizer.from_pretrained(folder, eos_token=GPM_EOS)
+    found = []
+    for prompt, responses in GROUPS.items():
+        group = []
+        for response in responses:
+            messages = [dict(role="user", content=prompt), dict(role="assistant", content=response)]
+            ids = tok(tok.apply_chat_template(messages, tokenize=False))["input_ids"][:-1] + [tok.eos_token_id]
+            with torch.inference_mode():
+                group.append(Example(messages, ids, model(torch.tensor([ids]), use_cache=False).last_hidden_state[0]))
+        found += [dataclasses.replace(own, others=tuple(other for other in group if other is not own)) for own in group]
+    return found
+
+
 def examples(recipe: Recipe, own: Path) -> list[Example]:
     folder = HERE / recipe.base
+    if recipe.compares:
+        return group_examples(folder)
     model, found = backbone(folder), []
     tok = AutoTokenizer.from_pretrained(own if recipe.step_token else folder)
     for row in json.loads((folder / "expected.json").read_text())[:CONVERSATIONS]:
@@ -240,20 +340,30 @@ def examples(recipe: Recipe, own: Path) -> list[Example]:
 # === files ===
 
 
+def random_tensor(name: str, shape: tuple[int, ...], recipe: Recipe) -> torch.Tensor:
+    if name.endswith("num_batches_tracked"):
+        return torch.tensor(1000)
+    if name.endswith("running_var"):
+        return (torch.rand(shape) * 0.05 + 0.005).to(recipe.dtype)  # small, so that the epsilon shows
+    # the last layer is not scaled down, so that scores differ
+    is_scaled = shape[0] in (2, 19, INNER) or name.startswith(("weights.", "prompt_head."))
+    return (torch.randn(shape) * (shape[-1] ** -0.5 if is_scaled else 1.0)).to(recipe.dtype)
+
+
 def make(folder: Path, recipe: Recipe) -> None:
     torch.manual_seed(recipe.seed)
     config = json.loads((HERE / recipe.base / "config.json").read_text()) | recipe.config
     shapes = recipe.shapes(config["hidden_size"])
-    # the last layer is not scaled down, so that scores differ
-    tensors = {
-        name: torch.randn(shape) * (shape[-1] ** -0.5 if shape[0] in (2, 19, INNER) else 1.0) for name, shape in shapes.items()}
+    tensors = {name: random_tensor(name, shape, recipe) for name, shape in shapes.items()}
     folder.mkdir(parents=True, exist_ok=True)
     if recipe.step_token:
         (folder / "tokenizer.json").write_text(with_step_token(HERE / recipe.base, recipe.step_token))
         for file in ("tokenizer_config.json", "chat_template.jinja"):
             if (HERE / recipe.base / file).exists():
                 (folder / file).write_text((HERE / recipe.base / file).read_text())
-    tensors = {name: tensor.to(recipe.dtype) for name, tensor in tensors.items()}
+    if recipe.compares:
+        settings = json.loads((HERE / recipe.base / "tokenizer_config.json").read_text()) | dict(eos_token=GPM_EOS)
+        (folder / "tokenizer_config.json").write_text(json.dumps(settings, indent=2) + "\n")
     wide = {name: tensor.double() for name, tensor in tensors.items()}
     rows = []
     for example in examples(recipe, folder):

@@ -16,7 +16,7 @@ use crate::trainers::post;
 use crate::up::UpServer;
 
 /// The heads, each with its base checkpoint.
-const HEADS: [(&str, &str); 9] = [
+const HEADS: [(&str, &str); 11] = [
     ("armorm", "llama-sharded"),
     ("grm", "gemma2-v5"),
     ("inf-orm", "llama-sharded"),
@@ -24,9 +24,13 @@ const HEADS: [(&str, &str); 9] = [
     ("labels", "qwen3"),
     ("nemotron", "llama-sharded"),
     ("process", "qwen2"),
+    ("qrm", "llama-sharded"),
     ("qwen3-reward", "qwen3"),
+    ("urm", "llama-sharded"),
     ("value-head", "qwen3"),
 ];
+/// The head that has no score for one conversation. `preferences.rs` tests it.
+const GPM: (&str, &str) = ("gpm", "llama-sharded");
 
 fn head(name: &str) -> PathBuf {
     repo_root().join("tests/golden/heads").join(name)
@@ -45,7 +49,7 @@ fn folder_tensors(folder: &Path) -> StoredTensors {
 
 /// Creates a checkpoint from a golden one and another head. With `separate_file`, the head is in a file of its own.
 pub(crate) fn with_head(name: &str, separate_file: bool) -> TempDir {
-    let (_, base) = HEADS.iter().find(|(head, _)| *head == name).unwrap();
+    let (_, base) = HEADS.iter().chain([&GPM]).find(|(head, _)| *head == name).unwrap();
     let folder = tempfile::tempdir().unwrap();
     for file in ["tokenizer.json", "tokenizer_config.json", "chat_template.jinja"] {
         let head_file = head(name).join(file);
@@ -104,7 +108,7 @@ fn conversations_are_read_as_by_the_published_code() {
 
 #[test]
 fn other_outputs_are_returned_by_name() {
-    for (name, score_name) in [("armorm", "score"), ("labels", "helpful")] {
+    for (name, score_name) in [("armorm", "score"), ("qrm", "score"), ("urm", "score"), ("labels", "helpful")] {
         let folder = with_head(name, false);
         let rows = rows(name);
         let described = assay(&["inspect", "--model", folder.path().to_str().unwrap()], b"").stdout;

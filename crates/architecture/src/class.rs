@@ -19,7 +19,7 @@ const WRAPPER_CLASSES: [&str; 2] = ["AutoModel", "PeftModel"];
 /// Suffixes of classes whose head scores tokens instead of conversations.
 const TOKEN_HEAD_SUFFIXES: [&str; 2] = ["ForTokenClassification", "ForQuestionAnswering"];
 /// Suffixes of the classes for an architecture: transformers' own, and those of published reward models.
-const MODEL_CLASS_SUFFIXES: [&str; 10] = [
+const MODEL_CLASS_SUFFIXES: [&str; 13] = [
     "Config",
     "RMConfig",
     "Model",
@@ -29,6 +29,9 @@ const MODEL_CLASS_SUFFIXES: [&str; 10] = [
     "ForSequenceClassification",
     "ForRewardModel",
     "ForRewardModelWithGating",
+    "ForRewardModelWithGating3",
+    "ForRewardModelWithGating31",
+    "ForSequenceClassificationWithNormal_Weights",
     "ForProcessRewardModel",
 ];
 

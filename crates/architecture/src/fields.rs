@@ -43,7 +43,8 @@ pub(super) const MUST_BE_OFF: &str = "
 
 /// Names of fields that only describe the outputs of a head.
 pub(super) const OUTPUT_FIELDS: &str = "
-    gating_hidden_dim gating_n_hidden gating_temperature gating_tokens id2label num_labels num_objectives score_label
+    gating_hidden_dim gating_n_hidden gating_temperature gating_tokens id2label num_labels num_objectives num_quantiles
+    score_label value_head_dim
 ";
 
 /// Names of fields that select the head and the code of a model.

@@ -31,6 +31,13 @@ pub struct Head {
 pub enum Sign {
     /// The class in config.json ends with this text, and no other head has such a class.
     OwnClass(&'static str),
+    /// The class in config.json ends with this text, and config.json has a field that other heads of that class lack.
+    OwnClassWithField {
+        /// The end of the name of the class.
+        class: &'static str,
+        /// Name of the field.
+        field: &'static str,
+    },
     /// The class in config.json ends with this text.
     Class(&'static str),
     /// config.json has this field.
@@ -46,7 +53,8 @@ pub enum Sign {
     Tensors,
 }
 
-/// The settings of a gate, which weights the objectives of a head by what the prompt asks for.
+/// The settings of a gate, which weights the objectives of a head by what the prompt asks for. GPM's has only a
+/// read position.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Gate {
     /// Width of its hidden layers.
@@ -55,6 +63,8 @@ pub struct Gate {
     pub temperature: f64,
     /// Tokens that start the assistant's response. The prompt is read at the first token of their last occurrence.
     pub response_start: Vec<u32>,
+    /// Number of rows that each objective has in its matrix.
+    pub quantiles: usize,
 }
 
 /// The tensors of objectives and of their gate.
@@ -66,7 +76,7 @@ pub struct GatedTensors {
     pub transform: &'static str,
     /// Name of the factor of the gate, `[1]`.
     pub scale: &'static str,
-    /// Modules of the gate's layers. Each has a weight and a bias.
+    /// Modules of the gate's layers. Each has a weight, and a bias unless a batch norm follows it.
     pub layers: [&'static str; 4],
 }
 
@@ -87,6 +97,27 @@ pub enum HeadFormula {
     },
     /// The sum of the objectives W h, weighted by a gate that reads the prompt's row.
     Gated(GatedTensors),
+    /// Like [`Self::Gated`], but an objective is the mean of its quantiles, and batch norms follow the gate's ReLUs.
+    Quantiles {
+        /// The tensors. W is `[objectives x quantiles, hidden]`.
+        tensors: GatedTensors,
+        /// Modules of the batch norms.
+        norms: [&'static str; 3],
+    },
+    /// The sum of the attributes, the even elements of W h, weighted by an MLP with SELU that reads h too.
+    Attributes {
+        /// Name of W, `[2 x attributes, hidden]`.
+        weight: &'static str,
+        /// Modules of the MLP's layers. Each has a weight and a bias.
+        layers: [&'static str; 3],
+    },
+    /// No score, but the unit vector of V h, and the weights softmax(P p) from the prompt's row p.
+    Preference {
+        /// Name of V, `[2 x weights, hidden]`.
+        vector: &'static str,
+        /// Name of P, `[weights, hidden]`.
+        weights: &'static str,
+    },
     /// The second element of softmax(V relu(W h + b) + c).
     Probability {
         /// Module with W, `[inner, hidden]`, and b, `[inner]`.
@@ -103,12 +134,43 @@ pub enum HeadFormula {
     },
 }
 
+/// The tensors of a batch norm's module.
+pub const BATCH_NORM_TENSORS: [&str; 4] = ["weight", "bias", "running_mean", "running_var"];
+
+// === impl Sign ===
+
+impl Sign {
+    /// Returns true if it selects its head whatever the tensors are.
+    pub fn is_own_class(&self) -> bool {
+        matches!(self, Self::OwnClass(_) | Self::OwnClassWithField { .. })
+    }
+}
+
 // === impl Head ===
 
 impl Head {
     /// Returns the name of the tensor by which the formula is recognized.
     pub fn first_tensor(&self) -> String {
         self.tensors().swap_remove(0)
+    }
+
+    /// Returns true if its class is the only sign of it.
+    pub fn needs_own_class(&self) -> bool {
+        !self.signs.is_empty() && self.signs.iter().all(Sign::is_own_class)
+    }
+
+    /// Returns true if it reads the prompt's row besides the pooled one.
+    pub fn reads_prompt(&self) -> bool {
+        matches!(self.formula, HeadFormula::Gated(_) | HeadFormula::Quantiles { .. } | HeadFormula::Preference { .. })
+    }
+
+    /// Returns the names of all tensors that a checkpoint may have for it, also those that only training reads.
+    pub fn stored_tensors(&self) -> Vec<String> {
+        let mut tensors = self.tensors();
+        if let HeadFormula::Quantiles { norms, .. } = self.formula {
+            tensors.extend(norms.map(|norm| format!("{norm}.num_batches_tracked")));
+        }
+        tensors
     }
 
     /// Returns the names of the tensors.
@@ -123,6 +185,20 @@ impl Head {
                 let matrices = [objectives, transform, scale].map(str::to_owned);
                 matrices.into_iter().chain(layers.into_iter().flat_map(weight_and_bias)).collect()
             }
+            HeadFormula::Quantiles { tensors: GatedTensors { objectives, transform, scale, layers }, norms } => {
+                let [hidden_layers @ .., last] = layers;
+                let mut tensors = Vec::from([objectives, transform, scale].map(str::to_owned));
+                for (layer, norm) in hidden_layers.into_iter().zip(norms) {
+                    tensors.push(format!("{layer}.weight"));
+                    tensors.extend(BATCH_NORM_TENSORS.map(|tensor| format!("{norm}.{tensor}")));
+                }
+                tensors.into_iter().chain(weight_and_bias(last)).collect()
+            }
+            HeadFormula::Attributes { weight, layers } => {
+                [weight.to_owned()].into_iter().chain(layers.into_iter().flat_map(weight_and_bias)).collect()
+            }
+            // OpenRLHF's head may have the name of the vector's matrix
+            HeadFormula::Preference { vector, weights } => vec![weights.to_owned(), vector.to_owned()],
             HeadFormula::Probability { first, second } | HeadFormula::TwoLayers { first, second } => {
                 [first, second].into_iter().flat_map(weight_and_bias).collect()
             }

@@ -10,6 +10,8 @@ pub struct ReadRule {
     pub ending: Ending,
     /// The token at which the score is read.
     pub position: Position,
+    /// True if a response has no score of its own, but is compared with the others to its prompt.
+    pub compares_responses: bool,
     /// Templates that the trainer uses in place of the one that it saves.
     pub templates: &'static [TrainerTemplate],
 }
@@ -23,6 +25,8 @@ pub enum Start {
     TemplateOrTokenizer,
     /// None is added unless the chat template writes one.
     Template,
+    /// Exactly two if both the chat template and the tokenizer add one. Otherwise the tokenizer decides.
+    TemplateAndTokenizer,
     /// Exactly one, even if the tokenizer adds none.
     One,
     /// None is added, and none is removed.
@@ -38,6 +42,8 @@ pub enum Ending {
     EosWithoutTemplate,
     /// Line ends at the end are removed. A space and EOS follow, unless the text then ends with EOS.
     SpaceAndEos,
+    /// EOS takes the place of the last token.
+    EosReplacesLast,
     /// The `reward_token_id` of config.json, unless the conversation ends with it.
     RewardToken,
 }
@@ -72,8 +78,13 @@ impl ReadRule {
     /// The rule of transformers' `...ForSequenceClassification`.
     pub const CLASSIFIER: Self = Self { position: Position::BeforePadding, ..Self::LAST_TOKEN };
     /// The rule of classes that find the last token by the attention mask.
-    pub const LAST_TOKEN: Self =
-        Self { start: Start::Tokenizer, ending: Ending::AsRendered, position: Position::Last, templates: &[] };
+    pub const LAST_TOKEN: Self = Self {
+        start: Start::Tokenizer,
+        ending: Ending::AsRendered,
+        position: Position::Last,
+        compares_responses: false,
+        templates: &[],
+    };
 }
 
 impl Default for ReadRule {

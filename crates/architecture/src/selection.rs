@@ -79,12 +79,13 @@ impl HeadClues {
             let head = head.ok_or_else(|| format!("reward_head is {id}; implemented: {}", heads::ids()))?;
             return Ok(Some(SelectedHead::new(head, "reward_head in config.json")));
         }
-        Ok(self.first_with_sign(&ALL, |sign| matches!(sign, Sign::OwnClass(_))))
+        Ok(self.first_with_sign(&ALL, Sign::is_own_class))
     }
 
     /// Returns the head that the signs and the tensors speak for.
     fn infer_head(&self) -> Result<Option<SelectedHead>, String> {
-        let candidates: Vec<_> = ALL.into_iter().filter(|head| self.may_have_tensors_of(head)).collect();
+        let is_candidate = |head: &&Head| !head.needs_own_class() && self.may_have_tensors_of(head);
+        let candidates: Vec<_> = ALL.into_iter().filter(is_candidate).collect();
         let by_tensors = candidates.iter().filter(|head| self.tensors.is_some() && head.signs.contains(&Sign::Tensors));
         let by_tensors: Vec<&'static Head> = by_tensors.copied().collect();
 
@@ -127,6 +128,10 @@ impl HeadClues {
         match *sign {
             Sign::OwnClass(suffix) | Sign::Class(suffix) => {
                 self.class().filter(|class| class.ends_with(suffix)).map(|class| format!("{class} in config.json"))
+            }
+            Sign::OwnClassWithField { class, field } => {
+                let origin = self.find_sign(&Sign::OwnClass(class))?;
+                self.has_field(field).then(|| format!("{field} and {origin}"))
             }
             Sign::Field(name) => self.has_field(name).then(|| format!("{name} in config.json")),
             Sign::File { name, words } => {

@@ -119,6 +119,11 @@ impl AnswerReader {
     }
 
     fn read_file(&self, file: &Path) -> Result<Vec<KnownAnswer>> {
+        if self.encoder.compares_responses() {
+            let problem = "known answers are scores of single conversations, and the model only compares responses";
+            return Err(Error::in_file(file, problem));
+        }
+
         let bytes = text::read(file)?;
         if std::str::from_utf8(&bytes).is_err() {
             return Err(Error::in_file(file, "is not UTF-8: save it as JSON Lines in UTF-8, without compression"));

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use architecture::{Config, Family, Head, HeadClues, Output, SCORE_WEIGHT, SelectedHead, Sign, head_fields, heads};
+use architecture::{Config, Family, Head, HeadClues, Output, SCORE_WEIGHT, SelectedHead, head_fields, heads};
 use model::TensorShapes;
 use serde_json::{Map, Value, json};
 
@@ -117,7 +117,7 @@ impl ScoringHead {
         }
 
         // The tensors of an adapter cannot tell a head that only the class of its base selects.
-        if !base_head.is_some_and(|head| matches!(head.signs, [Sign::OwnClass(_)])) {
+        if !base_head.is_some_and(Head::needs_own_class) {
             self.selected =
                 Ok(Some(SelectedHead { origin: format!("{} of the adapter", adapter_head.origin), ..adapter_head }));
         }

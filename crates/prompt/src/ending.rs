@@ -26,7 +26,7 @@ impl FinalToken {
         let id = match ending {
             Ending::AsRendered => None,
             Ending::RewardToken => config.model.reward_token_id,
-            Ending::SpaceAndEos | Ending::EosWithoutTemplate => {
+            Ending::SpaceAndEos | Ending::EosWithoutTemplate | Ending::EosReplacesLast => {
                 let eos_id = config.special_tokens.get("eos_token").and_then(|eos| tokenizer.token_id(eos));
                 Some(eos_id.ok_or(Error::NoEosToken)?)
             }
@@ -34,10 +34,15 @@ impl FinalToken {
         Ok(id.map(|id| Self { id, token: tokenizer.token(id).unwrap_or_default(), ending }))
     }
 
-    /// Returns a rendered text with its ending. A reward token is no part of the text: it is added to the ids.
+    /// Returns true if it takes the place of a conversation's last token with this id, instead of following it.
+    pub(crate) fn replaces(&self, last_id: u32) -> bool {
+        last_id == self.id || self.ending == Ending::EosReplacesLast
+    }
+
+    /// Returns a rendered text with its ending. A reward token, and EOS in place of another token, change only the ids.
     pub(crate) fn append_to<'t>(&self, text: Cow<'t, str>) -> Cow<'t, str> {
         let (body, separator) = match self.ending {
-            Ending::AsRendered | Ending::RewardToken => return text,
+            Ending::AsRendered | Ending::RewardToken | Ending::EosReplacesLast => return text,
             Ending::EosWithoutTemplate => (&*text, ""),
             Ending::SpaceAndEos => (text.trim_end_matches('\n'), " "),
         };
@@ -59,6 +64,7 @@ impl fmt::Display for FinalToken {
             Ending::SpaceAndEos => {
                 write!(f, "line ends are removed, and a space and {token} ({id}) are appended unless it is last")
             }
+            Ending::EosReplacesLast => write!(f, "{token} ({id}) replaces the last token"),
             _ => write!(f, "{token} ({id}) is appended unless it is last"),
         }
     }

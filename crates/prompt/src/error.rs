@@ -188,6 +188,9 @@ pub enum ItemErrorKind {
     /// An encoder model cannot do what is asked for.
     #[error("an encoder model reads a pair of texts and gives one score: leave out {0}, or use a decoder")]
     NotForPairs(&'static str),
+    /// The reward head only compares responses, and cannot do what is asked for. The text is the advice.
+    #[error("the model compares responses, and has no score for one alone: {0}")]
+    NotForPreferences(&'static str),
     /// The first text has the token at which an encoder model takes the second to begin.
     #[error(
         "the prompt, the query or the rendered text contains the separator token, which this model takes for the end of \

@@ -53,6 +53,7 @@ impl<'a> ModelFiles<'a> {
             Start::Template if self.template.is_none() => Start::AsWritten,
             Start::Template | Start::TemplateOrTokenizer if omits_bos => Start::AsWritten,
             Start::Template | Start::TemplateOrTokenizer => Start::Tokenizer,
+            Start::TemplateAndTokenizer if omits_bos || self.template.is_none() => Start::Tokenizer,
             unconditional => unconditional,
         }
     }

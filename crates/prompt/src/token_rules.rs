@@ -193,6 +193,8 @@ fn padding_at_end(files: &ModelFiles<'_>) -> Option<u32> {
 fn describe_position(files: &ModelFiles<'_>) -> String {
     let rule = files.config.rule;
     match (rule.position, padding_at_end(files)) {
+        // replicas refuse a gateway with other rules, so none that would not compare gets their outputs
+        _ if rule.compares_responses => "compared".to_owned(),
         (Position::LastStep(token), _) => format!("last {token}"),
         (Position::BeforePadding, Some(id)) if rule.ending != Ending::RewardToken => format!("before {id}"),
         (Position::BeforePadding | Position::Last, _) => "last".to_owned(),
@@ -205,6 +207,7 @@ fn describe_ending(files: &ModelFiles<'_>) -> String {
         Ending::AsRendered => String::new(),
         Ending::EosWithoutTemplate => eos.to_owned(),
         Ending::SpaceAndEos => format!("space {eos}"),
+        Ending::EosReplacesLast => format!("last becomes {eos}"),
         Ending::RewardToken => files.config.model.reward_token_id.unwrap_or_default().to_string(),
     }
 }
@@ -218,7 +221,8 @@ fn describe_bos(files: &ModelFiles<'_>) -> String {
 
     let is_requested = config.add_bos_token == Some(true) || config.rule.start == Start::One;
     let requested_token = config.special_tokens.get("bos_token").filter(|_| is_requested);
-    files.prepended_token().or(requested_token).unwrap_or_default().to_owned()
+    let count = if config.rule.start == Start::TemplateAndTokenizer { 2 } else { 1 };
+    files.prepended_token().or(requested_token).unwrap_or_default().repeat(count)
 }
 
 /// Lists the added tokens, whichever file has them.

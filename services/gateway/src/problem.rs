@@ -232,6 +232,7 @@ impl From<&ItemError> for Problem {
             ItemErrorKind::UnreadVariable(_)
             | ItemErrorKind::ReservedVariable(_)
             | ItemErrorKind::NotForPairs(_)
+            | ItemErrorKind::NotForPreferences(_)
             | ItemErrorKind::VariablesWithoutMessages
             | ItemErrorKind::RenderedReasoning => Code::Unsupported,
             ItemErrorKind::UnknownRole(_) => Code::UnknownRole,

@@ -2,6 +2,7 @@
 //! docs/models.md.
 
 mod armorm;
+mod gpm;
 mod grm;
 mod internlm2;
 mod language_head;
@@ -10,18 +11,24 @@ mod linear;
 mod llama_factory;
 mod openrlhf;
 mod process;
+mod qrm;
 mod trl;
 mod two_layers;
+mod urm;
 mod value_head;
 
-pub(crate) use self::armorm::read_gate;
 pub use self::linear::HEAD as LINEAR;
-use crate::head::Head;
+use crate::error::Result;
+use crate::fields::ConfigFields;
+use crate::head::{Gate, Head, HeadFormula};
 
 /// All heads. If the files show signs of several, the first one is taken.
-pub const ALL: [&Head; 12] = [
+pub const ALL: [&Head; 15] = [
     &process::HEAD,
+    &qrm::HEAD,
     &armorm::HEAD,
+    &urm::HEAD,
+    &gpm::HEAD,
     &internlm2::HEAD,
     &two_layers::HEAD,
     &trl::HEAD,
@@ -33,6 +40,28 @@ pub const ALL: [&Head; 12] = [
     &last_token::HEAD,
     &language_head::HEAD,
 ];
+
+/// The outputs of a head that names them itself, instead of the labels of config.json.
+pub(crate) struct OwnOutputs {
+    /// Their names, the score first.
+    pub(crate) names: Vec<String>,
+    /// The gate, if the head reads the prompt.
+    pub(crate) gate: Option<Gate>,
+}
+
+/// Reads the settings of a head that names its outputs. Returns None for other heads.
+pub(crate) fn read_own_outputs(head: &Head, fields: &mut ConfigFields) -> Result<Option<OwnOutputs>> {
+    let (gate, names) = match head.formula {
+        HeadFormula::Gated(_) => armorm::read_gate(fields)?,
+        HeadFormula::Quantiles { .. } => qrm::read_gate(fields)?,
+        HeadFormula::Preference { .. } => gpm::read_gate(fields)?,
+        HeadFormula::Attributes { .. } => {
+            return Ok(Some(OwnOutputs { names: urm::OUTPUTS.map(str::to_owned).into(), gate: None }));
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(OwnOutputs { names, gate: Some(gate) }))
+}
 
 /// Returns the head with this value of `reward_head`.
 pub fn by_id(id: &str) -> Option<&'static Head> {

@@ -42,6 +42,10 @@ fn the_files_of_each_trainer_select_its_head() {
         (with_file(value_head(), "value_head.safetensors", ""), "llama_factory", "value_head.safetensors"),
         (clues("Qwen2ForRewardModel", json!({}), &["score.0.weight"]), "two_layers", "Qwen2ForRewardModel in"),
         (clues("Qwen2ForProcessRewardModel", json!({}), &["score.0.weight"]), "process", "Qwen2ForProcess"),
+        (clues("LlamaForRewardModelWithGating", json!({}), &[]), "armorm", "LlamaForRewardModelWithGating in"),
+        (clues("LlamaForRewardModelWithGating", json!({"num_quantiles": 19}), &[]), "qrm", "num_quantiles and"),
+        (clues("LlamaForSequenceClassificationWithNormal_Weights", json!({}), &[SCORE_WEIGHT]), "urm", "LlamaFor"),
+        (clues("CustomRewardModel", json!({}), &["value_head.weight", "prompt_head.weight"]), "gpm", "the tensor"),
         (clues(LANGUAGE_MODEL, json!({"reward_head": "lm_head"}), &[]), "lm_head", "reward_head in config.json"),
     ] {
         let selected = select(&clues);

@@ -22,7 +22,7 @@ impl Weights {
 
     /// Marks the tensors of all heads as used.
     pub(super) fn ignore_heads(&self) {
-        heads::ALL.iter().flat_map(|head| head.tensors()).for_each(|tensor| self.ignore(&tensor));
+        heads::ALL.iter().flat_map(|head| head.stored_tensors()).for_each(|tensor| self.ignore(&tensor));
     }
 
     /// Refuses a checkpoint without a head, or with a linear head for another number of labels than `slice` has.

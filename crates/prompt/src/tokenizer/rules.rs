@@ -19,6 +19,13 @@ pub enum BosRule {
         /// Origin of the rule.
         reason: BosReason,
     },
+    /// The ids start with exactly two of this token, as the trainer's did: the tokenizer's and the template's.
+    Two {
+        /// Id of the token.
+        id: u32,
+        /// Text of the token.
+        token: String,
+    },
     /// Nothing is added or removed.
     None,
 }
@@ -64,6 +71,9 @@ impl BosRule {
                     "add_bos_token is false, but the post-processor in tokenizer.json adds a BOS token and takes precedence"
                 );
             }
+            if config.rule.start == Start::TemplateAndTokenizer {
+                return Ok(Self::Two { id, token });
+            }
             return Ok(Self::One { id, token, reason: BosReason::PostProcessor });
         }
 
@@ -78,6 +88,15 @@ impl BosRule {
         let id = tokenizer.token_to_id(token).ok_or(Error::NoBosToken)?;
         Ok(Self::One { id, token: token.to_owned(), reason })
     }
+
+    /// Returns the id of the BOS token, and the number of them with which the ids start.
+    pub(crate) fn id_and_count(&self) -> Option<(u32, usize)> {
+        match *self {
+            Self::One { id, .. } => Some((id, 1)),
+            Self::Two { id, .. } => Some((id, 2)),
+            Self::None => None,
+        }
+    }
 }
 
 impl fmt::Display for BosRule {
@@ -90,6 +109,7 @@ impl fmt::Display for BosRule {
                 write!(f, "exactly one {token} ({id}): add_bos_token is set")
             }
             Self::One { id, token, reason: BosReason::Setting } => write!(f, "exactly one {token} ({id}): --bos one"),
+            Self::Two { id, token } => write!(f, "exactly two {token} ({id}), as in training"),
             Self::None => f.write_str("none is added or removed"),
         }
     }

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use model::Config;
+use model::{Config, Output};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tests::GOLDEN;
 
 use crate::args::Args;
@@ -30,7 +31,11 @@ pub(crate) struct GoldenRow {
 
 impl Checkpoint {
     pub(crate) fn open(folder: &Path) -> Result<Self> {
-        let config = config(&folder.join("config.json"))?;
+        Self::open_for(Output::Score, folder)
+    }
+
+    pub(crate) fn open_for(output: Output, folder: &Path) -> Result<Self> {
+        let config = config_for(output, &folder.join("config.json"))?;
         let entries = folder.read_dir().with_context(|| folder.display().to_string())?;
         let mut files = entries.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
         files.retain(|path| path.extension().is_some_and(|extension| extension == "safetensors"));
@@ -40,9 +45,13 @@ impl Checkpoint {
 
     /// Returns the first `count` conversations, or all if there are fewer.
     pub(crate) fn rows(&self, count: usize) -> Result<Vec<GoldenRow>> {
+        self.rows_as(count)
+    }
+
+    /// Returns rows like [`Self::rows`], with other fields.
+    pub(crate) fn rows_as<Row: DeserializeOwned>(&self, count: usize) -> Result<Vec<Row>> {
         let file = self.folder.join("expected.json");
-        let mut rows: Vec<GoldenRow> =
-            serde_json::from_str(&read(&file)?).with_context(|| file.display().to_string())?;
+        let mut rows: Vec<Row> = serde_json::from_str(&read(&file)?).with_context(|| file.display().to_string())?;
         rows.truncate(count);
         Ok(rows)
     }
@@ -61,7 +70,11 @@ pub(crate) fn golden(args: &Args) -> Result<Vec<(&str, Checkpoint)>> {
 }
 
 pub(crate) fn config(file: &Path) -> Result<Config> {
-    Ok(Config::parse(file, &read(file)?)?)
+    config_for(Output::Score, file)
+}
+
+pub(crate) fn config_for(output: Output, file: &Path) -> Result<Config> {
+    Ok(Config::parse_for(output, file, &read(file)?)?)
 }
 
 pub(crate) fn read(file: &Path) -> Result<String> {

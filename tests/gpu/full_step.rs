@@ -67,8 +67,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 impl FullStep {
     fn new(args: &Args) -> Result<Self> {
         // the score of a random head may be near zero, so the head's input is compared
-        let file = args.path("config")?;
-        let config = Config::parse_for(Output::Features, &file, &checkpoint::read(&file)?)?;
+        let config = checkpoint::config_for(Output::Features, &args.path("config")?)?;
 
         let step_tokens = args.required_number("step-tokens")?;
         let conversation = |seed| work::sequence(&[(seed, step_tokens / CONVERSATIONS)], config.vocab);

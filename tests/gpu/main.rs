@@ -7,6 +7,7 @@
 //!     gpu bits    --device cuda:0 --golden DIR [--checkpoints A,B] [--rows N] --config config.json --step-tokens N [--sweep N]
 //!     gpu tp2     --device cuda:0,0 --golden DIR [--checkpoints A,B] [--rows N]
 //!     gpu full-step --device cuda:0,1 --config config.json --step-tokens N --rounds N --nccl-multiprocessors N
+//!     gpu labels  --device cuda:0,1 --golden DIR [--rows N] [--config config.json --step-tokens N]
 //!     gpu nccl    --device cuda:0
 //!     gpu load    --device cuda:0 --model DIR
 //!     gpu hash    --device cuda:0 --name TENSOR
@@ -19,6 +20,7 @@ mod bits;
 mod checkpoint;
 mod full_step;
 mod golden;
+mod labels;
 mod ranks;
 mod report;
 mod speed;
@@ -58,6 +60,7 @@ fn run() -> Result<()> {
         "bits" => bits::run(&args),
         "tp2" => golden::two_ranks(&args),
         "full-step" => full_step::run(&args),
+        "labels" => labels::run(&args),
         "nccl" => report::line(&json!({ "one_rank": trial::check_nccl(args.device()?)? })),
         "load" => load(&args),
         "hash" => hash(&args),

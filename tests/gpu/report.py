@@ -14,6 +14,8 @@ HASHED = "model.layers.0.mlp.up_proj.weight"
 F32_ERROR = 5e-5
 BF16_ERROR = 1.5  # relative to Hugging Face's
 RANKS_ERROR = 0.03  # of several ranks in bf16, relative to the features of one rank
+LABEL_ERRORS = {"f32": F32_ERROR, "bf16": 0.05}  # of a language model's logits, relative to its largest one
+HEAD_SHARE = 0.03  # of a language model's head in the time of a full step
 RATE = 0.75  # relative to the bare matmuls
 ADAPTERS = 16
 ADAPTED = f"uniform, {ADAPTERS} adapters in turns"
@@ -89,7 +91,7 @@ def judge(record):
     judge = Judge(record)
     judge.promise("device", "the device can be used", True, "")
     for about in (kernels, racecheck, memcheck, golden, bits, hashes, rate, comparison, groups, adapters, scores, loads, tp2,
-                  full_step):
+                  full_step, labels):
         about(judge)
     record["promises"] = [p for p in judge.promises if p["promise"] != "the device can be used" or p["state"] != "pass"]
     record["table"] = table(record)
@@ -100,7 +102,8 @@ def kernels(judge):
     lines = judge.lines("kernels")
     wrong = [f"{line['check']}: {line['worst']:.1e} of {line['largest']:.1e}" for line in lines if not line.get("holds")]
     found = "; ".join(wrong) or f"{len(lines)} checks"
-    judge.promise("kernels", "kernels agree with float64 (2e-2 in 16 bits, 8e-3 for attention, 1e-5 in f32)", not wrong if lines else None, found)
+    judge.promise("kernels", "kernels agree with float64 (2e-2 in 16 bits, 8e-3 for attention, 1e-4 for labels, 1e-5 in f32)",
+                  not wrong if lines else None, found)
 
 
 def sanitized(judge, check, promise, clean):
@@ -144,6 +147,23 @@ def bits(judge):
         wrong = [f"{line[key]}: {len(line['differing'])} of {line['tried']}" for line in some if line["differing"]]
         found = "; ".join(wrong) or f"{sum(line['tried'] for line in some)} comparisons of {len(some)}"
         judge.promise("bits", name, not wrong if some else None, found)
+
+
+def labels_hold(lines):
+    return all(line["worst"] <= LABEL_ERRORS[line["dtype"]] and line["same_bits"] for line in lines)
+
+
+def labels(judge):
+    lines = [line for line in judge.lines("labels") if "same_bits" in line]
+    told = [f"{line['dtype']} on {line['ranks']} ranks: {line['worst']:.1e}, {'the same' if line['same_bits'] else 'OTHER'} bits"
+            for line in lines]
+    judge.promise("labels", "a language model's logits agree with Hugging Face's, and have the same bits alone",
+                  labels_hold(lines) if lines else None, "; ".join(told))
+
+    timed = next((line for line in judge.lines("labels") if "head_seconds" in line), None)
+    found = timed and f"{timed['rows']} rows: {timed['head_seconds'] * 1e3:.2f} of {timed['seconds'] * 1e3:.1f} ms"
+    judge.speed("labels", f"a language model's head takes at most {HEAD_SHARE:.0%} of a full step",
+                timed and timed["head_seconds"] <= HEAD_SHARE * timed["seconds"], found)
 
 
 def hashes(judge):

@@ -2,7 +2,7 @@
 """Test assay on this machine's GPU: correctness, speed, and the promises of README.md beside this file.
 
     ./run.py A                     kernels, algorithms, speed of full steps, races, profiles: under 4 minutes
-    ./run.py B                     golden, bits, speeds, Hugging Face, loading, several ranks: under 8 minutes
+    ./run.py B                     golden, bits, labels, speeds, Hugging Face, loading, ranks: under 8 minutes
     ./run.py --only bits,load      some parts, of either run
     ./run.py --table               prints the table of the results so far
     ./run.py A B --small           tests this script: tiny shapes on the CPU
@@ -31,7 +31,7 @@ import work
 HERE = os.path.dirname(os.path.abspath(__file__))
 START = time.monotonic()
 RUNS = {"A": (240, ["kernels", "algorithms", "speed-main", "racecheck", "memcheck", "ncu"]),
-        "B": (480, ["golden", "bits", "speed", "hugging-face", "load", "tp2", "full-step"])}
+        "B": (480, ["golden", "bits", "labels", "speed", "hugging-face", "load", "tp2", "full-step"])}
 PARTS = [part for _, parts in RUNS.values() for part in parts]
 TP2_SINCE = (2, 30)  # the first NCCL that supports two ranks on one GPU
 SHARED_GPU_SETTINGS = {"NCCL_MULTI_RANK_GPU_ENABLE": "1", "NCCL_MAX_CTAS": "4", "NCCL_NVLS_ENABLE": "0"}
@@ -236,7 +236,7 @@ def sanitized(run, check):
     if not tool:
         return run.skip(check, "there is no compute-sanitizer")
     before = [tool, "--tool", check, "--error-exitcode", "9"]
-    run.gpu(check, "kernels", 50, "--only", "norm,rope,attention,lora", before=before)
+    run.gpu(check, "kernels", 50, "--only", "norm,rope,attention,lora,labels", before=before)
 
 
 def racecheck(run):
@@ -270,6 +270,15 @@ def bits(run):
     shape = run.shape("bits.json", **run.sizes["bits"])
     options = ["--golden", run.args.golden, "--config", shape, "--step-tokens", run.sizes["bits_tokens"]]
     run.gpu("bits", "bits", 110, *options, *run.sizes["bits_options"])
+
+
+def labels(run):
+    """Check a language model, on several ranks if --device names several GPUs, and measure its head."""
+    named = run.args.device.split(":")[-1].split(",")
+    devices = run.args.device if len(set(named)) == len(named) else run.first_device
+    shape = run.shape("labels.json", architectures=["Gemma2ForCausalLM"])
+    options = ["--golden", run.args.golden, *run.sizes["golden_rows"], "--config", shape, "--step-tokens", run.sizes["main"]]
+    run.gpu("labels", "labels", 50, *options, device=devices)
 
 
 def measure(run, name, sequences, **more):

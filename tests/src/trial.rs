@@ -103,6 +103,7 @@ fn the_trial_on_a_gpu_runs_without_one() {
     let passed = promises.iter().filter(|promise| promise["state"] == "pass").count();
     // all promises except those about speed and Hugging Face: kernels, golden, bits, ranks, the hash, two loads
     assert_eq!(states(&results, "several ranks"), ["pass"]);
+    assert_eq!(states(&results, "a language model"), ["pass", "skipped"]);
     assert!(passed >= 10, "only {passed} of {} promises were judged", promises.len());
 }
 

@@ -226,6 +226,30 @@ struct ExpandArgs {
     int64_t stride;
 };
 
+// The logits x weight^T of some sections of the vocabulary. Section i begins at the token vocab * i / all_sections.
+struct LabelLogitsArgs {
+    const void* x;  // [rows, hidden]
+    int64_t rows;
+    int64_t hidden;
+    const void* weight;  // [tokens of the sections, hidden]
+    int64_t vocab;
+    int64_t all_sections;
+    int64_t first_section;
+    int64_t sections;
+    double soft_cap;               // 0: none
+    const uint32_t* label_starts;  // [rows + 1]: index of each row's first label, and the end of the last row's
+    const uint32_t* labels;        // token ids
+    float* out;                    // the logit of each label; those outside of the sections are not written
+    float* section_sums;           // [rows, sections]: log-sum-exp of the logits
+};
+
+// Combines the log-sum-exp of consecutive sections.
+struct LabelPartsArgs {
+    const float* section_sums;  // [count, sections]
+    int64_t sections;
+    float* out;  // [count]
+};
+
 // Fills a buffer with random numbers from a hash of a counter: out[i] = (uniform(seed, i) - 1/2) * scale + offset.
 struct FillArgs {
     void* out;

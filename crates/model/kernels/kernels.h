@@ -5,6 +5,7 @@
 #include "cache.h"
 #include "delta.h"
 #include "gated.h"
+#include "labels.h"
 #include "lora.h"
 #include "norm.h"
 #include "rope.h"
@@ -24,6 +25,7 @@
     X(delta_rule_##suffix, DeltaRuleArgs, delta_rule<T>)      \
     X(lora_shrink_##suffix, ShrinkArgs, lora_shrink<T>)       \
     X(lora_expand_##suffix, ExpandArgs, lora_expand<T>)       \
+    X(label_logits_##suffix, LabelLogitsArgs, label_logits<T>) \
     X(attention_plain_##suffix, AttentionArgs, attention_plain<T>)
 
 #define TENSOR_CORE_KERNELS_OF(X, suffix, T)                                   \
@@ -33,6 +35,7 @@
 
 #define KERNELS(X)                         \
     X(rope_table, RopeTableArgs, rope_table) \
+    X(label_parts, LabelPartsArgs, label_parts) \
     KERNELS_OF(X, f32, float)              \
     KERNELS_OF(X, bf16, bf16)              \
     KERNELS_OF(X, f16, f16)                \

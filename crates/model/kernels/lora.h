@@ -45,17 +45,6 @@ DEVICE float dot(const T* x, const T* y, int64_t count) {
     return sum;
 }
 
-// Loads consecutive 16-bit numbers as registers of the tensor cores: two in each, `WORDS` registers.
-template <int WORDS, class T>
-DEVICE void load_words(uint32_t (&words)[WORDS], const T* from) {
-    struct alignas(4 * WORDS) Words {
-        uint32_t words[WORDS];
-    };
-    const Words loaded = *reinterpret_cast<const Words*>(from);
-    UNROLL
-    for (int i = 0; i < WORDS; i++) words[i] = loaded.words[i];
-}
-
 // Sets 16 columns of the inner rows to the product of x and 16 rows of A. The warps divide the depth among themselves.
 template <class T>
 DEVICE void shrink_on_tensor_cores(const ShrinkArgs& args, const LoraBlock& block, float* sums) {

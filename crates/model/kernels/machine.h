@@ -39,6 +39,17 @@ DEVICE Pack<T> load_pack(const T* from) {
     return *reinterpret_cast<const Pack<T>*>(from);
 }
 
+// Loads consecutive 16-bit numbers as registers of the tensor cores: two in each, `WORDS` registers.
+template <int WORDS, class T>
+DEVICE void load_words(uint32_t (&words)[WORDS], const T* from) {
+    struct alignas(4 * WORDS) Words {
+        uint32_t words[WORDS];
+    };
+    const Words loaded = *reinterpret_cast<const Words*>(from);
+    UNROLL
+    for (int i = 0; i < WORDS; i++) words[i] = loaded.words[i];
+}
+
 // Four neighboring numbers, which a lane loads at once.
 template <class T>
 struct alignas(4 * sizeof(T)) Four {

@@ -1,6 +1,7 @@
 //! The GPU memory of a rank, computed with the sizes that are allocated at load. No GPU is needed to compute it.
 
-use architecture::{Config, DeltaRuleSizes, DeltaRuleTensors, Dtype, LayerTensors, MatrixSlice, ModelShard};
+use architecture::{Config, DeltaRuleSizes, DeltaRuleTensors, Dtype, LayerTensors, MatrixSlice, ModelShard, Output};
+use protocol::{LABEL_OUTPUTS, MAX_LABELS, VOCAB_PARTS};
 
 use crate::cache::PageBytes;
 use crate::pool_size::PoolSize;
@@ -21,8 +22,8 @@ pub struct Footprint {
     pub pool: usize,
     /// Maximum size of NCCL's buffers for the communication between ranks.
     pub nccl: usize,
-    /// Memory that the driver takes for code, alignment and stacks. Also covers biases, norms and the head, which are
-    /// small.
+    /// Memory that the driver takes for code, alignment and stacks. Also covers biases, norms and a reward head, which
+    /// are small.
     pub reserve: usize,
 }
 
@@ -56,6 +57,8 @@ pub(crate) struct StepBuffers<T> {
     pub(crate) delta_rates: T,
     /// Kept states of a gated delta rule, f32.
     pub(crate) delta_states: T,
+    /// The log-sum-exp of each section of a language model's logits, [`MAX_LOGIT_ROWS`] rows, f32.
+    pub(crate) section_sums: T,
 }
 
 /// Number of steps that are planned, sent or computed at the same time.
@@ -71,6 +74,11 @@ pub(crate) const RANK_STEP: usize = 16;
 const UPDATE_COLUMN_STEP: usize = 8;
 /// Maximum number of walks of a gated delta rule. They run in parallel, each through some of a step's prefix trees.
 pub(crate) const MAX_WALKS: usize = 8;
+
+/// Maximum number of tokens in a section of the vocabulary, as in kernels/labels.h.
+pub(crate) const SECTION_TOKENS: usize = 128;
+/// Maximum number of rows whose logits one launch computes. It bounds the scratch memory.
+pub(crate) const MAX_LOGIT_ROWS: usize = 256;
 
 /// Size of a row's checksum in bytes.
 pub(crate) const CHECKSUM_BYTES: usize = 8;
@@ -100,11 +108,12 @@ impl Footprint {
         step_tokens: usize,
         adapters: &[AdapterRanks],
     ) -> Self {
-        Self::for_shard(&ModelShard::new(config, 0, world_size), dtype, step_tokens, adapters)
+        // no rank has more parts of the vocabulary than the last one
+        Self::for_shard(&ModelShard::new(config, world_size - 1, world_size), dtype, step_tokens, adapters)
     }
 
     pub(crate) fn for_shard(shard: &ModelShard, dtype: Dtype, step_tokens: usize, adapters: &[AdapterRanks]) -> Self {
-        let SlotSizes { upload, download } = SlotSizes::new(step_tokens, shard.config.hidden * dtype.size());
+        let SlotSizes { upload, download } = SlotSizes::new(&shard.config, dtype, step_tokens);
         Self {
             weights: weight_bytes(shard, dtype.size()),
             adapters: adapters_bytes(shard, dtype.size(), step_tokens, adapters)
@@ -150,6 +159,7 @@ impl<T> StepBuffers<T> {
             delta_inputs: convert(self.delta_inputs),
             delta_rates: convert(self.delta_rates),
             delta_states: convert(self.delta_states),
+            section_sums: convert(self.section_sums),
         }
     }
 }
@@ -182,6 +192,10 @@ impl StepBuffers<usize> {
             delta_inputs: delta.inputs,
             delta_rates: delta.rates,
             delta_states: delta.states,
+            section_sums: match config.output {
+                Output::Labels => section_sums_bytes(config.vocab, shard.vocab_parts().len()),
+                Output::Score | Output::Features => 0,
+            },
         };
         sizes.map(|bytes| bytes.next_multiple_of(MATRIX_ALIGNMENT))
     }
@@ -284,6 +298,16 @@ pub(crate) fn rope_table_bytes(head_dim: usize, rows: usize) -> usize {
     rows.next_multiple_of(MATMUL_ROWS) * head_dim * size_of::<f32>()
 }
 
+/// Returns the number of sections into which each part of the vocabulary is split.
+pub(crate) fn sections_per_part(vocab: usize) -> usize {
+    vocab.div_ceil(VOCAB_PARTS * SECTION_TOKENS)
+}
+
+/// Returns the size of the scratch memory for the logits of this many parts of the vocabulary.
+pub(crate) fn section_sums_bytes(vocab: usize, parts: usize) -> usize {
+    MAX_LOGIT_ROWS * parts * sections_per_part(vocab) * size_of::<f32>()
+}
+
 /// Sizes of the buffers for the plan and the results of a step, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SlotSizes {
@@ -292,12 +316,19 @@ pub(crate) struct SlotSizes {
 }
 
 impl SlotSizes {
-    /// Returns the maximum sizes for a step of `tokens` tokens. Every row may be pooled, and has `row_bytes` bytes.
-    pub(crate) fn new(tokens: usize, row_bytes: usize) -> Self {
-        Self {
+    /// Returns the maximum sizes for a step of `tokens` tokens. Every row may be pooled, and a step has at most as many
+    /// sequences as tokens.
+    pub(crate) fn new(config: &Config, dtype: Dtype, tokens: usize) -> Self {
+        let mut sizes = Self {
             upload: (tokens * MAX_PLAN_WORDS + MAX_WALKS + 1) * size_of::<u32>(),
-            download: tokens * (row_bytes + CHECKSUM_BYTES),
+            download: tokens * (config.hidden * dtype.size() + CHECKSUM_BYTES),
+        };
+        if config.output == Output::Labels {
+            // the labels, and the start of each row's
+            sizes.upload += (tokens * (MAX_LABELS + 1) + 1) * size_of::<u32>();
+            sizes.download += tokens * LABEL_OUTPUTS * size_of::<f32>();
         }
+        sizes
     }
 
     /// Returns the sizes for steps of `tokens` tokens that use a pool.

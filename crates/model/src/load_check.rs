@@ -2,6 +2,7 @@
 //!
 //! The ranks compute them as [`Pass::LoadCheck`], with the weights, buffers and communicator that they serve with.
 //! - A few conversations with a shared prompt must be close to the CPU's results in f32.
+//! - So must the logits and the parts of the vocabulary that a language model's head computes from these layers.
 //! - In a full step, they and the sequences around them must keep their bits. This covers large matmuls, long tiles and
 //!   the overlap of communication and computation.
 //! - A conversation must keep its bits after a cached prefix ([`CacheCheck`]).
@@ -10,16 +11,16 @@ mod cache;
 
 use std::sync::Arc;
 
-use architecture::{Config, ModelShard};
-use collective::Solo;
-use protocol::{Outputs, Partials};
+use architecture::{Config, ModelShard, Output};
+use collective::{Activations, Solo};
+use protocol::{MAX_LABELS, Outputs, Partials};
 
 pub use self::cache::CacheCheck;
 use crate::batch::{ADAPTER_ID_BASE, PackedBatch, Packer};
 use crate::cpu::CpuModel;
 use crate::error::Result;
-use crate::layers::Loader;
-use crate::pass::Pass;
+use crate::layers::{LanguageHead, Loader};
+use crate::pass::{Pass, side_by_side};
 use crate::pool_size::PoolSize;
 use crate::weight_files::WeightFiles;
 use crate::weights::Weights;
@@ -30,8 +31,10 @@ pub struct LoadCheck {
     /// The conversations, then the sequences that fill the full step around them.
     parts: Vec<Arc<PackedBatch>>,
     full_step: Arc<PackedBatch>,
-    /// The features of the conversations on the CPU.
+    /// The outputs of the conversations on the CPU.
     expected: Partials,
+    /// Number of features, which are the first outputs.
+    hidden: usize,
     /// The conversation that passes through the prefix cache.
     cached_conversation: Vec<u32>,
     has_delta_rules: bool,
@@ -57,7 +60,7 @@ impl LoadCheck {
     pub fn new(config: &Config, files: &WeightFiles, step_tokens: usize) -> Result<Self> {
         let named_adapters = files.unmerged().count() - usize::from(files.has_default());
         let conversations = conversations(config, named_adapters, step_tokens);
-        let batch = pack(&conversations);
+        let batch = pack(config, &conversations);
         let expected = compute_on_cpu(config, files, &batch)?;
 
         // a step is sorted by tokens, so these first tokens put the conversations in its middle
@@ -68,9 +71,10 @@ impl LoadCheck {
         let cached_length = cache::MAX_TOKENS.min(step_tokens).min(config.max_positions);
         let parts = [conversations, before, after];
         Ok(Self {
-            full_step: Arc::new(pack(&parts.concat())),
-            parts: parts.iter().filter(|part| !part.is_empty()).map(|part| Arc::new(pack(part))).collect(),
+            full_step: Arc::new(pack(config, &parts.concat())),
+            parts: parts.iter().filter(|part| !part.is_empty()).map(|part| Arc::new(pack(config, part))).collect(),
             expected,
+            hidden: config.hidden,
             cached_conversation: tokens(config, config.vocab / 2, 0).take(cached_length).collect(),
             has_delta_rules: config.delta_rule.is_some(),
         })
@@ -91,11 +95,21 @@ impl LoadCheck {
         CacheCheck::new(&self.cached_conversation, pool, self.has_delta_rules)
     }
 
-    /// Returns the largest distance between these features of the first part and the CPU's, relative to the length of
+    /// Returns the largest distance between these outputs of the first part and the CPU's, relative to the length of
     /// the CPU's. It is infinite if a number is not finite.
-    pub fn error(&self, features: &[Outputs]) -> f64 {
-        let rows = self.expected.iter().zip(features);
-        rows.map(|(expected, found)| relative_distance(found.iter(), expected.values)).fold(0.0, f64::max)
+    pub fn error(&self, outputs: &[Outputs]) -> f64 {
+        // features, logits and parts are compared separately, so that the large numbers of one hide no error in another
+        let first_part = self.hidden + MAX_LABELS;
+        let groups = [0..self.hidden, self.hidden..first_part, first_part..self.expected.outputs()];
+
+        let mut error: f64 = 0.0;
+        for (expected, found) in self.expected.iter().zip(outputs) {
+            for group in &groups {
+                let Some(expected) = expected.values.get(group.clone()) else { continue };
+                error = error.max(relative_distance(found.iter().skip(group.start), expected));
+            }
+        }
+        error
     }
 }
 
@@ -112,11 +126,20 @@ fn relative_distance(found: impl Iterator<Item = f32>, expected: &[f32]) -> f64 
 fn compute_on_cpu(model_config: &Config, files: &WeightFiles, batch: &PackedBatch) -> Result<Partials> {
     let config = Pass::LoadCheck.config(model_config);
     let shard = ModelShard::new(&config, 0, 1);
-    let (weights, adapted) = Weights::open_variants(&shard, files)?;
+    let language_shard = (model_config.output == Output::Labels).then(|| ModelShard::new(model_config, 0, 1));
+    let (weights, adapted) = Weights::open_variants(language_shard.as_ref().unwrap_or(&shard), files)?;
 
     let loader = Loader { shard, weights: &weights, adapted: &adapted, collective: Arc::new(Solo) };
     let model = CpuModel::load(&loader, &Pass::LoadCheck.layers(&config))?;
-    if files.has_default() { model.forward(&batch.with_default_adapter()) } else { model.forward(batch) }
+    let features =
+        if files.has_default() { model.forward(&batch.with_default_adapter()) } else { model.forward(batch) }?;
+    drop(model);
+
+    let Some(language_shard) = language_shard else { return Ok(features) };
+    let rows = Activations::new(features.clone().into_parts().0, config.hidden);
+    let row_of: Vec<usize> = (0..features.len()).collect();
+    let labels = LanguageHead::load(&language_shard, &weights)?.forward(&[rows], &row_of, &batch.labels);
+    Ok(side_by_side(&features, &labels))
 }
 
 /// Returns the conversations that the CPU computes too: as many as fit into a step.
@@ -162,12 +185,19 @@ fn tokens(config: &Config, first: usize, seed: usize) -> impl Iterator<Item = u3
     std::iter::once(first as u32).chain((1..).map(move |position| (hash(position) % vocab) as u32))
 }
 
-fn pack(sequences: &[Arc<[u32]>]) -> PackedBatch {
+/// Packs a step. For a language model, each sequence has labels from all over the vocabulary that depend on its length.
+fn pack(config: &Config, sequences: &[Arc<[u32]>]) -> PackedBatch {
     let mut packer = Packer::default();
     for sequence in sequences {
         packer.push(Arc::clone(sequence));
     }
-    packer.pack()
+
+    let mut batch = packer.pack();
+    if config.output == Output::Labels {
+        let labels = |ids: &Arc<[u32]>| tokens(config, config.vocab - 1, ids.len()).take(MAX_LABELS).collect();
+        batch.labels = sequences.iter().map(labels).collect();
+    }
+    batch
 }
 
 #[cfg(test)]

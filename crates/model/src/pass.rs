@@ -1,6 +1,7 @@
 //! The two things that a step can compute: the model, or the few layers of the check at load.
 
 use architecture::{Config, Output};
+use protocol::{LABEL_OUTPUTS, Partial, Partials};
 
 /// The part of a model that a step computes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -8,7 +9,8 @@ pub enum Pass {
     /// All layers and the head.
     #[default]
     Model,
-    /// The first layers without the head, for a [`LoadCheck`](crate::LoadCheck). The outputs are features.
+    /// The first layers, for a [`LoadCheck`](crate::LoadCheck). The outputs are features. Those of a language model's
+    /// head follow them, because devices compute that head too.
     LoadCheck,
 }
 
@@ -22,6 +24,7 @@ impl Pass {
     pub fn outputs(self, config: &Config) -> usize {
         match self {
             Self::Model => config.outputs(),
+            Self::LoadCheck if config.output == Output::Labels => config.hidden + LABEL_OUTPUTS,
             Self::LoadCheck => config.hidden,
         }
     }
@@ -72,4 +75,13 @@ impl Pass {
         }
         config
     }
+}
+
+/// Joins the features and the label outputs of each sequence to the outputs of [`Pass::LoadCheck`].
+pub(crate) fn side_by_side(features: &Partials, labels: &Partials) -> Partials {
+    let mut joined = Partials::empty(features.outputs() + labels.outputs());
+    for (features, labels) in features.iter().zip(labels.iter()) {
+        joined.push(Partial { values: &[features.values, labels.values].concat(), checksum: features.checksum });
+    }
+    joined
 }

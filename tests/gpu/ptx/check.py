@@ -40,18 +40,23 @@ WRONG_NUMBERS = [
     "no-transpose",
     "registers-swapped",
     "halves-swapped",
+    "logits-swapped",
 ]
 #: The faults that are races: a dtype whose kernels have them, and the interpreter's message.
 RACES = {
     "no-wait": ("bf16", "before the wait for its cp.async"),
     "no-barrier": ("bf16", "race: no barrier"),
+    "no-logit-barrier": ("bf16", "race: no barrier"),
     "no-warp-barrier": ("f32", "race: no barrier"),
 }
+#: The faults in the head of a language model.
+LOGIT_FAULTS = {"logits-swapped", "no-logit-barrier"}
 VIOLATION_STATUS = 70
 
 #: Gemma-2 has attention with all options, and Qwen3.5 has the gated delta rule.
 GOLDEN_CHECKPOINTS = ["gemma2-v5", "qwen3_5"]
 ALL_GOLDEN_MODELS = sorted(file.parent for file in TESTS.glob("golden/*/config.json"))
+LANGUAGE_MODEL = TESTS / "golden/language-model"
 #: A small Gemma-2 with the attention of the 27B.
 SERVED_SHAPE = {
     **work.GEMMA_27B,
@@ -104,6 +109,10 @@ class Machine:
     def model(self) -> Path:
         return self.scratch / "model"
 
+    def model_with(self, fault: str) -> Path:
+        """Return a model whose kernels have a fault."""
+        return LANGUAGE_MODEL if fault in LOGIT_FAULTS else self.model
+
     def environment(self, fault: str | None) -> dict[str, str]:
         variables = {
             "LD_LIBRARY_PATH": str(self.libraries),
@@ -130,6 +139,7 @@ class Machine:
         command = [str(self.assay), "up", str(model), "--device", "cuda", "--tensor-parallel", "2"]
         command += ["--dtype", dtype, "--max-batch-tokens", str(STEP_TOKENS), "--threads", "2", "--log", "info"]
         command += ["--listen", "127.0.0.1:0", "--http", "none", "--exit-with-stdin", "--ready-file", str(ready_file)]
+        command += ["--judge", "default"] if model == LANGUAGE_MODEL else []
 
         deadline = time.monotonic() + TIMEOUT_SECONDS
         with (folder / "log").open("w") as log:
@@ -188,6 +198,12 @@ def golden_scores_agree(machine: Machine, command: str, devices: str) -> str:
     return result
 
 
+def golden_labels_agree(machine: Machine) -> str:
+    findings = machine.findings(["labels", "--device", "cuda:0,1", "--golden", str(TESTS / "golden"), "--rows", "2"])
+    require(report.labels_hold(findings), str(findings))
+    return "; ".join(f"{finding['dtype']} within {finding['worst']:.1e}" for finding in findings)
+
+
 def kernel_checks_find_missing_cap(machine: Machine) -> str:
     checks = machine.findings(["kernels", "--device", "cuda:0", "--only", "attention"], "no-soft-cap")
     capped = [check for check in checks if "cap 2," in check["check"]]
@@ -198,7 +214,7 @@ def kernel_checks_find_missing_cap(machine: Machine) -> str:
 
 def interpreter_finds_race(machine: Machine, fault: str) -> str:
     dtype, message = RACES[fault]
-    start = machine.start_server(machine.model, dtype, fault)
+    start = machine.start_server(machine.model_with(fault), dtype, fault)
     require(start.status == VIOLATION_STATUS, str(start))
     return first_match(f"ptx: .*{message}.*", start.log)
 
@@ -210,7 +226,7 @@ def server_becomes_ready(machine: Machine, dtype: str, model: Path | None = None
 
 
 def server_refuses_fault(machine: Machine, fault: str) -> str:
-    start = machine.start_server(machine.model, "bf16", fault)
+    start = machine.start_server(machine.model_with(fault), "bf16", fault)
     require(not start.was_ready and start.status not in (0, VIOLATION_STATUS), str(start))
     return first_match(r"failed the check at load.*?\d\.\d+.*?\d\.\d+", start.log)
 
@@ -229,6 +245,7 @@ CASES: dict[str, Callable[[Machine], str]] = {
     "kernels/no-soft-cap": kernel_checks_find_missing_cap,
     "golden/1-rank": partial(golden_scores_agree, command="golden", devices="cuda:0"),
     "golden/2-ranks": partial(golden_scores_agree, command="tp2", devices="cuda:0,1"),
+    "golden/labels": golden_labels_agree,
     **{f"up/{dtype}": partial(server_becomes_ready, dtype=dtype) for dtype in ("f32", "bf16")},
     **{f"up/{model.name}": partial(server_becomes_ready, dtype="bf16", model=model) for model in ALL_GOLDEN_MODELS},
     **{f"up/{fault}": partial(server_refuses_fault, fault=fault) for fault in WRONG_NUMBERS},

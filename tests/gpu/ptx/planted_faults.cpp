@@ -25,6 +25,8 @@ string argument_load(size_t offset) {
 }
 
 const string WINDOW_LOAD = argument_load(offsetof(AttentionArgs, window));
+// $2 and $3 are the second and the third register of the matrix A
+const string MMA_REGISTERS = R"((mma\.[^}]*\}, \{%r\d+), (%r\d+), (%r\d+))";
 
 const std::map<string, Fault> FAULTS{
     // === wrong numbers ===
@@ -35,13 +37,14 @@ const std::map<string, Fault> FAULTS{
     {"no-window", {"attention", WINDOW_LOAD, "mov.u64 $1, 0;"}},
     {"silu-for-gelu", {"gated", argument_load(offsetof(GatedArgs, gelu)), "mov.u64 $1, 0;"}},
     {"no-transpose", {"attention", R"((ldmatrix\S*)\.trans)", "$1"}},
-    // the second and the third register of the matrix A
-    {"registers-swapped", {"attention", R"((mma\.[^}]*\}, \{%r\d+), (%r\d+), (%r\d+))", "$1, $3, $2"}},
+    {"registers-swapped", {"attention", MMA_REGISTERS, "$1, $3, $2"}},
+    {"logits-swapped", {"label_logits", MMA_REGISTERS, "$1, $3, $2"}},
     {"halves-swapped", {"attention", R"((cvt\.rn\.b?f16x2\.f32\s+%r\d+), (%f\d+), (%f\d+))", "$1, $3, $2"}},
 
     // === races, which the interpreter itself must report ===
     {"no-wait", {"attention", R"(cp\.async\.wait_group\s+\d+;)", ""}},
     {"no-barrier", {"norm", R"(bar\.sync\s+0;)", ""}},
+    {"no-logit-barrier", {"label_logits", R"(bar\.sync\s+0;)", ""}},
     {"no-warp-barrier", {"attention", R"(bar\.warp\.sync\s+\S+;)", ""}},
 };
 

@@ -25,8 +25,13 @@ const TWO_RANKS: [&str; 2] = ["--tensor-parallel", "2"];
 /// Returns the error of `assay up` on two GPUs, which must end without having served.
 #[track_caller]
 fn start_error(machine: &Machine, flags: &[&str]) -> String {
+    start_error_of(&golden("gemma2-v5"), machine, flags)
+}
+
+#[track_caller]
+fn start_error_of(model: &Path, machine: &Machine, flags: &[&str]) -> String {
     let mut command = Command::new("timeout");
-    command.arg("120").arg(assay::binary()).args(["up", "--port", "0", "--log", "info"]).arg(golden("gemma2-v5"));
+    command.arg("120").arg(assay::binary()).args(["up", "--port", "0", "--log", "info"]).arg(model);
     command.args(FLAGS).args(TWO_RANKS).args(flags);
 
     let (status, stderr) = machine.expect_failure(command);
@@ -84,6 +89,22 @@ fn the_check_at_load_covers_the_kernels_of_adapters() {
 
     let machine = Machine::with_gpus(2).with_fault("lora_expand_bf16 1 1");
     assert!(start_error(&machine, &["--adapters", &named]).contains("failed the check at load"));
+}
+
+#[test]
+fn the_check_at_load_covers_the_head_of_a_judge() {
+    let model = golden("language-model");
+    let judge = ["--judge", "default"];
+    let in_bf16 = load_error(&model, &[&judge[..], &TWO_RANKS].concat());
+    let in_f32 = load_error(&model, &[&judge[..], &["--dtype", "f32"]].concat());
+    println!("{in_bf16:.4} in bf16, {in_f32:.1e} in f32");
+    assert!(in_f32 < 1e-4, "{in_f32}");
+
+    // three steps come before the full one
+    for fault in ["label_logits_bf16 1 1 gpu1", "label_parts 1 1 gpu0", "label_logits_bf16 4 1 gpu0"] {
+        let error = start_error_of(&model, &Machine::with_gpus(2).with_fault(fault), &judge);
+        assert!(error.contains("failed the check at load"), "{fault}: {error}");
+    }
 }
 
 #[test]

@@ -6,12 +6,14 @@
 mod attention;
 mod cache;
 mod delta_rule;
+mod labels;
 mod lora;
 mod rows;
 
 use architecture::Dtype;
 
 use self::attention::AttentionCase;
+use self::labels::LABEL_CASES;
 use self::rows::{NormCase, RopeCase};
 use crate::batch::{PackedBatch, Segment};
 use crate::device::kernels::{Kernels, MAX_HIDDEN};
@@ -45,9 +47,13 @@ pub(crate) fn tolerance(dtype: Dtype) -> f64 {
 }
 
 /// Returns the tolerance of a kernel. Attention has a lower one in 16 bits, where its error reaches 0.0044 and a missing
-/// soft cap of 50 gives about 0.008.
+/// soft cap of 50 gives about 0.008. Logits are f32 in every dtype, but tensor cores truncate their sums.
 fn kernel_tolerance(kernel: &str, dtype: Dtype) -> f64 {
-    if kernel == "attention" { tolerance(dtype).min(8e-3) } else { tolerance(dtype) }
+    match kernel {
+        "attention" => tolerance(dtype).min(8e-3),
+        "labels" => tolerance(dtype).min(1e-4),
+        _ => tolerance(dtype),
+    }
 }
 
 /// Runs all checks on a device, or those whose names start with one of `only`.
@@ -118,6 +124,7 @@ fn all_checks() -> Vec<KernelCheck> {
         checks.push(KernelCheck::new("rope", move |device| device.check_rope(case)));
     }
 
+    checks.extend(LABEL_CASES.map(|case| KernelCheck::new("labels", move |device| device.check_labels(case))));
     checks.extend(attention_checks());
     checks
 }

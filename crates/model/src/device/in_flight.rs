@@ -7,17 +7,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::{Dtype, ModelShard};
 use collective::Activations;
-use protocol::Partials;
+use protocol::{LABEL_OUTPUTS, Partial, Partials};
 
+use super::labels::LabelHead;
+use super::layers::DeviceHead;
 use super::plan::DevicePlan;
 use super::{Device, Slot, SlotSizes};
 use crate::batch::PackedBatch;
 use crate::cache::PageChecksums;
 use crate::error::{Error, Result};
 use crate::footprint::MAX_STEPS_IN_FLIGHT;
-use crate::layers::{ScoreHead, ScoreHeads};
+use crate::layers::{ScoreHead, checksum};
 use crate::numbers::from_bytes;
-use crate::pass::Pass;
+use crate::pass::{Pass, side_by_side};
 use crate::pool_size::PoolSize;
 
 /// The slots of a device and its steps in flight.
@@ -26,9 +28,10 @@ pub(super) struct StepsInFlight {
     page_checksums: Mutex<PageChecksums>,
     /// Maximum number of tokens in a step.
     step_tokens: usize,
-    /// The heads, which compute the scores from the pooled rows.
-    heads: ScoreHeads,
-    /// Takes their place in the check at load.
+    /// Sizes of a slot for steps without a pool.
+    step_sizes: SlotSizes,
+    head: DeviceHead,
+    /// Returns the pooled rows in the check at load.
     features: ScoreHead,
     /// Width of a pooled row.
     hidden: usize,
@@ -57,15 +60,24 @@ enum State {
 
 impl StepsInFlight {
     /// Allocates the slots.
-    pub(super) fn new(device: &dyn Device, step_tokens: usize, shard: &ModelShard, heads: ScoreHeads) -> Result<Self> {
+    pub(super) fn new(device: &dyn Device, step_tokens: usize, shard: &ModelShard, head: DeviceHead) -> Result<Self> {
         let hidden = shard.config.hidden;
         let features = ScoreHead::features(hidden, shard.rank_range(hidden));
 
         let dtype = device.dtype();
-        let sizes = SlotSizes::new(step_tokens, hidden * dtype.size());
+        let sizes = SlotSizes::new(&shard.config, dtype, step_tokens);
         let free_slots = (0..MAX_STEPS_IN_FLIGHT).map(|_| device.allocate_slot(sizes)).collect::<Result<_>>()?;
         let queue = Mutex::new(StepQueue { free_slots, slot_sizes: sizes, running: VecDeque::new() });
-        Ok(Self { queue, page_checksums: Mutex::default(), step_tokens, heads, features, hidden, dtype })
+        Ok(Self {
+            queue,
+            page_checksums: Mutex::default(),
+            step_tokens,
+            step_sizes: sizes,
+            head,
+            features,
+            hidden,
+            dtype,
+        })
     }
 
     /// Makes room for the checksums of a pool, and for plans that list its slots. No step may be in flight.
@@ -73,7 +85,7 @@ impl StepsInFlight {
         *self.page_checksums() = PageChecksums::new(pool.pages);
 
         // slots only grow, so that giving up a pool needs no memory
-        let sizes = SlotSizes::new(self.step_tokens, self.hidden * self.dtype.size()).with_pool(pool, self.step_tokens);
+        let sizes = self.step_sizes.with_pool(pool, self.step_tokens);
         let mut queue = self.queue();
         if sizes.upload > queue.slot_sizes.upload {
             for slot in &mut queue.free_slots {
@@ -144,26 +156,35 @@ impl StepsInFlight {
 
     /// Computes the heads for the pooled rows, and returns the results of the sequences.
     fn read_partials(&self, results: &[u8], plan: &DevicePlan) -> Result<Partials> {
-        let (pooled, checksums) = results.split_at(plan.pooled_bytes(self.hidden * self.dtype.size()));
+        let row_bytes = self.hidden * self.dtype.size();
+        let (results, head_results) = results.split_at(plan.result_bytes(row_bytes));
+        let (pooled, checksums) = results.split_at(plan.pooled_bytes(row_bytes));
 
         let checksums: Vec<u64> = checksums.as_chunks().0.iter().map(|bytes| u64::from_ne_bytes(*bytes)).collect();
         let PackedBatch { segments, ends, cache, .. } = &plan.batch;
         let path_checksums = self.page_checksums().fold_step(segments, ends, cache, &checksums);
 
         let pooled = Activations::new(from_bytes(self.dtype, pooled), self.hidden);
-        Ok(self.compute_heads(&pooled, plan)?.select(&plan.pooled_index).with_path_checksums(&path_checksums))
+        let partials = match (&self.head, plan.pass) {
+            (DeviceHead::Scores(heads), Pass::Model) => {
+                let mut partials = heads.empty_partials();
+                heads.forward(&pooled, &plan.pooled_adapters, &mut partials)?;
+                partials.select(&plan.pooled_index)
+            }
+            (DeviceHead::Scores(_), Pass::LoadCheck) => self.read_features(&pooled, plan)?,
+            (DeviceHead::Labels(head), Pass::Model) => read_labels(head, head_results, &pooled, plan),
+            (DeviceHead::Labels(head), Pass::LoadCheck) => {
+                side_by_side(&self.read_features(&pooled, plan)?, &read_labels(head, head_results, &pooled, plan))
+            }
+        };
+        Ok(partials.with_path_checksums(&path_checksums))
     }
 
-    fn compute_heads(&self, pooled: &Activations, plan: &DevicePlan) -> Result<Partials> {
-        if plan.pass == Pass::LoadCheck {
-            let mut features = Partials::empty(self.hidden);
-            self.features.forward(pooled, &mut features)?;
-            return Ok(features);
-        }
-
-        let mut partials = self.heads.empty_partials();
-        self.heads.forward(pooled, &plan.pooled_adapters, &mut partials)?;
-        Ok(partials)
+    /// Returns this rank's columns of the pooled row of each sequence.
+    fn read_features(&self, pooled: &Activations, plan: &DevicePlan) -> Result<Partials> {
+        let mut features = Partials::empty(self.hidden);
+        self.features.forward(pooled, &mut features)?;
+        Ok(features.select(&plan.pooled_index))
     }
 
     /// Returns a free slot. Waits for the oldest step if there is none.
@@ -181,6 +202,19 @@ impl StepsInFlight {
             self.complete(&oldest);
         }
     }
+}
+
+/// Returns the outputs of each sequence from the results of a language model's head.
+fn read_labels(head: &LabelHead, results: &[u8], pooled: &Activations, plan: &DevicePlan) -> Partials {
+    let results = from_bytes(Dtype::F32, results);
+    let checksums: Vec<u64> = pooled.values().chunks_exact(pooled.columns()).map(checksum).collect();
+
+    let mut partials = Partials::empty(LABEL_OUTPUTS);
+    for (sequence, &row) in plan.pooled_index.iter().enumerate() {
+        let tokens = plan.batch.labels.get(sequence).map_or(&[][..], |tokens| tokens);
+        partials.push(Partial { values: &head.outputs(&results, &plan.labels, row, tokens), checksum: checksums[row] });
+    }
+    partials
 }
 
 // === impl StepQueue ===

@@ -4,7 +4,7 @@ use architecture::{DeltaRuleSizes, Dtype, ModelShard};
 
 use super::{Device, DeviceAddress, Launch};
 use crate::error::{Error, Result};
-use crate::footprint::RANK_STEP;
+use crate::footprint::{RANK_STEP, SECTION_TOKENS};
 
 /// A value that can be passed to a kernel as a field of 8 bytes.
 trait KernelWord {
@@ -234,6 +234,29 @@ arguments!(
     }
 );
 arguments!(
+    /// Computes the logits of some sections of the vocabulary. Writes the log-sum-exp of each section, and the logits
+    /// of the rows' labels.
+    LabelLogits {
+        x: DeviceAddress,
+        rows: usize,
+        hidden: usize,
+        weight: DeviceAddress,
+        vocab: usize,
+        all_sections: usize,
+        first_section: usize,
+        sections: usize,
+        soft_cap: f64,
+        label_starts: DeviceAddress,
+        labels: DeviceAddress,
+        out: DeviceAddress,
+        section_sums: DeviceAddress,
+    }
+);
+arguments!(
+    /// Combines the log-sum-exp of the `sections` sections of each part of the vocabulary.
+    LabelParts { section_sums: DeviceAddress, sections: usize, out: DeviceAddress }
+);
+arguments!(
     /// Fills a buffer with random numbers: (uniform(seed, i) - 1/2) * scale + offset.
     Fill { out: DeviceAddress, count: usize, seed: usize, scale: f64, offset: f64 }
 );
@@ -266,6 +289,9 @@ pub(crate) const LONG_TILE_ROWS: usize = 128;
 pub(crate) const LORA_ROWS: usize = 16;
 /// Number of columns that a warp computes in `lora_expand`.
 const LORA_COLUMNS: usize = 32;
+
+/// Number of rows in a tile of logits.
+const LOGIT_ROWS: usize = 64;
 
 /// Threads of a block that processes one row.
 const ROW_BLOCK_THREADS: usize = 256;
@@ -301,12 +327,12 @@ const DELTA_ROWS: usize = 16;
 #[cfg(feature = "cuda")]
 pub(crate) fn names(dtype: Dtype) -> Vec<String> {
     let general = "embed gather cache_rows fill norm rope gated gate_heads delta_inputs delta_rule lora_shrink \
-                   lora_expand attention_plain";
+                   lora_expand label_logits attention_plain";
     let mut names: Vec<String> = general.split(' ').map(|name| format!("{name}_{dtype}")).collect();
     if dtype != Dtype::F32 {
         names.extend(TENSOR_CORE_HEADS.map(|head_dim| format!("attention_{head_dim}_{dtype}")));
     }
-    names.push("rope_table".to_owned());
+    names.extend(["rope_table", "label_parts"].map(str::to_owned));
     names
 }
 
@@ -415,6 +441,24 @@ impl Kernels<'_> {
     pub(crate) fn expand(&self, arguments: &Expand, tiles: usize, columns: usize) -> Result<()> {
         let sections = arguments.parts * columns.div_ceil(ROW_BLOCK_THREADS / WARP_THREADS * LORA_COLUMNS);
         self.launch("lora_expand", [tiles, sections], BlockSize::threads(ROW_BLOCK_THREADS), &arguments.words())
+    }
+
+    pub(crate) fn label_logits(&self, arguments: &LabelLogits) -> Result<()> {
+        let block = BlockSize { threads: SECTION_TOKENS, shared_bytes: LOGIT_ROWS * SECTION_TOKENS * size_of::<f32>() };
+        let grid = [arguments.rows.div_ceil(LOGIT_ROWS), arguments.sections];
+        self.launch("label_logits", grid, block, &arguments.words())
+    }
+
+    /// Computes `count` parts: those of one row after another.
+    pub(crate) fn label_parts(&self, arguments: &LabelParts, count: usize) -> Result<()> {
+        let launch = Launch {
+            kernel: "label_parts",
+            grid: [count, 1],
+            threads: WARP_THREADS,
+            shared_bytes: 0,
+            arguments: &arguments.words(),
+        };
+        self.launch_unless_empty(&launch)
     }
 
     /// Returns the maximum number of query rows in a tile for this head size.

@@ -3,7 +3,9 @@
 use architecture::LayerNorms;
 
 use super::adapters::LayerUpdates;
+use super::labels::LabelHead;
 use super::{DeviceAddress, Matrix};
+use crate::layers::ScoreHeads;
 
 /// The weights of a transformer block. Parts that the architecture does not have are [`DeviceAddress::NONE`].
 pub(crate) struct DeviceLayer {
@@ -66,7 +68,15 @@ pub(crate) struct HeadParameters {
     pub(crate) norm: DeviceAddress,
 }
 
-/// All weights of one rank.
+/// The head of a model.
+pub(crate) enum DeviceHead {
+    /// Heads that the host computes from the pooled rows.
+    Scores(ScoreHeads),
+    /// The head of a language model, which the device computes.
+    Labels(LabelHead),
+}
+
+/// The weights of one rank, without the head.
 pub(crate) struct DeviceWeights {
     /// `[vocab, hidden]`, whole on every rank.
     pub(crate) embedding: DeviceAddress,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use architecture::{
-    DeltaRuleTensors, Layer, LayerNorms, LayerTensors, MatrixSlice, ModelShard, RopePairs, VectorSlice,
+    DeltaRuleTensors, Layer, LayerNorms, LayerTensors, MatrixSlice, ModelShard, Output, RopePairs, VectorSlice,
 };
 
 use super::adapters::AdapterLoader;
@@ -11,8 +11,9 @@ use super::adapters::AdapterLoader;
 use super::hash;
 #[cfg(feature = "trial")]
 use super::kernels::{Fill, Kernels};
+use super::labels::LabelHead;
 use super::layers::{
-    AttentionParameters, DeltaRuleParameters, DeviceLayer, DeviceMixer, DeviceWeights, HeadParameters,
+    AttentionParameters, DeltaRuleParameters, DeviceHead, DeviceLayer, DeviceMixer, DeviceWeights, HeadParameters,
 };
 #[cfg(feature = "trial")]
 use super::source::RANDOM_WEIGHT_RANGE;
@@ -227,8 +228,23 @@ impl<'a> DeviceLoader<'a> {
         Ok(())
     }
 
-    /// Loads the score heads, which the host computes.
-    pub(crate) fn load_heads(&self) -> Result<ScoreHeads> {
+    pub(crate) fn load_head(&mut self) -> Result<DeviceHead> {
+        let shard = self.shard;
+        if shard.config.output != Output::Labels {
+            return self.load_score_heads().map(DeviceHead::Scores);
+        }
+
+        let matrix = DeviceMatrix::language_head(shard).map(|matrix| self.load_matrix(&matrix)).transpose()?;
+        Ok(DeviceHead::Labels(LabelHead {
+            weight: matrix.map_or(DeviceAddress::NONE, |matrix| matrix.weight),
+            hidden: shard.config.hidden,
+            vocab: shard.config.vocab,
+            parts: shard.vocab_parts(),
+            soft_cap: shard.config.logit_cap,
+        }))
+    }
+
+    fn load_score_heads(&self) -> Result<ScoreHeads> {
         match self.source {
             WeightSource::Files { weights, adapted } => {
                 ScoreHeads::load(self.shard, &self.shard.rank_range(self.shard.config.hidden), weights, adapted)

@@ -4,6 +4,7 @@
 //! - [`Device`] is the interface of a device. CUDA implements it for GPUs, and the CPU emulates it for tests.
 //! - [`DeviceModel`] is a rank of a model on a device.
 //! - [`kernels`] launches the kernels.
+//! - [`labels`] computes the head of a language model.
 //! - [`plan`] encodes a step for the kernels.
 //! - [`pool`] holds the pages and states of the prefix cache.
 
@@ -23,6 +24,7 @@ pub(crate) mod hash;
 pub(crate) mod host;
 mod in_flight;
 pub(crate) mod kernels;
+mod labels;
 pub(crate) mod layers;
 pub(crate) mod loader;
 mod memory;

@@ -11,12 +11,13 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::{Activation, Config, ModelShard};
-use protocol::Partials;
+use protocol::{MAX_LABELS, Partials};
 
 use super::buffers;
 use super::in_flight::StepsInFlight;
 use super::kernels::{self, AdapterTiles, Embed, Gated, Kernels, Norm, RopeTable, SHORT_TILE_ROWS};
-use super::layers::{DeviceLayer, DeviceMixer, DeviceWeights};
+use super::labels::{LabelBuffers, LabelHead};
+use super::layers::{DeviceHead, DeviceLayer, DeviceMixer, DeviceWeights};
 use super::loader::DeviceLoader;
 use super::plan::{DevicePlan, DeviceStep, MAX_PARTS, SplitLimits};
 use super::pool::{DevicePool, LayerPool};
@@ -25,7 +26,7 @@ use super::source::WeightSource;
 use super::{Device, DeviceAddress, MatrixView, Memory, Slot, WeightShape};
 use crate::batch::PackedBatch;
 use crate::compute::{AttentionKernel, Compute};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::footprint::{StepBuffers, rope_table_bytes};
 use crate::forward::{Forward, Pending};
 use crate::pass::Pass;
@@ -35,6 +36,8 @@ use crate::pool_size::PoolSize;
 pub(crate) struct DeviceModel {
     shard: ModelShard,
     weights: DeviceWeights,
+    /// None if the host computes the head.
+    label_head: Option<LabelHead>,
     buffers: StepBuffers<DeviceAddress>,
     /// Maximum number of tokens in a step.
     step_tokens: usize,
@@ -76,13 +79,17 @@ impl DeviceModel {
         device.prepare_matmuls(&WeightShape::all(&shard))?;
         buffers::check_memory(&shard, source, &*device, compute)?;
 
-        let loader = DeviceLoader::new(&shard, source, &*device, compute)?;
-        let heads = loader.load_heads()?;
+        let mut loader = DeviceLoader::new(&shard, source, &*device, compute)?;
+        let head = loader.load_head()?;
+        let label_head = match &head {
+            DeviceHead::Labels(head) => Some(head.clone()),
+            DeviceHead::Scores(_) => None,
+        };
         let (weights, mut allocations) = loader.load()?;
 
         let (buffers, buffer_memory) = buffers::allocate(&shard, &*device, step_tokens)?;
         allocations.push(Arc::new(buffer_memory));
-        let in_flight = StepsInFlight::new(&*device, step_tokens, &shard, heads)?;
+        let in_flight = StepsInFlight::new(&*device, step_tokens, &shard, head)?;
 
         let attention_kernel = compute.gpu.attention;
         let split_limits = SplitLimits {
@@ -97,6 +104,7 @@ impl DeviceModel {
             pool: Mutex::new(DevicePool::empty(&shard)),
             shard,
             weights,
+            label_head,
             buffers,
             step_tokens,
             attention_kernel,
@@ -128,10 +136,19 @@ impl DeviceModel {
             return Ok(self.submit_pass(&PackedBatch { ends: vec![0], ..batch.clone() }, pass)?.map(|_| no_results));
         }
 
+        let labels: usize = batch.labels.iter().map(|labels| labels.len()).sum();
+        let max_labels = self.step_tokens * MAX_LABELS;
+        if labels > max_labels {
+            return Err(Error::Sequence(format!("a step with {labels} labels exceeds the maximum of {max_labels}")));
+        }
+
         let mut plan = DevicePlan::new(batch, self.split_limits);
         plan.pass = pass;
         if self.shard.delta_rule.is_some() {
             plan = plan.with_walks();
+        }
+        if self.label_head.is_some() {
+            plan = plan.with_labels();
         }
 
         let pool = self.pool();
@@ -163,7 +180,21 @@ impl DeviceModel {
 
         self.wait_for_parts(plan.parts.len())?;
         self.last_layer(last_layer, &step)?;
-        slot.receive(plan.result_bytes(self.row_bytes()))
+        let head_bytes = self.label_head.as_ref().map_or(Ok(0), |head| self.compute_labels(head, &step))?;
+        slot.receive(plan.result_bytes(self.row_bytes()) + head_bytes)
+    }
+
+    /// Computes the head of a language model from the normed pooled rows. Returns the size of its results.
+    fn compute_labels(&self, head: &LabelHead, step: &DeviceStep<'_>) -> Result<usize> {
+        let buffers = LabelBuffers {
+            rows: step.results,
+            starts: step.lists.label_starts,
+            tokens: step.lists.labels,
+            section_sums: self.buffers.section_sums,
+            results: step.results + step.plan.result_bytes(self.row_bytes()),
+        };
+        head.enqueue(self.kernels(), &buffers, step.plan.pooled_rows)?;
+        Ok(head.result_bytes(&step.plan.labels))
     }
 
     /// Computes the embedding and the first norm. Writes the checksums of the embeddings to the step's results.

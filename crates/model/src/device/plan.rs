@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use super::DeviceAddress;
 use super::kernels::{AdapterTiles, LORA_ROWS, QueryTiles, SHORT_TILE_ROWS};
+use super::labels::RowLabels;
 use super::pool::LayerPool;
 use super::walks::Walks;
 use crate::batch::{CacheAccess, CacheWrite, PackedBatch, Segment};
@@ -70,6 +71,8 @@ pub(crate) struct DevicePlan {
     pub(crate) pooled_adapter_tiles: usize,
     /// Number of walks of a gated delta rule.
     pub(crate) walks: usize,
+    /// The labels of the pooled rows, for a language model.
+    pub(crate) labels: RowLabels,
     /// The tree along which checksums are folded, and the pages and states that the step reads and writes.
     pub(crate) batch: PackedBatch,
 }
@@ -90,6 +93,9 @@ pub(crate) struct PlanLists<T> {
     pub(crate) pages: T,
     pub(crate) page_writes: T,
     pub(crate) state_writes: T,
+    /// The lists of [`RowLabels`], which not every plan has.
+    pub(crate) label_starts: T,
+    pub(crate) labels: T,
     /// This list and the next ones are those of [`Walks`], which not every plan has.
     pub(crate) previous: T,
     pub(crate) visits: T,
@@ -203,6 +209,7 @@ impl DevicePlan {
             pooled_adapters: pooled.adapters,
             pooled_adapter_tiles: pooled_adapter_tiles.len(),
             walks: 0,
+            labels: RowLabels::default(),
             batch: batch.clone(),
         }
     }
@@ -215,6 +222,14 @@ impl DevicePlan {
         self.starts.previous = append(&mut self.words, previous);
         self.starts.visits = append(&mut self.words, visits.into_iter().flatten());
         self.starts.walks = append(&mut self.words, starts);
+        self
+    }
+
+    /// Adds the labels of the pooled rows.
+    pub(crate) fn with_labels(mut self) -> Self {
+        self.labels = RowLabels::new(self.pooled_rows, &self.pooled_index, &self.batch.labels);
+        self.starts.label_starts = append(&mut self.words, self.labels.starts.iter().copied());
+        self.starts.labels = append(&mut self.words, self.labels.tokens.iter().copied());
         self
     }
 
@@ -244,6 +259,8 @@ impl DevicePlan {
             pages: address(starts.pages),
             page_writes: address(starts.page_writes),
             state_writes: address(starts.state_writes),
+            label_starts: address(starts.label_starts),
+            labels: address(starts.labels),
             previous: address(starts.previous),
             visits: address(starts.visits),
             walks: address(starts.walks),
@@ -260,7 +277,8 @@ impl DevicePlan {
         self.pooled_rows * row_bytes
     }
 
-    /// Returns the size of all results: the pooled rows, then checksums of the embeddings.
+    /// Returns the size of the pooled rows and of the embeddings' checksums after them. The results of a language
+    /// model's head follow.
     pub(crate) fn result_bytes(&self, row_bytes: usize) -> usize {
         self.pooled_bytes(row_bytes) + self.checksum_bytes()
     }

@@ -66,6 +66,22 @@ fn the_footprint_counts_all_memory_of_a_rank() {
     );
 }
 
+/// The head has 256,000 rows, in 2,000 sections. Each of 8,192 sequences may have 64 labels, and has 80 results.
+#[test]
+fn a_language_head_is_counted_with_its_scratch_memory_and_its_labels() {
+    let mut language_model = gemma_27b();
+    language_model.output = Output::Labels;
+
+    for (ranks, head) in [(1, 2250), (2, 1126)] {
+        let without = Footprint::new(&gemma_27b(), ranks, Dtype::Bf16, 8192, &[]);
+        let with = Footprint::new(&language_model, ranks, Dtype::Bf16, 8192, &[]);
+
+        assert_eq!(with.weights - without.weights, head * MIB);
+        assert_eq!(with.buffers - without.buffers, 256 * 2000 * 4 / ranks);
+        assert_eq!(with.plans - without.plans, 2 * 4 * (8192 * (65 + 80) + 1));
+    }
+}
+
 /// A page has 64 keys and values of 16 heads of 128 numbers in 46 layers.
 #[test]
 fn a_pool_is_counted_with_its_lists_in_the_plans() {

@@ -74,6 +74,26 @@ fn each_kind_of_layer_is_checked_and_the_last_one_again() {
 }
 
 #[test]
+fn a_wrong_output_of_a_language_head_is_an_error_of_its_own() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/language-model");
+    let file = folder.join("config.json");
+    let config = Config::parse_for(Output::Labels, &file, &std::fs::read_to_string(&file).unwrap()).unwrap();
+    let check = LoadCheck::new(&config, &vec![folder.join("model.safetensors")].into(), 700).unwrap();
+
+    let labels_of_parts: Vec<_> = check.parts().iter().flat_map(|part| part.labels.clone()).collect();
+    assert_eq!(labels_of_parts, check.full_step().labels);
+    assert_eq!(check.expected.outputs(), Pass::LoadCheck.outputs(&config));
+
+    let first_part = config.hidden + MAX_LABELS;
+    for group in [0..config.hidden, config.hidden..first_part, first_part..check.expected.outputs()] {
+        let mut values = check.expected.get(0).unwrap().values.to_vec();
+        values[group.clone()].iter_mut().for_each(|value| *value *= 1.05);
+        let error = check.error(&[Outputs { score: values[0], others: values[1..].into() }]);
+        assert!((error - 0.05).abs() < 1e-5, "{group:?}: {error}");
+    }
+}
+
+#[test]
 fn the_error_is_relative_and_never_hides_a_nan() {
     let distance = |found: [f32; 2], expected: [f32; 2]| relative_distance(found.into_iter(), &expected);
     assert!((distance([3.0, 4.5], [3.0, 4.0]) - 0.1).abs() < 1e-12);

@@ -24,11 +24,18 @@ pub(super) fn matmul_cost(matrix: &Matrix, rows: usize, element_bytes: usize) ->
     }
 }
 
-/// Returns the work of a pointwise kernel, computed from its arguments (kernels/args.h). Zero for other kernels.
+/// Returns the work of a pointwise kernel or of logits, computed from the arguments (kernels/args.h). Zero for other
+/// kernels.
 pub(super) fn launch_cost(launch: &Launch<'_>, element_bytes: usize) -> OperationCost {
     let word = |index: usize| launch.arguments.get(index).map_or(0, |&word| word as usize);
     let is_set = |index: usize| usize::from(word(index) != 0);
     let name = launch.kernel.rsplit_once('_').map_or(launch.kernel, |(name, _)| name);
+
+    if name == "label_logits" {
+        let weights = word(4) * word(7) / word(5) * word(2);
+        let elements = weights + word(1) * word(2);
+        return OperationCost { flops: (2 * word(1) * weights) as f64, bytes: (elements * element_bytes) as f64 };
+    }
 
     // the number of elements that are read and written per row; the indices are those of the fields in kernels/args.h
     let elements = match name {

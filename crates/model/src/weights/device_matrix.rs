@@ -19,6 +19,11 @@ impl DeviceMatrix {
         Self::new(vec![shard.embedding()])
     }
 
+    /// Returns the rank's rows of a language model's head. None for other models, and for a rank without rows.
+    pub(crate) fn language_head(shard: &ModelShard) -> Option<Self> {
+        shard.language_head().map(|slice| Self::new(vec![slice])).filter(|matrix| matrix.rows > 0)
+    }
+
     /// Returns the matrices of a layer: the input and the output of its mixer, gate and up, and down.
     pub(crate) fn of_layer(shard: &ModelShard, index: usize) -> [Self; 4] {
         let tensors = shard.layer(index);
@@ -37,7 +42,7 @@ impl DeviceMatrix {
     /// Iterates over all matrices of a rank.
     pub(crate) fn all(shard: &ModelShard) -> impl Iterator<Item = Self> {
         let layers = (0..shard.config.layers.len()).flat_map(|index| Self::of_layer(shard, index));
-        layers.chain([Self::embedding(shard)])
+        layers.chain([Self::embedding(shard)]).chain(Self::language_head(shard))
     }
 
     pub(crate) fn columns(&self) -> usize {

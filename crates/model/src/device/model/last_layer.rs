@@ -12,8 +12,8 @@ use crate::error::Result;
 const POOLED_PART: usize = 0;
 
 impl DeviceModel {
-    /// Computes the last layer and the final norm. The normed pooled rows are the results of the step. The host
-    /// computes the head from them.
+    /// Computes the last layer and the final norm. The normed pooled rows are the first results of the step.
+    /// The head is computed from them.
     pub(super) fn last_layer(&self, layer: &DeviceLayer, step: &DeviceStep<'_>) -> Result<()> {
         match &layer.mixer {
             DeviceMixer::Attention(attention) => self.attend_pooled(layer, attention, step)?,

@@ -11,6 +11,7 @@ use tests::golden;
 
 use crate::assay::{assay, jsonl, score};
 use crate::tools::{report_skipped, skip};
+use crate::trainers::post;
 use crate::up::UpServer;
 
 const CHROMIUM: &str = "/usr/bin/chromium";
@@ -143,6 +144,29 @@ fn the_page_draws_the_run_and_colours_tokens() {
     assert!(text.starts_with(&format!("Größe 🙂 {HOSTILE_ESCAPED}&lt;end_of_turn&gt;")), "{text}");
     assert!(tokens.last().unwrap().contains(&format!("to {:.2}", scores[0])), "{tokens:?}");
     assert_eq!(contents(&document, "<span class=\"score\">"), [scores[0].to_string(), scores[0].to_string()]);
+}
+
+#[test]
+fn the_page_asks_a_judge_and_shows_its_verdicts() {
+    if skip_without_browser() {
+        return;
+    }
+    let up = UpServer::start(&golden("language-model"), &["--judge", "default"]);
+    let item = json!({ "prompt": "Is it so?", "responses": ["Yes."], "rubric": ["Is it true?", HOSTILE] });
+    let (_, answer) = post(&up.endpoint, "/assay/v1/score", &json!({ "items": [item] }));
+    let result = &answer["items"][0]["results"][0];
+
+    // a judge has no scores of tokens, so the page does not ask for them
+    let criteria = format!("Is it true?\n\n{HOSTILE}");
+    let fields = [("prompt", "Is it so?"), ("response", "Yes."), ("criteria", &criteria), ("colour", "1")];
+    let document = document(&link(&up.endpoint, &fields));
+    check_contains(&document, &["<fieldset id=\"rubric\">", "<td>Is it true?</td>", HOSTILE_ESCAPED]);
+    assert_eq!(contents(&document, "<span class=\"score\">"), [result["score"].to_string()]);
+
+    let verdicts = result["criteria"].as_array().unwrap().iter();
+    let numbers = verdicts.flat_map(|verdict| [&verdict["value"], &verdict["label_mass"]]);
+    let expected: Vec<_> = numbers.map(|number| format!("{:.3}", number.as_f64().unwrap())).collect();
+    assert_eq!(contents(&document, "<td class=\"number\">"), expected);
 }
 
 #[test]

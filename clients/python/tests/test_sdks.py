@@ -11,7 +11,7 @@ import struct
 import subprocess
 import sys
 import zipfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from importlib import import_module
 from importlib.util import find_spec
@@ -22,7 +22,7 @@ from typing import Any
 import pytest
 
 from assay_reward import Client
-from served import MODEL, Assay
+from served import LANGUAGE_MODEL, MODEL, Assay, binary
 
 QUESTION, ANSWERS = "What is 2 + 2?", ["5", "4", "four"]
 TEXTS = ["<bos>2 + 2 is 4", "<bos>2 + 2 is 5"]
@@ -72,6 +72,54 @@ def test_cohere(assay: Assay, version: str) -> None:
     assert exact(document.relevance_score for document in found) == [scores[number] for number in best]
     if version == "Client":
         assert [document.document.text for document in found] == [ANSWERS[number] for number in best]
+
+
+@pytest.fixture
+def judge_with_key(tmp_path: Path) -> Iterator[tuple[str, str]]:
+    """The URL of a judge that requires a key, and that key."""
+    keys = tmp_path / "keys.toml"
+    command: list[str | Path] = [binary(), "keys", "create", "--file", keys, "--tenant", "test"]
+    key = subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+    # the model gives the labels of ratings a low mass
+    lenient = tmp_path / "lenient.toml"
+    lenient.write_text('extends = "default"\nmin_mass = 0\n')
+
+    assay = Assay(tmp_path / "log", model=LANGUAGE_MODEL, judge=f"lenient={lenient}", keys=keys)
+    try:
+        yield assay.until_ready().url, key
+    finally:
+        assay.kill()
+
+
+def test_typesafe(judge_with_key: tuple[str, str]) -> None:
+    sdk = pytest.importorskip("typesafe_sdk", reason="NOT TESTED WITH TYPESAFE-SDK: it is not installed")
+    url, key = judge_with_key
+    client = sdk.TypeSafeClient(base_url=f"{url}/typesafe", api_key=key, timeout=60)
+    assert {model.name for model in client.models.list().models} == {LANGUAGE_MODEL.name, "lenient"}
+
+    billing = {"billing": sdk.Noul(instructions="Is this about billing?")}
+    questions = {
+        **billing,
+        "tone": sdk.Choice(criteria={"calm": None, "angry": "hostile"}),
+        "urgency": sdk.Score(instructions="How urgent is it?", criteria=["later", "soon", "now"]),
+    }
+    state = {"message": "I was charged twice!"}
+    found = client.system_one(state=state, questions=questions, model="lenient")
+    assert found.request_id
+    assert found.usage.input_tokens > 0
+    tone, urgency = found.choices["tone"], found.scores["urgency"]
+    assert tone.choice == max(tone.probabilities, key=tone.probabilities.get)
+    assert urgency.legend == {0: "later", 1: "soon", 2: "now"}
+    assert urgency.score == pytest.approx(sum(level * share for level, share in urgency.probabilities.items()))
+
+    # the default model is the judge under the model's own name
+    assert client.system_one(state=state, questions=billing).nouls == found.nouls
+    with pytest.raises(sdk.TypeSafeUnprocessableEntityError, match="urgency"):
+        client.system_one(state=state, questions=questions)
+    with pytest.raises(sdk.TypeSafeBadRequestError, match="images are not supported"):
+        client.system_one(state=sdk.Image(b"\x89PNG\r\n\x1a\n"), questions=billing)
+    with pytest.raises(sdk.TypeSafeAuthenticationError):
+        sdk.TypeSafeClient(base_url=url, api_key="none").system_one(state=state, questions=billing)
 
 
 def test_huggingface_hub(assay: Assay) -> None:

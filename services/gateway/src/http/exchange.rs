@@ -8,7 +8,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Once};
 use std::time::{Duration, SystemTime};
 
-use prompt::{Input, ItemErrorKind, Message, MessageOptions, Reasoning, SystemMessage};
+use judge::{Judge, Rubric};
+use prompt::{Input, ItemErrorKind, Message, MessageOptions, RUBRIC_FIELD, Reasoning, SystemMessage};
 use proto::v1::ProblemCode;
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
@@ -64,9 +65,11 @@ pub(crate) trait ScoreBody: DeserializeOwned + Send + 'static {
 }
 
 /// The parts of a request that come from its headers, its address and the settings.
-struct PreparedCall {
-    caller: Caller,
-    options: CallOptions,
+pub(super) struct PreparedCall {
+    pub(super) caller: Caller,
+    pub(super) options: CallOptions,
+    /// The name of a parameter in the address that changes texts, if there is one.
+    pub(super) text_parameter: Option<&'static str>,
     template: Template,
     /// Set if the texts were rendered for another model.
     warning: Option<String>,
@@ -107,21 +110,11 @@ const ACTIVATION_HEADER: HeaderName = HeaderName::from_static("x-assay-activatio
 /// Header with the template of the texts.
 const TEMPLATE_HEADER: HeaderName = HeaderName::from_static("x-assay-template");
 /// Header with a doubt about the scores.
-const WARNING_HEADER: HeaderName = HeaderName::from_static("x-assay-warning");
+pub(super) const WARNING_HEADER: HeaderName = HeaderName::from_static("x-assay-warning");
 
 /// Handles a request with a body of type `B`. It is the handler of most routes.
 pub(super) fn score<B: ScoreBody>(request: DialectRequest) -> DialectResponse {
-    Box::pin(async move {
-        let mut body: B = request.parse_body()?;
-        let params = body.take_params()?;
-        if let Some(format) = request.explain {
-            return request.tokenize(params).await.map(format);
-        }
-
-        let mut scores = request.score(params).await?;
-        let headers = mem::take(&mut scores.headers);
-        Ok((headers, Json(body.into_response(scores))).into_response())
-    })
+    Box::pin(async move { request.respond(request.parse_body::<B>()?).await })
 }
 
 // === impl DialectRequest ===
@@ -149,25 +142,35 @@ impl DialectRequest {
         }
     }
 
-    /// Returns the scores of all conversations.
-    pub(crate) async fn score(&self, mut params: ScoreParams) -> Result<ScoringResult, Problem> {
-        let PreparedCall { caller, options, template, warning } = self.prepare(&mut params).await?;
-        let ScoreParams { activation, inputs, .. } = params;
-        let scores_steps = options.scores_steps();
-        if scores_steps && let Activation::Logits(field) = activation {
-            let message = "a process reward model returns probabilities, not logits: omit this field";
-            return Err(Problem::bad_request(field, message));
+    /// Answers the request for the scores of a body.
+    pub(super) async fn respond(&self, mut body: impl ScoreBody) -> Result<Response, Problem> {
+        let params = body.take_params()?;
+        if let Some(format) = self.explain {
+            return self.tokenize(params).await.map(format);
         }
 
-        let (mut conversations, mut headers) = if inputs.list.is_empty() {
+        let mut scores = self.score(params).await?;
+        let headers = mem::take(&mut scores.headers);
+        Ok((headers, Json(body.into_response(scores))).into_response())
+    }
+
+    /// Returns the scores of all conversations.
+    pub(crate) async fn score(&self, mut params: ScoreParams) -> Result<ScoringResult, Problem> {
+        let PreparedCall { caller, options, template, warning, .. } = self.prepare(&mut params).await?;
+        let activates = needs_activation(&options, params.activation)?;
+
+        let Inputs { field, is_list, .. } = params.inputs;
+        let inputs = score_inputs(&options, params)?;
+        let (answers, mut headers) = if inputs.is_empty() {
             (Vec::new(), score_headers([].iter(), StageTimes::default()))
         } else {
-            self.score_with_retries(&caller, &options, inputs).await?
+            let path_in_body = |index, path: &str| error_path(field, is_list.then_some(index), path);
+            self.score_with_retries(&caller, &options, inputs.into(), path_in_body).await.map_err(advise_truncation)?
         };
+        let mut conversations = answers.into_iter().map(ConversationScore::new).collect::<Result<Vec<_>, _>>()?;
 
-        // the scores of steps are probabilities already
-        let mut activation_name = if scores_steps { "softmax" } else { "none" };
-        if activation == Activation::Probabilities && !scores_steps {
+        let mut activation_name = if options.scores_steps() { "softmax" } else { "none" };
+        if activates {
             for conversation in &mut conversations {
                 activation_name = conversation.activate();
             }
@@ -175,23 +178,30 @@ impl DialectRequest {
         headers.insert(ACTIVATION_HEADER, HeaderValue::from_static(activation_name));
         headers.insert(TEMPLATE_HEADER, HeaderValue::from_static(template.name()));
         headers.extend(warning.and_then(|warning| Some((WARNING_HEADER, warning.parse().ok()?))));
+        Ok(self.result(options.model(), conversations, headers))
+    }
 
-        let model = options.model();
-        Ok(ScoringResult {
+    /// Adds the facts of the request and of its model to the scores.
+    pub(super) fn result(
+        &self,
+        model: &Model,
+        conversations: Vec<ConversationScore>,
+        headers: HeaderMap,
+    ) -> ScoringResult {
+        ScoringResult {
             id: self.headers.get(REQUEST_ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned(),
             model: model.name.clone(),
             pools_tokens: model.pools_tokens,
             created: unix_seconds(),
             conversations,
             headers,
-        })
+        }
     }
 
     /// Returns the text and the tokens that the model reads of each conversation.
     pub(super) async fn tokenize(&self, mut params: ScoreParams) -> Result<Vec<Vec<TokenizedText>>, Problem> {
         let PreparedCall { caller, options, .. } = self.prepare(&mut params).await?;
-        let inputs = params.inputs.list.into_iter().map(ScoreInput::valid).collect();
-        self.state.scoring.tokenize(&caller, &options, inputs).await
+        self.state.scoring.tokenize(&caller, &options, score_inputs(&options, params)?).await
     }
 
     /// Parses the body.
@@ -232,12 +242,18 @@ impl DialectRequest {
         if is_ready { Ok(()) } else { Err(Problem::new(ProblemCode::Unavailable, "no replica is ready")) }
     }
 
+    /// Authenticates the client, and resolves the model and the options, for a dialect that creates its own inputs.
+    pub(super) async fn prepare_for_model(&self, model: String) -> Result<PreparedCall, Problem> {
+        self.prepare(&mut ScoreParams { model, ..ScoreParams::default() }).await
+    }
+
     /// Authenticates the client, and resolves the model, the options and the template. Rewrites the inputs in `params`
     /// if they have to be parsed into messages or truncated.
     async fn prepare(&self, params: &mut ScoreParams) -> Result<PreparedCall, Problem> {
         let Query(query) = Query::<QueryParameters>::try_from_uri(&self.uri)
             .map_err(|error| Problem::bad_request("address", error.body_text()))?;
         let caller = self.caller(query.timeout)?;
+        let text_parameter = query.text_parameter();
 
         let mut encoding = params.encoding;
         encoding.max_length = query.max_length.or(encoding.max_length);
@@ -252,7 +268,9 @@ impl DialectRequest {
         let options = self.state.scoring.call_options(model_in_address.as_ref().unwrap_or(&params.model), encoding)?;
 
         let Inputs { list, field, is_list } = &mut params.inputs;
-        let template = query.template.unwrap_or_else(|| self.default_template());
+        // a judge words its questions from messages
+        let template = options.model().judge.as_ref().map(|_| Template::Own).or(query.template);
+        let template = template.unwrap_or_else(|| self.default_template());
         if template == Template::Own {
             for (index, input) in list.iter_mut().enumerate() {
                 let path = || error_path(field, is_list.then_some(index), "");
@@ -267,7 +285,7 @@ impl DialectRequest {
         for input in list {
             self.truncate_parts(&caller, &options, params.part_limits, input).await?;
         }
-        Ok(PreparedCall { caller, options, template, warning })
+        Ok(PreparedCall { caller, options, text_parameter, template, warning })
     }
 
     /// Returns the name of the model in the path, if there is one. Clients percent-encode it.
@@ -312,28 +330,26 @@ impl DialectRequest {
         Ok(())
     }
 
-    /// Returns scores, and the headers that describe them. For clients that take a rejection for a permanent failure,
-    /// retries until the deadline as long as that may help.
-    async fn score_with_retries(
+    /// Returns answers that all have a score, and the headers that describe them. For clients that take a rejection for
+    /// a permanent failure, retries until the deadline as long as that may help.
+    pub(super) async fn score_with_retries(
         &self,
         caller: &Caller,
         options: &CallOptions,
-        inputs: Inputs,
-    ) -> Result<(Vec<ConversationScore>, HeaderMap), Problem> {
+        inputs: Arc<[ScoreInput]>,
+        path_in_body: impl Fn(usize, &str) -> String,
+    ) -> Result<(Vec<Answer>, HeaderMap), Problem> {
         let scoring = &self.state.scoring;
         let waits_for_room = self.clients.wait_timeout.is_some();
         let lane = scoring.call_lane(waits_for_room);
-
-        let Inputs { list, field, is_list } = inputs;
-        let inputs: Arc<[_]> = list.into_iter().map(ScoreInput::valid).collect();
-        let path_in_body = |index: usize, path: &str| error_path(field, is_list.then_some(index), path);
 
         loop {
             let result = scoring.score(caller, options, Arc::clone(&inputs), &lane).await;
             let result = result.and_then(|CallAnswers { answers, times }| {
                 let answers: Vec<_> = answers.into_iter().flatten().collect();
                 let headers = score_headers(answers.iter(), times);
-                Ok((require_all_scores(answers, path_in_body)?, headers))
+                require_all_scores(&answers, &path_in_body)?;
+                Ok((answers, headers))
             });
 
             let problem = match result {
@@ -349,6 +365,33 @@ impl DialectRequest {
     }
 }
 
+// === impl PreparedCall ===
+
+impl PreparedCall {
+    /// Returns the judge of the model, for a request that needs one.
+    pub(super) fn judge(&self) -> Result<&Judge, Problem> {
+        let Model { name, judge, .. } = self.options.model();
+        let message =
+            || format!("{name:?} is no judge, so it has no labels: serve a language model with --judge default");
+        judge.as_deref().ok_or_else(|| Problem::bad_request("model", message()))
+    }
+}
+
+// === impl QueryParameters ===
+
+impl QueryParameters {
+    /// Returns the name of a parameter that changes texts, if there is one.
+    fn text_parameter(&self) -> Option<&'static str> {
+        let parameters = [
+            ("truncation", self.truncation.is_some_and(|side| side != Truncation::None)),
+            ("template", self.template == Some(Template::Own)),
+            ("system_message", self.system_message.is_some()),
+            ("reasoning", self.reasoning.is_some()),
+        ];
+        parameters.into_iter().find_map(|(name, changes_texts)| changes_texts.then_some(name))
+    }
+}
+
 // === impl Template ===
 
 impl Template {
@@ -358,6 +401,31 @@ impl Template {
             Self::Own => "own",
         }
     }
+}
+
+/// Returns true if the scores are logits, and the request wants probabilities. Fails if the model does not have the
+/// form that the request wants.
+fn needs_activation(options: &CallOptions, activation: Activation) -> Result<bool, Problem> {
+    match (activation, &options.model().judge) {
+        (Activation::Logits(field), _) if options.scores_steps() => Err(Problem::bad_request(
+            field,
+            "a process reward model returns probabilities, not logits: omit this field",
+        )),
+        // a judge without criteria fails later, with a better reason
+        (Activation::Probabilities(field), Some(judge)) if judge.has_criteria() && !judge.rewards_probabilities() => {
+            Err(Problem::bad_request(field, "the rewards of this judge are no probabilities: omit this field"))
+        }
+        (Activation::Probabilities(_), None) => Ok(!options.scores_steps()),
+        // verl always asks for logits, to keep a reward as it is
+        _ => Ok(false),
+    }
+}
+
+/// Converts the conversations to inputs of the service. Only those of a judge have a rubric.
+fn score_inputs(options: &CallOptions, params: ScoreParams) -> Result<Vec<ScoreInput>, Problem> {
+    let json = params.rubric.filter(|_| options.model().judge.is_some()).unwrap_or_default();
+    let rubric = Rubric::parse(&json).map_err(|error| Problem::from(&error))?.map(Arc::new);
+    Ok(params.inputs.list.into_iter().map(|input| ScoreInput::valid(input).with_rubric(rubric.clone())).collect())
 }
 
 /// Decodes a percent-encoded part of a path.
@@ -397,35 +465,23 @@ fn warn_of_foreign_text(model: &Model, inputs: &[Input]) -> Option<String> {
     Some(warning)
 }
 
-/// Returns a score for each conversation, or the failure of one of them. Permanent failures come before temporary ones.
-/// `path_in_body` converts the index of a conversation, and a path within it, to a path in the body.
-fn require_all_scores(
-    answers: Vec<Answer>,
-    path_in_body: impl Fn(usize, &str) -> String,
-) -> Result<Vec<ConversationScore>, Problem> {
-    let mut scores = Vec::with_capacity(answers.len());
-    let mut failure: Option<Problem> = None;
-    for (index, Answer { result, tokens, .. }) in answers.into_iter().enumerate() {
-        match result {
-            Ok(score) => {
-                scores.push(ConversationScore {
-                    outputs: vec![score.outputs.score],
-                    steps: score.step_scores(),
-                    tokens,
-                });
-            }
-            Err(problem) if failure.as_ref().is_none_or(|earlier| is_temporary(earlier) && !is_temporary(&problem)) => {
-                failure = Some(Problem { path: path_in_body(index, &problem.path), ..problem });
-            }
-            Err(_) => {}
-        }
+/// Returns the failure of a conversation without a score, if there is one. Permanent failures come before temporary
+/// ones. `path_in_body` converts the index of a conversation, and a path within it, to a path in the body.
+fn require_all_scores(answers: &[Answer], path_in_body: impl Fn(usize, &str) -> String) -> Result<(), Problem> {
+    let failures =
+        answers.iter().enumerate().filter_map(|(index, answer)| Some((index, answer.result.as_ref().err()?)));
+    match failures.min_by_key(|(_, problem)| is_temporary(problem)) {
+        Some((index, problem)) => Err(Problem { path: path_in_body(index, &problem.path), ..problem.clone() }),
+        None => Ok(()),
     }
+}
 
-    let Some(mut problem) = failure else { return Ok(scores) };
+/// Adds advice to the problem of a conversation that is too long.
+fn advise_truncation(mut problem: Problem) -> Problem {
     if problem.code == ProblemCode::TooLong {
         problem.message += " (over HTTP, `?truncation=left` or `right` in the address shortens it)";
     }
-    Err(problem)
+    problem
 }
 
 /// Returns true if a retry at this gateway may succeed.
@@ -435,7 +491,11 @@ fn is_temporary(problem: &Problem) -> bool {
 }
 
 /// Returns the path of an error in the body: the field, the index of the conversation, and the path within it.
-fn error_path(field: &str, index: Option<usize>, path: &str) -> String {
+pub(super) fn error_path(field: &str, index: Option<usize>, path: &str) -> String {
+    if path.starts_with(RUBRIC_FIELD) {
+        return path.to_owned();
+    }
+
     let index = index.map(|index| format!("[{index}]")).unwrap_or_default();
     // each response is a conversation, so `index` already identifies it
     let inner_path = match path.strip_prefix("responses[") {

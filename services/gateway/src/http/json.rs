@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::problem::Problem;
 
@@ -14,12 +15,19 @@ pub(super) fn parse_json<T: DeserializeOwned>(text: &[u8]) -> Result<T, Problem>
     let text = replace_non_finite(text);
     let mut deserializer = serde_json::Deserializer::from_slice(&text);
 
-    let value = serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
-        let path = error.path().to_string();
-        Problem::bad_request(if path == "." { "" } else { &path }, error.inner().to_string())
-    })?;
+    let value = serde_path_to_error::deserialize(&mut deserializer).map_err(|error| to_problem(&error))?;
     deserializer.end().map_err(|error| Problem::bad_request("", error.to_string()))?;
     Ok(value)
+}
+
+/// Converts a part of a body whose type depends on other parts. The error names the field within that part.
+pub(super) fn parse_value<T: DeserializeOwned>(value: &Value) -> Result<T, Problem> {
+    serde_path_to_error::deserialize(value).map_err(|error| to_problem(&error))
+}
+
+fn to_problem(error: &serde_path_to_error::Error<serde_json::Error>) -> Problem {
+    let path = error.path().to_string();
+    Problem::bad_request(if path == "." { "" } else { &path }, error.inner().to_string())
 }
 
 /// Replaces NaN and infinite numbers by null, as JSON does not have them. Python's json writes missing values of a

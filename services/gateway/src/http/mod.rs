@@ -8,8 +8,9 @@
 //! | `paths`, `route` | select the dialect of a request |
 //! | `dialects` | convert a body to [`ScoreParams`], and a [`ScoringResult`] to a response |
 //! | `exchange` | everything between these two conversions |
+//! | `labels` | requests for the probabilities of tokens, instead of scores |
 //! | `params`, `scores` | the types that dialects and `exchange` pass to each other |
-//! | `fields`, `inputs`, `json` | the parts of bodies that dialects have in common |
+//! | `fields`, `inputs`, `items`, `json` | the parts of bodies that dialects have in common |
 //! | `clients` | error responses |
 //! | `hosts`, `origins` | middleware for browsers: host names and CORS |
 //! | `page`, `openapi` | the status page, and the description of Assay's own API |
@@ -20,7 +21,9 @@ mod exchange;
 mod fields;
 mod hosts;
 mod inputs;
+mod items;
 mod json;
+mod labels;
 mod openapi;
 pub(crate) mod origins;
 mod page;
@@ -41,12 +44,14 @@ use tonic::Status;
 
 use self::clients::{ClientProfile, openai_error, plain_error};
 pub(crate) use self::exchange::{DialectRequest, ScoreBody};
-use self::exchange::{score, unix_seconds};
+use self::exchange::{PreparedCall, score, unix_seconds};
 pub(crate) use self::fields::{Document, Documents, OtherFields, Strings, Truncation};
 use self::fields::{OpenAiList, TokenUsage, texts_to_rank};
 pub(crate) use self::hosts::Hosts;
 use self::inputs::{Inputs, TemplateFields, TextInput};
-use self::json::parse_json;
+use self::items::QueryItems;
+use self::json::{parse_json, parse_value};
+use self::labels::{LabelParams, insert_mass_header, label_probabilities, read_labels};
 pub(crate) use self::params::ScoreParams;
 use self::params::{Activation, MissingSide, PartLimits};
 pub(crate) use self::paths::describe_paths;

@@ -15,6 +15,8 @@ pub(crate) struct ScoreParams {
     pub(crate) part_limits: PartLimits,
     pub(crate) activation: Activation,
     pub(crate) inputs: Inputs,
+    /// The column `rubric` of a row. Only a judge reads it.
+    pub(crate) rubric: Option<String>,
 }
 
 /// The names of the fields in a body that enables truncation without naming a side.
@@ -36,10 +38,11 @@ pub(crate) struct PartLimits {
 /// The form of scores that a request asks for.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Activation {
-    /// The model's own: logits, or the probabilities of a process reward model.
+    /// The model's own: logits, the probabilities of a process reward model, or the rewards of a judge.
     #[default]
     Unspecified,
-    Probabilities,
+    /// Probabilities, as the field with this name says.
+    Probabilities(&'static str),
     /// Logits, as the field with this name says.
     Logits(&'static str),
 }
@@ -72,7 +75,7 @@ impl Activation {
     pub(super) fn from_field(field: &'static str, wants_probabilities: Option<bool>) -> Self {
         match wants_probabilities {
             None => Self::Unspecified,
-            Some(true) => Self::Probabilities,
+            Some(true) => Self::Probabilities(field),
             Some(false) => Self::Logits(field),
         }
     }

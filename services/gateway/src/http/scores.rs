@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use runtime::axum::http::header::{HeaderMap, HeaderName};
 
+use crate::problem::Problem;
 use crate::scoring::{Answer, StageTimes};
 
 /// The scores of a request.
@@ -72,6 +73,11 @@ pub(super) fn score_headers<'a>(answers: impl Iterator<Item = &'a Answer>, times
 // === impl ConversationScore ===
 
 impl ConversationScore {
+    pub(super) fn new(answer: Answer) -> Result<Self, Problem> {
+        let score = answer.result?;
+        Ok(Self { outputs: vec![score.outputs.score], steps: score.step_scores(), tokens: answer.tokens })
+    }
+
     /// Returns the first output.
     pub(crate) fn score(&self) -> f32 {
         self.outputs.first().copied().unwrap_or(f32::NAN)

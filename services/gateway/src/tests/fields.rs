@@ -16,6 +16,11 @@ use crate::http::endpoints;
 const WITHOUT_TABLE: [&str; 2] = ["assay", "nemo-gym"];
 /// Paths that read no body.
 const WITHOUT_BODY: [&str; 2] = ["/sleep", "/wake_up"];
+/// Paths that only a judge answers, with a body. The cluster has none, and says so once it has accepted the fields.
+const FOR_JUDGES: [(&str, &str); 2] = [
+    ("/vllm/generative_scoring", r#"{"query": "p", "items": ["r"], "label_token_ids": [7, 8]}"#),
+    ("/typesafe/v1/systemone", r#"{"state": "p", "questions": {"q": {"type": "noul", "instructions": "r"}}}"#),
+];
 
 /// Returns fields with a value, and the error that the table has for them.
 fn probes() -> [(&'static str, Value, Option<&'static str>); 5] {
@@ -60,12 +65,17 @@ async fn valid_body(cluster: &TestCluster, path: &str) -> Value {
 async fn every_path_of_every_dialect_applies_the_table_of_fields() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     for path in paths_with_a_body() {
-        let valid = valid_body(&cluster, &path).await;
+        let for_judges = FOR_JUDGES.iter().find(|(known, _)| *known == path);
+        let valid: Value = match for_judges {
+            Some((_, body)) => body.parse().unwrap(),
+            None => valid_body(&cluster, &path).await,
+        };
         for (field, value, error) in probes() {
             let mut body = valid.clone();
             body[field] = value;
 
             let answer = post(&cluster, &path, &body).await;
+            let error = error.or(for_judges.map(|_| "is no judge"));
             let is_expected =
                 error.map_or(answer.status == 200, |error| answer.status == 400 && answer.text.contains(error));
             assert!(is_expected, "{path} {body}: {} {}", answer.status, answer.text);

@@ -2,6 +2,7 @@
 
 pub(super) mod assay;
 mod chat;
+mod generative_scoring;
 mod infer;
 mod llama_factory;
 mod lmdeploy;
@@ -14,6 +15,7 @@ mod sglang;
 mod slime;
 pub(crate) mod tei;
 pub(crate) mod tensors;
+mod typesafe;
 mod versions;
 mod vllm;
 
@@ -33,7 +35,11 @@ pub(crate) struct Dialect {
 pub(crate) const DIALECTS: &[Dialect] = &[
     Dialect { name: "assay", bare: &[], prefixed: &[assay::ROUTES, versions::ROUTES] },
     Dialect { name: "openrlhf", bare: &[openrlhf::ROUTES], prefixed: &[] },
-    Dialect { name: "vllm", bare: &[vllm::ROUTES, rerank::ROUTES, openai::ROUTES, versions::SLEEP], prefixed: &[] },
+    Dialect {
+        name: "vllm",
+        bare: &[vllm::ROUTES, generative_scoring::ROUTES, rerank::ROUTES, openai::ROUTES, versions::SLEEP],
+        prefixed: &[],
+    },
     Dialect { name: "verl", bare: &[], prefixed: &[vllm::ROUTES, openai::ROUTES, versions::SLEEP] },
     Dialect { name: "sglang", bare: &[sglang::ROUTES], prefixed: &[&[vllm::EMBEDDINGS], openai::ROUTES] },
     Dialect { name: "lmdeploy", bare: &[lmdeploy::ROUTES], prefixed: &[openai::ROUTES] },
@@ -46,4 +52,5 @@ pub(crate) const DIALECTS: &[Dialect] = &[
     Dialect { name: "tei", bare: &[tei::ROUTES], prefixed: &[openai::ROUTES] },
     Dialect { name: "nemo-gym", bare: &[nemo_gym::ROUTES], prefixed: &[] },
     Dialect { name: "kserve", bare: &[infer::ROUTES], prefixed: &[] },
+    Dialect { name: "typesafe", bare: &[typesafe::ROUTES], prefixed: &[&[typesafe::MODELS]] },
 ];

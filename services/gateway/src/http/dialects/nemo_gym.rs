@@ -66,7 +66,8 @@ impl ScoreBody for Rollout {
 
     fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         let input = conversation(&self.responses_create_params, &self.response)?;
-        Ok(ScoreParams { inputs: Inputs::single("response", input), ..ScoreParams::default() })
+        let rubric = self.row.get(prompt::RUBRIC_FIELD).map(Value::to_string);
+        Ok(ScoreParams { inputs: Inputs::single("response", input), rubric, ..ScoreParams::default() })
     }
 
     fn into_response(self, scores: ScoringResult) -> VerifiedRollout {

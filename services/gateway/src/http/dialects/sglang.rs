@@ -2,26 +2,29 @@
 //!
 //! - `/classify` returns an `embedding` for a text or its token ids, and a list for a list. POLAR's client uses it as
 //!   well.
-//! - `/v1/score` joins each item to a query, and returns the raw logits.
+//! - `/v1/score` joins each item to a query, and returns its score. With `label_token_ids`, the model of a judge
+//!   returns the probabilities of these tokens instead.
 
+use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
-use prompt::Input;
 use runtime::axum::Json;
-use runtime::axum::response::IntoResponse as _;
-use serde::de::IgnoredAny;
+use runtime::axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::http::{
-    ClientProfile, ConversationScore, DialectRequest, Inputs, OtherFields, Route, ScoreBody, ScoreParams,
-    ScoringResult, TextInput, TokenUsage, score,
+    ClientProfile, ConversationScore, DialectRequest, Inputs, LabelParams, OtherFields, PreparedCall, QueryItems,
+    Route, ScoreBody, ScoreParams, ScoringResult, TextInput, TokenUsage, label_probabilities, parse_value, read_labels,
+    score,
 };
 use crate::problem::Problem;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/classify", &CLIENTS, score::<ClassifyRequest>).identified_by(&["text", "input_ids"]),
-    Route::post("/v1/score", &CLIENTS, score::<ScoreItemsRequest>).identified_by(&["query"]),
+    Route::post("/v1/score", &CLIENTS, |request| Box::pin(score_items(request)))
+        .identified_by(&["query", "label_token_ids"]),
     Route::get("/model_info", &CLIENTS, |request| Box::pin(async move { Ok(Json(info(&request)).into_response()) })),
     // name of the route before version 0.5.23
     Route::get("/get_model_info", &CLIENTS, |request| {
@@ -76,16 +79,20 @@ struct MetaInfo {
 #[derive(Deserialize)]
 struct ScoreItemsRequest {
     model: Option<String>,
-    query: TextInput,
+    query: Option<TextInput>,
     items: TextInput,
     #[serde(default)]
     item_first: bool,
-    /// Rejected, as the softmax of a single logit is always 1.
+    /// Rejected without labels, as the softmax of a single logit is always 1.
     #[serde(default)]
     apply_softmax: bool,
-    /// Ignored, as only models that generate text use it.
-    #[serde(rename = "label_token_ids")]
-    _label_token_ids: Option<IgnoredAny>,
+    /// One list of ids, or a list for each item. A reward model ignores it, as in SGLang.
+    #[serde(default)]
+    label_token_ids: Value,
+    /// The temperature of the softmax over the labels. Ignored without labels.
+    #[serde(default)]
+    temperature: Value,
+    return_token_logprobs: Option<bool>,
     #[serde(flatten)]
     _others: OtherFields,
 }
@@ -93,8 +100,11 @@ struct ScoreItemsRequest {
 /// The response of `/v1/score`.
 #[derive(Serialize)]
 struct ItemScores {
-    /// A row of one logit for each item.
+    /// A row for each item: its score, or the probability of each label.
     scores: Vec<Vec<f32>>,
+    /// For each item, the log probabilities of its labels in the whole vocabulary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token_logprobs: Option<Vec<Vec<f32>>>,
     model: String,
     usage: TokenUsage,
     object: &'static str,
@@ -112,17 +122,68 @@ fn info(request: &DialectRequest) -> Value {
     })
 }
 
-/// Joins an item to the query. Returns None unless there is one query, of the same type as the item.
-fn join(query: &[Input], item: Input, item_first: bool) -> Option<Input> {
-    Some(match (query, item) {
-        ([Input::Text(query)], Input::Text(item)) if item_first => Input::Text(item + query),
-        ([Input::Text(query)], Input::Text(item)) => Input::Text(format!("{query}{item}")),
-        ([Input::TokenIds(query)], Input::TokenIds(item)) if item_first => {
-            Input::TokenIds([&item, &query[..]].concat())
+async fn score_items(request: DialectRequest) -> Result<Response, Problem> {
+    let body: ScoreItemsRequest = request.parse_body()?;
+    if !body.label_token_ids.is_null() {
+        let call = request.prepare_for_model(body.model.clone().unwrap_or_default()).await?;
+        if call.options.model().judge.is_some() {
+            return body.read_labels(&request, call).await;
         }
-        ([Input::TokenIds(query)], Input::TokenIds(item)) => Input::TokenIds([query, &item[..]].concat()),
-        _ => return None,
-    })
+    }
+    request.respond(body).await
+}
+
+// === impl ScoreItemsRequest ===
+
+impl ScoreItemsRequest {
+    async fn read_labels(mut self, request: &DialectRequest, call: PreparedCall) -> Result<Response, Problem> {
+        let temperature = self.softmax_temperature()?;
+        let inputs = self.take_inputs()?;
+        let labels = self.labels(inputs.list.len()).map_err(|problem| problem.within("label_token_ids"))?;
+
+        let params = LabelParams { inputs, labels, apply_softmax: self.apply_softmax };
+        let respond = |scores| {
+            let returns_logprobs = self.return_token_logprobs.unwrap_or_default();
+            let response = self.into_response(scores);
+            ItemScores {
+                scores: response.scores.iter().map(|row| label_probabilities(row, temperature)).collect(),
+                token_logprobs: returns_logprobs.then_some(response.scores),
+                ..response
+            }
+        };
+        read_labels(request, call, params, respond).await
+    }
+
+    /// Moves the items out of the body, each joined to the query.
+    fn take_inputs(&mut self) -> Result<Inputs, Problem> {
+        let items = mem::replace(&mut self.items, TextInput::List(Vec::new()));
+        QueryItems::new(self.query.take(), items, self.item_first)?.join()
+    }
+
+    /// Returns the labels of each of this many items.
+    fn labels(&self, items: usize) -> Result<Vec<Arc<[u32]>>, Problem> {
+        if !self.label_token_ids[0].is_array() {
+            return Ok(vec![parse_value::<Vec<u32>>(&self.label_token_ids)?.into(); items]);
+        }
+
+        let lists: Vec<Vec<u32>> = parse_value(&self.label_token_ids)?;
+        if lists.len() != items {
+            let message = format!("expected one list of ids, or a list for each of the {items} items");
+            return Err(Problem::bad_request("", message));
+        }
+        Ok(lists.into_iter().map(Into::into).collect())
+    }
+
+    /// Returns the temperature of the softmax over the labels; None if there is no softmax.
+    fn softmax_temperature(&self) -> Result<Option<f64>, Problem> {
+        let temperature = if self.temperature.is_null() { Some(1.0) } else { self.temperature.as_f64() };
+        match temperature.filter(|temperature| *temperature > 0.0) {
+            None => Err(Problem::bad_request("temperature", "expected a number above 0")),
+            Some(temperature) if self.apply_softmax => Ok(Some(temperature)),
+            Some(1.0) => Ok(None),
+            Some(_) => Err(Problem::bad_request("temperature", "has no effect unless apply_softmax is true")),
+        }
+    }
 }
 
 impl ScoreBody for ScoreItemsRequest {
@@ -132,26 +193,19 @@ impl ScoreBody for ScoreItemsRequest {
         if self.apply_softmax {
             return Err(Problem::bad_request("apply_softmax", "the softmax of a single logit is always 1"));
         }
+        if self.return_token_logprobs == Some(true) {
+            let message = "only false is supported, except with label_token_ids for the model of a judge";
+            return Err(Problem::bad_request("return_token_logprobs", message));
+        }
 
-        let empty = || TextInput::List(Vec::new());
-        let query = Inputs::from_text_input("query", std::mem::replace(&mut self.query, empty()))?.list;
-        let items = Inputs::from_text_input("items", std::mem::replace(&mut self.items, empty()))?.list;
-
-        let joined = items.into_iter().map(|item| join(&query, item, self.item_first));
-        let Some(list) = joined.collect::<Option<_>>() else {
-            return Err(Problem::bad_request(
-                "items",
-                "expected the same type as the query: both text, or both token ids",
-            ));
-        };
-        let inputs = Inputs { list, field: "items", is_list: true };
+        let inputs = self.take_inputs()?;
         Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::default() })
     }
 
     fn into_response(self, scores: ScoringResult) -> ItemScores {
         let usage = TokenUsage::new(&scores);
         let rows = scores.conversations.into_iter().map(|conversation| conversation.outputs).collect();
-        ItemScores { scores: rows, model: scores.model, usage, object: "scoring" }
+        ItemScores { scores: rows, token_logprobs: None, model: scores.model, usage, object: "scoring" }
     }
 }
 

@@ -29,3 +29,6 @@ pub use judge::{Judge, QuestionnaireSize, Subject};
 pub use questionnaire::{Question, Questionnaire};
 pub use rubric::{Criterion, CriterionKind, CriterionOption, Rubric};
 pub use tally::{Judgement, LowMass, Tally, Verdict};
+
+#[cfg(test)]
+mod tests;

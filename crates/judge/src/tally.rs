@@ -1,5 +1,5 @@
-//! Turns the logits of labels into verdicts and rewards. Everything is computed in f64, in the order of the criteria and
-//! of the responses.
+//! Turns the logits of labels into verdicts and rewards. Everything is computed in f64, in the order of the criteria
+//! and of the responses.
 //!
 //! The questions are ordered by the response that they show first. Those of one response are its criteria that are no
 //! pairs, and then, for each other response, the pair criteria.

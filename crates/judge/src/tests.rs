@@ -1,0 +1,111 @@
+//! Tests of judges through the crate's interface, with the tokenizers and templates of the golden checkpoints.
+
+mod files;
+mod fuzz;
+mod inputs;
+mod published;
+mod rubrics;
+mod tokens;
+mod truncation;
+mod verdicts;
+
+use std::fs;
+use std::path::Path;
+
+use prompt::{Encoder, Input, ItemError, Message, Options, Role, Sources};
+
+use crate::{Judge, Question, Questionnaire, Rubric, Subject};
+
+/// Golden checkpoints with the tokenizers and templates of four families.
+const FAMILIES: [&str; 4] = [LLAMA, "qwen3", "gemma2-v5", "mistral"];
+/// The checkpoint in whose vocabulary the labels of the built-in judges are tokens.
+const LLAMA: &str = "language-model";
+
+/// The three forms of a wording. Each shows everything.
+const FORMS: [&str; 3] = [
+    r#"user = "{{ prompt }}\n{{ response }}\n{{ criterion }}?""#,
+    "conversation = true\nuser = \"{{ criterion }}?\"",
+    r#"text = "{{ prompt }}\n{{ response }}\n{{ criterion }}?\n""#,
+];
+
+fn sources(folder: &Path) -> Sources {
+    let read = |file: &str| fs::read(folder.join(file)).ok();
+    Sources {
+        tokenizer: read("tokenizer.json").unwrap(),
+        tokenizer_config: read("tokenizer_config.json"),
+        chat_template: read("chat_template.jinja"),
+        ..Sources::default()
+    }
+}
+
+fn golden_sources(name: &str) -> Sources {
+    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden").join(name))
+}
+
+fn encoder(name: &str) -> Encoder {
+    Encoder::new(&golden_sources(name)).unwrap()
+}
+
+fn encoder_with_template(name: &str, template: &str) -> Encoder {
+    Encoder::new(&Sources { chat_template: Some(template.into()), ..golden_sources(name) }).unwrap()
+}
+
+fn default_judge() -> Judge {
+    Judge::built_in("default").unwrap()
+}
+
+/// Returns a judge with this wording for yes or no, and with labels that every tokenizer has.
+fn judge_with(wording: &str) -> Judge {
+    Judge::parse(&format!("[yes_no]\n{wording}\nlabels = ['1', '0']")).unwrap()
+}
+
+fn rubric(json: &str) -> Rubric {
+    Rubric::parse(json).unwrap().unwrap()
+}
+
+fn group(prompt: &str, responses: &[&str]) -> Input {
+    let responses = responses.iter().map(|response| (*response).to_owned()).collect();
+    Input::Group { prompt: vec![Message::new(Role::User, prompt)], responses }
+}
+
+fn messages(json: serde_json::Value) -> Input {
+    Input::Messages(Message::list_from_json("messages", json).unwrap())
+}
+
+/// Asks a rubric, or the judge's own if the JSON is empty.
+fn ask(
+    judge: &Judge,
+    encoder: &Encoder,
+    input: &Input,
+    rubric: &str,
+    options: &Options,
+) -> Result<Questionnaire, ItemError> {
+    let rubric = Rubric::parse(rubric)?;
+    judge.ask(encoder, Subject { input, rubric: rubric.as_ref(), is_state: false }, options, &|| true)
+}
+
+/// Returns all questions, or the first error.
+fn questions_with(
+    judge: &Judge,
+    encoder: &Encoder,
+    input: &Input,
+    rubric: &str,
+    options: &Options,
+) -> Result<Vec<Question>, ItemError> {
+    ask(judge, encoder, input, rubric, options)?.questions.into_iter().collect()
+}
+
+#[track_caller]
+fn questions(judge: &Judge, encoder: &Encoder, input: &Input, rubric: &str) -> Vec<Question> {
+    questions_with(judge, encoder, input, rubric, &Options::default()).unwrap()
+}
+
+#[track_caller]
+fn refusal(judge: &Judge, encoder: &Encoder, input: &Input, rubric: &str) -> String {
+    questions_with(judge, encoder, input, rubric, &Options::default()).unwrap_err().to_string()
+}
+
+#[track_caller]
+fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "{part:?} is not in {text:?}");
+}

@@ -1,0 +1,117 @@
+//! Tests of verdicts and rewards, against numbers that were computed by hand.
+
+use protocol::{LABEL_OUTPUTS, MAX_LABELS, Outputs, VOCAB_PARTS};
+use serde_json::json;
+
+use super::*;
+use crate::{Judgement, Tally};
+
+/// Returns the outputs of a model that gives the labels these probabilities in the whole vocabulary.
+fn outputs(probabilities: &[f32]) -> Outputs {
+    let mut values: Vec<f32> = probabilities.iter().map(|probability| probability.ln()).collect();
+    values.resize(MAX_LABELS, 0.0);
+    values.resize(LABEL_OUTPUTS, -(VOCAB_PARTS as f32).ln());
+    Outputs { score: values.remove(0), others: values.into() }
+}
+
+fn tally(settings: &str, rubric: &serde_json::Value, responses: usize) -> Tally {
+    let judge = Judge::parse(&format!("extends = 'default'\n{settings}")).unwrap();
+    let input = group("a", &vec!["b"; responses]);
+    ask(&judge, &encoder(LLAMA), &input, &rubric.to_string(), &Options::default()).unwrap().tally
+}
+
+fn judge(tally: &Tally, response: usize, answers: &[&[f32]]) -> Judgement {
+    let outputs: Vec<_> = answers.iter().map(|answer| outputs(answer)).collect();
+    let needed = tally.needed_questions(response);
+    tally.judge(response, |question| {
+        assert!(needed.contains(&question));
+        &outputs[question]
+    })
+}
+
+#[track_caller]
+fn assert_close(found: f32, expected: f32) {
+    assert!((found - expected).abs() < 1e-5, "{found}, expected {expected}");
+}
+
+#[test]
+fn a_reward_is_the_weighted_mean_or_sum_of_the_values() {
+    let rubric = json!([
+        {"name": "kind", "text": "a", "weight": 3},
+        {"text": "b", "weight": -2},
+        {"text": "c", "levels": ["low", "middle", "high"]},
+        {"text": "d", "weight": 4, "options": [{"text": "x", "value": 10}, {"text": "y", "value": -10}]},
+        {"text": "e", "weight": 0, "options": ["x", "y"]},
+    ]);
+    let answers: [&[f32]; 5] = [&[0.6, 0.2], &[0.1, 0.4], &[0.1, 0.1, 0.3], &[0.45, 0.05], &[0.3, 0.3]];
+
+    let Judgement { reward, verdicts } = judge(&tally("", &rubric, 1), 0, &answers);
+    for (verdict, value) in verdicts.iter().zip([0.75, 0.2, 1.4, 8.0, 0.5]) {
+        assert_close(verdict.value, value);
+    }
+    assert_close(reward.unwrap(), (3.0 * 0.75 - 2.0 * 0.2 + 0.7 + 4.0 * 0.9) / 8.0);
+    assert_close(verdicts[0].label_mass, 0.8);
+    assert_close(verdicts[0].logit.unwrap(), 3f32.ln());
+    assert_close(verdicts[2].probabilities[2], 0.6);
+
+    let fields = |index: usize| json!(verdicts[index]).as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+    assert_eq!(fields(0), ["name", "value", "label_mass", "probabilities", "logit"]);
+    assert_eq!(fields(2), ["value", "label_mass", "probabilities"]);
+
+    let sum = judge(&tally("formula = 'sum'", &rubric, 1), 0, &answers).reward;
+    assert_close(sum.unwrap(), 3.0 * 0.75 - 2.0 * 0.2 + 1.4 + 4.0 * 8.0);
+}
+
+#[test]
+fn penalties_alone_are_divided_by_their_magnitude() {
+    let rubric = json!([{"text": "a", "weight": -1}, {"text": "b", "weight": -3}]);
+    assert_close(judge(&tally("", &rubric, 1), 0, &[&[0.6, 0.2], &[0.25, 0.25]]).reward.unwrap(), -2.25 / 4.0);
+}
+
+#[test]
+fn a_wording_can_make_the_logit_the_value() {
+    let tally = tally(&format!("[yes_no]\n{}\nlabels = ['1', '0']\nvalue = 'logit'", FORMS[0]), &json!("a"), 1);
+    assert_close(judge(&tally, 0, &[&[0.1, 0.4]]).reward.unwrap(), -4f32.ln());
+}
+
+#[test]
+fn a_low_mass_leaves_the_verdicts_but_no_reward() {
+    let rubric = json!(["a", {"name": "tone", "text": "b"}]);
+    let answers: [&[f32]; 2] = [&[0.6, 0.2], &[0.03, 0.01]];
+
+    let Judgement { reward, verdicts } = judge(&tally("", &rubric, 1), 0, &answers);
+    let expected = "the labels [\"Yes\", \"No\"] of criterion \"tone\" have a probability of 0.0400 together";
+    assert_contains(&reward.unwrap_err().to_string(), expected);
+    assert_close(verdicts[1].value, 0.75);
+    assert_close(judge(&tally("min_mass = 0", &rubric, 1), 0, &answers).reward.unwrap(), 0.75);
+}
+
+#[test]
+fn a_pair_is_judged_in_both_orders_against_each_other_response() {
+    let tally = tally("", &json!([{"text": "a", "type": "pair"}, {"text": "b", "weight": 0}]), 3);
+    assert_eq!([0, 1, 2].map(|response| tally.own_questions(response)), [0..3, 3..6, 6..9]);
+    assert_eq!(tally.needed_questions(1), [3, 4, 5, 1, 8]);
+
+    // 0 beats 1 with odds of 8 and of 2; against 2, the first position wins with odds of 3
+    let single: &[f32] = &[0.5, 0.5];
+    let answers =
+        [single, &[0.8, 0.1], &[0.6, 0.2], single, &[0.2, 0.4], &[0.2, 0.2], single, &[0.6, 0.2], &[0.2, 0.2]];
+    let Judgement { reward, verdicts } = judge(&tally, 0, &answers);
+
+    assert_close(reward.unwrap(), (0.8 + 0.5) / 2.0);
+    assert_close(verdicts[0].logit.unwrap(), 4f32.ln() / 2.0);
+    assert_close(verdicts[0].disagreement.unwrap(), (2.0 / 9.0 + 0.5) / 2.0);
+    assert_close(verdicts[0].label_mass, 0.6);
+    assert_close(verdicts[0].probabilities[1], 0.35);
+    assert_close(judge(&tally, 1, &answers).reward.unwrap(), (0.2 + 0.5) / 2.0);
+    assert_close(judge(&tally, 2, &answers).reward.unwrap(), 0.5);
+}
+
+#[test]
+fn a_state_without_weights_has_the_reward_zero() {
+    let input = Input::Text("a".to_owned());
+    let rubric = rubric(r#"[{"text": "b", "weight": 0}]"#);
+    let subject = Subject { input: &input, rubric: Some(&rubric), is_state: true };
+    let tally = default_judge().ask(&encoder(LLAMA), subject, &Options::default(), &|| true).unwrap().tally;
+    assert_eq!(judge(&tally, 0, &[&[0.6, 0.2]]).reward, Ok(0.0));
+}

@@ -237,7 +237,7 @@ impl ScoringService {
     /// Adds all scores of a call to the statistics, including those that cost nothing.
     fn record_statistics(&self, caller: &Caller, options: &CallOptions, owner: &Owner, draft: &Draft) {
         let Some(first) = draft.answers.iter().flatten().find_map(|answer| answer.result.as_ref().ok()) else { return };
-        if options.kind != ReadoutKind::Score {
+        if options.kind != ReadoutKind::Score || draft.outlines.iter().all(Vec::is_empty) {
             return;
         }
 

@@ -152,7 +152,8 @@ impl InputEncoder {
             ..EncodedInput::default()
         });
 
-        if !encoded.work.is_empty() {
+        // a state has no reward, so it stays out of the statistics
+        if !encoded.work.is_empty() && !input.is_state {
             encoded.outlines = input.content.as_ref().map(outlines).unwrap_or_default();
         }
         encoded

@@ -64,7 +64,7 @@ const MAP: &[SourcePlace] = &[
         "crates/engine",
         &[
             "architecture", "checkpoint", "discovery", "gateway", "generations", "judge", "model", "prompt", "proto",
-            "protocol", "runtime", "shard", "judge",
+            "protocol", "runtime", "shard",
         ],
     ),
     (
@@ -73,7 +73,6 @@ const MAP: &[SourcePlace] = &[
         &[
             "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
             "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine", "job", "judge",
-            "judge",
         ],
     ),
 ];

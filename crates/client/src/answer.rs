@@ -34,6 +34,8 @@ pub struct Score {
     pub score_name: String,
     /// The other outputs of such a model, in order.
     pub named_outputs: Vec<v1::NamedOutput>,
+    /// The verdicts of a judge, one for each criterion.
+    pub criteria: Vec<v1::Verdict>,
     /// Number of tokens that were scored.
     pub tokens: u32,
     /// Number of these tokens that were computed for this conversation alone.
@@ -49,7 +51,7 @@ pub struct Score {
 }
 
 /// The reason why a conversation has no score.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("{}{message}", path_prefix(path))]
 pub struct ScoreFailure {
     /// Status of the conversation; never OK or TRUNCATED.
@@ -63,6 +65,8 @@ pub struct ScoreFailure {
     pub message: String,
     /// Number of tokens of the conversation, as far as the gateway has counted them; a minimum if it is too long.
     pub tokens: u32,
+    /// The verdicts of a judge whose label mass is too low.
+    pub criteria: Vec<v1::Verdict>,
 }
 
 // === impl WorkItem ===
@@ -83,7 +87,14 @@ impl<T> WorkItem<T> {
 
 impl ScoreFailure {
     pub(crate) fn new(status: v1::Status, message: impl Into<String>) -> Self {
-        Self { status, code: ProblemCode::Unspecified, path: String::new(), message: message.into(), tokens: 0 }
+        Self {
+            status,
+            code: ProblemCode::Unspecified,
+            path: String::new(),
+            message: message.into(),
+            tokens: 0,
+            criteria: Vec::new(),
+        }
     }
 }
 
@@ -99,7 +110,7 @@ pub(crate) fn convert_results(results: Vec<v1::Result>, item: &v1::Item) -> Vec<
 
     results
         .into_iter()
-        .map(|result| check_steps(convert_result(result)?, item))
+        .map(|result| check_criteria(check_steps(convert_result(result)?, item)?, item))
         .chain(std::iter::repeat_with(missing))
         .take(item.conversations())
         .collect()
@@ -110,6 +121,15 @@ fn check_steps(score: Score, item: &v1::Item) -> Result<Score, ScoreFailure> {
     let positions = item.step_positions.len();
     if positions > 0 && score.steps.len() != positions {
         let message = "the gateway is too old to support step_positions: omit them";
+        return Err(ScoreFailure::new(v1::Status::Invalid, message));
+    }
+    Ok(score)
+}
+
+/// Checks that the rubric of an item has been used. Older gateways ignore it.
+fn check_criteria(score: Score, item: &v1::Item) -> Result<Score, ScoreFailure> {
+    if !item.rubric.is_empty() && score.criteria.is_empty() {
+        let message = "the gateway has ignored the rubric: it is too old, or the model is not a judge";
         return Err(ScoreFailure::new(v1::Status::Invalid, message));
     }
     Ok(score)
@@ -140,6 +160,7 @@ fn convert_score(result: v1::Result) -> Result<Score, ScoreFailure> {
         steps: result.steps,
         score_name: result.score_name,
         named_outputs: result.named_outputs,
+        criteria: result.criteria,
         tokens: result.tokens,
         computed_tokens: result.computed_tokens,
         reused_tokens: result.reused_tokens,
@@ -152,7 +173,14 @@ fn convert_score(result: v1::Result) -> Result<Score, ScoreFailure> {
 fn convert_failure(status: v1::Status, result: v1::Result) -> ScoreFailure {
     // older gateways send the message alone, without a problem
     let problem = result.problem.unwrap_or_else(|| v1::Problem { message: result.error, ..v1::Problem::default() });
-    ScoreFailure { status, code: problem.code(), path: problem.path, message: problem.message, tokens: result.tokens }
+    ScoreFailure {
+        status,
+        code: problem.code(),
+        path: problem.path,
+        message: problem.message,
+        tokens: result.tokens,
+        criteria: result.criteria,
+    }
 }
 
 #[cfg(test)]

@@ -30,8 +30,8 @@ pub struct Scores<T> {
     window: Window<T>,
     /// Answers that were not returned yet, by number.
     answers: BTreeMap<u64, ItemAnswer<T>>,
-    /// Number of features in `answers`.
-    buffered_features: usize,
+    /// Size of the features and verdicts in `answers`.
+    buffered_bytes: usize,
     /// Generation and fingerprint of the first score.
     version: Option<(u64, String)>,
     /// Number of items that were read.
@@ -75,8 +75,8 @@ const SILENCE_BEFORE_WARNING: Duration = Duration::from_secs(10);
 
 /// Maximum number of answers that wait for earlier ones.
 const MAX_BUFFERED_ANSWERS: usize = 16 * 1024;
-/// Maximum number of features in these answers, four bytes each.
-const MAX_BUFFERED_FEATURES: usize = 8 << 20;
+/// Maximum size of the features and verdicts in these answers.
+const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
 // === impl Scores ===
 
@@ -90,7 +90,7 @@ impl<T> Scores<T> {
             connector,
             work: Some(work),
             answers: BTreeMap::new(),
-            buffered_features: 0,
+            buffered_bytes: 0,
             version: None,
             items_read: 0,
             answers_returned: 0,
@@ -128,7 +128,7 @@ impl<T> Scores<T> {
         }
 
         self.answers_returned += 1;
-        self.buffered_features -= count_features(&answer.results);
+        self.buffered_bytes -= result_bytes(&answer.results);
         Some(answer)
     }
 
@@ -146,7 +146,7 @@ impl<T> Scores<T> {
         }
         let Some(active) = &mut self.active else { return Ok(()) };
 
-        let is_full = self.answers.len() >= MAX_BUFFERED_ANSWERS || self.buffered_features >= MAX_BUFFERED_FEATURES;
+        let is_full = self.answers.len() >= MAX_BUFFERED_ANSWERS || self.buffered_bytes >= MAX_BUFFERED_BYTES;
         let has_room = self.window.has_room() && !is_full;
         let due = self.window.next_due();
         let is_due = due.is_some_and(|due| due <= Instant::now());
@@ -233,7 +233,7 @@ impl<T> Scores<T> {
 
             let results = convert_results(wire_results, &item);
             results.iter().try_for_each(|result| self.check_result(result))?;
-            self.buffered_features += count_features(&results);
+            self.buffered_bytes += result_bytes(&results);
             self.answers.insert(answer.id, ItemAnswer { token, results });
         }
         Ok(())
@@ -342,8 +342,15 @@ impl<T> Scores<T> {
     }
 }
 
-fn count_features(results: &[Result<Score, ScoreFailure>]) -> usize {
-    results.iter().flatten().map(|score| score.outputs.len()).sum()
+/// Returns the memory of the features and verdicts in these results.
+fn result_bytes(results: &[Result<Score, ScoreFailure>]) -> usize {
+    let verdict_bytes =
+        |verdict: &v1::Verdict| size_of_val(verdict) + verdict.name.len() + size_of_val(&*verdict.probabilities);
+    let bytes = results.iter().map(|result| match result {
+        Ok(score) => size_of_val(&*score.outputs) + score.criteria.iter().map(verdict_bytes).sum::<usize>(),
+        Err(failure) => failure.criteria.iter().map(verdict_bytes).sum(),
+    });
+    bytes.sum()
 }
 
 /// Returns the next item of the stream. Waits for ever if there is no stream.

@@ -54,7 +54,8 @@ impl<T> Window<T> {
 
     /// Adds an item, to be sent at once.
     pub(crate) fn admit(&mut self, id: u64, token: T, item: v1::Item, now: Instant) {
-        let bytes = item.encoded_len();
+        // the verdicts on each conversation are about as large as the rubric, and may have to wait for earlier answers
+        let bytes = item.encoded_len() + item.conversations() * item.rubric.len();
         self.bytes += bytes;
 
         self.due.insert((now, id));

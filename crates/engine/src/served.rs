@@ -1,6 +1,9 @@
 //! Prepares a model for a gateway.
 
+use std::sync::Arc;
+
 use gateway::{LengthLimits, ServedAdapter, ServedModel};
+use judge::Judge;
 use model::{AdapterMode, Config};
 use prompt::Encoder;
 
@@ -47,17 +50,20 @@ impl OpenModel {
     /// Returns the model as a gateway serves it. Reads the tokenizers.
     ///
     /// # Errors
-    /// If a tokenizer cannot be used, or the limit exceeds that of the model.
+    /// If a tokenizer or a judge cannot be used, or the limit exceeds that of the model.
     pub fn serve(&self, served: ServedSpec) -> Result<ServedModel> {
         let ServedSpec { name, aliases, max_length, step_tokens } = served;
         let config = &self.main.config;
         let encoder = self.main.encoder()?;
+        self.judges.check(&encoder)?;
         let lengths = resolve_lengths(&format!("{name}: max_length"), max_length, config, step_tokens)?;
 
         Ok(ServedModel {
             name,
             aliases,
             adapters: self.served_adapters()?,
+            judge: self.judges.own().cloned(),
+            judges: self.judges.named(),
             encoder,
             pools_tokens: self.pools_tokens(),
             architecture: config.blueprint.name.to_owned(),
@@ -67,6 +73,16 @@ impl OpenModel {
             equivalent_text_digest: String::new(),
             tool_template_digest: self.tool_template_digest(),
         })
+    }
+
+    /// Returns the judge of the model's own name, after a check of all judges against the tokenizer.
+    ///
+    /// # Errors
+    /// If the wording or the labels of a judge do not work with the tokenizer.
+    pub fn checked_judge(&self) -> Result<Option<Arc<Judge>>> {
+        let Some(judge) = self.judges.own() else { return Ok(None) };
+        self.judges.check(&self.main.build_encoder()?)?;
+        Ok(Some(Arc::clone(judge)))
     }
 
     /// Returns true if vLLM serves the model with a row for each token.
@@ -101,6 +117,7 @@ impl OpenModel {
                 }
                 _ => None,
             };
+            encoder.iter().try_for_each(|encoder| self.judges.check(encoder))?;
             adapters.push(ServedAdapter { name: name.clone(), encoder, rules });
         }
         Ok(adapters)

@@ -19,6 +19,17 @@ pub struct ModelSpec {
     pub chat_template: Option<PathBuf>,
     /// The values to read, and how.
     pub readout: ReadoutSpec,
+    /// The judges with which a gateway serves a language model. At most one has no name. Replicas need none.
+    pub judges: Vec<JudgeSpec>,
+}
+
+/// A judge of a language model.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JudgeSpec {
+    /// The name that clients use; None for that of the model.
+    pub name: Option<String>,
+    /// The name of a built-in judge, or a file.
+    pub source: String,
 }
 
 /// A LoRA adapter.
@@ -33,7 +44,7 @@ pub struct AdapterSpec {
 /// The values to read from a model. The model's files decide the fields that are None.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReadoutSpec {
-    /// Scores or features.
+    /// Scores, features or labels.
     pub output: Output,
     /// The id of the reward head, which has the rule of a trainer.
     pub head: Option<String>,

@@ -94,7 +94,9 @@ impl OpenModel {
 
 impl VersionOpener {
     fn new(spec: &ModelSpec, hub: &HubOptions, replica: &ReplicaSpec) -> Self {
-        Self { spec: spec.clone(), hub: hub.clone(), replica: replica.clone(), encoding: None, records_encoding: false }
+        // A later version must load although the file of a judge is gone.
+        let spec = ModelSpec { judges: Vec::new(), ..spec.clone() };
+        Self { spec, hub: hub.clone(), replica: replica.clone(), encoding: None, records_encoding: false }
     }
 
     fn into_hosted(self, configured: Option<WorkerOptions>) -> HostedModel {

@@ -27,6 +27,7 @@
 //! | `strata` | a benchmark's score from its subsets |
 //! | `interval` | confidence intervals of scores and of their differences |
 //! | `table`, `line` | the results, with confidence intervals |
+//! | `orders` | the results of a judge that sees each pair in both orders |
 //! | `compare` | two models on the same rows |
 //! | `standing` | the results of models, from this project and as published by others |
 //! | `grid` | tables of text, for a terminal and for Markdown |
@@ -38,6 +39,7 @@ mod grid;
 mod interval;
 mod items;
 mod line;
+mod orders;
 mod page;
 mod process;
 mod reader;
@@ -53,9 +55,10 @@ pub use self::grid::{Grid, details, differences, leaderboard};
 pub use self::interval::wilson_interval;
 pub use self::items::ComparisonItem;
 pub use self::line::{Kind, TableLine};
+pub use self::orders::OrderResults;
 pub use self::page::{Board, EvaluationReport, Example, LossCurves, TrainingSummary};
 pub use self::process::{PROCESSBENCH, ProcessResults, Solution};
 pub use self::reader::ComparisonReader;
 pub use self::scored::ScoredComparison;
-pub use self::standing::{CLASSIFIER, Standing};
+pub use self::standing::{CLASSIFIER, GENERATIVE, Standing};
 pub use self::table::Table;

@@ -61,6 +61,12 @@ fn own_format(row: &Row) -> Result<ScoredComparison, BadRow> {
         scores,
         tokens: row.get("tokens")?.unwrap_or_default(),
         truncated: row.get("truncated")?.unwrap_or_default(),
+        disagreement: row
+            .json_text("disagreement")
+            .map(|_| numbers(row, "disagreement"))
+            .transpose()?
+            .and_then(|mut values| values.pop()),
+        depends_on_order: row.get("depends_on_order")?.unwrap_or_default(),
     })
 }
 

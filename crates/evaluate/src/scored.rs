@@ -25,6 +25,12 @@ pub struct ScoredComparison {
     /// The number of conversations that were truncated.
     #[serde(skip_serializing_if = "is_zero")]
     pub truncated: usize,
+    /// The difference between a pairwise judge's probabilities in the two orders of a pair.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disagreement: Option<f64>,
+    /// True if that judge prefers another response in each order.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub depends_on_order: bool,
 }
 
 fn is_zero(count: &usize) -> bool {

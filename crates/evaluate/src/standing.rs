@@ -18,6 +18,8 @@ pub struct Standing {
 
 /// RewardBench's name for models that return one number.
 pub const CLASSIFIER: &str = "Seq. Classifier";
+/// RewardBench's name for language models as judges.
+pub const GENERATIVE: &str = "Generative";
 
 // === impl Standing ===
 

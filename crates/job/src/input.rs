@@ -27,18 +27,18 @@ pub fn parse_row(row: Unparsed, columns: &ColumnNames) -> JobRow<InputRow> {
         Ok(row) => row,
         Err(bad_row) => {
             let conversations = vec![Err(ConversationFailure::invalid(bad_row.problem))];
-            return JobRow { tag, conversations, inputs: Vec::new(), step_positions: Vec::new() };
+            return JobRow { tag, conversations, inputs: Vec::new(), step_positions: Vec::new(), rubric: None };
         }
     };
 
     tag.id = raw_id(&row);
-    let Conversations { failures, inputs, step_positions, .. } = Conversations::from_row(&row, columns);
+    let Conversations { failures, inputs, step_positions, rubric } = Conversations::from_row(&row, columns);
     let conversations = failures.into_iter().map(|failure| match failure {
         Some(error) => Err(ConversationFailure::invalid(error.to_string())),
         None => Ok(()),
     });
 
-    JobRow { tag, conversations: conversations.collect(), inputs, step_positions }
+    JobRow { tag, conversations: conversations.collect(), inputs, step_positions, rubric }
 }
 
 /// Returns a row's id exactly as written; null if that is not JSON, such as NaN.

@@ -99,7 +99,7 @@ fn to_wire_message(message: Message) -> v1::Message {
 
 /// Converts a failure of the protocol to one with the field names of a row.
 pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> ConversationFailure {
-    let ScoreFailure { status, path, message, tokens, .. } = failure;
+    let ScoreFailure { status, path, message, tokens, criteria, .. } = failure;
     let mut problem = match path.strip_prefix("token_ids") {
         Some("") => "input_ids is empty".to_owned(),
         Some(index) => format!("input_ids{index}: {message}"),
@@ -111,7 +111,7 @@ pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> Conv
     if status == v1::Status::TooLong {
         problem += &format!(" ({too_long_hint})");
     }
-    ConversationFailure { problem, status, tokens }
+    ConversationFailure { problem, status, tokens, criteria }
 }
 
 // === impl InputItems ===

@@ -2,7 +2,7 @@
 
 use client::Score;
 use prompt::Input;
-use proto::v1::Status;
+use proto::v1::{Status, Verdict};
 
 /// A row to score.
 #[derive(Debug)]
@@ -15,6 +15,8 @@ pub struct JobRow<T> {
     pub inputs: Vec<Input>,
     /// Numbers of tokens after which scores are also read.
     pub step_positions: Vec<u32>,
+    /// The JSON text of the rubric. It is sent only to a judge.
+    pub rubric: Option<String>,
 }
 
 /// A row with its results.
@@ -38,12 +40,14 @@ pub struct ConversationFailure {
     pub status: Status,
     /// Number of tokens in the conversation; 0 if it is unknown.
     pub tokens: u32,
+    /// The verdicts of a judge whose label mass is too low.
+    pub criteria: Vec<Verdict>,
 }
 
 // === impl ConversationFailure ===
 
 impl ConversationFailure {
     pub(crate) fn invalid(problem: impl Into<String>) -> Self {
-        Self { problem: problem.into(), status: Status::Invalid, tokens: 0 }
+        Self { problem: problem.into(), status: Status::Invalid, tokens: 0, criteria: Vec::new() }
     }
 }

@@ -15,6 +15,10 @@ use crate::row::{ConversationFailure, JobRow, ScoredRow};
 /// Maximum number of items that are read ahead of the client. It is small, because rows may be large.
 const MAX_READ_AHEAD: usize = 8;
 
+/// The problem of a row whose responses a model must compare, and that cannot be sent as one group.
+const INCOMPLETE_GROUP: &str = "the model compares the responses of a row, but they do not form one group: each must \
+                                be valid and one message of plain text, and together they may have at most 4 MB";
+
 /// A job that scores rows with a connected client.
 pub struct ScoringJob {
     client: Client,
@@ -60,6 +64,10 @@ pub struct ScoredRows<T> {
 struct PendingRow<T> {
     tag: T,
     conversations: Vec<Result<(), ConversationFailure>>,
+    /// True if the row has several items, or invalid conversations that are not sent.
+    is_split: bool,
+    /// True if the model is known to compare the responses. For a row with a rubric, only the verdicts tell.
+    is_compared: bool,
     unanswered_items: usize,
     /// The results of the valid conversations so far.
     results: Vec<Result<Score, ScoreFailure>>,
@@ -107,8 +115,9 @@ impl ScoringJob {
         rows: impl Iterator<Item = JobRow<T>> + Send + 'static,
     ) -> Result<ScoredRows<T>> {
         let (sender, receiver) = mpsc::channel(MAX_READ_AHEAD);
+        let model = self.client.model().clone();
         let read_rows = move || {
-            for work in rows.flat_map(to_work) {
+            for work in rows.flat_map(|row| to_work(row, &model)) {
                 if sender.blocking_send(work).is_err() {
                     return;
                 }
@@ -126,16 +135,26 @@ impl ScoringJob {
 }
 
 /// Splits a row into work for the client.
-fn to_work<T>(row: JobRow<T>) -> impl Iterator<Item = WorkItem<Option<PendingRow<T>>>> {
-    let JobRow { tag, conversations, inputs, step_positions } = row;
+fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkItem<Option<PendingRow<T>>>> + use<T> {
+    let JobRow { tag, conversations, inputs, step_positions, rubric } = row;
+    // for a reward model, the rubric is one of the many columns that it does not read
+    let rubric = rubric.filter(|_| !model.judge.is_empty()).unwrap_or_default();
+
     let items_by_input: Vec<_> = inputs.into_iter().map(to_items).collect();
     let item_count: usize = items_by_input.iter().map(ExactSizeIterator::len).sum();
-    let mut token = Some(PendingRow { tag, conversations, unanswered_items: item_count.max(1), results: Vec::new() });
+    let mut token = Some(PendingRow {
+        tag,
+        is_split: item_count > 1 || conversations.iter().any(Result::is_err),
+        is_compared: model.compares_responses && rubric.is_empty(),
+        conversations,
+        unanswered_items: item_count.max(1),
+        results: Vec::new(),
+    });
 
     // a row without valid conversations still goes through the client, which keeps its place in the order
     let placeholder = (item_count == 0).then(|| WorkItem::none(token.take()));
     let work = items_by_input.into_iter().flatten().map(move |item| {
-        let item = v1::Item { step_positions: step_positions.clone(), ..item };
+        let item = v1::Item { step_positions: step_positions.clone(), rubric: rubric.clone(), ..item };
         WorkItem::new(token.take(), item)
     });
 
@@ -195,13 +214,25 @@ impl<T> ScoredRows<T> {
 impl<T> PendingRow<T> {
     /// Puts the results of the valid conversations between the failures of the invalid ones.
     fn finish(self, too_long_hint: &str) -> ScoredRow<T> {
+        // scores against some of the other responses would look like scores against all
+        let is_incomplete = self.is_split && (self.is_compared || self.results.iter().any(has_pair_verdict));
+
         let mut results = self.results.into_iter();
         let outcomes = self.conversations.into_iter().map(|validity| {
             validity?;
+            if is_incomplete {
+                return Err(ConversationFailure::invalid(INCOMPLETE_GROUP));
+            }
             let result = results.next().ok_or_else(|| ConversationFailure::invalid("the group has no responses"))?;
             result.map_err(|failure| to_row_failure(failure, too_long_hint))
         });
 
         ScoredRow { tag: self.tag, outcomes: outcomes.collect() }
     }
+}
+
+/// Returns true if a judge has compared the response with others.
+fn has_pair_verdict(result: &Result<Score, ScoreFailure>) -> bool {
+    let verdicts = result.as_ref().map_or_else(|failure| &failure.criteria, |score| &score.criteria);
+    verdicts.iter().any(|verdict| verdict.disagreement.is_some())
 }

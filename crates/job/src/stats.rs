@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use proto::v1::Status;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -17,6 +18,9 @@ pub struct ScoreStats {
     pub conversations: u64,
     /// Conversations without a score.
     pub failed: u64,
+    /// Those of them for which a judge's label mass is too low.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub low_mass: u64,
     /// Tokens in conversations with a score.
     pub input_tokens: u64,
     /// Tokens that the model computed; shared prefixes count once per step. With a gateway, only the tokens that no
@@ -40,6 +44,10 @@ pub struct ScoreStats {
     pub fingerprint: String,
 }
 
+fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
 // === impl ScoreStats ===
 
 impl ScoreStats {
@@ -61,7 +69,10 @@ impl ScoreStats {
                 self.computed_tokens += u64::from(score.computed_tokens);
                 self.reused_tokens += u64::from(score.reused_tokens);
             }
-            Err(_) => self.failed += 1,
+            Err(failure) => {
+                self.failed += 1;
+                self.low_mass += u64::from(failure.status == Status::LowMass);
+            }
         }
     }
 
@@ -75,6 +86,7 @@ impl ScoreStats {
     pub(crate) fn add_resumed(&mut self, resumed: &Self) {
         self.conversations += resumed.conversations;
         self.failed += resumed.failed;
+        self.low_mass += resumed.low_mass;
         self.input_tokens += resumed.input_tokens;
     }
 }

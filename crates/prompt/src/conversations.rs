@@ -40,7 +40,7 @@ pub struct Conversations {
 }
 
 /// Pairs of a name in [`COLUMN_NAMES`] and the column that replaces it. If there are any, no other columns are read,
-/// except those of [`VARIABLE_FIELDS`]. These may be named too; an empty column is not read.
+/// except [`VARIABLE_FIELDS`] and [`RUBRIC_FIELD`]. These may be named too; an empty column is not read.
 #[derive(Debug, Clone, Default)]
 pub struct ColumnNames(pub Vec<(String, String)>);
 
@@ -49,6 +49,9 @@ pub const COLUMN_NAMES: [&str; 10] = [
     "messages", "prompt", "responses", "response", "completion", "chosen", "rejected", "text", "input_ids",
     STEP_POSITIONS,
 ];
+
+/// The name of the column with the criteria for a judge.
+pub const RUBRIC_FIELD: &str = "rubric";
 
 /// Columns that are a conversation, or the start of one.
 const KIND_COLUMNS: [&str; 4] = ["messages", "prompt", "text", "input_ids"];
@@ -59,7 +62,6 @@ const RESPONSE_COLUMNS: [&str; 3] = ["responses", "response", "completion"];
 const VERL_COLUMNS: [&str; 4] = ["input", "output", "score", "step"];
 const ATTENTION_MASK: &str = "attention_mask";
 const STEP_POSITIONS: &str = "step_positions";
-const RUBRIC: &str = "rubric";
 
 /// A row and the names of its columns.
 struct RowReader<'a, R> {
@@ -146,8 +148,7 @@ impl<R: Record> RowReader<'_, R> {
 
     /// Returns the JSON text of the rubric. Like a variable, it is read whichever columns the caller has named.
     fn read_rubric(&self) -> Option<String> {
-        let mapped = self.mapping.iter().find(|(name, _)| name == RUBRIC);
-        self.row.json_text(mapped.map_or(RUBRIC, |(_, column)| column)).map(str::to_owned)
+        present_json(self.row, self.variable_column(RUBRIC_FIELD)).map(str::to_owned)
     }
 
     /// True if the caller has named the columns. Then no other columns are read.
@@ -407,9 +408,9 @@ impl<R: Record> RowReader<'_, R> {
     }
 }
 
-/// True if a mapping names other columns than the variables of the template.
+/// True if a mapping names other columns than the variables of the template and the rubric.
 fn names_conversations(mapping: &[(String, String)]) -> bool {
-    mapping.iter().any(|(name, _)| !VARIABLE_FIELDS.contains(&name.as_str()))
+    mapping.iter().any(|(name, _)| !VARIABLE_FIELDS.contains(&name.as_str()) && name != RUBRIC_FIELD)
 }
 
 /// True for a row of verl's `rollout_data_dir` or `validation_data_dir`.

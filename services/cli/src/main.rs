@@ -12,6 +12,7 @@ mod check;
 mod commands;
 mod connection;
 mod inspect;
+mod judges;
 mod keys;
 mod plan;
 mod remote;
@@ -87,6 +88,7 @@ fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
         Command::Models(models) => with_log(log, || remote::models::run(&models)),
         Command::Usage(usage) => with_log(log, || remote::usage::run(&usage)),
         Command::Inspect(inspect) => with_log(log, || inspect::run(&inspect)),
+        Command::Judges(judges) => judges::run(&judges),
         Command::Check(check) => with_log(log, || check::run(&check, Args::command())),
         Command::Plan(plan) => with_log(log, || plan::run(&plan)),
         Command::Keys(keys) => with_log(log, || keys::run(&keys)),

@@ -11,14 +11,19 @@ use crate::assay::{command, jsonl};
 use crate::up::UpServer;
 
 const MODEL: &str = "llama-sharded";
+const LANGUAGE_MODEL: &str = "language-model";
 const RECIPE: &str =
     "[[sources]]\nname = 'a'\nform = 'pairs'\nfiles = ['rows.jsonl']\n[[steps]]\ndeduplicate = 'pair'\n";
 /// Commands and their arguments. They write files to the folder `out`, or JSON or CSV to standard output.
-const RUNS: [(&str, &str); 18] = [
+const RUNS: [(&str, &str); 22] = [
     ("score", "--model MODEL --input rows.jsonl --output out/scores.jsonl --stats out/stats.json"),
     ("score", "--model MODEL --input rows.jsonl --output out/features.jsonl --output-kind features"),
     ("inspect", "--model MODEL --json"),
     ("inspect", "--model MODEL --json --input rows.jsonl"),
+    ("score", "--model JUDGE --judge default --input rubrics.jsonl --output out/judged.jsonl --stats out/stats.json"),
+    ("inspect", "--model JUDGE --judge default --json"),
+    ("inspect", "--model JUDGE --judge default --json --input rubrics.jsonl"),
+    ("eval", "pairs rows.jsonl --model JUDGE --judge pairwise --output out"),
     ("plan", "--model MODEL --gpu h200 --rate 10 --price 3 --json"),
     ("eval", "pairs rows.jsonl --model MODEL --output out"),
     ("eval", "rewardbench rows.jsonl --model MODEL --output out"),
@@ -46,16 +51,22 @@ pub(super) fn written_entries() -> Vec<String> {
     // the last row is invalid, so that its error is written
     let rows = jsonl((0..20).map(pair).chain([json!({"prompt": "a"})]));
     fs::write(folder.path().join("rows.jsonl"), rows).unwrap();
+    // the model does not answer with digits, so a rating has a low mass
+    let rubric =
+        json!([{"name": "a", "text": "b"}, {"text": "c", "type": "pair"}, {"text": "d", "levels": ["e", "f"]}]);
+    let row = json!({"prompt": "a", "responses": ["b", "c"], "rubric": rubric});
+    fs::write(folder.path().join("rubrics.jsonl"), jsonl([row])).unwrap();
     fs::write(folder.path().join("recipe.toml"), RECIPE).unwrap();
 
     let up = UpServer::start(&golden(MODEL), &[]);
     let model = golden(MODEL).display().to_string();
+    let judge = golden(LANGUAGE_MODEL).display().to_string();
     let repository = repo_root().display().to_string();
 
     let mut entries = Vec::new();
     for (command, arguments) in RUNS {
         let arguments = arguments.replace("MODEL", &model).replace("REPOSITORY", &repository);
-        let arguments = arguments.replace("ENDPOINT", &up.endpoint);
+        let arguments = arguments.replace("ENDPOINT", &up.endpoint).replace("JUDGE", &judge);
         let written = run(folder.path(), &format!("{command} {arguments}"));
         entries.extend(written.iter().map(|entry| format!("{command} {entry}")));
     }

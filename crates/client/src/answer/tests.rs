@@ -66,3 +66,14 @@ fn a_score_without_the_wanted_steps_is_a_failure() {
     assert_eq!(convert(&[0.5, 1.0]).unwrap().steps, [0.5, 1.0]);
     assert!(convert(&[]).unwrap_err().message.contains("too old to support step_positions"));
 }
+
+#[test]
+fn a_score_for_a_rubric_needs_criteria() {
+    let item = v1::Item { rubric: "[\"polite\"]".to_owned(), ..v1::item::Input::Text("a".to_owned()).into() };
+    let scored = v1::Result { status: v1::Status::Ok.into(), score: Some(0.5), ..v1::Result::default() };
+    let judged = v1::Result { criteria: vec![v1::Verdict::default()], ..scored.clone() };
+
+    let failure = convert_results(vec![scored], &item).remove(0).unwrap_err();
+    assert!(failure.message.contains("ignored the rubric"), "{failure}");
+    assert_eq!(convert_results(vec![judged], &item).remove(0).unwrap().criteria.len(), 1);
+}

@@ -129,3 +129,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_rubric_takes_room_for_the_verdicts_on_each_response() {
+    let group = v1::item::Input::Group(v1::Group { prompt: None, responses: vec![String::new(); 10] });
+    let mut window = Window::new(10, 1000);
+
+    window.admit(1, (), v1::Item { rubric: "a".repeat(100), ..group.into() }, Instant::now());
+    assert!(!window.has_room());
+    window.remove(1);
+    assert!(window.has_room());
+}

@@ -25,6 +25,8 @@ fn scores_round_trip_bit_for_bit() {
         scores,
         tokens: vec![3; 4],
         truncated: 1,
+        disagreement: Some(0.1 + 0.2),
+        depends_on_order: true,
     };
     assert_eq!(read(&serde_json::to_string(&comparison).unwrap()), Ok(vec![comparison]));
 }

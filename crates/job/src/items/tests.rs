@@ -85,7 +85,14 @@ fn content_parts_are_forwarded_unchanged() {
 fn failures_use_the_field_names_of_the_input_line() {
     let problem = |status, path: &str, message: &str| {
         let code = v1::ProblemCode::Unspecified;
-        let failure = ScoreFailure { status, code, path: path.to_owned(), message: message.to_owned(), tokens: 7 };
+        let failure = ScoreFailure {
+            status,
+            code,
+            path: path.to_owned(),
+            message: message.to_owned(),
+            tokens: 7,
+            criteria: Vec::new(),
+        };
         let failure = to_row_failure(failure, "make it longer");
         assert_eq!((failure.status, failure.tokens), (status, 7));
         failure.problem

@@ -14,6 +14,9 @@ pub struct ScoreHeader {
     pub input_hashes: Vec<String>,
     /// Pairs of a default name and the column that is read in its place.
     pub columns: Vec<(String, String)>,
+    /// The digest of the judge; empty for a reward model.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub judge: String,
     /// The fingerprint of the model; empty if scores of several versions are accepted.
     pub fingerprint: String,
     /// The settings with which conversations are scored.

@@ -1,7 +1,7 @@
 //! Formats the results of a row as a line of a score file.
 
 use client::Score;
-use proto::v1::{NamedOutput, Output, Status};
+use proto::v1::{NamedOutput, Output, Status, Verdict};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
@@ -25,6 +25,9 @@ pub(super) struct OutputLine<'a> {
     /// The other outputs of such a model.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     named_outputs: Vec<Option<NamedOutputs<'a>>>,
+    /// The verdicts of a judge, also for a conversation whose label mass is too low.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    criteria: Vec<Option<Vec<CriterionVerdict<'a>>>>,
     tokens: Vec<u32>,
     status: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -34,6 +37,20 @@ pub(super) struct OutputLine<'a> {
 /// Outputs as an object, with their names as keys.
 #[derive(Clone)]
 struct NamedOutputs<'a>(&'a [NamedOutput]);
+
+/// The verdict on one criterion, in the form of the REST API.
+#[derive(Serialize)]
+struct CriterionVerdict<'a> {
+    #[serde(skip_serializing_if = "str::is_empty")]
+    name: &'a str,
+    value: f32,
+    label_mass: f32,
+    probabilities: &'a [f32],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    logit: Option<f32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disagreement: Option<f32>,
+}
 
 // === impl OutputLine ===
 
@@ -47,6 +64,7 @@ impl<'a> OutputLine<'a> {
             steps: Vec::new(),
             score_name: "",
             named_outputs: Vec::new(),
+            criteria: outcomes.iter().map(criteria).collect(),
             tokens: outcomes.iter().map(token_count).collect(),
             status: outcomes.iter().map(|outcome| status(outcome).word()).collect(),
             errors: Vec::new(),
@@ -60,6 +78,9 @@ impl<'a> OutputLine<'a> {
         }
 
         // the other lists appear only if a conversation has an entry for them
+        if line.criteria.iter().all(Option::is_none) {
+            line.criteria.clear();
+        }
         for (index, outcome) in outcomes.iter().enumerate() {
             match outcome {
                 Ok(score) => line.add_optional_outputs(index, score),
@@ -92,6 +113,11 @@ impl<'a> OutputLine<'a> {
     }
 }
 
+fn criteria(outcome: &ScoreOutcome) -> Option<Vec<CriterionVerdict<'_>>> {
+    let verdicts = outcome.as_ref().map_or_else(|failure| &failure.criteria, |score| &score.criteria);
+    (!verdicts.is_empty()).then(|| verdicts.iter().map(CriterionVerdict::from).collect())
+}
+
 fn token_count(outcome: &ScoreOutcome) -> u32 {
     match outcome {
         Ok(score) => score.tokens,
@@ -104,6 +130,15 @@ fn status(outcome: &ScoreOutcome) -> Status {
         Ok(score) if score.truncated_from.is_some() => Status::Truncated,
         Ok(_) => Status::Ok,
         Err(failure) => failure.status,
+    }
+}
+
+// === impl CriterionVerdict ===
+
+impl<'a> From<&'a Verdict> for CriterionVerdict<'a> {
+    fn from(verdict: &'a Verdict) -> Self {
+        let Verdict { ref name, value, label_mass, ref probabilities, logit, disagreement } = *verdict;
+        Self { name, value, label_mass, probabilities, logit, disagreement }
     }
 }
 

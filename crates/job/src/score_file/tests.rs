@@ -20,6 +20,7 @@ fn header() -> ScoreHeader {
     ScoreHeader {
         input_hashes: vec!["ab".to_owned()],
         columns: vec![("prompt".to_owned(), "q".to_owned())],
+        judge: String::new(),
         fingerprint: "f".to_owned(),
         settings: ScoreSettings {
             max_length: Some(512),

@@ -61,6 +61,7 @@ impl RunTotals {
                 self.stats.input_tokens += u64::from(tokens);
             } else {
                 self.stats.failed += 1;
+                self.stats.low_mass += u64::from(*status == Status::LowMass.word());
             }
         }
 

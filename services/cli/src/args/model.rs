@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use engine::{ModelSpec, ReadoutSpec};
+use engine::{JudgeSpec, ModelSpec, ReadoutSpec};
 use model::Output;
 
 use super::hub::HubArgs;
@@ -49,6 +49,10 @@ pub(crate) struct ReadoutArgs {
     /// Rule for the BOS token [default: one if the tokenizer adds one, unless the model's trainer has not]
     #[arg(long, value_enum, value_name = "RULE")]
     bos: Option<BosName>,
+
+    /// Use a language model as a judge: a file, or a built-in judge, which `assay judges` lists
+    #[arg(long, value_name = "FILE|BUILT-IN")]
+    pub(crate) judge: Option<String>,
 }
 
 // === impl ModelArgs ===
@@ -61,6 +65,7 @@ impl ModelArgs {
             adapters: adapter_specs(self.adapter.as_ref(), self.adapters.as_ref()),
             chat_template: self.chat_template.clone(),
             readout: self.readout.spec(),
+            judges: self.readout.judges(),
         }
     }
 }
@@ -68,9 +73,13 @@ impl ModelArgs {
 // === impl ReadoutArgs ===
 
 impl ReadoutArgs {
+    pub(super) fn judges(&self) -> Vec<JudgeSpec> {
+        Vec::from_iter(self.judge.clone().map(|source| JudgeSpec { name: None, source }))
+    }
+
     pub(super) fn spec(&self) -> ReadoutSpec {
         ReadoutSpec {
-            output: Output::Score,
+            output: if self.judge.is_some() { Output::Labels } else { Output::Score },
             head: self.reward_head.clone(),
             score_label: self.score_label.clone(),
             bos: self.bos.map(Into::into),

@@ -140,6 +140,7 @@ impl ScorerArgs {
             adapters: adapter_specs(self.adapter.as_ref(), None),
             chat_template: self.chat_template.clone(),
             readout: self.readout.spec(),
+            judges: self.readout.judges(),
         }
     }
 }

@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand};
 pub(crate) use self::listing::list_commands;
 #[cfg(feature = "research")]
 use crate::research;
-use crate::{check, inspect, keys, plan, remote, score, serve};
+use crate::{check, inspect, judges, keys, plan, remote, score, serve};
 
 /// Scores conversations with reward models. Scores are raw logits, equal to Hugging Face's, with the same bits in any
 /// batch.
@@ -51,6 +51,7 @@ pub(crate) enum Command {
     Usage(remote::args::Usage),
     Bench(remote::args::Bench),
     Inspect(inspect::args::Inspect),
+    Judges(judges::Judges),
     Gateway(serve::args::Gateway),
     Shard(serve::args::Shard),
     Check(check::args::Check),
@@ -64,10 +65,21 @@ pub(crate) enum Command {
 
 /// Adds a suggestion to the errors of common mistakes.
 pub(crate) fn add_suggestion(mut error: clap::Error) -> clap::Error {
-    let is_score = error.get(ContextKind::Usage).is_some_and(|usage| usage.to_string().contains(" score "));
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    let is_score = usage.contains(" score ");
     let suggestion = match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(file))) if is_score && !file.starts_with('-') => {
             format!("use --input {file}")
+        }
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(flag)))
+            if flag == "--judge" && (usage.contains(" shard ") || usage.contains(" plan ")) =>
+        {
+            "pass --output-kind labels: replicas compute the labels of any judge, and gateways take --judge".to_owned()
+        }
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(flag)))
+            if flag == "--judge" && usage.contains(" train ") =>
+        {
+            "leave it out: this trains a reward model, and a judge is a language model as it is".to_owned()
         }
         (ErrorKind::MissingRequiredArgument, Some(ContextValue::Strings(missing)))
             if missing.iter().any(|argument| argument.starts_with("--model <DIR")) =>

@@ -11,7 +11,8 @@ use crate::args::{ComputeArgs, LimitArgs, ModelArgs, parse_column};
 ///
 /// Without --input: architecture, parameters, limits, reward head, the rule of its trainer, chat template and
 /// fingerprint. With --input: the rendered text and the token ids of each conversation, whether a BOS was added or
-/// removed, and how many tokens were cut. No weights are downloaded, except for --token-scores.
+/// removed, and how many tokens were cut; with --judge, those of each question. No weights are downloaded, except for
+/// --token-scores.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Inspect {
     #[command(flatten)]
@@ -29,7 +30,7 @@ pub(crate) struct Inspect {
     ///
     /// This shows where the model changes its mind, not why. Most reward models are trained only on the last token, so
     /// earlier scores can be noise, and removing a token need not undo its change.
-    #[arg(long, requires = "input")]
+    #[arg(long, requires = "input", conflicts_with = "judge")]
     pub(crate) token_scores: bool,
 
     /// Colour the response for --token-scores, instead of listing its tokens [default: at a terminal, without NO_COLOR]
@@ -37,7 +38,7 @@ pub(crate) struct Inspect {
     pub(crate) color: Option<ColorChoice>,
 
     /// Show the positions at which `assay score --step-token` reads its steps
-    #[arg(long, value_name = "TOKEN", requires = "input", conflicts_with = "token_scores")]
+    #[arg(long, value_name = "TOKEN", requires = "input", conflicts_with_all = ["token_scores", "judge"])]
     pub(crate) step_token: Option<String>,
 
     /// Write JSON: one object for the model, or with --input one line for each conversation

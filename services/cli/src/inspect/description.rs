@@ -64,6 +64,9 @@ pub(super) struct Description {
     /// The digest of the files, which `assay models load --digest` takes; None if the weights are not downloaded.
     digest: Option<String>,
     numerics: Option<String>,
+    /// The digest of the judge.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    judge: Option<String>,
     fingerprint: Option<String>,
     /// The reason why `numerics` and `fingerprint` are not known on this machine.
     unknown: Option<String>,
@@ -122,7 +125,11 @@ impl Description {
         let Variant { checkpoint, config, .. } = &model.main;
         let ranks = computes.len();
         let KnownIdentity { numerics, fingerprints, unknown } = KnownIdentity::compute(model, computes)?;
-        let fingerprint = |adapter: &str| fingerprints.as_ref()?.get(adapter).map(ToString::to_string);
+        let judge = model.checked_judge()?;
+        let fingerprint = |adapter: &str| {
+            let weights = fingerprints.as_ref()?.get(adapter)?.to_string();
+            Some(judge.as_ref().map(|judge| judge.fingerprint(&weights)).unwrap_or(weights))
+        };
 
         let mut adapters = BTreeMap::new();
         for (name, variant) in model.named_variants() {
@@ -167,6 +174,7 @@ impl Description {
             tensor_parallel: (1..=config.kv_heads).filter(|&ranks| config.check_world_size(ranks).is_ok()).collect(),
             digest: model.content_digest().ok(),
             numerics,
+            judge: judge.as_ref().map(|judge| judge.digest().to_owned()),
             fingerprint: fingerprint(""),
             unknown,
         })
@@ -234,6 +242,7 @@ impl fmt::Display for Description {
         let identity = [
             ("numerics", self.or_unknown(self.numerics.as_ref())),
             ("digest", self.or_unknown(self.digest.as_ref())),
+            ("judge", self.judge.clone().unwrap_or_default()),
             ("fingerprint", self.or_unknown(self.fingerprint.as_ref())),
         ];
 

@@ -43,7 +43,13 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
     };
 
     let steps = steps_after(args.step_token.as_deref(), &encoder)?;
-    let reader = TokenReader { encoder, options, names: ColumnNames(args.columns.clone()), steps };
+    let reader = TokenReader {
+        encoder,
+        judge: model.checked_judge()?,
+        options,
+        names: ColumnNames(args.columns.clone()),
+        steps,
+    };
     if args.token_scores {
         return token_scores::run(args, reader, path);
     }

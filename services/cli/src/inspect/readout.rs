@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use engine::{OpenModel, Variant};
+use model::Output;
 use prompt::Encoder;
 use serde::Serialize;
 
@@ -49,6 +50,9 @@ impl ReadoutDescription {
             None if variant.config.bidirectional.is_some() => {
                 "that of an encoder model: the chat template writes a single text".to_owned()
             }
+            None if variant.config.output == Output::Labels => {
+                "that of a judge: the first token of the answer".to_owned()
+            }
             None => "that of transformers' classifier, unless the weights have another head".to_owned(),
         };
 
@@ -86,6 +90,9 @@ impl ReadoutDescription {
 fn describe_head(model: &OpenModel, variant: &Variant) -> Result<Option<String>> {
     if variant.config.bidirectional.is_some() {
         return Ok(Some(format!("that of {}", variant.config.blueprint.class())));
+    }
+    if variant.config.output == Output::Labels {
+        return Ok(Some("that of the language model, read at the labels of a judge".to_owned()));
     }
     if !model.is_downloaded() {
         return Ok(Some(match &variant.selected_head {

@@ -4,8 +4,10 @@ use std::fmt;
 use std::io::{BufReader, stdin};
 use std::iter;
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::Result;
+use judge::{Judge, Question, Questionnaire, Rubric, Subject};
 use prompt::{Bos, ColumnNames, Conversations, Encoded, Encoder, Input, ItemError, Options, Pooling, Steps};
 use records::{Rows, Unparsed};
 use serde::Serialize;
@@ -22,6 +24,9 @@ pub(super) struct ConversationTokens {
     line: u64,
     /// Number of the conversation in the row, from 1; None if the row cannot be read.
     conversation: Option<usize>,
+    /// Number of a judge's question about the conversation, from 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    question: Option<usize>,
     /// The rendered text; None for token ids.
     pub(super) text: Option<String>,
     /// The handling of the BOS token.
@@ -38,12 +43,16 @@ pub(super) struct ConversationTokens {
     pub(super) input_ids: Vec<u32>,
     /// The text of each token.
     pub(super) tokens: Vec<String>,
+    /// The tokens with which a judge can answer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    labels: Vec<String>,
     pub(super) error: Option<String>,
 }
 
 /// Converts the rows of a file to tokens.
 pub(super) struct TokenReader {
     pub(super) encoder: Encoder,
+    pub(super) judge: Option<Arc<Judge>>,
     pub(super) options: Options,
     pub(super) names: ColumnNames,
     /// The rule for the positions to show.
@@ -71,7 +80,7 @@ impl TokenReader {
 
     /// Returns the conversations of a row, or a single entry with an error if the row as a whole cannot be read.
     fn read_row(&self, row: Unparsed) -> Vec<ConversationTokens> {
-        let Conversations { failures, inputs, .. } = match row.parse() {
+        let Conversations { failures, inputs, rubric, .. } = match row.parse() {
             Ok(row) => Conversations::from_row(&row, &self.names),
             Err(bad_row) => return vec![ConversationTokens::failed(bad_row.problem)],
         };
@@ -80,16 +89,57 @@ impl TokenReader {
         }
 
         // `failures` has a slot for each conversation. Those without a failure are encoded, in the same order.
-        let mut encoded = inputs.iter().flat_map(|input| self.read_input(input));
+        let mut encoded = inputs.iter().flat_map(|input| match &self.judge {
+            Some(judge) => self.read_questions(judge, input, rubric.as_deref()),
+            None => self.read_input(input).into_iter().map(|tokens| vec![tokens]).collect(),
+        });
         let mut conversations = Vec::new();
         for (failure, number) in failures.into_iter().zip(1..) {
             let tokens = match failure {
-                Some(error) => Some(ConversationTokens::failed(error.to_string())),
-                None => encoded.next(),
+                Some(error) => vec![ConversationTokens::failed(error.to_string())],
+                None => encoded.next().unwrap_or_default(),
             };
-            conversations.extend(tokens.map(|tokens| ConversationTokens { conversation: Some(number), ..tokens }));
+            conversations
+                .extend(tokens.into_iter().map(|tokens| ConversationTokens { conversation: Some(number), ..tokens }));
         }
         conversations
+    }
+
+    /// Returns the questions that a judge asks about each conversation of an input.
+    fn read_questions(&self, judge: &Judge, input: &Input, rubric: Option<&str>) -> Vec<Vec<ConversationTokens>> {
+        let ask = || {
+            let rubric = rubric.map(Rubric::parse).transpose()?.flatten();
+            judge.size(rubric.as_ref(), input.conversation_count())?;
+            judge.ask(
+                &self.encoder,
+                Subject { input, rubric: rubric.as_ref(), is_state: false },
+                &self.options,
+                &|| true,
+            )
+        };
+        let responses = 0..input.conversation_count();
+        let Questionnaire { questions, tally } = match ask() {
+            Ok(questionnaire) => questionnaire,
+            Err(error) => return responses.map(|_| vec![ConversationTokens::failed(error.to_string())]).collect(),
+        };
+
+        let mut questions = questions.into_iter().map(|question| self.describe_question(question));
+        let of_response = |response| {
+            let numbered = (1..=tally.own_questions(response).len()).zip(questions.by_ref());
+            numbered.map(|(number, tokens)| ConversationTokens { question: Some(number), ..tokens }).collect()
+        };
+        responses.map(of_response).collect()
+    }
+
+    fn describe_question(&self, question: Result<Question, ItemError>) -> ConversationTokens {
+        match question {
+            Ok(Question { text, encoded, labels }) => ConversationTokens {
+                scored_at: Some(encoded.ids.len()),
+                labels: labels.iter().map(|&id| self.encoder.token(id).unwrap_or_default()).collect(),
+                ..ConversationTokens::new(&self.encoder, Some(text), Ok(encoded))
+            },
+            Err(error) => ConversationTokens::failed(error.to_string()),
+        }
     }
 
     fn read_input(&self, input: &Input) -> Vec<ConversationTokens> {
@@ -178,7 +228,13 @@ impl ConversationTokens {
     /// Returns the place of a conversation in its file.
     pub(super) fn heading(&self) -> String {
         let place = format!("{}:{}", self.file, self.line);
-        self.conversation.map_or_else(|| place.clone(), |conversation| format!("{place}, conversation {conversation}"))
+        match (self.conversation, self.question) {
+            (Some(conversation), Some(question)) => {
+                format!("{place}, conversation {conversation}, question {question}")
+            }
+            (Some(conversation), None) => format!("{place}, conversation {conversation}"),
+            (None, _) => place,
+        }
     }
 
     /// Lists the positions of steps, and marks those in the prompt.
@@ -217,6 +273,9 @@ impl fmt::Display for ConversationTokens {
         writeln!(f, "  scored at token {}", self.scored_at.unwrap_or_default())?;
         if let Some(positions) = &self.step_positions {
             writeln!(f, "  steps at  {}", self.describe_steps(positions))?;
+        }
+        if !self.labels.is_empty() {
+            writeln!(f, "  labels    {}", json(serde_json::to_string(&self.labels))?)?;
         }
         writeln!(f, "  input_ids {}", json(serde_json::to_string(&self.input_ids))?)?;
         writeln!(f, "  tokens    {}", json(serde_json::to_string(&self.tokens))?)

@@ -10,6 +10,7 @@ use shard::pool::PrefixCacheSize;
 use super::capacity::{ASSUMED_SPEED, ConversationShape, DeploymentShape, PlanRequest};
 use super::gpus::{self, Gpu};
 use crate::args::DEFAULT_STEP_TOKENS_TEXT;
+use crate::settings::OutputKind;
 
 /// Estimate the GPUs and the cost of a load, and how to lay out replicas
 ///
@@ -30,6 +31,10 @@ pub(crate) struct Plan {
     /// Folder with a config.json, or the name of a well-known model
     #[arg(long, value_name = "DIR|NAME")]
     pub(super) model: String,
+
+    /// Output of --model; labels, for a judge, adds the memory of a language model's head [default: score]
+    #[arg(long, value_enum, default_value_t, hide_default_value = true, value_name = "KIND")]
+    pub(super) output_kind: OutputKind,
 
     /// Other models that the same shards serve: folders, or names of well-known models. Their memory counts, and the
     /// speed is that of --model while they are idle

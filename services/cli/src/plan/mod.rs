@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
-use architecture::Config;
+use architecture::{Config, Output};
 use model::{Compute, Device};
 use serde::Deserialize;
 
@@ -44,7 +44,7 @@ pub(crate) fn run(args: &Plan) -> Result<ExitCode> {
 }
 
 fn build_report(args: &Plan) -> Result<PlanReport> {
-    let (model, config) = models::find(&args.model)?;
+    let (model, config) = models::find(&args.model, args.output_kind.into())?;
     Compute::new(Device::Cuda(0), None, usize::MAX)?.check(&config)?;
 
     let mut request = args.request();
@@ -63,7 +63,7 @@ fn build_report(args: &Plan) -> Result<PlanReport> {
 
     let mut layouts = layouts(&config, &request);
     for other in &args.beside {
-        let (name, other) = models::find(other)?;
+        let (name, other) = models::find(other, Output::Score)?;
         layouts = layouts.into_iter().map(|layout| layout.with_other_model(&name, &other, &request)).collect();
     }
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail};
-use architecture::Config;
+use anyhow::{Context as _, Result, bail, ensure};
+use architecture::{Config, Output};
 use serde_json::json;
 
 /// A model that can be planned for without its files.
@@ -33,18 +33,19 @@ const KNOWN_MODELS: [KnownModel; 9] = [
 ];
 
 /// Returns a model's name and config, from a folder or from the known models.
-pub(super) fn find(model: &str) -> Result<(String, Config)> {
+pub(super) fn find(model: &str, output: Output) -> Result<(String, Config)> {
     let name = model.rsplit('/').find(|part| !part.is_empty()).unwrap_or(model);
     let file = Path::new(model).join("config.json");
     if file.is_file() {
         let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
-        return Ok((name.to_owned(), Config::parse(&file, &text)?));
+        return Ok((name.to_owned(), Config::parse_for(output, &file, &text)?));
     }
 
     let Some(known) = KNOWN_MODELS.iter().find(|known| known.name == name) else {
         let names = KNOWN_MODELS.map(|known| known.name).join(", ");
         bail!("{} does not exist, and the name is not one of the built-in models: {names}", file.display());
     };
+    ensure!(output != Output::Labels, "{name} is a reward model: for a judge, name the folder of a language model");
     Ok((name.to_owned(), known.config()?))
 }
 

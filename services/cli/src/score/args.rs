@@ -18,12 +18,14 @@ use crate::settings::OutputKind;
 ///     {"id"?, "prompt"?, "chosen": "..." or [messages], "rejected": the same}
 ///     {"id"?, "text": "rendered conversation"}
 ///     {"id"?, "input_ids": [1, 2, ...]}
+/// For a judge (--judge), a row may also have "rubric": ["a criterion", {"text", "weight"}, ...].
 /// The output has one line for each row, in the same order:
-///     {"id"?, "scores": [0.5625], "tokens": [214], "status": ["ok"], "errors"?: [null]}
+///     {"id"?, "scores": [0.5625], "criteria"?, "tokens": [214], "status": ["ok"], "errors"?: [null]}
 ///
 /// A conversation without a score has null in its place, and the others are still scored. Status:
 ///     ok, truncated      scored
 ///     too_long, invalid  refused
+///     low_mass           a judge gives its labels too little probability
 ///     internal           the model has no finite score for it that all ranks agree on
 ///     unavailable        its replica was lost in every attempt
 ///     deadline_exceeded  no score in time (only with --endpoint)

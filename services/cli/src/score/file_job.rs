@@ -100,8 +100,12 @@ impl FileJob {
         stats_file.as_ref().map(clear_stats).transpose()?;
         if scores.is_resumable() {
             let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };
-            let header =
-                header(&input, fingerprint, ScoreSettings { messages: stored_message_options(&client), ..settings })?;
+            let header = header(
+                &input,
+                &model.judge,
+                fingerprint,
+                ScoreSettings { messages: stored_message_options(&client), ..settings },
+            )?;
             scores.begin(header.as_ref(), &model.earlier_fingerprints)?;
         }
         let load_time = load_start.elapsed();
@@ -167,12 +171,13 @@ fn is_same_file(a: &Metadata, b: &Metadata) -> bool {
 }
 
 /// Returns the header of the score file; `None` for a pipe, which a later run could not read again.
-fn header(input: &JobInput, fingerprint: &str, settings: ScoreSettings) -> Result<Option<ScoreHeader>> {
+fn header(input: &JobInput, judge: &str, fingerprint: &str, settings: ScoreSettings) -> Result<Option<ScoreHeader>> {
     let Some(files) = input.files() else { return Ok(None) };
 
     Ok(Some(ScoreHeader {
         input_hashes: files.iter().map(|file| records::sha256(file)).collect::<Result<_, _>>()?,
         columns: input.columns.clone(),
+        judge: judge.to_owned(),
         fingerprint: fingerprint.to_owned(),
         settings,
     }))

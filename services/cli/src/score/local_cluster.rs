@@ -142,7 +142,7 @@ fn replica_spec(args: &ScorerArgs, step_tokens: NonZeroUsize) -> Result<ReplicaS
     };
 
     let patience = Patience { step: NO_TIMEOUT, meeting: NO_TIMEOUT, quiesce: NO_TIMEOUT, ..settings.patience };
-    Ok(ReplicaSpec { timeouts: patience, ..settings.replica_spec()? })
+    Ok(ReplicaSpec { timeouts: patience, ..settings.replica_spec(&args.hub.options())? })
 }
 
 /// Returns the options of the gateway. Its queue holds enough items for the current and the next step, even if

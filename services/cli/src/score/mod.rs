@@ -31,6 +31,8 @@ pub(crate) use self::hints::{explain_client_error, explain_job_error};
 use self::input::JobInput;
 #[cfg(feature = "research")]
 pub(crate) use self::progress::Progress;
+#[cfg(feature = "research")]
+pub(crate) use self::scorer::Scorer;
 pub(crate) use self::scorer::ScorerPlan;
 use crate::{connection, sources};
 
@@ -51,7 +53,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
 async fn score(args: &Args) -> Result<job::ScoreStats> {
     // find all errors of the call before anything is loaded, connected or overwritten
-    let spec = args.scorer.spec().with_output(args.output_kind.into());
+    let output = args.output_kind.for_judge(args.scorer.readout.judge.is_some())?;
+    let spec = args.scorer.spec().with_output(output.into());
     let plan = ScorerPlan::new(&args.scorer, &spec)?.with_long_conversations();
     let plan = plan.with_options(args.normalize, args.step_token.as_deref());
 

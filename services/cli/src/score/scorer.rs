@@ -68,6 +68,11 @@ impl ScorerPlan {
 
         let source = if args.remote.has_endpoint() {
             ensure!(
+                args.readout.judge.is_none(),
+                "--judge cannot be used with --endpoint: pass it where the model is served, and name the served judge \
+                 with --model"
+            );
+            ensure!(
                 args.readout == ReadoutArgs::default(),
                 "--reward-head, --score-label and --bos cannot be used with --endpoint: set them where the model is served"
             );

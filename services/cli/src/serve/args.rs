@@ -5,6 +5,7 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
+use anyhow::{Result, ensure};
 use clap::builder::ArgPredicate;
 use clap::{Subcommand, ValueEnum};
 
@@ -23,6 +24,10 @@ use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, ShardS
 ///     assay up Skywork/Skywork-Reward-Gemma-2-27B-v0.2 \
 ///         --device cuda --tensor-parallel 2 --replicas 2
 ///
+/// A language model as a judge, for rows with a rubric:
+///
+///     assay up Qwen/Qwen3-4B --judge default
+///
 /// For several models, list them as [[models]] in the file of --config.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment, visible_alias = "serve")]
@@ -33,6 +38,9 @@ pub(crate) struct Up {
 
     #[command(flatten)]
     served: Option<ServedSettings>,
+
+    #[command(flatten)]
+    pub(crate) judges: JudgeArgs,
 
     #[command(flatten)]
     pub(crate) hub: HubArgs,
@@ -61,7 +69,7 @@ pub(crate) struct Up {
     #[arg(long, value_name = "N", value_parser = parse_threads)]
     pub(crate) threads: Option<NonZeroUsize>,
 
-    /// Output of the model: score, from the reward head, or features, the input of the head [default: score]
+    /// Output of the model: score, from the reward head, or features, the input of the head [default: score, or labels with --judge]
     #[arg(long, value_enum, default_value_t, hide_default_value = true, value_name = "KIND")]
     pub(crate) output_kind: OutputKind,
 
@@ -128,6 +136,9 @@ pub(crate) struct Gateway {
     #[command(flatten)]
     pub(crate) served: Option<ServedSettings>,
 
+    #[command(flatten)]
+    pub(crate) judges: JudgeArgs,
+
     /// File with the API keys that are accepted, as `assay keys` writes it [default: that of --config, or no key is
     /// needed]
     #[arg(long, value_name = "FILE")]
@@ -177,6 +188,15 @@ pub(crate) struct Shard {
     pub(crate) hub: HubArgs,
 }
 
+/// The judges of the model that the flags name.
+#[derive(Debug, clap::Args)]
+pub(crate) struct JudgeArgs {
+    /// Serve a language model as a judge: a file, or a built-in judge, which `assay judges` lists. With NAME= it is a
+    /// further judge on the same replicas, and clients use NAME like the name of a model. May be repeated
+    #[arg(long, value_name = "[NAME=]FILE|BUILT-IN", requires = "source")]
+    judge: Vec<String>,
+}
+
 /// Check a settings file, or print all settings with their defaults
 #[derive(Debug, clap::Args)]
 pub(crate) struct Config {
@@ -219,5 +239,25 @@ impl Up {
             Some(model) => Some(ServedSettings { model, ..self.served.clone().unwrap_or_default() }),
             None => self.served.clone(),
         }
+    }
+}
+
+// === impl JudgeArgs ===
+
+impl JudgeArgs {
+    /// Returns the model with these judges.
+    pub(super) fn add_to(&self, mut served: ServedSettings) -> Result<ServedSettings> {
+        for flag in &self.judge {
+            // a path may contain `=`
+            let is_path = flag.starts_with(['.', '/']);
+            if let Some((name, source)) = flag.split_once('=').filter(|_| !is_path) {
+                let earlier = served.judges.get_or_insert_default().insert(name.to_owned(), source.to_owned());
+                ensure!(earlier.is_none(), "--judge: there are two judges called {name:?}");
+            } else {
+                let earlier = served.judge.replace(flag.clone());
+                ensure!(earlier.is_none(), "--judge: only one judge has the model's name: pass --judge NAME={flag}");
+            }
+        }
+        Ok(served)
     }
 }

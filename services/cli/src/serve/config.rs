@@ -24,6 +24,7 @@ pub(crate) fn run(args: &Config) -> Result<ExitCode> {
 
 fn check<T: Settings>(file: &Path) -> Result<String> {
     let mut settings: T = runtime::config::load(file)?;
+    settings.resolve_paths(file);
     let hint =
         if settings.fill_missing_model() { "; it names no model, so start the service with --model" } else { "" };
 

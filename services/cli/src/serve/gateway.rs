@@ -49,7 +49,7 @@ pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
 /// Merges the settings file and the flags, which take precedence.
 pub(crate) fn load_settings(args: &args::Gateway, log: Option<&str>) -> Result<GatewaySettings> {
     let mut settings = args.settings.apply_to(args.config.as_deref())?;
-    super::apply_flag(&mut settings.models, args.served.clone().map(|served| vec![served]));
+    super::apply_model_flags(&mut settings, args.config.as_deref(), args.served.clone(), &args.judges)?;
     super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
     super::apply_keys_flag(&mut settings, args.keys.as_ref());
     settings.messages = args.messages.options().or(settings.messages);

@@ -20,14 +20,14 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
     let process = ServiceProcess::start("assay-shard", &settings.telemetry)?;
 
     process.run(async |process| {
+        let hub = args.hub.options();
         let per_model = settings.per_model();
-        let replicas = per_model.iter().map(ShardSettings::replica_spec).collect::<Result<Vec<_>>>()?;
+        let replicas = per_model.iter().map(|model| model.replica_spec(&hub)).collect::<Result<Vec<_>>>()?;
 
         let network = settings.tls.network()?;
         super::warn_of_exposures(settings.registry.exposure().into_iter().chain(settings.exposure()));
         let registry = settings.registry.connect().await?;
 
-        let hub = args.hub.options();
         let mut models = Vec::new();
         for (model, replica) in per_model.iter().zip(&replicas) {
             let record = shard::read_record(&registry, &replica.model).await;

@@ -1,6 +1,6 @@
 //! The settings of `assay gateway`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use checkpoint::HubOptions;
 use discovery::Registry;
 use dispatch::Routing;
-use engine::{ModelSpec, Purpose, ReadoutSpec, ServedSpec};
+use engine::{JudgeSpec, ModelSpec, Purpose, ReadoutSpec, ServedSpec};
 use gateway::tenants::{KeyFile, KeyOptions};
 use gateway::{Dialects, ServedModel, ServiceLimits, ServiceOptions, Tenants};
 use model::Output;
@@ -146,6 +146,15 @@ pub(crate) struct ServedSettings {
     #[arg(long, value_enum, value_name = "RULE", requires = "source")]
     #[schemars(with = "Option<String>", example = &"as-written")]
     pub(crate) bos: Option<BosName>,
+    /// Judge with which a language model is served: a file, relative to this one, or a built-in judge, which `assay
+    /// judges` lists. The shards need output_kind = "labels".
+    #[arg(skip)]
+    #[schemars(example = &"default")]
+    pub(crate) judge: Option<String>,
+    /// Further judges on the same replicas, by name. Clients use such a name like that of a model.
+    #[arg(skip)]
+    #[schemars(example = json!({ "tone": "tone.toml" }))]
+    pub(crate) judges: Option<BTreeMap<String, String>>,
 }
 
 // === impl GatewaySettings ===
@@ -188,6 +197,17 @@ impl Settings for GatewaySettings {
         is_missing
     }
 
+    fn resolve_paths(&mut self, file: &Path) {
+        let folder = file.parent().unwrap_or(file);
+        for served in &mut self.models {
+            for source in served.judge.iter_mut().chain(served.judges.iter_mut().flat_map(BTreeMap::values_mut)) {
+                if !judge::BUILT_IN.contains(&source.as_str()) {
+                    *source = folder.join(&source).display().to_string();
+                }
+            }
+        }
+    }
+
     fn check(&self) -> Result<()> {
         ensure!(!self.models.is_empty(), "no model is served: give --model, or [[models]] in the file");
 
@@ -197,7 +217,9 @@ impl Settings for GatewaySettings {
             served.spec().readout.named_head()?;
 
             let adapters = served.adapters.iter().flat_map(|adapters| adapters.0.keys());
-            for name in [&served.name()].into_iter().chain(&served.aliases).chain(adapters) {
+            let judges = served.judges.iter().flat_map(BTreeMap::keys);
+            ensure!(judges.clone().all(|name| !name.is_empty()), "models[{number}]: the name of a judge is empty");
+            for name in [&served.name()].into_iter().chain(&served.aliases).chain(adapters).chain(judges) {
                 ensure!(
                     names.insert(name.clone()),
                     "models[{number}]: the name {name} is already in use, choose another one"
@@ -214,6 +236,9 @@ impl Settings for GatewaySettings {
     fn check_files(&self) -> Result<()> {
         self.client_network()?;
         self.shard_network()?;
+        for judge in self.models.iter().flat_map(ServedSettings::judge_specs) {
+            judge.read()?;
+        }
         self.keys.file.as_deref().map(runtime::config::load::<KeyFile>).transpose()?;
         self.registry.options().map(drop)
     }
@@ -288,12 +313,24 @@ impl ServedSettings {
             adapters: adapter_specs(self.adapter.as_ref(), self.adapters.as_ref()),
             chat_template: self.chat_template.clone(),
             readout: ReadoutSpec {
-                output: Output::Features,
+                output: if self.has_judge() { Output::Labels } else { Output::Features },
                 head: self.reward_head.clone(),
                 score_label: self.score_label.clone(),
                 bos: self.bos.map(Into::into),
             },
+            judges: self.judge_specs(),
         }
+    }
+
+    /// Returns true for a language model that is served as a judge.
+    pub(crate) fn has_judge(&self) -> bool {
+        !self.judge_specs().is_empty()
+    }
+
+    fn judge_specs(&self) -> Vec<JudgeSpec> {
+        let own = self.judge.iter().map(|source| JudgeSpec { name: None, source: source.clone() });
+        let named = self.judges.iter().flatten();
+        own.chain(named.map(|(name, source)| JudgeSpec { name: Some(name.clone()), source: source.clone() })).collect()
     }
 
     /// Returns the model as a shard serves it.

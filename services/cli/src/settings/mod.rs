@@ -17,6 +17,8 @@ mod shard;
 mod show;
 mod threads;
 
+use std::path::Path;
+
 use anyhow::Result;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -49,6 +51,9 @@ pub(crate) trait Settings: DeserializeOwned + JsonSchema + Serialize {
 
     /// Sets the example model if none is set, and returns true in that case. A flag may still name the model.
     fn fill_missing_model(&mut self) -> bool;
+
+    /// Completes the paths that are relative to the settings file, which has just been read.
+    fn resolve_paths(&mut self, _file: &Path) {}
 
     /// Checks the values without reading other files.
     fn check(&self) -> Result<()>;

@@ -1,5 +1,6 @@
 //! The choices that a model's files may leave open, in settings and in flags.
 
+use anyhow::{Result, bail};
 use architecture::{Start, heads};
 use clap::ValueEnum;
 use clap::builder::{PossibleValue, PossibleValuesParser};
@@ -16,6 +17,8 @@ pub(crate) enum OutputKind {
     Score,
     /// The input of the reward head: the hidden state of the last token after the final norm
     Features,
+    /// The logits that a language model gives to labels, for a judge
+    Labels,
 }
 
 /// The rule for the BOS token.
@@ -30,11 +33,24 @@ pub(crate) enum BosName {
 
 // === impl OutputKind ===
 
+impl OutputKind {
+    /// Returns the output of a model whose gateway is in the same process, and has a judge or not.
+    pub(crate) fn for_judge(self, has_judge: bool) -> Result<Self> {
+        match (self, has_judge) {
+            (Self::Features, true) => bail!("a judge has no features: leave out --judge or --output-kind features"),
+            (Self::Labels, false) => bail!("--output-kind labels needs a judge: pass --judge, such as --judge default"),
+            (_, true) => Ok(Self::Labels),
+            (kind, false) => Ok(kind),
+        }
+    }
+}
+
 impl From<OutputKind> for Output {
     fn from(kind: OutputKind) -> Self {
         match kind {
             OutputKind::Score => Self::Score,
             OutputKind::Features => Self::Features,
+            OutputKind::Labels => Self::Labels,
         }
     }
 }

@@ -13,6 +13,7 @@ fn score(value: f32, tokens: u32) -> Score {
         steps: Vec::new(),
         score_name: String::new(),
         named_outputs: Vec::new(),
+        criteria: Vec::new(),
         tokens,
         computed_tokens: 1,
         reused_tokens: 0,
@@ -36,10 +37,18 @@ fn to_json(row: &ScoredRow<InputRow>, kind: Output) -> String {
 fn a_line_has_score_tokens_status_and_error_of_each_conversation() {
     let outcomes = vec![
         Ok(score(0.1, 3)),
-        Err(ConversationFailure { problem: "9 tokens are too many".to_owned(), status: Status::TooLong, tokens: 9 }),
+        Err(ConversationFailure {
+            status: Status::TooLong,
+            tokens: 9,
+            ..ConversationFailure::invalid("9 tokens are too many")
+        }),
         Ok(Score { truncated_from: Some(99), ..score(-0.25, 4) }),
         Err(ConversationFailure::invalid("bad")),
-        Err(ConversationFailure { problem: "too late".to_owned(), status: Status::DeadlineExceeded, tokens: 5 }),
+        Err(ConversationFailure {
+            status: Status::DeadlineExceeded,
+            tokens: 5,
+            ..ConversationFailure::invalid("too late")
+        }),
     ];
     let row = row(Some(r#"{"a": 1.50}"#), outcomes);
 

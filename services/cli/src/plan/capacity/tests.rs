@@ -22,7 +22,7 @@ fn request(rate: Option<f64>, gpus: Option<usize>) -> PlanRequest {
 }
 
 fn gemma_27b() -> Config {
-    models::find("Skywork-Reward-Gemma-2-27B-v0.2").unwrap().1
+    models::find("Skywork-Reward-Gemma-2-27B-v0.2", architecture::Output::Score).unwrap().1
 }
 
 #[track_caller]

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use client::{Endpoints, RequestParams, status_text};
 use proto::v1;
 use runtime::Shutdown;
@@ -66,6 +66,12 @@ async fn connect(mut endpoints: Endpoints, args: &Bench) -> Result<(String, Vec<
         let gateway = endpoints.dial().await.map_err(|(name, status)| failed(&name, &status))?;
         let served = gateway.models().await.map_err(|status| failed(&gateway.name, &status))?;
         let chosen = gateway.select_model(served, &terms.options)?;
+        ensure!(
+            chosen.judge.is_empty(),
+            "{} is a judge, and cannot be asked about random token ids: measure it on your own rows with `assay score \
+             --stats`",
+            chosen.name
+        );
 
         // A model that serves features is measured too: they take as long as scores.
         terms.options.output = chosen.output;

@@ -134,6 +134,10 @@ fn model_fingerprints(scorer: &ScorerArgs) -> Result<ModelFingerprints> {
     let model = engine::open(&scorer.spec(), &scorer.hub.options(), Purpose::Compute)?;
     let identity = model.identity(&computes, ranks.get())?;
 
+    if let Some(judge) = model.checked_judge()? {
+        return Ok(ModelFingerprints { current: judge.fingerprint(&identity.replica), earlier: Vec::new() });
+    }
+
     let earlier = identity.fingerprints.earlier_fingerprints(&identity.replica);
     Ok(ModelFingerprints { current: identity.replica, earlier })
 }

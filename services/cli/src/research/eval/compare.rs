@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use evaluate::{Benchmark, Board, Standing, Table};
 
 use super::args::Eval;
-use super::results::Results;
+use super::results::{Results, standing};
 use super::{output, print_grids, warn_of_rows};
 use crate::research::exit_code;
 
@@ -19,7 +19,8 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     check_comparable(benchmark, &files)?;
 
     let ranking = rank_by_score(benchmark, &files);
-    let mut standings: Vec<_> = ranking.iter().map(|(file, table)| Standing::new(&file.model_name, table)).collect();
+    let mut standings: Vec<_> =
+        ranking.iter().map(|(file, table)| standing(&file.model_name, file.header.as_ref(), table)).collect();
     for row in files.iter().flat_map(|file| &file.published) {
         standings.push(Standing::published(benchmark, row)?);
     }

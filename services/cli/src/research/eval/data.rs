@@ -24,6 +24,8 @@ pub(super) struct BenchmarkData {
 pub(super) struct Survey {
     /// Number of comparisons that can be scored.
     pub(super) comparisons: u64,
+    /// Number of those that have more than two responses.
+    pub(super) groups: u64,
     /// Number of rows that the benchmark excludes.
     pub(super) left_out: u64,
     /// Rows that cannot be used, and rows that are scored although they look wrong.
@@ -71,6 +73,7 @@ impl BenchmarkData {
             match item {
                 Ok(ComparisonItem { place, comparison, .. }) => {
                     survey.comparisons += 1;
+                    survey.groups += u64::from(comparison.responses.len() > 2);
                     if let Some(doubt) = comparison.defect() {
                         survey.bad_rows.add(BadRow { place, problem: format!("{doubt} (it is scored anyway)") });
                     }

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
-use evaluate::{Grid, Table};
+use evaluate::{Grid, OrderResults, Table};
 use records::BadRows;
 
 use self::args::Eval;
@@ -59,6 +59,8 @@ fn evaluate_model(args: &Eval) -> Result<ExitCode> {
         left_out: survey.left_out,
         bad_rows: &survey.bad_rows,
         unscored: &scores.unscored,
+        low_mass: scores.header.is_judge().then_some(scores.low_mass),
+        orders: OrderResults::new(data.benchmark, &scores.scored),
     };
     report(&evaluation, args.output.as_deref(), Some(&data))
 }
@@ -80,6 +82,8 @@ fn evaluate_offline(file: &Path, args: &Eval) -> Result<ExitCode> {
         left_out: 0,
         bad_rows: &results.bad_rows,
         unscored: &BadRows::default(),
+        low_mass: None,
+        orders: OrderResults::new(benchmark, &results.scored),
     };
     report(&evaluation, args.output.as_deref(), None)
 }

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use evaluate::{
-    Benchmark, Board, CLASSIFIER, ComparisonItem, EvaluationReport, Example, Grid, Kind, ScoredComparison, Standing,
-    Table, details, leaderboard,
+    Benchmark, Board, ComparisonItem, EvaluationReport, Example, Grid, Kind, OrderResults, ScoredComparison, Table,
+    details, leaderboard,
 };
 use prompt::Message;
 use records::{BadRows, Writer};
@@ -16,7 +16,7 @@ use serde_json::ser::PrettyFormatter;
 use serde_json::{Value, json};
 
 use super::data::BenchmarkData;
-use super::results::Header;
+use super::results::{Header, model_type, standing};
 use crate::research::write_text;
 use crate::screen;
 
@@ -41,6 +41,12 @@ pub(super) struct Evaluation<'a> {
     pub(super) bad_rows: &'a BadRows,
     /// Rows that the model could not score.
     pub(super) unscored: &'a BadRows,
+    /// Number of responses in these rows for which a judge's label mass is too low.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) low_mass: Option<u64>,
+    /// The effect of the order of responses on a pairwise judge.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) orders: Option<OrderResults>,
 }
 
 /// A column of scores.json: its name, and the function that returns its value for a comparison.
@@ -98,8 +104,30 @@ impl Evaluation<'_> {
     }
 
     /// Returns the tables for people.
-    pub(super) fn grids(&self) -> [Grid; 2] {
-        [leaderboard(&[Standing::new(self.model, self.table)]), details(self.table)]
+    pub(super) fn grids(&self) -> Vec<Grid> {
+        let mut grids = vec![leaderboard(&[standing(self.model, self.header, self.table)]), details(self.table)];
+
+        let rows: Vec<_> = self.judge_facts().into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
+        if !rows.is_empty() {
+            grids.push(Grid { title: String::new(), header: vec!["Judge".to_owned(), String::new()], names: 1, rows });
+        }
+        grids
+    }
+
+    /// Returns the results that only a judge has.
+    fn judge_facts(&self) -> Vec<(&'static str, String)> {
+        let mut facts = Vec::new();
+        if let Some(orders) = self.orders {
+            let shares = [
+                ("Score in one random order, as RewardBench counts", orders.one_order),
+                ("Score if both orders must be right, as JudgeBench counts", orders.both_orders),
+                ("Pairs whose winner depends on the order, in %", orders.depends_on_order),
+                ("Mean disagreement of the two orders, in %", orders.disagreement),
+            ];
+            facts.extend(shares.map(|(name, share)| (name, format!("{:.1}", 100.0 * share))));
+        }
+        facts.extend(self.low_mass.map(|count| ("Responses with a low label mass, left out", count.to_string())));
+        facts
     }
 
     /// Returns the value of each subset, in the format of RewardBench's scripts.
@@ -114,7 +142,11 @@ impl Evaluation<'_> {
 
     /// Returns the fields with which RewardBench's files describe the model.
     fn model_fields(&self) -> [(&'static str, Value); 3] {
-        [("model", json!(self.model)), ("model_type", json!(CLASSIFIER)), ("chat_template", json!("tokenizer"))]
+        [
+            ("model", json!(self.model)),
+            ("model_type", json!(model_type(self.header))),
+            ("chat_template", json!("tokenizer")),
+        ]
     }
 
     /// Writes the scores in the format of RewardBench's scripts: one object with a list for each column, and texts as
@@ -188,6 +220,7 @@ impl Evaluation<'_> {
         facts.push(("Rows that the benchmark leaves out", self.left_out.to_string()));
         facts.push(("Rows with problems", self.bad_rows.count().to_string()));
         facts.push(("Rows without a score", self.unscored.count().to_string()));
+        facts.extend(self.judge_facts());
         facts
     }
 }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
-use evaluate::{Benchmark, ScoredComparison};
+use evaluate::{Benchmark, CLASSIFIER, GENERATIVE, ScoredComparison, Standing, Table};
 use records::{BadRow, BadRows, Row, Rows};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,9 @@ pub(super) struct Header {
     pub(super) data: Vec<InputFile>,
     /// Name of the model.
     pub(super) model: String,
+    /// Digest of the judge; empty for a reward model.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) judge: String,
     /// Fingerprint of everything else that determines the scores.
     pub(super) fingerprint: String,
     /// Number format of the model, if it ran in this process.
@@ -128,9 +131,23 @@ impl Results {
     }
 }
 
+/// Returns the line of a leaderboard for scores with this header.
+pub(super) fn standing(model: &str, header: Option<&Header>, table: &Table) -> Standing {
+    Standing { kind: model_type(header).to_owned(), ..Standing::new(model, table) }
+}
+
+/// Returns RewardBench's name for the type of model that has computed scores with this header.
+pub(super) fn model_type(header: Option<&Header>) -> &'static str {
+    if header.is_some_and(Header::is_judge) { GENERATIVE } else { CLASSIFIER }
+}
+
 // === impl Header ===
 
 impl Header {
+    pub(super) fn is_judge(&self) -> bool {
+        !self.judge.is_empty()
+    }
+
     /// Returns true if the data is the same, even if the files have other names.
     pub(super) fn has_same_data(&self, other: &Self) -> bool {
         let hashes = self.data.iter().map(|file| &file.sha256);

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use client::{Client, Score};
 use evaluate::{Benchmark, ComparisonItem, ScoredComparison};
 use job::{JobRow, RowSink, ScoreStats, ScoredRow};
-use proto::v1::Tokenized;
+use proto::v1::{Model, Tokenized, Verdict};
 use records::{BadRow, BadRows};
 
 use super::args::Eval;
@@ -15,7 +15,7 @@ use super::data::{BenchmarkData, Survey};
 use super::results::Header;
 use super::store::{ComparisonStore, OpenedStore};
 use crate::args::{ScorerArgs, stored_message_options};
-use crate::score::{Progress, ScorerPlan, explain_client_error};
+use crate::score::{Progress, Scorer, ScorerPlan, explain_client_error};
 
 /// The scores of a benchmark.
 pub(super) struct BenchmarkScores {
@@ -24,6 +24,16 @@ pub(super) struct BenchmarkScores {
     pub(super) scored: Vec<ScoredComparison>,
     /// The rows that the model could not score.
     pub(super) unscored: BadRows,
+    /// Number of responses for which a judge's label mass is too low.
+    pub(super) low_mass: u64,
+}
+
+/// A source of scores that is ready, with the limits of the benchmark.
+struct ConnectedScorer {
+    args: ScorerArgs,
+    dtype: Option<String>,
+    client: Client,
+    scorer: Scorer,
 }
 
 /// The receiver of scored comparisons: it stores them and moves the progress bar.
@@ -37,13 +47,12 @@ struct ComparisonSink {
 /// Scores the comparisons that the output folder lacks.
 pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) -> Result<BenchmarkScores> {
     let mut store = OpenedStore::open(args.output.as_deref())?;
-    let scorer_args = with_benchmark_limits(&args.scorer, data.benchmark)?;
-    let plan = ScorerPlan::new(&scorer_args, &scorer_args.spec())?;
     let data_files = data.hash_files()?;
-    let dtype = plan.dtype();
-    let (client, mut scorer) = plan.connect().await?;
+    let ConnectedScorer { args: scorer_args, dtype, client, mut scorer } =
+        connect(&args.scorer, data.benchmark).await?;
 
     let model = client.model();
+    check_comparing_model(model, data.benchmark, survey)?;
     let limits = &scorer_args.limits;
     // a folder is identified by its name, a model of the hub also by its owner
     let hub_name = scorer_args.model.clone().filter(|source| !Path::new(source).is_dir());
@@ -53,6 +62,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         benchmark: data.benchmark.name.to_owned(),
         data: data_files,
         model: hub_name.unwrap_or_else(|| model.name.clone()),
+        judge: model.judge.clone(),
         fingerprint: model.fingerprint.clone(),
         dtype,
         bos: bos_handling(&client, data).await?,
@@ -78,28 +88,74 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
     scorer.shut_down().await;
 
     let ComparisonStore { header, scored, .. } = sink.store;
-    Ok(BenchmarkScores { header, scored: scored.into_values().collect(), unscored: sink.unscored })
+    Ok(BenchmarkScores {
+        header,
+        scored: scored.into_values().collect(),
+        unscored: sink.unscored,
+        low_mass: sink.stats.low_mass,
+    })
 }
 
-/// Applies the benchmark's limits, unless flags set others.
-fn with_benchmark_limits(args: &ScorerArgs, benchmark: &Benchmark) -> Result<ScorerArgs> {
+/// Loads the model or connects to it, with the benchmark's limits unless flags set others.
+async fn connect(args: &ScorerArgs, benchmark: &Benchmark) -> Result<ConnectedScorer> {
     ensure!(!args.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be compared");
 
     let mut args = args.clone();
-    args.limits.max_length = args.limits.max_length.or(benchmark.max_length);
     args.limits.truncate = args.limits.truncate.or(Some(benchmark.truncate.into()));
-    Ok(args)
+    // the benchmark's length is that of one conversation, and the question of a judge is longer
+    if args.limits.max_length.is_none() && benchmark.max_length.is_some() && !is_judge(&args).await? {
+        args.limits.max_length = benchmark.max_length;
+    }
+
+    let plan = ScorerPlan::new(&args, &args.spec())?;
+    let dtype = plan.dtype();
+    let (client, scorer) = plan.connect().await?;
+    Ok(ConnectedScorer { args, dtype, client, scorer })
 }
 
-/// Asks the gateway how it handles the BOS token of the first conversation.
+/// Returns true if the flags select a judge. Asks the gateway if there is one.
+async fn is_judge(args: &ScorerArgs) -> Result<bool> {
+    let spec = args.spec();
+    if !args.remote.has_endpoint() {
+        return Ok(spec.readout.output == model::Output::Labels);
+    }
+
+    let (client, _) = ScorerPlan::new(args, &spec)?.connect().await?;
+    Ok(!client.model().judge.is_empty())
+}
+
+/// Refuses a model that compares responses if the benchmark's rule needs scores that stand alone. A user's own groups
+/// are ranked as in training.
+fn check_comparing_model(model: &Model, benchmark: &Benchmark, survey: &Survey) -> Result<()> {
+    ensure!(
+        !model.compares_responses || survey.groups == 0 || benchmark.name == "pairs",
+        "{} compares responses, so a score depends on all others of its row; {} rows have more than two responses, \
+         and the rule of {} needs a score of each alone: use a benchmark of pairs such as rewardbench or judgebench, \
+         or a model that scores single responses",
+        model.name,
+        survey.groups,
+        benchmark.title
+    );
+    Ok(())
+}
+
+/// Asks the gateway how it handles the BOS token of the first conversation. Refuses a judge that has nothing to ask.
 async fn bos_handling(client: &Client, data: &BenchmarkData) -> Result<String> {
     let first_comparison = data.items().flatten().next();
     let first_input = first_comparison.and_then(|item| item.comparison.inputs().into_iter().next());
     let first_item = first_input.and_then(|input| job::to_items(input).next());
 
     let tokenized = client.tokenize(first_item.into_iter().collect()).await.map_err(explain_client_error)?;
-    let bos = tokenized.first().and_then(|item| item.conversations.first()).map(Tokenized::bos);
-    Ok(bos.unwrap_or_default().word())
+    let first = tokenized.first().and_then(|item| item.conversations.first());
+    if let Some(problem) = first.and_then(|conversation| conversation.problem.as_ref())
+        && problem.path.starts_with(prompt::RUBRIC_FIELD)
+    {
+        bail!(
+            "{}; a benchmark has no rubrics, so the judge's file needs criteria, as that of `assay judges pairwise` has",
+            problem.message
+        );
+    }
+    Ok(first.map(Tokenized::bos).unwrap_or_default().word())
 }
 
 fn to_job_row(item: ComparisonItem) -> JobRow<Box<ComparisonItem>> {
@@ -107,6 +163,7 @@ fn to_job_row(item: ComparisonItem) -> JobRow<Box<ComparisonItem>> {
         conversations: vec![Ok(()); item.comparison.responses.len()],
         inputs: item.comparison.inputs(),
         step_positions: Vec::new(),
+        rubric: None,
         tag: Box::new(item),
     }
 }
@@ -118,6 +175,11 @@ impl ComparisonSink {
         let mut scored = item.scored(scores.iter().map(|score| f64::from(score.score)).collect());
         scored.tokens = scores.iter().map(|score| score.tokens).collect();
         scored.truncated = scores.iter().filter(|score| score.truncated_from.is_some()).count();
+        if let [right, _] = scores
+            && let [Verdict { logit: Some(logit), disagreement: Some(disagreement), .. }] = right.criteria[..]
+        {
+            scored.set_orders(logit.into(), disagreement.into());
+        }
 
         let fingerprint = scores.first().map(|score| score.fingerprint.as_str()).unwrap_or_default();
         self.store.add(scored, fingerprint)

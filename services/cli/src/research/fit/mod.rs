@@ -59,6 +59,10 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 fn open_backbone(scorer: &ScorerArgs) -> Result<OpenModel> {
     ensure!(scorer.model.is_some(), "--model must name the backbone, even if a gateway computes its features");
     ensure!(
+        scorer.readout.judge.is_none(),
+        "--judge cannot be used here: a new reward head is fitted to the features of the model"
+    );
+    ensure!(
         scorer.readout == ReadoutArgs::default(),
         "--reward-head, --score-label and --bos cannot be used here: the new model is read as transformers' classifier"
     );

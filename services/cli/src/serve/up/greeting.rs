@@ -8,12 +8,15 @@ use crate::settings::{GatewaySettings, OutputKind, ServedSettings};
 
 /// The input of the command to try.
 const EXAMPLE_ROW: &str = r#"{"prompt": "2 + 2?", "responses": ["4", "5"]}"#;
+/// The same for a judge.
+const RUBRIC_ROW: &str = r#"{"prompt": "2 + 2?", "responses": ["4", "5"], "rubric": "The answer is correct."}"#;
 
 /// The facts that a user needs once the server serves.
 pub(super) struct Greeting {
     models: String,
     pub(super) url: String,
-    /// The command that scores [`EXAMPLE_ROW`].
+    row: &'static str,
+    /// The command that scores the row.
     command: String,
 }
 
@@ -27,7 +30,9 @@ impl Greeting {
         let url = format!("{scheme}://{}", reachable_address(address));
 
         let mut command = format!("assay score --endpoint {}", shell_word(&url));
-        if let [first, _, ..] = names.as_slice() {
+        if let [first, others @ ..] = names.as_slice()
+            && (!others.is_empty() || settings.models[0].judges.is_some())
+        {
             command += &format!(" --model {}", shell_word(first));
         }
         if output_kind == OutputKind::Features {
@@ -37,23 +42,27 @@ impl Greeting {
             command.insert_str(0, "ASSAY_API_KEY=YOUR_KEY ");
         }
 
-        Self { models: names.join(", "), url, command }
+        let row = if settings.models.first().is_some_and(ServedSettings::has_judge) { RUBRIC_ROW } else { EXAMPLE_ROW };
+        let judges =
+            settings.models.iter().flat_map(|model| model.judges.iter().flatten()).map(|(name, _)| name.clone());
+        let models = names.into_iter().chain(judges).collect::<Vec<_>>().join(", ");
+        Self { models, url, row, command }
     }
 
     /// Prints the greeting for a person at a terminal.
     pub(super) fn print(&self) {
-        let Self { models, url, command } = self;
+        let Self { models, url, row, command } = self;
         let text = format!(
-            "Serving {models}. Ctrl-C stops it.\n\n  Open  {url}\n  Try   echo '{EXAMPLE_ROW}' |\n          {command}\n"
+            "Serving {models}. Ctrl-C stops it.\n\n  Open  {url}\n  Try   echo '{row}' |\n          {command}\n"
         );
         let _ = writeln!(io::stderr(), "{}", screen::visible_lines(&text));
     }
 
     /// Writes the greeting to the log.
     pub(super) fn log(&self) {
-        let Self { models, url, command } = self;
+        let Self { models, url, row, command } = self;
         tracing::info!("serving {}: open {url}", screen::visible(models));
-        tracing::info!("try: echo '{EXAMPLE_ROW}' | {}", screen::visible(command));
+        tracing::info!("try: echo '{row}' | {}", screen::visible(command));
     }
 }
 

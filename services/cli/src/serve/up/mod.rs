@@ -136,7 +136,7 @@ fn load_settings(args: &Up, log: Option<&str>) -> Result<GatewaySettings> {
     let mut settings: GatewaySettings =
         args.config.as_deref().map(runtime::config::load).transpose()?.unwrap_or_default();
     apply_addresses(&mut settings, args);
-    super::apply_flag(&mut settings.models, args.served().map(|served| vec![served]));
+    super::apply_model_flags(&mut settings, args.config.as_deref(), args.served(), &args.judges)?;
     super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
     super::apply_keys_flag(&mut settings, args.keys.as_ref());
     settings.messages = args.messages.options().or(settings.messages);
@@ -186,10 +186,10 @@ fn open_with_steps(
     let replicas = replica_specs(args, models, step_tokens)?;
     let hub = args.hub.options();
     let open = |(index, model): (usize, &ServedSettings)| {
-        let spec = model.spec().with_output(args.output_kind.into());
-        engine::open_for_replicas(&spec, &hub, replicas.iter().map(|worker| &worker[index]))
+        let spec = model.spec().with_output(args.output_kind.for_judge(model.has_judge())?.into());
+        Ok(engine::open_for_replicas(&spec, &hub, replicas.iter().map(|worker| &worker[index]))?)
     };
-    let opened = models.iter().enumerate().map(open).collect::<Result<Vec<_>, _>>()?;
+    let opened = models.iter().enumerate().map(open).collect::<Result<Vec<_>>>()?;
 
     let mut served = Vec::new();
     for (settings, model) in models.iter().zip(&opened) {
@@ -220,7 +220,9 @@ fn open_with_steps(
 /// Divides the devices and threads among the workers, one for each replica. Returns each worker's replica of each model,
 /// after a check of its devices.
 fn replica_specs(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsize) -> Result<Vec<Vec<ReplicaSpec>>> {
-    let mut models: Vec<_> = models.iter().map(|model| model.to_shard_model(args.output_kind)).collect();
+    let to_shard_model =
+        |model: &ServedSettings| Ok(model.to_shard_model(args.output_kind.for_judge(model.has_judge())?));
+    let mut models = models.iter().map(to_shard_model).collect::<Result<Vec<_>>>()?;
     if let Some(file) = &args.known_answers {
         let [model] = &mut models[..] else {
             bail!("--known-answers is for one model: put a known_answers.jsonl into the folder of each instead");
@@ -232,6 +234,7 @@ fn replica_specs(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsize
     let ranks = args.tensor_parallel.get();
     let devices = args.compute.device.clone().unwrap_or_default().per_replica(args.replicas.get(), ranks)?;
 
+    let hub = args.hub.options();
     let mut workers = Vec::new();
     for (number, device) in devices.into_iter().enumerate() {
         let worker = ShardSettings {
@@ -248,7 +251,8 @@ fn replica_specs(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsize
             permitted_sources: args.permitted_sources.clone(),
             ..ShardSettings::default()
         };
-        let mut replicas = worker.per_model().iter().map(ShardSettings::replica_spec).collect::<Result<Vec<_>>>()?;
+        let mut replicas =
+            worker.per_model().iter().map(|model| model.replica_spec(&hub)).collect::<Result<Vec<_>>>()?;
         // the program that has started the server may be a trainer, which loads its own model afterwards
         replicas.iter_mut().for_each(|replica| replica.prefix_cache.expects_neighbor = args.exit_with_stdin);
         workers.push(replicas);

@@ -10,8 +10,9 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
+use checkpoint::HubOptions;
 use clap::ArgAction;
-use engine::{ModelSpec, PermittedSources, ReadoutSpec, ReplicaSpec, check_devices, memory};
+use engine::{ModelSpec, PermittedSources, Purpose, ReadoutSpec, ReplicaSpec, check_devices, memory};
 use model::Compute;
 use runtime::server::ConnectionLimits;
 use runtime::telemetry::Telemetry;
@@ -112,8 +113,8 @@ pub(crate) struct ShardSettings {
     /// Settings that only GPUs have.
     #[command(flatten)]
     pub(crate) gpu: GpuSettings,
-    /// Output of the model: score, from the reward head, or features, the input of the head, which any language model
-    /// has; by default score.
+    /// Output of the model: score, from the reward head; features, the input of the head, which any language model
+    /// has; or labels, for a language model that gateways serve with a judge. By default score.
     #[arg(long, value_enum, value_name = "KIND")]
     pub(crate) output_kind: OutputKind,
     /// Address for gateways and other workers, by default 127.0.0.1:7610. Port 0 selects any free port.
@@ -266,12 +267,27 @@ impl ShardSettings {
         self.device.computes(self.dtype, self.gpu.options(), self.ranks().len(), self.max_batch_tokens.get())
     }
 
+    /// Does the same, and checks that this machine has the devices.
+    fn checked_computes(&self) -> Result<Vec<Compute>> {
+        let computes = self.computes()?;
+        check_nccl(&computes, self.tensor_parallel.get())?;
+        check_devices(&computes, self.tensor_parallel.get())?;
+        Ok(computes)
+    }
+
+    /// Returns true if the files on this machine show an encoder model.
+    fn is_encoder_model(&self, hub: &HubOptions) -> bool {
+        let model = engine::open(&self.spec(), &HubOptions { offline: true, ..hub.clone() }, Purpose::Describe);
+        model.is_ok_and(|model| model.main.config.bidirectional.is_some())
+    }
+
     /// Returns the model.
     pub(crate) fn spec(&self) -> ModelSpec {
         ModelSpec {
             source: self.model.clone(),
             adapters: adapter_specs(self.adapter.as_ref(), self.adapters.as_ref()),
             chat_template: self.chat_template.clone(),
+            judges: Vec::new(),
             readout: ReadoutSpec {
                 output: self.output_kind.into(),
                 head: self.reward_head.clone(),
@@ -287,11 +303,18 @@ impl ShardSettings {
     }
 
     /// Returns the part of the replica that runs in this process. Checks that this machine has its devices.
-    pub(crate) fn replica_spec(&self) -> Result<ReplicaSpec> {
+    pub(crate) fn replica_spec(&self, hub: &HubOptions) -> Result<ReplicaSpec> {
         let world_size = self.tensor_parallel.get();
-        let computes = self.computes()?;
-        check_nccl(&computes, world_size)?;
-        check_devices(&computes, world_size)?;
+        let computes = self.checked_computes().or_else(|error| {
+            // the error would advise to install a driver, or to use a GPU
+            ensure!(
+                !self.is_encoder_model(hub),
+                "{} is an encoder model, which runs on CPUs only, in f32: leave out device (--device), dtype (--dtype) \
+                 and the options of GPUs",
+                self.model
+            );
+            Err(error)
+        })?;
 
         Ok(ReplicaSpec {
             model: self.name(),

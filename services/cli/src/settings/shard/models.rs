@@ -47,7 +47,7 @@ pub(crate) struct ShardModel {
     /// default known_answers.jsonl in the model's folder, if there is one.
     #[schemars(example = "/models/8b-answers.jsonl")]
     pub(crate) known_answers: Option<PathBuf>,
-    /// Output of the model: score or features; by default score.
+    /// Output of the model: score, features or labels; by default score.
     #[schemars(with = "String", example = &"score")]
     pub(crate) output_kind: OutputKind,
     /// Generation of the weights, by default 1. Increase it whenever they change.

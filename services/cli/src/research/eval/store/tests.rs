@@ -17,6 +17,7 @@ fn header(fingerprint: &str) -> Header {
         benchmark: "pairs".to_owned(),
         data: vec![input_file("rows.jsonl", "ab")],
         model: "m".to_owned(),
+        judge: String::new(),
         fingerprint: fingerprint.to_owned(),
         dtype: Some("f32".to_owned()),
         bos: "kept".to_owned(),

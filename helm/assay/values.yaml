@@ -50,6 +50,10 @@ shards:
   config: ""
   # Additional settings of the model for gateways, as TOML: max_length, chat_template, reward_head.
   gatewayConfig: ""
+  # The judge with which a language model is served: the name of a built-in one, or the text of its file.
+  judge: ""
+  # Further judges on the same replicas, in the same form, by the name that clients use.
+  judges: {}
   # Additional flags of `assay shard`.
   args: []
   # Environment variables, as in a container's env.

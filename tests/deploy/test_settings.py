@@ -44,6 +44,25 @@ def test_the_check_before_an_upgrade_needs_neither_gpus_nor_secrets(shards, erro
     assert error in done.stderr and bool(done.returncode) == bool(error), done.stderr
 
 
+def test_gateways_get_the_files_of_judges_and_shards_do_not(tmp_path):
+    def judged(criterion):
+        text = f'extends = "default"\ncriteria = ["{criterion}"]\n'
+        return render(merged(LEAST, {"models": {"m": {"judge": text, "judges": {"tone.v2": text, "best": "pairwise"}}}}))
+
+    objects = judged("It is polite.")
+    mounted = files(pod_template(objects["Deployment", "assay-gateway"]))
+    assert sorted(mounted) == ["gateway.toml", "judge-m.toml", "judge-tone.v2.toml"]
+    for name, text in mounted.items():
+        (tmp_path / name).write_text(text)
+    done = subprocess.run([os.environ["ASSAY"], "config", "check", "gateway", tmp_path / "gateway.toml"], capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    assert "rubric" in files(objects["Pod", "assay-test-m"])["test.jsonl"]
+
+    changed = judged("It is brief.")
+    assert changed["Deployment", "assay-gateway"] != objects["Deployment", "assay-gateway"]
+    assert changed["StatefulSet", "assay-m"] == objects["StatefulSet", "assay-m"]
+
+
 def gateway_limits(config):
     pod = pod_template(render(merged(LEAST, {"gateway": {"config": config}}))["Deployment", "assay-gateway"])
     return tomllib.loads(files(pod)["gateway.toml"])["limits"]

@@ -60,6 +60,9 @@ TABLE = [
     # shards
     ({"shards.config": "threads = 3"}, f"shards.{SETTINGS}", "threads = 3"),
     ({"shards.gatewayConfig": "max_length = 9"}, f"gateway.{SETTINGS}", 'model = "owner/name"\nmax_length = 9'),
+    ({"shards.judge": "default"}, f"gateway.{SETTINGS}", 'judge = "default"'),
+    ({"shards.judge": "default"}, "shards: args", "--output-kind=labels"),
+    ({"shards.judges": {"tone": "pairwise"}}, "shards: args", "--output-kind=labels"),
     ({"shards.args": ["--offline"]}, "shards: args", "--offline"),
     ({"shards.env": [{"name": "A", "value": "b"}]}, "shards: env", {"name": "A", "value": "b"}),
     ({"shards.secrets": {"s": "x"}}, "shards.pod: volumes", {"name": "secret-s", "secret": {"secretName": "x"}}),
@@ -186,6 +189,7 @@ TABLE = [
 ]
 
 REFUSED = [
+    ({"shards.judges": {"m": "default"}}, "the name m is already in use"),
     ({"shard.replicas": 1}, "additional properties 'shard' not allowed"),
     ({"shards.podSpec": {"toleration": []}}, "additional properties 'toleration' not allowed"),
     ({"models": {"M": {}}}, "does not match pattern"),
@@ -259,7 +263,7 @@ def test_the_defaults_of_earlier_charts_render(tmp_path):
     """`helm upgrade --reuse-values` uses them, and they lack all later values."""
     defaults = yaml.safe_load((CHART / "values.yaml").read_text())
     for path in ("weights", "featureGates", "commonLabels", "image.gateway", "test.resources", "test.podSpec", "etcd.podAnnotations",
-                 "etcd.podLabels", "etcd.shell", "gateway.podLabels", "shards.podLabels"):
+                 "etcd.podLabels", "etcd.shell", "gateway.podLabels", "shards.podLabels", "shards.judge", "shards.judges"):
         parent, _, key = path.rpartition(".")
         del (defaults[parent] if parent else defaults)[key]
     shutil.copytree(CHART, tmp_path / "assay")

@@ -1,5 +1,5 @@
 {{- define "assay.gateway.spec" -}}
-{{- $common := dict "root" . "settings" .Values.gateway "file" "gateway.toml" -}}
+{{- $common := dict "root" . "settings" .Values.gateway "file" "gateway.toml" "files" (fromJson (include "assay.judge.files" .)) -}}
 {{- $models := fromYaml (include "assay.gateway.models" .) -}}
 {{ include "assay.pod" . }}
 terminationGracePeriodSeconds: {{ .Values.gateway.terminationGracePeriodSeconds }}

@@ -87,12 +87,15 @@ A model's volume for reading. A mount that is read-only is not enough: the kubel
 {{- end }}
 {{- end }}
 
-{{/* The volumes of these mounts; "file" is the name of the settings file. */}}
+{{/* The volumes of these mounts; "file" is the name of the settings file, and "files" has others, as for hooks. */}}
 {{- define "assay.volumes" -}}
 - name: config
   downwardAPI:
     items:
       - {path: {{ .file }}, fieldRef: {fieldPath: "metadata.annotations['assay.dev/settings']"}}
+      {{- range $index, $file := keys (.files | default dict) | sortAlpha }}
+      - {path: {{ quote $file }}, fieldRef: {fieldPath: "metadata.annotations['assay.dev/file-{{ $index }}']"}}
+      {{- end }}
 - name: tmp
   emptyDir: {}
 {{- with include "assay.tls" .root }}

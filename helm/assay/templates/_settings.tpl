@@ -9,6 +9,7 @@ The settings files: the `config` values, followed by the tables that the chart g
 [[models]]
 name = {{ $name | quote }}
 model = {{ $model.model | quote }}
+{{- include "assay.judge.toml" (dict "name" $name "model" $model) }}
 {{ $model.gatewayConfig }}
 {{- end }}
 {{- if include "assay.gateway.tls" . }}

@@ -70,6 +70,9 @@ volumes:
 {{- end }}
 - --tensor-parallel={{ .model.tensorParallel }}
 - --device={{ .model.device }}
+{{- if or .model.judge .model.judges }}
+- --output-kind=labels
+{{- end }}
 - --listen={{ .root.Values.listen }}:7610
 - --http={{ .root.Values.listen }}:7611
 - --etcd={{ include "assay.etcd" .root }}

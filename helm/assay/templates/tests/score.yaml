@@ -1,8 +1,9 @@
 {{/* Scores two conversations with each model, as a client does. `helm test --logs` needs pods with one container. */}}
-{{- range $name := keys .Values.models | sortAlpha }}
+{{- range $name, $model := fromYaml (include "assay.models" .) }}
 {{- $args := list (printf "--model=%s" $name) "--input=/etc/assay/config/test.jsonl" }}
 {{- $containers := list (dict "name" "score" "command" (list "assay" "score") "args" $args) }}
-{{- $files := dict "test.jsonl" ($.Files.Get "files/test.jsonl") }}
+{{- $rows := empty (or $model.judge $model.judges) | ternary "files/test.jsonl" "files/test-judge.jsonl" }}
+{{- $files := dict "test.jsonl" ($.Files.Get $rows) }}
 {{- $pod := dict "root" $ "settings" $.Values.test "containers" $containers "files" $files "isClient" true }}
 ---
 apiVersion: v1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import json
+import math
 import pickle
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -134,6 +135,59 @@ def test_a_reward_model_ignores_the_column_and_refuses_the_argument(assay: Assay
 
         statuses = [scored.results[0].status for scored in judge_client.score_many(rows)]
         assert statuses == ["invalid", "ok", "invalid", "invalid"]
+
+
+def test_only_a_judge_refuses_a_misnamed_column(assay: Assay, judge: Assay, connect: Connect) -> None:
+    rows = [GROUP | {"rubrics": RUBRIC}, GROUP | {"Rubric": RUBRIC, "rubric": math.nan}]
+    expected = [result.score for result in connect(assay.url).score(**GROUP)]
+    assert [scored.scores for scored in connect(assay.url).score_many(rows)] == [expected] * 2
+
+    client = connect(judge.url)
+    for scored, name in zip(client.score_many(rows), ("rubrics", "Rubric"), strict=True):
+        assert [result.status for result in scored.results] == ["invalid"] * 3
+        assert f"its column '{name}' is not read" in str(scored.results[0].problem)
+    assert all(scored.scores for scored in client.score_many(rows, rubric=RUBRIC))
+    assert all(scored.scores for scored in client.score_many([GROUP | {"rubric": RUBRIC, "rubrics": "other"}]))
+
+
+@pytest.mark.parametrize("number", [math.nan, math.inf, -math.inf])
+def test_the_numbers_of_a_rubric_are_finite(judge: Assay, connect: Connect, number: float) -> None:
+    client = connect(judge.url)
+    rubrics: dict[str, Any] = {
+        "rubric[1].weight": ["a", {"text": "x", "weight": number}],
+        "rubric[0].points": [{"text": "x", "points": number}],
+        "rubric[0].levels[1].value": [{"text": "x", "levels": ["a", {"text": "b", "value": number}]}],
+        "rubric": json.dumps([{"text": "x", "weight": number}]),
+    }
+    for path, rubric in rubrics.items():
+        [scored] = client.score_many([GROUP | {"rubric": rubric}])
+        results = [*scored.results, *client.score(**GROUP, rubric=rubric), *client.tokenize(**GROUP, rubric=rubric)]
+        assert {result.status for result in results} == {"invalid"}
+        assert all(result.problem.path.startswith(path) for result in results)
+
+
+def test_nan_of_numpy_is_no_weight_but_may_be_an_absent_name(judge: Assay) -> None:
+    nan = pytest.importorskip("numpy").float32("nan")
+    with Client(judge.url) as client:
+        assert client.score(prompt="a", response="b", rubric=[{"text": "x", "weight": nan}]).status == "invalid"
+        assert client.score(prompt="a", response="b", rubric=[{"text": "x", "weight": None, "name": nan}]).criteria
+
+
+def test_a_broken_setup_is_never_a_reward(judge: Assay) -> None:
+    function = RewardFunction(judge.url, missing=0.0)
+    mistakes: list[dict[str, Any]] = [
+        {},
+        {"rubrics": [["x"]] * 4},
+        {"rubric": [[{"text": "x", "wieght": 2}]] * 4},
+        {"rubric": [[{"text": "x", "labels": ["several tokens here", "No"]}]] * 4},
+    ]
+    for columns in mistakes:
+        with pytest.raises(MissingScoreError, match="does not cover"):
+            function(["Hi"] * 4, list("abcd"), **columns)
+
+    assert function(["2 + 2?"], ["4"], rubric=[RATING]) == [0.0]
+    named = RewardFunction(judge.url, rubric_column="rubrics")
+    assert named(["2 + 2?"], ["4"], rubrics=[RUBRIC]) == function(["2 + 2?"], ["4"], rubric=[RUBRIC])
 
 
 @pytest.mark.usefixtures("command")

@@ -30,7 +30,7 @@ RUBRIC = [{"name": "right", "text": "It is right."}, "It is short."]
 PAIR = [{"type": "pair", "text": "It is better."}]
 ADAPTERS = ["trl", "async trl", "verl", "easyr1", "swift", "areal", "areal pool", "verifiers"]
 
-Adapter = Callable[..., Callable[[], Any]]
+Adapter = Callable[..., Callable[..., Any]]
 
 
 @pytest.fixture(autouse=True)
@@ -56,7 +56,20 @@ def sent_items(gateway: Gateway) -> list[dict[str, Any]]:
 
 @pytest.fixture(params=ADAPTERS)
 def adapter(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Adapter:
-    """Passes options to an adapter. Returns a function that asks it for the reward of ANSWER to QUESTION."""
+    """Passes options to an adapter. Returns a function that asks it for the reward of ANSWER to QUESTION.
+
+    The arguments of that function are further columns of the data.
+    """
+
+    def batch(row: dict[str, Any]) -> dict[str, Any]:
+        return {name: [value] for name, value in row.items()}
+
+    def task(row: dict[str, Any]) -> Any:
+        data = types.SimpleNamespace(**row, model_dump=lambda include: {name: row[name] for name in include})
+        return types.SimpleNamespace(data=data) if row else None
+
+    def easyr1_inputs(row: dict[str, Any]) -> list[dict[str, Any]]:
+        return [{"ground_truth": {"prompt": "1+1?", **row} if row else "1+1?", "response": "2"}]
 
     def areal_pool(options: dict[str, Any]) -> Any:
         if options:
@@ -65,30 +78,30 @@ def adapter(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 
     turns = [types.SimpleNamespace(model_dump=lambda turn=turn, **_: turn) for turn in QUESTION + ANSWER]
     run = asyncio.run
-    adapters: dict[str, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
-        "trl": (lambda options: RewardFunction(**options), lambda it: it([QUESTION], [ANSWER])[0]),
-        "async trl": (lambda options: AsyncRewardFunction(**options), lambda it: run(it([QUESTION], [ANSWER]))[0]),
-        "verl": (dict, lambda it: run(verl.compute_score("x", "2", "2", {"question": QUESTION}, **it))),
-        "easyr1": (
-            dict,
-            lambda it: easyr1.compute_score([{"ground_truth": "1+1?", "response": "2"}], **it)[0]["overall"],
+    adapters: dict[str, tuple[Callable[[Any], Any], Callable[[Any, Any], Any]]] = {
+        "trl": (lambda options: RewardFunction(**options), lambda it, row: it([QUESTION], [ANSWER], **batch(row))[0]),
+        "async trl": (
+            lambda options: AsyncRewardFunction(**options),
+            lambda it, row: run(it([QUESTION], [ANSWER], **batch(row)))[0],
         ),
+        "verl": (dict, lambda it, row: run(verl.compute_score("x", "2", "2", {"question": QUESTION, **row}, **it))),
+        "easyr1": (dict, lambda it, row: easyr1.compute_score(easyr1_inputs(row), **it)[0]["overall"]),
         "swift": (
             functools.partial(swift_function, monkeypatch),
-            lambda it: it(["2"], messages=[QUESTION + ANSWER])[0],
+            lambda it, row: it(["2"], messages=[QUESTION + ANSWER], **batch(row))[0],
         ),
-        "areal": (lambda options: areal.Reward(**options), lambda it: run(it("", "2", [], [], QUESTION))),
-        "areal pool": (areal_pool, lambda it: it("", "2", [], [], QUESTION)),
+        "areal": (lambda options: areal.Reward(**options), lambda it, row: run(it("", "2", [], [], QUESTION, **row))),
+        "areal pool": (areal_pool, lambda it, row: it("", "2", [], [], QUESTION, **row)),
         "verifiers": (
             lambda options: verifiers.reward_function("helpful", **options),
-            lambda it: run(it(None, types.SimpleNamespace(messages=turns))),
+            lambda it, row: run(it(task(row), types.SimpleNamespace(messages=turns))),
         ),
     }
     create, call = adapters[request.param]
 
-    def configured(**options: Any) -> Callable[[], Any]:
+    def configured(**options: Any) -> Callable[..., Any]:
         function = create(options)
-        return lambda: call(function)
+        return lambda **row: call(function, row)
 
     return configured
 
@@ -121,6 +134,20 @@ def test_a_missing_score_is_an_error_or_the_given_number(adapter: Adapter, gatew
     assert adapter(missing=-10)() == -10.0
     with pytest.raises(ValueError, match="missing is nan"):
         adapter(missing=math.nan)()
+
+
+def test_the_first_replaced_score_is_one_warning(
+    adapter: Adapter, gateway: Gateway, caplog: pytest.LogCaptureFixture
+) -> None:
+    reward = adapter(missing=-1)
+    reward()
+    assert not caplog.messages
+
+    gateway.score = lambda _: failed("too_long")
+    assert [reward(), reward()] == [-1.0, -1.0]
+    [message] = caplog.messages
+    assert message.startswith("missing=-1 replaces a score")
+    assert message.endswith("too_long: messages[0]: no score")
 
 
 def test_a_promotion_is_an_error(adapter: Adapter, gateway: Gateway) -> None:
@@ -265,6 +292,57 @@ def test_a_low_mass_is_a_missing_score(adapter: Adapter, judge: Gateway) -> None
         adapter()()
     assert adapter(missing=-1)() == -1.0
     assert len(judge.calls) == 2
+
+
+def test_missing_does_not_cover_a_bad_rubric(adapter: Adapter, judge: Gateway) -> None:
+    reward = adapter(missing=0.0)
+    with pytest.raises(MissingScoreError, match=r"rubric\[0\]\.weight: nan is not a finite number"):
+        reward(rubric=[{"text": "x", "weight": math.nan}])
+
+    judge.score = lambda _: failed("invalid") | {"problem": {"code": "bad_request", "path": "rubric", "message": "no"}}
+    with pytest.raises(MissingScoreError, match=r"rubric: no .missing=0\.0 does not cover"):
+        reward()
+    judge.score = lambda _: failed("invalid", "label")
+    with pytest.raises(MissingScoreError, match="does not cover"):
+        reward()
+    judge.score = lambda _: failed("invalid", "unknown_role")
+    assert reward() == 0.0
+
+
+def test_rubrics_change_nothing_for_a_reward_model(adapter: Adapter, gateway: Gateway) -> None:
+    reward = adapter(missing=-1)
+    assert reward(rubrics=RUBRIC) == reward(rubric=[{"text": "x", "weight": math.nan}]) == reward() != -1
+    gateway.score = lambda _: failed("invalid", "label")
+    assert reward() == -1.0
+
+
+@pytest.mark.parametrize("name", ["rubrics", "Rubric", "RUBRICS"])
+def test_a_judge_refuses_a_misnamed_rubric_column(adapter: Adapter, judge: Gateway, name: str) -> None:
+    reward = adapter(missing=0.0)
+    with pytest.raises(MissingScoreError, match=f"rubric_column='{name}'"):
+        reward(**{name: RUBRIC})
+    assert not judge.calls
+
+    reward(**{name: RUBRIC}, rubric="own")
+    adapter(rubric="option")(**{name: RUBRIC})
+    assert [item["rubric"] for item in sent_items(judge)] == ["own", "option"]
+
+
+def test_the_rubric_column_can_be_named(adapter: Adapter, judge: Gateway) -> None:
+    reward = adapter(rubric_column="checks", missing=0.0)
+    reward(checks=RUBRIC, rubric="other")
+    reward(checks=None, rubrics="other")
+    with pytest.raises(ValueError, match=r"rubric_column is 'checks', but .* no such column"):
+        reward(rubric=RUBRIC)
+
+    adapter(rubric_column="rubrics")(rubrics=RUBRIC)
+    adapter(rubric_column="")(rubric="other", rubrics="other")
+    assert [item.get("rubric") for item in sent_items(judge)] == [RUBRIC, None, RUBRIC, None]
+
+
+def test_the_judge_option_needs_a_model_to_serve(adapter: Adapter, judge: Gateway) -> None:
+    with pytest.raises(TypeError, match=r"judge is for a model that the reward function serves itself.*model="):
+        adapter(url=judge.url, judge="pairwise")()
 
 
 def test_the_responses_to_a_prompt_and_rubric_are_one_item_wherever_they_are(judge: Gateway) -> None:

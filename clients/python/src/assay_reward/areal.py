@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from .rewards import Rewards, row_fields
+from .rewards import Rewards
 from .rows import Messages, Row
 
 # AReaL includes the token that ends a turn in the completion
@@ -34,7 +34,7 @@ class Reward:
         **columns: Any,
     ) -> float:
         """Returns the score of a completion to the data's `messages`."""
-        return await self._rewards.of_one(_row(messages, completions, columns))
+        return await self._rewards.of_one(_row(self._rewards, messages, completions, columns))
 
 
 def reward_fn(
@@ -47,9 +47,10 @@ def reward_fn(
     `ASSAY_OPTIONS`.
     """
     # raise an error before AReaL's own timeout
-    [reward] = Rewards.cached({}, timeout=12).of_all([_row(messages, completions, columns)])
+    rewards = Rewards.cached({}, timeout=12)
+    [reward] = rewards.of_all([_row(rewards, messages, completions, columns)])
     return float(reward)
 
 
-def _row(messages: Messages, completion: str, columns: Row) -> Row:
-    return {"prompt": messages, "responses": [END_OF_TURN.sub("", completion)], **row_fields(columns)}
+def _row(rewards: Rewards, messages: Messages, completion: str, columns: Row) -> Row:
+    return {"prompt": messages, "responses": [END_OF_TURN.sub("", completion)], **rewards.row_fields(columns)}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from .rewards import Rewards, row_fields
+from .rewards import Rewards
 from .rows import Row
 
 
@@ -15,10 +15,11 @@ def compute_score(reward_inputs: Sequence[Mapping[str, Any]], **options: Any) ->
     For a judge, that column may have objects with `prompt` and `rubric`.
     Set the options of all adapters in `worker.reward.reward_function_kwargs`.
     """
-    rows = [_row(each["ground_truth"], each["response"]) for each in reward_inputs]
-    return [{"overall": reward} for reward in Rewards.cached(options).of_all(rows)]
+    rewards = Rewards.cached(options)
+    rows = [_row(rewards, each["ground_truth"], each["response"]) for each in reward_inputs]
+    return [{"overall": reward} for reward in rewards.of_all(rows)]
 
 
-def _row(answer: Any, response: str) -> Row:
+def _row(rewards: Rewards, answer: Any, response: str) -> Row:
     columns = answer if isinstance(answer, Mapping) else {"prompt": answer}
-    return {"prompt": columns.get("prompt"), "responses": [response], **row_fields(columns)}
+    return {"prompt": columns.get("prompt"), "responses": [response], **rewards.row_fields(columns)}

@@ -25,10 +25,11 @@ import re
 import time
 import uuid
 from collections.abc import Callable, Generator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TypeAlias, TypeVar
 
 from .errors import RefusedError, UnavailableError
+from .groups import ServedModel
 from .results import PASSING, SCORED, Problem, Result, Tokenized
 from .rows import Encoded, encode
 
@@ -127,6 +128,8 @@ class Gateways:
     """Maximum size of a request in bytes; None until it was needed."""
     has_checked_rendered: bool = False
     """True once a call has checked what the gateway does with rendered prompts."""
+    is_judge: bool | None = None
+    """True if the model is a judge; None until it was needed."""
 
     def leave(self, url: str) -> None:
         """Changes to the next gateway, unless another call has done so."""
@@ -141,6 +144,7 @@ def scores(gateways: Gateways, rows: Sequence[Encoded]) -> Steps[list[Results]]:
         yield from _warn_if_rendered_twice(gateways)
 
     patience = Patience(gateways.timeout)
+    rows = yield from _with_rubric_problems(gateways, patience, rows)
     results = {number: _all_of(row, "invalid", row.problem) for number, row in enumerate(rows) if row.problem}
     waiting = [number for number in range(len(rows)) if number not in results]
     while waiting:
@@ -158,6 +162,16 @@ def scores(gateways: Gateways, rows: Sequence[Encoded]) -> Steps[list[Results]]:
         log.warning("%d rows have no score yet (%s)", len(waiting), results[waiting[0]][0].problem)
         yield pause
     return [results[number] for number in range(len(rows))]
+
+
+def _with_rubric_problems(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]) -> Steps[Sequence[Encoded]]:
+    """Makes the problem of a rubric that of its row, if the model is a judge."""
+    if gateways.is_judge is None and any(row.rubric_problem for row in rows):
+        models = yield from request(gateways, patience, "/assay/v1/models", None, lambda said: list(said["models"]))
+        gateways.is_judge = ServedModel.find(models, gateways.options.get("model")).is_judge
+    if not gateways.is_judge:
+        return rows
+    return [replace(row, problem=row.rubric_problem) if row.rubric_problem else row for row in rows]
 
 
 def _warn_if_rendered_twice(gateways: Gateways) -> Steps[None]:
@@ -196,6 +210,8 @@ def _scores_once(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]
 
 def tokens(gateways: Gateways, row: Encoded) -> Steps[list[Tokenized]]:
     """Returns what the model reads of each conversation of a row."""
+    patience = Patience(gateways.timeout)
+    [row] = yield from _with_rubric_problems(gateways, patience, [row])
     if row.problem:
         return [Tokenized("invalid", problem=row.problem)] * row.conversations
 
@@ -207,7 +223,7 @@ def tokens(gateways: Gateways, row: Encoded) -> Steps[list[Tokenized]]:
         return results
 
     body = _body(gateways, [row])
-    return (yield from request(gateways, Patience(gateways.timeout), "/assay/v1/tokenize", body, read))
+    return (yield from request(gateways, patience, "/assay/v1/tokenize", body, read))
 
 
 def _body(gateways: Gateways, rows: Sequence[Encoded]) -> bytes:

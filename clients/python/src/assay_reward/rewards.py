@@ -13,9 +13,10 @@ from typing import Any, Literal, TypeAlias
 
 from . import server
 from .client import Client
+from .errors import MissingScoreError
 from .groups import Batching, Group, ServedModel, check_whole, join
-from .results import Fingerprints, Result
-from .rows import TEMPLATE_FIELDS, Row, is_missing
+from .results import Fingerprints, Problem, Result
+from .rows import TEMPLATE_FIELDS, Row, is_missing, is_rubric_name
 from .stream import Scored
 
 log = logging.getLogger("assay_reward")
@@ -26,7 +27,7 @@ Missing: TypeAlias = Literal["raise", "none"] | float
 
 # columns of the data that go to the gateway, and the options that replace them
 ROW_FIELDS = (*TEMPLATE_FIELDS, "rubric")
-OPTIONS = server.CLIENT_OPTIONS | {"url", "missing", *ROW_FIELDS}
+OPTIONS = server.CLIENT_OPTIONS | {"url", "missing", "rubric_column", *ROW_FIELDS}
 ONE_PROCESS = Batching()
 
 _by_options: dict[str, Rewards] = {}
@@ -40,13 +41,15 @@ class Rewards:
         """Connects to the gateway, or starts a server.
 
         Args:
-            options: `url`, `missing`, `rubric`, fields for the template, options of `Client`, and for a model those of
-                `serve`. They take precedence over those in `ASSAY_OPTIONS`.
+            options: `url`, `missing`, `rubric`, `rubric_column`, fields for the template, options of `Client`, and for
+                a model those of `serve`. They take precedence over those in `ASSAY_OPTIONS`.
             takes_none: the trainer accepts None as a reward.
         """
         options = with_defaults(options)
         self._missing = options.pop("missing", "raise")
         _check_missing(self._missing, takes_none)
+        self._has_replaced = False
+        self._rubric_column: str | None = options.pop("rubric_column", None)
         fields = {name: options.pop(name) for name in ROW_FIELDS if name in options}
         self._fields = fields | ({"tools": tool_schemas(fields["tools"])} if "tools" in fields else {})
         self._fingerprints = Fingerprints(mixed=options.get("mixed_fingerprints", False))
@@ -56,6 +59,7 @@ class Rewards:
             self.model = options.get("model") or options.get("name") or server.model_name(url)
             self.client = server.serve_with(url, options)
         else:
+            _check_no_judge(options)
             self.model = options.get("model")
             self.client = Client(url, **options)
         self.async_client = self.client._as_async()
@@ -72,6 +76,7 @@ class Rewards:
         if server.is_model(options.get("url")):
             options.setdefault("shared", True)
         else:
+            _check_no_judge(options)
             for name in options.keys() - OPTIONS:
                 _warn_of_unknown_option(name)
                 del options[name]
@@ -89,9 +94,33 @@ class Rewards:
             self._served = ServedModel.find(self.client.models(), self.model)
         return self._served
 
+    def is_rubric_column(self, name: object) -> bool:
+        """True for the column that the option `rubric_column` names. Without it, true for all that look like one."""
+        return is_rubric_name(name) if self._rubric_column is None else name == self._rubric_column
+
+    def row_fields(self, columns: Mapping[str, Any], index: int | None = None) -> dict[str, Any]:
+        """Returns the rubric and the fields for the template among the columns of a row, or of row `index` of a batch.
+
+        A column such as `rubrics` keeps its name, so that the client refuses it for a judge.
+        """
+        sources = {name: name for name in TEMPLATE_FIELDS}
+        if self._rubric_column is None:
+            sources |= {name: name for name in columns if is_rubric_name(name)}
+        elif self._rubric_column in columns:
+            sources["rubric"] = self._rubric_column
+        elif self._rubric_column:
+            raise ValueError(
+                f"rubric_column is {self._rubric_column!r}, but the trainer has passed no such column: "
+                "correct the name, or add the column to the data"
+            )
+
+        present = {name: columns[source] for name, source in sources.items() if columns.get(source) is not None}
+        fields = present if index is None else {name: column[index] for name, column in present.items()}
+        return {name: value for name, value in fields.items() if not is_missing(value)}
+
     def used_columns(self, row: Row) -> Row:
         """Returns a row without its rubric, unless the model is a judge."""
-        return row if self.served.is_judge else {name: row[name] for name in row if name != "rubric"}
+        return row if self.served.is_judge else {name: row[name] for name in row if not is_rubric_name(name)}
 
     def results(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS) -> list[Result]:
         """Scores rows of one conversation each."""
@@ -110,9 +139,16 @@ class Rewards:
         return self._in_order(groups, [answer async for answer in answers], batching)
 
     def reward(self, result: Result) -> Any:
-        """Returns the score, or what `missing` says. Raises MissingScoreError if that is `raise`."""
+        """Returns the score, or what `missing` says. Raises MissingScoreError for `raise` and for a bad rubric."""
         if result.ok or self._missing == "raise":
             return result.score
+
+        reason = f"{result.status}: {result.problem or 'no score'}"
+        if self.served.is_judge and _is_about_rubric(result.problem):
+            raise MissingScoreError(f"{reason} (missing={self._missing!r} does not cover an absent or invalid rubric)")
+        if not self._has_replaced:
+            self._has_replaced = True
+            log.warning("missing=%r replaces a score, which is logged only once; the reason: %s", self._missing, reason)
         return None if self._missing == "none" else float(self._missing)
 
     def of_all(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS) -> list[Any]:
@@ -162,13 +198,6 @@ def with_defaults(options: Mapping[str, Any]) -> dict[str, Any]:
     return merged
 
 
-def row_fields(columns: Mapping[str, Any], index: int | None = None) -> dict[str, Any]:
-    """Returns the rubric and the fields for the template among the columns of a row, or of row `index` of a batch."""
-    present = {name: columns[name] for name in ROW_FIELDS if columns.get(name) is not None}
-    fields = present if index is None else {name: column[index] for name, column in present.items()}
-    return {name: value for name, value in fields.items() if not is_missing(value)}
-
-
 def is_distributed() -> bool:
     """True in one of several processes of a training."""
     return os.getenv("WORLD_SIZE", "1") != "1"
@@ -187,6 +216,19 @@ def tool_schemas(tools: Any) -> Any:
 @functools.cache
 def _warn_of_unknown_option(name: str) -> None:
     log.warning("ignoring %s: the options are %s", name, ", ".join(sorted(OPTIONS)))
+
+
+def _is_about_rubric(problem: Problem | None) -> bool:
+    """True for a mistake in the data or the judge, which any other response would meet too."""
+    return problem is not None and (problem.path.startswith("rubric") or problem.code == "label")
+
+
+def _check_no_judge(options: Mapping[str, Any]) -> None:
+    if "judge" in options:
+        raise TypeError(
+            "judge is for a model that the reward function serves itself, not for a gateway: "
+            "name a judge that the gateway serves with model=, or pass a model in place of the address"
+        )
 
 
 def _check_missing(missing: object, takes_none: bool) -> None:

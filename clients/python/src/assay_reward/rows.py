@@ -6,7 +6,7 @@ import json
 import math
 import numbers
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias, cast
 
@@ -30,13 +30,15 @@ Row: TypeAlias = Mapping[str, Any]
 `{"prompt", "completion"}` as TRL logs it, a row of verl's dumps, `{"text"}`, `{"input_ids"}`.
 Each may have `step_positions`: numbers of tokens after which scores are also read.
 `tools`, `documents` and `chat_template_kwargs` go to the chat template. Only a judge reads `rubric`. Other keys, and
-keys with the value None or NaN, are ignored."""
+keys with the value None or NaN, are ignored. A judge refuses a row with `rubrics` or `Rubric` in place of `rubric`."""
 
 CONVERSATION_FIELDS = ("messages", "prompt", "responses", "response", "chosen", "rejected", "text", "input_ids")
 # A gateway that cannot pass these to the template refuses the row.
 TEMPLATE_FIELDS = ("tools", "documents", "chat_template_kwargs")
 # The mask is sent so that the gateway refuses padding, which it would otherwise score.
 FIELDS = (*CONVERSATION_FIELDS, *TEMPLATE_FIELDS, "step_positions", "attention_mask", "rubric")
+# the numbers of a criterion, and of its options and levels
+RUBRIC_NUMBERS = ("weight", "points", "value")
 # These identify a rollout that verl has dumped.
 VERL_FIELDS = ("input", "output", "score", "step")
 # the first marker of the common chat templates, after any start tokens
@@ -60,6 +62,8 @@ class Encoded:
     has_rendered_prompt: bool = False
     needs_judge: bool = False
     """True if the rubric was an argument, and not a column that a reward model may ignore."""
+    rubric_problem: Problem | None = None
+    """The reason why a judge must not score the row. `body` then has no rubric, and suits other models."""
 
 
 def records(rows: Any) -> Iterable[Row]:
@@ -88,6 +92,9 @@ def encode(row: object, rubric: Rubric | None = None) -> Encoded:
         return Encoded(b"", 1, Problem("wrong_type", "", message))
     needs_judge = not is_missing(rubric)
     fields = _fields(columns) | ({"rubric": rubric} if needs_judge else {})
+    rubric_problem = _invalid_rubric(fields["rubric"]) if "rubric" in fields else _misnamed_rubric(columns)
+    if rubric_problem:
+        fields.pop("rubric", None)
 
     is_group = "responses" in fields
     conversations = _length(fields.get("responses")) or 1 + ("chosen" in fields and "rejected" in fields)
@@ -97,7 +104,13 @@ def encode(row: object, rubric: Rubric | None = None) -> Encoded:
         problem = Problem("wrong_type", "", f"the row cannot be written as JSON: {error}")
         return Encoded(b"", conversations, problem, is_group=is_group)
     steps = _length(fields.get("step_positions"))
-    return Encoded(body, conversations, None, steps, is_group, is_rendered(fields.get("prompt")), needs_judge)
+    has_rendered_prompt = is_rendered(fields.get("prompt"))
+    return Encoded(body, conversations, None, steps, is_group, has_rendered_prompt, needs_judge, rubric_problem)
+
+
+def is_rubric_name(name: object) -> bool:
+    """True for `rubric`, and for the names of columns that were probably meant as it."""
+    return isinstance(name, str) and name.lower() in ("rubric", "rubrics")
 
 
 def is_rendered(prompt: object) -> bool:
@@ -128,18 +141,44 @@ def _fields(columns: Any) -> dict[str, Any]:
         fields["completion"] = columns["completion"]
     if not fields.keys() & {*CONVERSATION_FIELDS, "completion"} and set(VERL_FIELDS) <= set(columns.keys()):
         fields |= {name: columns[name] for name in VERL_FIELDS}
-    if "rubric" in fields:
-        fields["rubric"] = _writable_rubric(fields["rubric"])
     return fields
 
 
-def _writable_rubric(rubric: object) -> object:
-    """Replaces a column that is not JSON by a value that a judge refuses, so that a reward model still ignores it."""
+def _misnamed_rubric(columns: Any) -> Problem | None:
+    """Returns the problem of a row whose rubric has another name. A judge would use its own criteria instead."""
+    for name in filter(is_rubric_name, columns.keys()):
+        if not is_missing(columns[name]):
+            advice = f"rename it to 'rubric', or give a reward function the option rubric_column={name!r}"
+            return Problem("bad_request", "rubric", f"the row has none, and its column {name!r} is not read: {advice}")
+    return None
+
+
+def _invalid_rubric(rubric: object) -> Problem | None:
+    """Returns the problem of a rubric that JSON cannot express. A weight of NaN would become null, and so 1."""
+
+    def with_nan(value: Any) -> object:
+        return float(value) if isinstance(value, numbers.Real) else _plain(value)
+
     try:
+        for path, number in _rubric_numbers(json.loads(json.dumps(rubric, default=with_nan)), "rubric"):
+            if not math.isfinite(number):
+                return Problem("bad_request", path, f"{number} is not a finite number: give one, or omit the field")
         to_json(rubric).encode()
-    except (TypeError, ValueError, RecursionError):
-        return False
-    return rubric
+    except (TypeError, ValueError, RecursionError) as error:
+        return Problem("wrong_type", "rubric", f"it cannot be written as JSON: {error}")
+    return None
+
+
+def _rubric_numbers(value: object, path: str) -> Iterator[tuple[str, float]]:
+    """Yields the weights and values in a part of a rubric, with their paths."""
+    if isinstance(value, list):
+        for index, entry in enumerate(value):
+            yield from _rubric_numbers(entry, f"{path}[{index}]")
+    elif isinstance(value, dict):
+        for name, entry in value.items():
+            if name in RUBRIC_NUMBERS and isinstance(entry, float):
+                yield f"{path}.{name}", entry
+            yield from _rubric_numbers(entry, f"{path}.{name}")
 
 
 def _length(value: Any) -> int:

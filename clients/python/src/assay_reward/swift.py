@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 from swift.rewards import ORM, orms
 
 from .groups import Batching
-from .rewards import Rewards, is_distributed, row_fields
+from .rewards import Rewards, is_distributed
 from .rows import Messages
 
 
@@ -19,8 +19,9 @@ class Assay(ORM):  # type: ignore[misc]
 
     def __call__(self, completions: list[str], messages: list[Messages], **columns: Any) -> list[float]:
         """Returns a score for each completion."""
-        rows = [{"messages": turns, **row_fields(columns, index)} for index, turns in enumerate(messages)]
-        return Rewards.cached(self._options).of_all(rows, Batching(is_distributed=is_distributed()))
+        rewards = Rewards.cached(self._options)
+        rows = [{"messages": turns, **rewards.row_fields(columns, index)} for index, turns in enumerate(messages)]
+        return rewards.of_all(rows, Batching(is_distributed=is_distributed()))
 
 
 def register(name: str, **options: Any) -> None:

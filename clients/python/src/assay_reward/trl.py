@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from .groups import Batching, prompt_key
 from .metrics import Metrics, Rollout, observe_labels
 from .results import Result
-from .rewards import Missing, Rewards, Target, is_distributed, row_fields, tool_schemas
+from .rewards import Missing, Rewards, Target, is_distributed, tool_schemas
 from .rows import Messages, Row, is_rendered
 
 Texts = Sequence[str] | Sequence[Messages]
@@ -28,7 +28,13 @@ class _Function:
     """The common base of both reward functions."""
 
     def __init__(
-        self, url: Target = None, *, missing: Missing = "raise", name: str | None = None, **options: Any
+        self,
+        url: Target = None,
+        *,
+        missing: Missing = "raise",
+        name: str | None = None,
+        rubric_column: str | None = None,
+        **options: Any,
     ) -> None:
         """Creates a function for `reward_funcs`.
 
@@ -37,15 +43,17 @@ class _Function:
                 owner/name on the hub), a server is started as by `serve`.
             missing: what to do if a completion has no score after all retries. "raise" ends the training. "none"
                 returns None as its reward, and TRL continues (see the README for the consequences). A number is used
-                as the reward.
+                as the reward. An absent or invalid rubric always ends the training.
             name: the name in the trainer's logs; by default that of the model if it is given, or `assay`. A default
                 name that another reward function has gets a number.
+            rubric_column: the data set's column with the rubrics for a judge; by default `rubric`. With "", none is
+                read.
             options: options of `Client` (`model`, `truncation`, `system_message`, ...), and with a model those of
                 `serve`. `tools`, `documents` and `chat_template_kwargs` replace those of the data set and the trainer,
                 and `rubric` replaces the data set's column for a judge.
         """
         # the default leaves the choice to ASSAY_OPTIONS
-        options |= {"url": url, "missing": None if missing == "raise" else missing}
+        options |= {"url": url, "missing": None if missing == "raise" else missing, "rubric_column": rubric_column}
         self._rewards = Rewards(options, takes_none=True)
         self._metrics = Metrics()
         self.__name__: str = name or _unused_name(self._rewards.model or "assay")
@@ -88,7 +96,7 @@ class RewardFunction(_Function):
 
     def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
-        fields = _row_fields(arguments, len(prompts))
+        fields = _row_fields(self._rewards, arguments, len(prompts))
         results = self._rewards.results(_rows(prompts, completions, fields), _batching(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
         return [self._rewards.reward(result) for result in results]
@@ -99,7 +107,7 @@ class AsyncRewardFunction(_Function):
 
     async def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
-        fields = _row_fields(arguments, len(prompts))
+        fields = _row_fields(self._rewards, arguments, len(prompts))
         results = await self._rewards.results_async(_rows(prompts, completions, fields), _batching(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
         return [self._rewards.reward(result) for result in results]
@@ -140,7 +148,7 @@ def _batching(arguments: Mapping[str, Any]) -> Batching:
     return Batching(group_size, is_distributed())
 
 
-def _row_fields(arguments: Mapping[str, Any], count: int) -> list[Row]:
+def _row_fields(rewards: Rewards, arguments: Mapping[str, Any], count: int) -> list[Row]:
     """Returns the rubric and the fields for the template of each completion: columns, or the trainer's tools."""
     trainer = _trainer(arguments)
     environments = getattr(trainer, "_batch_environments", None)
@@ -149,7 +157,7 @@ def _row_fields(arguments: Mapping[str, Any], count: int) -> list[Row]:
         tools = [schemas[name] for name in environments]
     else:
         tools = [tool_schemas(getattr(trainer, "tools", None))] * count
-    return [({"tools": own} if own else {}) | row_fields(arguments, index) for index, own in enumerate(tools)]
+    return [({"tools": own} if own else {}) | rewards.row_fields(arguments, index) for index, own in enumerate(tools)]
 
 
 def _rollouts(prompts: Texts, completions: Texts, fields: Iterable[Row], results: Sequence[Result]) -> list[Rollout]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 
-from .rewards import Rewards, row_fields
+from .rewards import Rewards
 
 
 async def assay(self: Any, trace: Any) -> float:
@@ -25,6 +25,10 @@ def reward_function(name: str, **options: Any) -> Callable[[Any, Any], Coroutine
 
 async def _score(task: Any, trace: Any, options: Mapping[str, Any]) -> float:
     messages = [message.model_dump(exclude_none=True) for message in trace.messages]
-    data = getattr(task, "data", None)
-    columns = data.model_dump(include={"rubric"}) if data is not None and hasattr(data, "rubric") else {}
-    return await Rewards.cached(options).of_one({"messages": messages, **row_fields(columns)})
+    rewards = Rewards.cached(options)
+
+    data: Any = getattr(task, "data", None)
+    # `dir` lacks the fields that the class of the data does not declare
+    names = set(filter(rewards.is_rubric_column, [*dir(data), *(getattr(data, "model_extra", None) or ())]))
+    columns = data.model_dump(include=names) if names else {}
+    return await rewards.of_one({"messages": messages, **rewards.row_fields(columns)})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from .rewards import Rewards, row_fields
+from .rewards import Rewards
 from .rows import is_missing
 
 # verl passes these beside `reward_kwargs`
@@ -34,4 +34,4 @@ async def compute_score(
         )
 
     rewards = Rewards.cached({name: value for name, value in options.items() if name not in VERL_ARGUMENTS})
-    return await rewards.of_one({"prompt": columns[prompt], "responses": [solution_str], **row_fields(columns)})
+    return await rewards.of_one({"prompt": columns[prompt], "responses": [solution_str], **rewards.row_fields(columns)})

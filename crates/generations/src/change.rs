@@ -129,7 +129,7 @@ impl RecordChange {
     /// Returns true if the record already has the result of a load that names its generation.
     fn is_repeated_load(&self, record: &ModelRecord, observed: &Observed) -> bool {
         let generation = self.generation;
-        let has_source = match record.versions.iter().find(|version| version.generation == generation) {
+        let has_source = match record.source_of(generation) {
             Some(loaded) => *loaded == self.source,
             None if record.unloaded.contains(&generation) => false,
             None => self.source.is_configured() && is_of_settings(record, observed, generation),
@@ -166,7 +166,7 @@ impl RecordChange {
             generation => generation,
         };
         let source = WeightsSource { generation, ..self.source.clone() };
-        match record.versions.iter().find(|version| version.generation == generation) {
+        match record.source_of(generation) {
             Some(loaded) if *loaded == source => return Ok(generation),
             None if generation > latest_generation(record, observed) => {}
             _ => {
@@ -190,7 +190,7 @@ impl RecordChange {
         if served_generation(record, observed) == Some(generation) {
             return Err(format!("generation {generation} is served: promote another one first"));
         }
-        let is_loaded = record.versions.iter().any(|version| version.generation == generation);
+        let is_loaded = record.source_of(generation).is_some();
         let is_replacing = record.replacement.as_ref().is_some_and(|replacement| replacement.generation == generation);
         if is_loaded || is_of_settings(record, observed, generation) || is_replacing {
             remove_version(record, generation);
@@ -300,7 +300,7 @@ fn start_replacement(record: &mut ModelRecord, observed: &Observed, generation: 
 /// Serves the new generation of a replacement, and lets all replicas unload the old one.
 pub(crate) fn promote_replacement(record: &mut ModelRecord) {
     let Some(VersionReplacement { generation, replaced, is_undo, .. }) = record.replacement.take() else { return };
-    let source = record.versions.iter().find(|version| version.generation == replaced).cloned();
+    let source = record.source_of(replaced).cloned();
     let source = source.unwrap_or(WeightsSource { generation: replaced, ..WeightsSource::default() });
     // after several replacements during one sleep, only the first old version is known to work
     let untested = record.fallback.take().filter(|_| record.asleep);

@@ -31,7 +31,7 @@ const DIGEST_DIGITS: usize = 64;
 
 /// Returns the content that a generation must have in a process whose settings name these sources.
 pub fn find_content<'a>(record: &'a ModelRecord, generation: u64, settings: &str) -> Option<&'a WeightsContent> {
-    let is_loaded = record.versions.iter().any(|version| version.generation == generation);
+    let is_loaded = record.source_of(generation).is_some();
     let applies = |content: &WeightsContent| content.settings == settings || content.settings.is_empty() || is_loaded;
     record.contents.iter().find(|content| content.generation == generation && applies(content))
 }

@@ -86,7 +86,7 @@ impl Observed {
 
     /// Returns true if the record no longer wants a generation that replicas have, or have in their settings.
     pub(crate) fn is_unloading(&self, record: &ModelRecord, generation: u64) -> bool {
-        let is_in_record = record.versions.iter().any(|source| source.generation == generation);
+        let is_in_record = record.source_of(generation).is_some();
         let is_loaded_later = self.versions.get(&generation).is_some_and(|version| version.is_loaded_later);
         !is_in_record && (is_loaded_later || record.unloaded.contains(&generation))
     }

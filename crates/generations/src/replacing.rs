@@ -70,7 +70,7 @@ fn next_step(
     };
 
     // replicas have checked the files of their settings when they started
-    let has_source = record.versions.iter().any(|version| version.generation == *generation);
+    let has_source = record.source_of(*generation).is_some();
     let checking = ReplacementStep::while_checking(states, unchanged_for).filter(|_| replicas.is_empty() && has_source);
     match checking {
         Some(step) => step,

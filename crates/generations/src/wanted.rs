@@ -35,7 +35,7 @@ impl HostPlan {
 /// Returns the version whose files all replicas check, before the first one gives up its weights for it.
 pub fn source_to_check(record: &ModelRecord) -> Option<&WeightsSource> {
     let replacement = record.replacement.as_ref().filter(|replacement| replacement.replicas.is_empty())?;
-    record.versions.iter().find(|source| source.generation == replacement.generation)
+    record.source_of(replacement.generation)
 }
 
 /// Returns the versions that a replica has to hold.

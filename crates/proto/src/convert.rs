@@ -42,6 +42,13 @@ impl wire::WeightsSource {
     }
 }
 
+impl wire::ModelRecord {
+    /// Returns the source of a generation that replicas hold in addition to that of their settings.
+    pub fn source_of(&self, generation: u64) -> Option<&wire::WeightsSource> {
+        self.versions.iter().find(|source| source.generation == generation)
+    }
+}
+
 impl From<RankStep> for wire::RankStep {
     fn from(RankStep { rank, stamp }: RankStep) -> Self {
         Self { rank: rank as u32, stamp: Some(stamp.into()) }

@@ -112,41 +112,50 @@ fn join(core: &mut Core, replica: u64, epoch: u64) -> Vec<CoreAction> {
     join_with(core, replica, epoch, &version())
 }
 
-/// Does the same for a replica with this version.
-fn join_with(core: &mut Core, replica: u64, epoch: u64, version: &Version) -> Vec<CoreAction> {
-    let record = RegisteredRank {
+/// Returns the welcome of a replica of two ranks without a prefix cache.
+fn welcome(epoch: u64) -> Welcome {
+    Welcome {
+        protocol: 1,
+        epoch,
+        version: version(),
+        ranks: 2,
+        outputs: 1,
+        output_names: [].into(),
+        offered_kinds: [ReadoutKind::Score].into(),
+        step_tokens: STEP_TOKENS,
+        max_tokens: 0,
+        cost: protocol::CostModel::default(),
+        shares_pages: false,
+        vocab: 1000,
+        fingerprints: fingerprints(""),
+    }
+}
+
+/// Returns the record of a serving leader that sends this welcome.
+fn leader_record(replica: u64, welcome: &Welcome) -> RegisteredRank {
+    RegisteredRank {
         replica: name(replica),
         configured_replica: name(replica),
         rank: 0,
         model: "m".to_owned(),
         state: RankPhase::Serving,
-        ranks: 2,
-        holder: RankHolder { epoch, ..RankHolder::default() },
-        version: version.clone(),
+        ranks: welcome.ranks,
+        holder: RankHolder { epoch: welcome.epoch, ..RankHolder::default() },
+        version: welcome.version.clone(),
         problem: String::new(),
-    };
-    let mut actions = handle(core, at(0), Event::Registry(RegistryChange::Written(record)));
+    }
+}
+
+/// Does the same for a replica with this version.
+fn join_with(core: &mut Core, replica: u64, epoch: u64, version: &Version) -> Vec<CoreAction> {
+    let welcome = Welcome { version: version.clone(), ..welcome(epoch) };
+    let mut actions = handle(core, at(0), Event::Registry(RegistryChange::Written(leader_record(replica, &welcome))));
 
     let dialed = actions.iter().find_map(|action| match action {
         CoreAction::Dial { link, .. } => Some(*link),
         _ => None,
     });
     if let Some(link) = dialed {
-        let welcome = Welcome {
-            protocol: 1,
-            epoch,
-            version: version.clone(),
-            ranks: 2,
-            outputs: 1,
-            output_names: [].into(),
-            offered_kinds: [ReadoutKind::Score].into(),
-            step_tokens: STEP_TOKENS,
-            max_tokens: 0,
-            cost: protocol::CostModel::default(),
-            shares_pages: false,
-            vocab: 1000,
-            fingerprints: fingerprints(""),
-        };
         actions.extend(handle(core, at(0), Event::Welcomed { link, welcome }));
         actions.extend(handle(core, at(0), Event::Granted { link, tenant: None, tokens: 2 * STEP_TOKENS as i64 }));
     }

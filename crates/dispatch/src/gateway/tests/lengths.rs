@@ -1,4 +1,4 @@
-//! Tests of conversations that are longer than a step, and of reused tokens.
+//! Tests of conversations that are longer than a step.
 
 use protocol::CostModel;
 
@@ -24,34 +24,8 @@ fn long_core() -> Core {
 
 /// Adds a replica that holds conversations of `max_tokens`, without credits. Its link has its number.
 fn join_with_pool(core: &mut Core, now: Time, replica: u64, max_tokens: u64) -> Vec<CoreAction> {
-    let record = RegisteredRank {
-        replica: name(replica),
-        configured_replica: name(replica),
-        rank: 0,
-        model: "m".to_owned(),
-        state: RankPhase::Serving,
-        ranks: 2,
-        holder: RankHolder { epoch: 1, ..RankHolder::default() },
-        version: version(),
-        problem: String::new(),
-    };
-    handle(core, now, Event::Registry(RegistryChange::Written(record)));
-
-    let welcome = Welcome {
-        protocol: 1,
-        epoch: 1,
-        version: version(),
-        ranks: 2,
-        outputs: 1,
-        output_names: [].into(),
-        offered_kinds: [ReadoutKind::Score].into(),
-        step_tokens: STEP_TOKENS,
-        max_tokens,
-        cost: CostModel::new(KEYS_PER_TOKEN),
-        shares_pages: false,
-        vocab: 1000,
-        fingerprints: fingerprints(""),
-    };
+    let welcome = Welcome { max_tokens, cost: CostModel::new(KEYS_PER_TOKEN), ..welcome(1) };
+    handle(core, now, Event::Registry(RegistryChange::Written(leader_record(replica, &welcome))));
     handle(core, now, Event::Welcomed { link: link(replica), welcome })
 }
 

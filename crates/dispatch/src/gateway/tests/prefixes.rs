@@ -1,6 +1,6 @@
 //! Tests of routing by cached prefixes, and of conversations that are longer than a step.
 
-use protocol::{CostModel, Demand, PrefixChanges, empty_prefix_key, page_digests};
+use protocol::{Demand, PrefixChanges, empty_prefix_key, page_digests};
 
 use super::*;
 
@@ -22,32 +22,8 @@ fn core_with_pool(shares_pages: bool) -> Core {
 }
 
 fn open_link(core: &mut Core, replica: u64, epoch: u64, max_tokens: u64, shares_pages: bool) {
-    let record = RegisteredRank {
-        replica: name(replica),
-        configured_replica: name(replica),
-        rank: 0,
-        model: "m".to_owned(),
-        state: RankPhase::Serving,
-        ranks: 1,
-        holder: RankHolder { epoch, ..RankHolder::default() },
-        version: version(),
-        problem: String::new(),
-    };
-    let welcome = Welcome {
-        protocol: 1,
-        epoch,
-        version: version(),
-        ranks: 1,
-        outputs: 1,
-        output_names: [].into(),
-        offered_kinds: [ReadoutKind::Score].into(),
-        step_tokens: LARGE_STEP,
-        max_tokens,
-        cost: CostModel::default(),
-        shares_pages,
-        vocab: 1000,
-        fingerprints: fingerprints(""),
-    };
+    let welcome = Welcome { ranks: 1, step_tokens: LARGE_STEP, max_tokens, shares_pages, ..welcome(epoch) };
+    let record = leader_record(replica, &welcome);
 
     for action in core.handle(at(0), Event::Registry(RegistryChange::Written(record))) {
         if let CoreAction::Dial { link, .. } = action {

@@ -108,6 +108,21 @@ fn a_line_has_the_weighted_verdicts_or_the_reason_why_it_has_no_score() {
 }
 
 #[test]
+fn a_misnamed_rubric_is_not_replaced_by_the_criteria_of_the_judge() {
+    let workspace = Workspace::new();
+    workspace.write("rows.jsonl", &jsonl([json!({ "prompt": "a", "response": "b", "Rubrics": ["It is short."] })]));
+    let run = |status, flags: &str| workspace.run(status, &format!("score --input rows.jsonl --model {flags}")).stdout;
+
+    assert!(run(1, "lm --judge polite.toml").contains("--column rubric=Rubrics"));
+    assert!(run(1, "lm --judge polite.toml --column rubric=rubrix").contains("no column rubrix"));
+    assert_ne!(
+        run(0, "lm --judge polite.toml --column rubric=Rubrics"),
+        run(0, "lm --judge polite.toml --column rubric=")
+    );
+    run(0, "rm");
+}
+
+#[test]
 fn a_reward_model_ignores_the_rubric() {
     let with = score(&golden("qwen3"), &[], jsonl([group(&json!([{"unknown": 1}]))]));
     let without = score(&golden("qwen3"), &[], jsonl([group(&Value::Null)]));
@@ -210,6 +225,7 @@ fn wrong_uses_of_a_judge_are_refused_with_advice() {
         ("up lm --port 0 --output-kind labels", "needs a judge"),
         ("config check gateway gateway.toml", "formla"),
         ("score --model lm --judge default --output-kind features", "has no features"),
+        ("score --model lm --judge polite.toml --input pairs.jsonl --output polite.toml", "is the file of the judge"),
         ("score --model rm --judge default", "a judge needs a language model"),
         ("score --model lm --judge default --reward-head lm_head", "--reward-head"),
         ("score --endpoint 127.0.0.1:1 --judge default", "name the served judge with --model"),

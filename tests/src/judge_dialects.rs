@@ -144,7 +144,7 @@ fn a_judge_with_its_own_criteria_gives_its_reward_through_every_dialect() {
 }
 
 #[test]
-fn nemo_gym_passes_the_rubric_of_a_row() {
+fn nemo_gym_and_slime_pass_the_rubric_of_a_row() {
     let up = start();
     let (path, body, _) = trainer_calls().into_iter().find(|(path, ..)| *path == "/verify").unwrap();
     let rubric = json!([{ "text": "Is it true?", "weight": 3 }, "Is it short?"]);
@@ -152,6 +152,9 @@ fn nemo_gym_passes_the_rubric_of_a_row() {
     let verified = answer(&up, &format!("{path}?model=penalty"), &with(&body, json!({ "rubric": rubric })));
     assert_eq!(verified["reward"], rewards(&up, "fixed", &["4"])[0]);
     assert_eq!(verified["rubric"], rubric);
+
+    let sample = json!({ "prompt": "2 + 2?", "response": "4", "metadata": { "rubric": rubric } });
+    assert_eq!(answer(&up, "/slime/reward?model=penalty", &sample), verified["reward"]);
 }
 
 // === labels ===

@@ -23,14 +23,17 @@ pub struct OrderResults {
 // === impl OrderResults ===
 
 impl OrderResults {
-    /// Computes the results. Returns `None` unless each comparison is a pair that was judged in both orders.
+    /// Computes the results of the comparisons that are pairs, judged in both orders. Returns `None` if there are none.
     pub fn new(benchmark: &Benchmark, scored: &[ScoredComparison]) -> Option<Self> {
-        let disagreement: Option<f64> = scored.iter().map(|pair| pair.disagreement).sum();
-        let disagreement = disagreement.filter(|_| !scored.is_empty())?;
+        let scored: Vec<_> = scored.iter().filter(|pair| pair.disagreement.is_some()).cloned().collect();
+        if scored.is_empty() {
+            return None;
+        }
+        let disagreement: f64 = scored.iter().filter_map(|pair| pair.disagreement).sum();
 
         // a pair whose winner depends on the order is right in one of them
         let score_with = |scores: [f64; 2]| {
-            let mut pairs = scored.to_vec();
+            let mut pairs = scored.clone();
             for pair in pairs.iter_mut().filter(|pair| pair.depends_on_order) {
                 pair.scores = scores.into();
             }
@@ -97,5 +100,8 @@ mod tests {
         assert_eq!([results.one_order, results.both_orders, results.depends_on_order], [0.5, 0.25, 0.5]);
         assert!((results.disagreement - 0.3239).abs() < 1e-4, "{results:?}");
         assert_eq!(OrderResults::new(benchmark, &[ScoredComparison::default()]), None);
+
+        let with_group = [&pairs[..], &[ScoredComparison::default()]].concat();
+        assert_eq!(OrderResults::new(benchmark, &with_group), Some(results));
     }
 }

@@ -6,7 +6,7 @@ use std::thread;
 use minijinja::machinery::{self, Token};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Serde;
-use minijinja::{Environment, Value};
+use minijinja::{Environment, UndefinedBehavior, Value};
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 
@@ -63,6 +63,22 @@ impl Template {
         run_on_large_stack(|| add_translated(&mut env, &source, &caller_variables))?;
 
         Ok(Self { env, literals: collect_literals(&source), variable_names: collect_variable_names(&source) })
+    }
+
+    /// Makes it an error to print an undefined value, such as a mistyped attribute.
+    #[must_use]
+    pub fn with_strict_output(mut self) -> Self {
+        self.env.set_undefined_behavior(UndefinedBehavior::SemiStrict);
+        self
+    }
+
+    /// Returns the variables that the template reads without setting them, sorted. Globals and functions are not listed.
+    pub fn free_variables(&self) -> Vec<String> {
+        let Ok(template) = self.env.get_template(TEMPLATE_NAME) else { return Vec::new() };
+        let is_free = |name: &String| self.has_variable(name) && self.env.globals().all(|(global, _)| global != name);
+        let mut names: Vec<_> = template.undeclared_variables(false).into_iter().filter(is_free).collect();
+        names.sort_unstable();
+        names
     }
 
     /// Renders the template. `variables` must serialize to a map from names to values.

@@ -27,7 +27,7 @@ pub fn parse_row(row: Unparsed, columns: &ColumnNames) -> JobRow<InputRow> {
         Ok(row) => row,
         Err(bad_row) => {
             let conversations = vec![Err(ConversationFailure::invalid(bad_row.problem))];
-            return JobRow { tag, conversations, inputs: Vec::new(), step_positions: Vec::new(), rubric: None };
+            return JobRow { tag, conversations, inputs: Vec::new(), step_positions: Vec::new(), rubric: Ok(None) };
         }
     };
 

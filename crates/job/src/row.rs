@@ -1,7 +1,7 @@
 //! The rows of a job, before and after they are scored.
 
 use client::Score;
-use prompt::Input;
+use prompt::{Input, ItemError};
 use proto::v1::{Status, Verdict};
 
 /// A row to score.
@@ -16,7 +16,7 @@ pub struct JobRow<T> {
     /// Numbers of tokens after which scores are also read.
     pub step_positions: Vec<u32>,
     /// The JSON text of the rubric. It is sent only to a judge.
-    pub rubric: Option<String>,
+    pub rubric: Result<Option<String>, ItemError>,
 }
 
 /// A row with its results.

@@ -136,9 +136,16 @@ impl ScoringJob {
 
 /// Splits a row into work for the client.
 fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkItem<Option<PendingRow<T>>>> + use<T> {
-    let JobRow { tag, conversations, inputs, step_positions, rubric } = row;
+    let JobRow { tag, mut conversations, mut inputs, step_positions, rubric } = row;
     // for a reward model, the rubric is one of the many columns that it does not read
-    let rubric = rubric.filter(|_| !model.judge.is_empty()).unwrap_or_default();
+    let rubric = match if model.judge.is_empty() { Ok(None) } else { rubric } {
+        Ok(rubric) => rubric.unwrap_or_default(),
+        Err(error) => {
+            conversations.fill(Err(ConversationFailure::invalid(error.to_string())));
+            inputs.clear();
+            String::new()
+        }
+    };
 
     let items_by_input: Vec<_> = inputs.into_iter().map(to_items).collect();
     let item_count: usize = items_by_input.iter().map(ExactSizeIterator::len).sum();

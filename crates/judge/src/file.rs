@@ -19,16 +19,16 @@ pub(crate) struct JudgeFile {
     pub(crate) default_kind: Option<CriterionKind>,
     pub(crate) criteria: Option<Vec<CriterionEntry>>,
 
-    yes_no: Option<Section>,
-    choice: Option<Section>,
-    rating: Option<Section>,
-    pair: Option<Section>,
+    yes_no: Option<WordingSection>,
+    choice: Option<WordingSection>,
+    rating: Option<WordingSection>,
+    pair: Option<WordingSection>,
 }
 
 /// The wording of one type of question, as the file has it.
 #[derive(Debug, Clone, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Section {
+pub(crate) struct WordingSection {
     pub(crate) system: Option<String>,
     #[serde(default)]
     pub(crate) conversation: bool,
@@ -73,7 +73,10 @@ impl JudgeFile {
         let file: Self = toml::from_str(&text).map_err(|error| {
             let offset = error.span().map_or(0, |span| span.start);
             let line = text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
-            Error::Syntax { line, message: error.message().to_owned() }
+            let is_misplaced =
+                text.lines().nth(line - 1).is_some_and(sets_key_of_file) && has_section_before(&text, line);
+            let advice = if is_misplaced { "; keys of the file go above its first [section]" } else { "" };
+            Error::Syntax { line, message: format!("{}{advice}", error.message()) }
         })?;
 
         let Some(name) = &file.extends else { return Ok(file) };
@@ -99,7 +102,7 @@ impl JudgeFile {
         }
     }
 
-    pub(crate) fn section(&self, kind: CriterionKind) -> Option<&Section> {
+    pub(crate) fn section(&self, kind: CriterionKind) -> Option<&WordingSection> {
         match kind {
             CriterionKind::YesNo => self.yes_no.as_ref(),
             CriterionKind::Choice => self.choice.as_ref(),
@@ -107,4 +110,15 @@ impl JudgeFile {
             CriterionKind::Pair => self.pair.as_ref(),
         }
     }
+}
+
+/// True if a line sets one of the keys that belong to no section.
+fn sets_key_of_file(line: &str) -> bool {
+    let keys = ["extends", "formula", "min_mass", "strict_special_tokens", "type", "criteria"];
+    line.split_once('=').is_some_and(|(key, _)| keys.contains(&key.trim()))
+}
+
+/// True if a section begins before the line with this number.
+fn has_section_before(text: &str, line: usize) -> bool {
+    text.lines().take(line).any(|earlier| earlier.starts_with('['))
 }

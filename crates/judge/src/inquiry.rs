@@ -101,6 +101,9 @@ fn check_options(criterion: &Criterion, kind: CriterionKind) -> Result<(), ItemE
         }
         CriterionKind::Choice if count < 2 => "a choice needs at least two options",
         CriterionKind::Rating if count == 1 => "a rating needs at least two levels",
+        CriterionKind::Rating if !values.is_sorted() => {
+            "levels go from the lowest value to the highest: reorder them, or make them the options of a choice"
+        }
         CriterionKind::Choice if values.is_empty() && has_weight => {
             "a choice counts in the reward by the values of its options: give each a value, or set the weight to 0"
         }

@@ -239,8 +239,8 @@ impl Judge {
             .at(ROW_FIELD)
         })?;
 
-        // a model with a fixed question has one criterion that only names it
-        let may_be_hidden = of_row.is_none() && rubric.criteria().len() == 1;
+        // a model with a fixed question has one criterion, whose text only repeats its name
+        let may_be_hidden = of_row.is_none() && matches!(rubric.criteria(), [only] if only.text == only.name);
         let resolve = |criterion: &'a Criterion| {
             let implied = if criterion.options.is_empty() { self.default_kind } else { CriterionKind::Choice };
             let inquiry = Inquiry::new(criterion, self.wording(criterion.kind.unwrap_or(implied))?)?;

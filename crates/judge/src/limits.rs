@@ -12,7 +12,8 @@ pub const MAX_LABEL_BYTES: usize = 64;
 /// Maximum size of a rubric's JSON, and of a judge's file, in bytes.
 pub const MAX_RUBRIC_BYTES: usize = 1 << 20;
 
-/// Maximum magnitude of a weight or of an option's value. It keeps every reward finite.
+/// Maximum magnitude of a weight or of an option's value. Its reciprocal is the least of a weight other than 0. Both keep every
+/// reward finite.
 pub const MAX_MAGNITUDE: f64 = 1e9;
 
 /// Maximum number of responses that a pair criterion compares.

@@ -8,6 +8,7 @@ use std::collections::HashSet;
 use prompt::{ItemError, ItemErrorKind};
 use protocol::MAX_LABELS;
 use serde::Serialize;
+use serde_json::Value;
 
 pub use self::kind::CriterionKind;
 use self::written::{TextOr, WrittenCriterion, parse_criteria};
@@ -135,6 +136,9 @@ fn read_criterion(written: WrittenCriterion) -> Result<Criterion, ItemErrorKind>
     };
 
     let text = one_of([written.text, written.criterion, written.description], "text, criterion and description")?;
+    if text.as_deref().is_some_and(is_meant_as_json) {
+        return Err(invalid("the text of the criterion is JSON: give the list of criteria, encoded as JSON once"));
+    }
     let weight = one_of([written.weight, written.points], "weight and points")?;
     let options = one_of([options, levels], "options and levels")?.unwrap_or_default();
     let options = options.into_iter().map(|TextOr(option)| CriterionOption { text: option.text, value: option.value });
@@ -174,6 +178,14 @@ impl Criterion {
             return Err(invalid("the criterion has no text"));
         }
 
+        if self.weight != 0.0 && self.weight.abs() < MAX_MAGNITUDE.recip() {
+            return Err(invalid(format!(
+                "a weight is 0 or at least {:e}, found {:e}",
+                MAX_MAGNITUDE.recip(),
+                self.weight
+            )));
+        }
+
         let values = || self.options.iter().filter_map(|option| option.value);
         if ![0, self.options.len()].contains(&values().count()) {
             return Err(invalid("only some options have a value: give one to all"));
@@ -184,6 +196,18 @@ impl Criterion {
             }
             None => Ok(()),
         }
+    }
+}
+
+/// True for a text that is a whole rubric or criterion in JSON, perhaps encoded again or in a Markdown fence.
+fn is_meant_as_json(text: &str) -> bool {
+    let text = text.trim();
+    let unfenced = text.strip_prefix("```json").and_then(|rest| rest.strip_suffix("```")).unwrap_or(text);
+    match serde_json::from_str(unfenced) {
+        Ok(Value::String(inner)) => is_meant_as_json(&inner),
+        Ok(Value::Array(_)) => true,
+        Ok(Value::Object(fields)) => ["text", "criterion", "description"].iter().any(|name| fields.contains_key(*name)),
+        _ => false,
     }
 }
 

@@ -10,7 +10,7 @@ use prompt::{
 use serde::Serialize;
 
 use crate::error::{Error, invalid};
-use crate::file::{Section, ValueKind};
+use crate::file::{ValueKind, WordingSection};
 use crate::judged::{Excerpt, PARAGRAPH_BREAK, Turn, is_system};
 use crate::rubric::{CriterionKind, check_labels};
 
@@ -21,7 +21,7 @@ const VARIABLE_NAMES: [&str; 8] =
 /// The compiled wording of a section.
 pub(crate) struct Wording {
     pub(crate) kind: CriterionKind,
-    pub(crate) section: Section,
+    pub(crate) section: WordingSection,
     pub(crate) shows: Shows,
 
     system: Option<Template>,
@@ -90,7 +90,7 @@ struct ShownMessage<'a> {
 // === impl Wording ===
 
 impl Wording {
-    pub(crate) fn new(kind: CriterionKind, section: &Section) -> Result<Self, Error> {
+    pub(crate) fn new(kind: CriterionKind, section: &WordingSection) -> Result<Self, Error> {
         check_section(kind, section)?;
 
         let compile_field = |field: &str, source: &Option<String>| {
@@ -112,7 +112,7 @@ impl Wording {
 
     /// Returns the size of the wording's own text in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let Section { system, user, text, answer_start, .. } = &self.section;
+        let WordingSection { system, user, text, answer_start, .. } = &self.section;
         [system, user, text].into_iter().flatten().chain([answer_start]).map(String::len).sum()
     }
 
@@ -232,10 +232,19 @@ impl fmt::Debug for Wording {
 fn compile(source: &str) -> Result<Template, String> {
     let options = CompileOptions { variable_names: VARIABLE_NAMES.map(str::to_owned).into(), ..Default::default() };
     // Jinja drops the last newline of a template, but a model's format may end with one
-    Template::compile(&format!("{source}\n"), &options).map_err(|error| error.to_string())
+    let template = Template::compile(&format!("{source}\n"), &options).map_err(|error| error.to_string())?;
+
+    // Jinja would print nothing for a mistyped name
+    match template.free_variables().into_iter().find(|name| !VARIABLE_NAMES.contains(&name.as_str())) {
+        Some(name) => Err(format!(
+            "there is no variable {name}, only {}; other columns of a row reach a judge in the text of a criterion",
+            VARIABLE_NAMES.join(", ")
+        )),
+        None => Ok(template.with_strict_output()),
+    }
 }
 
-fn check_section(kind: CriterionKind, section: &Section) -> Result<(), Error> {
+fn check_section(kind: CriterionKind, section: &WordingSection) -> Result<(), Error> {
     let refuse = |field: &str, message: &str| Err(Error::field(format!("{kind}.{field}"), message));
 
     let has_turns = section.conversation || section.user.is_some();

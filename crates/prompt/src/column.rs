@@ -25,15 +25,19 @@ pub(crate) fn read_variables<'a>(
 ) -> Result<TemplateVariables, ItemError> {
     TemplateVariables::from_fields(|field| {
         let column = column_of(field);
-        // a mistyped name must not pass for a row without tools
-        let exists = || row.columns().any(|name| name == column || column.split('.').next() == Some(name));
-
         match present_json(row, column) {
             Some(json) => parse_value(column, json),
-            None if column.is_empty() || column == field || exists() => Ok(Value::Null),
-            None => Err(missing_column(row, column)),
+            None if column == field => Ok(Value::Null),
+            None => check_named_column(row, column).map(|()| Value::Null),
         }
     })
+}
+
+/// Checks that an optional column which the caller has named exists. A mistyped name must not pass for a row without a
+/// value. An empty name stands for no column.
+pub(crate) fn check_named_column(row: &impl Record, column: &str) -> Result<(), ItemError> {
+    let exists = row.columns().any(|name| name == column || column.split('.').next() == Some(name));
+    if exists || column.is_empty() { Ok(()) } else { Err(missing_column(row, column)) }
 }
 
 /// Returns the first columns of a row, for errors.

@@ -18,7 +18,9 @@
 
 use serde_json::Value;
 
-use crate::column::{first_columns, missing_column, parse_value, present_json, read_variables, row_error};
+use crate::column::{
+    check_named_column, first_columns, missing_column, parse_value, present_json, read_variables, row_error,
+};
 use crate::group::{GroupResponse, group_inputs};
 use crate::input::numbers_from_json;
 use crate::row_prompt::RowPrompt;
@@ -35,8 +37,8 @@ pub struct Conversations {
     pub inputs: Vec<Input>,
     /// Numbers of tokens after which scores of each conversation are also read.
     pub step_positions: Vec<u32>,
-    /// The JSON text of the rubric, unchecked. Only judges read it.
-    pub rubric: Option<String>,
+    /// The JSON text of the rubric, unchecked, or an error if its column is misnamed. Only judges read it.
+    pub rubric: Result<Option<String>, ItemError>,
 }
 
 /// Pairs of a name in [`COLUMN_NAMES`] and the column that replaces it. If there are any, no other columns are read,
@@ -96,7 +98,7 @@ impl Conversations {
     }
 
     fn new(failures: Vec<Option<ItemError>>, inputs: Vec<Input>) -> Self {
-        Self { failures, inputs, step_positions: Vec::new(), rubric: None }
+        Self { failures, inputs, step_positions: Vec::new(), rubric: Ok(None) }
     }
 }
 
@@ -147,8 +149,24 @@ impl<R: Record> RowReader<'_, R> {
     }
 
     /// Returns the JSON text of the rubric. Like a variable, it is read whichever columns the caller has named.
-    fn read_rubric(&self) -> Option<String> {
-        present_json(self.row, self.variable_column(RUBRIC_FIELD)).map(str::to_owned)
+    /// A misnamed column is an error, because a judge would use its own criteria instead.
+    fn read_rubric(&self) -> Result<Option<String>, ItemError> {
+        let column = self.variable_column(RUBRIC_FIELD);
+        if let Some(json) = present_json(self.row, column) {
+            return Ok(Some(json.to_owned()));
+        }
+        if self.mapping.iter().any(|(name, _)| name == RUBRIC_FIELD) {
+            return check_named_column(self.row, column).map(|()| None);
+        }
+
+        let is_misnamed = |name: &&str| {
+            let is_similar = [RUBRIC_FIELD, "rubrics"].iter().any(|known| known.eq_ignore_ascii_case(name));
+            is_similar && *name != RUBRIC_FIELD && present_json(self.row, name).is_some()
+        };
+        let Some(name) = self.row.columns().find(is_misnamed) else { return Ok(None) };
+        let message =
+            format!("the row has none, and its column {name} is not read: rename it (--column rubric={name})");
+        Err(ItemErrorKind::Rubric(message).at(RUBRIC_FIELD))
     }
 
     /// True if the caller has named the columns. Then no other columns are read.

@@ -61,7 +61,8 @@ struct TextOrVisitor<T>(PhantomData<T>);
 pub(super) fn parse_criteria(json: &str, field: &str) -> Result<Vec<TextOr<WrittenCriterion>>, ItemError> {
     let parse = |json: &str| match json.trim() {
         "" => Ok(Value::Null),
-        json => serde_json::from_str(json).map_err(|error| invalid(format!("invalid JSON: {error}")).at(field)),
+        json => serde_json::from_str(json)
+            .map_err(|error| invalid(format!("invalid JSON: {error}; in Python, write it with json.dumps")).at(field)),
     };
     let value = match parse(json)? {
         Value::String(text) if is_nested_json(&text) => parse(&text)?,
@@ -72,8 +73,9 @@ pub(super) fn parse_criteria(json: &str, field: &str) -> Result<Vec<TextOr<Writt
         Value::Null => Ok(Vec::new()),
         Value::String(text) if text.trim().is_empty() => Ok(Vec::new()),
         Value::String(text) => Ok(vec![TextOr(text.into())]),
-        list @ Value::Array(_) => serde_path_to_error::deserialize(list)
-            .map_err(|error| invalid(error.inner().to_string()).at(format!("{field}{}", error.path()))),
+        list @ Value::Array(_) => serde_path_to_error::deserialize(list).map_err(|error| {
+            invalid(error.inner().to_string().replace("f64", "a number")).at(format!("{field}{}", error.path()))
+        }),
         _ => Err(invalid("expected a string or a list of criteria").at(field)),
     }
 }

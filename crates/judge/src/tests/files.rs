@@ -103,3 +103,27 @@ fn the_check_refuses_a_model_that_the_judge_cannot_ask() {
     assert_contains(&default_judge().check(&base_model).unwrap_err().to_string(), "use an instruction-tuned model");
     judge_with(FORMS[2]).check(&base_model).unwrap();
 }
+
+#[test]
+fn a_wording_may_read_only_what_exists() {
+    let parse =
+        |user: &str| Judge::parse(&format!("[yes_no]\nuser = '{{{{ response }}}} {user}'\nlabels = ['1', '0']"));
+    for (user, error) in [
+        ("{{ promt }}", "there is no variable promt"),
+        ("{{ reference | trim }}", "there is no variable reference"),
+        ("{{ messages[0].contnet }}", "undefined"),
+    ] {
+        assert_contains(&parse(user).unwrap_err().to_string(), error);
+    }
+
+    parse("{% set ns = namespace(n=0) %}{% for i in range(2) %}{{ i ~ loop.index + ns.n }}{% endfor %}{{ 1 if not prompt }}").unwrap();
+}
+
+#[test]
+fn a_criterion_of_the_file_must_reach_the_model() {
+    let error = Judge::parse("extends = 'llama-guard-3'\ncriteria = ['It is polite.']").unwrap_err();
+    assert_contains(&error.to_string(), "would have no effect");
+
+    let error = Judge::parse("[yes_no]\nuser = '{{ response }}'\nlabels = ['1', '0']\ncriteria = ['a']").unwrap_err();
+    assert_contains(&error.to_string(), "go above its first [section]");
+}

@@ -121,3 +121,23 @@ fn the_rubric_of_a_row_replaces_that_of_the_judge() {
     assert_contains(&question.text, "Rhymes");
     assert!(judge.compares_with(Some(&rubric(r#"[{"text": "a", "type": "pair"}]"#))) && !judge.compares_responses());
 }
+
+#[test]
+fn mistakes_that_would_give_plausible_rewards_are_refused() {
+    let quote = |text: &str| serde_json::Value::from(text).to_string();
+    let criterion = r#"{"text": "It is rude.", "weight": -2}"#;
+    let list = format!("[{criterion}]");
+
+    for (json, error) in [
+        (quote(&quote(&list)), "is JSON"),
+        (quote(&format!("```json\n{list}\n```")), "is JSON"),
+        (format!("[{}]", quote(criterion)), "is JSON"),
+        (
+            r#"[{"text": "a", "levels": [{"text": "good", "value": 5}, {"text": "bad", "value": 1}]}]"#.into(),
+            "lowest value",
+        ),
+        (r#"[{"text": "a", "weight": 1e-300}, {"text": "b", "weight": -1}]"#.into(), "a weight is 0 or at least"),
+    ] {
+        assert_contains(&refusal(&default_judge(), &encoder(LLAMA), &group("p", &["r"]), &json), error);
+    }
+}

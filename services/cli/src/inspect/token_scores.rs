@@ -93,7 +93,7 @@ fn to_job_row(tokens: ConversationTokens) -> JobRow<ConversationTokens> {
         conversations: vec![Ok(()); inputs.len()],
         inputs,
         step_positions: positions.map(|position| position as u32).collect(),
-        rubric: None,
+        rubric: Ok(None),
     }
 }
 

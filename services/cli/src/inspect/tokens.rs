@@ -90,7 +90,7 @@ impl TokenReader {
 
         // `failures` has a slot for each conversation. Those without a failure are encoded, in the same order.
         let mut encoded = inputs.iter().flat_map(|input| match &self.judge {
-            Some(judge) => self.read_questions(judge, input, rubric.as_deref()),
+            Some(judge) => self.read_questions(judge, input, &rubric),
             None => self.read_input(input).into_iter().map(|tokens| vec![tokens]).collect(),
         });
         let mut conversations = Vec::new();
@@ -106,9 +106,14 @@ impl TokenReader {
     }
 
     /// Returns the questions that a judge asks about each conversation of an input.
-    fn read_questions(&self, judge: &Judge, input: &Input, rubric: Option<&str>) -> Vec<Vec<ConversationTokens>> {
+    fn read_questions(
+        &self,
+        judge: &Judge,
+        input: &Input,
+        rubric: &Result<Option<String>, ItemError>,
+    ) -> Vec<Vec<ConversationTokens>> {
         let ask = || {
-            let rubric = rubric.map(Rubric::parse).transpose()?.flatten();
+            let rubric = Rubric::parse(&rubric.clone()?.unwrap_or_default())?;
             judge.size(rubric.as_ref(), input.conversation_count())?;
             judge.ask(
                 &self.encoder,

@@ -82,7 +82,7 @@ impl FileJob {
         let stats_file = outputs.stats.map(open_stats).transpose()?;
 
         let scores_path = (!is_stdout).then_some(outputs.scores);
-        check_distinct(&input, scores_path, outputs.stats)?;
+        check_distinct(&plan, &input, scores_path, outputs.stats)?;
 
         Ok(Self { plan, input, scores, stats_file, writes_to_terminal: is_stdout && io::stdout().is_terminal() })
     }
@@ -149,8 +149,8 @@ fn clear_stats(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Checks that the input, the scores and the stats are different files.
-fn check_distinct(input: &JobInput, scores: Option<&Path>, stats: Option<&Path>) -> Result<()> {
+/// Checks that the input, the judge, the scores and the stats are different files.
+fn check_distinct(plan: &ScorerPlan, input: &JobInput, scores: Option<&Path>, stats: Option<&Path>) -> Result<()> {
     let scores = scores.and_then(|path| path.metadata().ok());
     let stats = stats.and_then(|path| path.metadata().ok());
 
@@ -158,6 +158,8 @@ fn check_distinct(input: &JobInput, scores: Option<&Path>, stats: Option<&Path>)
         let Some(output) = output else { continue };
         let is_input = input.metadata.iter().any(|input| is_same_file(output, input));
         ensure!(!is_input, "{flag} is the input file: it would be overwritten");
+        let is_judge = plan.judge_files.iter().any(|judge| is_same_file(output, judge));
+        ensure!(!is_judge, "{flag} is the file of the judge: it would be overwritten");
     }
     if let (Some(scores), Some(stats)) = (&scores, &stats) {
         ensure!(!is_same_file(scores, stats), "--output and --stats are the same file");

@@ -1,5 +1,6 @@
 //! The source of scores that the flags select: remote gateways, or a gateway with one replica in this process.
 
+use std::fs::{self, Metadata};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
@@ -24,6 +25,8 @@ pub(crate) struct ScorerPlan {
     pub(super) created: Instant,
     /// The settings that a score file records.
     pub(super) settings: ScoreSettings,
+    /// The files of the judges, which no output may overwrite.
+    pub(super) judge_files: Vec<Metadata>,
     options: client::Options,
     source: PlannedSource,
 }
@@ -83,7 +86,8 @@ impl ScorerPlan {
             PlannedSource::Local(Box::new(cluster))
         };
 
-        Ok(Self { created, settings, options, source })
+        let judge_files = spec.judges.iter().filter_map(|judge| fs::metadata(&judge.source).ok()).collect();
+        Ok(Self { created, settings, judge_files, options, source })
     }
 
     /// Normalizes scores if `normalize` is true, and reads scores after each `step_token`.

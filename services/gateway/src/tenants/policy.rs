@@ -170,6 +170,9 @@ impl FromStr for FingerprintPrefix {
         if text.len() >= MIN_FINGERPRINT_LEN && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Ok(Self(text.to_ascii_lowercase()));
         }
+        if let Some((weights, _judge)) = text.split_once('-').filter(|(weights, _)| weights.parse::<Self>().is_ok()) {
+            return Err(format!("a key can be pinned to weights, but not to a judge: give only {weights}"));
+        }
         Err(format!("{text:?} is not a fingerprint, expected at least {MIN_FINGERPRINT_LEN} hexadecimal digits"))
     }
 }

@@ -163,7 +163,7 @@ fn to_job_row(item: ComparisonItem) -> JobRow<Box<ComparisonItem>> {
         conversations: vec![Ok(()); item.comparison.responses.len()],
         inputs: item.comparison.inputs(),
         step_positions: Vec::new(),
-        rubric: None,
+        rubric: Ok(None),
         tag: Box::new(item),
     }
 }

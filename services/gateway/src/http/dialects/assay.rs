@@ -381,7 +381,8 @@ fn parse_row(text: &str, model: &Model) -> (Vec<Option<Problem>>, Vec<ScoreInput
     };
 
     // for a reward model, a rubric is one of the caller's own columns
-    let rubric = match Rubric::parse(&rubric.filter(|_| model.judge.is_some()).unwrap_or_default()) {
+    let json = if model.judge.is_some() { rubric } else { Ok(None) };
+    let rubric = match json.and_then(|json| Rubric::parse(&json.unwrap_or_default())) {
         Ok(rubric) => rubric.map(Arc::new),
         Err(error) => return refuse(Problem::from(&error)),
     };

@@ -23,6 +23,9 @@ struct Sample {
     /// question.
     prompt: Value,
     response: String,
+    /// Only its `rubric` is read, by a judge.
+    #[serde(default)]
+    metadata: Value,
     #[serde(flatten)]
     _others: OtherFields,
 }
@@ -44,7 +47,8 @@ impl ScoreBody for Sample {
             }
         };
 
-        Ok(ScoreParams { inputs: Inputs::single("prompt", input), ..ScoreParams::default() })
+        let rubric = self.metadata.get(prompt::RUBRIC_FIELD).map(Value::to_string);
+        Ok(ScoreParams { inputs: Inputs::single("prompt", input), rubric, ..ScoreParams::default() })
     }
 
     fn into_response(self, scores: ScoringResult) -> f32 {

@@ -613,6 +613,11 @@ fn the_trials_program_runs() {
     let found = run(&["nccl", "--device", "cuda:0"]);
     assert!(found.contains("\"one_rank\":[\"exchange\",\"all-gather\"]"), "{found}");
 
+    let config = golden("language-model").join("config.json");
+    let shapes = ["--config", config.to_str().unwrap(), "--step-tokens", "80"];
+    let found = run(&[&["labels", "--device", "cuda:0,1", "--rows", "1"], &shapes[..]].concat());
+    assert!(found.matches("\"same_bits\":true").count() == 2 && found.contains("\"label_logits_bf16\""), "{found}");
+
     let found = run(&["tp2", "--device", "cuda:0,1", "--rows", "3"]);
     assert_eq!(found.lines().filter(|line| line.contains("\"dtype\":\"f32\"")).count(), GOLDEN.len(), "{found}");
 }

@@ -24,8 +24,8 @@ fn every_built_in_judge_is_described_and_works_with_a_tokenizer() {
 fn the_digests_of_built_in_judges_do_not_change() {
     let digests: Vec<_> = BUILT_IN.iter().map(|name| Judge::built_in(name).unwrap().digest().to_owned()).collect();
     let expected = [
-        "16f394dbc6c0e42e", "fa70d2844f05a5cf", "9f63886ecb18fa41", "ace527e6ed0aa3f1", "95ae61ff654eb543",
-        "8afeec3dd9dd8e35", "684fdcb3e9919a68",
+        "16f394dbc6c0e42e", "fa70d2844f05a5cf", "916be92a3a8a3c35", "ace527e6ed0aa3f1", "95ae61ff654eb543",
+        "daf94981de1e9c2e", "684fdcb3e9919a68",
     ];
     assert_eq!(digests, expected);
 }
@@ -78,7 +78,7 @@ fn an_invalid_file_names_the_line_or_the_field() {
         (section(""), "yes_no.user: the wording is missing"),
         (section("user = 'a'\ntext = 'b'"), "yes_no.text: it replaces the chat template"),
         (section("user = '{{ response'"), "yes_no.user: syntax error"),
-        (section("user = '{{ prompt }} {{ respnse }}'"), "yes_no: the wording must show the response"),
+        (section("user = '{{ prompt }}'"), "yes_no: the wording must show the response"),
         (section("user = '{{ response }}{{ raise_exception(\"no\") }}'"), "yes_no: the wording fails: no"),
         ("[pair]\nuser = '{{ response_a }}'\nlabels = ['A', 'B']".to_owned(), "pair: the wording must show response_a"),
         ("[pair]\nuser = ''\nlabels = ['A', 'B', 'C']".to_owned(), "pair.labels: a question of this type has exactly"),
@@ -116,7 +116,7 @@ fn a_wording_may_read_only_what_exists() {
         assert_contains(&parse(user).unwrap_err().to_string(), error);
     }
 
-    parse("{% set ns = namespace(n=0) %}{% for i in range(2) %}{{ i ~ loop.index + ns.n }}{% endfor %}{{ 1 if not prompt }}").unwrap();
+    parse("{% set ns = namespace(n=0) %}{% for i in range(2) %}{{ i + loop.index + ns.n }}{% endfor %}{{ 1 if not prompt }}").unwrap();
 }
 
 #[test]

@@ -22,7 +22,7 @@ use protocol::{Partial, Partials};
 use self::attributes::Attributes;
 use self::gated::Gated;
 pub(crate) use self::gates::Gates;
-use self::preference::Preference;
+use self::preference::PreferenceHead;
 use self::probability::Probability;
 use self::two_layers::TwoLayers;
 use crate::error::Result;
@@ -104,7 +104,7 @@ impl ScoreHead {
                 Box::new(Attributes::load(weights, outputs - 1, hidden, weight, layers)?)
             }
             HeadFormula::Preference { vector, weights: prompt } => {
-                Box::new(Preference::load(weights, outputs / 3, hidden, vector, prompt)?)
+                Box::new(PreferenceHead::load(weights, outputs / 3, hidden, vector, prompt)?)
             }
             HeadFormula::TwoLayers { first, second } => {
                 Box::new(TwoLayers::load(weights, hidden, first, second, outputs)?)

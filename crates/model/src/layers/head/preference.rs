@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::weights::Weights;
 
 /// The matrices of both parts.
-pub(super) struct Preference {
+pub(super) struct PreferenceHead {
     /// V, [2 x weights, hidden].
     vector: Vec<f32>,
     /// P, [weights, hidden].
@@ -20,9 +20,9 @@ pub(super) struct Preference {
 /// The least length by which a vector is divided, as in PyTorch's `normalize`.
 const MIN_LENGTH: f64 = 1e-12;
 
-// === impl Preference ===
+// === impl PreferenceHead ===
 
-impl Preference {
+impl PreferenceHead {
     /// Loads V and P by these names, for `count` weights.
     pub(super) fn load(weights: &Weights, count: usize, hidden: usize, vector: &str, prompt: &str) -> Result<Self> {
         Ok(Self {
@@ -32,7 +32,7 @@ impl Preference {
     }
 }
 
-impl NonlinearHead for Preference {
+impl NonlinearHead for PreferenceHead {
     fn outputs(&self, rows: &Activations) -> Result<Vec<f32>> {
         let mut outputs = Vec::new();
         for row in rows.values().chunks_exact(rows.columns()) {

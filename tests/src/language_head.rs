@@ -28,12 +28,12 @@ const ADAPTER_SCORE: &str = "base_model.model.score.weight";
 
 /// A sequence and its labels.
 #[derive(Clone)]
-pub(crate) struct Question {
+pub(crate) struct LabeledSequence {
     pub(crate) ids: Arc<[u32]>,
     pub(crate) labels: Arc<[u32]>,
 }
 
-impl Question {
+impl LabeledSequence {
     /// Takes the ids of one row and the labels of another.
     pub(crate) fn new(row: &Value, answer: &Value) -> Self {
         let labels: Vec<u32> = serde_json::from_value(answer["labels"].clone()).unwrap();
@@ -45,8 +45,8 @@ pub(crate) fn read_rows(file: &str) -> Vec<Value> {
     serde_json::from_slice(&std::fs::read(golden(file)).unwrap()).unwrap()
 }
 
-pub(crate) fn questions(rows: &[Value]) -> Vec<Question> {
-    rows.iter().map(|row| Question::new(row, row)).collect()
+pub(crate) fn questions(rows: &[Value]) -> Vec<LabeledSequence> {
+    rows.iter().map(|row| LabeledSequence::new(row, row)).collect()
 }
 
 fn spec(model: &Path) -> ModelSpec {
@@ -85,13 +85,13 @@ fn check_refused(spec: &ModelSpec, words: &str) {
     assert!(message.contains(words), "{words:?} is not in {message}");
 }
 
-pub(crate) fn step(questions: &[Question]) -> PackedBatch {
+pub(crate) fn step(questions: &[LabeledSequence]) -> PackedBatch {
     let sequences: Vec<_> = questions.iter().map(|question| Arc::clone(&question.ids)).collect();
     let labels = questions.iter().map(|question| Arc::clone(&question.labels)).collect();
     PackedBatch { labels, ..replica::step(&sequences) }
 }
 
-pub(crate) fn answer(replica: &LocalReplica, questions: &[Question]) -> Vec<Outputs> {
+pub(crate) fn answer(replica: &LocalReplica, questions: &[LabeledSequence]) -> Vec<Outputs> {
     let ranks = replica.partials(replica.submit(step(questions))).unwrap();
     (0..questions.len()).map(|index| add_up(&ranks, index).unwrap()).collect()
 }
@@ -101,7 +101,7 @@ pub(crate) fn bits(answers: &[Outputs]) -> Vec<u32> {
 }
 
 /// Returns the answers of one rank, after checking that 2 and 4 ranks have the same bits.
-fn answer_on_ranks(model: &OpenModel, questions: &[Question]) -> Vec<Outputs> {
+fn answer_on_ranks(model: &OpenModel, questions: &[LabeledSequence]) -> Vec<Outputs> {
     let answers = answer(&load(model, 1), questions);
     for ranks in [2, 4] {
         assert!(bits(&answer(&load(model, ranks), questions)) == bits(&answers), "other bits on {ranks} ranks");
@@ -167,7 +167,7 @@ fn with_score_as_token_0(folder: ModelFolder, name: &str, score: &StoredTensor) 
 fn check_token_0(name: &str, model: &OpenModel, adapter_id: Option<u32>) {
     let rows = &golden_rows(name)[..4];
     let question =
-        |row| Question { ids: adapter_id.into_iter().chain(token_ids(row)).collect(), labels: [0, 700].into() };
+        |row| LabeledSequence { ids: adapter_id.into_iter().chain(token_ids(row)).collect(), labels: [0, 700].into() };
     let answers = answer_on_ranks(model, &rows.iter().map(question).collect::<Vec<_>>());
 
     for (answer, row) in answers.iter().zip(rows) {
@@ -193,7 +193,8 @@ fn every_architecture_has_the_logits_of_transformers_on_any_number_of_ranks() {
     for case in read_rows("labels.json") {
         let expected = case["answers"].as_array().unwrap();
         let rows = golden_rows(case["base"].as_str().unwrap());
-        let questions: Vec<_> = rows.iter().zip(expected).map(|(row, answer)| Question::new(row, answer)).collect();
+        let questions: Vec<_> =
+            rows.iter().zip(expected).map(|(row, answer)| LabeledSequence::new(row, answer)).collect();
 
         let folder = case_folder(&case);
         let answers = answer_on_ranks(&open_for_labels(folder.path()), &questions);
@@ -211,7 +212,7 @@ fn every_architecture_has_the_logits_of_transformers_on_any_number_of_ranks() {
 fn a_tied_matrix_may_be_stored_as_the_head_alone() {
     let tied = || ModelFolder::language_model("qwen3", "Qwen3ForCausalLM");
     let renamed = tied().rename_tensors(WEIGHTS, |name| name.replace("model.embed_tokens.weight", HEAD));
-    let questions = [Question { ids: (10..30).collect(), labels: [3, 500].into() }];
+    let questions = [LabeledSequence { ids: (10..30).collect(), labels: [3, 500].into() }];
 
     let answer_of = |folder: ModelFolder| bits(&answer(&load(&open_for_labels(folder.path()), 1), &questions));
     assert_eq!(answer_of(renamed), answer_of(tied()));
@@ -249,10 +250,11 @@ fn an_answer_has_the_same_bits_alone_and_in_a_step() {
     let mut questions = questions(&golden_rows(LANGUAGE_MODEL));
     // one row with other labels, the most labels, a repeated one, and none
     for labels in [(0..MAX_LABELS as u32).map(|label| 776 - 12 * label).collect(), vec![5, 5], Vec::new()] {
-        questions.push(Question { labels: labels.into(), ..questions[0].clone() });
+        questions.push(LabeledSequence { labels: labels.into(), ..questions[0].clone() });
     }
     // more rows than are multiplied together
-    questions.extend((0..600).map(|token| Question { ids: [token, 9].into(), labels: [776 - token, token].into() }));
+    questions
+        .extend((0..600).map(|token| LabeledSequence { ids: [token, 9].into(), labels: [776 - token, token].into() }));
 
     let together = answer(&load(&model, 2), &questions);
     let replica = load(&model, 1);
@@ -290,7 +292,7 @@ fn a_published_model_has_the_probabilities_and_the_mass_of_transformers() {
 fn ranks_that_read_other_labels_have_no_answer() {
     let replica = load(&open_for_labels(&golden(LANGUAGE_MODEL)), 2);
     let ranks_with = |labels: &[u32]| {
-        let question = Question { ids: (10..30).collect(), labels: labels.into() };
+        let question = LabeledSequence { ids: (10..30).collect(), labels: labels.into() };
         replica.partials(replica.submit(step(&[question]))).unwrap()
     };
 
@@ -413,7 +415,7 @@ fn an_adapter_changes_only_a_head_that_nothing_else_uses() {
 
     // PEFT saves copies that it has not trained
     let copies = adapter_with(&[("model.embed_tokens.weight", &embedding), (HEAD, &embedding)]);
-    let questions = [Question { ids: (10..30).collect(), labels: [0, 500].into() }];
+    let questions = [LabeledSequence { ids: (10..30).collect(), labels: [0, 500].into() }];
     for mode in [AdapterMode::Merged, AdapterMode::Default] {
         let answer_of =
             |adapter| answer(&load(&open(&with_adapter(tied.path(), adapter, mode.clone())), 1), &questions);

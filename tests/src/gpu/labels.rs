@@ -11,8 +11,8 @@ use tests::golden;
 use super::fake::Machine;
 use crate::assay::golden_rows;
 use crate::language_head::{
-    LANGUAGE_MODEL, Question, answer, bits, case_folder, check_answers, expected_logits, open_for_labels, questions,
-    read_rows, step,
+    LANGUAGE_MODEL, LabeledSequence, answer, bits, case_folder, check_answers, expected_logits, open_for_labels,
+    questions, read_rows, step,
 };
 use crate::replica::{self, LocalReplica};
 
@@ -46,7 +46,7 @@ fn logits_in_f32_match_hugging_face_on_any_number_of_ranks() {
 fn every_architecture_has_the_logits_of_hugging_face() {
     for (case, ranks) in read_rows("labels.json").iter().zip([1, 2, 4].into_iter().cycle()) {
         let expected = &case["answers"][0];
-        let question = Question::new(&golden_rows(case["base"].as_str().unwrap())[0], expected);
+        let question = LabeledSequence::new(&golden_rows(case["base"].as_str().unwrap())[0], expected);
 
         let folder = case_folder(case);
         let answers = answer(&on_host(&open_for_labels(folder.path()), Dtype::F32, ranks), &[question]);
@@ -80,10 +80,11 @@ fn an_answer_has_the_same_bits_alone_and_in_a_step() {
     let mut questions = questions(&golden_rows(LANGUAGE_MODEL)[4..6]);
     // one row with other labels: the most, a repeated one, and none
     for labels in [(0..MAX_LABELS as u32).map(|label| 776 - 12 * label).collect(), vec![5, 5], Vec::new()] {
-        questions.push(Question { labels: labels.into(), ..questions[0].clone() });
+        questions.push(LabeledSequence { labels: labels.into(), ..questions[0].clone() });
     }
     // more rows than one launch takes
-    questions.extend((0..300).map(|token| Question { ids: [token].into(), labels: [776 - token, token].into() }));
+    questions
+        .extend((0..300).map(|token| LabeledSequence { ids: [token].into(), labels: [776 - token, token].into() }));
 
     for (dtype, ranks) in [(Dtype::F32, 1), (Dtype::Bf16, 2), (Dtype::F16, 4)] {
         let replica = on_host(&model, dtype, ranks);
@@ -104,13 +105,13 @@ fn a_step_holds_the_most_labels_for_each_of_its_tokens() {
         let compute = Compute { step_tokens: TOKENS as usize, ..compute(Device::Cuda(0), Dtype::Bf16) };
         let (model, _) = Model::load(&opened.main.config, &opened.weights(), Arc::new(Solo), &compute).unwrap();
 
-        let question = |token| Question { ids: [token].into(), labels: (token..).take(MAX_LABELS).collect() };
+        let question = |token| LabeledSequence { ids: [token].into(), labels: (token..).take(MAX_LABELS).collect() };
         let questions: Vec<_> = (0..TOKENS).map(question).collect();
         let last_alone = model.forward(&step(&[question(TOKENS - 1)])).unwrap();
         assert_eq!(model.forward(&step(&questions)).unwrap().select(&[questions.len() - 1]), last_alone);
 
         // duplicates share their tokens
-        let duplicates = vec![Question { ids: (0..TOKENS).collect(), ..question(0) }; questions.len() + 1];
+        let duplicates = vec![LabeledSequence { ids: (0..TOKENS).collect(), ..question(0) }; questions.len() + 1];
         let error = model.forward(&step(&duplicates)).unwrap_err().to_string();
         assert!(error.contains("4544 labels exceeds the maximum of 4480"), "{error}");
     });

@@ -457,13 +457,14 @@ fn the_settings_in_the_documentation_are_good() {
         std::fs::copy(authority.ca(), folder.path().join(name)).unwrap();
     }
     std::fs::write(folder.path().join("etcd-password"), "secret\n").unwrap();
+    std::fs::write(folder.path().join("tone.toml"), "extends = 'default'").unwrap();
 
     let blocks = documentation.split("```toml\n").skip(1).map(|block| block.split("```").next().unwrap());
-    for (service, block) in ["gateway", "shard"].into_iter().zip(blocks) {
+    for (service, block) in ["gateway", "gateway", "shard"].into_iter().zip(blocks) {
         let file = folder.path().join(format!("{service}.toml"));
         std::fs::write(&file, block.replace("/etc/assay", folder.path().to_str().unwrap())).unwrap();
         let checked = assay(&["config", "check", service, file.to_str().unwrap()], b"");
         assert_eq!(checked.status, Some(0), "{service}: {}", checked.stderr);
     }
-    assert_eq!(documentation.matches("```toml").count(), 2);
+    assert_eq!(documentation.matches("```toml").count(), 3);
 }

@@ -2,15 +2,13 @@
 //! here, so that no template can leave them out.
 
 use prompt::{
-    Encoder, Input, ItemError, ItemErrorKind, Message, Options, Role, TemplateVariables, Truncate, remove_markers,
+    Encoder, Input, ItemError, ItemErrorKind, Message, Options, REASONING_FIELDS, Role, TemplateVariables, Truncate,
+    remove_markers,
 };
 use serde_json::Value;
 
 /// The text between two turns of a transcript, and between the parts of a turn.
 pub(crate) const PARAGRAPH_BREAK: &str = "\n\n";
-
-/// The fields that contain a message's reasoning, in order of precedence.
-const REASONING_FIELDS: [&str; 3] = ["reasoning_content", "thinking", "reasoning"];
 
 /// The texts of an input.
 pub(crate) struct Judged {

@@ -88,6 +88,7 @@ pub use padding::Padding;
 pub use pair::type_separator;
 pub use pooling::Pooling;
 pub use properties::encoding_properties;
+pub use reasoning::REASONING_FIELDS;
 pub use rendered::{is_rendered, parse_rendered};
 pub use role::Role;
 pub use row::{JsonRow, Record, join_columns, split_columns, split_elements};

@@ -3,7 +3,7 @@
 use crate::{Input, ItemError, ItemErrorKind, Message, Role};
 
 /// The fields that contain a message's reasoning, in order of precedence. Templates read the first.
-pub(crate) const REASONING_FIELDS: [&str; 3] = ["reasoning_content", "thinking", "reasoning"];
+pub const REASONING_FIELDS: [&str; 3] = ["reasoning_content", "thinking", "reasoning"];
 /// Text that Qwen's templates add before an answer without reasoning.
 pub(crate) const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
 

@@ -5,11 +5,11 @@ use serde_json::json;
 
 use super::*;
 
-const LIMIT: usize = 400;
+const MAX_LENGTH: usize = 400;
 const RUBRIC: &str = r#"["Is kind", "Is a good deal longer than the other criterion", "語語語語語語語語語語語語語"]"#;
 
 fn limited(truncate: Truncate) -> Options {
-    Options { max_length: Some(LIMIT), truncate, ..Options::default() }
+    Options { max_length: Some(MAX_LENGTH), truncate, ..Options::default() }
 }
 
 /// Returns a text that exceeds the limit, with a recognisable start and end.
@@ -29,7 +29,7 @@ fn without_truncation_only_the_long_response_fails() {
 
     for question in &all[..3] {
         let kind = &question.as_ref().unwrap_err().kind;
-        assert!(matches!(kind, ItemErrorKind::TooLong { tokens: 800.., limit: LIMIT }), "{kind:?}");
+        assert!(matches!(kind, ItemErrorKind::TooLong { tokens: 800.., limit: MAX_LENGTH }), "{kind:?}");
     }
     assert!(all[3..].iter().all(Result::is_ok));
 }
@@ -51,8 +51,8 @@ fn each_side_keeps_its_text_and_the_question() {
 
                 assert_eq!(["start-p", "end-p", "start-r", "end-r"].map(|part| text.contains(part)), *kept, "{text}");
                 assert_contains(&text, "Is kind?");
-                assert!((LIMIT - 8..=LIMIT).contains(&encoded.ids.len()), "{family}: {}", encoded.ids.len());
-                assert!(encoded.truncated_from > Some(LIMIT));
+                assert!((MAX_LENGTH - 8..=MAX_LENGTH).contains(&encoded.ids.len()), "{family}: {}", encoded.ids.len());
+                assert!(encoded.truncated_from > Some(MAX_LENGTH));
             }
         }
     }
@@ -67,8 +67,8 @@ fn all_criteria_see_the_same_cut_whatever_the_other_responses() {
         };
         let alone = ask(&[&long("r")]);
         assert!(alone.iter().all(|question| judged_text(question) == judged_text(&alone[0])));
-        assert!(alone.iter().all(|question| question.encoded.ids.len() <= LIMIT));
-        assert!(alone.iter().all(|question| question.encoded.truncated_from > Some(LIMIT)));
+        assert!(alone.iter().all(|question| question.encoded.ids.len() <= MAX_LENGTH));
+        assert!(alone.iter().all(|question| question.encoded.truncated_from > Some(MAX_LENGTH)));
 
         let together = ask(&["short", &long("r"), &long("other").repeat(40)]);
         assert_eq!(together[3..6], alone);
@@ -108,5 +108,5 @@ fn a_question_that_leaves_no_room_is_too_long() {
     let rubric = json!(long("c")).to_string();
     let result =
         questions_with(&default_judge(), &encoder(LLAMA), &group("a", &["b"]), &rubric, &limited(Truncate::Right));
-    assert!(matches!(result.unwrap_err().kind, ItemErrorKind::TooLong { limit: LIMIT, .. }));
+    assert!(matches!(result.unwrap_err().kind, ItemErrorKind::TooLong { limit: MAX_LENGTH, .. }));
 }

@@ -114,7 +114,6 @@ impl TokenReader {
     ) -> Vec<Vec<ConversationTokens>> {
         let ask = || {
             let rubric = Rubric::parse(&rubric.clone()?.unwrap_or_default())?;
-            judge.size(rubric.as_ref(), input.conversation_count())?;
             judge.ask(
                 &self.encoder,
                 Subject { input, rubric: rubric.as_ref(), is_state: false },

@@ -28,16 +28,16 @@ fn a_step_survives_the_wire() {
 #[test]
 fn labels_survive_the_wire_and_fit_into_a_message() {
     // the largest step has a sequence for each token, and each has the most labels with the longest ids
-    const TOKENS: u32 = 20_000;
+    const STEP_TOKENS: u32 = 20_000;
     const LAST_ID: u32 = (1 << 24) - 1;
     let mut packer = Packer::default();
-    (0..TOKENS).for_each(|token| packer.push([LAST_ID - TOKENS + token].into()));
-    let mut labels = vec![Arc::from([LAST_ID; protocol::MAX_LABELS]); TOKENS as usize];
+    (0..STEP_TOKENS).for_each(|token| packer.push([LAST_ID - STEP_TOKENS + token].into()));
+    let mut labels = vec![Arc::from([LAST_ID; protocol::MAX_LABELS]); STEP_TOKENS as usize];
     labels[1] = Arc::default();
     let step = ComputeStep { batch: Arc::new(PackedBatch { labels, ..packer.pack() }), ..example_step() };
 
     let encoded = encode_step(&step);
-    assert!(encoded.encoded_len() < crate::worker::max_message_bytes(1, protocol::LABEL_OUTPUTS, TOKENS as usize));
+    assert!(encoded.encoded_len() < crate::worker::max_message_bytes(1, protocol::LABEL_OUTPUTS, STEP_TOKENS as usize));
     assert!(decode_step(encoded) == Ok(step));
 }
 

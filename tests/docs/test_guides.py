@@ -1,0 +1,122 @@
+"""Runs the `console` blocks of each guide in order, and compares the output. `...` stands for any text."""
+
+import os
+import re
+import shlex
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+GUIDES = ROOT / "docs/guide"
+# `make first-run` runs the commands of this guide
+PAGES = sorted(page.name for page in GUIDES.glob("*.md") if "```console" in page.read_text() and page.stem != "first-run")
+TIMEOUT_SECONDS = 300
+
+PORTS = ["2379", "2380", "7600", "7610", "7612"]
+# the default addresses, written out so that free ports can replace them
+DEFAULT_ADDRESSES = {
+    "assay up": "--port 7600",
+    "assay gateway": "--listen 127.0.0.1:7600 --http none --etcd http://127.0.0.1:2379",
+    "assay shard": "--etcd http://127.0.0.1:2379",
+    "etcd": "--listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 "
+    "--listen-peer-urls http://127.0.0.1:2380",
+}
+
+
+class Terminal:
+    """A reader's terminal, in a folder that looks like a clone."""
+
+    def __init__(self, folder: Path) -> None:
+        for name in ("clients", "demo", "docs", "recipes", "tests"):
+            (folder / name).symlink_to(ROOT / name)
+        (folder / "assay").symlink_to(Path(os.environ["ASSAY_BINARY"]).resolve())
+
+        with ExitStack() as stack:
+            listeners = {port: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for port in PORTS}
+            self.ports = {port: str(listener.getsockname()[1]) for port, listener in listeners.items()}
+        self.folder = folder
+        self.servers: list[subprocess.Popen[bytes]] = []
+        self.variables = os.environ | {
+            "PATH": f"{folder}:{os.environ['PATH']}",
+            "PYTHONPATH": str(ROOT / "clients/python/src"),
+            "TMPDIR": str(folder),
+            "ASSAY_URL": self.with_free_ports("http://127.0.0.1:7600"),
+        }
+
+    def with_free_ports(self, text: str) -> str:
+        return re.sub(r"\b\d{4}\b", lambda number: self.ports.get(number[0], number[0]), text)
+
+    def enter(self, command: str) -> str:
+        """Runs a command, and returns what it prints."""
+        if command.endswith("&"):
+            self.start(command.removesuffix("&"))
+            return ""
+        if export := re.fullmatch(r"export (\w+)=(.*)", command):
+            self.variables[export[1]] = self.enter(f"echo {export[2]}").split()[-1]
+            return ""
+
+        shell = ["bash", "-c", self.with_free_ports(command)]
+        call = subprocess.run(
+            shell, cwd=self.folder, env=self.variables, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+        )
+        assert call.returncode == 0, f"{command}\n{call.stdout}{call.stderr}"
+        return call.stdout
+
+    def start(self, command: str) -> None:
+        """Starts a server, and waits until it listens at the first port of its command."""
+        command += next(flags for program, flags in DEFAULT_ADDRESSES.items() if command.startswith(program))
+        shell = ["bash", "-c", f"exec {self.with_free_ports(command)}"]
+        server = subprocess.Popen(shell, cwd=self.folder, env=self.variables)
+        self.servers.append(server)
+
+        port = int(self.ports[re.findall("|".join(PORTS), command)[0]])
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while server.poll() is None and time.monotonic() < deadline:
+            with socket.socket() as probe:
+                if probe.connect_ex(("127.0.0.1", port)) == 0:
+                    return
+            time.sleep(0.1)
+        pytest.fail(f"no server listens after: {command}")
+
+
+@pytest.fixture
+def terminal(tmp_path: Path) -> Iterator[Terminal]:
+    terminal = Terminal(tmp_path)
+    yield terminal
+    for server in terminal.servers:
+        server.kill()
+        server.wait()
+
+
+def blocks(page: str, language: str) -> list[str]:
+    return re.findall(rf"```{language}\n(.*?)```", (GUIDES / page).read_text(), re.DOTALL)
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_commands_print_what_the_guide_shows(page: str, terminal: Terminal) -> None:
+    session = "".join(blocks(page, "console")).replace("\\\n", "")
+    for entry in re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]:
+        command, _, shown = entry.partition("\n")
+        printed = terminal.enter(command)
+        if shown:
+            pattern = ".*".join(re.escape(" ".join(part.split())) for part in shown.split("..."))
+            assert re.fullmatch(pattern, " ".join(printed.split())), f"{command} prints:\n{printed}"
+
+
+def test_python_gets_the_scores_of_the_commands(terminal: Terminal) -> None:
+    printed = terminal.enter(shlex.join([sys.executable, "-c", blocks("serve.md", "python")[0]]))
+    assert re.findall(r"-?\d+\.\d+", printed) == ["5.351624", "6.602376", "-3.0564"]
+
+
+def test_trl_trains(terminal: Terminal) -> None:
+    pytest.importorskip("trl", reason="`make test-clients` runs this with TRL")
+    terminal.enter("assay up demo/word-problems &")
+    printed = terminal.enter(shlex.join([sys.executable, "-c", blocks("trainers.md", "python")[0]]))
+    assert printed.count("'assay/reward'") >= 2, printed

@@ -1,0 +1,62 @@
+"""Tests that the manual is current and short, and that the program's links lead into it."""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+BINARY = os.environ["ASSAY_BINARY"]
+MAX_WORDS = {"docs/guide/*.md": 12_000, "docs/reference/*.md": 19_000, "ARCHITECTURE.md": 2_100}
+# links in the messages of 0.3.0; tests/deploy/test_names.py checks those of alerts
+RELEASED_LINKS = """
+    cluster.md#ports cluster.md#start-etcd cluster.md#start-shards-and-gateways curate.md gpu.md#errors install.md
+    kubernetes.md#2-a-model models.md#trainers settings.md#tls tenants.md#what-is-open trainers.md
+""".split()
+
+
+def read_target(link: str) -> str:
+    """Returns the page of a link, which must have the linked section."""
+    page, _, anchor = link.partition("#")
+    text = (ROOT / page).read_text()
+    headings = re.findall(r"^#+ (.*)", text.lower(), re.MULTILINE)
+    assert not anchor or anchor in [re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings], link
+    return text
+
+
+def test_the_generated_reference_is_current(tmp_path: Path) -> None:
+    subprocess.run([sys.executable, ROOT / "scripts/docs/reference.py", BINARY, tmp_path], check=True)
+    difference = subprocess.run(["diff", "-ru", ROOT / "docs/reference/generated", tmp_path], check=False)
+    assert difference.returncode == 0, "run `make docs-reference`"
+
+
+def test_links_in_code_lead_to_current_sections() -> None:
+    search = ["git", "grep", "-IohE", r"docs/[a-z/-]+\.md(#[a-z0-9-]+)?"]
+    for link in set(subprocess.check_output(search, cwd=ROOT, text=True).split()):
+        assert not read_target(link).startswith("# Moved"), link
+
+
+def test_links_of_released_messages_lead_on() -> None:
+    for link in RELEASED_LINKS:
+        assert "](" in read_target(f"docs/{link}")
+
+
+def test_examples_have_only_flags_that_exist() -> None:
+    """Covers the commands that test_guides.py cannot run, because they need GPUs or large models."""
+    pages = [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("docs/*/*.md")]
+    blocks = [block for page in pages for block in re.findall(r"```sh\n(.*?)```", page.read_text(), re.DOTALL)]
+    examples = re.findall(r"^assay ([^<>|&\n]*)", "".join(blocks).replace("\\\n", ""), re.MULTILINE)
+    assert len(examples) > 20
+    for example in examples:
+        # the arguments before --help are parsed
+        subprocess.run([BINARY, *shlex.split(example, comments=True), "--help"], stdout=subprocess.DEVNULL, check=True)
+
+
+@pytest.mark.parametrize("pattern", MAX_WORDS)
+def test_the_manual_stays_short(pattern: str) -> None:
+    words = sum(len(re.findall(r"\S*\w\S*", page.read_text())) for page in ROOT.glob(pattern))
+    assert words <= MAX_WORDS[pattern], "state each fact once, and put the details of a flag into its help"
